@@ -1,8 +1,10 @@
-"""Embeds texts with the model MiniLM, for whoever asks the group `embedders`, as `nearest.rs` does.
+"""A worker that computes text embeddings with the MiniLM model.
 
-pip install huggingface_hub numpy onnxruntime 'tokenizers>=1'
-python embed.py                                    # the model has 23 MB, and is fetched once
-python -m tellwire run embed:node --processes 2    # or one for each core
+The worker joins the group `embedders`, which `nearest.rs` calls. To run the worker:
+
+    pip install huggingface_hub numpy onnxruntime 'tokenizers>=1'
+    python embed.py                                    # downloads the 23 MB model on first use
+    python -m tellwire run embed:node --processes 2    # alternatively, a process per core
 """
 
 import numpy as np
@@ -24,7 +26,7 @@ class Vector:
 
 
 class Model:
-    """all-MiniLM-L6-v2: 384 numbers for a text, near each other if the texts mean the same."""
+    """all-MiniLM-L6-v2, which maps texts with similar meanings to nearby 384-element vectors."""
 
     def __init__(self) -> None:
         def file(name: str) -> str:

@@ -1,4 +1,9 @@
-"""Python programs as members of a tellwire cluster."""
+"""Python bindings for tellwire, a library for remote actors and clustering.
+
+A `Node` joins a cluster or connects as a client. Declare message classes with `message`, register
+handlers with `Node.actor` or `Node.spawn`, and send messages through a `Ref`, a `Group` or an
+`Entity`. The library's exception classes derive from `Error`, and the logger is named `tellwire`.
+"""
 
 import atexit
 import os

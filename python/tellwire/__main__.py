@@ -1,4 +1,4 @@
-"""The command line: `python -m tellwire run MODULE:NODE`, and `messages MODULE`."""
+"""Run a node, or list the message types that a module declares."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tellwire._shutdown import DUPLICATE_SIGNAL_WINDOW
 
 
 def main() -> int:
-    """Do what the arguments say; return the exit code."""
+    """Run the command given in `sys.argv`, and return the exit code."""
     parser = argparse.ArgumentParser(prog="python -m tellwire", description=__doc__)
     commands = parser.add_subparsers(dest="command", required=True)
     run = commands.add_parser("run", help="run the node of a module, until SIGTERM or ctrl-c")
@@ -43,7 +43,7 @@ def main() -> int:
 
 
 def _import(name: str) -> ModuleType:
-    """Import a module, which may be named as the file that it is."""
+    """Import a module by module name or relative file path, and exit if the module is missing."""
     name = name.removesuffix(".py").replace("/", ".")
     try:
         return importlib.import_module(name)
@@ -54,6 +54,7 @@ def _import(name: str) -> ModuleType:
 
 
 def _run_one(name: str) -> int:
+    """Run the node named by `MODULE:NODE` in this process, and return the exit code."""
     module, _, attribute = name.partition(":")
     node = getattr(_import(module), attribute or "node", None)
     if not isinstance(node, Node):
@@ -68,14 +69,18 @@ def _run_one(name: str) -> int:
 
 
 def _stop_when_parent_exits(node: Node) -> None:
-    # The parent never writes: its end is the end of the file. Not by `sys.stdin`, which Python
-    # wants to close when it ends.
+    """Shut the node down when the parent process exits or closes this process's standard input."""
+    # The parent never writes to the pipe, so the read returns only at end of file. Avoid
+    # `sys.stdin`, because a blocked read would prevent Python from closing the stream at exit.
     os.read(0, 1)
     node._request_shutdown()
 
 
 def _run_all(name: str, count: int) -> int:
-    """Run processes that are started anew, until one has ended; then all do."""
+    """Run the node in `count` new processes, and stop all processes when any process exits.
+
+    Return 0 if every process exited with code 0, and 1 otherwise.
+    """
     command = [sys.executable, "-m", "tellwire", "run", name]
     processes: list[subprocess.Popen[bytes]] = []
     parent_pid, first_signal_at = os.getpid(), None
@@ -107,7 +112,8 @@ def _run_all(name: str, count: int) -> int:
             cause = f"by the signal {-code}" if code < 0 else f"with the code {code}"
             print(f"the process {pid} has ended {cause}, and so all do", file=sys.stderr)
         for process in processes:
-            # No signal: ctrl-c and systemd send them one too, and a second is urgent.
+            # Request the shutdown by closing the pipe instead of sending a signal. Ctrl-C and systemd
+            # already signal the children, and a second signal would force an immediate exit.
             if first_signal_at is not None and process.stdin:
                 process.stdin.close()
         time.sleep(_POLL_INTERVAL)
@@ -115,8 +121,9 @@ def _run_all(name: str, count: int) -> int:
 
 
 _INDEX_VARIABLE = "TELLWIRE_PROCESS"
-"""The variable that numbers the processes of one command."""
+"""The environment variable that holds the index of a process started by `--processes`."""
 _POLL_INTERVAL = 0.1
+"""The interval, in seconds, at which the parent checks for exited children."""
 
 if __name__ == "__main__":
     sys.exit(main())

@@ -1,4 +1,4 @@
-"""Actors: functions, and methods of an object, that handle messages."""
+"""Actors: dispatch of messages from a Rust mailbox to Python handlers."""
 
 from __future__ import annotations
 
@@ -28,28 +28,50 @@ _logger = logging.getLogger("tellwire")
 
 
 def on(method: F) -> F:
-    """Mark a method of an object that is an actor: it handles the messages that it names."""
+    """Mark a method as a message handler, for an object passed to `Node.spawn`.
+
+    The annotation of the first parameter after `self` selects the accepted message types. The
+    marked methods of an object must be all `def` or all `async def`.
+    """
     method.__dict__["_tellwire_on"] = True
     return method
 
 
 class Reply:
-    """The right to answer one ask, once."""
+    """A handle for answering an ask after the handler has returned.
+
+    `Context.take_reply` returns the handle. Only the first call of `send` or `fail` has an effect,
+    and neither method has an effect if the message was a tell. Dropping an unused handle fails the
+    ask with the reason `no_reply`.
+    """
 
     def __init__(self, letter: _native.Letter) -> None:
         self._letter = letter
 
     def send(self, value: object = None) -> None:
-        """Send the reply."""
+        """Send `value` as the reply.
+
+        The value may be a declared message, `None`, a `bool`, an `int`, a `float` or a `str`. An
+        exception or a value of any other type is logged, and the caller receives `ActorFailed`. For
+        a journal record, a reply acknowledges the record.
+
+        Raises:
+            TellError: The reply could not be queued, for example because the caller does not accept
+                the reply's type.
+        """
         _reply(self._letter, value)
 
     def fail(self, why: object) -> None:
-        """Tell the asker why there is no reply."""
+        """Fail the ask, so that the caller receives `ActorFailed` with the message `str(why)`."""
         self._letter.fail(_safe_str(why))
 
 
 class Context:
-    """What a handler learns of a message beside what it says."""
+    """The metadata of the current message, and control over the actor.
+
+    A handler receives a context if the handler's second parameter is annotated with `Context`.
+    Batch handlers cannot receive a context.
+    """
 
     def __init__(self, actor: Actor, letter: _native.Letter) -> None:
         self._actor, self._letter = actor, letter
@@ -57,39 +79,39 @@ class Context:
 
     @property
     def node(self) -> Node:
-        """The node of the actor."""
+        """The node that hosts the actor."""
         return self._actor.node
 
     @property
     def path(self) -> str:
-        """The path of the actor itself."""
+        """The actor's full path, including the node's address."""
         return self.node.address + self._actor.path
 
     @property
     def sender(self) -> Ref | None:
-        """The actor that has sent the message, if it said so."""
+        """A reference to the sending actor, or `None` if the message names no sender."""
         path = self._letter.sender
         return self.node.resolve(path) if path else None
 
     @property
     def is_ask(self) -> bool:
-        """Whether somebody waits for a reply."""
+        """Whether a caller is waiting for a reply, or a journal for an acknowledgment."""
         return self._letter.is_ask
 
     def take_reply(self) -> Reply:
-        """Take the right to answer, to do so later. What the handler returns is then no reply."""
+        """Return a handle for replying later. The handler's return value is then ignored."""
         self._is_reply_taken = True
         reply, deferred_replies = Reply(self._letter), self._actor.deferred_replies
         deferred_replies.add(weakref.ref(reply, deferred_replies.discard))
         return reply
 
     def stop(self) -> None:
-        """End the actor after this message."""
+        """Stop the actor after the current message. Queued messages become dead letters."""
         self._actor.stop()
 
 
 class _Handler(NamedTuple):
-    """What handles messages of one name in one format."""
+    """The decoder and the handler function for a manifest in a given format."""
 
     decode: Callable[[bytes], Any]
     function: Callable[..., Any]
@@ -97,7 +119,7 @@ class _Handler(NamedTuple):
 
 
 class ActorOptions(NamedTuple):
-    """How an actor is to be run."""
+    """The path and execution settings of an actor, as described in `Node.actor`."""
 
     path: str
     group: str | None = None
@@ -108,7 +130,7 @@ class ActorOptions(NamedTuple):
 
 
 class Actor:
-    """One actor: a mailbox in Rust, and the function or the methods that handle what comes."""
+    """A mailbox in Rust, together with the Python functions that handle the messages."""
 
     def __init__(self, options: ActorOptions, handler: Any, local_names: dict[str, Any]) -> None:
         self.options, self.path = options, options.path
@@ -133,7 +155,7 @@ class Actor:
         self._free_slots = options.concurrency
         self._tasks: set[asyncio.Task[None]] = set()
         self._in_flight: set[_TakenMessages] = set()
-        # No `WeakSet`: another thread may look through them.
+        # Not a `WeakSet`, because another thread may iterate over the set during shutdown.
         self.deferred_replies: set[weakref.ref[Reply]] = set()
         self._port: Port | None = None
         self._is_stopping = False
@@ -142,11 +164,11 @@ class Actor:
 
     @property
     def names(self) -> set[str]:
-        """The names of the messages that it takes."""
+        """The manifests of the messages that the actor accepts."""
         return {name for _, name in self._names}
 
     def start(self, node: Node, native: _native.Node) -> None:
-        """Register the actor, which gets messages from now on."""
+        """Register the mailbox, and start handling messages on the event loop or on threads."""
         self.node, self._is_stopping, self._free_slots = node, False, self.options.concurrency
         self._port = current() if self.is_async else None
         port = self._port.native if self._port else None
@@ -162,12 +184,12 @@ class Actor:
             threading.Thread(target=self._run_thread, args=(inbox,), name=name, daemon=True).start()
 
     def stop(self) -> None:
-        """End the actor after the message at hand; what waits for it becomes dead letters."""
+        """Unregister the actor and close the mailbox. The current message is still completed."""
         self.node._remove(self)
         self.close()
 
     def close(self) -> None:
-        """Close its mailbox, if it has begun."""
+        """Close the mailbox, if the actor has started. Queued messages become dead letters."""
         self._is_stopping = True
         if self._inbox is None:
             return
@@ -176,7 +198,10 @@ class Actor:
             self._port.actors.pop(self._inbox.number, None)
 
     def abandon(self) -> bool:
-        """End it now, from whatever thread: senders learn what is left. Return whether there was any."""
+        """Close the mailbox, and report all unfinished messages to their senders.
+
+        Return whether any message was unfinished. This method may be called from any thread.
+        """
         has_unfinished = bool(self._in_flight or (self._inbox and len(self._inbox)))
         self.close()
         for taken in list(self._in_flight):
@@ -188,20 +213,21 @@ class Actor:
         return has_unfinished
 
     def cancel(self) -> None:
-        """End what its handlers still do on the event loop."""
+        """Cancel the handlers that are still running on the event loop."""
         for task in self._tasks:
             task.cancel()
 
     def _wake(self, inbox: _native.Inbox) -> None:
+        """Start a task to process the mailbox, unless the concurrency limit has been reached."""
         if self._free_slots and not self._is_stopping:
             self._free_slots -= 1
             task = asyncio.get_running_loop().create_task(self._run(inbox))
-            # The event loop holds tasks weakly.
+            # Keep a strong reference, because the event loop holds only weak references to tasks.
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
     async def _run(self, inbox: _native.Inbox) -> None:
-        """Handle what waits, one message after the other."""
+        """Handle queued messages sequentially on the event loop, until the mailbox is empty."""
         handled, yield_at = 0, time.monotonic() + _TIME_SLICE
         try:
             while not self._is_stopping:
@@ -232,21 +258,25 @@ class Actor:
             inbox.take(0, handled)
 
     def _run_thread(self, inbox: _native.Inbox) -> None:
-        """Do the same on a thread."""
+        """Handle messages sequentially on the current thread, until the actor stops."""
         handled = 0
         while not self._is_stopping:
             messages = inbox.wait(self._max_messages, handled)
             if messages is None:
                 return
             handled = self._handle(inbox, messages)
-            # An ask whose reply was taken and dropped ends only when nothing holds it.
+            # Release the envelopes before blocking again. If a handler took and dropped a reply
+            # handle, the ask fails only when the last reference to the envelope is gone.
             del messages
         inbox.take(0, handled)
 
     def _handle(
         self, inbox: _native.Inbox, messages: list[tuple[int, bytes, _native.Letter]]
     ) -> int:
-        """Handle these messages and those that gather behind them; return how many they were."""
+        """Handle `messages` and any further messages that arrive during the `gather` delay.
+
+        Return the total number of messages.
+        """
         if self.options.gather and len(messages) < self._max_messages:
             gathering = _TakenMessages(messages)
             self._in_flight.add(gathering)
@@ -261,14 +291,14 @@ class Actor:
         return len(messages)
 
     def _calls(self, messages: list[tuple[int, bytes, _native.Letter]]) -> Iterator[_Call]:
-        """Read the messages, and yield each call that is to be made."""
+        """Decode the messages and yield the handler calls: a call per message, or a batch call."""
         batch: list[Any] = []
         taken, handlers, is_single = (
             _TakenMessages(messages),
             self._handlers,
             self.options.batch is None,
         )
-        # One for all messages, which spares an object for each.
+        # Reuse a single object, to avoid an allocation per message.
         call = _Call()
         self._in_flight.add(taken)
         try:
@@ -300,17 +330,18 @@ class Actor:
 
 
 class _TakenMessages:
-    """The messages that an actor has taken at a time."""
+    """Messages taken from the mailbox together, tracked so that a shutdown can abandon them."""
 
     __slots__ = ("in_progress", "waiting")
 
     def __init__(self, messages: list[tuple[int, bytes, _native.Letter]]) -> None:
-        # An iterator gives each to one thread alone.
+        # A shared iterator yields each message to exactly one thread, so a message is never both
+        # handled and reported as unhandled.
         self.waiting = iter(messages)
         self.in_progress: list[_native.Letter] = []
 
     def abandon(self) -> None:
-        """Make dead letters of them."""
+        """Fail the asks in progress, and report all other unfinished messages as dead letters."""
         for letter in list(self.in_progress):
             letter.interrupted()
         for _, _, letter in self.waiting:
@@ -318,7 +349,7 @@ class _TakenMessages:
 
 
 class _Call:
-    """One call of a handler, and who learns what comes of it."""
+    """A handler invocation, with the envelope through which the outcome is reported."""
 
     __slots__ = ("arguments", "context", "function", "letter")
 
@@ -328,7 +359,7 @@ class _Call:
     context: Context | None
 
     def complete(self, result: object) -> None:
-        """Reply with what the handler has returned."""
+        """Reply with the handler's return value, unless the handler took the reply handle."""
         if self.context is not None and self.context._is_reply_taken:
             return
         if result is None:
@@ -337,13 +368,13 @@ class _Call:
             _reply(self.letter, result)
 
     def fail(self, error: BaseException) -> None:
-        """Tell the asker and the log what the handler has raised."""
+        """Log the handler's exception, and fail the ask."""
         _logger.error("an actor has failed", exc_info=error)
         self.letter.fail(_describe(error))
 
 
 class _BatchCall(_Call):
-    """The call of a handler that takes a list."""
+    """An invocation of a handler that takes a list of messages."""
 
     __slots__ = ("_letters",)
 
@@ -353,7 +384,7 @@ class _BatchCall(_Call):
         self.function, self.arguments, self._letters = function, (messages,), letters
 
     def complete(self, result: Any) -> None:
-        """Reply to each with its part of the list."""
+        """Reply to each message with the corresponding element of the returned list."""
         if isinstance(result, (BaseException, types.CoroutineType)):
             result = [result] * len(self._letters)
         results = [None] * len(self._letters) if result is None else list(result)
@@ -372,13 +403,14 @@ class _BatchCall(_Call):
                 letter.fail(_describe(error))
 
     def fail(self, error: BaseException) -> None:
-        """Tell all askers."""
+        """Log the handler's exception, and fail every ask in the batch."""
         _logger.error("an actor has failed with %d messages", len(self._letters), exc_info=error)
         for letter in self._letters:
             letter.fail(_describe(error))
 
 
 def _reply(letter: _native.Letter, value: object) -> None:
+    """Reply with `value`, using the first format that the caller accepts."""
     if value is None:
         letter.reply_plain(None)
         return
@@ -394,7 +426,12 @@ def _reply(letter: _native.Letter, value: object) -> None:
 
 
 def _reply_non_message(letter: _native.Letter, value: object) -> None:
-    """Reply with what is no message, unless it shows that the work has failed or has not begun."""
+    """Reply with a primitive value, or fail the ask for a value of any other type.
+
+    A returned exception means that the handler failed, and a returned coroutine or generator means
+    that the handler's body never ran. Neither value may acknowledge a journal record, so both are
+    checked first.
+    """
     if isinstance(value, BaseException):
         _logger.error("an actor has failed", exc_info=value)
         letter.fail(_describe(value))
@@ -411,12 +448,13 @@ def _reply_non_message(letter: _native.Letter, value: object) -> None:
 
 
 def _describe(error: BaseException) -> str:
+    """Format an exception as `Type: message`, for transmission to the caller."""
     text = _safe_str(error)
     return f"{type(error).__name__}: {text}" if text else type(error).__name__
 
 
 def _safe_str(value: object) -> str:
-    """Return words that can be sent, whatever the object makes of that."""
+    """Return `str(value)` as valid UTF-8, or a placeholder if `__str__` raises."""
     try:
         return str(value).encode(errors="backslashreplace").decode()
     except Exception:
@@ -424,7 +462,7 @@ def _safe_str(value: object) -> str:
 
 
 def _functions(handler: Any) -> list[Callable[..., Any]]:
-    """Return a function, or the methods of an object that handle messages."""
+    """Return the handler functions: `handler` itself, or the object's marked methods."""
     if inspect.isroutine(handler) or inspect.isfunction(handler):
         return [handler]
     if isinstance(handler, type):
@@ -445,7 +483,10 @@ def _is_marked(attribute: object) -> bool:
 def _inspect_handler(
     function: Callable[..., Any], is_batch: bool, local_names: dict[str, Any]
 ) -> tuple[list[Kind], bool]:
-    """Return the types of messages that a handler takes, and whether it wants a context."""
+    """Return the message types that a handler accepts, and whether the handler takes a context.
+
+    Raise `MessageError` if the signature is invalid.
+    """
     name = getattr(function, "__name__", repr(function))
     unbound = getattr(function, "__func__", function)
     try:
@@ -463,7 +504,7 @@ def _inspect_handler(
     elif typing.get_origin(annotation) is list:
         raise MessageError(f"{name} gets one message at a time, unless the actor has a `batch`")
     wants_context = len(parameters) > 1 and hints.get(parameters[1]) is Context
-    # Of what is called: a decorator may bring the others.
+    # Check the outermost signature, because a decorator may supply the remaining arguments.
     outer_signature = inspect.signature(function, follow_wrapped=False)
     for extra in list(outer_signature.parameters.values())[1 + wants_context :]:
         if extra.default is extra.empty and extra.kind not in _VARIADIC:
@@ -478,4 +519,4 @@ _VARIADIC = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
 _LAZY_TYPES: tuple[type, ...] = (types.CoroutineType, types.GeneratorType, types.AsyncGeneratorType)
 _MAX_MAILBOX_BYTES = 8 * 1024 * 1024
 _TIME_SLICE = 0.005
-"""Seconds after which others on the event loop have their turn."""
+"""The time, in seconds, after which a busy actor yields to other tasks on the event loop."""

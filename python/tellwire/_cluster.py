@@ -1,4 +1,4 @@
-"""Who is in the cluster."""
+"""Cluster membership, cluster events and dead letters."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tellwire._port import wait
 
 
 class Member(NamedTuple):
-    """A node of the cluster, as this one knows it."""
+    """A snapshot of a cluster member, as seen by the local node."""
 
     address: str
     status: str
@@ -22,20 +22,20 @@ class Member(NamedTuple):
 
 
 class ClusterEvent(NamedTuple):
-    """What has happened in the cluster."""
+    """A change in the cluster, with the affected member, if any, and a description."""
 
     kind: str
-    """Its name in Rust, as `weakly_up`."""
+    """The name of the Rust event variant in snake case, such as `weakly_up`."""
     member: Member | None
     text: str
 
 
 @dataclass(frozen=True)
 class DeadLetter:
-    """Messages that were not delivered."""
+    """A record of `count` messages that could not be delivered."""
 
     reason: str
-    """Its name in Rust, as `unknown_path`."""
+    """The name of the Rust `Reason` variant in snake case, such as `unknown_path`."""
     target: str | None
     manifest: str | None
     peer: str | None
@@ -44,26 +44,36 @@ class DeadLetter:
 
 
 class Cluster:
-    """The cluster that a node is in."""
+    """A node's view of the cluster, available as `Node.cluster`."""
 
     def __init__(self, native: _native.Node) -> None:
         self._native = native
 
     def members(self) -> list[Member]:
-        """Return who is there, as far as this node knows."""
+        """Return the members currently known to this node."""
         return [Member(*fields) for fields in self._native.members()]
 
     async def when_up(self) -> Member:
-        """Wait until this node is a full member, and return it."""
+        """Wait until this node has the status `up`, and return the node's member entry.
+
+        The method has no timeout.
+
+        Raises:
+            Error: The cluster refused the node, or the node can no longer become `up`.
+        """
         return Member(*await wait(self._native.when_up))
 
     async def explain(self) -> str:
-        """Say in words how the cluster is, and what keeps it from getting on."""
+        """Return a description of the cluster's state and of any problems that block progress.
+
+        Raises:
+            Error: The node cannot report on the cluster, for example because the node has stopped.
+        """
         text: str = await wait(self._native.explain)
         return text
 
     async def events(self) -> AsyncIterator[ClusterEvent]:
-        """Yield what happens from now on."""
+        """Yield cluster events from the start of the iteration until the node stops."""
         events = self._native.cluster_events()
         while (event := await wait(events.next)) is not None:
             kind, member, text = event

@@ -1,4 +1,4 @@
-"""What can go wrong. The words are those of the Rust library."""
+"""Exception classes. Errors raised by the Rust library keep their original messages."""
 
 from __future__ import annotations
 
@@ -9,41 +9,44 @@ from typing import Final
 
 
 class Error(Exception):
-    """Any error of tellwire."""
+    """The base class of all tellwire exceptions."""
 
 
 class StartError(Error):
-    """A node did not start."""
+    """The node could not start, for example because of an invalid setting or endpoint."""
 
 
 class ResolveError(Error, ValueError):
-    """There is no way to that path."""
+    """An actor path, a node address or an entity key is invalid or cannot be resolved."""
 
 
 class MessageError(Error, TypeError):
-    """A class that is no message, or has a field that cannot travel."""
+    """A message class or handler is declared incorrectly, or a value is not a declared message."""
 
 
 class TellError(Error):
-    """Nothing was sent."""
+    """A message could not be queued, and was not sent."""
 
     formats: tuple[str, ...] = ()
-    """The formats that the peer takes in place of the one at hand."""
+    """The formats that the peer accepts, if the peer rejected the format of the message."""
 
 
 class Full(TellError):
-    """There is no room at the moment: `send` waits for some."""
+    """The outgoing queue is full. Retry later, or use `send` to wait for capacity."""
 
 
 class AskError(Error):
-    """There is no reply."""
+    """An ask ended without a usable reply.
+
+    Check `may_have_run` before retrying a message that is not idempotent.
+    """
 
     reason: str = ""
-    """What it is called in Rust, as `link_lost`."""
+    """The reason code in snake case, such as `link_lost`."""
     may_have_run: bool = False
     """Whether the actor may have handled the ask, or may still do so."""
     formats: tuple[str, ...] = ()
-    """The formats that the peer takes in place of the one at hand."""
+    """The formats that the peer accepts, if the peer rejected the format of the message."""
 
 
 if sys.version_info >= (3, 11):
@@ -51,42 +54,45 @@ if sys.version_info >= (3, 11):
 else:
 
     class _Timeout(asyncio.TimeoutError, TimeoutError):
-        """What `asyncio` raises had a class of its own then."""
+        """Before Python 3.11, `asyncio.TimeoutError` is distinct from `TimeoutError`."""
 
 
 class AskTimeout(AskError, _Timeout):
-    """There was no reply in time."""
+    """No reply arrived within the timeout. This exception is also a `TimeoutError`."""
 
 
 class ActorFailed(AskError):
-    """The actor has failed, and says why."""
+    """The actor reported a failure, for example because the handler raised an exception.
+
+    The exception's message is the actor's description of the failure.
+    """
 
 
 class Unreached(AskError):
-    """The actor's node was not reached."""
+    """The actor's node could not be reached in time."""
 
 
 class UnexpectedReply(AskError):
-    """The reply is of another type than was asked for, or cannot be read."""
+    """The actor replied, but the reply has an unexpected type or cannot be decoded."""
 
     reason = "reply"
     may_have_run = True
 
 
 class EmptyGroup(TellError, AskError):
-    """Nobody is in the group."""
+    """The group has no members, so the message was not sent."""
 
     reason = "empty_group"
 
 
 class NoHost(TellError, AskError):
-    """No member runs entities of that kind."""
+    """No known member hosts the entity kind, so the message was not sent."""
 
     reason = "no_host"
 
 
 def make(name: str, text: str, reason: str, may_have_run: bool, formats: list[str]) -> Error:
-    """Make the exception of an error in Rust."""
+    """Create the exception for a Rust error. The extension calls this function by name."""
     if name == "StartError":
         text = _RUST_TLS_HINT.sub("say `tls=Tls(certificate, key, authorities)`", text)
         text = text.replace("call `allow_plaintext`", "say `allow_plaintext=True`")
@@ -100,7 +106,7 @@ def make(name: str, text: str, reason: str, may_have_run: bool, formats: list[st
 
 
 _RUST_TLS_HINT = re.compile(r"call `transport\(Tls::new\(identity\)\)`, of the feature `tls`")
-"""Advice for programs in Rust."""
+"""Matches a hint about the Rust API, which `make` replaces with the Python equivalent."""
 _CLASSES: Final[dict[str, type[Error]]] = {
     cls.__name__: cls
     for cls in (

@@ -1,4 +1,4 @@
-"""Messages: classes of Python with their names on the wire."""
+"""The message registry, which maps Python classes to manifests and codecs."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if typing.TYPE_CHECKING:
 else:
 
     def dataclass_transform() -> Callable[[Any], Any]:
-        """Only type checkers look at it, and Python 3.10 lacks it."""
+        """Do nothing. Only type checkers use the real decorator, and Python 3.10 lacks it."""
         return lambda decorated: decorated
 
 
@@ -29,7 +29,7 @@ T = TypeVar("T")
 
 
 class Format(NamedTuple):
-    """How messages of a type are written in one format."""
+    """The wire name, encoder and decoder of a message type for a single codec."""
 
     codec: str
     wire_name: str
@@ -38,7 +38,7 @@ class Format(NamedTuple):
 
 
 class Kind(NamedTuple):
-    """A type of messages."""
+    """A declared message type: the manifest, schema hash, Python type and supported formats."""
 
     name: str
     schema: int | None
@@ -48,10 +48,23 @@ class Kind(NamedTuple):
 
 @dataclass_transform()
 def message(name: str, *, schema: int | None = None) -> Callable[[T], T]:
-    """Declare a class as a message, by its name on the wire, as in `shop.v1.AddItem`.
+    """Return a class decorator that declares a message type.
 
-    A plain class becomes a dataclass; a `msgspec.Struct`, an attrs class and a pydantic model stay
-    what they are. A union of tagged Structs is an enum in Rust: `message("a.v1.B")(Circle | Square)`.
+    A plain class is converted to a dataclass. Dataclasses, `msgspec.Struct`s, attrs classes and
+    pydantic models are used as they are. A union of tagged Structs corresponds to a Rust enum, and
+    is declared with `message("a.v1.Shape")(Circle | Square)`.
+
+    Messages are encoded as MessagePack or JSON; a type that contains `bytes` supports only
+    MessagePack. Declare messages before starting the node. A class may be declared again under the
+    same class name, as happens when a notebook cell is rerun.
+
+    Args:
+        name: The manifest, which identifies the type on the wire, such as `shop.v1.AddItem`.
+        schema: An optional schema hash, to be compared with the peer's hash for the manifest.
+
+    Raises:
+        MessageError: `name` is not a string or belongs to a different class, a field has an
+            unsupported type, or a plain class defines `__init__` but has no annotated fields.
     """
     if not isinstance(name, str):
         raise MessageError('a message needs a name: `@tellwire.message("shop.v1.AddItem")`')
@@ -74,7 +87,7 @@ def message(name: str, *, schema: int | None = None) -> Callable[[T], T]:
 
 
 def kind_of(value: object) -> Kind:
-    """Return how a message is sent."""
+    """Return the message type of `value`, or raise `MessageError` if the type is undeclared."""
     kind = _by_type.get(type(value))
     if kind is None:
         if isinstance(value, type):
@@ -86,12 +99,12 @@ def kind_of(value: object) -> Kind:
 
 
 def kind_of_value(value: object) -> Kind | None:
-    """Return how a reply is sent, unless it is a plain value."""
+    """Return the message type of `value`, or `None` if the type is undeclared."""
     return _by_type.get(type(value))
 
 
 def kinds_of(annotation: Any) -> list[Kind]:
-    """Return the types of messages that an annotation names."""
+    """Return the message types in an annotation, or raise `MessageError` if any is undeclared."""
     if annotation in _by_type:
         return [_by_type[annotation]]
     members = _members(annotation)
@@ -101,14 +114,18 @@ def kinds_of(annotation: Any) -> list[Kind]:
 
 
 def declared(types: Iterable[Any] | None = None) -> list[Kind]:
-    """Return all types that were declared, or those given."""
+    """Return the message types for `types`, or all declared message types if `types` is `None`."""
     if types is None:
         return list(_by_name.values())
     return [kind for annotation in types for kind in kinds_of(annotation)]
 
 
 def read_reply(answer: Any, expected: Any) -> Any:
-    """Return the reply of an ask: a plain value, or a message as name and bytes."""
+    """Decode a reply, which is either a primitive value or a tuple of wire name and payload.
+
+    Raise `UnexpectedReply` if the reply cannot be decoded, or if `expected` is given and does not
+    match the reply's type.
+    """
     if type(answer) is not tuple:
         if expected is not None and not _is_plain(answer, expected):
             raise UnexpectedReply(f"the reply is {answer!r}, and no {_type_name(expected)}")
@@ -121,7 +138,7 @@ def read_reply(answer: Any, expected: Any) -> Any:
         ]
         if not matching:
             raise UnexpectedReply(f"the reply is `{wire_name}`, and no {_type_name(expected)}")
-        # The class that was asked for, if a cell of a notebook has declared it twice.
+        # A rerun notebook cell may have redeclared the class. Decode as the requested class.
         fmt = next(other for other in matching[0].formats if other.wire_name == wire_name)
     if fmt is None:
         raise UnexpectedReply(f"the reply is `{wire_name}`, which no class here is declared as")
@@ -132,7 +149,7 @@ def read_reply(answer: Any, expected: Any) -> Any:
 
 
 def _expected_kinds(expected: Any) -> list[Kind]:
-    # Beside them may stand `None`, numbers and text.
+    # Skip the primitive members of a union, such as `None`, numbers and `str`.
     return [_by_type[member] for member in (expected, *_members(expected)) if member in _by_type]
 
 
@@ -167,7 +184,7 @@ def _members(annotation: Any) -> tuple[Any, ...]:
 
 
 def _prepare_class(cls: Any, local_names: dict[str, Any]) -> Any:
-    """Make a dataclass of a plain class. Annotations that are texts may name what is local there."""
+    """Resolve string annotations using `local_names`, and convert a plain class to a dataclass."""
     if not isinstance(cls, type) or _is_pydantic(cls):
         return cls
     try:
@@ -217,7 +234,7 @@ def _pydantic_formats(name: str, cls: Any) -> tuple[Format, ...]:
     has_bytes = _has_binary(cls.__pydantic_core_schema__)
 
     def dump(model: Any) -> Any:
-        # What is written has to be what is read: by aliases, and without computed fields.
+        # The output must pass validation again, so use aliases and omit computed fields.
         fields = model.model_dump(
             mode="python" if has_bytes else "json", by_alias=True, round_trip=True
         )
@@ -240,14 +257,14 @@ def _pydantic_formats(name: str, cls: Any) -> tuple[Format, ...]:
 
 
 def _has_binary(schema: Any) -> bool:
-    """Return whether a schema of pydantic has bytes anywhere."""
+    """Return whether a pydantic core schema contains a `bytes` field at any depth."""
     if isinstance(schema, dict):
         return schema.get("type") == "bytes" or any(map(_has_binary, schema.values()))
     return isinstance(schema, (list, tuple)) and any(map(_has_binary, schema))
 
 
 def _validate(shape: Any, location: str, seen: tuple[Any, ...] = ()) -> bool:
-    """Refuse what has no counterpart in Rust; return whether there are bytes in it."""
+    """Return whether a type contains `bytes`; raise `MessageError` if Rust has no equivalent."""
     if isinstance(shape, shapes.BytesType):
         return True
     if isinstance(shape, _PLAIN) or any(shape is ancestor for ancestor in seen):

@@ -1,4 +1,8 @@
-"""The half in Rust. What takes a port begins something and returns a `Running`; with None it waits."""
+"""Type stubs for the Rust extension.
+
+An asynchronous operation takes a `port`. With a `Port`, the call starts the operation and returns a
+`Running` handle. With `None`, the call blocks and returns the result.
+"""
 
 from datetime import timedelta
 from typing import Any, TypeAlias, final

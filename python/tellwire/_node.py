@@ -1,4 +1,4 @@
-"""The node of a program."""
+"""The node: configuration, actor registration, startup and shutdown."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _logger = logging.getLogger("tellwire")
 
 
 class Tls(NamedTuple):
-    """The files of a node's certificate, its key, and the authorities that it trusts."""
+    """The paths of the PEM files for a node's certificate, private key and trusted authorities."""
 
     certificate: str | os.PathLike[str]
     key: str | os.PathLike[str]
@@ -35,7 +35,35 @@ class Tls(NamedTuple):
 
 
 class Node:
-    """A member of a tellwire cluster, or a client of one."""
+    """An endpoint that hosts actors and connects to peers, as a cluster member or as a client.
+
+    Creating a node does not start the node. Use `run` in a worker program, `async with` or `start`
+    on an existing event loop, and `with` or `start_blocking` without asyncio. An invalid
+    configuration raises `StartError` at startup. `address`, `cluster`, `resolve`, `group`, `entity`
+    and `dead_letters` raise `RuntimeError` unless the node is running.
+
+    Args:
+        system: The system name. Nodes communicate only with nodes of the same system.
+        listen: The endpoint to listen on, such as `tcp://127.0.0.1:2551`. The default is a free
+            loopback port, which is allowed only if all seeds are on this machine.
+        advertise: The endpoint that peers dial, if different from `listen`.
+        seeds: The addresses through which the node joins a cluster.
+        client: Whether the node only dials out and never joins a cluster.
+        roles: The node's role labels.
+        data_centre: The name of the node's data center.
+        app_version: The application version shown to other members.
+        secret: A shared secret that peers must know in order to connect.
+        allow_plaintext: Whether to allow unencrypted links to other machines.
+        preset: The timing preset: `local`, `lan` or `wan`.
+        settings: Individual settings by name, such as `{"outbox.max_bytes": "32MiB"}`.
+        env: A prefix for environment variables that override the arguments. With `SEARCH`, the node
+            reads `SEARCH_SEEDS`, `SEARCH_LISTEN` and so on.
+        tls: The files for the TLS transport.
+        admin: Whether to accept administrative requests from trusted peers.
+        page: The address at which to serve the dashboard, such as `127.0.0.1:8558`.
+        messages: The message classes that the node accepts. The default is all classes declared
+            before startup.
+    """
 
     def __init__(
         self,
@@ -100,10 +128,31 @@ class Node:
         concurrency: int = 1,
         capacity: int = 1024,
     ) -> Callable[[F], F]:
-        """Have a function handle the messages that its first parameter names.
+        """Return a decorator that registers a function as the actor at `path`.
 
-        `async def` runs on the event loop, `def` on threads of its own. With `batch`, it gets a list
-        of what waits, at most so many, and returns a list as long.
+        The annotation of the function's first parameter selects the accepted message types, and an
+        optional second parameter receives a `Context`. An `async def` handler runs on the event
+        loop, and a `def` handler runs on dedicated threads.
+
+        The return value is the reply. If the handler raises or returns an exception, the exception
+        is logged, the caller receives `ActorFailed`, and the actor continues. On a running node,
+        the new actor replaces any actor at the same path.
+
+        Args:
+            path: The actor's path on this node, such as `/user/embed`.
+            group: The name of a group for the actor to join.
+            batch: If set, the handler receives a list of at most `batch` queued messages, and
+                returns a list of replies of the same length.
+            gather: The time, in seconds, to wait for more messages if a batch is incomplete.
+            concurrency: The maximum number of concurrent handler calls.
+            capacity: The number of queued messages at which backpressure starts.
+
+        Raises:
+            TypeError: `path` is not a string.
+            MessageError: The handler's signature is invalid, or the node is running and does not
+                accept one of the handler's message types.
+            Error: The node has not started, and a handler with a different name is already
+                registered at `path`.
         """
         if not isinstance(path, str):
             raise TypeError('an actor needs a path: `@node.actor("/user/embed")`')
@@ -129,7 +178,17 @@ class Node:
         concurrency: int = 1,
         capacity: int = 1024,
     ) -> None:
-        """Do the same as a call, also for an object whose methods are marked with `tellwire.on`."""
+        """Register `handler` as the actor at `path`.
+
+        The handler may be a function, a callable object, or an object whose methods are marked with
+        `tellwire.on`. The options and the behavior are the same as for `actor`.
+
+        Raises:
+            MessageError: The handler is invalid, or the node is running and does not accept one of
+                the handler's message types.
+            Error: The node has not started, and a handler with a different name is already
+                registered at `path`.
+        """
         options = ActorOptions(path, group, batch, gather, concurrency, capacity)
         self._add(Actor(options, handler, _caller_locals()))
 
@@ -144,7 +203,7 @@ class Node:
                     f"{other.handler_name} is at {actor.path} already, and {actor.handler_name} cannot be"
                 )
         if self._native is not None:
-            # A cell of a notebook is run again.
+            # Replace the existing actor, so that a notebook cell can be rerun.
             for replaced in [other for other in self._actors if other.path == actor.path]:
                 replaced.stop()
             self._start_actor(actor, self._native)
@@ -167,13 +226,21 @@ class Node:
         self._actors = [other for other in self._actors if other is not actor]
         self._running.unregister(actor.path)
 
-    # Life
+    # Lifecycle
 
     def run(self, deadline: float = 20.0) -> None:
-        """Start, and go on until SIGTERM, ctrl-c or `stop()`; then finish the work and leave.
+        """Start the node on a new event loop, and block until SIGTERM, Ctrl-C or `stop`.
 
-        If work is left at the deadline, the program ends with the code 1, also if a handler does
-        not end. A second signal ends it at once.
+        The node then shuts down as described in `shutdown`, within `deadline` seconds. If a handler
+        blocks the shutdown after a signal, the process exits with code 1 shortly after the
+        deadline. Signals are handled only if `run` is called on the main thread.
+
+        Raises:
+            StartError: The node could not start.
+            SystemExit: Work was still unfinished at the deadline. The exit code is 1.
+            KeyboardInterrupt: A second signal arrived, which forces an immediate shutdown.
+            RuntimeError: An event loop is already running on this thread.
+            ValueError: `deadline` is not between zero and a year.
         """
         if _has_loop():
             text = "an event loop runs here already: call `await node.start()` instead"
@@ -188,12 +255,15 @@ class Node:
             raise SystemExit(1)
 
     def stop(self) -> None:
-        """Have `run` end, from whatever thread."""
+        """Make `run` shut the node down and return. This method may be called from any thread.
+
+        The call does not wait for the shutdown, and has no effect unless `run` is active.
+        """
         if self._notify_stop is not None:
             self._notify_stop()
 
     def _request_shutdown(self) -> None:
-        """Do what a signal does, also if `run` is yet to be called."""
+        """Request a shutdown as a signal does. The request also applies to a later `run` call."""
         self._is_shutdown_requested = True
         if self._watchdog is not None:
             self._watchdog.arm()
@@ -212,14 +282,24 @@ class Node:
                 await self.shutdown(0.0 if signals.is_forced else deadline)
 
     def _shutdown_from_watchdog(self, deadline: float) -> None:
-        """Leave without the event loop, which a handler blocks."""
+        """Shut down without the event loop, if a blocked loop has not started the shutdown."""
         native = self._native
         if native is not None and not self._is_shutting_down:
             with self._draining(deadline):
                 wait_blocking(lambda port: native.shutdown(port, timedelta(seconds=deadline)))
 
     async def start(self) -> None:
-        """Start the node and its actors, on the event loop that runs here."""
+        """Start the node and the registered actors on the running event loop.
+
+        The method does not wait for the node to join a cluster; see `Cluster.when_up`. A node may
+        be started again after a shutdown.
+
+        Raises:
+            StartError: The configuration is invalid, or the node cannot listen.
+            MessageError: An actor handles a message type that the node does not accept.
+            Error: An actor could not be registered, or could not join a group.
+            RuntimeError: The node is already running.
+        """
         options = self._prepare()
         start_log(current())
         native = await wait(lambda port: _native.start(port, options))
@@ -238,7 +318,12 @@ class Node:
             self._join_group(actor)
 
     def start_blocking(self) -> None:
-        """Start a node without actors in a program that has no event loop."""
+        """Start a node without actors, in a program without an event loop.
+
+        Raises:
+            StartError: The configuration is invalid, or the node cannot listen.
+            RuntimeError: The node has actors, or is already running.
+        """
         if self._actors:
             text = "its actors need an event loop: call `run()`, or `await start()`"
             raise RuntimeError(text)
@@ -250,7 +335,12 @@ class Node:
         _started.add(self)
 
     async def shutdown(self, deadline: float = 20.0) -> None:
-        """Finish the work, answer who waits, and leave the cluster, within so many seconds."""
+        """Finish queued work, send pending replies and leave the cluster.
+
+        The shutdown is limited to `deadline` seconds, and actors get 70% of this time. Unfinished
+        asks then fail, unhandled tells become dead letters, and a warning is logged. The method
+        does nothing if the node is not running.
+        """
         if self._native is None:
             return
         native, limit = self._native, timedelta(seconds=deadline)
@@ -259,7 +349,7 @@ class Node:
         self._finish_shutdown(report)
 
     def shutdown_blocking(self, deadline: float = 20.0) -> None:
-        """Do the same without an event loop."""
+        """Shut the node down like `shutdown`, but block the calling thread."""
         if self._native is None:
             return
         native, limit = self._native, timedelta(seconds=deadline)
@@ -269,7 +359,7 @@ class Node:
 
     @contextmanager
     def _draining(self, deadline: float) -> Iterator[None]:
-        """Give up what actors have not handled in time, while their senders can still be told."""
+        """Abandon unfinished messages before the deadline, while senders can still be notified."""
         self._is_shutting_down = True
         timer = threading.Timer(deadline * _ACTOR_DEADLINE_FRACTION, self._abandon_actors)
         timer.daemon = True
@@ -284,7 +374,8 @@ class Node:
         native = self._native
         for actor in self._actors:
             if native is not None:
-                # That tells the senders of what waits in front of its mailbox.
+                # Unregistering notifies the senders of messages that are waiting for mailbox
+                # capacity.
                 with suppress(Error):
                     native.unregister(actor.path)
             self._has_unfinished_work |= actor.abandon()
@@ -319,7 +410,7 @@ class Node:
         self.shutdown_blocking()
 
     def _prepare(self) -> dict[str, Any]:
-        """Return what Rust needs to start the node."""
+        """Reset the shutdown state, and return the options for `_native.start`."""
         if self._native is not None:
             raise RuntimeError("the node runs already")
         self._is_shutting_down = self._has_unfinished_work = False
@@ -330,7 +421,7 @@ class Node:
         return {**self._options, "names": names, "listen": self._listen(), "tls": tls}
 
     def _listen(self) -> str | None:
-        """Return where to listen: on loopback, if neither the program nor a variable says so."""
+        """Return the listen endpoint: loopback, unless an argument or variable sets an endpoint."""
         options = self._options
         if options["client"] or options["listen"] or self._variable("LISTEN"):
             return options["listen"] or None
@@ -344,7 +435,7 @@ class Node:
         return "tls://127.0.0.1:0" if options["tls"] else "tcp://127.0.0.1:0"
 
     def _offset_ports(self, offset: int) -> None:
-        """Count up fixed ports, for one of several processes."""
+        """Add `offset` to each fixed port, so that sibling processes use different ports."""
         for name in ("listen", "advertise", "page"):
             variable = self._variable(name.upper())
             host, _, port = (variable or self._options[name] or "").rstrip("/").rpartition(":")
@@ -357,7 +448,7 @@ class Node:
         prefix = self._options["env"]
         return os.environ.get(f"{prefix}_{name}") if prefix else None
 
-    # What it reaches
+    # References and cluster state
 
     @property
     def _running(self) -> _native.Node:
@@ -367,37 +458,51 @@ class Node:
 
     @property
     def address(self) -> str:
-        """The address of the node, as `tcp://Search@127.0.0.1:2551`."""
+        """The node's address, such as `tcp://Search@127.0.0.1:2551`."""
         return self._running.address
 
     def resolve(self, path: str) -> Ref:
-        """Return the way to an actor, by its whole path or one on this node."""
+        """Return a reference to the actor at a full path, or at a path on this node.
+
+        The method does not check whether the actor exists.
+
+        Raises:
+            ResolveError: The path is invalid or cannot be resolved.
+        """
         return Ref(self, self._running.resolve(path))
 
     def group(self, name: str) -> Group:
-        """Return all actors of that name, wherever they are."""
+        """Return a handle to the named group, whose members may be on any node of the cluster.
+
+        Raises:
+            Error: This node is a client. Only cluster members can use groups.
+        """
         if self._options["client"]:
             text = "a client is no member, and knows no groups: ask an actor by its path"
             raise Error(text)
         return Group(self, self._running.group(name), name)
 
     def entity(self, kind: str, key: str) -> Entity:
-        """Return the way to an entity, on whatever node it runs."""
+        """Return a reference to the entity with the given kind and key.
+
+        Rust nodes host the entity. An unknown kind or an invalid key is reported when a message is
+        sent. A client must also call `Entity.via`.
+        """
         return Entity(self, self._running.entity(kind, key), kind, key)
 
     @property
     def cluster(self) -> Cluster:
-        """The cluster that the node is in."""
+        """This node's view of the cluster."""
         return Cluster(self._running)
 
     async def dead_letters(self) -> AsyncIterator[DeadLetter]:
-        """Yield the messages that are not delivered from now on."""
+        """Yield dead letters from the start of the iteration until the node stops."""
         letters = self._running.dead_letters()
         while (letter := await wait(letters.next)) is not None:
             yield DeadLetter(*letter)
 
     def _check_may_block(self) -> None:
-        """Refuse to block the event loop whose actors may have to answer."""
+        """Raise if called on the node's event loop, where blocking could deadlock local actors."""
         if self._thread == threading.get_ident() and _has_loop():
             raise RuntimeError("this would block the event loop of the node: use `await`")
 
@@ -415,7 +520,7 @@ def _has_loop() -> bool:
 
 
 def _caller_locals() -> dict[str, Any]:
-    """Return the names that the caller of the caller knows."""
+    """Return the local variables of the caller's caller, for resolving string annotations."""
     return sys._getframe(2).f_locals
 
 
@@ -433,7 +538,7 @@ def _format_setting(value: object) -> str:
 
 
 def forked() -> None:
-    """Have a child begin without its parent's nodes."""
+    """Mark the parent's nodes as not running, in a newly forked child process."""
     _native.forked()
     for node in list(_started):
         node._native = node._thread = None
@@ -442,5 +547,8 @@ def forked() -> None:
 
 _MAX_DEADLINE_SECONDS = 365 * 86_400
 _ACTOR_DEADLINE_FRACTION = 0.7
-"""The part of a deadline in which actors work: after 3/4 the node goes on without them."""
+"""The fraction of the shutdown deadline available to actors.
+
+The value must be below 3/4, the point at which the Rust node stops waiting for actors.
+"""
 _started: weakref.WeakSet[Node] = weakref.WeakSet()

@@ -1,4 +1,4 @@
-"""Waiting for what Rust does: with an event loop, or on a thread without one."""
+"""Completion ports: waiting for Rust operations, with or without an event loop."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ _logger = logging.getLogger("tellwire")
 
 
 class Port:
-    """The way from Rust to one event loop. It does not hold the loop, with which it ends."""
+    """The completion port through which Rust delivers results to an event loop.
+
+    The port keeps no reference to the loop, so the port is released when the loop is collected.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.native = _native.Port()
@@ -24,6 +27,7 @@ class Port:
         loop.add_reader(self.native.fileno(), self._dispatch)
 
     def _dispatch(self) -> None:
+        """Process pending notifications: complete futures, wake actors and flush the log."""
         for number, succeeded, value in self.native.take():
             future = self.waiting.pop(number, None)
             if future is None:
@@ -40,7 +44,7 @@ class Port:
 
 
 def current() -> Port:
-    """Return the port of the event loop that runs here."""
+    """Return the port of the running event loop."""
     return _port_of(asyncio.get_running_loop())
 
 
@@ -53,7 +57,7 @@ def _port_of(loop: asyncio.AbstractEventLoop) -> Port:
 
 
 async def wait(operation: Callable[..., Any], *arguments: object) -> Any:
-    """Begin something in Rust and wait for it; it is cancelled with the wait."""
+    """Start a Rust operation and await the result. Cancellation also cancels the operation."""
     loop = asyncio.get_running_loop()
     port = _port_of(loop)
     running: _native.Running = operation(port.native, *arguments)
@@ -69,7 +73,7 @@ async def wait(operation: Callable[..., Any], *arguments: object) -> Any:
 
 
 def wait_blocking(operation: Callable[..., Any], *arguments: object) -> Any:
-    """Do the same without an event loop."""
+    """Run a Rust operation, and block the calling thread until the result is available."""
     try:
         return operation(None, *arguments)
     finally:
@@ -77,13 +81,13 @@ def wait_blocking(operation: Callable[..., Any], *arguments: object) -> Any:
 
 
 def start_log(port: Port | None) -> None:
-    """Have what Rust logs reach the logger `tellwire`."""
+    """Start forwarding Rust log events to the `tellwire` logger."""
     level = min(_logger.getEffectiveLevel(), logging.INFO)
     _native.log_to(port.native if port else None, level)
 
 
 def flush_log() -> None:
-    """Log what Rust has logged."""
+    """Emit the buffered Rust log events through the `tellwire` logger."""
     events, dropped = _native.take_log()
     for level, module, text in events:
         _logger.log(level, "%s", text, extra={"rust_module": module})

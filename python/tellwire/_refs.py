@@ -1,4 +1,4 @@
-"""Ways to an actor, to an entity, and to all of a group."""
+"""References to actors, entities and groups."""
 
 from __future__ import annotations
 
@@ -16,26 +16,26 @@ if TYPE_CHECKING:
 
 R = TypeVar("R")
 _Operation = Callable[..., Any]
-"""What begins something for a port, given a wire name, bytes and what else it needs."""
+"""A native method that takes a port, a wire name, a payload and any further arguments."""
 
 
 class Terminated(NamedTuple):
-    """The end of an actor that was watched."""
+    """The notification that a watched actor has terminated."""
 
     path: str
     cause: str
-    """Such as `stopped`, `crashed` or `unreachable`."""
+    """The cause of the termination, such as `stopped`, `crashed` or `unreachable`."""
 
 
 class GroupChange(NamedTuple):
-    """Who has joined a group, or left it."""
+    """The notification that the actor at `path` has joined or left a group."""
 
     joined: bool
     path: str
 
 
 class _Target:
-    """What refs and groups share: the choice of a format, which is remembered."""
+    """The base class of references and groups, which selects and caches the message format."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -78,8 +78,9 @@ class _Target:
     def _next_format(
         self, kind: Kind, tried: tuple[int, ...], error: TellError | AskError
     ) -> tuple[int, ...]:
-        """Add another format to those tried, if that is what the peer wants; else return none."""
-        # Before there is a link, nobody knows what the peer takes; then it says so.
+        """Return `tried` plus the index of the next format to try, or `()` if no retry can help."""
+        # Until a link exists, the peer's formats are unknown, and an ask in the wrong format fails
+        # with `unknown_manifest`. Afterwards, the error lists the formats that the peer accepts.
         is_unknown = isinstance(error, AskError) and error.reason == "unknown_manifest"
         for index, fmt in enumerate(kind.formats):
             if index not in tried and (is_unknown or fmt.codec in error.formats):
@@ -89,20 +90,38 @@ class _Target:
 
 
 class _SingleTarget(_Target):
-    """A way to one actor."""
+    """The base class of references to a single actor or entity."""
 
     _actor: _native.Ref | _native.Entity
 
     def tell(self, message: object) -> None:
-        """Send a message, and never wait; `Full` if there is no room."""
+        """Queue a message without waiting.
+
+        Delivery is at most once. A message that is queued but cannot be delivered becomes a dead
+        letter.
+
+        Raises:
+            Full: The outgoing queue is full.
+            TellError: The message could not be queued for another reason, such as `NoHost`.
+            MessageError: `message` is not an instance of a declared message class.
+        """
         self._tell(self._actor.tell, message)
 
     async def send(self, message: object) -> None:
-        """Send a message, waiting for room."""
+        """Queue a message like `tell`, but wait for capacity instead of raising `Full`.
+
+        Raises:
+            TellError: The message could not be queued.
+            MessageError: `message` is not an instance of a declared message class.
+        """
         await self._call(self._actor.send, message)
 
     def send_blocking(self, message: object) -> None:
-        """Do the same without an event loop."""
+        """Queue a message like `send`, but block the calling thread.
+
+        In addition to the errors of `send`, the method raises `RuntimeError` if called on the
+        node's event loop.
+        """
         self._call_blocking(self._actor.send, message)
 
     @overload
@@ -110,7 +129,21 @@ class _SingleTarget(_Target):
     @overload
     async def ask(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any: ...
     async def ask(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any:
-        """Send a message and return its reply, which has to be a `reply` if one is given."""
+        """Send a message, and return the reply.
+
+        Args:
+            message: An instance of a declared message class.
+            reply: The expected reply type, or a union of types. By default, any declared message or
+                primitive value is accepted.
+            timeout: The time, in seconds, to wait for the reply.
+
+        Raises:
+            AskTimeout: No reply arrived in time.
+            ActorFailed: The actor reported a failure.
+            UnexpectedReply: The reply does not match `reply`, or cannot be decoded.
+            AskError: The ask failed for another reason; see `reason` and `may_have_run`.
+            MessageError: `message` is not an instance of a declared message class.
+        """
         answer = await self._call(self._actor.ask, message, timedelta(0, timeout))
         return read_reply(answer, reply)
 
@@ -119,17 +152,28 @@ class _SingleTarget(_Target):
     @overload
     def ask_blocking(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any: ...
     def ask_blocking(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any:
-        """Do the same without an event loop."""
+        """Send a message and return the reply like `ask`, but block the calling thread.
+
+        In addition to the errors of `ask`, the method raises `RuntimeError` if called on the node's
+        event loop.
+        """
         answer = self._call_blocking(self._actor.ask, message, timedelta(0, timeout))
         return read_reply(answer, reply)
 
     async def watch(self) -> Terminated:
-        """Wait for the end of the actor."""
+        """Wait until the actor terminates, and return the notification.
+
+        Raises:
+            Error: The watch could not be started, or this node stopped first.
+        """
         return Terminated(*await wait(self._actor.watch))
 
 
 class Ref(_SingleTarget):
-    """An actor by its path, on this node or another."""
+    """A reference to a local or remote actor, returned by `Node.resolve`.
+
+    References with the same path are equal, and `str(ref)` returns the path.
+    """
 
     def __init__(self, node: Node, native: _native.Ref) -> None:
         super().__init__(node)
@@ -137,7 +181,7 @@ class Ref(_SingleTarget):
 
     @property
     def path(self) -> str:
-        """The whole path."""
+        """The actor's full path, including the node's address."""
         return self._path
 
     def __str__(self) -> str:
@@ -154,7 +198,12 @@ class Ref(_SingleTarget):
 
 
 class Entity(_SingleTarget):
-    """An actor that Rust nodes run for each key, wherever it is at the moment."""
+    """A reference to an entity, returned by `Node.entity`.
+
+    An entity is an actor identified by a kind and a key, and started on demand on a Rust node.
+    Messages are routed to the entity's current host. Sending raises `NoHost` if no known member
+    hosts the kind, and `ResolveError` if the key is invalid.
+    """
 
     _actor: _native.Entity
 
@@ -163,13 +212,23 @@ class Entity(_SingleTarget):
         self._actor, self.kind, self.key = native, kind, key
 
     def via(self, host: str) -> Entity:
-        """Return the way through a node that runs the kind: clients need it."""
-        # That says what is wrong with the address.
+        """Return a reference that routes messages through `host`, a node that hosts the kind.
+
+        Clients need this method, because a client does not know where entities run.
+
+        Raises:
+            ResolveError: `host` is not a valid node address.
+        """
+        # Resolve a path on the host first, to get a descriptive error for an invalid address.
         self._node.resolve(f"{host.rstrip('/')}/entity")
         return Entity(self._node, self._actor.via(host), self.kind, self.key)
 
     def repeat_lost_asks(self) -> Entity:
-        """Return the way whose asks go to the next home if the entity is lost before it replies."""
+        """Return a reference that retries an ask if the entity is lost before replying.
+
+        The retry goes to the entity's next host. Use this option only for idempotent messages,
+        because the entity may already have processed the first attempt.
+        """
         return Entity(self._node, self._actor.repeat_lost_asks(), self.kind, self.key)
 
     def __repr__(self) -> str:
@@ -177,58 +236,101 @@ class Entity(_SingleTarget):
 
 
 class Group(_Target):
-    """All actors under one name, on whatever node."""
+    """A handle to a named set of actors on any nodes of the cluster, returned by `Node.group`.
+
+    The sending methods raise `MessageError` if the message is not an instance of a declared message
+    class.
+    """
 
     def __init__(self, node: Node, native: _native.Group, name: str) -> None:
         super().__init__(node)
         self._native, self.name = native, name
 
     def role(self, role: str) -> Group:
-        """Return the group of those on nodes with a role."""
+        """Return a handle restricted to the members on nodes with the given role."""
         return Group(self._node, self._native.role(role), self.name)
 
     def repeat_lost_asks(self) -> Group:
-        """Return the group whose asks go to another member if the first one goes before it replies."""
+        """Return a handle that retries an ask at another member if a member is lost.
+
+        Use this option only for idempotent messages, because the lost member may already have
+        processed the message.
+        """
         return Group(self._node, self._native.repeat_lost_asks(), self.name)
 
     def join(self, path: str) -> None:
-        """Add an actor of this node."""
+        """Add the local actor at `path` to the group.
+
+        Raises:
+            Error: The actor cannot join, for example because no actor is registered at `path`.
+        """
         self._native.join(path)
 
     def leave(self, path: str) -> bool:
-        """Remove an actor of this node, which goes on; return whether it was there."""
+        """Remove the local actor at `path` from the group, without stopping the actor.
+
+        Return whether the actor was a member.
+
+        Raises:
+            ResolveError: `path` is invalid.
+        """
         return self._native.leave(path)
 
     def members(self) -> list[str]:
-        """Return the paths of those who are there, as far as this node knows."""
+        """Return the paths of the members currently known to this node."""
         return self._native.members()
 
     async def when_members(self, count: int) -> list[str]:
-        """Wait until there are so many members, and return them."""
+        """Wait until the group has at least `count` members, and return their paths.
+
+        The method has no timeout.
+
+        Raises:
+            Error: This node stopped first.
+        """
         members: list[str] = await wait(lambda port: self._native.when_members(port, count))
         return members
 
     async def changes(self) -> AsyncIterator[GroupChange]:
-        """Yield who comes and goes, and first who is there."""
+        """Yield a join for each current member, then each later change until the node stops."""
         changes = self._native.changes()
         while (change := await wait(changes.next)) is not None:
             yield GroupChange(*change)
 
     def member_for(self, key: str) -> Ref | None:
-        """Return the member that a key belongs to: the same one as long as it is there."""
+        """Return the member that owns `key`, or `None` if the group is empty.
+
+        A key maps to the same member as long as the group's membership is unchanged.
+        """
         native = self._native.member_for(key)
         return Ref(self._node, native) if native else None
 
     def tell_any(self, message: object) -> None:
-        """Tell one member, and never wait."""
+        """Queue a message for a single member, without waiting.
+
+        Raises:
+            EmptyGroup: The group has no members.
+            Full: The outgoing queue is full.
+            TellError: The message could not be queued for another reason.
+        """
         self._tell(self._native.tell, message)
 
     def tell_all(self, message: object) -> int:
-        """Tell all members, and return how many there are."""
+        """Queue a message for every member without waiting, and return the number of members.
+
+        Raises:
+            TellError: The message could not be queued for some members. The other members still
+                receive the message.
+        """
         return self._tell(self._native.tell_all, message)
 
     async def send_any(self, message: object) -> None:
-        """Tell one member, waiting for room with any of them."""
+        """Queue a message like `tell_any`, but wait until a member has capacity.
+
+        Raises:
+            EmptyGroup: The group has no members.
+            TellError: The message could not be queued for another reason.
+        """
         await self._call(self._native.send, message)
 
     @overload
@@ -236,7 +338,15 @@ class Group(_Target):
     @overload
     async def ask_any(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any: ...
     async def ask_any(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any:
-        """Ask one member; another one, if the first has surely not begun."""
+        """Send a message to a single member, and return the reply.
+
+        If the member has definitely not started to process the message, the ask is retried at
+        another member. The arguments are the same as for `Ref.ask`.
+
+        Raises:
+            EmptyGroup: The group has no members.
+            AskError: The ask failed, as described in `Ref.ask`.
+        """
         answer = await self._call(self._native.ask, message, timedelta(0, timeout))
         return read_reply(answer, reply)
 
@@ -247,7 +357,11 @@ class Group(_Target):
         self, message: object, reply: Any = None, *, timeout: float = 5.0
     ) -> Any: ...
     def ask_any_blocking(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any:
-        """Do the same without an event loop."""
+        """Ask a single member like `ask_any`, but block the calling thread.
+
+        In addition to the errors of `ask_any`, the method raises `RuntimeError` if called on the
+        node's event loop.
+        """
         answer = self._call_blocking(self._native.ask, message, timedelta(0, timeout))
         return read_reply(answer, reply)
 

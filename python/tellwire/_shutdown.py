@@ -1,4 +1,4 @@
-"""The end of a program that runs a node: signals, and a deadline that holds whatever actors do."""
+"""Graceful shutdown: signal handling, and a watchdog that enforces the shutdown deadline."""
 
 from __future__ import annotations
 
@@ -16,9 +16,11 @@ _logger = logging.getLogger("tellwire")
 
 
 class Signals:
-    """SIGTERM and ctrl-c, while a node runs on the main thread.
+    """A context manager that handles SIGTERM and SIGINT while a node runs on the main thread.
 
-    By `signal.signal`, since the event loop would not hear them while a coroutine computes.
+    The first signal calls `on_signal`, and a second signal raises `KeyboardInterrupt`. The handlers
+    are installed with `signal.signal`, because the event loop's own signal handlers cannot run
+    while a coroutine is computing.
     """
 
     def __init__(self, on_signal: Callable[[], None]) -> None:
@@ -44,7 +46,7 @@ class Signals:
 
     def _handle(self, signum: int, frame: FrameType | None) -> None:
         if os.getpid() != self._pid:
-            # A child has no node to end, and ends as any program does.
+            # A forked child has no node to shut down, so apply the default behavior of the signal.
             if signum == signal.SIGINT:
                 raise KeyboardInterrupt
             signal.signal(signum, signal.SIG_DFL)
@@ -58,11 +60,16 @@ class Signals:
 
 
 class Watchdog:
-    """Ends the process if it has been told to end, and a handler keeps it from that."""
+    """A context manager that exits the process if a handler blocks a requested shutdown.
+
+    If the shutdown is still incomplete after a grace period, the watchdog calls `leave` on another
+    thread. After the deadline and a second grace period, the process exits with code 1.
+    """
 
     def __init__(self, deadline: float, leave: Callable[[], None]) -> None:
         self._deadline, self._leave = deadline, leave
-        # Of all that wakes a thread, only this may be used by the handler of a signal.
+        # `SimpleQueue.put` is reentrant. The other ways to wake a thread are unsafe in a signal
+        # handler.
         self._armed: queue.SimpleQueue[None] = queue.SimpleQueue()
         self._finished = threading.Event()
 
@@ -75,7 +82,7 @@ class Watchdog:
         self.arm()
 
     def arm(self) -> None:
-        """Have the deadline count from now."""
+        """Start the countdown to the deadline. This method is safe to call from a signal handler."""
         self._armed.put(None)
 
     def _watch(self) -> None:
@@ -85,7 +92,7 @@ class Watchdog:
         threading.Thread(target=self._leave, daemon=True).start()
         if self._finished.wait(self._deadline + _GRACE_PERIOD):
             return
-        # Nobody may read the log any more.
+        # Log on a separate thread, because the write blocks if the log output is no longer read.
         text = "the deadline is over, and a handler does not end: so the process does"
         logging_thread = threading.Thread(target=_logger.error, args=(text,), daemon=True)
         logging_thread.start()
@@ -94,6 +101,9 @@ class Watchdog:
 
 
 DUPLICATE_SIGNAL_WINDOW = 0.1
-"""Seconds within which two signals are one: the command `timeout` tells a program and its group."""
+"""The time, in seconds, within which a repeated signal counts as a duplicate.
+
+The `timeout` command signals both the program and the program's process group.
+"""
 _GRACE_PERIOD = 1.0
-"""Seconds that the event loop has to begin with the end, and the program behind the deadline."""
+"""Seconds allowed for the event loop to start the shutdown, and for exiting after the deadline."""

@@ -1,4 +1,4 @@
-"""Nodes for tests, in one process and without a network."""
+"""Test support: clusters that run in a single process, without a network."""
 
 from __future__ import annotations
 
@@ -12,9 +12,19 @@ from tellwire._node import Node
 
 @contextlib.asynccontextmanager
 async def cluster(count: int, system: str = "Test", **options: Any) -> AsyncIterator[list[Node]]:
-    """Give so many nodes that are one cluster: `async with cluster(2) as (a, b)`.
+    """Start a cluster of `count` nodes, and shut the nodes down on exit.
 
-    They accept the messages that are declared by then. Actors are added with `spawn` and `actor`.
+    Use as `async with cluster(2) as (a, b)`. The nodes accept the message types declared before the
+    context is entered. Add actors with `Node.spawn` or `Node.actor`.
+
+    Args:
+        count: The number of nodes.
+        system: The system name.
+        **options: Further arguments for each `Node`, except `listen` and `seeds`. The default
+            `preset` is `local`.
+
+    Raises:
+        StartError: A node could not start.
     """
     network = _native.Network()
     async with contextlib.AsyncExitStack() as stack:

@@ -1,11 +1,12 @@
-"""Measures what docs/reference/performance.md says of Python.
+"""Measures the Python results in docs/reference/performance.md.
 
     maturin develop --release && cargo build --release -p peer
     maturin develop --release -m tests/bridged/Cargo.toml
     python tests/benchmark.py [ROUNDS]
 
-Each round measures all in turns, so that all meet the same noise; the medians are printed. nats-py takes part if it and
-`nats-server` are there. Only ratios count on a busy machine.
+Each round runs every benchmark in turn, so that background load affects all benchmarks equally. The
+script prints the medians. The nats-py benchmarks require nats-py, and are skipped unless
+`nats-server` is installed. On a busy machine, only the ratios are meaningful.
 """
 
 from __future__ import annotations
@@ -34,12 +35,12 @@ TEXT = Text("x" * 93)
 PAYLOAD = msgspec.msgpack.encode(TEXT)
 decode = msgspec.msgpack.Decoder(Vector).decode
 ASK = 1 << 31
-"""As in `programs/baselines.py`."""
+"""The flag in the frame length that requests a reply, as in `programs/baselines.py`."""
 
 
 @contextlib.contextmanager
 def running(program: Program) -> Iterator[str]:
-    """Give the first line of a program, which ends afterwards."""
+    """Provide a program's first output line, and kill the program on exit."""
     try:
         yield program.line()
     finally:
@@ -66,7 +67,7 @@ async def timed(ask: Callable[[], Awaitable[object]], count: int, concurrency: i
 
 
 def tells(program: str, path: str = "/user/one", count: int = 200_000) -> float:
-    """Rust tells a coroutine."""
+    """Return the rate of tells from Rust to a Python coroutine."""
     with running(worker(*program.split())) as address:
         client = peer("tell", address + path, str(count), "93")
         rate = client.line("tells/s", 300).split()[0]
@@ -83,7 +84,7 @@ def asks_from_rust(program: str, concurrency: int, count: int) -> float:
 
 
 def asks(server: Program, path: str, concurrency: int, count: int) -> float:
-    """Python asks."""
+    """Return the rate of asks from Python to `server`."""
 
     async def run(address: str) -> float:
         async with tellwire.Node("Search", client=True) as node:
@@ -95,7 +96,7 @@ def asks(server: Program, path: str, concurrency: int, count: int) -> float:
 
 
 def wakeups_per_ask(concurrency: int, count: int) -> float:
-    """Return how often the event loop is woken for an ask."""
+    """Return the average number of event loop wake-ups per ask."""
     woken, dispatch = 0, _port.Port._dispatch
 
     def counted(port: _port.Port) -> None:
@@ -141,7 +142,7 @@ def tells_over_streams(count: int = 200_000) -> float:
 
 
 def asks_over_streams(concurrency: int, count: int) -> float:
-    """Ask with a link for each ask at once."""
+    """Return the rate of asks over asyncio streams, with a connection per concurrent ask."""
 
     async def run(port: str) -> float:
         links = [await asyncio.open_connection("127.0.0.1", int(port)) for _ in range(concurrency)]

@@ -1,4 +1,4 @@
-"""What the tests share: programs of both languages, which end with the test."""
+"""Shared fixtures: Python and Rust subprocesses that are killed when the test ends."""
 
 from __future__ import annotations
 
@@ -17,14 +17,15 @@ import pytest
 HERE = Path(__file__).parent
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", HERE.parent.parent / "target" / "python"))
 TIMEOUT = 60.0
-"""Seconds after which something will never happen."""
+"""The time, in seconds, after which a test stops waiting and fails."""
 
-# A script that starts the tests with `&` has them ignore ctrl-c, and programs would inherit that.
+# If a script starts the tests with `&`, SIGINT is ignored, and subprocesses would inherit the
+# setting. Restore the default handler.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 class Program:
-    """A process whose lines can be waited for."""
+    """A subprocess whose output can be read line by line, with a timeout."""
 
     def __init__(self, *command: str | Path, **env: str) -> None:
         self.process = subprocess.Popen(
@@ -33,9 +34,9 @@ class Program:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
-            # As a shell does it, so that a test can press ctrl-c.
+            # Create a process group as a shell does, so that a test can simulate Ctrl-C.
             start_new_session=True,
-            # Where no folder is called `tellwire`: the installed package is tested.
+            # This directory has no `tellwire` folder, so the installed package is imported.
             cwd=HERE,
             env={**os.environ, "PYTHONUNBUFFERED": "1", "PYTHONPATH": str(HERE), **env},
         )
@@ -50,7 +51,7 @@ class Program:
         self._lines.put(None)
 
     def line(self, text: str = "", timeout: float = TIMEOUT) -> str:
-        """Return the next line that has this text."""
+        """Return the next output line that contains `text`, and fail if no such line arrives."""
         deadline = time.monotonic() + timeout
         while True:
             try:
@@ -63,20 +64,20 @@ class Program:
                 return line
 
     def wait(self, timeout: float = TIMEOUT) -> int:
-        """Wait for the end, and return the code."""
+        """Wait for the process to exit, collect the remaining output, and return the exit code."""
         code = self.process.wait(timeout)
         while (line := self._lines.get(timeout=TIMEOUT)) is not None:
             self.seen.append(line)
         return code
 
     def kill(self) -> None:
-        """End it without a word."""
+        """Kill the process with SIGKILL."""
         self.process.kill()
         self.process.wait()
 
 
 class Programs:
-    """Starts programs."""
+    """Starts subprocesses, and tracks them for cleanup."""
 
     def __init__(self) -> None:
         self.all: list[Program] = []
@@ -86,11 +87,11 @@ class Programs:
         return self.run(TARGET / "debug" / "peer", *arguments, **env)
 
     def python(self, name: str, *arguments: str, **env: str) -> Program:
-        """Start a program of `tests/programs`."""
+        """Start a script from `tests/programs`."""
         return self.file(HERE / "programs" / name, *arguments, **env)
 
     def file(self, path: Path, *arguments: str, **env: str) -> Program:
-        """Start a program in Python."""
+        """Start the Python script at `path`."""
         return self.run(sys.executable, path, *arguments, **env)
 
     def tellwire(self, *arguments: str, **env: str) -> Program:
@@ -98,7 +99,7 @@ class Programs:
         return self.run(sys.executable, "-m", "tellwire", *arguments, **env)
 
     def run(self, *command: str | Path, **env: str) -> Program:
-        """Start any program."""
+        """Start an arbitrary command."""
         program = Program(*command, **env)
         self.all.append(program)
         return program
@@ -106,7 +107,7 @@ class Programs:
 
 @pytest.fixture
 def programs() -> Iterator[Programs]:
-    """Give programs that end with the test."""
+    """Provide a `Programs` whose subprocesses are killed after the test."""
     programs = Programs()
     yield programs
     for program in programs.all:
@@ -115,7 +116,7 @@ def programs() -> Iterator[Programs]:
 
 @pytest.fixture(scope="module")
 def rust() -> Iterator[str]:
-    """Give the address of a Rust node that all tests of a file ask."""
+    """Provide the address of a Rust node shared by all tests in a module."""
     program = Program(TARGET / "debug" / "peer", "serve")
     yield program.line("tcp://")
     program.kill()

@@ -1,4 +1,4 @@
-"""Actors in Python: what they get, what they answer, and how they fail."""
+"""Python actors: message dispatch, replies and failures."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tellwire import testing
 
 
 def run(test: Any) -> None:
-    """Run a test with two nodes, within a minute."""
+    """Run a test on a cluster of two nodes, with a timeout of 60 s."""
 
     async def main() -> None:
         async with testing.cluster(2) as (a, b):
@@ -170,7 +170,7 @@ def test_a_reply_may_be_taken_for_later_and_an_actor_may_stop() -> None:
 
         @a.actor("/user/once")
         async def once(text: Text, cx: tellwire.Context) -> None:
-            # What has come by now is not handled.
+            # Let the second message arrive, so that stopping turns the message into a dead letter.
             while not waiting.done():
                 await asyncio.sleep(0)
             cx.stop()
@@ -228,7 +228,7 @@ def test_an_ask_that_nobody_waits_for_any_more_is_not_handled() -> None:
             await asyncio.sleep(0.001)
         with pytest.raises(tellwire.AskTimeout):
             await ref.ask(Text("late"), timeout=0.05)
-        # Its own time has to be over at the actor too.
+        # Wait until the ask has also expired on the actor's node.
         await asyncio.sleep(0.2)
         release.set()
         await first
@@ -357,7 +357,7 @@ def test_what_can_be_no_handler_is_refused_at_once() -> None:
 def test_an_actor_goes_on_after_an_exception_whose_words_cannot_be_sent(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    # Nor could pytest send them in its report.
+    # Suppress the log, because pytest could not serialize these messages in a report either.
     caplog.set_level("CRITICAL", "tellwire")
 
     class Unprintable(Exception):

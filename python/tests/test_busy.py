@@ -1,4 +1,4 @@
-"""A Python program that computes still answers its peers."""
+"""A node keeps responding to peers while Python holds the GIL."""
 
 from conftest import Programs
 

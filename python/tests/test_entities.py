@@ -1,4 +1,4 @@
-"""Python tells and asks entities, which Rust nodes run."""
+"""Tells and asks from Python to entities hosted by Rust nodes."""
 
 import asyncio
 
@@ -18,12 +18,12 @@ def test_members_and_clients_reach_an_entity_wherever_it_is(programs: Programs) 
             await node.cluster.when_up()
             for number in range(8):
                 letters = node.entity("letters", f"key {number}")
-                # Waits until this node knows who runs them.
+                # `send` waits until this node knows the hosts of the kind.
                 await letters.send(Text("tea"))
                 letters.tell(Text("time"))
                 assert await letters.ask(Text("x"), int, timeout=20) == 8
             cause = "unknown"
-            # So it is if the entity has ended before the watch has come to it.
+            # Retry on `unknown`, which means that the entity stopped before the watch arrived.
             while cause == "unknown":
                 ended = asyncio.ensure_future(letters.watch())
                 await letters.ask(Text("x"), int, timeout=20)

@@ -1,4 +1,4 @@
-"""The example with a real model serves the one in Rust."""
+"""Runs the Rust example against the Python example, with a real model."""
 
 import signal
 from pathlib import Path

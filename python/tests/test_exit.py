@@ -1,4 +1,4 @@
-"""Programs that end while much is under way end well."""
+"""Programs exit cleanly while messages are in flight."""
 
 import os
 from concurrent.futures import ThreadPoolExecutor
@@ -16,7 +16,7 @@ def test_a_program_ends_with_zero_whatever_is_under_way(
     def run_program(_: int) -> tuple[int, list[str]]:
         program: Program = programs.python("exiting.py", mode, f"{rust}/user/echo")
         code = program.wait()
-        # Asks may be lost with their program, and the log may say so.
+        # Pending asks may be lost at exit, so ignore log lines about dead letters.
         return code, [line for line in program.seen if not line.startswith("dead letter")]
 
     with ThreadPoolExecutor(3) as pool:

@@ -1,4 +1,4 @@
-"""A process that has a node forks."""
+"""Forking a process that has a running node."""
 
 import multiprocessing
 import os
@@ -17,7 +17,7 @@ FORKED = "the process was forked after its node began: start nodes in the child"
 
 
 def child(queue: Any, ref: tellwire.Ref) -> None:
-    """Use the node of the parent, and then an own one."""
+    """Try to use the parent's node, then use a new node."""
     for send in (ref.tell, ref.ask_blocking):
         try:
             send(Text("x"))
@@ -50,7 +50,7 @@ def test_children_end_whatever_the_parent_does(programs: Programs, rust: str, mo
 
 
 def sleep(queue: Any, node: tellwire.Node) -> None:
-    """Start the node of the parent anew, and wait for a signal."""
+    """Restart the inherited node in the child, and wait for a signal."""
     node.start_blocking()
     queue.put(node.address)
     time.sleep(TIMEOUT)

@@ -1,4 +1,4 @@
-"""Rust and Python are in one cluster, and find each other through groups."""
+"""Rust and Python members of the same cluster find each other through groups."""
 
 import asyncio
 import signal

@@ -1,4 +1,4 @@
-"""An actor in Python follows a journal of a Rust node."""
+"""A Python actor follows a Rust node's journal."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Processes that are killed, and what becomes of the others."""
+"""The effect of a killed process on the remaining processes."""
 
 import os
 import signal
@@ -30,5 +30,5 @@ def test_all_processes_end_if_one_is_killed(programs: Programs) -> None:
 def test_all_processes_end_if_their_parent_is_killed(programs: Programs) -> None:
     parent = three_processes(programs)
     parent.process.kill()
-    # Their lines end when the last of them has.
+    # The children share the output pipe, so `wait` returns only after the last child has exited.
     assert parent.wait() == -signal.SIGKILL

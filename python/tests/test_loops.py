@@ -1,4 +1,4 @@
-"""Event loops come and go."""
+"""Using a node from multiple and short-lived event loops."""
 
 import asyncio
 import gc

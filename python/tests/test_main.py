@@ -1,4 +1,4 @@
-"""The first program, the command line, starting, and errors."""
+"""The command line, node startup and exception classes."""
 
 import contextlib
 import pickle
@@ -15,9 +15,10 @@ from tellwire import _errors
 
 
 def free_ports(count: int) -> int:
-    """Return the first of so many ports in a row that are free.
+    """Return the first of `count` consecutive free ports.
 
-    They are below those that systems give out, or another program might get one meanwhile.
+    The ports are below the ephemeral range, so that the operating system does not assign them to
+    another program in the meantime.
     """
     for _ in range(100):
         port = random.randrange(20_000, 32_000)
@@ -30,7 +31,7 @@ def free_ports(count: int) -> int:
 
 
 def three_processes(programs: Programs) -> Program:
-    """Start the first program in three processes, and wait until all are at work."""
+    """Start `first.py` in three processes, and wait until all three have joined the group."""
     port = free_ports(3)
     parent = programs.tellwire(
         "run", "first:node", "--processes", "3", PYTHONPATH=str(HERE / "programs"),

@@ -1,4 +1,4 @@
-"""Messages of Python and Rust mean the same, and mismatches are explained."""
+"""Message compatibility between Python and Rust, and the errors for mismatches."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ def test_a_mismatch_is_explained_to_who_asks(
 def test_what_a_peer_does_not_take_is_refused_by_name(rust: str) -> None:
     async def run() -> None:
         async with tellwire.Node("Search", client=True) as node:
-            # The first message, before anybody knows what the peer takes, in a format that it lacks.
+            # The peer's formats are not yet known, so the first attempt uses an unsupported format.
             assert (
                 await node.resolve(f"{rust}/user/script").ask(Script("x"), str, timeout=20)
                 == "ran x"

@@ -1,4 +1,4 @@
-"""A notebook runs its cells on an event loop that runs already, and some of them again."""
+"""Notebook usage: cells run on an existing event loop, and may be rerun."""
 
 import ast
 import asyncio
@@ -31,7 +31,7 @@ async def cell(text: Text) -> Vector:
 
 
 class Notebook:
-    """Runs cells as IPython does: with `await` outside of functions, and with names that stay."""
+    """Runs cells as IPython does, with top-level `await` and a persistent namespace."""
 
     def __init__(self) -> None:
         self.module = types.ModuleType("notebook")

@@ -1,4 +1,4 @@
-"""Programs end in order when they are told to."""
+"""Graceful shutdown on SIGTERM and SIGINT."""
 
 import asyncio
 import os
@@ -31,7 +31,7 @@ def test_workers_that_are_told_to_end_lose_nothing(programs: Programs) -> None:
 
 def test_ctrl_c_ends_several_processes_in_order(programs: Programs) -> None:
     parent = three_processes(programs)
-    # A terminal tells all of them, and the command `timeout` its own child once more.
+    # A terminal signals the whole process group, and `timeout` also signals the direct child.
     parent.process.send_signal(signal.SIGINT)
     os.killpg(parent.process.pid, signal.SIGINT)
     assert (parent.wait(), parent.seen) == (0, [])
@@ -82,7 +82,7 @@ def test_a_stuck_handler_ends_with_the_deadline_and_senders_learn_what_is_left(
                 await node.resolve(path).send(Text("x"))
             if mode != "gathers":
                 await asyncio.to_thread(worker.line, "begun")
-            # That it is refused shows that all before it have arrived.
+            # Messages are ordered, so the rejection of this ask proves that all tells have arrived.
             with pytest.raises(tellwire.AskError, match="unknown path"):
                 await node.resolve(f"{path}-not").ask(Text("x"), timeout=60)
             worker.process.send_signal(signal.SIGTERM)

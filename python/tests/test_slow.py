@@ -1,4 +1,4 @@
-"""A slow actor holds its senders back."""
+"""A slow actor applies backpressure to senders."""
 
 from pathlib import Path
 
@@ -6,7 +6,7 @@ from conftest import Programs
 
 
 def peak_memory(pid: int) -> int:
-    """Return the most memory that a process has had, in MB."""
+    """Return the peak resident memory of a process, in MB."""
     lines = Path(f"/proc/{pid}/status").read_text().splitlines()
     return int(next(line for line in lines if line.startswith("VmHWM")).split()[1]) // 1000
 

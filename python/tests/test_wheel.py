@@ -1,4 +1,4 @@
-"""The wheel is all that a clean environment needs, with the oldest and the newest Python of the machine."""
+"""The wheel works in a clean environment, on the oldest and newest available Python."""
 
 import os
 import signal
@@ -14,7 +14,7 @@ VERSION_PROBE = "import ensurepip, sys, venv; print(sys.implementation.name, *sy
 
 
 def pythons() -> list[Path]:
-    """Return each CPython from 3.10 on that can make an environment, the oldest first."""
+    """Return the CPython 3.10+ interpreters that can create a virtual environment, oldest first."""
     found = {}
     for folder in os.environ["PATH"].split(os.pathsep):
         for python in Path(folder).glob("python3.[0-9][0-9]"):

@@ -2,15 +2,17 @@
 //! closes.
 //!
 //! ```text
-//! serve [SEED]                      actors that answer; prints the address
-//! host [SEED]                       entities that count letters; prints the address
-//! tell PATH COUNT SIZE [PACE]       sends texts, and prints how many a second
-//! ask PATH BODY [SEED]              asks once, and prints the reply or error; with a seed PATH is a group
-//! load PATH COUNT CONCURRENCY [SEED] asks often, and prints how many a second and how many failed
-//! watch SEED                        joins, and prints what happens to the members
-//! journal PATH COUNT                has an actor follow a journal, and says when all is handled
-//! wrong PATH                        sends what the actor cannot take, and prints the errors
+//! serve [SEED]                        Hosts actors that reply, and prints the address.
+//! host [SEED]                         Hosts entities that count letters, and prints the address.
+//! tell PATH COUNT SIZE [PACE]         Sends texts, and prints the rate.
+//! ask PATH BODY [SEED]                Asks once, and prints the reply or the error.
+//! load PATH COUNT CONCURRENCY [SEED]  Asks repeatedly, and prints the rate and the failures.
+//! watch SEED                          Joins the cluster, and prints membership events.
+//! journal PATH COUNT                  Delivers a journal to an actor, and reports completion.
+//! wrong PATH                          Sends incompatible messages, and prints the errors.
 //! ```
+//!
+//! If `ask` or `load` is given a seed, `PATH` is the name of a group.
 use std::collections::{BTreeMap, HashMap};
 use std::io::Read;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-"""asking.py PATH: asks an actor that never answers, until ctrl-c."""
+"""asking.py PATH: asks an actor that never replies, until interrupted by Ctrl-C."""
 
 import os
 import signal
@@ -13,12 +13,12 @@ import tellwire
 with tellwire.Node("Search", client=True) as node:
     ref = node.resolve(sys.argv[1])
     try:
-        # Ctrl-c may come before the ask: what that takes is measured below.
+        # The signal may arrive before the ask starts, so the latency is measured separately below.
         print("asking", flush=True)
         ref.ask_blocking(Text("x"), timeout=60)
     except KeyboardInterrupt:
         print("interrupted after ctrl-c: ok", flush=True)
-    # How long it takes, by the clock of this program alone.
+    # Measure the latency of the interrupt, using only this process's clock.
     signalled_at: list[float] = []
 
     def interrupt() -> None:

@@ -1,6 +1,7 @@
-"""baselines.py bridged|streams|nats [PORT]: what `quick.py` does, without tellwire or bound otherwise, for the figures.
+"""baselines.py bridged|streams|nats [PORT]: benchmark baselines equivalent to `quick.py`.
 
-Prints where it is reached.
+The servers use a different binding of tellwire, asyncio streams, or NATS. The program prints the
+server's address or port.
 """
 
 import asyncio
@@ -12,7 +13,7 @@ from shared import Text, Vector
 
 decode, encode = msgspec.msgpack.Decoder(Text).decode, msgspec.msgpack.Encoder().encode
 ASK = 1 << 31
-"""The bit of the size of a frame that says that a reply is wanted."""
+"""The flag in the frame length that requests a reply."""
 
 
 async def answer(text: Text) -> Vector:
@@ -25,7 +26,7 @@ async def bridged() -> str:
     async def handle(payload: bytes) -> bytes:
         return encode(await answer(decode(payload)))
 
-    # Kept, for a node ends with its last reference.
+    # Keep a global reference, because a node stops when the last reference is dropped.
     global node
     node = await bridged.start()
     node.actor("/user/one", handle)

@@ -1,4 +1,4 @@
-"""exiting.py HOW PATH: a program that ends without a word while much is under way."""
+"""exiting.py MODE PATH: exits without a shutdown while many messages are in flight."""
 
 import asyncio
 import sys

@@ -1,4 +1,4 @@
-"""The first program of the page, with a model that counts letters."""
+"""The worker from the Python guide, with a stand-in model that counts letters."""
 
 from shared import Text, Vector
 

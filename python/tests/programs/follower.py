@@ -1,4 +1,7 @@
-"""follower.py PORT FILE: writes down what a journal says; at first it fails with 3 to 5, and crashes with 9."""
+"""follower.py PORT FILE: appends the records of a journal to a file.
+
+On first delivery, records 3 to 5 fail in different ways, and record 9 kills the process.
+"""
 
 import asyncio
 import os
@@ -28,7 +31,7 @@ def follow(text: Text) -> object:
         raise ValueError("not yet")
     with file.open("a") as out:
         print(text.body, file=out)
-    # No reply, and nobody waits for one.
+    # A dict is not a valid reply, but a journal needs no reply and treats the return as success.
     return {"written": text.body}
 
 

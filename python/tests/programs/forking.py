@@ -1,6 +1,7 @@
-"""forking.py HOW PATH: forks while it tells and asks; then its node goes on.
+"""forking.py MODE PATH: forks during tells and asks, then checks that the node still works.
 
-With `return` the children end as programs do, and with `loop` they begin in a coroutine, and end at once.
+In the mode `return`, the children exit normally. In the mode `loop`, the children are forked inside
+a coroutine and exit immediately with `os._exit`.
 """
 
 import asyncio
@@ -17,7 +18,7 @@ mode, path = sys.argv[1:]
 
 
 def is_refused(ref: tellwire.Ref) -> bool:
-    """Return whether a child is told that the node is of no use to it."""
+    """Return whether using the parent's node in a child raises the expected error."""
     try:
         ref.tell(Text("x"))
     except RuntimeError as error:
@@ -36,7 +37,7 @@ def fork_and_return() -> None:
         ref = node.resolve(path)
 
         def ask() -> None:
-            # Until the node ends.
+            # The loop ends with an error when the node shuts down.
             with contextlib.suppress(tellwire.Error):
                 while True:
                     ref.ask_blocking(Text("x"), Vector, timeout=30)

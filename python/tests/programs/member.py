@@ -1,4 +1,7 @@
-"""member.py SEEDS...: a member whose workers take a moment. Prints its address, and how many texts it has handled."""
+"""member.py SEEDS...: a cluster member whose actor takes a millisecond per message.
+
+The program prints the node's address at startup, and the number of handled texts at exit.
+"""
 
 import asyncio
 import sys

@@ -1,4 +1,4 @@
-"""Actors that do nothing but answer, for the figures. Prints the address."""
+"""Actors that reply immediately, for the benchmarks. Prints the node's address."""
 
 import asyncio
 

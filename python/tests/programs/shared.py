@@ -1,4 +1,4 @@
-"""The messages of the test programs, as the Rust side has them."""
+"""The message types of the test programs, matching the declarations in the Rust peer."""
 
 import enum
 

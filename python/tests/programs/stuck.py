@@ -1,4 +1,4 @@
-"""stuck.py HOW: a node whose actor does not get on, with a deadline of 2 s. Prints its address."""
+"""stuck.py MODE: a node with a stuck actor and a 2 s shutdown deadline. Prints the address."""
 
 import asyncio
 import sys

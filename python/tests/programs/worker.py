@@ -1,4 +1,7 @@
-"""worker.py [SEED]: an actor in the group `embedders`, which does what a text says. Prints its address."""
+"""worker.py [SEED]: an actor in the group `embedders`. Prints the node's address.
+
+The text `busy` makes the actor hold the GIL for 8 s, and the text `slow` delays the reply.
+"""
 
 import asyncio
 import ctypes
@@ -14,7 +17,7 @@ node = tellwire.Node("Search", seeds=sys.argv[1:])
 @node.actor("/user/embed", group="embedders")
 async def embed(text: Text) -> Vector:
     if text.body == "busy":
-        # It keeps Python's lock, as a careless extension does.
+        # Sleep while holding the GIL, as a badly behaved extension would.
         ctypes.PyDLL(None).sleep(8)
     if text.body == "slow":
         await asyncio.sleep(0.5)
