@@ -22,10 +22,12 @@ def main() -> int:
     """Run the command given in `sys.argv`, and return the exit code."""
     parser = argparse.ArgumentParser(prog="python -m tellwire", description=__doc__)
     commands = parser.add_subparsers(dest="command", required=True)
-    run = commands.add_parser("run", help="run the node of a module, until SIGTERM or ctrl-c")
+    run = commands.add_parser("run", help="run a module's node until SIGTERM or Ctrl-C")
     run.add_argument("node", metavar="MODULE:NODE")
-    run.add_argument("--processes", type=int, default=1, help="one for each core that is to work")
-    messages = commands.add_parser("messages", help="print the messages that a module declares")
+    run.add_argument(
+        "--processes", type=int, default=1, help="number of processes, typically one per CPU core"
+    )
+    messages = commands.add_parser("messages", help="list the message types that a module declares")
     messages.add_argument("module", metavar="MODULE")
     options = parser.parse_args()
     sys.path.insert(0, "")
@@ -36,7 +38,7 @@ def main() -> int:
             print(kind.name, ",".join(fmt.codec for fmt in kind.formats), schema)
         return 0
     if options.processes < 1:
-        run.error("--processes takes 1 or more")
+        run.error("--processes must be at least 1")
     if options.processes > 1:
         return _run_all(options.node, options.processes)
     return _run_one(options.node)
@@ -50,7 +52,7 @@ def _import(name: str) -> ModuleType:
     except ModuleNotFoundError as error:
         if error.name is None or not f"{name}.".startswith(f"{error.name}."):
             raise
-        sys.exit(f"there is no module `{error.name}` in {Path.cwd()}, nor installed")
+        sys.exit(f"module `{error.name}` not found in {Path.cwd()} or in the installed packages")
 
 
 def _run_one(name: str) -> int:
@@ -58,7 +60,10 @@ def _run_one(name: str) -> int:
     module, _, attribute = name.partition(":")
     node = getattr(_import(module), attribute or "node", None)
     if not isinstance(node, Node):
-        print(f"{name} is no node: name one as in `embed:node`", file=sys.stderr)
+        print(
+            f"{name} is not a tellwire.Node; expected MODULE:NODE, such as `embed:node`",
+            file=sys.stderr,
+        )
         return 2
     index = os.environ.get(_INDEX_VARIABLE)
     if index is not None:
@@ -109,8 +114,8 @@ def _run_all(name: str, count: int) -> int:
         if exited and first_signal_at is None:
             handle_signal(signal.SIGTERM)
             pid, code = exited[0]
-            cause = f"by the signal {-code}" if code < 0 else f"with the code {code}"
-            print(f"the process {pid} has ended {cause}, and so all do", file=sys.stderr)
+            cause = f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
+            print(f"process {pid} {cause}; stopping all processes", file=sys.stderr)
         for process in processes:
             # Request the shutdown by closing the pipe instead of sending a signal. Ctrl-C and systemd
             # already signal the children, and a second signal would force an immediate exit.

@@ -140,7 +140,7 @@ class Actor:
         if self.is_async and not all(
             inspect.iscoroutinefunction(function) for function in functions
         ):
-            raise MessageError(f"{handler!r}: either all its methods are `async def`, or none is")
+            raise MessageError(f"{handler!r}: handlers must be all `def` or all `async def`")
         self._names: list[tuple[str, str]] = []
         self._handlers: list[_Handler] = []
         for function in functions:
@@ -369,7 +369,7 @@ class _Call:
 
     def fail(self, error: BaseException) -> None:
         """Log the handler's exception, and fail the ask."""
-        _logger.error("an actor has failed", exc_info=error)
+        _logger.error("actor handler failed", exc_info=error)
         self.letter.fail(_describe(error))
 
 
@@ -389,7 +389,7 @@ class _BatchCall(_Call):
             result = [result] * len(self._letters)
         results = [None] * len(self._letters) if result is None else list(result)
         if len(results) != len(self._letters):
-            text = f"{len(self._letters)} messages have {len(results)} results: return as many"
+            text = f"batch handler returned {len(results)} results; expected {len(self._letters)}"
             self.fail(ValueError(text))
             return
         for letter, outcome in zip(self._letters, results, strict=True):
@@ -399,12 +399,14 @@ class _BatchCall(_Call):
             try:
                 _reply(letter, outcome)
             except Exception as error:
-                _logger.error("an actor cannot send one reply of a batch", exc_info=error)
+                _logger.error("failed to send a reply from a batch handler", exc_info=error)
                 letter.fail(_describe(error))
 
     def fail(self, error: BaseException) -> None:
         """Log the handler's exception, and fail every ask in the batch."""
-        _logger.error("an actor has failed with %d messages", len(self._letters), exc_info=error)
+        _logger.error(
+            "actor handler failed on a batch of %d messages", len(self._letters), exc_info=error
+        )
         for letter in self._letters:
             letter.fail(_describe(error))
 
@@ -433,17 +435,19 @@ def _reply_non_message(letter: _native.Letter, value: object) -> None:
     checked first.
     """
     if isinstance(value, BaseException):
-        _logger.error("an actor has failed", exc_info=value)
+        _logger.error("actor handler failed", exc_info=value)
         letter.fail(_describe(value))
         return
     if isinstance(value, _LAZY_TYPES):
-        text = f"it has returned a {type(value).__name__}, which nobody runs: it needs `async def` "
-        text += "and `await`, also in a decorator, and no `yield`"
+        text = f"handler returned an object of type {type(value).__name__}, which is never run; "
+        text += "use `async def` and `await`, including in decorators, and do not use `yield`"
     elif letter.reply_plain(value):
         return
     else:
-        text = f"{type(value).__name__} is no reply: return a class that is a `@message`"
-    _logger.error("an actor cannot reply: %s", text)
+        text = (
+            f"invalid reply type {type(value).__name__}; return an instance of a `@message` class"
+        )
+    _logger.error("actor returned an invalid reply: %s", text)
     letter.fail(f"MessageError: {text}")
 
 
@@ -458,7 +462,7 @@ def _safe_str(value: object) -> str:
     try:
         return str(value).encode(errors="backslashreplace").decode()
     except Exception:
-        return "its words cannot be had"
+        return "<str() failed>"
 
 
 def _functions(handler: Any) -> list[Callable[..., Any]]:
@@ -466,14 +470,16 @@ def _functions(handler: Any) -> list[Callable[..., Any]]:
     if inspect.isroutine(handler) or inspect.isfunction(handler):
         return [handler]
     if isinstance(handler, type):
-        raise MessageError(f"{handler.__name__} is a class: give an object, `{handler.__name__}()`")
+        raise MessageError(
+            f"{handler.__name__} is a class; pass an instance, such as `{handler.__name__}()`"
+        )
     names = (name for name in dir(type(handler)) if not name.startswith("__"))
     methods = [getattr(handler, name) for name in names if _is_marked(getattr(type(handler), name))]
     if methods:
         return methods
     if callable(handler):
         return [handler.__call__]
-    raise MessageError(f"{handler!r} handles nothing: mark its methods with `@tellwire.on`")
+    raise MessageError(f"{handler!r} has no handlers; mark handler methods with `@tellwire.on`")
 
 
 def _is_marked(attribute: object) -> bool:
@@ -496,22 +502,27 @@ def _inspect_handler(
     parameters = [parameter.name for parameter in inspect.signature(function).parameters.values()]
     annotation = hints.get(parameters[0]) if parameters else None
     if annotation is None:
-        raise MessageError(f"{name} has to say what it takes: `def {name}(message: Text)`")
+        raise MessageError(
+            f"{name} must annotate the message parameter, as in `def {name}(message: Text)`"
+        )
     if is_batch:
         if typing.get_origin(annotation) is not list:
-            raise MessageError(f"{name} gets a list: `def {name}(messages: list[Text])`")
+            raise MessageError(
+                f"batch handler {name} must take a list, as in `def {name}(messages: list[Text])`"
+            )
         (annotation,) = typing.get_args(annotation)
     elif typing.get_origin(annotation) is list:
-        raise MessageError(f"{name} gets one message at a time, unless the actor has a `batch`")
+        raise MessageError(f"{name} takes a list, which requires the `batch` option")
     wants_context = len(parameters) > 1 and hints.get(parameters[1]) is Context
     # Check the outermost signature, because a decorator may supply the remaining arguments.
     outer_signature = inspect.signature(function, follow_wrapped=False)
     for extra in list(outer_signature.parameters.values())[1 + wants_context :]:
         if extra.default is extra.empty and extra.kind not in _VARIADIC:
-            text = f"{name} gets nothing for `{extra.name}`: only a `tellwire.Context` may follow"
+            text = f"{name} has an unexpected parameter `{extra.name}`; "
+            text += "only a `tellwire.Context` may follow the message"
             raise MessageError(text)
     if wants_context and is_batch:
-        raise MessageError(f"{name} gets a list, and no `Context`")
+        raise MessageError(f"batch handler {name} cannot take a `Context`")
     return kinds_of(annotation), wants_context
 
 

@@ -94,9 +94,11 @@ class NoHost(TellError, AskError):
 def make(name: str, text: str, reason: str, may_have_run: bool, formats: list[str]) -> Error:
     """Create the exception for a Rust error. The extension calls this function by name."""
     if name == "StartError":
-        text = _RUST_TLS_HINT.sub("say `tls=Tls(certificate, key, authorities)`", text)
-        text = text.replace("call `allow_plaintext`", "say `allow_plaintext=True`")
-        text = text.replace("call `advertise`", "say with `advertise` where to be reached")
+        text = _RUST_TLS_HINT.sub("pass `tls=Tls(certificate, key, authorities)`", text)
+        text = text.replace("call `allow_plaintext`", "pass `allow_plaintext=True`")
+        text = text.replace(
+            "call `advertise`", "set `advertise` to an endpoint that peers can reach"
+        )
     error = _CLASSES[name](text)
     if isinstance(error, AskError) and reason:
         error.reason, error.may_have_run = reason, may_have_run

@@ -67,7 +67,9 @@ def message(name: str, *, schema: int | None = None) -> Callable[[T], T]:
             unsupported type, or a plain class defines `__init__` but has no annotated fields.
     """
     if not isinstance(name, str):
-        raise MessageError('a message needs a name: `@tellwire.message("shop.v1.AddItem")`')
+        raise MessageError(
+            'a message requires a name, as in `@tellwire.message("shop.v1.AddItem")`'
+        )
     local_names = sys._getframe(1).f_locals
 
     def declare(cls: T) -> T:
@@ -75,7 +77,8 @@ def message(name: str, *, schema: int | None = None) -> Callable[[T], T]:
         kind = _kind(name, schema, prepared)
         existing = _by_name.get(name)
         if existing and _type_name(existing.type) != _type_name(prepared):
-            text = f"`{name}` is {_type_name(existing.type)} already, and cannot be {_type_name(prepared)} too"
+            text = f"`{name}` is already declared as {_type_name(existing.type)}; "
+            text += f"use another name for {_type_name(prepared)}"
             raise MessageError(text)
         _by_name[name] = kind
         for member in {prepared, *_members(prepared)}:
@@ -92,7 +95,7 @@ def kind_of(value: object) -> Kind:
     if kind is None:
         if isinstance(value, type):
             raise MessageError(
-                f"{_type_name(value)} is a class: send an object, `{_type_name(value)}(…)`"
+                f"{_type_name(value)} is a class; send an instance, such as `{_type_name(value)}(…)`"
             )
         raise MessageError(_describe_undeclared(type(value)))
     return kind
@@ -128,7 +131,9 @@ def read_reply(answer: Any, expected: Any) -> Any:
     """
     if type(answer) is not tuple:
         if expected is not None and not _is_plain(answer, expected):
-            raise UnexpectedReply(f"the reply is {answer!r}, and no {_type_name(expected)}")
+            raise UnexpectedReply(
+                f"expected a reply of type {_type_name(expected)}, got {answer!r}"
+            )
         return answer
     wire_name, payload = answer
     kind, fmt = _by_wire_name.get(wire_name, (None, None))
@@ -137,15 +142,17 @@ def read_reply(answer: Any, expected: Any) -> Any:
             other for other in _expected_kinds(expected) if kind and other.name == kind.name
         ]
         if not matching:
-            raise UnexpectedReply(f"the reply is `{wire_name}`, and no {_type_name(expected)}")
+            raise UnexpectedReply(
+                f"expected a reply of type {_type_name(expected)}, got `{wire_name}`"
+            )
         # A rerun notebook cell may have redeclared the class. Decode as the requested class.
         fmt = next(other for other in matching[0].formats if other.wire_name == wire_name)
     if fmt is None:
-        raise UnexpectedReply(f"the reply is `{wire_name}`, which no class here is declared as")
+        raise UnexpectedReply(f"no message class is declared for the reply `{wire_name}`")
     try:
         return fmt.decode(payload)
     except Exception as error:
-        raise UnexpectedReply(f"the reply `{wire_name}` cannot be read: {error}") from error
+        raise UnexpectedReply(f"failed to decode the reply `{wire_name}`: {error}") from error
 
 
 def _expected_kinds(expected: Any) -> list[Kind]:
@@ -164,11 +171,9 @@ def _is_plain(value: object, expected: Any) -> bool:
 
 def _describe_undeclared(annotation: Any) -> str:
     if getattr(annotation, "__module__", None) == "builtins":
-        return (
-            f"{_type_name(annotation)} is no message: put it into a field of a class, also in Rust"
-        )
-    text = f'{_type_name(annotation)} is no message: declare it with `@tellwire.message("name.v1.{_type_name(annotation)}")`'
-    return text if isinstance(annotation, type) else f"{annotation!r} names no message"
+        return f"{_type_name(annotation)} is not a message type; wrap the value in a message class, and in a struct in Rust"
+    text = f'{_type_name(annotation)} is not a message type; declare the class with `@tellwire.message("name.v1.{_type_name(annotation)}")`'
+    return text if isinstance(annotation, type) else f"{annotation!r} is not a message type"
 
 
 def _type_name(annotation: Any) -> str:
@@ -203,7 +208,7 @@ def _prepare_class(cls: Any, local_names: dict[str, Any]) -> Any:
     cls = dataclasses.dataclass(cls)
     if has_init and not dataclasses.fields(cls):
         raise MessageError(
-            f"{_type_name(cls)} has no fields: annotate them in the class, as `x: int`"
+            f"{_type_name(cls)} has no fields; annotate the fields in the class body, as in `x: int`"
         )
     return cls
 
@@ -289,7 +294,9 @@ def _validate(shape: Any, location: str, seen: tuple[Any, ...] = ()) -> bool:
         fields = [_validate(field.type, f"{location}.{field.name}", seen) for field in shape.fields]
         return any(fields)
     kind = type(shape).__name__.removesuffix("Type")
-    raise MessageError(f"{location} cannot travel as {kind}: use text, or a dataclass of what can")
+    raise MessageError(
+        f"{location} has the unsupported type {kind}; use `str` or a dataclass of supported types"
+    )
 
 
 def _cases(shape: shapes.EnumType) -> Iterable[enum.Enum]:

@@ -155,7 +155,7 @@ class Node:
                 registered at `path`.
         """
         if not isinstance(path, str):
-            raise TypeError('an actor needs a path: `@node.actor("/user/embed")`')
+            raise TypeError('an actor requires a path, as in `@node.actor("/user/embed")`')
         options, local_names = (
             ActorOptions(path, group, batch, gather, concurrency, capacity),
             _caller_locals(),
@@ -200,7 +200,8 @@ class Node:
                 and other.handler_name != actor.handler_name
             ):
                 raise Error(
-                    f"{other.handler_name} is at {actor.path} already, and {actor.handler_name} cannot be"
+                    f"cannot register {actor.handler_name}: "
+                    f"{actor.path} is already used by {other.handler_name}"
                 )
         if self._native is not None:
             # Replace the existing actor, so that a notebook cell can be rerun.
@@ -243,11 +244,11 @@ class Node:
             ValueError: `deadline` is not between zero and a year.
         """
         if _has_loop():
-            text = "an event loop runs here already: call `await node.start()` instead"
+            text = "an event loop is already running; call `await node.start()` instead"
             raise RuntimeError(text)
         if not 0 <= deadline <= _MAX_DEADLINE_SECONDS:
             raise ValueError(
-                f"the deadline is {deadline}, and may be 0 to {_MAX_DEADLINE_SECONDS} seconds"
+                f"invalid deadline {deadline}; expected 0 to {_MAX_DEADLINE_SECONDS} seconds"
             )
         with Watchdog(deadline, lambda: self._shutdown_from_watchdog(deadline)) as self._watchdog:
             asyncio.run(self._run(deadline))
@@ -325,7 +326,7 @@ class Node:
             RuntimeError: The node has actors, or is already running.
         """
         if self._actors:
-            text = "its actors need an event loop: call `run()`, or `await start()`"
+            text = "a node with actors requires an event loop; call `run()` or `await start()`"
             raise RuntimeError(text)
         options = self._prepare()
         start_log(None)
@@ -385,10 +386,10 @@ class Node:
         self._abandon_actors()
         self._has_unfinished_work |= bool(unhandled or unsent or not is_in_time)
         if unhandled or unsent:
-            text = "the node has ended with work left: %d messages not handled, %d not sent"
+            text = "node shut down with unfinished work: %d messages unhandled, %d unsent"
             _logger.warning(text, unhandled, unsent)
         elif self._has_unfinished_work:
-            text = "the node has ended with work left: actors or links were not done in time"
+            text = "node shut down with unfinished work: actors or links missed the deadline"
             _logger.warning(text)
         for actor in self._actors:
             actor.cancel()
@@ -412,7 +413,7 @@ class Node:
     def _prepare(self) -> dict[str, Any]:
         """Reset the shutdown state, and return the options for `_native.start`."""
         if self._native is not None:
-            raise RuntimeError("the node runs already")
+            raise RuntimeError("the node is already running")
         self._is_shutting_down = self._has_unfinished_work = False
         kinds = declared(self._messages)
         self._names = {kind.name for kind in kinds}
@@ -428,9 +429,7 @@ class Node:
         seeds = [*options["seeds"], *(self._variable("SEEDS") or "").replace(",", " ").split()]
         for seed in seeds:
             if not _is_local(seed):
-                text = (
-                    f"the seed {seed} is on another machine: say with `listen` where to be reached"
-                )
+                text = f"seed {seed} is on another machine; set `listen` to a reachable endpoint"
                 raise StartError(text)
         return "tls://127.0.0.1:0" if options["tls"] else "tcp://127.0.0.1:0"
 
@@ -453,7 +452,7 @@ class Node:
     @property
     def _running(self) -> _native.Node:
         if self._native is None:
-            raise RuntimeError("the node does not run: start it first")
+            raise RuntimeError("the node is not running; start the node first")
         return self._native
 
     @property
@@ -478,7 +477,7 @@ class Node:
             Error: This node is a client. Only cluster members can use groups.
         """
         if self._options["client"]:
-            text = "a client is no member, and knows no groups: ask an actor by its path"
+            text = "a client cannot use groups; resolve the actor by path instead"
             raise Error(text)
         return Group(self, self._running.group(name), name)
 
@@ -504,7 +503,9 @@ class Node:
     def _check_may_block(self) -> None:
         """Raise if called on the node's event loop, where blocking could deadlock local actors."""
         if self._thread == threading.get_ident() and _has_loop():
-            raise RuntimeError("this would block the event loop of the node: use `await`")
+            raise RuntimeError(
+                "this call would block the node's event loop; use the async method instead"
+            )
 
     def __repr__(self) -> str:
         return f"<Node {self._native.address if self._native else self._options['system']}>"

@@ -92,7 +92,7 @@ def flush_log() -> None:
     for level, module, text in events:
         _logger.log(level, "%s", text, extra={"rust_module": module})
     if dropped:
-        _logger.warning("%d events found no room, and are not logged", dropped)
+        _logger.warning("log buffer is full; dropped %d events", dropped)
 
 
 _ports: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, Port] = weakref.WeakKeyDictionary()

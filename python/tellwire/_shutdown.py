@@ -82,7 +82,7 @@ class Watchdog:
         self.arm()
 
     def arm(self) -> None:
-        """Start the countdown to the deadline. This method is safe to call from a signal handler."""
+        """Start the countdown to the deadline. Safe to call from a signal handler."""
         self._armed.put(None)
 
     def _watch(self) -> None:
@@ -93,7 +93,7 @@ class Watchdog:
         if self._finished.wait(self._deadline + _GRACE_PERIOD):
             return
         # Log on a separate thread, because the write blocks if the log output is no longer read.
-        text = "the deadline is over, and a handler does not end: so the process does"
+        text = "a handler is still running after the shutdown deadline; exiting the process"
         logging_thread = threading.Thread(target=_logger.error, args=(text,), daemon=True)
         logging_thread.start()
         logging_thread.join(_GRACE_PERIOD)

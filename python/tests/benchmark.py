@@ -207,37 +207,39 @@ def asks_over_nats(concurrency: int, count: int) -> float:
 QUICK, BRIDGED = "quick.py", "baselines.py bridged"
 BENCHMARKS: dict[str, Callable[[], float]] = {
     "tells/s into a coroutine: tellwire": lambda: tells(QUICK),
-    "tells/s into a coroutine, in lists: tellwire": lambda: tells(QUICK, "/user/list"),
+    "tells/s into a coroutine, batched: tellwire": lambda: tells(QUICK, "/user/list"),
     "tells/s into a coroutine: pyo3-async-runtimes": lambda: tells(BRIDGED, count=20_000),
     "tells/s into a coroutine: asyncio streams": tells_over_streams,
     "tells/s into a coroutine: nats-py": tells_over_nats,
-    "asks/s, Python to Python, 1 at a time: tellwire": lambda: asks(
+    "asks/s, Python to Python, sequential: tellwire": lambda: asks(
         worker(QUICK), "/user/one", 1, 4_000
     ),
-    "asks/s, Python to Python, 1 at a time: asyncio streams": lambda: asks_over_streams(1, 4_000),
-    "asks/s, Python to Python, 1 at a time: nats-py": lambda: asks_over_nats(1, 2_000),
-    "asks/s, Python to Python, 64 at once: tellwire": lambda: asks(
+    "asks/s, Python to Python, sequential: asyncio streams": lambda: asks_over_streams(1, 4_000),
+    "asks/s, Python to Python, sequential: nats-py": lambda: asks_over_nats(1, 2_000),
+    "asks/s, Python to Python, 64 concurrent: tellwire": lambda: asks(
         worker(QUICK), "/user/one", 64, 30_016
     ),
-    "asks/s, Python to Python, 64 at once: asyncio streams": lambda: asks_over_streams(64, 20_032),
-    "asks/s, Python to Python, 64 at once: nats-py": lambda: asks_over_nats(64, 10_048),
-    "asks/s, Python to Rust, 1 at a time: tellwire": lambda: asks(
+    "asks/s, Python to Python, 64 concurrent: asyncio streams": lambda: asks_over_streams(
+        64, 20_032
+    ),
+    "asks/s, Python to Python, 64 concurrent: nats-py": lambda: asks_over_nats(64, 10_048),
+    "asks/s, Python to Rust, sequential: tellwire": lambda: asks(
         peer("serve"), "/user/echo", 1, 4_000
     ),
-    "asks/s, Python to Rust, 1 at a time: pyo3-async-runtimes": lambda: asks_bridged(1, 4_000),
-    "asks/s, Python to Rust, 64 at once: tellwire": lambda: asks(
+    "asks/s, Python to Rust, sequential: pyo3-async-runtimes": lambda: asks_bridged(1, 4_000),
+    "asks/s, Python to Rust, 64 concurrent: tellwire": lambda: asks(
         peer("serve"), "/user/echo", 64, 30_016
     ),
-    "asks/s, Python to Rust, 64 at once: pyo3-async-runtimes": lambda: asks_bridged(64, 20_032),
-    "wake-ups for an ask, Python to Rust, 64 at once: tellwire": lambda: wakeups_per_ask(
+    "asks/s, Python to Rust, 64 concurrent: pyo3-async-runtimes": lambda: asks_bridged(64, 20_032),
+    "wake-ups per ask, Python to Rust, 64 concurrent: tellwire": lambda: wakeups_per_ask(
         64, 30_016
     ),
-    "asks/s, Rust to Python, 1 at a time: tellwire": lambda: asks_from_rust(QUICK, 1, 4_000),
-    "asks/s, Rust to Python, 1 at a time: pyo3-async-runtimes": lambda: asks_from_rust(
+    "asks/s, Rust to Python, sequential: tellwire": lambda: asks_from_rust(QUICK, 1, 4_000),
+    "asks/s, Rust to Python, sequential: pyo3-async-runtimes": lambda: asks_from_rust(
         BRIDGED, 1, 4_000
     ),
-    "asks/s, Rust to Python, 64 at once: tellwire": lambda: asks_from_rust(QUICK, 64, 60_032),
-    "asks/s, Rust to Python, 64 at once: pyo3-async-runtimes": lambda: asks_from_rust(
+    "asks/s, Rust to Python, 64 concurrent: tellwire": lambda: asks_from_rust(QUICK, 64, 60_032),
+    "asks/s, Rust to Python, 64 concurrent: pyo3-async-runtimes": lambda: asks_from_rust(
         BRIDGED, 64, 10_048
     ),
 }

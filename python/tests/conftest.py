@@ -57,8 +57,12 @@ class Program:
             try:
                 line = self._lines.get(timeout=max(0.0, deadline - time.monotonic()))
             except queue.Empty:
-                raise AssertionError(f"no line with {text!r} but {self.seen}") from None
-            assert line is not None, f"it has ended without {text!r}: {self.seen}"
+                raise AssertionError(
+                    f"timed out waiting for {text!r}; output: {self.seen}"
+                ) from None
+            assert line is not None, (
+                f"process exited without printing {text!r}; output: {self.seen}"
+            )
             self.seen.append(line)
             if text in line:
                 return line

@@ -78,7 +78,7 @@ def test_a_handler_that_raises_tells_the_asker_and_goes_on() -> None:
             for body, expected in {
                 "raise": "ValueError: no such text",
                 "exit": "SystemExit: 3",
-                "object": "MessageError: object is no reply: return a class that is a `@message`",
+                "object": "MessageError: invalid reply type object; return an instance of a `@message` class",
             }.items():
                 with pytest.raises(tellwire.ActorFailed) as raised:
                     await remote_ref(a, b, path).ask(Text(body))
@@ -106,7 +106,7 @@ def test_a_batch_fails_for_one_or_for_all() -> None:
         replies = await asyncio.gather(*asks, return_exceptions=True)
         assert [str(reply) for reply in replies] == ["1", "ValueError: odd", "3", "2", "1", "1"]
         assert max(sizes) <= 4 and len(sizes) < 6
-        with pytest.raises(tellwire.ActorFailed, match="1 messages have 0 results"):
+        with pytest.raises(tellwire.ActorFailed, match="returned 0 results; expected 1"):
             await ref.ask(Text("short"))
 
     run(test)
@@ -240,25 +240,25 @@ def test_an_ask_that_nobody_waits_for_any_more_is_not_handled() -> None:
 
 def test_what_cannot_be_an_actor_is_refused() -> None:
     node = tellwire.Node("Test")
-    with pytest.raises(tellwire.MessageError, match="has to say what it takes"):
+    with pytest.raises(tellwire.MessageError, match="must annotate the message parameter"):
 
         @node.actor("/user/a")
         def unannotated(text):  # type: ignore[no-untyped-def]
             pass
 
-    with pytest.raises(tellwire.MessageError, match="gets a list"):
+    with pytest.raises(tellwire.MessageError, match="must take a list"):
 
         @node.actor("/user/a", batch=3)
         def single(text: Text) -> None:
             pass
 
-    with pytest.raises(tellwire.MessageError, match="one message at a time, unless"):
+    with pytest.raises(tellwire.MessageError, match="requires the `batch` option"):
 
         @node.actor("/user/a")
         def many(texts: list[Text]) -> None:
             pass
 
-    with pytest.raises(tellwire.MessageError, match="int is no message"):
+    with pytest.raises(tellwire.MessageError, match="int is not a message type"):
 
         @node.actor("/user/a")
         def number(value: int) -> None:
@@ -298,7 +298,7 @@ def test_a_reply_that_is_never_sent_is_work_left(caplog: pytest.LogCaptureFixtur
         await a.shutdown(2)
         with pytest.raises(tellwire.ActorFailed, match="ended before the actor was done"):
             await asked
-        assert "work left" in caplog.text
+        assert "unfinished work" in caplog.text
         reply.send()
 
     run(test)
@@ -349,7 +349,7 @@ def test_what_can_be_no_handler_is_refused_at_once() -> None:
         pass
 
     node = tellwire.Node("Search")
-    for invalid, expected in [(handler, "gets nothing for `cx`"), (Text, "is a class")]:
+    for invalid, expected in [(handler, "unexpected parameter `cx`"), (Text, "is a class")]:
         with pytest.raises(tellwire.MessageError, match=expected):
             node.spawn("/user/wrong", invalid)
 
@@ -382,7 +382,7 @@ def test_an_actor_goes_on_after_an_exception_whose_words_cannot_be_sent(
 
 def test_a_deadline_that_cannot_be_is_refused_before_the_node_runs() -> None:
     for deadline in (-1.0, float("inf"), float("nan")):
-        with pytest.raises(ValueError, match="the deadline is"):
+        with pytest.raises(ValueError, match="invalid deadline"):
             tellwire.Node("Search").run(deadline)
 
 

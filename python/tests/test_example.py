@@ -18,7 +18,7 @@ def test_rust_finds_the_nearest_of_some_hundred_texts(programs: Programs, tmp_pa
     try:
         hub.hf_hub_download("Xenova/all-MiniLM-L6-v2", "tokenizer.json")
     except OSError as error:
-        pytest.skip(f"the model cannot be fetched: {error}")
+        pytest.skip(f"cannot download the model: {error}")
     texts = [
         f"On most days the {animal} {deed} in the {place}."
         for animal in ANIMALS

@@ -46,7 +46,7 @@ def test_a_child_learns_that_it_needs_a_node_of_its_own(rust: str) -> None:
 def test_children_end_whatever_the_parent_does(programs: Programs, rust: str, mode: str) -> None:
     parent = programs.python("forking.py", mode, f"{rust}/user/echo")
     assert parent.wait() == 0, parent.seen
-    assert parent.seen == ["20 children have ended well"]
+    assert parent.seen == ["20 children exited cleanly"]
 
 
 def sleep(queue: Any, node: tellwire.Node) -> None:

@@ -59,7 +59,7 @@ def test_a_cancelled_ask_leaves_nothing(rust: str) -> None:
                 await never.ask(Text("x"), timeout=0.05)
             assert isinstance(raised.value, TimeoutError) and raised.value.may_have_run
             assert await node.resolve(f"{rust}/user/echo").ask(Text("x")) == Vector([1.0])
-            with pytest.raises(RuntimeError, match="this would block the event loop"):
+            with pytest.raises(RuntimeError, match="would block the node's event loop"):
                 never.ask_blocking(Text("x"))
 
     asyncio.run(run())

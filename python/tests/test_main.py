@@ -27,7 +27,7 @@ def free_ports(count: int) -> int:
                 probe = stack.enter_context(socket.socket())
                 probe.bind(("127.0.0.1", port + number))
             return port
-    raise AssertionError("no ports are free")
+    raise AssertionError("no free ports found")
 
 
 def three_processes(programs: Programs) -> Program:
@@ -60,7 +60,7 @@ def test_a_module_may_be_named_as_its_file_and_has_to_be_there(programs: Program
     assert program.wait() == 0, program.seen
     program = programs.tellwire("run", "nowhere:node")
     assert program.wait() == 1
-    assert program.seen == [f"there is no module `nowhere` in {HERE}, nor installed"]
+    assert program.seen == [f"module `nowhere` not found in {HERE} or in the installed packages"]
 
 
 def test_a_wrong_start_says_what_to_change(tmp_path: Path) -> None:
@@ -69,14 +69,14 @@ def test_a_wrong_start_says_what_to_change(tmp_path: Path) -> None:
             tellwire.Node("Search", **options).start_blocking()  # type: ignore[arg-type]
         return str(raised.value)
 
-    assert "say with `listen`" in start_error(seeds=["tcp://10.0.0.1:2551"])
+    assert "set `listen`" in start_error(seeds=["tcp://10.0.0.1:2551"])
     assert "`outbox.max_bytes` is one" in start_error(settings={"outbox.max_byte": 1})
-    assert "say `allow_plaintext=True`" in start_error(
+    assert "pass `allow_plaintext=True`" in start_error(
         listen="tcp://0.0.0.0:0", advertise="tcp://a:1"
     )
     assert "`local`, `lan` or `wan`" in start_error(preset="moon")
     assert "nowhere.pem" in start_error(tls=tellwire.Tls("nowhere.pem", "b", "c"))
-    with pytest.raises(tellwire.Error, match="a client is no member"):
+    with pytest.raises(tellwire.Error, match="a client cannot use groups"):
         tellwire.Node("Search", client=True).group("x")
     node = tellwire.Node("Search", settings={"outbox.max_bytes": "32MiB", "cluster.lame": 1})
     with pytest.raises(tellwire.StartError, match=r"the setting `cluster.lame`"):

@@ -55,7 +55,7 @@ def test_each_type_comes_back_from_rust_as_it_was(
             ref = node.resolve(f"{rust}/user/{path}")
             codecs = [fmt.codec for fmt in kind_of(message).formats]
             if codec not in codecs:
-                pytest.skip("bytes never travel as JSON")
+                pytest.skip("messages with bytes do not support JSON")
             ref._format_index[kind_of(message).name] = codecs.index(codec)
             return await ref.ask(message, type(message), timeout=20)
 
@@ -124,7 +124,7 @@ def test_what_a_peer_does_not_take_is_refused_by_name(rust: str) -> None:
                 await node.resolve(f"{rust}/user/secret").ask(Secret(1), timeout=20)
             with pytest.raises(tellwire.TellError, match=expected):
                 node.resolve(f"{rust}/user/secret").tell(Secret(1))
-            with pytest.raises(tellwire.UnexpectedReply, match="and no Text"):
+            with pytest.raises(tellwire.UnexpectedReply, match="expected a reply of type Text"):
                 await node.resolve(f"{rust}/user/echo").ask(Text("x"), Text, timeout=20)
 
     asyncio.run(run())
@@ -141,7 +141,7 @@ def test_rust_learns_what_python_does_not_take(programs: Programs) -> None:
 
 @pytest.mark.parametrize("kind", [datetime.datetime, uuid.UUID, set[str], dict[int, str], object])
 def test_a_field_that_cannot_travel_is_refused_where_it_is_declared(kind: Any) -> None:
-    with pytest.raises(tellwire.MessageError, match=r"Wrong.field cannot travel as \w+"):
+    with pytest.raises(tellwire.MessageError, match=r"Wrong.field has the unsupported type \w+"):
 
         @tellwire.message("test.v1.Wrong")
         class Wrong:
@@ -158,13 +158,15 @@ def test_one_name_is_for_one_class_but_a_cell_may_be_run_again() -> None:
 
     former, later = declare(), declare()
     assert former is not later
-    with pytest.raises(tellwire.MessageError, match=r"`test\.v1\.Again` is Again already"):
+    with pytest.raises(
+        tellwire.MessageError, match=r"`test\.v1\.Again` is already declared as Again"
+    ):
 
         @tellwire.message("test.v1.Again")
         class Other:
             field: int
 
-    with pytest.raises(tellwire.MessageError, match="int is no message"):
+    with pytest.raises(tellwire.MessageError, match="int is not a message type"):
         kind_of(5)
 
 
@@ -216,19 +218,19 @@ def test_declarations_that_would_lose_something_are_refused() -> None:
         def __init__(self, x: int) -> None:
             self.x = x
 
-    def one(text: Text) -> None: ...
-    def other(text: Text) -> None: ...
+    def first(text: Text) -> None: ...
+    def second(text: Text) -> None: ...
 
     with pytest.raises(tellwire.MessageError, match="Plain has no fields"):
         tellwire.message("test.v1.Plain")(Plain)
-    with pytest.raises(tellwire.MessageError, match="needs a name"):
+    with pytest.raises(tellwire.MessageError, match="requires a name"):
         tellwire.message(Plain)
     node = tellwire.Node("Search")
-    with pytest.raises(TypeError, match="needs a path"):
-        node.actor(one)
-    node.spawn("/user/it", one)
-    with pytest.raises(tellwire.Error, match="one is at /user/it already"):
-        node.spawn("/user/it", other)
+    with pytest.raises(TypeError, match="requires a path"):
+        node.actor(first)
+    node.spawn("/user/taken", first)
+    with pytest.raises(tellwire.Error, match="/user/taken is already used by first"):
+        node.spawn("/user/taken", second)
 
 
 def test_who_gets_another_reply_knows_that_the_actor_has_run() -> None:

@@ -54,10 +54,10 @@ def test_a_second_ctrl_c_ends_a_coroutine_that_computes(programs: Programs) -> N
 def test_ctrl_c_ends_a_blocking_ask(programs: Programs, rust: str) -> None:
     asker = programs.python("asking.py", f"{rust}/user/never")
     asker.line("asking")
-    begun = time.monotonic()
+    started = time.monotonic()
     asker.process.send_signal(signal.SIGINT)
     assert asker.line("interrupted after").endswith("ok")
-    assert time.monotonic() - begun < 5
+    assert time.monotonic() - started < 5
     assert asker.wait() == 0
 
 
@@ -81,7 +81,7 @@ def test_a_stuck_handler_ends_with_the_deadline_and_senders_learn_what_is_left(
             for _ in range(300):
                 await node.resolve(path).send(Text("x"))
             if mode != "gathers":
-                await asyncio.to_thread(worker.line, "begun")
+                await asyncio.to_thread(worker.line, "started")
             # Messages are ordered, so the rejection of this ask proves that all tells have arrived.
             with pytest.raises(tellwire.AskError, match="unknown path"):
                 await node.resolve(f"{path}-not").ask(Text("x"), timeout=60)

@@ -14,4 +14,4 @@ def embed(texts: list[Text]) -> list[Vector]:
 
 if __name__ == "__main__":
     node.run()
-    print("ended well", flush=True)
+    print("exited cleanly", flush=True)

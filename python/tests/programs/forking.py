@@ -29,7 +29,7 @@ def is_refused(ref: tellwire.Ref) -> bool:
 def wait_for(children: list[int]) -> None:
     codes = [os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) for child in children]
     assert codes == [0] * 20, codes
-    print("20 children have ended well", flush=True)
+    print("20 children exited cleanly", flush=True)
 
 
 def fork_and_return() -> None:

@@ -13,12 +13,12 @@ node = tellwire.Node("Search")
 
 
 def sleeps(text: Text) -> None:
-    print("begun", flush=True)
+    print("started", flush=True)
     time.sleep(600)
 
 
 async def waits(text: Text) -> None:
-    print("begun", flush=True)
+    print("started", flush=True)
     await asyncio.sleep(600)
 
 
