@@ -29,7 +29,7 @@ def remote_ref(a: tellwire.Node, b: tellwire.Node, path: str) -> tellwire.Ref:
     return b.resolve(a.address + path)
 
 
-def test_a_handler_replies_with_what_it_returns() -> None:
+def test_handler_return_value_is_the_reply() -> None:
     async def test(a: tellwire.Node, b: tellwire.Node) -> None:
         values: dict[str, Any] = {
             "none": None,
@@ -56,7 +56,7 @@ def test_a_handler_replies_with_what_it_returns() -> None:
     run(test)
 
 
-def test_a_handler_that_raises_tells_the_asker_and_goes_on() -> None:
+def test_handler_exception_fails_the_ask_and_actor_continues() -> None:
     async def test(a: tellwire.Node, b: tellwire.Node) -> None:
         def act(text: Text) -> Any:
             if text.body == "exit":
@@ -90,7 +90,7 @@ def test_a_handler_that_raises_tells_the_asker_and_goes_on() -> None:
     run(test)
 
 
-def test_a_batch_fails_for_one_or_for_all() -> None:
+def test_batch_handler_fails_single_asks_or_the_whole_batch() -> None:
     async def test(a: tellwire.Node, b: tellwire.Node) -> None:
         sizes: list[int] = []
 
@@ -112,7 +112,7 @@ def test_a_batch_fails_for_one_or_for_all() -> None:
     run(test)
 
 
-def test_messages_keep_their_order_and_concurrency_overlaps() -> None:
+def test_messages_are_ordered_by_default_and_overlap_with_concurrency() -> None:
     async def test(a: tellwire.Node, b: tellwire.Node) -> None:
         seen: list[int] = []
         all_started, running = asyncio.Event(), 0
@@ -148,7 +148,7 @@ def test_messages_keep_their_order_and_concurrency_overlaps() -> None:
     run(test)
 
 
-def test_a_reply_may_be_taken_for_later_and_an_actor_may_stop() -> None:
+def test_context_defers_replies_and_stops_the_actor() -> None:
     async def test(a: tellwire.Node, b: tellwire.Node) -> None:
         @a.actor("/user/later")
         async def later(text: Text, cx: tellwire.Context) -> str:
@@ -184,7 +184,7 @@ def test_a_reply_may_be_taken_for_later_and_an_actor_may_stop() -> None:
     run(test)
 
 
-def test_an_object_handles_by_its_methods_and_local_types_may_be_texts() -> None:
+def test_object_actor_dispatches_to_methods_with_local_string_annotations() -> None:
     @tellwire.message("test.v1.Local")
     class Local:
         field: int
@@ -212,7 +212,7 @@ def test_an_object_handles_by_its_methods_and_local_types_may_be_texts() -> None
     run(test)
 
 
-def test_an_ask_that_nobody_waits_for_any_more_is_not_handled() -> None:
+def test_expired_ask_is_skipped() -> None:
     async def test(a: tellwire.Node, b: tellwire.Node) -> None:
         seen: list[str] = []
         release = asyncio.Event()
@@ -238,7 +238,7 @@ def test_an_ask_that_nobody_waits_for_any_more_is_not_handled() -> None:
     run(test)
 
 
-def test_what_cannot_be_an_actor_is_refused() -> None:
+def test_handler_with_invalid_message_annotation_is_rejected() -> None:
     node = tellwire.Node("Test")
     with pytest.raises(tellwire.MessageError, match="must annotate the message parameter"):
 
@@ -265,7 +265,7 @@ def test_what_cannot_be_an_actor_is_refused() -> None:
             pass
 
 
-def test_what_cannot_be_decoded_is_a_dead_letter() -> None:
+def test_undecodable_message_becomes_a_dead_letter() -> None:
     async def test(a: tellwire.Node, b: tellwire.Node) -> None:
         letters = a.dead_letters()
         first = asyncio.ensure_future(letters.__anext__())
@@ -285,7 +285,9 @@ def test_what_cannot_be_decoded_is_a_dead_letter() -> None:
     run(test)
 
 
-def test_a_reply_that_is_never_sent_is_work_left(caplog: pytest.LogCaptureFixture) -> None:
+def test_unsent_deferred_reply_counts_as_unfinished_work_at_shutdown(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     async def test(a: tellwire.Node, b: tellwire.Node) -> None:
         replies: asyncio.Queue[tellwire.Reply] = asyncio.Queue()
 
@@ -304,7 +306,7 @@ def test_a_reply_that_is_never_sent_is_work_left(caplog: pytest.LogCaptureFixtur
     run(test)
 
 
-def test_a_reply_that_a_thread_takes_and_drops_ends_its_ask() -> None:
+def test_reply_handle_dropped_by_thread_handler_fails_the_ask() -> None:
     async def test(a: tellwire.Node, b: tellwire.Node) -> None:
         @a.actor("/user/drops")
         def drops(text: Text, cx: tellwire.Context) -> None:
@@ -317,7 +319,7 @@ def test_a_reply_that_a_thread_takes_and_drops_ends_its_ask() -> None:
     run(test)
 
 
-def test_a_reply_that_cannot_be_sent_fails_its_ask_alone() -> None:
+def test_unencodable_batch_reply_fails_only_its_own_ask() -> None:
     async def test(a: tellwire.Node, b: tellwire.Node) -> None:
         @a.actor("/user/batch", batch=3, gather=0.2)
         async def batch(texts: list[Text]) -> list[Vector]:
@@ -332,7 +334,7 @@ def test_a_reply_that_cannot_be_sent_fails_its_ask_alone() -> None:
     run(test)
 
 
-def test_an_exception_that_is_returned_counts_as_raised() -> None:
+def test_returned_exception_fails_the_ask() -> None:
     async def test(a: tellwire.Node, b: tellwire.Node) -> None:
         @a.actor("/user/no")
         async def no(text: Text) -> Exception:
@@ -344,7 +346,7 @@ def test_an_exception_that_is_returned_counts_as_raised() -> None:
     run(test)
 
 
-def test_what_can_be_no_handler_is_refused_at_once() -> None:
+def test_spawn_rejects_classes_and_extra_parameters() -> None:
     def handler(text: Text, cx: Any) -> None:
         pass
 
@@ -354,7 +356,7 @@ def test_what_can_be_no_handler_is_refused_at_once() -> None:
             node.spawn("/user/wrong", invalid)
 
 
-def test_an_actor_goes_on_after_an_exception_whose_words_cannot_be_sent(
+def test_actor_continues_after_an_unprintable_exception(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     # Suppress the log, because pytest could not serialize these messages in a report either.
@@ -380,13 +382,13 @@ def test_an_actor_goes_on_after_an_exception_whose_words_cannot_be_sent(
     run(test)
 
 
-def test_a_deadline_that_cannot_be_is_refused_before_the_node_runs() -> None:
+def test_run_rejects_an_invalid_deadline() -> None:
     for deadline in (-1.0, float("inf"), float("nan")):
         with pytest.raises(ValueError, match="invalid deadline"):
             tellwire.Node("Search").run(deadline)
 
 
-def test_a_decorator_may_give_a_handler_more_than_the_message() -> None:
+def test_decorator_can_supply_extra_handler_arguments() -> None:
     def greet(text: Text, greeting: str) -> str:
         return f"{greeting} {text.body}"
 

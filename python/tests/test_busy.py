@@ -3,7 +3,7 @@
 from conftest import Programs
 
 
-def test_a_worker_that_keeps_pythons_lock_stays_reachable(programs: Programs) -> None:
+def test_worker_holding_the_gil_stays_reachable(programs: Programs) -> None:
     worker = programs.python("worker.py")
     address = worker.line("tcp://")
     watcher = programs.rust("watch", address)

@@ -16,9 +16,7 @@ def guide_programs(port: str) -> tuple[str, str]:
     return worker.replace("2551", port), client.replace("2551", port)
 
 
-def test_the_programs_of_the_page_talk_to_each_other_and_to_rust(
-    programs: Programs, tmp_path: Path
-) -> None:
+def test_guide_worker_answers_guide_client_and_rust(programs: Programs, tmp_path: Path) -> None:
     port = str(free_ports(1))
     worker, client = guide_programs(port)
     (tmp_path / "embed.py").write_text(worker)
@@ -33,5 +31,5 @@ def test_the_programs_of_the_page_talk_to_each_other_and_to_rust(
     assert running.wait() == 0, running.seen
 
 
-def test_the_page_is_short() -> None:
+def test_guide_has_at_most_1500_words() -> None:
     assert len(GUIDE.read_text().split()) <= 1500

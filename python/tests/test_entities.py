@@ -9,7 +9,7 @@ from programs.shared import Script, Text
 import tellwire
 
 
-def test_members_and_clients_reach_an_entity_wherever_it_is(programs: Programs) -> None:
+def test_members_and_clients_reach_entities_on_any_host(programs: Programs) -> None:
     seed = programs.rust("host").line("tcp://")
     hosts = [seed, programs.rust("host", seed).line("tcp://")]
 

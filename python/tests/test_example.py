@@ -13,7 +13,7 @@ ACTIONS = ["sleeps", "hides", "eats", "plays", "waits"]
 TRAIN = "The night express to Oslo departs from platform four at ten."
 
 
-def test_rust_finds_the_nearest_of_some_hundred_texts(programs: Programs, tmp_path: Path) -> None:
+def test_nearest_example_finds_the_most_similar_text(programs: Programs, tmp_path: Path) -> None:
     hub = pytest.importorskip("huggingface_hub")
     try:
         hub.hf_hub_download("Xenova/all-MiniLM-L6-v2", "tokenizer.json")

@@ -10,7 +10,7 @@ COUNT = int(os.environ.get("TELLWIRE_ROUNDS", "6"))
 
 
 @pytest.mark.parametrize("mode", ["asks", "flood", "threads"])
-def test_a_program_ends_with_zero_whatever_is_under_way(
+def test_program_exits_with_zero_while_messages_are_in_flight(
     programs: Programs, rust: str, mode: str
 ) -> None:
     def run_program(_: int) -> tuple[int, list[str]]:

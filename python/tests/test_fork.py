@@ -27,7 +27,7 @@ def child(queue: Any, ref: tellwire.Ref) -> None:
         queue.put(child_node.resolve(ref.path).ask_blocking(Text("x"), Vector, timeout=20))
 
 
-def test_a_child_learns_that_it_needs_a_node_of_its_own(rust: str) -> None:
+def test_forked_child_cannot_use_parent_node_but_can_start_its_own(rust: str) -> None:
     fork = multiprocessing.get_context("fork")
     with tellwire.Node("Search", client=True) as node:
         ref = node.resolve(f"{rust}/user/echo")
@@ -43,7 +43,9 @@ def test_a_child_learns_that_it_needs_a_node_of_its_own(rust: str) -> None:
 
 
 @pytest.mark.parametrize("mode", ["return", "loop"])
-def test_children_end_whatever_the_parent_does(programs: Programs, rust: str, mode: str) -> None:
+def test_children_forked_from_a_busy_parent_exit_cleanly(
+    programs: Programs, rust: str, mode: str
+) -> None:
     parent = programs.python("forking.py", mode, f"{rust}/user/echo")
     assert parent.wait() == 0, parent.seen
     assert parent.seen == ["20 children exited cleanly"]
@@ -56,7 +58,7 @@ def sleep(queue: Any, node: tellwire.Node) -> None:
     time.sleep(TIMEOUT)
 
 
-def test_a_child_may_start_the_node_anew_and_is_ended_by_a_signal() -> None:
+def test_forked_child_restarts_the_node_and_exits_on_a_signal() -> None:
     fork, codes = multiprocessing.get_context("fork"), []
     node = tellwire.Node("Search")
 

@@ -6,7 +6,7 @@ from conftest import Programs
 from test_main import free_ports
 
 
-def test_a_follower_that_fails_and_crashes_gets_each_record_in_order(
+def test_follower_receives_all_records_in_order_despite_failures_and_a_crash(
     programs: Programs, tmp_path: Path
 ) -> None:
     port, file = free_ports(1), tmp_path / "texts"

@@ -19,7 +19,7 @@ def test_no_ask_fails_when_one_of_three_workers_is_killed(programs: Programs) ->
     assert load.line("asks/s").endswith("failed: []")
 
 
-def test_all_processes_end_if_one_is_killed(programs: Programs) -> None:
+def test_all_processes_exit_when_a_child_is_killed(programs: Programs) -> None:
     parent = three_processes(programs)
     pid = parent.process.pid
     children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
@@ -27,7 +27,7 @@ def test_all_processes_end_if_one_is_killed(programs: Programs) -> None:
     assert parent.wait() == 1, parent.seen
 
 
-def test_all_processes_end_if_their_parent_is_killed(programs: Programs) -> None:
+def test_all_processes_exit_when_the_parent_is_killed(programs: Programs) -> None:
     parent = three_processes(programs)
     parent.process.kill()
     # The children share the output pipe, so `wait` returns only after the last child has exited.

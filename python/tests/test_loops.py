@@ -19,7 +19,7 @@ def open_files() -> int:
 
 
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
-def test_event_loops_leave_no_open_file(rust: str, run: Any) -> None:
+def test_closed_event_loops_leak_no_file_descriptors(rust: str, run: Any) -> None:
     with tellwire.Node("Search", client=True) as node:
         ref = node.resolve(f"{rust}/user/echo")
 
@@ -33,7 +33,7 @@ def test_event_loops_leave_no_open_file(rust: str, run: Any) -> None:
         assert open_files() <= before + 2
 
 
-def test_two_event_loops_ask_at_once(rust: str) -> None:
+def test_two_event_loops_can_ask_concurrently(rust: str) -> None:
     with tellwire.Node("Search", client=True) as node:
         ref, replies = node.resolve(f"{rust}/user/echo"), []
 
@@ -49,7 +49,7 @@ def test_two_event_loops_ask_at_once(rust: str) -> None:
         assert replies == [Vector([1.0])] * 200
 
 
-def test_a_cancelled_ask_leaves_nothing(rust: str) -> None:
+def test_node_stays_usable_after_cancelled_and_timed_out_asks(rust: str) -> None:
     async def run() -> None:
         async with tellwire.Node("Search", client=True) as node:
             never = node.resolve(f"{rust}/user/never")

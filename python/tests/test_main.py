@@ -42,20 +42,20 @@ def three_processes(programs: Programs) -> Program:
     return parent
 
 
-def test_the_first_program_runs_in_several_processes(programs: Programs) -> None:
+def test_run_command_starts_and_stops_several_processes(programs: Programs) -> None:
     parent = three_processes(programs)
     parent.process.send_signal(signal.SIGTERM)
     assert (parent.wait(), parent.seen) == (0, [])
 
 
-def test_the_messages_of_a_module_are_printed(programs: Programs) -> None:
+def test_messages_command_lists_manifests_and_formats(programs: Programs) -> None:
     program = programs.tellwire("messages", "first", PYTHONPATH=str(HERE / "programs"))
     assert program.wait() == 0
     assert "embed.v1.Raw messagepack -" in program.seen
     assert "embed.v1.Text messagepack,json -" in program.seen
 
 
-def test_a_module_may_be_named_as_its_file_and_has_to_be_there(programs: Programs) -> None:
+def test_command_line_accepts_a_file_path_and_reports_a_missing_module(programs: Programs) -> None:
     program = programs.tellwire("messages", "programs/first.py", PYTHONPATH=str(HERE / "programs"))
     assert program.wait() == 0, program.seen
     program = programs.tellwire("run", "nowhere:node")
@@ -63,7 +63,7 @@ def test_a_module_may_be_named_as_its_file_and_has_to_be_there(programs: Program
     assert program.seen == [f"module `nowhere` not found in {HERE} or in the installed packages"]
 
 
-def test_a_wrong_start_says_what_to_change(tmp_path: Path) -> None:
+def test_configuration_errors_name_the_remedy(tmp_path: Path) -> None:
     def start_error(**options: object) -> str:
         with pytest.raises(tellwire.StartError) as raised:
             tellwire.Node("Search", **options).start_blocking()  # type: ignore[arg-type]

@@ -47,7 +47,7 @@ ALL = All(-5, 0.25, "tea ☕", True, [1, 2], {"a": 1}, Text("x"), Level.HIGH)
         ("raw", Raw(b"\x00\xff")),
     ],
 )
-def test_each_type_comes_back_from_rust_as_it_was(
+def test_message_round_trips_through_rust(
     rust: str, path: str, message: object, codec: str
 ) -> None:
     async def run() -> Any:
@@ -73,7 +73,7 @@ def test_each_type_comes_back_from_rust_as_it_was(
         ("xy", Vector([2.0])),
     ],
 )
-def test_plain_replies_of_rust_are_plain_in_python(rust: str, body: str, value: object) -> None:
+def test_rust_replies_decode_to_python_values(rust: str, body: str, value: object) -> None:
     assert asyncio.run(ask(rust, "echo", Text(body), type(value))) == value
 
 
@@ -97,7 +97,7 @@ def test_plain_replies_of_rust_are_plain_in_python(rust: str, body: str, value: 
         ("nobody", Text("x"), tellwire.AskError, "the ask has failed: "),
     ],
 )
-def test_a_mismatch_is_explained_to_who_asks(
+def test_failed_ask_raises_a_descriptive_error(
     rust: str, path: str, message: object, error: type[Exception], expected: str
 ) -> None:
     with pytest.raises(error) as raised:
@@ -107,7 +107,7 @@ def test_a_mismatch_is_explained_to_who_asks(
         assert (raised.value.reason, raised.value.may_have_run) == ("reply", True)
 
 
-def test_what_a_peer_does_not_take_is_refused_by_name(rust: str) -> None:
+def test_error_for_unsupported_message_names_the_manifest(rust: str) -> None:
     async def run() -> None:
         async with tellwire.Node("Search", client=True) as node:
             # The peer's formats are not yet known, so the first attempt uses an unsupported format.
@@ -130,7 +130,7 @@ def test_what_a_peer_does_not_take_is_refused_by_name(rust: str) -> None:
     asyncio.run(run())
 
 
-def test_rust_learns_what_python_does_not_take(programs: Programs) -> None:
+def test_rust_caller_gets_errors_for_messages_python_rejects(programs: Programs) -> None:
     worker = programs.python("worker.py")
     wrong = programs.rust("wrong", f"{worker.line('tcp://')}/user/embed")
     assert wrong.line("right") == "right: true"
@@ -140,7 +140,7 @@ def test_rust_learns_what_python_does_not_take(programs: Programs) -> None:
 
 
 @pytest.mark.parametrize("kind", [datetime.datetime, uuid.UUID, set[str], dict[int, str], object])
-def test_a_field_that_cannot_travel_is_refused_where_it_is_declared(kind: Any) -> None:
+def test_unsupported_field_type_is_rejected_at_declaration(kind: Any) -> None:
     with pytest.raises(tellwire.MessageError, match=r"Wrong.field has the unsupported type \w+"):
 
         @tellwire.message("test.v1.Wrong")
@@ -148,7 +148,7 @@ def test_a_field_that_cannot_travel_is_refused_where_it_is_declared(kind: Any) -
             field: kind
 
 
-def test_one_name_is_for_one_class_but_a_cell_may_be_run_again() -> None:
+def test_manifest_can_be_redeclared_only_with_the_same_class_name() -> None:
     def declare() -> type:
         @tellwire.message("test.v1.Again")
         class Again:
@@ -170,7 +170,7 @@ def test_one_name_is_for_one_class_but_a_cell_may_be_run_again() -> None:
         kind_of(5)
 
 
-def test_messages_may_be_of_other_libraries() -> None:
+def test_attrs_and_pydantic_messages_round_trip() -> None:
     import attrs
     import pydantic
 
@@ -188,7 +188,7 @@ def test_messages_may_be_of_other_libraries() -> None:
             assert fmt.decode(fmt.encode(message)) == message
 
 
-def test_models_of_pydantic_arrive_with_aliases_bytes_and_strict_fields() -> None:
+def test_pydantic_models_round_trip_with_aliases_bytes_and_strict_fields() -> None:
     import uuid
 
     import pydantic
@@ -213,7 +213,7 @@ def test_models_of_pydantic_arrive_with_aliases_bytes_and_strict_fields() -> Non
             assert fmt.decode(fmt.encode(message)) == message
 
 
-def test_declarations_that_would_lose_something_are_refused() -> None:
+def test_incomplete_or_conflicting_declarations_are_rejected() -> None:
     class Plain:
         def __init__(self, x: int) -> None:
             self.x = x
@@ -233,12 +233,12 @@ def test_declarations_that_would_lose_something_are_refused() -> None:
         node.spawn("/user/taken", second)
 
 
-def test_who_gets_another_reply_knows_that_the_actor_has_run() -> None:
+def test_unexpected_reply_sets_may_have_run() -> None:
     with pytest.raises(tellwire.UnexpectedReply) as raised:
         read_reply(1, str)
     assert raised.value.may_have_run
 
 
-def test_a_union_is_one_message() -> None:
+def test_union_members_share_a_manifest() -> None:
     assert kind_of(Circle(1.0)).name == kind_of(Square(1)).name == "embed.v1.Shape"
     assert Shape == Circle | Square

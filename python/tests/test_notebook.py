@@ -52,7 +52,7 @@ def notebook() -> Iterator[Notebook]:
     del sys.modules["notebook"]
 
 
-def test_cells_talk_with_rust_and_are_run_again(
+def test_notebook_exchanges_messages_with_rust_after_cells_are_rerun(
     programs: Programs, rust: str, notebook: Notebook
 ) -> None:
     async def rust_asks_the_cell() -> str:
@@ -84,7 +84,7 @@ def test_cells_talk_with_rust_and_are_run_again(
     asyncio.run(run())
 
 
-def test_a_cell_may_ask_without_await(rust: str, notebook: Notebook) -> None:
+def test_notebook_cell_can_use_blocking_ask(rust: str, notebook: Notebook) -> None:
     async def run() -> None:
         await notebook.run(MESSAGES)
         await notebook.run(f"""
@@ -96,7 +96,7 @@ with tellwire.Node("Search", client=True) as node:
     asyncio.run(run())
 
 
-def test_only_what_is_asked_for_may_be_declared_after_the_start(notebook: Notebook) -> None:
+def test_only_reply_types_can_be_declared_after_startup(notebook: Notebook) -> None:
     async def run() -> None:
         await notebook.run(MESSAGES)
         await notebook.run("node = tellwire.Node('Search')\nawait node.start()")

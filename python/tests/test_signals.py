@@ -13,7 +13,7 @@ from test_main import free_ports, three_processes
 import tellwire
 
 
-def test_workers_that_are_told_to_end_lose_nothing(programs: Programs) -> None:
+def test_graceful_worker_shutdown_loses_no_asks(programs: Programs) -> None:
     seed = programs.rust("serve").line("tcp://")
     members = [programs.python("member.py", seed) for _ in range(2)]
     for member in members:
@@ -29,7 +29,7 @@ def test_workers_that_are_told_to_end_lose_nothing(programs: Programs) -> None:
     assert sum(handled) == 3000 - 3000 % 16
 
 
-def test_ctrl_c_ends_several_processes_in_order(programs: Programs) -> None:
+def test_ctrl_c_shuts_down_all_processes_gracefully(programs: Programs) -> None:
     parent = three_processes(programs)
     # A terminal signals the whole process group, and `timeout` also signals the direct child.
     parent.process.send_signal(signal.SIGINT)
@@ -37,7 +37,7 @@ def test_ctrl_c_ends_several_processes_in_order(programs: Programs) -> None:
     assert (parent.wait(), parent.seen) == (0, [])
 
 
-def test_a_second_ctrl_c_ends_a_coroutine_that_computes(programs: Programs) -> None:
+def test_second_ctrl_c_interrupts_a_cpu_bound_coroutine(programs: Programs) -> None:
     member = programs.python("member.py")
     address = member.line("tcp://")
     programs.rust("tell", f"{address}/user/embed", "0", "0")
@@ -51,7 +51,7 @@ def test_a_second_ctrl_c_ends_a_coroutine_that_computes(programs: Programs) -> N
     asker.kill()
 
 
-def test_ctrl_c_ends_a_blocking_ask(programs: Programs, rust: str) -> None:
+def test_ctrl_c_interrupts_a_blocking_ask(programs: Programs, rust: str) -> None:
     asker = programs.python("asking.py", f"{rust}/user/never")
     asker.line("asking")
     started = time.monotonic()
@@ -62,7 +62,7 @@ def test_ctrl_c_ends_a_blocking_ask(programs: Programs, rust: str) -> None:
 
 
 @pytest.mark.parametrize("mode", ["sleeps", "waits", "blocks", "delegates", "gathers"])
-def test_a_stuck_handler_ends_with_the_deadline_and_senders_learn_what_is_left(
+def test_stuck_worker_exits_at_the_deadline_and_senders_get_dead_letters(
     programs: Programs, mode: str
 ) -> None:
     worker = programs.python("stuck.py", mode)
@@ -92,9 +92,7 @@ def test_a_stuck_handler_ends_with_the_deadline_and_senders_learn_what_is_left(
     assert worker.wait() == 1
 
 
-def test_processes_that_are_told_to_end_while_they_start_do_so(
-    programs: Programs, tmp_path
-) -> None:
+def test_sigterm_during_startup_stops_all_processes_cleanly(programs: Programs, tmp_path) -> None:
     slow = "import time\nprint('loading', flush=True)\ntime.sleep(1)\nfrom first import node\n"
     (tmp_path / "slow.py").write_text(slow)
     port = free_ports(2)
@@ -107,7 +105,7 @@ def test_processes_that_are_told_to_end_while_they_start_do_so(
     assert parent.wait() == 0, parent.seen
 
 
-def test_each_of_several_processes_has_its_own_ports() -> None:
+def test_fixed_ports_are_offset_by_the_process_index() -> None:
     node = tellwire.Node("Search", listen="tcp://0.0.0.0:1", advertise="tcp://a:11/", page="b:21")
     node._offset_ports(2)
     moved = [node._options[name] for name in ("listen", "advertise", "page")]

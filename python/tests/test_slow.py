@@ -11,7 +11,7 @@ def peak_memory(pid: int) -> int:
     return int(next(line for line in lines if line.startswith("VmHWM")).split()[1]) // 1000
 
 
-def test_a_slow_actor_holds_back_who_sends_more_than_it_can_take(programs: Programs) -> None:
+def test_backpressure_bounds_the_memory_of_a_slow_actor(programs: Programs) -> None:
     worker = programs.python("worker.py")
     address = worker.line("tcp://")
     teller = programs.rust("tell", f"{address}/user/slow", "4000", "45000")

@@ -28,7 +28,7 @@ def pythons() -> list[Path]:
 
 
 @pytest.mark.parametrize("which", [0, -1], ids=["oldest", "newest"])
-def test_the_first_program_runs_in_a_clean_environment(
+def test_guide_worker_runs_in_a_clean_environment(
     programs: Programs, tmp_path: Path, which: int
 ) -> None:
     wheels = sorted((TARGET / "wheels").glob("*.whl"), key=lambda wheel: wheel.stat().st_mtime)
