@@ -37,7 +37,7 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 #[tokio::main]
 async fn main() -> Result<(), Failure> {
     let mut arguments = std::env::args().skip(1);
-    let question = arguments.next().ok_or("name a question, and files")?;
+    let question = arguments.next().ok_or("usage: nearest QUESTION FILE...")?;
     let mut paragraphs = Vec::new();
     for file in arguments {
         let text = std::fs::read_to_string(&file).map_err(|error| format!("{file}: {error}"))?;
@@ -49,7 +49,7 @@ async fn main() -> Result<(), Failure> {
     // Embedding is idempotent, so lost asks can be retried and a worker may be killed at any time.
     let embedders = node.group("embedders").repeat_lost_asks();
     let found = tokio::time::timeout(TIMEOUT, embedders.when_members(1)).await;
-    found.map_err(|_| "nobody is in the group `embedders`: does `embed.py` run?")??;
+    found.map_err(|_| "the group `embedders` is empty; is `embed.py` running?")??;
 
     let (_, query) = embed(embedders.clone(), question).await?;
     // Send all asks concurrently, so that each worker can batch up to 32 texts per model call.

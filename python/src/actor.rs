@@ -272,8 +272,8 @@ impl Letter {
         }
     }
 
-    /// Calls `action` with the reply handle, and stores the handle again if `action` returns it. Returns
-    /// `default` if there is no handle.
+    /// Calls `action` with the reply handle, and stores the handle again if `action` returns it.
+    /// Returns `default` if there is no handle.
     fn with_reply<T>(
         &self,
         default: T,
@@ -365,7 +365,7 @@ impl Letter {
     /// Abandons a message whose handler was interrupted by the node's shutdown. An ask fails, and a
     /// tell becomes a dead letter.
     fn interrupted(&self) -> PyResult<()> {
-        const INTERRUPTED: &str = "its node has ended before the actor was done";
+        const INTERRUPTED: &str = "the actor's node shut down before the handler finished";
         if self.is_ask()? {
             return self.fail(INTERRUPTED);
         }
@@ -391,7 +391,7 @@ impl Letter {
     }
 }
 
-const EXPIRED: &str = "its timeout passed while it was queued";
+const EXPIRED: &str = "the ask timed out while queued";
 const ACTOR_STOPPED: &str = "the actor has stopped";
 /// The number of payload bytes at which a batch for Python ends. The last message of a batch may
 /// exceed the limit.

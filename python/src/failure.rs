@@ -82,10 +82,10 @@ impl From<AskError> for Failure {
         let text = match &error {
             AskError::ActorFailed(message) => message.clone(),
             AskError::Failed(Reason::HandshakeRefused) => {
-                format!("{error}: the log says why, as that the node goes by another address")
+                format!("{error}: see the log for the cause, such as an address mismatch")
             }
             AskError::Failed(Reason::Undecodable) => {
-                format!("{error}: the log of the actor's node says where it differs")
+                format!("{error}: see the log of the actor's node for the decoding error")
             }
             _ => error.to_string(),
         };

@@ -1,8 +1,8 @@
 //! Python bindings for tellwire: the native extension module that the `tellwire/` package wraps.
 //!
 //! ```text
-//! tokio:   push (number, outcome) into the port's queue; if `is_signalled` was false, set it and write 1 byte
-//! asyncio: the event loop watches the port: read the byte, clear `is_signalled`, THEN take the whole queue
+//! tokio:   queue (id, outcome) in the port; set `is_signalled`; write 1 byte if the flag was clear
+//! asyncio: when the port is readable, read the byte, clear `is_signalled`, THEN drain the queue
 //! ```
 //! Tokio threads never acquire the GIL or hold a Python object. A node therefore keeps responding
 //! to its peers while Python computes for a minute, and the process does not crash at interpreter

@@ -83,7 +83,7 @@ fn builder(options: Options) -> Result<NodeBuilder, Failure> {
             "wan" => Preset::Wan,
             _ => {
                 return Err(start_error(&format!(
-                    "`preset` is `local`, `lan` or `wan`, not `{preset}`"
+                    "invalid preset `{preset}`; expected `local`, `lan` or `wan`"
                 )));
             }
         });

@@ -25,8 +25,8 @@ pub(crate) fn read(py: Python<'_>, wire_name: &str, payload: &[u8]) -> Option<Py
     }
     plain!(py wire_name payload: bool, String, i8, i16, i32, i64, u8, u16, u32, u64, f32, f64);
     let is_composite = wire_name.split_once(':').is_some_and(|(_, name)| name.starts_with(MADE));
-    let text = "a `Result`, `Option` or `Vec` has no name that Python knows: have the actor reply with a \
-                struct of its own, in `remote_messages!`";
+    let text = "a `Result`, `Option` or `Vec` reply cannot be decoded in Python; wrap the reply \
+                in a struct that is registered with `remote_messages!`";
     is_composite.then(|| Err(Failure::new("UnexpectedReply", text).into_error(py)))
 }
 

@@ -184,7 +184,7 @@ fn wait(
             Ok(outcome) => return outcome.map_err(|error| error.into_error(py))?.into_object(py),
             Err(RecvTimeoutError::Timeout) => py.check_signals().inspect_err(|_| task.abort())?,
             Err(RecvTimeoutError::Disconnected) => {
-                return Err(PyRuntimeError::new_err("tellwire has failed here; its log says why"));
+                return Err(PyRuntimeError::new_err("internal tellwire task failed; see the log"));
             }
         }
     }

@@ -119,7 +119,7 @@ impl<T> ProcessLocal<T> {
         let value = self.value.as_ref().filter(|_| !self.is_inherited());
         value.ok_or_else(|| {
             PyRuntimeError::new_err(
-                "the process was forked after its node began: start nodes in the child",
+                "cannot use a node started before the fork; start nodes in the child",
             )
         })
     }

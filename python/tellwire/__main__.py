@@ -117,8 +117,8 @@ def _run_all(name: str, count: int) -> int:
             cause = f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
             print(f"process {pid} {cause}; stopping all processes", file=sys.stderr)
         for process in processes:
-            # Request the shutdown by closing the pipe instead of sending a signal. Ctrl-C and systemd
-            # already signal the children, and a second signal would force an immediate exit.
+            # Request the shutdown by closing the pipe instead of sending a signal. Ctrl-C and
+            # systemd already signal the children, and a second signal would force an exit.
             if first_signal_at is not None and process.stdin:
                 process.stdin.close()
         time.sleep(_POLL_INTERVAL)

@@ -67,7 +67,7 @@ class Cluster:
         """Return a description of the cluster's state and of any problems that block progress.
 
         Raises:
-            Error: The node cannot report on the cluster, for example because the node has stopped.
+            Error: The node has stopped.
         """
         text: str = await wait(self._native.explain)
         return text

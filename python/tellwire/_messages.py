@@ -95,7 +95,7 @@ def kind_of(value: object) -> Kind:
     if kind is None:
         if isinstance(value, type):
             raise MessageError(
-                f"{_type_name(value)} is a class; send an instance, such as `{_type_name(value)}(…)`"
+                f"{_type_name(value)} is a class; send an instance: `{_type_name(value)}(…)`"
             )
         raise MessageError(_describe_undeclared(type(value)))
     return kind
@@ -170,9 +170,10 @@ def _is_plain(value: object, expected: Any) -> bool:
 
 
 def _describe_undeclared(annotation: Any) -> str:
+    name = _type_name(annotation)
     if getattr(annotation, "__module__", None) == "builtins":
-        return f"{_type_name(annotation)} is not a message type; wrap the value in a message class, and in a struct in Rust"
-    text = f'{_type_name(annotation)} is not a message type; declare the class with `@tellwire.message("name.v1.{_type_name(annotation)}")`'
+        return f"{name} is not a message type; wrap the value in a class (a struct in Rust)"
+    text = f'{name} is not a message type; declare it with `@tellwire.message("name.v1.{name}")`'
     return text if isinstance(annotation, type) else f"{annotation!r} is not a message type"
 
 
@@ -208,7 +209,7 @@ def _prepare_class(cls: Any, local_names: dict[str, Any]) -> Any:
     cls = dataclasses.dataclass(cls)
     if has_init and not dataclasses.fields(cls):
         raise MessageError(
-            f"{_type_name(cls)} has no fields; annotate the fields in the class body, as in `x: int`"
+            f"{_type_name(cls)} has no fields; add annotated fields, such as `x: int`"
         )
     return cls
 

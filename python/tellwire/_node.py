@@ -466,7 +466,7 @@ class Node:
         The method does not check whether the actor exists.
 
         Raises:
-            ResolveError: The path is invalid or cannot be resolved.
+            ResolveError: The path is invalid or cannot be used, or the node has stopped.
         """
         return Ref(self, self._running.resolve(path))
 

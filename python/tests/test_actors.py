@@ -78,7 +78,8 @@ def test_handler_exception_fails_the_ask_and_actor_continues() -> None:
             for body, expected in {
                 "raise": "ValueError: no such text",
                 "exit": "SystemExit: 3",
-                "object": "MessageError: invalid reply type object; return an instance of a `@message` class",
+                "object": "MessageError: invalid reply type object; "
+                "return an instance of a `@message` class",
             }.items():
                 with pytest.raises(tellwire.ActorFailed) as raised:
                     await remote_ref(a, b, path).ask(Text(body))
@@ -298,7 +299,7 @@ def test_unsent_deferred_reply_counts_as_unfinished_work_at_shutdown(
         asked = asyncio.ensure_future(remote_ref(a, b, "/user/never").ask(Text("x"), timeout=30))
         reply = await replies.get()
         await a.shutdown(2)
-        with pytest.raises(tellwire.ActorFailed, match="ended before the actor was done"):
+        with pytest.raises(tellwire.ActorFailed, match="shut down before the handler finished"):
             await asked
         assert "unfinished work" in caplog.text
         reply.send()

@@ -13,7 +13,7 @@ from programs.shared import Text, Vector
 
 import tellwire
 
-FORKED = "the process was forked after its node began: start nodes in the child"
+FORKED = "cannot use a node started before the fork; start nodes in the child"
 
 
 def child(queue: Any, ref: tellwire.Ref) -> None:

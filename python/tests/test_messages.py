@@ -92,7 +92,7 @@ def test_rust_replies_decode_to_python_values(rust: str, body: str, value: objec
             "echo",
             Text("option"),
             tellwire.UnexpectedReply,
-            "a `Result`, `Option` or `Vec` has no name",
+            "a `Result`, `Option` or `Vec` reply cannot be decoded in Python",
         ),
         ("nobody", Text("x"), tellwire.AskError, "the ask has failed: "),
     ],

@@ -138,7 +138,7 @@ async fn main() -> Result<(), Error> {
         ["watch", seed] => watch(seed).await,
         ["journal", path, count] => journal(path, count.parse()?).await,
         ["wrong", path] => wrong(path).await,
-        _ => Err("see the first lines of this program".into()),
+        _ => Err("invalid arguments; see the usage in peer/src/main.rs".into()),
     }
 }
 
@@ -265,7 +265,7 @@ async fn load(path: &str, count: u64, concurrency: u64, seeds: &[&str]) -> Resul
                     (_, Some(actor)) => {
                         actor.ask(&text, wait).await.map_err(|error| error.to_string())
                     }
-                    _ => Err("nobody".to_owned()),
+                    _ => Err("no target".to_owned()),
                 };
                 if let Err(error) = reply {
                     *failures.entry(error).or_default() += 1;
