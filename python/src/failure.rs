@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use pyo3::prelude::*;
 use tellwire::event::Reason;
 use tellwire::node::{AskError, RegisterError, ResolveError, StartError, TellError};
-use tellwire::service::group::{RouteError, RouteAskError, GroupError, BroadcastError};
+use tellwire::service::group::{BroadcastError, GroupError, RouteAskError, RouteError};
 
 /// An error that can be converted to a Python exception.
 #[derive(Debug, Clone)]
