@@ -142,7 +142,8 @@ async fn compare(
     remote_ref: &RemoteRef,
     done: &Notify,
 ) -> Result<(), BoxError> {
-    let (mut local_rates, mut remote_rates) = (Vec::new(), Vec::new());
+    let mut local_rates = Vec::new();
+    let mut remote_rates = Vec::new();
     for _ in 0..ROUNDS {
         let started = Instant::now();
         send_local().await?;
@@ -168,7 +169,8 @@ async fn measure_watches(ada: &Node, bob: &Node) -> Result<(), BoxError> {
     for round in 0..ROUNDS {
         let actor = ada.spawn("/user/one", async |_: Add, _: &mut tellwire::node::Context| {})?;
         let remote_ref = bob.resolve(actor.path())?;
-        let (started, tells_before) = (Instant::now(), bob.stats().tells_received);
+        let started = Instant::now();
+        let tells_before = bob.stats().tells_received;
         let watches: Vec<_> =
             (0..WATCHES).map(|_| tokio::spawn(remote_ref.watch().into_future())).collect();
         while bob.stats().tells_received < tells_before + WATCHES {

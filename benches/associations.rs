@@ -74,7 +74,8 @@ async fn measure_idle(
     child.request(&format!("connect {peers} {}", node.address()))?;
     let memory = resident_bytes().saturating_sub(before) as f64 / peers as f64;
     tokio::time::sleep(idle_time / 10).await;
-    let (started, cpu_before) = (Instant::now(), cpu_time());
+    let started = Instant::now();
+    let cpu_before = cpu_time();
     tokio::time::sleep(idle_time).await;
     let cpu_usage = (cpu_time() - cpu_before).as_secs_f64() / started.elapsed().as_secs_f64();
     println!("idle: {peers} associations, {:.0} s", idle_time.as_secs_f64());
@@ -101,7 +102,8 @@ fn measure_fairness(
     let elapsed = started.elapsed();
     let received: Vec<u64> = counts.iter().map(|count| count.load(Ordering::Relaxed)).collect();
     let received = received.get(..usize::try_from(peers)?).unwrap_or_default();
-    let (sum, min) = (received.iter().sum::<u64>(), received.iter().min().copied().unwrap_or(0));
+    let sum = received.iter().sum::<u64>();
+    let min = received.iter().min().copied().unwrap_or(0);
     println!("busy: {peers} peers sending for {:.1} s", elapsed.as_secs_f64());
     println!("throughput {:.0} msgs/s", per_second(sum, elapsed));
     println!("slowest/mean {:.2}", min as f64 * peers as f64 / sum as f64);
@@ -122,7 +124,8 @@ async fn serve() -> Result<(), BoxError> {
     while let Some(line) = commands.recv().await {
         let mut words = line.split(' ');
         let mut word = || words.next().ok_or("incomplete command");
-        let (command, peers) = (word()?, word()?.parse::<usize>()?);
+        let command = word()?;
+        let peers = word()?.parse::<usize>()?;
         let address: Address = word()?.parse()?;
         match command {
             "connect" => connect(&mut nodes, peers, &address).await?,
@@ -150,7 +153,8 @@ async fn connect(nodes: &mut Vec<Node>, peers: usize, address: &Address) -> Resu
 }
 
 async fn tell(nodes: &[Node], address: &Address) -> Result<(), BoxError> {
-    let (deadline, mut senders) = (Instant::now() + BUSY_TIME, JoinSet::new());
+    let deadline = Instant::now() + BUSY_TIME;
+    let mut senders = JoinSet::new();
     for (from, node) in (0..).zip(nodes) {
         let notes = node.resolve(format!("{address}/user/notes"))?;
         senders.spawn(async move {

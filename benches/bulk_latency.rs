@@ -102,8 +102,9 @@ impl Sender {
             Node::builder("Bench").listen("tcp://127.0.0.1:0").gossip(EchoListener(echo_sender));
         let node = builder.start().await?;
         let resolve = |path| node.resolve(format!("{receiver}{path}"));
-        let (load, note, count) =
-            (resolve("/user/load")?, resolve("/user/note")?, resolve("/user/count")?);
+        let load = resolve("/user/load")?;
+        let note = resolve("/user/note")?;
+        let count = resolve("/user/count")?;
         let sender =
             Self { peer: receiver.parse()?, echoes: echoes.into(), load, note, count, node };
         sender.query_counts().await?;
@@ -143,8 +144,8 @@ impl Sender {
         let started = Instant::now();
         let bytes = self.transfer(size, mebibytes).await?;
         let rate = to_f64(bytes) / started.elapsed().as_secs_f64() / 1e9;
-        let (sender_peak, receiver_peak) =
-            (peak_memory_kib() / 1024, self.query_counts().await?.peak / 1024);
+        let sender_peak = peak_memory_kib() / 1024;
+        let receiver_peak = self.query_counts().await?.peak / 1024;
         println!(
             "{} KiB: {rate:.2} GB/s, peak memory {sender_peak} MiB (sender), {receiver_peak} MiB \
              (receiver)",
@@ -163,7 +164,8 @@ impl Sender {
     /// Sends `mebibytes` in messages of `size` bytes, and waits until all messages have arrived.
     /// Returns the number of bytes sent.
     async fn transfer(&self, size: usize, mebibytes: u64) -> Result<u64, BoxError> {
-        let (load, size) = (Load { text: "x".repeat(size) }, size as u64);
+        let load = Load { text: "x".repeat(size) };
+        let size = size as u64;
         let messages = (mebibytes * MIB as u64).div_ceil(size);
         let before = self.query_counts().await?.loads;
         for _ in 0..messages {
@@ -256,8 +258,10 @@ async fn receive() -> Result<(), BoxError> {
         Node::builder("Bench").listen("tcp://127.0.0.1:0").gossip(Echo(Arc::clone(&node_cell)));
     let node = builder.start().await?;
     drop(node_cell.set(node.clone()));
-    let (loads, notes) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-    let (load_count, note_count) = (Arc::clone(&loads), Arc::clone(&notes));
+    let loads = Arc::new(AtomicU64::new(0));
+    let notes = Arc::new(AtomicU64::new(0));
+    let load_count = Arc::clone(&loads);
+    let note_count = Arc::clone(&notes);
     node.register("/user/load", move |load: Load| {
         std::hint::black_box(load.text);
         load_count.fetch_add(1, Ordering::Relaxed);
@@ -266,7 +270,8 @@ async fn receive() -> Result<(), BoxError> {
         note_count.fetch_add(1, Ordering::Relaxed);
     })?;
     node.spawn("/user/count", move |_: Count, cx: &mut Context| {
-        let (loads, notes) = (loads.load(Ordering::Relaxed), notes.load(Ordering::Relaxed));
+        let loads = loads.load(Ordering::Relaxed);
+        let notes = notes.load(Ordering::Relaxed);
         std::future::ready(cx.reply(&Counts { loads, notes, peak: peak_memory_kib() }))
     })?;
     println!("{}", node.address());
@@ -314,7 +319,8 @@ impl Drop for CpuLoad {
 /// transfer are within the limits.
 fn check_limits(label: &str, trips: [Vec<f64>; 3]) -> bool {
     let [idle, cpu_load, busy] = trips.map(LatencySummary::from_samples);
-    let (p50, p99) = (MAX_FACTOR * idle.p50, P99_FLOOR_MICROS.max(MAX_FACTOR * cpu_load.p99));
+    let p50 = MAX_FACTOR * idle.p50;
+    let p99 = P99_FLOOR_MICROS.max(MAX_FACTOR * cpu_load.p99);
     let within_limits = busy.p50 <= p50 && busy.p99 <= p99;
     println!("{label} idle: {idle}");
     println!("{label} with CPU-bound threads: {cpu_load}");

@@ -61,7 +61,8 @@ fn measure(
     phase: &str,
     is_done: impl Fn(&SimCluster) -> bool,
 ) -> Result<(), Failure> {
-    let (started, before) = (cluster.elapsed(), bytes_sent(cluster, nodes));
+    let started = cluster.elapsed();
+    let before = bytes_sent(cluster, nodes);
     while !is_done(cluster) && cluster.elapsed() - started < PHASE_TIMEOUT {
         cluster.run_for(STEP)?;
     }

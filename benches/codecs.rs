@@ -128,7 +128,8 @@ impl FormatBench {
     fn print(&self) {
         print!("| {}", self.name);
         for bench in &self.message_benches {
-            let (encode, decode) = (bench.encode.median(), bench.decode.median());
+            let encode = bench.encode.median();
+            let decode = bench.decode.median();
             print!(" | {} B | {encode:.0} ns | {decode:.0} ns", bench.size);
         }
     }
@@ -146,7 +147,9 @@ impl MessageBench {
         let mut bytes = Vec::new();
         C::encode(message, &mut bytes).expect("the message should encode");
         assert_eq!(C::decode(&bytes).as_ref(), Ok(message));
-        let (size, message, mut out) = (bytes.len(), message.clone(), Vec::new());
+        let size = bytes.len();
+        let message = message.clone();
+        let mut out = Vec::new();
         let encode = TimedOperation::new(move || {
             out.clear();
             C::encode(black_box(&message), &mut out).expect("the message should encode");

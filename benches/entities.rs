@@ -48,7 +48,8 @@ async fn main() -> Result<(), BoxError> {
         ask(20_000 / divisor).await?;
     }
     if wants("leave") {
-        let (mut times, mut latencies) = (Vec::new(), Vec::new());
+        let mut times = Vec::new();
+        let mut latencies = Vec::new();
         for _ in 0..5 {
             let (elapsed, max_latency) = leave(100_000 / divisor).await?;
             times.push(elapsed.as_secs_f64());
@@ -78,7 +79,8 @@ async fn idle(nodes: usize, entities: u64) -> Result<(), BoxError> {
     }
     let shards = || hosts.iter().map(|host| host.shards().len());
     wait_until(|| shards().all(|shards| shards >= 1_024 / nodes)).await;
-    let (region, started) = (Region::new(ALLOCATOR), Instant::now());
+    let region = Region::new(ALLOCATOR);
+    let started = Instant::now();
     for key in 0..entities {
         members[0].entity("sum", &key.to_string()).send(&1_u64).await?;
     }
@@ -93,7 +95,8 @@ async fn idle(nodes: usize, entities: u64) -> Result<(), BoxError> {
     // Subtract the keys (a byte per digit) and the states (a `u64` in each actor).
     let keys: usize = (0..entities).map(|key| key.to_string().len()).sum();
     let bytes_per_entity = (allocated - keys) as f64 / entities as f64 - 8.0;
-    let (min, max) = (counts().min().unwrap_or(0), counts().max().unwrap_or(0));
+    let min = counts().min().unwrap_or(0);
+    let max = counts().max().unwrap_or(0);
     println!(
         "{entities} idle entities ({min} to {max} on each of {nodes} nodes) use \
          {bytes_per_entity:.0} bytes each, excluding key and state; started in {elapsed:.1?}"
@@ -124,7 +127,8 @@ async fn ask(asks: u64) -> Result<(), BoxError> {
     let entity = local.entity("sum", "ada");
     let timeout = Duration::from_secs(10);
     let _: u64 = entity.ask(&1_u64, timeout).await?;
-    let (mut actor_times, mut entity_times) = (Vec::new(), Vec::new());
+    let mut actor_times = Vec::new();
+    let mut entity_times = Vec::new();
     for _ in 0..11 {
         let started = Instant::now();
         for number in 0..asks {
@@ -137,7 +141,8 @@ async fn ask(asks: u64) -> Result<(), BoxError> {
         }
         entity_times.push(started.elapsed().as_secs_f64());
     }
-    let (actor_time, entity_time) = (median(actor_times), median(entity_times));
+    let actor_time = median(actor_times);
+    let entity_time = median(entity_times);
     let micros = |seconds: f64| 1e6 * seconds / asks as f64;
     println!(
         "ask to an actor: {:.1} µs, to an entity: {:.1} µs, ratio {:.2}",
@@ -198,7 +203,8 @@ async fn max_ask_latency(node: Node, host: Entities, entities: u64) -> Duration 
     let mut max_latency = Duration::ZERO;
     while (host.here() as u64) < entities {
         let key = fastrand::u64(..entities).to_string();
-        let (started, entity) = (Instant::now(), node.entity("text", &key));
+        let started = Instant::now();
+        let entity = node.entity("text", &key);
         assert_eq!(entity.ask::<u64, u64>(&0, Duration::from_secs(30)).await, Ok(1_024), "{key}");
         max_latency = max_latency.max(started.elapsed());
         tokio::time::sleep(Duration::from_millis(1)).await;

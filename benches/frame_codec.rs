@@ -68,7 +68,8 @@ fn gossip(name: &str, pdu: &MembershipPdu) {
 /// Prints the times to write a frame into a reused buffer and to read the frame. Returns the read
 /// time in nanoseconds.
 fn frame(name: &str, write: impl Fn(&mut Vec<u8>), read: impl Fn(RawFrame<'_>)) -> f64 {
-    let (mut bytes, mut out) = (Vec::new(), Vec::new());
+    let mut bytes = Vec::new();
+    let mut out = Vec::new();
     write(&mut bytes);
     let write = TimedOperation::new(|| {
         out.clear();
@@ -89,7 +90,8 @@ fn batch() {
         write_tell(warm(), &[7; 100], &mut bytes);
         frames += 1;
     }
-    let (mut decoder, mut buffer) = (FrameDecoder::default(), vec![0; bytes.len()]);
+    let mut decoder = FrameDecoder::default();
+    let mut buffer = vec![0; bytes.len()];
     let copy = TimedOperation::new(|| {
         buffer.copy_from_slice(black_box(&bytes));
         black_box(&buffer);
@@ -97,7 +99,8 @@ fn batch() {
     let copy_and_read =
         TimedOperation::new(|| assert_eq!(read_all(&mut decoder, black_box(&bytes)), frames));
     let [copy_nanos, read_nanos] = min_times([copy, copy_and_read]);
-    let (length, nanos_per_tell) = (bytes.len(), (read_nanos - copy_nanos) / f64::from(frames));
+    let length = bytes.len();
+    let nanos_per_tell = (read_nanos - copy_nanos) / f64::from(frames);
     println!(
         "{frames} tells of 100 B in {length} bytes, {nanos_per_tell:.1} ns each excluding the \
          copy:"

@@ -20,7 +20,8 @@ use tellwire::{Address, Uid, UniqueAddress};
 fn main() {
     println!("{:>7} {:<28} {:>12}", "members", "what", "microseconds");
     for members in [10, 100, 1_000] {
-        let (left, right) = (state(members, 1), state(members, 2));
+        let left = state(members, 1);
+        let right = state(members, 2);
         time(members, "merge two changed states", || left.merge(&right));
         let envelope = envelope(&right);
         let receiver = Receiver { own: &node(1), local: &left, mark: OwnMark::Give };

@@ -52,7 +52,8 @@ async fn main() -> Result<(), BoxError> {
 
 /// Compares `send_any` to a group of 100 actors with `send` to a single actor.
 async fn any(tells: u64) -> Result<(), BoxError> {
-    let (local, remote) = (node(&[]).await?, node(&[]).await?);
+    let local = node(&[]).await?;
+    let remote = node(&[]).await?;
     local.cluster().join([local.address()]).await?;
     remote.cluster().join([local.address()]).await?;
     remote.cluster().when_up().await?;
@@ -62,7 +63,8 @@ async fn any(tells: u64) -> Result<(), BoxError> {
     }
     let group = local.group("workers");
     let actor = local.resolve(group.when_members(100).await?[0].clone())?;
-    let (mut direct_times, mut group_times) = (Vec::new(), Vec::new());
+    let mut direct_times = Vec::new();
+    let mut group_times = Vec::new();
     for _ in 0..11 {
         let started = Instant::now();
         for number in 0..tells {
@@ -75,7 +77,8 @@ async fn any(tells: u64) -> Result<(), BoxError> {
         }
         group_times.push(started.elapsed().as_secs_f64());
     }
-    let (direct_time, group_time) = (median(&mut direct_times), median(&mut group_times));
+    let direct_time = median(&mut direct_times);
+    let group_time = median(&mut group_times);
     let nanos = |seconds: f64| 1e9 * seconds / tells as f64;
     println!(
         "direct tell: {:.0} ns, tell to any of 100: {:.0} ns, ratio {:.2}",
@@ -120,7 +123,8 @@ async fn state(entries: u64, catch_up_entries: u64) -> Result<(), BoxError> {
     );
 
     let sent = || nodes.iter().map(|node| node.stats().bytes_sent).sum::<u64>();
-    let (before, time) = (sent(), 10);
+    let before = sent();
+    let time = 10;
     tokio::time::sleep(Duration::from_secs(time)).await;
     let rate = (sent() - before) as f64 / time as f64 / nodes.len() as f64;
     println!("idle with {entries} entries: {rate:.0} bytes/s per node, including membership");
@@ -154,7 +158,8 @@ fn members(count: usize) -> Result<(), BoxError> {
     while !members.agree() {
         members.run_for(Duration::from_millis(100));
     }
-    let (time, bytes) = (members.elapsed(), members.bytes());
+    let time = members.elapsed();
+    let bytes = members.bytes();
     println!(
         "{count} simulated members joining at once converge after {:.1} s and {} KiB per member",
         time.as_secs_f64(),

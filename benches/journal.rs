@@ -64,10 +64,12 @@ async fn node() -> Result<Node, BoxError> {
 /// Appends 100-byte records from many concurrent tasks. Each task waits until its record is
 /// durable.
 async fn append(records: u64) -> Result<(), BoxError> {
-    let (node, directory) = (node().await?, tempfile::tempdir()?);
+    let node = node().await?;
+    let directory = tempfile::tempdir()?;
     let records = records / TASKS * TASKS;
-    let (mut journal_rates, mut database_rates, mut file_rates) =
-        (Vec::new(), Vec::new(), Vec::new());
+    let mut journal_rates = Vec::new();
+    let mut database_rates = Vec::new();
+    let mut file_rates = Vec::new();
     for round in 0..5 {
         let path = |name| directory.path().join(format!("{name}-{round}"));
         let journal = node.journal::<String>("records", &Store::open(path("journal"))?)?;
@@ -88,8 +90,9 @@ async fn append(records: u64) -> Result<(), BoxError> {
         database_rates.push(per_second(records, bare_database(&path("database"), records)?));
         file_rates.push(per_second(records, bare_file(&path("file"), records)?));
     }
-    let (journal, database, file) =
-        (median(journal_rates), median(database_rates), median(file_rates));
+    let journal = median(journal_rates);
+    let database = median(database_rates);
+    let file = median(file_rates);
     println!(
         "append: {journal:.0} records/s with {TASKS} tasks, {:.2} times the rate of plain redb",
         journal / database
@@ -130,7 +133,9 @@ fn bare_file(path: &Path, records: u64) -> Result<Duration, BoxError> {
 
 /// Measures the delivery of all stored records to a follower on another node.
 async fn follow(records: u64) -> Result<(), BoxError> {
-    let (local, remote, directory) = (node().await?, node().await?, tempfile::tempdir()?);
+    let local = node().await?;
+    let remote = node().await?;
+    let directory = tempfile::tempdir()?;
     let journal =
         local.journal::<String>("records", &Store::open(directory.path().join("store"))?)?;
     fill(&journal, records).await?;
@@ -155,11 +160,14 @@ async fn follow(records: u64) -> Result<(), BoxError> {
 
 /// Measures the synchronization of a whole journal into an empty store on another node.
 async fn sync(records: u64) -> Result<(), BoxError> {
-    let (local, remote, directory) = (node().await?, node().await?, tempfile::tempdir()?);
+    let local = node().await?;
+    let remote = node().await?;
+    let directory = tempfile::tempdir()?;
     let texts =
         (0..records).map(|_| (0..64).map(|_| format!("{:016x}", fastrand::u64(..))).collect());
     let texts: Vec<String> = texts.collect();
-    let (mut rates, mut append_rates) = (Vec::new(), Vec::new());
+    let mut rates = Vec::new();
+    let mut append_rates = Vec::new();
     for round in 0..5 {
         let path = |name| directory.path().join(format!("{name}-{round}"));
         let local_journal = local.journal::<String>("records", &Store::open(path("mine"))?)?;
@@ -176,7 +184,8 @@ async fn sync(records: u64) -> Result<(), BoxError> {
         }
         rates.push(per_second(records * 1_024, report.took) / 1e6);
     }
-    let (sync_rate, append_rate) = (median(rates), median(append_rates));
+    let sync_rate = median(rates);
+    let append_rate = median(append_rates);
     println!("sync: {sync_rate:.0} MB/s, {records} records of 1 KiB over TCP, durable at the end");
     println!("      {append_rate:.0} MB/s to append the same records, 4000 at a time");
     Ok(())
@@ -184,12 +193,14 @@ async fn sync(records: u64) -> Result<(), BoxError> {
 
 /// Writes and reads a long journal, and prints the resident memory.
 async fn memory(records: u64) -> Result<(), BoxError> {
-    let (node, directory) = (node().await?, tempfile::tempdir()?);
+    let node = node().await?;
+    let directory = tempfile::tempdir()?;
     let journal =
         node.journal::<String>("records", &Store::open(directory.path().join("store"))?)?;
     for divisor in [10, 2, 1] {
         fill(&journal, records / divisor).await?;
-        let (mut reader, mut count) = (journal.records(1), 0);
+        let mut reader = journal.records(1);
+        let mut count = 0;
         while reader.next().await?.is_some() {
             count += 1;
         }

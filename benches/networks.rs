@@ -55,7 +55,8 @@ async fn main() -> Result<(), BoxError> {
     let has_filter = ENCRYPTED_SCHEMES.iter().any(|scheme| arguments.contains(scheme));
     let mut benches = Vec::new();
     for scheme in SCHEMES {
-        let (node, bare) = (child.read_line()?, child.read_line()?);
+        let node = child.read_line()?;
+        let bare = child.read_line()?;
         if scheme == "tcp" || !has_filter || arguments.contains(scheme) {
             benches.push(
                 TransportBench::new(scheme, &node, bare.parse()?, identity(directory.path())?)
@@ -90,8 +91,8 @@ async fn compare(
 ) -> Result<(), BoxError> {
     for round in 0..=ROUNDS {
         for bench in &mut *benches {
-            let (bare, node) =
-                (bench.write_raw(size, messages).await?, bench.tell(size, messages).await?);
+            let bare = bench.write_raw(size, messages).await?;
+            let node = bench.tell(size, messages).await?;
             // The first round is a warm-up.
             if round == 0 {
                 (bench.bare, bench.node) = (Vec::new(), Vec::new());
@@ -103,9 +104,11 @@ async fn compare(
     }
     let tcp_rate = benches.first().map_or(0.0, |bench| median(bench.node.clone()));
     for bench in benches {
-        let (bare, node) = (median(bench.bare.clone()), median(bench.node.clone()));
+        let bare = median(bench.bare.clone());
+        let node = median(bench.node.clone());
         let TransportBench { scheme, .. } = bench;
-        let (to_bare, to_tcp) = (node / bare, node / tcp_rate);
+        let to_bare = node / bare;
+        let to_tcp = node / tcp_rate;
         let [bare, node] = [bare, node].map(|rate| rate / 1e9);
         println!(
             "{size:>7}     {scheme:<7} {bare:>11.2} {node:>11.2} {to_bare:>11.2} {to_tcp:>10.2}"
@@ -139,7 +142,8 @@ impl TransportBench {
         let sender = builder.start().await?;
         let notes = sender.resolve(format!("{node}/user/notes"))?;
         let count = sender.resolve(format!("{node}/user/count"))?;
-        let (bare, node) = (Vec::new(), Vec::new());
+        let bare = Vec::new();
+        let node = Vec::new();
         Ok(Self { scheme, transport, raw_address, _node: sender, notes, count, bare, node })
     }
 
@@ -148,7 +152,8 @@ impl TransportBench {
     async fn write_raw(&self, size: usize, messages: u64) -> Result<f64, BoxError> {
         let started = Instant::now();
         let (mut reader, mut writer) = self.transport.dial(&self.raw_address).await?.split();
-        let (chunk, total_bytes) = (vec![b'x'; WRITE_BYTES], u64::try_from(size)? * messages);
+        let chunk = vec![b'x'; WRITE_BYTES];
+        let total_bytes = u64::try_from(size)? * messages;
         for _ in 0..total_bytes.div_ceil(WRITE_BYTES as u64) {
             writer.write_all(&chunk).await?;
         }
@@ -160,7 +165,8 @@ impl TransportBench {
     /// Sends the messages to the actor, and returns the payload throughput in bytes per second.
     async fn tell(&self, size: usize, messages: u64) -> Result<f64, BoxError> {
         let Count(before) = self.count.ask(&Count(0), TIMEOUT).await?;
-        let (started, note) = (Instant::now(), Note("x".repeat(size)));
+        let started = Instant::now();
+        let note = Note("x".repeat(size));
         for _ in 0..messages {
             self.notes.send(&note).await?;
         }
@@ -210,7 +216,8 @@ async fn receive(directory: &Path) -> Result<(), BoxError> {
 
 async fn count_bytes(link: Link) -> Result<(), BoxError> {
     let (mut reader, mut writer) = link.split();
-    let (mut buffer, mut arrived) = (vec![0; 2 * WRITE_BYTES], 0);
+    let mut buffer = vec![0; 2 * WRITE_BYTES];
+    let mut arrived = 0;
     loop {
         match reader.read(&mut buffer).await? {
             0 => break,

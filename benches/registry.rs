@@ -45,7 +45,8 @@ fn main() {
     println!("{:<28} {:>10} {:>10} {:>6}", "nanoseconds", FEW, MANY, "ratio");
     let [few, many] = benches;
     for (few, many) in few.jobs.iter().zip(&many.jobs) {
-        let (fast, slow) = (few.task.min(), many.task.min());
+        let fast = few.task.min();
+        let slow = many.task.min();
         let ratio = slow / fast;
         println!("{:<28} {fast:>10.1} {slow:>10.1} {ratio:>6.2}", few.name);
         assert!(

@@ -62,7 +62,8 @@ async fn send(messages: u64) -> Result<(), BoxError> {
     let slow = node.resolve(format!("{address}/user/slow"))?;
     let progress = node.resolve(format!("{address}/user/progress"))?;
     let ask = async || progress.ask(&Progress::new(0, 0), TIMEOUT).await;
-    let (started, mut memory) = (Instant::now(), Vec::new());
+    let started = Instant::now();
+    let mut memory = Vec::new();
     for seq in 0..messages {
         slow.send(&Note { seq, text: "x".repeat(92) }).await?;
         if seq % (messages / STEPS).max(1) == 0 {
@@ -94,7 +95,8 @@ async fn send(messages: u64) -> Result<(), BoxError> {
 fn print_range(label: &str, samples: impl ExactSizeIterator<Item = u64>) {
     let half = samples.len() / 2;
     let second_half: Vec<u64> = samples.skip(half).collect();
-    let (min, max) = (second_half.iter().min(), second_half.iter().max());
+    let min = second_half.iter().min();
+    let max = second_half.iter().max();
     println!("{label} {:?} to {:?} KiB", min.unwrap_or(&0), max.unwrap_or(&0));
 }
 

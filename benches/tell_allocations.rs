@@ -66,7 +66,8 @@ async fn measure(tables: &[&'static [CodecEntry]]) -> Result<(), Box<dyn Error>>
     for _ in 0..WARM_UP_ROUNDS {
         sent += round(&notes, &arrived, sent).await?.tells;
     }
-    let (mut sender_allocations, region) = (0, Region::new(ALLOCATOR));
+    let mut sender_allocations = 0;
+    let region = Region::new(ALLOCATOR);
     let warm_up = sent;
     while sent < warm_up + MEASURED_TELLS {
         let round = round(&notes, &arrived, sent).await?;

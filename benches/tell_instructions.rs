@@ -50,7 +50,8 @@ tellwire::remote_messages! {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let (paths, peers) = (argument("--paths")?, argument("--peers")?);
+    let paths = argument("--paths")?;
+    let peers = argument("--peers")?;
     let table = common::manifests::<Note>(argument("--manifests")?);
     let registry = CodecRegistry::from_tables(&[NOTES, table])?;
     let runtime = Builder::new_current_thread().enable_all().start_paused(true).build()?;
@@ -118,9 +119,11 @@ async fn connect(
     sender: &Node,
     peers: u64,
 ) -> Result<Vec<Node>, Box<dyn Error>> {
-    let (mut nodes, received) = (Vec::new(), Arc::new(AtomicU64::new(0)));
+    let mut nodes = Vec::new();
+    let received = Arc::new(AtomicU64::new(0));
     for _ in 0..peers {
-        let (node, received) = (start(network, registry).await?, Arc::clone(&received));
+        let node = start(network, registry).await?;
+        let received = Arc::clone(&received);
         node.register("/user/notes", move |_: Note| {
             received.fetch_add(1, Ordering::Relaxed);
         })?;
@@ -138,7 +141,8 @@ async fn nodes(
     registry: &CodecRegistry,
     arrived: &Arc<AtomicU64>,
 ) -> Result<(Node, Node), Box<dyn Error>> {
-    let (sender, receiver) = (start(network, registry).await?, start(network, registry).await?);
+    let sender = start(network, registry).await?;
+    let receiver = start(network, registry).await?;
     let arrived = Arc::clone(arrived);
     receiver.spawn("/user/notes", move |note: Note, _: &mut Context| {
         std::hint::black_box(note.text);

@@ -114,7 +114,8 @@ async fn compare(arguments: &Arguments) -> Result<(), BoxError> {
     let window = if part == ONE_CORE { 1 } else { 64 };
     let asks = arguments.number().unwrap_or(ASKS / arguments.divisor());
     let mut child = ChildProcess::start(&[RECEIVE, part], core(part))?;
-    let (address, bare) = (child.read_line()?, child.read_line()?);
+    let address = child.read_line()?;
+    let bare = child.read_line()?;
     let node = Node::builder("Bench").listen("tcp://127.0.0.1:0").start().await?;
     let echo = Arc::new(node.resolve(format!("{address}/user/echo"))?);
     let tasks = bare.clone();
@@ -170,9 +171,12 @@ async fn run_askers<F>(
 where
     F: Future<Output = Result<(), BoxError>> + Send,
 {
-    let (started, mut round_trips, mut askers) = (Instant::now(), Vec::new(), JoinSet::new());
+    let started = Instant::now();
+    let mut round_trips = Vec::new();
+    let mut askers = JoinSet::new();
     for number in 0..window {
-        let (ask, share) = (ask.clone(), asks / window + u64::from(number < asks % window));
+        let ask = ask.clone();
+        let share = asks / window + u64::from(number < asks % window);
         askers.spawn(async move {
             let mut round_trips = Vec::new();
             for _ in 0..share {
@@ -222,9 +226,12 @@ impl Bare {
     /// Keeps `window` frames in flight. After each read, a single write replaces the completed
     /// frames.
     async fn ask(&mut self, asks: u64, window: u64) -> Result<Run, BoxError> {
-        let (started, mut round_trips, mut in_flight) =
-            (Instant::now(), Vec::new(), VecDeque::new());
-        let (mut buffer, mut filled, mut remaining) = (vec![0; 64 * 1024], 0, asks);
+        let started = Instant::now();
+        let mut round_trips = Vec::new();
+        let mut in_flight = VecDeque::new();
+        let mut buffer = vec![0; 64 * 1024];
+        let mut filled = 0;
+        let mut remaining = asks;
         let mut free_slots = window;
         while (round_trips.len() as u64) < asks {
             let next = free_slots.min(remaining);
@@ -292,7 +299,8 @@ impl SharedSocket {
     }
 
     async fn read(self: Arc<Self>, mut reader: OwnedReadHalf) -> Result<(), BoxError> {
-        let (mut buffer, mut filled) = (vec![0; 64 * 1024], 0);
+        let mut buffer = vec![0; 64 * 1024];
+        let mut filled = 0;
         loop {
             let bytes = reader.read(&mut buffer).await?;
             if bytes == 0 {

@@ -54,17 +54,20 @@ async fn main() -> Result<(), BoxError> {
 
 async fn compare(messages: u64) -> Result<(), BoxError> {
     let mut receiver = ChildProcess::start(&[RECEIVE], None)?;
-    let (address, bare_address) = (receiver.read_line()?, receiver.read_line()?);
+    let address = receiver.read_line()?;
+    let bare_address = receiver.read_line()?;
     let node = Node::builder("Bench").listen("tcp://127.0.0.1:0").start().await?;
     let notes = node.resolve(format!("{address}/user/notes"))?;
     let count = node.resolve(format!("{address}/user/count"))?;
     tell(&notes, &count, messages / 10).await?;
-    let (mut tells, mut bare) = (Vec::new(), Vec::new());
+    let mut tells = Vec::new();
+    let mut bare = Vec::new();
     for _ in 0..RUNS {
         tells.push(per_second(messages, tell(&notes, &count, messages).await?));
         bare.push(per_second(messages, write(&bare_address, messages)?));
     }
-    let (tells, bare) = (median(tells), median(bare));
+    let tells = median(tells);
+    let bare = median(bare);
     println!("tells {tells:.0} msgs/s");
     println!("bare_tcp {bare:.0} msgs/s");
     println!("ratio {:.3}", tells / bare);
@@ -142,7 +145,9 @@ async fn receive() -> Result<(), BoxError> {
 
 /// Counts frames without copying, and replies with the total at the end of the stream.
 fn read(mut stream: TcpStream) -> std::io::Result<()> {
-    let (mut buffer, mut filled, mut frames) = (vec![0; 256 * 1024], 0, 0_u64);
+    let mut buffer = vec![0; 256 * 1024];
+    let mut filled = 0;
+    let mut frames = 0_u64;
     loop {
         let bytes = stream.read(buffer.get_mut(filled..).unwrap_or_default())?;
         if bytes == 0 {

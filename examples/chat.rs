@@ -102,7 +102,8 @@ async fn run_session(node: &Node, name: &str) -> Result<(), Failure> {
     let room = node.group("room").sent_by(&me);
     room.join(&me)?;
     println!("* you are in the room");
-    let (mut typed, mut changes) = (terminal::stdin_lines(), room.changes());
+    let mut typed = terminal::stdin_lines();
+    let mut changes = room.changes();
     loop {
         // Biased, so that a participant's last lines are printed before the notice of departure.
         tokio::select! { biased;
@@ -151,7 +152,9 @@ async fn broadcast(node: &Node, (room, me): (&Group, &ActorPath), line: &Line) {
 }
 
 fn parse_arguments(mut args: impl Iterator<Item = String>) -> Result<Arguments, Failure> {
-    let (mut listen, mut seed, mut name) = (None, None, None);
+    let mut listen = None;
+    let mut seed = None;
+    let mut name = None;
     while let Some(option) = args.next() {
         let slot = match option.as_str() {
             "--listen" => &mut listen,

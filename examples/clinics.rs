@@ -61,7 +61,8 @@ async fn main() -> ExitCode {
 }
 
 async fn hub() -> Result<(), Failure> {
-    let (node, directory) = (start().await?, tempfile::tempdir()?);
+    let node = start().await?;
+    let directory = tempfile::tempdir()?;
     let visits = node.journal::<Visit>("visits", &Store::open(directory.path().join("hub"))?)?;
     visits.open_to(Peers::Any);
     let start = |name| Clinic::start(name, &node.address(), directory.path());
@@ -112,7 +113,8 @@ impl Clinic {
 }
 
 async fn clinic(name: &str, hub: &str, directory: &Path) -> Result<(), Failure> {
-    let (node, hub) = (start().await?, hub.parse()?);
+    let node = start().await?;
+    let hub = hub.parse()?;
     let visits = node.journal::<Visit>("visits", &Store::open(directory.join(name))?)?;
 
     // Appends are local, so they work without a network connection.
@@ -120,7 +122,8 @@ async fn clinic(name: &str, hub: &str, directory: &Path) -> Result<(), Failure> 
         let notes = format!("{:032x} is as well as can be expected", fastrand::u128(..));
         visits.append(&Visit { clinic: name.to_owned(), number, notes }).await?;
     }
-    let (mut syncs, mut bytes) = (0, 0);
+    let mut syncs = 0;
+    let mut bytes = 0;
     while visits.last()? < VISITS * NAMES.len() as u64 {
         let report = visits.sync(&hub).max_bytes(64 * 1024).await?;
         (syncs, bytes) = (syncs + 1, bytes + report.bytes_sent + report.bytes_received);
@@ -134,7 +137,8 @@ async fn clinic(name: &str, hub: &str, directory: &Path) -> Result<(), Failure> 
 
 /// Returns the number of visits that `clinic` recorded before it was killed.
 async fn recorded_visits(visits: &Journal<Visit>, clinic: &str) -> Result<u64, Failure> {
-    let (mut records, mut count) = (visits.records(1), 0);
+    let mut records = visits.records(1);
+    let mut count = 0;
     while let Some(record) = records.next().await? {
         count += u64::from(record.message.clinic == clinic);
     }
@@ -143,7 +147,9 @@ async fn recorded_visits(visits: &Journal<Visit>, clinic: &str) -> Result<u64, F
 
 /// Returns an order-independent digest of the journal's records.
 async fn digest(visits: &Journal<Visit>) -> Result<String, Failure> {
-    let (mut records, mut count, mut sum) = (visits.records(1), 0, 0_u64);
+    let mut records = visits.records(1);
+    let mut count = 0;
+    let mut sum = 0_u64;
     while let Some(record) = records.next().await? {
         let mut hasher = DefaultHasher::new();
         record.message.hash(&mut hasher);

@@ -140,7 +140,8 @@ mod unix {
 
         let builder =
             || Node::builder("Home").listen("unix://localhost:0").transport(sockets.clone());
-        let (ada, bob) = (builder().start().await?, builder().start().await?);
+        let ada = builder().start().await?;
+        let bob = builder().start().await?;
         println!("{} asks {}", bob.address(), ada.address());
         ada.spawn("/user/twice", async |Double(n): Double, cx: &mut Context| {
             cx.reply(&Double(n * 2))

@@ -81,7 +81,8 @@ async fn run_game() -> Result<(), Failure> {
     wait_for_hosts(4, &heroes).await;
     println!("{HERO_COUNT} heroes live in four processes");
 
-    let (mut players, game_over) = (JoinSet::new(), Arc::new(AtomicBool::new(false)));
+    let mut players = JoinSet::new();
+    let game_over = Arc::new(AtomicBool::new(false));
     for hero in &heroes {
         players.spawn(play(hero.clone(), Arc::clone(&game_over)));
     }
@@ -99,7 +100,9 @@ async fn run_game() -> Result<(), Failure> {
     println!("one process was restarted");
     game_over.store(true, Ordering::Relaxed);
 
-    let (mut found, mut held, mut state_losses) = (0, 0, 0);
+    let mut found = 0;
+    let mut held = 0;
+    let mut state_losses = 0;
     while let Some(player) = players.join_next().await {
         let (gold, purse, losses) = player??;
         (found, held, state_losses) = (found + gold, held + purse.gold, state_losses + losses);
@@ -121,7 +124,8 @@ async fn wait_for_hosts(processes: usize, heroes: &[EntityRef]) {
 /// Sends finds to a hero until the game is over, and keeps a copy for resending. Returns the total
 /// gold found, the hero's final purse, and the number of times that the hero lost its state.
 async fn play(hero: EntityRef, game_over: Arc<AtomicBool>) -> Result<(u64, Purse, usize), Failure> {
-    let (mut found, mut losses) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut losses = 0;
     loop {
         let is_last = game_over.load(Ordering::Relaxed);
         found.push(fastrand::u64(1..=100));

@@ -76,7 +76,8 @@ async fn farm() -> Result<(), Failure> {
     let group = node.group("farm").repeat_lost_asks();
     group.when_members(workers.len()).await?;
 
-    let (next, mut submitters) = (Arc::new(AtomicU64::new(0)), JoinSet::new());
+    let next = Arc::new(AtomicU64::new(0));
+    let mut submitters = JoinSet::new();
     for _ in 0..CONCURRENCY {
         submitters.spawn(submit_jobs(group.clone(), Arc::clone(&next)));
     }

@@ -97,7 +97,8 @@ fn run(
 ) -> Result<Run, Box<dyn std::error::Error>> {
     Builder::new_current_thread().enable_time().start_paused(true).build()?.block_on(async {
         let network = Network::builder(REPLICAS).seed(seed).start().await?;
-        let (nodes, mut random) = (network.nodes(), fastrand::Rng::with_seed(seed));
+        let nodes = network.nodes();
+        let mut random = fastrand::Rng::with_seed(seed);
         let mut counters = Vec::new();
         for (number, node) in nodes.iter().enumerate() {
             node.spawn::<Message, _>("/user/counter", replica(&nodes, number, slots(number))?)?;

@@ -50,7 +50,8 @@ async fn run_scenario() -> Result<(), Box<dyn Error>> {
     let directory =
         TempDir(std::env::temp_dir().join(format!("tellwire-tls-{}", std::process::id())));
     fs::create_dir_all(&directory.0)?;
-    let (trusted, untrusted) = (authority("greetings")?, authority("somebody else")?);
+    let trusted = authority("greetings")?;
+    let untrusted = authority("somebody else")?;
     fs::write(directory.0.join("ca.pem"), trusted.pem())?;
     for name in ["ada", "bob", "cleo", "dan"] {
         issue(&trusted, name, &directory.0)?;

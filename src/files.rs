@@ -89,9 +89,10 @@ fn copy_acl(file: &File, from: &Path, has_group: bool) -> io::Result<bool> {
 /// Formats a path for errors and logs. A nonexistent path that looks like a secret is redacted,
 /// because the user may have passed the secret instead of its path.
 pub(crate) fn display_path(path: &Path) -> String {
-    match may_be_secret(path) {
-        true => "<redacted text in place of a path>".to_owned(),
-        false => path.display().to_string(),
+    if may_be_secret(path) {
+        "<redacted text in place of a path>".to_owned()
+    } else {
+        path.display().to_string()
     }
 }
 

@@ -214,7 +214,8 @@ fn tasks_are_spawned_only_by_node_and_testkit() {
 #[test]
 fn comments_are_no_wider_than_code() {
     for (_, file, _) in library() {
-        let (text, mut is_example) = (fs::read_to_string(&file).unwrap(), false);
+        let text = fs::read_to_string(&file).unwrap();
+        let mut is_example = false;
         for (line, text) in (1..).zip(text.lines()) {
             let comment = text.trim_start();
             is_example ^= comment.starts_with("//") && comment.contains("```");

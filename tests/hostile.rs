@@ -148,7 +148,8 @@ impl Target {
         node.register::<Note, _>(NOTES, sender).expect("a free path");
         let echo = async |note: Note, cx: &mut Context| cx.reply(&note);
         node.spawn("/user/echo", echo).expect("a free path");
-        let (dead_letters, events) = (node.dead_letters(), node.events());
+        let dead_letters = node.dead_letters();
+        let events = node.events();
         Self { node, notes, dead_letters, events }
     }
 

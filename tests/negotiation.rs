@@ -191,8 +191,8 @@ async fn difference(events: &mut EventStream) -> RegistryDifference {
 async fn forwarded_ask_is_answered_in_format_of_original_asker() {
     use bincode_and_json::Item;
     on_each_transport(async |net| {
-        let (ada, bob) =
-            (node(&net, bincode_and_json::SHOP).await, node(&net, bincode_and_json::SHOP).await);
+        let ada = node(&net, bincode_and_json::SHOP).await;
+        let bob = node(&net, bincode_and_json::SHOP).await;
         let next = async |item: Item, cx: &mut Context| cx.reply(&Item { seq: item.seq + 1 });
         let mut last = ada.spawn("/user/last", next).unwrap().path().clone();
         // Forward the ask to another node, back to the first node, and then within that node.
@@ -219,7 +219,8 @@ async fn json_only_peer_sends_and_receives_json() {
     on_each_transport(async |net| {
         let ada = node(&net, bincode_and_json::SHOP).await;
         let bob = node(&net, json_only::SHOP).await;
-        let (mut ada_events, mut bob_events) = (ada.events(), bob.events());
+        let mut ada_events = ada.events();
+        let mut bob_events = bob.events();
         let (mailbox, mut received) = collector::<bincode_and_json::Item>();
         let (bob_mailbox, mut bob_received) = collector::<json_only::Item>();
         let to_ada = bob.resolve(ada.register("/user/shop", mailbox).unwrap()).unwrap();
@@ -275,7 +276,8 @@ async fn first_messages_to_peer_use_format_that_peer_accepts() {
 #[cfg(feature = "entities")]
 #[tokio::test]
 async fn entity_state_is_converted_to_each_builds_version() {
-    let (ada, bob) = (node(&Net::Tcp, old::SHOP).await, node(&Net::Tcp, new::SHOP).await);
+    let ada = node(&Net::Tcp, old::SHOP).await;
+    let bob = node(&Net::Tcp, new::SHOP).await;
     for node in [&ada, &bob] {
         node.cluster().join([ada.address()]).await.unwrap();
         within("the node to be Up", node.cluster().when_up()).await.unwrap();
@@ -319,7 +321,8 @@ async fn queued_messages_arrive_after_peer_restarts_with_other_build() {
         let to_bob = ada.resolve(bob.register("/user/shop", mailbox).unwrap()).unwrap();
         to_bob.tell(&json_preferred::Picture("first".to_owned())).unwrap();
         assert_eq!(received.next().await, json_preferred::Picture("first".to_owned()));
-        let (address, mut events) = (bob.address(), ada.events());
+        let address = bob.address();
+        let mut events = ada.events();
         within("the shutdown", bob.shutdown(common::LONG)).await;
         let is_down = |event| matches!(event, NodeEvent::AssociationDown { .. }).then_some(());
         event(&mut events, is_down).await;
@@ -362,7 +365,8 @@ async fn type_unknown_to_peer_is_refused_at_sender() {
     on_each_transport(async |net| {
         let ada = node(&net, bincode_and_json::SHOP).await;
         let bob = node(&net, json_only::SHOP).await;
-        let (mut events, (mailbox, mut received)) = (ada.events(), collector::<json_only::Item>());
+        let mut events = ada.events();
+        let (mailbox, mut received) = collector::<json_only::Item>();
         let to_bob = ada.resolve(bob.register("/user/shop", mailbox).unwrap()).unwrap();
 
         // The tell succeeds, because the sender has not received the peer's registry yet.
@@ -418,8 +422,9 @@ async fn schema_mismatch_is_refused_by_both_sides_and_reported_once() {
     on_each_transport(async |net| {
         let ada = node(&net, old::SHOP).await;
         let bob = node(&net, changed_schema::SHOP).await;
-        let (mut ada_events, mut bob_events, mut letters) =
-            (ada.events(), bob.events(), ada.dead_letters());
+        let mut ada_events = ada.events();
+        let mut bob_events = bob.events();
+        let mut letters = ada.dead_letters();
         let to_ada = bob.resolve(ada.register("/user/shop", |_: old::Item| {}).unwrap()).unwrap();
         let to_bob =
             ada.resolve(bob.register("/user/shop", |_: changed_schema::Item| {}).unwrap()).unwrap();
@@ -442,7 +447,8 @@ async fn schema_mismatch_is_refused_by_both_sides_and_reported_once() {
 
         // After the schemas are exchanged, the tell fails at the sender.
         let manifest = "shop.v1.Item";
-        let (one, other) = (0x01, 0xbad);
+        let one = 0x01;
+        let other = 0xbad;
         let expected = TellError::SchemaMismatch { manifest, here: one, there: other };
         assert_eq!(to_bob.tell(&old::Item { seq: 1 }), Err(expected));
         let expected = TellError::SchemaMismatch { manifest, here: other, there: one };
@@ -458,7 +464,8 @@ async fn schema_mismatch_is_refused_by_both_sides_and_reported_once() {
 #[tokio::test]
 async fn actor_receives_old_versions_converted_to_newest() {
     on_each_transport(async |net| {
-        let (ada, bob) = (node(&net, new::SHOP).await, node(&net, old::SHOP).await);
+        let ada = node(&net, new::SHOP).await;
+        let bob = node(&net, old::SHOP).await;
         let (mailbox, mut received) = collector::<new::Item>();
         let to_ada = bob.resolve(ada.register("/user/shop", mailbox).unwrap()).unwrap();
         let mut letters = ada.dead_letters();
@@ -475,8 +482,10 @@ async fn actor_receives_old_versions_converted_to_newest() {
 #[tokio::test]
 async fn composite_reply_uses_versions_that_asker_accepts() {
     on_each_transport(async |net| {
-        let (ada, bob) = (node(&net, new::SHOP).await, node(&net, old::SHOP).await);
-        let (sent, expected) = (new_item, old_item);
+        let ada = node(&net, new::SHOP).await;
+        let bob = node(&net, old::SHOP).await;
+        let sent = new_item;
+        let expected = old_item;
         assert_eq!(ask_for_reply(&ada, Some(sent(1)), &bob).await, Ok(Some(expected(1))));
         assert_eq!(
             ask_for_reply(&ada, vec![sent(1), sent(2)], &bob).await,
@@ -490,8 +499,8 @@ async fn composite_reply_uses_versions_that_asker_accepts() {
             Ok(Ok::<_, old::Item>(vec![None, Some(expected(1))]))
         );
 
-        let (sent, expected) =
-            (old_item, |seq| new::Item { seq, count: 1, note: "old".to_owned() });
+        let sent = old_item;
+        let expected = |seq| new::Item { seq, count: 1, note: "old".to_owned() };
         assert_eq!(ask_for_reply(&bob, Some(sent(1)), &ada).await, Ok(Some(expected(1))));
         assert_eq!(
             ask_for_reply(&bob, vec![sent(1), sent(2)], &ada).await,
@@ -513,7 +522,8 @@ async fn composite_reply_uses_versions_that_asker_accepts() {
 async fn entities_move_between_builds_with_different_state_versions() {
     const KEYS: u32 = 50;
     let net = Net::Mem(tellwire::transport::InProcessNetwork::new());
-    let (ada, bob) = (node(&net, new::SHOP).await, node(&net, old::SHOP).await);
+    let ada = node(&net, new::SHOP).await;
+    let bob = node(&net, old::SHOP).await;
     ada.cluster().join([ada.address()]).await.unwrap();
     bob.cluster().join([ada.address()]).await.unwrap();
     let add_new = async |item: &mut new::Item, seq: u64, cx: &mut Context| {
@@ -557,7 +567,8 @@ where
 #[tokio::test]
 async fn actor_accepts_composite_messages_in_all_versions() {
     on_each_transport(async |net| {
-        let (ada, bob) = (node(&net, new::SHOP).await, node(&net, old::SHOP).await);
+        let ada = node(&net, new::SHOP).await;
+        let bob = node(&net, old::SHOP).await;
         let (mailbox, mut ada_received) = collector::<Option<new::Item>>();
         let (bob_mailbox, mut bob_received) = collector::<Option<old::Item>>();
         let to_ada = ada.register("/user/shop", mailbox).unwrap();
@@ -577,7 +588,8 @@ async fn actor_accepts_composite_messages_in_all_versions() {
 #[tokio::test]
 async fn conversion_panic_at_sender_fails_only_that_tell() {
     let net = Net::Tcp;
-    let (ada, bob) = (node(&net, new::SHOP).await, node(&net, old::SHOP).await);
+    let ada = node(&net, new::SHOP).await;
+    let bob = node(&net, old::SHOP).await;
     let (mailbox, mut received) = collector::<old::Item>();
     let to_bob = ada.resolve(bob.register("/user/shop", mailbox).unwrap()).unwrap();
     let item = |seq| new::Item { seq, count: 7, note: String::new() };
@@ -596,10 +608,12 @@ async fn conversion_panic_at_sender_fails_only_that_tell() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_upgrade_loses_nothing_and_switches_to_new_version() {
     on_each_transport(async |net| {
-        let (ada_received, bob_received) = (Recorder::default(), Recorder::default());
+        let ada_received = Recorder::default();
+        let bob_received = Recorder::default();
         let ada = ada_received.start_node(&net.builder_for(old::SHOP), old_seq).await;
         let bob = bob_received.start_node(&net.builder_for(old::SHOP), old_seq).await;
-        let (ada_address, bob_address) = (ada.address(), bob.address());
+        let ada_address = ada.address();
+        let bob_address = bob.address();
         let mut to_bob = Pump::start(&ada, &bob_address, 0, old_item);
         let mut to_ada = Pump::start(&bob, &ada_address, 0, old_item);
         ada_received.until_more().await;

@@ -30,7 +30,8 @@ async fn in_process_conforms() {
 
 #[tokio::test]
 async fn separate_in_process_networks_are_isolated() {
-    let (one, other) = (InProcessNetwork::new(), InProcessNetwork::new());
+    let one = InProcessNetwork::new();
+    let other = InProcessNetwork::new();
     let listen_endpoint = endpoint("mem://node:7");
     let _listener = one.listen(&listen_endpoint).await.unwrap();
     let to = address("mem://Test@node:7");
@@ -229,8 +230,8 @@ mod unix {
     #[tokio::test]
     async fn stale_socket_file_is_replaced_but_live_one_is_not() {
         let folder = tempfile::tempdir().unwrap();
-        let (sockets, listen_endpoint) =
-            (UnixSockets::new(folder.path()), endpoint("unix://node:7"));
+        let sockets = UnixSockets::new(folder.path());
+        let listen_endpoint = endpoint("unix://node:7");
         let file = folder.path().join("node-7.sock");
         // Dropping the listener leaves the socket file behind, as a killed process would.
         drop(UnixListener::bind(&file).unwrap());

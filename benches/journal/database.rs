@@ -28,13 +28,16 @@ pub(crate) async fn run(divisor: u64) -> Result<(), BoxError> {
 /// Appends 100-byte records from many concurrent tasks. Rounds alternate with a baseline that
 /// inserts equivalent rows directly, `TASKS` rows per transaction.
 async fn append(server: &Postgres, records: u64) -> Result<(), BoxError> {
-    let (node, url) = (node().await?, server.database()?);
+    let node = node().await?;
+    let url = server.database()?;
     let journal = node.journal::<String>("records", &Store::connect(&url).await?)?;
     let (client, connection) = tokio_postgres::connect(&url, NoTls).await?;
     tokio::spawn(connection);
     client.batch_execute(CREATE_BASELINE_TABLE).await?;
-    let (mut ratios, mut rates, mut bare_rates, mut commits) =
-        (Vec::new(), Vec::new(), Vec::new(), 0);
+    let mut ratios = Vec::new();
+    let mut rates = Vec::new();
+    let mut bare_rates = Vec::new();
+    let mut commits = 0;
     for _ in 0..5 {
         let before = count_batches(server, &url)?;
         let started = Instant::now();
@@ -95,7 +98,9 @@ async fn insert(client: &Client, commits: u64) -> Result<Duration, BoxError> {
 
 /// Measures the delivery of all stored records to a follower on another node.
 async fn follow(server: &Postgres, records: u64) -> Result<(), BoxError> {
-    let (local, remote, url) = (node().await?, node().await?, server.database()?);
+    let local = node().await?;
+    let remote = node().await?;
+    let url = server.database()?;
     let journal = local.journal::<String>("records", &Store::connect(&url).await?)?;
     fill(&journal, records).await?;
     let mut rates = Vec::new();
@@ -124,14 +129,17 @@ async fn concurrent_transactions(server: &Postgres, transactions: u64) -> Result
     let mut tasks = Vec::new();
     let started = Instant::now();
     for _ in 0..2 {
-        let (node, store) = (node().await?, Store::connect(&url).await?);
+        let node = node().await?;
+        let store = Store::connect(&url).await?;
         let journals = (0..100).map(|number| node.journal::<String>(&format!("{number}"), &store));
         let journals = Arc::new(journals.collect::<Result<Vec<_>, _>>()?);
         for _ in 0..TASKS {
-            let (journals, store) = (Arc::clone(&journals), store.clone());
+            let journals = Arc::clone(&journals);
+            let store = store.clone();
             tasks.push(tokio::spawn(async move {
                 for _ in 0..transactions / TASKS / 2 {
-                    let (first, second) = (fastrand::usize(..100), fastrand::usize(..100));
+                    let first = fastrand::usize(..100);
+                    let second = fastrand::usize(..100);
                     let transaction = store.transaction().append(&journals[first], &RECORD)?;
                     transaction.append(&journals[second], &RECORD)?.commit().await?;
                 }

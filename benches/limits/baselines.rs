@@ -73,10 +73,12 @@ async fn send_buffered(
     let stream = connect(address, mode, workload).await?;
     let buffer = Arc::new(Buffer::default());
     let writer = tokio::spawn(write(Arc::clone(&buffer), stream));
-    let (append, tracker) = (Arc::new(append), Arc::new(FairnessTracker::new(workload)));
+    let append = Arc::new(append);
+    let tracker = Arc::new(FairnessTracker::new(workload));
     let mut senders = JoinSet::new();
     for pair in 0..workload.pairs {
-        let (buffer, append) = (Arc::clone(&buffer), Arc::clone(&append));
+        let buffer = Arc::clone(&buffer);
+        let append = Arc::clone(&append);
         let tracker = Arc::clone(&tracker);
         senders.spawn(async move {
             for sent in 1..=tracker.per_sender {

@@ -88,13 +88,15 @@ async fn main() -> Result<(), BoxError> {
 
 async fn compare(workload: Workload, implementations: &[Implementation]) -> Result<(), BoxError> {
     let mut child = ChildProcess::start(&[RECEIVE], None)?;
-    let (node, bare) = (child.read_line()?, child.read_line()?);
+    let node = child.read_line()?;
+    let bare = child.read_line()?;
     let sender = node::Sender::start(&node, workload).await?;
     let mut runs: Vec<(Implementation, Vec<Run>)> =
         implementations.iter().map(|implementation| (*implementation, Vec::new())).collect();
     for round in 0..=ROUNDS {
         for (implementation, runs) in &mut runs {
-            let (started, cpu_before) = (Instant::now(), cpu_time());
+            let started = Instant::now();
+            let cpu_before = cpu_time();
             let receiver_before = receiver_cpu(&mut child)?;
             let fairness = match implementation {
                 Implementation::Ready => baselines::ready(&bare, workload).await?,
@@ -103,8 +105,8 @@ async fn compare(workload: Workload, implementations: &[Implementation]) -> Resu
                 Implementation::Node => sender.send(workload).await?,
             };
             let elapsed = started.elapsed();
-            let (sender_cpu, receiver_cpu) =
-                (cpu_time() - cpu_before, receiver_cpu(&mut child)? - receiver_before);
+            let sender_cpu = cpu_time() - cpu_before;
+            let receiver_cpu = receiver_cpu(&mut child)? - receiver_before;
             // The first round is a warm-up.
             if round > 0 {
                 runs.push(Run { elapsed, sender_cpu, receiver_cpu, fairness });
@@ -131,10 +133,11 @@ fn print(workload: Workload, runs: &[(Implementation, Vec<Run>)]) {
         let per_message = |time: fn(&Run) -> Duration| {
             median(runs.iter().map(|run| nanos_per_item(time(run), messages)).collect())
         };
-        let (sender, receiver) =
-            (per_message(|run| run.sender_cpu), per_message(|run| run.receiver_cpu));
+        let sender = per_message(|run| run.sender_cpu);
+        let receiver = per_message(|run| run.receiver_cpu);
         let fairness = median(runs.iter().map(|run| run.fairness).collect());
-        let (rate, bytes) = (rate(runs), u32::try_from(size).unwrap_or(u32::MAX));
+        let rate = rate(runs);
+        let bytes = u32::try_from(size).unwrap_or(u32::MAX);
         println!(
             "{:<8} {rate:>15.0} {:>6.2}  {sender:>12.0} / {receiver:<8.0} {fairness:>12.2} {:>10.2}",
             format!("{implementation:?}"),

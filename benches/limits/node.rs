@@ -70,7 +70,8 @@ impl Sender {
         let prefix = if workload.size > 250 { 3 } else { 1 };
         let mut senders = JoinSet::new();
         for (pair, notes) in (0..).zip(&self.notes) {
-            let (tracker, notes) = (Arc::clone(&tracker), notes.clone());
+            let tracker = Arc::clone(&tracker);
+            let notes = notes.clone();
             let note = Note { text: "x".repeat(workload.size - prefix) };
             senders.spawn(async move {
                 for sent in 1..=tracker.per_sender {
@@ -84,7 +85,8 @@ impl Sender {
             sender??;
         }
         let expected = before + tracker.per_sender * u64::from(workload.pairs);
-        let (mut last_count, mut last_progress) = (before, Instant::now());
+        let mut last_count = before;
+        let mut last_progress = Instant::now();
         loop {
             let Count(arrived) = self.count.ask(&Count(0), TIMEOUT).await?;
             if arrived >= expected {

@@ -39,7 +39,8 @@ pub(crate) async fn run() -> Result<(), BoxError> {
 }
 
 async fn serve(mut stream: TcpStream) -> Result<(), BoxError> {
-    let (mode, pairs) = (stream.read_u8().await?, stream.read_u16().await?);
+    let mode = stream.read_u8().await?;
+    let pairs = stream.read_u16().await?;
     let arrived = match mode {
         COUNT => count(&mut stream).await?,
         DECODE => decode(&mut stream, pairs).await?,
@@ -51,7 +52,8 @@ async fn serve(mut stream: TcpStream) -> Result<(), BoxError> {
 
 /// Counts frames without copying them.
 async fn count(stream: &mut TcpStream) -> Result<u64, BoxError> {
-    let (mut frames, mut reader) = (0, FrameReader::default());
+    let mut frames = 0;
+    let mut reader = FrameReader::default();
     while reader.fill(stream).await? {
         while let Some(frame) = reader.next() {
             std::hint::black_box(frame);
@@ -63,7 +65,8 @@ async fn count(stream: &mut TcpStream) -> Result<u64, BoxError> {
 
 /// Decodes messages and delivers them to the mailboxes, in a batch per read and mailbox.
 async fn decode(stream: &mut TcpStream, pairs: u16) -> Result<u64, BoxError> {
-    let (arrived, mut actors) = (Arc::new(AtomicU64::new(0)), JoinSet::new());
+    let arrived = Arc::new(AtomicU64::new(0));
+    let mut actors = JoinSet::new();
     let mailboxes: Vec<Arc<Mailbox>> = (0..pairs).map(|_| Arc::default()).collect();
     for mailbox in &mailboxes {
         actors.spawn(consume(Arc::clone(mailbox), Arc::clone(&arrived)));

@@ -337,7 +337,8 @@ mod tests {
             let sender = format!("born 7, asked 1 5, ended 5 {outcome}, {CLOSED}");
             violations(&sender, &[&format!("{receiver_log}, {CLOSED}")]).len()
         };
-        let (arrived, not_arrived) = ("question 0 7 5", "question 0 9 5");
+        let arrived = "question 0 7 5";
+        let not_arrived = "question 0 9 5";
         assert_eq!(
             [
                 count_violations("reply", arrived),

@@ -51,7 +51,8 @@ struct ScheduledFault {
 
 impl Conductor {
     pub(crate) fn new(fleet: Fleet, network: NetworkFaults, plan: Plan) -> Self {
-        let (started, last_sample) = (Instant::now(), Instant::now());
+        let started = Instant::now();
+        let last_sample = Instant::now();
         Self {
             fleet,
             network,
@@ -111,9 +112,10 @@ impl Conductor {
         let start = Instant::now();
         let mut pending = Vec::new();
         for fault in &episode.faults {
-            let (starts_at, ends_at) =
-                (start + fault.offset, start + fault.offset + fault.duration);
-            let (id, fault) = (self.next_fault_id, fault.clone());
+            let starts_at = start + fault.offset;
+            let ends_at = start + fault.offset + fault.duration;
+            let id = self.next_fault_id;
+            let fault = fault.clone();
             pending.push(ScheduledFault { id, fault, starts_at, ends_at, is_active: false });
             self.next_fault_id += 1;
         }
@@ -216,7 +218,8 @@ impl Conductor {
     /// Waits until all nodes are members of the same cluster. Records a violation if recovery
     /// exceeds `RECOVERY_TIMEOUT`.
     async fn wait_for_recovery(&mut self) -> Result<(), Failure> {
-        let (mut since, mut no_members_since) = (Instant::now(), None);
+        let mut since = Instant::now();
+        let mut no_members_since = None;
         loop {
             self.idle(POLL_INTERVAL).await?;
             let views = self.fleet.views().await;
@@ -254,7 +257,8 @@ impl Conductor {
     /// Stops the workload, waits until no messages are in flight, and shuts down all processes.
     async fn drain(&mut self) -> Result<(), Failure> {
         self.fleet.controller().put("stage", "drain")?;
-        let (since, mut idle_polls) = (Instant::now(), 0);
+        let since = Instant::now();
+        let mut idle_polls = 0;
         while idle_polls < IDLE_POLLS {
             self.idle(POLL_INTERVAL).await?;
             idle_polls = if self.fleet.in_flight().await == Some(0) { idle_polls + 1 } else { 0 };

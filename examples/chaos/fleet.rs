@@ -51,7 +51,8 @@ impl Fleet {
         controller.put("stage", "run")?;
         let slots = (0..nodes).map(|_| Slot::default()).collect();
         let started = event_log::elapsed_since(Duration::ZERO);
-        let (directory, monitor) = (directory.to_owned(), ResourceMonitor::default());
+        let directory = directory.to_owned();
+        let monitor = ResourceMonitor::default();
         Ok(Self { controller, slots, monitor, directory, started, seed })
     }
 
@@ -74,7 +75,8 @@ impl Fleet {
         seeds: Vec<usize>,
         network: &NetworkFaults,
     ) -> Result<(), Failure> {
-        let (nodes, slot) = (self.nodes(), &mut self.slots[index]);
+        let nodes = self.nodes();
+        let slot = &mut self.slots[index];
         let log_path = self.directory.join(format!("node-{index}.{:04}", slot.generation));
         let config = MemberConfig {
             index,

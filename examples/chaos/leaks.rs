@@ -57,7 +57,8 @@ impl ResourceMonitor {
     /// Checks every process that ran for at least `MIN_AGE`. Returns the statistics, and a
     /// message for each process that grew beyond the tolerance.
     pub(crate) fn check(&self) -> (Growth, Vec<String>) {
-        let (mut growth, mut leaks) = (Growth::default(), Vec::new());
+        let mut growth = Growth::default();
+        let mut leaks = Vec::new();
         for (name, samples) in &self.samples {
             for sample in samples {
                 growth.peak_kib = growth.peak_kib.max(sample.kib);
@@ -68,8 +69,10 @@ impl ResourceMonitor {
             };
             let early = |sample: &Sample| (BASELINE_START..BASELINE_END).contains(&sample.age);
             let late = |sample: &Sample| sample.age + (BASELINE_END - BASELINE_START) >= last.age;
-            let (before, after) = (median(samples, early), median(samples, late));
-            let (kib, descriptors) = (after.0 - before.0, after.1 - before.1);
+            let before = median(samples, early);
+            let after = median(samples, late);
+            let kib = after.0 - before.0;
+            let descriptors = after.1 - before.1;
             growth.checked += 1;
             growth.max_age = growth.max_age.max(last.age);
             growth.kib = growth.kib.max(kib);

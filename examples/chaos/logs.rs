@@ -54,7 +54,8 @@ impl ProcessLog {
     /// Parses a log, or returns the first invalid line. An invalid last line is ignored, because
     /// the process may have been killed while writing the line.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let (mut log, mut lines) = (Self::default(), text.lines().peekable());
+        let mut log = Self::default();
+        let mut lines = text.lines().peekable();
         while let Some(line) = lines.next() {
             match line.parse() {
                 Ok(entry) => log.apply(entry),

@@ -116,7 +116,8 @@ fn parse_number<T: FromStr<Err: Display>>(text: &str) -> Result<T, Failure> {
 
 async fn run(options: &Options) -> Result<ExitCode, Failure> {
     let plan = Plan::new(options.seed, options.nodes);
-    let (seed, nodes) = (options.seed, plan.nodes());
+    let seed = options.seed;
+    let nodes = plan.nodes();
     let directory = create_log_directory(seed)?;
     println!("seed {seed}, {nodes} nodes, logs in {}", directory.display());
     if let Some(transport) = options.transport {
@@ -167,7 +168,8 @@ fn create_log_directory(seed: u64) -> Result<PathBuf, Failure> {
 /// Starts a stopwatch. The returned closure yields the elapsed wall-clock time and CPU time.
 fn stopwatch() -> impl Fn() -> (Duration, Duration) {
     // `cargo run` execs this program, so the process inherits the CPU time spent on compilation.
-    let (started, cpu_before) = (Instant::now(), cpu_time());
+    let started = Instant::now();
+    let cpu_before = cpu_time();
     move || (started.elapsed(), cpu_time().saturating_sub(cpu_before))
 }
 

@@ -117,9 +117,12 @@ impl MemberConfig {
 
     /// Returns the command-line arguments that [`parse`](Self::parse) accepts.
     pub(crate) fn arguments(&self) -> Vec<String> {
-        let (started, seed) = (self.started.as_millis().to_string(), self.seed.to_string());
-        let (addresses, seeds) = (join(&self.addresses), join(&self.seeds));
-        let (index, detours) = (self.index.to_string(), self.detours.to_string());
+        let started = self.started.as_millis().to_string();
+        let seed = self.seed.to_string();
+        let addresses = join(&self.addresses);
+        let seeds = join(&self.seeds);
+        let index = self.index.to_string();
+        let detours = self.detours.to_string();
         vec![index, addresses, detours, seeds, self.log_path.clone(), started, seed]
     }
 
@@ -214,7 +217,8 @@ impl Reporter {
 
     /// Formats this node's membership view, for the conductor to parse as a `View`.
     fn view(&self) -> String {
-        let (cluster, state) = (self.node.cluster(), self.node.cluster().state());
+        let cluster = self.node.cluster();
+        let state = self.node.cluster().state();
         let phase = match cluster.phase() {
             Phase::Member => "member",
             Phase::Idle | Phase::Joining => "joining",
@@ -299,7 +303,8 @@ impl DeadLetterCounter {
                         Some(workload::ASK_PATH) => MessageKind::Ask,
                         _ => MessageKind::Unknown,
                     };
-                    let (reason, count) = (format!("{:?}", letter.reason), letter.count);
+                    let reason = format!("{:?}", letter.reason);
+                    let count = letter.count;
                     log.append(&Entry::DeadLetter { peer, direction, kind, reason, count });
                     self.0.fetch_add(count, Ordering::Relaxed);
                 }

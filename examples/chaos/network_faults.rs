@@ -65,7 +65,8 @@ impl NetworkFaults {
 
     fn apply(&mut self) {
         for route in (0..self.nodes).flat_map(|from| (0..self.nodes).map(move |to| (from, to))) {
-            let (wanted, (from, to)) = (self.rules(route), route);
+            let wanted = self.rules(route);
+            let (from, to) = route;
             let applied = self.applied.entry(route).or_default();
             if *applied != wanted {
                 wanted.apply_to(self.mesh.way(from, to));

@@ -118,7 +118,8 @@ impl Plan {
     }
 
     fn partition(&mut self) -> Fault {
-        let (duration, kind) = (self.random_duration(DurationClass::Long), self.random_partition());
+        let duration = self.random_duration(DurationClass::Long);
+        let kind = self.random_partition();
         Fault { offset: Duration::ZERO, duration, kind }
     }
 
@@ -134,7 +135,8 @@ impl Plan {
     }
 
     fn fault(&mut self, class: DurationClass) -> Fault {
-        let (offset, duration) = (self.random_millis(0, 3_000), self.random_duration(class));
+        let offset = self.random_millis(0, 3_000);
+        let duration = self.random_duration(class);
         let node = self.random_node();
         let kind = match self.rng.u8(..16) {
             0..4 => FaultKind::Kill(node),
@@ -166,7 +168,8 @@ impl Plan {
     }
 
     fn random_speed(&mut self) -> LinkSpeed {
-        let (latency, jitter) = (self.random_millis(20, 300), self.random_millis(0, 200));
+        let latency = self.random_millis(20, 300);
+        let jitter = self.random_millis(0, 200);
         LinkSpeed { latency, jitter, bandwidth: self.rng.u64(100..=1_000) * 1_024 }
     }
 

@@ -67,7 +67,8 @@ impl Run<'_> {
     /// Prints the run as one row of a Markdown table.
     pub(crate) fn print_summary_row(&self) {
         let Self { seed, nodes, elapsed, observations, verdict, .. } = self;
-        let (tells, asks) = (&verdict.tells, verdict.asks.values().sum::<u64>());
+        let tells = &verdict.tells;
+        let asks = verdict.asks.values().sum::<u64>();
         let replies = verdict.asks.get("reply").copied().unwrap_or(0);
         let minutes = elapsed.as_secs_f64() / 60.0;
         let max_recovery = observations.recovery_times.iter().max().copied().unwrap_or_default();

@@ -71,7 +71,9 @@ impl FromStr for View {
     fn from_str(text: &str) -> Result<Self, ParseError> {
         let mut words = text.split(' ');
         let mut next = || words.next().ok_or(ParseError);
-        let (uid, phase, cluster) = (next()?, next()?, next()?);
+        let uid = next()?;
+        let phase = next()?;
+        let cluster = next()?;
         let mut rows = words.map(str::parse).collect::<Result<Vec<Row>, _>>()?;
         rows.sort();
         let uid = uid.parse().map_err(|_| ParseError)?;

@@ -131,11 +131,13 @@ impl Workload {
         let resolve = |path: &str| -> Result<Vec<RemoteRef>, Failure> {
             addresses.iter().map(|address| Ok(node.resolve(format!("{address}{path}"))?)).collect()
         };
-        let (sender, tell_targets, ask_targets) =
-            (node.path(TELL_PATH)?, resolve(TELL_PATH)?, resolve(ASK_PATH)?);
+        let sender = node.path(TELL_PATH)?;
+        let tell_targets = resolve(TELL_PATH)?;
+        let ask_targets = resolve(ASK_PATH)?;
         let uid = node.unique_address().uid().get();
         let rng = fastrand::Rng::with_seed(seed ^ uid);
-        let (seqs, handle) = (vec![0; addresses.len()], WorkloadHandle::default());
+        let seqs = vec![0; addresses.len()];
+        let handle = WorkloadHandle::default();
         Ok(Self {
             self_index,
             uid,
@@ -230,13 +232,15 @@ impl Workload {
 
     fn ask(&mut self, to: usize, is_final: IsFinal) {
         self.last_id += 1;
-        let (id, uid) = (self.last_id, self.uid);
+        let id = self.last_id;
+        let uid = self.uid;
         let timeout = match is_final {
             IsFinal::Yes => FINAL_TIMEOUT,
             IsFinal::No => Duration::from_millis(self.rng.u64(500..6_000)),
         };
         let from = u8::try_from(self.self_index).unwrap_or(u8::MAX);
-        let (target, log) = (self.ask_targets[to].clone(), Arc::clone(&self.log));
+        let target = self.ask_targets[to].clone();
+        let log = Arc::clone(&self.log);
         let pending = Arc::clone(&self.handle.pending_asks);
         pending.fetch_add(1, Ordering::Relaxed);
         log.append(&Entry::AskSent { to, id });

@@ -36,7 +36,9 @@ struct MemberProcess {
 
 impl Default for Conductor {
     fn default() -> Self {
-        let (started, members, lines) = (Instant::now(), BTreeMap::new(), mpsc::channel(64));
+        let started = Instant::now();
+        let members = BTreeMap::new();
+        let lines = mpsc::channel(64);
         Self { started, members, lines, events: Vec::new() }
     }
 }

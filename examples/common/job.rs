@@ -118,7 +118,8 @@ impl<'a> Job<'a> {
         while let Some((number, worker)) = least_busy(&mut self.workers) {
             let Some(batch) = self.pending.pop_front() else { return };
             let lines = self.batches[batch].lines().map(str::to_owned).collect();
-            let (number, counter) = (*number, worker.counter.clone());
+            let number = *number;
+            let counter = worker.counter.clone();
             let ask = async move {
                 let result = counter.ask(&CountWords { lines }, TIMEOUT).await;
                 BatchOutcome { worker: number, batch, result }
@@ -165,7 +166,8 @@ impl<'a> Job<'a> {
         self.progress.println(&text);
         worker.child.kill().await?;
         if self.workers.is_empty() {
-            let (remaining, total) = (self.batches.len() - self.merged, self.batches.len());
+            let remaining = self.batches.len() - self.merged;
+            let total = self.batches.len();
             return Err(Failure::run(format!(
                 "all workers have failed; {remaining} of {total} batches were not counted"
             )));

@@ -19,8 +19,10 @@ pub(crate) async fn run(name: &str, endpoint: &str) -> Result<(), Failure> {
     let node = node.standalone().start().await?;
     println!("at {}", node.address());
 
-    let (cluster, mut commands) = (node.cluster(), terminal::stdin_lines());
-    let (mut updates, mut last_table) = (cluster.subscribe(), String::new());
+    let cluster = node.cluster();
+    let mut commands = terminal::stdin_lines();
+    let mut updates = cluster.subscribe();
+    let mut last_table = String::new();
     loop {
         // Biased, so that events are printed before the next command runs.
         tokio::select! { biased;

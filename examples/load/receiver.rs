@@ -15,7 +15,8 @@ pub(crate) async fn run(options: &Options) -> Result<ExitCode, BoxError> {
     let node = Node::builder("Load").listen(listen).allow_plaintext().start().await?;
     let counter = Counter { node: node.clone(), tally: Arc::default() };
     for actor in 0..options.get::<u64>("actors", "1")? {
-        let (path, counter) = (format!("/user/load-{actor}"), counter.clone());
+        let path = format!("/user/load-{actor}");
+        let counter = counter.clone();
         match options.get::<String>("mailbox", "direct")?.as_str() {
             "direct" => drop(node.register::<Load, _>(path, counter)?),
             "actor" => drop(node.spawn::<Load, _>(path, counter)?),
@@ -88,7 +89,8 @@ impl Actor<Query> for Counter {
         if query.is_new {
             *tally = Tally::default();
         }
-        let (arrived, out_of_order) = (tally.arrived, tally.out_of_order);
+        let arrived = tally.arrived;
+        let out_of_order = tally.out_of_order;
         drop(tally);
         let dead_letters = self.node.stats().dead_letters_total();
         let report = Report { arrived, out_of_order, dead_letters, cpu: cpu_time() };

@@ -12,10 +12,11 @@ pub(crate) async fn run(options: &Options) -> Result<ExitCode, BoxError> {
     let listen: String = options.get("listen", "tcp://127.0.0.1:0")?;
     let node = Node::builder("Load").listen(listen).allow_plaintext().start().await?;
     let address: String = options.get("to", "tcp://Load@127.0.0.1:2552")?;
-    let (plan, query_actor) =
-        (Plan::new(options, &node, &address)?, node.resolve(format!("{address}/user/desk"))?);
+    let plan = Plan::new(options, &node, &address)?;
+    let query_actor = node.resolve(format!("{address}/user/desk"))?;
     let before: Report = query_actor.ask(&Query { is_new: true }, TIMEOUT).await?;
-    let (cpu_before, started) = (cpu_time(), Instant::now());
+    let cpu_before = cpu_time();
+    let started = Instant::now();
     let mut tasks = JoinSet::new();
     for task in 0..plan.tasks {
         tasks.spawn(plan.clone().run(task));
@@ -26,7 +27,8 @@ pub(crate) async fn run(options: &Options) -> Result<ExitCode, BoxError> {
     }
     let mut report = wait_for_delivery(&query_actor, &before, plan.total()).await?;
     report.dead_letters += node.stats().dead_letters_total();
-    let (elapsed, sender_cpu) = (started.elapsed(), cpu_time() - cpu_before);
+    let elapsed = started.elapsed();
+    let sender_cpu = cpu_time() - cpu_before;
     node.shutdown(TIMEOUT).await;
     round_trips.sort_unstable();
     Ok(print(&plan, elapsed, sender_cpu, &report, &round_trips))
@@ -62,7 +64,8 @@ impl Plan {
     /// Sends a task's messages to the actors in round-robin order. Returns the round-trip times in
     /// ask mode.
     async fn run(self, task: u64) -> Result<Vec<Duration>, BoxError> {
-        let (mut round_trips, actors) = (Vec::new(), self.actors.len() as u64);
+        let mut round_trips = Vec::new();
+        let actors = self.actors.len() as u64;
         let mut load = Load { stream: 0, sequence: 0, body: self.body };
         for (index, (number, actor)) in (0..self.per_task).zip((0..).zip(&self.actors).cycle()) {
             (load.stream, load.sequence) = (task * actors + number, index / actors);
@@ -85,7 +88,8 @@ async fn wait_for_delivery(
     before: &Report,
     total: u64,
 ) -> Result<Report, BoxError> {
-    let (mut last_count, mut last_progress) = (0, Instant::now());
+    let mut last_count = 0;
+    let mut last_progress = Instant::now();
     loop {
         let mut report: Report = query_actor.ask(&Query { is_new: false }, TIMEOUT).await?;
         report.dead_letters -= before.dead_letters;
@@ -108,7 +112,8 @@ fn print(
     report: &Report,
     round_trips: &[Duration],
 ) -> ExitCode {
-    let (total, seconds) = (plan.total(), elapsed.as_secs_f64());
+    let total = plan.total();
+    let seconds = elapsed.as_secs_f64();
     let rate = report.arrived as f64 / seconds;
     println!("throughput {rate:.0} msgs/s");
     println!("bandwidth {:.1} MB/s", rate * plan.body.len() as f64 / 1e6);

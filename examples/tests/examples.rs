@@ -354,7 +354,8 @@ impl Example {
     /// Closes stdin and waits for the process to exit.
     fn finish(mut self) -> ExampleOutput {
         drop(self.stdin.take());
-        let (stdout, stderr) = (self.stdout.rest(), self.stderr.rest());
+        let stdout = self.stdout.rest();
+        let stderr = self.stderr.rest();
         // Both outputs are closed, so the process has exited or is about to exit.
         let code = self.child.wait().unwrap().code();
         ExampleOutput { code, stdout, stderr }

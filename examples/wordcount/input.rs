@@ -23,7 +23,9 @@ pub(crate) enum Command {
 impl Command {
     /// Parses the arguments after the program's name.
     pub(crate) fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Self, Failure> {
-        let (mut files, mut kill_one, mut arguments) = (Vec::new(), false, arguments);
+        let mut files = Vec::new();
+        let mut kill_one = false;
+        let mut arguments = arguments;
         while let Some(argument) = arguments.next() {
             match argument.to_str() {
                 Some("--") => files.extend(arguments.by_ref().map(PathBuf::from)),

@@ -315,14 +315,20 @@ impl Ord for CanonicalText {
     fn cmp(&self, other: &Self) -> Ordering {
         let by_prefix = self.host_prefix.cmp(&other.host_prefix);
         let is_short = |text: &Self| text.host_end - text.host_start <= size_of::<u128>();
-        let by_rest = || match is_short(self) && is_short(other) {
-            true => Ordering::Equal,
-            false => self.host().cmp(other.host()),
+        let by_rest = || {
+            if is_short(self) && is_short(other) {
+                Ordering::Equal
+            } else {
+                self.host().cmp(other.host())
+            }
         };
         let by_host = by_prefix.then_with(by_rest).then(self.port.cmp(&other.port));
-        let by_names = || match self.text == other.text {
-            true => Ordering::Equal,
-            false => (self.system(), self.scheme()).cmp(&(other.system(), other.scheme())),
+        let by_names = || {
+            if self.text == other.text {
+                Ordering::Equal
+            } else {
+                (self.system(), self.scheme()).cmp(&(other.system(), other.scheme()))
+            }
         };
         by_host.then_with(by_names)
     }

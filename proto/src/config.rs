@@ -231,7 +231,8 @@ fn parse_duration(text: &str) -> Option<Duration> {
     if text.trim().eq_ignore_ascii_case("forever") {
         return Some(Duration::MAX);
     }
-    let (mut rest, mut sum) = (text.trim(), None);
+    let mut rest = text.trim();
+    let mut sum = None;
     while !rest.is_empty() {
         let (number, suffix) = split_number(rest)?;
         let end = suffix.find(|c: char| !c.is_alphabetic()).unwrap_or(suffix.len());
@@ -390,8 +391,8 @@ mod tests {
     #[test]
     fn settings_round_trip_through_json() {
         for preset in [Preset::Local, Preset::Lan, Preset::Wan] {
-            let (mut settings, mut cluster) =
-                (Settings::from(preset), ClusterSettings::from(preset));
+            let mut settings = Settings::from(preset);
+            let mut cluster = ClusterSettings::from(preset);
             settings.association.give_up_after = Duration::MAX;
             settings.association.max_link_age = Some(Duration::from_secs(90));
             settings.outbox.max_bytes += 1;

@@ -49,7 +49,8 @@ fn compress_batch(frames: &[u8], out: &mut Vec<u8>) -> bool {
     else {
         return false;
     };
-    let (start, mark) = (out.len(), wire::begin(out, FrameKind::PACKED));
+    let start = out.len();
+    let mark = wire::begin(out, FrameKind::PACKED);
     out.extend_from_slice(&length.to_be_bytes());
     let body = out.len();
     out.resize(body + get_maximum_output_size(frames.len()), 0);
@@ -99,7 +100,8 @@ mod tests {
 
     /// Checks that `frames` survives a compression round trip, and returns the size on the wire.
     fn round_trip(frames: &[u8]) -> usize {
-        let (mut packed, mut decoded) = (Vec::new(), Vec::new());
+        let mut packed = Vec::new();
+        let mut decoded = Vec::new();
         pack(frames, &mut packed);
         let mut rest = &packed[..];
         while let Some((raw, tail)) = wire::split_frame(rest) {

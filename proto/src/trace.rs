@@ -149,8 +149,8 @@ mod parent {
 
         fn context(&self) -> SpanContext {
             let [trace @ .., a, b, c, d, e, f, g, h, flags] = self.0;
-            let (trace, span) =
-                (TraceId::from_bytes(trace), SpanId::from_bytes([a, b, c, d, e, f, g, h]));
+            let trace = TraceId::from_bytes(trace);
+            let span = SpanId::from_bytes([a, b, c, d, e, f, g, h]);
             let state = self.state().parse().unwrap_or_default();
             SpanContext::new(trace, span, TraceFlags::new(flags), true, state)
         }

@@ -174,7 +174,8 @@ where
         asker: Option<ReplyTo>,
         cx: &Context,
     ) -> Forwarded {
-        let (actor, node) = (target.actor.clone(), Arc::clone(cx.core()));
+        let actor = target.actor.clone();
+        let node = Arc::clone(cx.core());
         let reply_target = ReplyTarget::new::<M>(asker, cx);
         target.in_flight.with_permit(move |permit| {
             if !actor.connected() {

@@ -203,10 +203,7 @@ impl<T: FrameworkActor> Actor<BoxedMessage<T>> for Bridge<T> {
             Forwarded::Terminated => false,
             Forwarded::Pending(accepted) => accepted.await,
         };
-        match is_accepted {
-            true => self.target.record_forwarded(),
-            false => cx.stop_unhandled(),
-        }
+        if is_accepted { self.target.record_forwarded() } else { cx.stop_unhandled() }
     }
 }
 
@@ -250,7 +247,8 @@ impl<T: FrameworkActor> AcceptedTypes<T> {
         let builder = node.actor(path, bridge).with_adapter(Box::new(StatusProbe(target.clone())));
         let accepts = self.accepts.into_iter();
         let bridge = accepts.fold(builder, |builder, accept| accept(builder)).spawn()?;
-        let (path, core) = (bridge.path().clone(), Arc::clone(node.core()));
+        let path = bridge.path().clone();
+        let core = Arc::clone(node.core());
         let actors = core.slots.get_or_init(Arc::<AdaptedActors>::default);
         let guard =
             RegistrationGuard { adapted: actors.insert(bridge), target, node: Arc::clone(&core) };
@@ -307,7 +305,8 @@ impl AdaptedActors {
     }
 
     fn remove(&self, adapted: &Arc<AdaptedActor>) {
-        let (mut by_path, local) = (self.0.lock(), adapted.bridge.path().local());
+        let mut by_path = self.0.lock();
+        let local = adapted.bridge.path().local();
         if by_path.get(local).is_some_and(|current| Arc::ptr_eq(current, adapted)) {
             by_path.remove(local);
         }
@@ -330,10 +329,7 @@ impl AdaptedActor {
         };
         tokio::select! { biased;
             has_panicked = target.terminated() => {
-                match has_panicked {
-                    true => self.bridge.stop_after_panic(),
-                    false => self.bridge.stop(),
-                }
+                if has_panicked { self.bridge.stop_after_panic() } else { self.bridge.stop() }
                 self.bridge.stopped().await;
             }
             () = self.bridge.stopped() => if self.is_singleton.load(Ordering::Acquire) {

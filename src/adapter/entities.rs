@@ -134,14 +134,16 @@ impl<R: 'static> EntitiesOf<R> {
         kind: &str,
         into_target: impl Fn(R) -> T + Send + Sync + 'static,
     ) -> EntitiesBuilder<Passed, Resident> {
-        let (spawn, core) = (self.spawn, Arc::downgrade(node.core()));
+        let spawn = self.spawn;
+        let core = Arc::downgrade(node.core());
         let factory: Arc<ActorFactory> =
             Arc::new(move |entity: Entity| -> Arc<dyn DynFrameworkActor> {
                 Arc::new(into_target(spawn(entity)))
             });
         let new_entity = move |entity: Entity| {
-            let (actor, factory, node) =
-                (factory(entity), Arc::clone(&factory), Weak::clone(&core));
+            let actor = factory(entity);
+            let factory = Arc::clone(&factory);
+            let node = Weak::clone(&core);
             Resident { actor, factory, node, is_busy: false, is_stopped: false }
         };
         let is_terminated = |entity: &Resident| entity.actor.is_terminated();
@@ -191,12 +193,10 @@ impl Drop for Resident {
     /// happens when another node already owns the shard, or when this node shuts down.
     fn drop(&mut self) {
         let Some(node) = self.node.upgrade().filter(|_| !self.is_stopped) else { return };
-        let (actor, is_busy) = (Arc::clone(&self.actor), self.is_busy);
+        let actor = Arc::clone(&self.actor);
+        let is_busy = self.is_busy;
         node.tasks.spawn_detached(async move {
-            match is_busy {
-                true => actor.kill().await,
-                false => actor.stop_gracefully().await,
-            }
+            if is_busy { actor.kill().await } else { actor.stop_gracefully().await }
         });
     }
 }

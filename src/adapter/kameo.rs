@@ -380,14 +380,16 @@ impl<A: Actor> Target<A> {
 
 impl<A: Actor> Clone for Target<A> {
     fn clone(&self) -> Self {
-        let (progress, observer) = (Arc::clone(&self.progress), Arc::clone(&self.observer));
+        let progress = Arc::clone(&self.progress);
+        let observer = Arc::clone(&self.observer);
         Self { actor: self.actor.clone(), progress, observer }
     }
 }
 
 impl<A: Actor> FrameworkActor for Target<A> {
     fn is_idle(&self, caller: Option<task::Id>) -> bool {
-        let (mailbox, progress) = (self.actor.mailbox_sender(), &self.progress);
+        let mailbox = self.actor.mailbox_sender();
+        let progress = &self.progress;
         if caller.is_some() && *progress.task.lock() == caller {
             progress.is_awaiting_shutdown.store(true, Ordering::Release);
             return true;
@@ -408,7 +410,8 @@ impl<A: Actor> FrameworkActor for Target<A> {
     }
 
     fn unhandled(&self) -> usize {
-        let (mailbox, progress) = (self.actor.mailbox_sender(), &self.progress);
+        let mailbox = self.actor.mailbox_sender();
+        let progress = &self.progress;
         if mailbox.is_closed() {
             return 0;
         }

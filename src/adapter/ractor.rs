@@ -287,7 +287,8 @@ where
         cx: &Context,
     ) -> Forwarded {
         let Self { message: (message, _), make } = *self;
-        let (reply_target, node) = (ReplyTarget::new::<M>(asker, cx), Arc::clone(cx.core()));
+        let reply_target = ReplyTarget::new::<M>(asker, cx);
+        let node = Arc::clone(cx.core());
         target.send(move |permit| {
             let (port, reply) = concurrency::oneshot();
             node.tasks.spawn(async move {

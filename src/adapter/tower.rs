@@ -52,8 +52,10 @@ where
             tracing::error!(path = %cx.path(), %error, "tower service failed permanently");
             return cx.stop_unhandled();
         }
-        let (response, asker) = (self.service.call(message), cx.take_reply());
-        let (path, core) = (cx.path().clone(), Arc::clone(cx.core()));
+        let response = self.service.call(message);
+        let asker = cx.take_reply();
+        let path = cx.path().clone();
+        let core = Arc::clone(cx.core());
         cx.core().tasks.spawn(async move {
             match (response.await, asker) {
                 (Ok(response), Some(asker)) => send_reply(asker, &response),

@@ -99,7 +99,9 @@ impl<T: Clone> Entries<T> {
     fn after(&self, last_seen: Option<u64>) -> Batch<T> {
         // A sequence number beyond the latest entry comes from another incarnation of the node.
         let after = last_seen.filter(|last_seen| *last_seen <= self.last).unwrap_or(0);
-        let (mut entries, mut last, mut bytes) = (Vec::new(), self.last, 0);
+        let mut entries = Vec::new();
+        let mut last = self.last;
+        let mut bytes = 0;
         for entry in self.latest.iter().filter(|entry| entry.number > after) {
             bytes += entry.bytes;
             if bytes > MAX_RESPONSE_BYTES && !entries.is_empty() {
@@ -129,7 +131,8 @@ mod tests {
     async fn responses_are_bounded_and_omit_no_entries() {
         let buffer = EntryBuffer::new(100);
         (0..5).for_each(|_| buffer.add(MAX_RESPONSE_BYTES / 2, |number| number));
-        let (mut seen, mut next) = (Vec::new(), ALL);
+        let mut seen = Vec::new();
+        let mut next = ALL;
         while seen.len() < 5 {
             let batch = buffer.after(next).await;
             assert!((1..=2).contains(&batch.entries.len()) && batch.missed == 0);

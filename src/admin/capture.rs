@@ -144,7 +144,8 @@ impl State {
 impl Recorder {
     fn new(max_message: usize, clock: WallClock) -> Self {
         let limit = max_message + MAX_FRAME_OVERHEAD;
-        let (received, sent) = (Reassembly::new(limit), Reassembly::new(limit));
+        let received = Reassembly::new(limit);
+        let sent = Reassembly::new(limit);
         let admin_queries = VecDeque::new();
         let state = State {
             last_query: Instant::now(),

@@ -281,7 +281,8 @@ impl Admin {
         after: Option<u64>,
         wait: Duration,
     ) -> Result<Recording, AdminError> {
-        let (with, since) = (with.to_string(), cursor(after, wait));
+        let with = with.to_string();
+        let since = cursor(after, wait);
         self.ask(&Query::Messages { with, payloads, since }).await
     }
 
@@ -310,7 +311,8 @@ impl Admin {
     /// Returns [`AdminError::Refused`], with a list of the known followers, if the journal has no
     /// such follower. Returns another `AdminError` if the command fails.
     pub async fn forget(&self, journal: &str, follower: &str) -> Result<(), AdminError> {
-        let (journal, follower) = (journal.to_owned(), follower.to_owned());
+        let journal = journal.to_owned();
+        let follower = follower.to_owned();
         self.ask(&Query::Forget { journal, follower }).await
     }
 
@@ -404,8 +406,8 @@ pub(super) async fn ask_admin(
     let is_in_backoff = service.peer().view().state == AssociationState::Backoff;
     let response =
         service.ask_if_up::<String, String>(&text, request_timeout(query, target.is_some())).await;
-    response.map_err(|error| match query.is_command() && may_have_run(&error, is_in_backoff) {
-        true => {
+    response.map_err(|error| {
+        if query.is_command() && may_have_run(&error, is_in_backoff) {
             let is_queued = matches!(error, AskError::Unreached { .. });
             let note = if is_queued {
                 "; the command is still sent if the same process becomes reachable soon"
@@ -413,8 +415,9 @@ pub(super) async fn ask_admin(
                 ""
             };
             AdminError::Unknown { node: node_name(service), why: format!("{error}{note}") }
+        } else {
+            to_admin_error(service, error)
         }
-        false => to_admin_error(service, error),
     })
 }
 

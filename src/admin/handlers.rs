@@ -333,9 +333,10 @@ pub(super) fn not_ready_reason(node: &Node) -> String {
             _ if node.cluster().will_not_rejoin() => {
                 let phase = node.cluster().phase();
                 let would_rejoin = core.settings.cluster.when_downed == WhenDowned::Rejoin;
-                let reason = match would_rejoin || phase == Phase::Stopped(StopCause::Left) {
-                    true => "because it was told to leave",
-                    false => "as configured by `cluster.when_downed`",
+                let reason = if would_rejoin || phase == Phase::Stopped(StopCause::Left) {
+                    "because it was told to leave"
+                } else {
+                    "as configured by `cluster.when_downed`"
                 };
                 let phase = match node.cluster().state().cluster() {
                     Some(_) => phase.to_string(),
@@ -395,7 +396,8 @@ pub(super) fn groups(node: &Node) -> Vec<GroupReport> {
 
 /// Returns the node's counters.
 pub(super) fn counts(node: &Node) -> Counts {
-    let (stats, links) = (node.stats(), node.associations());
+    let stats = node.stats();
+    let links = node.associations();
     let nonzero = |counts: Vec<(String, u64)>| counts.into_iter().filter(|(_, count)| *count > 0);
     Counts {
         running_for: now().saturating_duration_since(History::of(node).started_at).as_secs(),

@@ -73,11 +73,14 @@ impl History {
     }
 
     fn collect(self: Arc<Self>, node: &Node) -> impl Future<Output = ()> + Send + use<> {
-        let (mut letters, mut events) = (node.dead_letters(), node.events());
-        let (mut cluster, weak) = (node.cluster().subscribe(), node.downgrade());
+        let mut letters = node.dead_letters();
+        let mut events = node.events();
+        let mut cluster = node.cluster().subscribe();
+        let weak = node.downgrade();
         let mut handshakes = node.core().observers.handshakes.subscribe();
         async move {
-            let (mut has_cluster, mut polls) = (true, interval(POLL_INTERVAL));
+            let mut has_cluster = true;
+            let mut polls = interval(POLL_INTERVAL);
             polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
                 // The select is biased, but every stream is bounded: items that are not received in

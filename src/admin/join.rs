@@ -41,7 +41,8 @@ pub(super) async fn join(node: &WeakNode, seeds: Vec<String>) -> Result<(), Stri
 /// Returns the reason why the node cannot become a member through any of `seeds`, or `None` if
 /// joining is possible. A node is always allowed to form a cluster by itself.
 fn ineligibility_reason(node: &Node, seeds: &[String]) -> Result<Option<String>, String> {
-    let (core, self_address) = (node.core(), node.address());
+    let core = node.core();
+    let self_address = node.address();
     let mut seeds = node.cluster().parse_seeds(seeds).map_err(|error| error.to_string())?;
     seeds.retain(|seed| *seed != self_address);
     // The node's own address determines how peers dial the node, and a seed's address determines

@@ -111,7 +111,8 @@ const METRICS: &[(&str, &str, Sampler)] = &[
 pub(super) async fn collect_metrics(node: &WeakNode) -> Option<Vec<Metric>> {
     let codes = active_codes(node).await?;
     let node = &node.upgrade()?;
-    let (stats, links) = (node.stats(), node.associations());
+    let stats = node.stats();
+    let links = node.associations();
     let source = Source { node, stats, links, entities: entities::list(node), codes };
     let metric =
         |&(name, help, sample): &(_, _, Sampler)| Metric { name, help, value: sample(&source) };
@@ -221,7 +222,8 @@ fn histogram(name: &str, round_trips: &RoundTrips) -> String {
     let text: String = buckets
         .map(|(bound, count)| format!("{name}_bucket{{le=\"{}\"}} {count}\n", seconds(bound)))
         .collect();
-    let (count, total) = (round_trips.count, seconds(&round_trips.total));
+    let count = round_trips.count;
+    let total = seconds(&round_trips.total);
     text + &format!(
         "{name}_bucket{{le=\"+Inf\"}} {count}\n{name}_sum {total}\n{name}_count {count}\n"
     )

@@ -59,7 +59,8 @@ impl NodeBuilder {
 }
 
 fn describe(metric: &Metric) {
-    let (name, help) = (metric.name, metric.help);
+    let name = metric.name;
+    let help = metric.help;
     let unit = match name {
         _ if name.contains("bytes") => Unit::Bytes,
         _ if name.contains("seconds") => Unit::Seconds,

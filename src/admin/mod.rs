@@ -164,25 +164,20 @@ async fn handle_request(
     asker: ReplyTo,
     permit: Permit,
 ) {
-    let (caller, query) = (request.describe_caller(asker.describe_caller()), request.question);
+    let caller = request.describe_caller(asker.describe_caller());
+    let query = request.question;
     let is_leave = matches!(query, Query::Leave);
     let result = match target {
         // Keep waiting even if the caller has gone, because the target member still holds the
         // request.
         Some(member) => tokio::select! { biased;
             result = forward_query(&node, &member, &query, &caller) => result,
-            () = wait_for_shutdown(&node), if query.is_long_poll() => match is_leave {
-                true => Err(FORWARDER_SHUTTING_DOWN.to_owned()),
-                false => return asker.fail(Reason::NodeStopped),
-            },
+            () = wait_for_shutdown(&node), if query.is_long_poll() => if is_leave { Err(FORWARDER_SHUTTING_DOWN.to_owned()) } else { return asker.fail(Reason::NodeStopped); },
         },
         None if query.is_long_poll() => tokio::select! { biased;
             result = handle_query(&node, query, &caller) => result,
             () = wait_for_caller_gone(&asker) => return,
-            () = wait_for_shutdown(&node) => match is_leave {
-                true => Ok(serde_json::json!(LEAVING_BY_SHUTDOWN).to_string()),
-                false => return asker.fail(Reason::NodeStopped),
-            },
+            () = wait_for_shutdown(&node) => if is_leave { Ok(serde_json::json!(LEAVING_BY_SHUTDOWN).to_string()) } else { return asker.fail(Reason::NodeStopped); },
         },
         None => handle_query(&node, query, &caller).await,
     };
@@ -205,7 +200,9 @@ async fn wait_for_shutdown(node: &WeakNode) {
 
 /// Waits until the caller has disconnected or its timeout has passed.
 async fn wait_for_caller_gone(asker: &ReplyTo) {
-    let (start, timeout, mut missed_polls) = (Instant::now(), asker.wait(), 0);
+    let start = Instant::now();
+    let timeout = asker.wait();
+    let mut missed_polls = 0;
     while missed_polls < MAX_MISSED_POLLS
         && timeout.is_none_or(|timeout| start.elapsed() <= timeout)
     {

@@ -63,8 +63,9 @@ mod tests {
         let quota = RequestQuota::new(16);
         let acquire_all =
             |caller: &str| Vec::from_iter(std::iter::from_fn(|| quota.try_acquire(caller, 1)));
-        let (first, second, third) =
-            (acquire_all("first"), acquire_all("second"), acquire_all("third"));
+        let first = acquire_all("first");
+        let second = acquire_all("second");
+        let third = acquire_all("third");
         assert_eq!([first.len(), second.len(), third.len()], [8, 4, 2]);
         assert!(quota.try_acquire("fourth", 3).is_none());
         drop((first, third));

@@ -38,7 +38,8 @@ struct State {
 impl StallDetector {
     /// Polls the mailboxes to find out which actors are making progress.
     pub(super) fn poll(&self, core: &Core) {
-        let (now, mut state) = (now(), self.0.lock());
+        let now = now();
+        let mut state = self.0.lock();
         state.polls += 1;
         state.has_asks = core.peers.unanswered() > 0;
         if state.polls % POLLS_PER_FULL_SCAN == 0 {
@@ -60,7 +61,8 @@ impl StallDetector {
     }
 
     fn stall_diagnostics(&self, core: &Core) -> Vec<Diagnostic> {
-        let (now, state) = (now(), self.0.lock());
+        let now = now();
+        let state = self.0.lock();
         let timeout = if state.has_asks { STALL_TIMEOUT_WITH_ASKS } else { STALL_TIMEOUT };
         let diagnostic = |path: &str, activity: &str, since: Instant| {
             let detail = format!(

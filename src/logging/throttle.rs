@@ -169,7 +169,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn each_minute_admits_one_line_with_suppressed_count() {
-        let (throttle, disabled) = (Throttle::each_minute(10), Throttle::each_minute(0));
+        let throttle = Throttle::each_minute(10);
+        let disabled = Throttle::each_minute(0);
         let mut lines = Vec::new();
         for _ in 0..121 {
             lines.extend(throttle.admit());

@@ -148,7 +148,8 @@ impl Occupancy {
         let silent = self.silent.as_slice();
         // Boyer-Moore majority vote: a host with more than half of the entries remains as the
         // candidate.
-        let (mut host, mut lead) = (0, 0_usize);
+        let mut host = 0;
+        let mut lead = 0_usize;
         for (_, connection) in silent {
             host = if lead == 0 { connection.host } else { host };
             lead = if connection.host == host { lead + 1 } else { lead - 1 };

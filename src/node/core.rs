@@ -237,7 +237,8 @@ impl Core {
         codec: Option<&'static CodecEntry>,
         peer: &Arc<Peer>,
     ) -> Result<AuthorizedRoute, DeliverError> {
-        let (directory, observers) = (&self.directory, &self.observers);
+        let directory = &self.directory;
+        let observers = &self.observers;
         let service =
             codec.and_then(|codec| directory.service_route(local, codec, observers, peer));
         let is_actor_route = service.is_none();

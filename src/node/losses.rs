@@ -53,7 +53,8 @@ impl Losses {
     /// Turns queued messages that exceed the peer's size limit into dead letters, and fails the
     /// corresponding asks with `Reason::TooLarge`.
     pub(crate) fn discard_large(&self, peer: &Peer) {
-        let (limit, reason) = (peer.max_message(), Reason::TooLarge);
+        let limit = peer.max_message();
+        let reason = Reason::TooLarge;
         let detail = format!("the peer accepts at most {limit} bytes (`inbound.max_message`)");
         peer.outbox.set_max_message_size(limit, |undelivered| {
             self.discard_one(peer, undelivered, reason, &detail)

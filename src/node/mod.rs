@@ -323,8 +323,10 @@ impl Node {
 
     /// Returns a builder for registering a path that accepts several message types.
     pub fn registration(&self, path: impl IntoActorPath) -> Registration {
-        let (core, path) = (Arc::clone(self.core()), self.local_path(path));
-        let (when_full, allowed_peers) = (WhenFull::default(), None);
+        let core = Arc::clone(self.core());
+        let path = self.local_path(path);
+        let when_full = WhenFull::default();
+        let allowed_peers = None;
         Registration { core, path, acceptors: Vec::new(), when_full, allowed_peers }
     }
 
@@ -530,7 +532,8 @@ impl Node {
     pub async fn shutdown(&self, deadline: Duration) -> ShutdownReport {
         // Prevent a node that never opened from joining a cluster later.
         drop(self.inner.startup.lock().take());
-        let (core, cluster) = (Arc::clone(self.core()), self.cluster());
+        let core = Arc::clone(self.core());
+        let cluster = self.cluster();
         if let Some(report) = shutdown::last_report(&core) {
             return report;
         }
@@ -546,7 +549,8 @@ impl Node {
                 cluster.while_in_cluster(shutdown.hand_over(&core)).await;
             }
             let leave_timeout = core.settings.cluster.leave_timeout.min(shutdown.time_to_leave());
-            let (leave_deadline, services) = (shutdown.leave_deadline(), core.directory.services());
+            let leave_deadline = shutdown.leave_deadline();
+            let services = core.directory.services();
             let work = async {
                 shutdown.finish_work(&core).await;
                 cluster

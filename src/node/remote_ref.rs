@@ -246,7 +246,8 @@ impl RemoteRef {
         }
         let slot = Arc::new(ReplySlot::<R>::new(wait));
         let open = self.open_ask(Arc::clone(&slot) as _, wait)?;
-        let (ask, mut unsent) = (Some(open.header(wait)), None);
+        let ask = Some(open.header(wait));
+        let mut unsent = None;
         let offered = match self.offer_first(message, ask, &mut unsent) {
             Err(SendFailure::Full) => {
                 let offered = Box::pin(self.offer_again(message, ask, unsent));
@@ -381,7 +382,8 @@ impl RemoteRef {
         completion: Arc<dyn Completion>,
         wait: Duration,
     ) -> Result<OpenAsk<'_>, AskError> {
-        let (limit, asks) = (self.core.settings.outbox.max_asks, &self.peer.asks);
+        let limit = self.core.settings.outbox.max_asks;
+        let asks = &self.peer.asks;
         let deadline = now() + wait.min(MAX_ASK_TIMEOUT);
         let opened = asks.open(self.path.shared_local(), completion, deadline);
         let opened = opened.ok_or(AskError::TooManyAsks { limit })?;
@@ -567,9 +569,10 @@ impl RemoteRef {
             can_wait,
             payload,
         };
-        let offered = match may_be_service {
-            true => self.offer_for_service(&outgoing),
-            false => self.peer.outbox.offer_tell(&outgoing),
+        let offered = if may_be_service {
+            self.offer_for_service(&outgoing)
+        } else {
+            self.peer.outbox.offer_tell(&outgoing)
         };
         let position = offered.map_err(|error| SendFailure::from_offer(error, payload.len()))?;
         let Some(position) = position else { return Ok(()) };
@@ -587,11 +590,12 @@ impl RemoteRef {
     #[cold]
     fn offer_for_service(&self, tell: &Outgoing<'_>) -> Result<Option<Position>, OfferError> {
         let WireName { codec, manifest, .. } = tell.manifest;
-        match self.peer.inputs.is_some()
+        if self.peer.inputs.is_some()
             && self.core.directory.services().owns_manifest(codec, manifest)
         {
-            true => self.peer.outbox.offer_service_message(tell),
-            false => self.peer.outbox.offer_tell(tell),
+            self.peer.outbox.offer_service_message(tell)
+        } else {
+            self.peer.outbox.offer_tell(tell)
         }
     }
 }

@@ -166,8 +166,9 @@ impl SharedShutdown {
 impl Shutdown {
     /// Begins a shutdown on behalf of the calling task.
     pub(crate) fn new(core: &Core, deadline: Duration) -> Self {
-        let (started_at, requester, shared) =
-            (Instant::now(), task::try_id(), shared_shutdown(core));
+        let started_at = Instant::now();
+        let requester = task::try_id();
+        let shared = shared_shutdown(core);
         let unhandled_before = *shared.unhandled.get_or_init(|| unhandled(core));
         let is_handed_over = AtomicBool::new(true);
         let deadline = deadline.min(MAX_DEADLINE);

@@ -101,7 +101,8 @@ impl ExitWatchdog {
     // Inline, like `WatchdogThread::run`, so that only programs that wait for signals compile this code.
     #[inline]
     fn new(core: &Core, deadline: Duration) -> Self {
-        let ((done, returned), (mut alive, runtime)) = (oneshot::channel(), oneshot::channel());
+        let (done, returned) = oneshot::channel();
+        let (mut alive, runtime) = oneshot::channel();
         core.tasks.spawn_detached(async move { alive.closed().await });
         let deadline = deadline.clamp(MIN_DEADLINE, shutdown::MAX_DEADLINE);
         let watchdog = WatchdogThread { signals: Signals::new(), deadline, returned, runtime };
@@ -201,7 +202,8 @@ struct Sources {
 impl Sources {
     fn new() -> io::Result<Self> {
         use tokio::signal::unix::{SignalKind, signal};
-        let (terminate, interrupt) = (SignalKind::terminate(), SignalKind::interrupt());
+        let terminate = SignalKind::terminate();
+        let interrupt = SignalKind::interrupt();
         Ok(Self { terminate: signal(terminate)?, interrupt: signal(interrupt)? })
     }
 
@@ -225,7 +227,8 @@ struct Sources {
 impl Sources {
     fn new() -> io::Result<Self> {
         use tokio::signal::windows::{ctrl_break, ctrl_c, ctrl_close, ctrl_shutdown};
-        let (interrupt, stop) = (ctrl_c()?, ctrl_break()?);
+        let interrupt = ctrl_c()?;
+        let stop = ctrl_break()?;
         Ok(Self { interrupt, stop, close: ctrl_close()?, shutdown: ctrl_shutdown()? })
     }
 

@@ -126,7 +126,8 @@ impl RemoteRef {
     #[cfg(feature = "entities")]
     pub(crate) fn encode_value<M: RemoteMessage>(&self, value: &M) -> Result<Encoded, TellError> {
         let chosen = self.peer().negotiation.choose::<M>()?;
-        let (name, mut payload) = (chosen.wire_name(), Vec::new());
+        let name = chosen.wire_name();
+        let mut payload = Vec::new();
         encode_within(value, &chosen, self.peer().max_message() / 2, &mut payload)?;
         Ok(Encoded { wire_name: format!("{}:{}", name.codec, name.manifest), payload })
     }

@@ -85,7 +85,8 @@ impl Store {
     ) -> Result<Option<Version>, StoreError> {
         let version =
             state.as_ref().map_or(Version::NONE, |(format, state)| Version::of(format, state));
-        let (kind, key) = (Arc::clone(kind), Arc::clone(key));
+        let kind = Arc::clone(kind);
+        let key = Arc::clone(key);
         let op = WriteOp::WriteEntity { kind, shard, epoch, key, base, state };
         Ok((self.write(vec![op]).await? != Outcome::Stale).then_some(version))
     }

@@ -67,7 +67,8 @@ pub(super) mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn logs_each_new_error_and_recovery_once() {
-        let (health, levels) = (Health::default(), Levels::default());
+        let health = Health::default();
+        let levels = Levels::default();
         let subscriber = tracing_subscriber::registry().with(levels.clone());
         let _guard = tracing::subscriber::set_default(subscriber);
         let lines = |error: &Option<StoreError>| {
@@ -76,7 +77,8 @@ pub(super) mod tests {
         };
         let full = Some(StoreError::Full { path: "a".into() });
         let gone = Some(StoreError::File { path: "a".into(), why: "gone".to_owned() });
-        let (warning, info) = (vec![tracing::Level::WARN], vec![tracing::Level::INFO]);
+        let warning = vec![tracing::Level::WARN];
+        let info = vec![tracing::Level::INFO];
         assert_eq!([lines(&None), lines(&full), lines(&full)], [vec![], warning.clone(), vec![]]);
         assert_eq!([lines(&gone), lines(&gone)], [warning.clone(), vec![]]);
         assert_eq!([lines(&None), lines(&None)], [info.clone(), vec![]]);

@@ -86,8 +86,8 @@ impl Journals {
         journal: &Arc<str>,
         follower: &str,
     ) -> Option<(Arc<DeliveryTask>, Option<Arc<DeliveryTask>>)> {
-        let (key, mut registry) =
-            ((Arc::clone(journal), follower.to_owned()), self.registry.lock());
+        let key = (Arc::clone(journal), follower.to_owned());
+        let mut registry = self.registry.lock();
         if registry.followers.get(&key).is_some_and(|task| !task.stop.is_cancelled()) {
             return None;
         }
@@ -101,8 +101,8 @@ impl Journals {
         follower: &str,
         task: &Arc<DeliveryTask>,
     ) {
-        let (key, mut registry) =
-            ((Arc::clone(journal), follower.to_owned()), self.registry.lock());
+        let key = (Arc::clone(journal), follower.to_owned());
+        let mut registry = self.registry.lock();
         if registry.followers.get(&key).is_some_and(|current| Arc::ptr_eq(current, task)) {
             registry.followers.remove(&key);
         }
@@ -172,7 +172,8 @@ impl Journals {
     /// Stops the delivery task of a follower, and waits until the task makes no further writes.
     /// Returns whether the follower had a task.
     pub(crate) async fn stop(&self, journal: &Arc<str>, follower: &str) -> bool {
-        let (key, mut was_running) = ((Arc::clone(journal), follower.to_owned()), false);
+        let key = (Arc::clone(journal), follower.to_owned());
+        let mut was_running = false;
         loop {
             let Some(task) = self.registry.lock().followers.get(&key).cloned() else {
                 return was_running;

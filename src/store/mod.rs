@@ -180,7 +180,8 @@ impl Store {
         let (writes, queue) = mpsc::channel(WRITE_QUEUE_CAPACITY);
         let (commits, committed) = watch::channel(0);
         let journals = Arc::<Journals>::default();
-        let (writer_tables, writer_journals) = (Arc::clone(&tables), Arc::clone(&journals));
+        let writer_tables = Arc::clone(&tables);
+        let writer_journals = Arc::clone(&journals);
         let writer = thread::Builder::new()
             .name("tellwire-store".to_owned())
             .spawn(move || self::redb::run_writer(&writer_tables, writer_journals, queue, commits));
@@ -293,7 +294,8 @@ impl Store {
         let was_running = self.journals().stop(journal, follower).await;
         self.journals().release(journal, follower);
         let is_known = self.backend().confirmed(journal, follower).is_some();
-        let (journal, follower) = (Arc::clone(journal), follower.into());
+        let journal = Arc::clone(journal);
+        let follower = follower.into();
         let forgotten = self.write(vec![WriteOp::Forget { journal, follower }]).await?;
         // In a shared store, the follower may be known only to the server.
         Ok(was_running || is_known || matches!(forgotten, Outcome::Written(1..)))

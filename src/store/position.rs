@@ -42,7 +42,8 @@ impl Position {
     pub(crate) fn merge(&mut self, other: &Self) {
         let last = if was_handled(self.last, other.last) { self.last } else { other.last };
         let mut gaps = Gaps::new();
-        let (mut ours, mut theirs) = (self.unhandled().peekable(), other.unhandled().peekable());
+        let mut ours = self.unhandled().peekable();
+        let mut theirs = other.unhandled().peekable();
         while let Some((&left, &right)) = ours.peek().zip(theirs.peek()) {
             let end = left.1.min(right.1).min(last.1.saturating_sub(1));
             gaps.extend(Some((left.0.max(right.0), end)).filter(|(first, end)| first <= end));
@@ -92,7 +93,8 @@ pub(crate) fn was_handled(last: (u64, u64), record: (u64, u64)) -> bool {
 
 /// Removes the term from the key of a position, which leaves the store, the journal and the actor.
 pub(crate) fn key_without_term(key: &str) -> Option<String> {
-    let (store, rest) = (key.get(..16)?, key.get(32..)?);
+    let store = key.get(..16)?;
+    let rest = key.get(32..)?;
     Some([store, rest].concat())
 }
 
@@ -138,7 +140,8 @@ mod tests {
         for _ in 0..1_000 {
             let mut random_numbers =
                 || (0..rng.u8(..12)).map(|_| rng.u64(1..20)).collect::<Vec<_>>();
-            let (one, other) = (random_numbers(), random_numbers());
+            let one = random_numbers();
+            let other = random_numbers();
             let mut merged = position_with(&one);
             merged.merge(&position_with(&other));
             for number in 1..21 {

@@ -138,7 +138,8 @@ impl Candidate<'_> {
         let first: Vec<_> = views.iter().map(|view| self.decide(view)).collect();
         for (view, first) in views.iter().zip(first).rev() {
             let repeated = [self.decide(view), self.decide(view)];
-            let (strategy, view) = (self.strategy, describe(view));
+            let strategy = self.strategy;
+            let view = describe(view);
             assert_eq!(
                 [first; 2], repeated,
                 "{strategy:?} is not pure: repeated calls return different decisions for {view}"
@@ -309,7 +310,8 @@ impl Candidate<'_> {
         let members = cluster.statuses.iter().enumerate().map(|(index, status)| {
             let has_role = cluster.with_role >> index & 1 == 1;
             let roles = if has_role { self.roles.clone() } else { BTreeSet::new() };
-            let (address, up_number) = (self.node(index), cluster.age(index));
+            let address = self.node(index);
+            let up_number = cluster.age(index);
             ViewMember { address, status: *status, roles, up_number }
         });
         let unreachable: BTreeSet<_> =

@@ -63,9 +63,10 @@ impl Leases {
     }
 
     fn table(&self) -> Result<MutexGuard<'_, Table>, LeaseError> {
-        match self.is_unavailable.load(Ordering::Relaxed) {
-            true => Err(LeaseError::new("the test lease store is unavailable (simulated outage)")),
-            false => Ok(self.table.lock()),
+        if self.is_unavailable.load(Ordering::Relaxed) {
+            Err(LeaseError::new("the test lease store is unavailable (simulated outage)"))
+        } else {
+            Ok(self.table.lock())
         }
     }
 
@@ -87,8 +88,10 @@ impl Leases {
 #[async_trait]
 impl Lease for Leases {
     async fn take(&self, name: &str, holder: &str, time: Duration) -> Result<Taken, LeaseError> {
-        let (mut table, now) = (self.table()?, Instant::now());
-        let (next, existing) = (table.last_token + 1, table.by_name.get(name).cloned());
+        let mut table = self.table()?;
+        let now = Instant::now();
+        let next = table.last_token + 1;
+        let existing = table.by_name.get(name).cloned();
         let number = match existing {
             Some((current_holder, number, _)) if current_holder == holder => number,
             Some((holder, _, expires_at)) if expires_at > now => {

@@ -99,7 +99,8 @@ fn batch_matches_individual_deliveries<M: PartialEq + Debug + 'static>(
     mut subject: impl Subject<M>,
     message: impl Fn(u32) -> M,
 ) {
-    let (mut batch, mut refused) = (batch(0..8, &message), Vec::new());
+    let mut batch = batch(0..8, &message);
+    let mut refused = Vec::new();
     subject.mailbox().try_deliver_batch(&mut batch, &mut refused);
     assert!(batch.is_empty() && refused.is_empty(), "{batch:?} {refused:?}");
     for number in 0..8 {

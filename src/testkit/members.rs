@@ -93,7 +93,8 @@ impl Members {
     pub fn all_up(&mut self, count: usize) -> impl Future<Output = ()> {
         let description = format!("all nodes see the same {count} members as Up and reachable");
         self.expect(description, None, move |states| {
-            let (mut sets, mut ids) = (BTreeSet::new(), BTreeSet::new());
+            let mut sets = BTreeSet::new();
+            let mut ids = BTreeSet::new();
             for state in states {
                 sets.insert(state.members().iter().map(Member::node).collect::<Vec<_>>());
                 ids.insert(state.cluster());
@@ -110,7 +111,8 @@ impl Members {
     /// or if no watched node is left.
     #[track_caller]
     pub fn removed(&mut self, node: &UniqueAddress) -> impl Future<Output = ()> {
-        let (description, gone) = (format!("{node} is removed"), node.clone());
+        let description = format!("{node} is removed");
+        let gone = node.clone();
         let is_gone = move |state: &ClusterState| state.member(&gone).is_none();
         self.expect(description, Some(node), move |states| states.iter().all(&is_gone))
     }
@@ -121,7 +123,8 @@ impl Members {
     /// Panics under the same conditions as [`removed`](Self::removed).
     #[track_caller]
     pub fn unreachable(&mut self, node: &UniqueAddress) -> impl Future<Output = ()> {
-        let (description, lost) = (format!("{node} is unreachable"), node.clone());
+        let description = format!("{node} is unreachable");
+        let lost = node.clone();
         let is_unreachable = move |state: &ClusterState| state.unreachable().contains(&lost);
         self.expect(description, Some(node), move |states| states.iter().all(&is_unreachable))
     }
@@ -132,7 +135,8 @@ impl Members {
     /// Panics under the same conditions as [`removed`](Self::removed).
     #[track_caller]
     pub fn reachable(&mut self, node: &UniqueAddress) -> impl Future<Output = ()> {
-        let (description, found) = (format!("{node} is a reachable member"), node.clone());
+        let description = format!("{node} is a reachable member");
+        let found = node.clone();
         let is_found = move |state: &ClusterState| {
             state.member(&found).is_some() && !state.unreachable().contains(&found)
         };
@@ -145,7 +149,8 @@ impl Members {
     /// Panics on timeout, or if no watched node is left.
     #[track_caller]
     pub fn leader_is(&mut self, node: &UniqueAddress) -> impl Future<Output = ()> {
-        let (description, leader) = (format!("{node} is the leader"), node.clone());
+        let description = format!("{node} is the leader");
+        let leader = node.clone();
         let is_leader = move |state: &ClusterState| state.leader() == Some(&leader);
         self.expect(description, None, move |states| states.iter().all(&is_leader))
     }
@@ -174,9 +179,11 @@ impl Members {
         subject: Option<&UniqueAddress>,
         predicate: impl Fn(&[ClusterState]) -> bool,
     ) -> impl Future<Output = ()> {
-        let (caller, subject) = (Location::caller(), subject.cloned());
+        let caller = Location::caller();
+        let subject = subject.cloned();
         async move {
-            let (start, subject) = (Instant::now(), subject.as_ref());
+            let start = Instant::now();
+            let subject = subject.as_ref();
             let outcome =
                 tokio::time::timeout(self.limit, self.wait_until(subject, &predicate)).await;
             let reason = match outcome {

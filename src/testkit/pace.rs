@@ -66,7 +66,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn bytes_are_sent_sequentially_and_never_reordered() {
-        let (mut pacer, now, ms) = (Pacer::new(), Instant::now(), Duration::from_millis);
+        let mut pacer = Pacer::new();
+        let now = Instant::now();
+        let ms = Duration::from_millis;
         let rate = NonZeroU64::new(1_000);
         assert_eq!(pacer.due(100, ms(50), rate), now + ms(150));
         assert_eq!(pacer.due(100, ms(20), rate), now + ms(220));

@@ -121,7 +121,8 @@ impl Postgres {
         let no_pipes = || io::Error::other("the shell has no pipes");
         let stdout = BufReader::new(child.stdout.take().ok_or_else(no_pipes)?);
         let supervisor = Supervisor { stdin: child.stdin.take(), child, stdout };
-        let (dir, databases) = (dir.to_owned(), AtomicU32::new(0));
+        let dir = dir.to_owned();
+        let databases = AtomicU32::new(0);
         let port = settings.iter().find_map(|setting| setting.strip_prefix("port="));
         let port = port.map_or(Ok(PORT), str::parse).map_err(io::Error::other)?;
         let server =
@@ -270,9 +271,10 @@ fn as_user(program: &Path, user: Option<(u32, u32)>) -> Command {
 
 fn run(command: &mut Command) -> io::Result<String> {
     let output = command.stdin(Stdio::null()).output()?;
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(io::Error::other(String::from_utf8_lossy(&output.stderr).into_owned())),
+    if output.status.success() {
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    } else {
+        Err(io::Error::other(String::from_utf8_lossy(&output.stderr).into_owned()))
     }
 }
 

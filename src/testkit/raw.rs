@@ -86,7 +86,8 @@ impl RawPeer {
     #[must_use]
     pub fn over(link: Link, node: Address, identity: UniqueAddress) -> Self {
         let (reader, writer) = link.split();
-        let (decoder, dictionary) = (FrameDecoder::default(), Dictionary::new());
+        let decoder = FrameDecoder::default();
+        let dictionary = Dictionary::new();
         Self { reader, writer, decoder, dictionary, identity, node }
     }
 

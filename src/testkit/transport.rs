@@ -66,8 +66,10 @@ pub async fn conforms(subject: Subject) {
 
 async fn transfers_bytes_in_order_in_both_directions(subject: &Subject) {
     let (near, far) = pair(subject).await;
-    let ((mut near_in, mut near_out), (mut far_in, mut far_out)) = (near.split(), far.split());
-    let (up, down) = (random_bytes(1 << 20, 1), random_bytes(1 << 20, 2));
+    let (mut near_in, mut near_out) = near.split();
+    let (mut far_in, mut far_out) = far.split();
+    let up = random_bytes(1 << 20, 1);
+    let down = random_bytes(1 << 20, 2);
     tokio::join!(
         write_in_odd_chunks(&mut near_out, &up),
         write_in_odd_chunks(&mut far_out, &down),
@@ -304,7 +306,8 @@ async fn pair(subject: &Subject) -> (Link, Link) {
 /// until first use, and does not behave like a pipe before then.
 async fn open(subject: &Subject) -> (Halves, Halves) {
     let (near, far) = pair(subject).await;
-    let (mut near, mut far) = (near.split(), far.split());
+    let mut near = near.split();
+    let mut far = far.split();
     let (written, ()) = tokio::join!(near.1.write_all(b"open"), expect_bytes(&mut far.0, b"open"));
     written.unwrap();
     (near, far)

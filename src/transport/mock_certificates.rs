@@ -25,7 +25,9 @@ type NextCertificate = Arc<dyn Fn() -> Option<PeerCertificate> + Send + Sync>;
 
 /// Returns a client-only certificate that never expires.
 pub(crate) fn client_certificate() -> PeerCertificate {
-    let (names, may_be, subject) = (Vec::new(), MayBe::Anybody, String::new());
+    let names = Vec::new();
+    let may_be = MayBe::Anybody;
+    let subject = String::new();
     PeerCertificate { names, may_be, is_client_only: true, subject, revalidate: Box::new(|| None) }
 }
 

@@ -176,7 +176,9 @@ impl Link {
         writer: impl AsyncWrite + Send + Unpin + 'static,
         remote: impl Into<String>,
     ) -> Self {
-        let (reader, writer, remote) = (Box::new(reader), Box::new(writer), remote.into());
+        let reader = Box::new(reader);
+        let writer = Box::new(writer);
+        let remote = remote.into();
         Self { reader, writer, bulk: None, remote, peer_names: None, is_local: false }
     }
 

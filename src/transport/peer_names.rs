@@ -41,7 +41,8 @@ pub enum MayBe {
 impl PeerNames {
     /// Records the peer's authenticated names. Only the first call has an effect.
     pub fn prove(&self, names: Vec<String>, may_be: MayBe) {
-        let (is_client_only, subject) = (false, String::new());
+        let is_client_only = false;
+        let subject = String::new();
         self.record(PeerCertificate {
             names,
             may_be,
@@ -191,7 +192,8 @@ mod tests {
 
     #[test]
     fn no_address_is_covered_before_proof_and_first_proof_wins() {
-        let (peer, address) = (PeerNames::default(), "tls://Shop@web:1".parse().unwrap());
+        let peer = PeerNames::default();
+        let address = "tls://Shop@web:1".parse().unwrap();
         assert!(!peer.cover(&address));
         peer.clone().prove(vec!["db".to_owned()], MayBe::Anybody);
         peer.prove(Vec::new(), MayBe::Named);
@@ -206,8 +208,10 @@ mod tests {
             (vec![], "the certificate of CN=alice, which has no usable subject alternative name"),
             (vec!["alice.shop".to_owned()], "alice.shop"),
         ] {
-            let (peer, subject) = (PeerNames::default(), "CN=alice".to_owned());
-            let (may_be, is_client_only) = (MayBe::Named, false);
+            let peer = PeerNames::default();
+            let subject = "CN=alice".to_owned();
+            let may_be = MayBe::Named;
+            let is_client_only = false;
             peer.record(PeerCertificate {
                 names,
                 may_be,

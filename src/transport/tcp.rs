@@ -166,7 +166,8 @@ impl TcpTransport {
             && endpoint.host().parse::<IpAddr>().is_err()
         {
             // Debian maps a machine's own host name to a loopback address in `/etc/hosts`.
-            let (host, ip) = (endpoint.host(), bound.ip());
+            let host = endpoint.host();
+            let ip = bound.ip();
             tracing::warn!(host, %ip, "listen host name resolves to a loopback address, so other machines cannot connect");
         }
         let settings = self.settings.clone();

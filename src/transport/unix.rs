@@ -155,7 +155,8 @@ impl UnixSockets {
         {
             return Ok(());
         }
-        let (path, user) = (path.display(), listener.user);
+        let path = path.display();
+        let user = listener.user;
         let reason = format!(
             "refusing to connect to {path}: its listener belongs to user {user}, and its \
              directory or an ancestor is world-writable"
@@ -280,7 +281,8 @@ fn describe_occupant(path: &Path) -> Option<String> {
         Some(Ok(_)) => "a socket on which a process is listening".to_owned(),
         None => "not a socket".to_owned(),
     };
-    let (path, user) = (path.display(), file.uid());
+    let path = path.display();
+    let user = file.uid();
     Some(format!(
         "{path} already exists, belongs to user {user}, and is {description}; remove it if it is \
          unused"

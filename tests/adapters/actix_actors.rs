@@ -87,7 +87,8 @@ async fn spawn() -> (Addr<ActixTill>, mpsc::UnboundedReceiver<Terminated>) {
 
 #[tokio::test]
 async fn registered_actix_actor_handles_remote_messages() {
-    let (ada, (till, _terminations)) = (start().await, spawn().await);
+    let ada = start().await;
+    let (till, _terminations) = spawn().await;
     let till = adapter::actix(&till).accept::<Add>().accept::<Count>().accept::<Close>();
     let path = till.register(&ada, "/user/till").unwrap();
     exercise_actor(&ada, path).await;
@@ -95,9 +96,12 @@ async fn registered_actix_actor_handles_remote_messages() {
 
 #[tokio::test]
 async fn watching_remote_actor_delivers_terminated_message() {
-    let (ada, bob, (till, mut terminations)) = (start().await, start().await, spawn().await);
+    let ada = start().await;
+    let bob = start().await;
+    let (till, mut terminations) = spawn().await;
     let actor = ada.spawn("/user/one", async |_: Add, _: &mut tellwire::node::Context| {});
-    let (actor, remote) = (actor.unwrap(), bob.resolve(ada.path("/user/one")).unwrap());
+    let actor = actor.unwrap();
+    let remote = bob.resolve(ada.path("/user/one")).unwrap();
     adapter::actix::watch(till.recipient(), &remote);
     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     actor.stop();
@@ -106,8 +110,9 @@ async fn watching_remote_actor_delivers_terminated_message() {
 
 #[tokio::test]
 async fn shutdown_waits_for_actix_actors() {
-    let (ada, till, (sender, _terminations)) =
-        (start().await, Till::default(), mpsc::unbounded_channel());
+    let ada = start().await;
+    let till = Till::default();
+    let (sender, _terminations) = mpsc::unbounded_channel();
     let sleeps = Arc::clone(&till.sleeps);
     let till = run_in_system(|| ActixTill(till, sender).start()).await;
     let path = adapter::actix(&till).accept::<Sleep>().register(&ada, "/user/till").unwrap();
@@ -116,15 +121,17 @@ async fn shutdown_waits_for_actix_actors() {
 
 #[tokio::test]
 async fn shutdown_counts_unhandled_actix_messages() {
-    let (ada, (till, _terminations)) = (start().await, spawn().await);
+    let ada = start().await;
+    let (till, _terminations) = spawn().await;
     let path = adapter::actix(&till).accept::<Sleep>().register(&ada, "/user/till").unwrap();
     check_shutdown_counts_unhandled(&ada, path).await;
 }
 
 #[tokio::test]
 async fn restarted_actix_actor_keeps_its_path() {
-    let (ada, bob, (sender, _terminations)) =
-        (start().await, start().await, mpsc::unbounded_channel());
+    let ada = start().await;
+    let bob = start().await;
+    let (sender, _terminations) = mpsc::unbounded_channel();
     let till = run_in_system(|| Supervisor::start(|_| ActixTill(Till::default(), sender))).await;
     let till = adapter::actix(&till).accept::<Count>().accept::<Close>();
     let remote = bob.resolve(till.register(&ada, "/user/till").unwrap()).unwrap();
@@ -150,8 +157,8 @@ impl Handler<Count> for Slow {
     type Result = ResponseFuture<Result<u32, String>>;
 
     fn handle(&mut self, count: Count, cx: &mut Context<Self>) -> Self::Result {
-        let (started, reply_permits) =
-            (self.started.fetch_add(1, Ordering::SeqCst), self.reply_permits.clone());
+        let started = self.started.fetch_add(1, Ordering::SeqCst);
+        let reply_permits = self.reply_permits.clone();
         if count.at_most == 0 {
             cx.stop();
         }
@@ -164,8 +171,10 @@ impl Handler<Count> for Slow {
 
 #[tokio::test]
 async fn concurrent_asks_to_actix_actor_are_limited() {
-    let (ada, bob) = (start().await, start().await);
-    let (started, reply_permits) = (Arc::new(AtomicU32::new(0)), Arc::new(Semaphore::new(0)));
+    let ada = start().await;
+    let bob = start().await;
+    let started = Arc::new(AtomicU32::new(0));
+    let reply_permits = Arc::new(Semaphore::new(0));
     let slow = Slow { started: Arc::clone(&started), reply_permits: Arc::clone(&reply_permits) };
     let slow = adapter::actix(&run_in_system(|| slow.start()).await).accept::<Count>();
     let remote = bob.resolve(slow.register(&ada, "/user/slow").unwrap()).unwrap();

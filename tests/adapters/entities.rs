@@ -133,9 +133,11 @@ async fn ractor_actors_work_as_entities() {
 
 #[tokio::test]
 async fn actix_actors_work_as_entities() {
-    let (counters, arbiter) = (Counters::default(), run_in_system(Arbiter::current).await);
+    let counters = Counters::default();
+    let arbiter = run_in_system(Arbiter::current).await;
     let builder = |node: &Node| {
-        let (counters, arbiter) = (counters.clone(), arbiter.clone());
+        let counters = counters.clone();
+        let arbiter = arbiter.clone();
         let till = move |_: Entity| {
             let ((sender, _), till): (_, Till) = (mpsc::unbounded_channel(), counters.till());
             actix::Actor::start_in_arbiter(&arbiter, |_| ActixTill(till, sender))

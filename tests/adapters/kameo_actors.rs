@@ -96,7 +96,8 @@ fn spawn() -> (ActorRef<KameoTill>, mpsc::UnboundedReceiver<(ActorId, bool)>) {
 
 #[tokio::test]
 async fn registered_kameo_actor_handles_remote_messages() {
-    let (ada, (till, _died)) = (start().await, spawn());
+    let ada = start().await;
+    let (till, _died) = spawn();
     let till = adapter::kameo(&till).accept::<Add>().accept::<Count>().accept::<Close>();
     let path = till.register(&ada, "/user/till").unwrap();
     exercise_actor(&ada, path).await;
@@ -105,8 +106,9 @@ async fn registered_kameo_actor_handles_remote_messages() {
 #[tokio::test]
 async fn shutdown_waits_for_kameo_actors() {
     for mailbox in [|| mailbox::bounded(64), mailbox::unbounded] {
-        let (ada, till, (links, _died)) =
-            (start().await, Till::default(), mpsc::unbounded_channel());
+        let ada = start().await;
+        let till = Till::default();
+        let (links, _died) = mpsc::unbounded_channel();
         let sleeps = Arc::clone(&till.sleeps);
         let till = KameoTill::spawn_with_mailbox(KameoTill { till, links }, mailbox());
         let path = adapter::kameo(&till).accept::<Sleep>().register(&ada, "/user/till").unwrap();
@@ -137,8 +139,9 @@ impl Message<Add> for ShutdownActor {
 #[tokio::test]
 async fn shutdown_does_not_wait_for_kameo_actor_that_called_it() {
     for mailbox in [|| mailbox::bounded(64), mailbox::unbounded] {
-        let (ada, bob, (report, mut reports)) =
-            (start().await, start().await, mpsc::unbounded_channel());
+        let ada = start().await;
+        let bob = start().await;
+        let (report, mut reports) = mpsc::unbounded_channel();
         let actor =
             ShutdownActor::spawn_with_mailbox(ShutdownActor(ada.clone(), report), mailbox());
         let path = adapter::kameo(&actor).accept::<Add>().register(&ada, "/user/porter").unwrap();
@@ -151,8 +154,9 @@ async fn shutdown_does_not_wait_for_kameo_actor_that_called_it() {
 #[tokio::test]
 async fn shutdown_counts_unhandled_kameo_messages() {
     for mailbox in [|| mailbox::bounded(64), mailbox::unbounded] {
-        let (ada, till, (links, _died)) =
-            (start().await, Till::default(), mpsc::unbounded_channel());
+        let ada = start().await;
+        let till = Till::default();
+        let (links, _died) = mpsc::unbounded_channel();
         let till = KameoTill::spawn_with_mailbox(KameoTill { till, links }, mailbox());
         let path = adapter::kameo(&till).accept::<Sleep>().register(&ada, "/user/till").unwrap();
         check_shutdown_counts_unhandled(&ada, path).await;
@@ -161,7 +165,9 @@ async fn shutdown_counts_unhandled_kameo_messages() {
 
 #[tokio::test]
 async fn unhandled_count_excludes_handled_messages_with_unbounded_mailbox() {
-    let (ada, till, (links, _died)) = (start().await, Till::default(), mpsc::unbounded_channel());
+    let ada = start().await;
+    let till = Till::default();
+    let (links, _died) = mpsc::unbounded_channel();
     let sleeps = Arc::clone(&till.sleeps);
     let till = KameoTill::spawn_with_mailbox(KameoTill { till, links }, mailbox::unbounded());
     let path = adapter::kameo(&till).accept::<Sleep>().register(&ada, "/user/till").unwrap();
@@ -175,7 +181,9 @@ async fn unhandled_count_excludes_handled_messages_with_unbounded_mailbox() {
 
 #[tokio::test]
 async fn restarted_kameo_actor_keeps_its_path() {
-    let (ada, bob, (supervisor, _died)) = (start().await, start().await, spawn());
+    let ada = start().await;
+    let bob = start().await;
+    let (supervisor, _died) = spawn();
     let (links, _died) = mpsc::unbounded_channel();
     let factory = move || KameoTill { till: Till::default(), links: links.clone() };
     let till = KameoTill::supervise_with(&supervisor, factory).spawn().await;
@@ -194,8 +202,11 @@ async fn restarted_kameo_actor_keeps_its_path() {
 /// kameo restarts such an actor, but no longer delivers messages to it.
 #[tokio::test]
 async fn gracefully_stopped_supervised_actor_leaves_its_group() {
-    let (ada, (supervisor, _died), till) = (start().await, spawn(), Till::default());
-    let ((links, _died), sleeps) = (mpsc::unbounded_channel(), Arc::clone(&till.sleeps));
+    let ada = start().await;
+    let (supervisor, _died) = spawn();
+    let till = Till::default();
+    let (links, _died) = mpsc::unbounded_channel();
+    let sleeps = Arc::clone(&till.sleeps);
     let factory = move || KameoTill {
         till: Till { sleeps: Arc::clone(&till.sleeps), ..Till::default() },
         links: links.clone(),
@@ -213,8 +224,8 @@ async fn gracefully_stopped_supervised_actor_leaves_its_group() {
 #[tokio::test(start_paused = true)]
 async fn stop_with_supervisor_does_not_report_earlier_panic() {
     let builder = Node::builder("Tills").transport(InProcessNetwork::new());
-    let (ada, (supervisor, _died)) =
-        (builder.listen("mem://ada:1").start().await.unwrap(), spawn());
+    let ada = builder.listen("mem://ada:1").start().await.unwrap();
+    let (supervisor, _died) = spawn();
     let (links, _died) = mpsc::unbounded_channel();
     let factory = move || KameoTill { till: Till::default(), links: links.clone() };
     let till = KameoTill::supervise_with(&supervisor, factory).spawn().await;
@@ -230,7 +241,9 @@ async fn stop_with_supervisor_does_not_report_earlier_panic() {
 /// The cause must be correct even if the last run handled only a single message.
 #[tokio::test]
 async fn watcher_receives_stop_cause_of_last_run() {
-    let (ada, bob, (supervisor, _died)) = (start().await, start().await, spawn());
+    let ada = start().await;
+    let bob = start().await;
+    let (supervisor, _died) = spawn();
     let (links, _died) = mpsc::unbounded_channel();
     for panics in [[true, false], [false, true]] {
         for _ in 0..150 {
@@ -253,7 +266,8 @@ async fn watcher_receives_stop_cause_of_last_run() {
 
 #[tokio::test]
 async fn record_that_panics_kameo_actor_is_parked_with_reason() {
-    let (ada, (supervisor, _died)) = (start().await, spawn());
+    let ada = start().await;
+    let (supervisor, _died) = spawn();
     let (links, _died) = mpsc::unbounded_channel();
     let factory = move || KameoTill { till: Till::default(), links: links.clone() };
     let till = KameoTill::supervise_with(&supervisor, factory).spawn().await;
@@ -267,7 +281,9 @@ async fn record_that_panics_kameo_actor_is_parked_with_reason() {
 
 #[tokio::test]
 async fn kameo_handler_panic_fails_ask_immediately() {
-    let (ada, bob, (till, _died)) = (start().await, start().await, spawn());
+    let ada = start().await;
+    let bob = start().await;
+    let (till, _died) = spawn();
     let path = adapter::kameo(&till).accept::<Close>().register(&ada, "/user/till").unwrap();
     let remote = bob.resolve(path).unwrap();
     let answer = with_timeout(remote.ask::<_, ()>(&Close { in_panic: true }, TIMEOUT)).await;
@@ -276,7 +292,9 @@ async fn kameo_handler_panic_fails_ask_immediately() {
 
 #[tokio::test]
 async fn handler_error_on_tell_does_not_stop_kameo_actor() {
-    let (ada, bob, (till, _died)) = (start().await, start().await, spawn());
+    let ada = start().await;
+    let bob = start().await;
+    let (till, _died) = spawn();
     let actor = adapter::kameo(&till).accept::<Add>().accept::<Count>();
     let remote = bob.resolve(actor.register(&ada, "/user/till").unwrap()).unwrap();
     remote.tell(&Add(1)).unwrap();
@@ -336,7 +354,9 @@ impl Message<Pin> for KameoTill {
 
 #[tokio::test]
 async fn log_shows_error_message_but_never_error_payload() {
-    let (ada, bob, (till, _died)) = (start().await, start().await, spawn());
+    let ada = start().await;
+    let bob = start().await;
+    let (till, _died) = spawn();
     let actor = adapter::kameo(&till).accept::<Withdraw>().accept::<Pin>();
     let remote = bob.resolve(actor.register(&ada, "/user/purse").unwrap()).unwrap();
     let log = Log::start();
@@ -349,7 +369,8 @@ async fn log_shows_error_message_but_never_error_payload() {
 
 #[tokio::test]
 async fn killing_busy_kameo_actor_fails_all_asks_and_frees_path() {
-    let (ada, bob) = (start().await, start().await);
+    let ada = start().await;
+    let bob = start().await;
     for _ in 0..20 {
         let (till, _died) = spawn();
         let path = adapter::kameo(&till).accept::<Sleep>().register(&ada, "/user/till").unwrap();
@@ -374,14 +395,16 @@ async fn killing_busy_kameo_actor_fails_all_asks_and_frees_path() {
 
 #[tokio::test]
 async fn termination_of_linked_remote_actor_calls_on_link_died() {
-    let (ada, bob) = (start().await, start().await);
+    let ada = start().await;
+    let bob = start().await;
     let (till, mut died) = spawn();
     for (scenario, is_normal) in [("stop", true), ("panic", false), ("loss", false)] {
         let path = format!("/user/{scenario}");
         let actor = ada.spawn(&path, async |Add(number): Add, _: &mut tellwire::node::Context| {
             assert_eq!(number, 0, "panic requested by the test");
         });
-        let (actor, remote) = (actor.unwrap(), bob.resolve(ada.path(&path)).unwrap());
+        let actor = actor.unwrap();
+        let remote = bob.resolve(ada.path(&path)).unwrap();
         let id = adapter::kameo::link(&till, &remote).await;
         wait_until_watched(&remote).await;
         match scenario {
@@ -395,7 +418,8 @@ async fn termination_of_linked_remote_actor_calls_on_link_died() {
 
 #[tokio::test]
 async fn local_node_shutdown_does_not_call_on_link_died() {
-    let (ada, bob) = (start().await, start().await);
+    let ada = start().await;
+    let bob = start().await;
     let (till, mut died) = spawn();
     let actor = ada.spawn("/user/one", async |_: Add, _: &mut tellwire::node::Context| {}).unwrap();
     let remote = bob.resolve(ada.path("/user/one")).unwrap();

@@ -75,7 +75,8 @@ async fn spawn() -> (ActorRef<TillMsg>, mpsc::UnboundedReceiver<String>) {
 
 #[tokio::test]
 async fn registered_ractor_actor_handles_remote_messages() {
-    let (ada, (till, _terminations)) = (start().await, spawn().await);
+    let ada = start().await;
+    let (till, _terminations) = spawn().await;
     let till = adapter::ractor(&till).accept(TillMsg::Add).answer(TillMsg::Count).capacity(10);
     let path = till.answer(TillMsg::Close).register(&ada, "/user/till").unwrap();
     exercise_actor(&ada, path).await;
@@ -83,7 +84,9 @@ async fn registered_ractor_actor_handles_remote_messages() {
 
 #[tokio::test]
 async fn ractor_handler_panic_fails_ask_immediately() {
-    let (ada, bob, (till, _terminations)) = (start().await, start().await, spawn().await);
+    let ada = start().await;
+    let bob = start().await;
+    let (till, _terminations) = spawn().await;
     let path = adapter::ractor(&till).answer(TillMsg::Close).register(&ada, "/user/till").unwrap();
     let remote = bob.resolve(path).unwrap();
     let answer = with_timeout(remote.ask::<_, ()>(&Close { in_panic: true }, TIMEOUT)).await;
@@ -92,8 +95,9 @@ async fn ractor_handler_panic_fails_ask_immediately() {
 
 #[tokio::test]
 async fn shutdown_waits_for_ractor_actors() {
-    let (ada, till, (sender, _terminations)) =
-        (start().await, Till::default(), mpsc::unbounded_channel());
+    let ada = start().await;
+    let till = Till::default();
+    let (sender, _terminations) = mpsc::unbounded_channel();
     let sleeps = Arc::clone(&till.sleeps);
     let (till, _) = Actor::spawn(None, RactorTill(sender), till).await.unwrap();
     let path = adapter::ractor(&till).accept(TillMsg::Sleep).register(&ada, "/user/till").unwrap();
@@ -102,14 +106,16 @@ async fn shutdown_waits_for_ractor_actors() {
 
 #[tokio::test]
 async fn shutdown_counts_unhandled_ractor_messages() {
-    let (ada, (till, _terminations)) = (start().await, spawn().await);
+    let ada = start().await;
+    let (till, _terminations) = spawn().await;
     let path = adapter::ractor(&till).accept(TillMsg::Sleep).register(&ada, "/user/till").unwrap();
     check_shutdown_counts_unhandled(&ada, path).await;
 }
 
 #[tokio::test]
 async fn registration_rejects_missing_or_duplicate_message_types() {
-    let (ada, (till, _terminations)) = (start().await, spawn().await);
+    let ada = start().await;
+    let (till, _terminations) = spawn().await;
     let nothing = adapter::ractor(&till).register(&ada, "/user/till");
     assert!(matches!(nothing, Err(RegisterError::AcceptsNothing)), "{nothing:?}");
     let twice = adapter::ractor(&till).accept(TillMsg::Add).accept(TillMsg::Add);
@@ -120,7 +126,8 @@ async fn registration_rejects_missing_or_duplicate_message_types() {
 
 #[tokio::test]
 async fn capacity_limits_messages_outstanding_at_ractor_actor() {
-    let (ada, bob) = (start().await, start().await);
+    let ada = start().await;
+    let bob = start().await;
     let (sender, mut held) = mpsc::unbounded_channel();
     struct HoldingActor(mpsc::UnboundedSender<Received<Add>>);
     impl Actor for HoldingActor {
@@ -158,9 +165,12 @@ async fn capacity_limits_messages_outstanding_at_ractor_actor() {
 
 #[tokio::test]
 async fn termination_of_supervised_remote_actor_emits_event() {
-    let (ada, bob, (till, mut terminations)) = (start().await, start().await, spawn().await);
+    let ada = start().await;
+    let bob = start().await;
+    let (till, mut terminations) = spawn().await;
     let actor = ada.spawn("/user/one", async |_: Add, _: &mut tellwire::node::Context| {});
-    let (actor, remote) = (actor.unwrap(), bob.resolve(ada.path("/user/one")).unwrap());
+    let actor = actor.unwrap();
+    let remote = bob.resolve(ada.path("/user/one")).unwrap();
     adapter::ractor::supervise(&till.get_cell(), &remote).await.unwrap();
     wait_until_watched(&remote).await;
     actor.stop();
@@ -170,7 +180,9 @@ async fn termination_of_supervised_remote_actor_emits_event() {
 
 #[tokio::test]
 async fn local_node_shutdown_emits_no_supervision_event() {
-    let (ada, bob, (till, mut terminations)) = (start().await, start().await, spawn().await);
+    let ada = start().await;
+    let bob = start().await;
+    let (till, mut terminations) = spawn().await;
     let actor = ada.spawn("/user/one", async |_: Add, _: &mut tellwire::node::Context| {}).unwrap();
     let remote = bob.resolve(ada.path("/user/one")).unwrap();
     let proxy = adapter::ractor::supervise(&till.get_cell(), &remote).await.unwrap();

@@ -200,7 +200,8 @@ async fn mixed_framework_ring_passes_token_and_detects_terminations() {
     let actix: actix::Addr<Actix> = actix.await.unwrap();
     adapter::actix(&actix).accept::<Token>().register(&nodes[2], "/user/place").unwrap();
 
-    let (after_kameo, after_ractor) = (member(0, "").next, member(1, "").next);
+    let after_kameo = member(0, "").next;
+    let after_ractor = member(1, "").next;
     adapter::kameo::link(&kameo, &after_kameo).await;
     adapter::ractor::supervise(&ractor.get_cell(), &after_ractor).await.unwrap();
     member(3, "").next.tell(&Token(4_003)).unwrap();

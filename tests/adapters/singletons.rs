@@ -52,7 +52,8 @@ async fn check_restart(
 ) {
     let node = start().await;
     node.cluster().join([node.address()]).await.unwrap();
-    let (till, first) = (node.group("till"), start_singleton(&node).unwrap());
+    let till = node.group("till");
+    let first = start_singleton(&node).unwrap();
     let count = async || {
         with_timeout(till.ask_any::<_, Result<u32, String>>(&Count { at_most: 100 }, TIMEOUT))
             .await
@@ -91,7 +92,8 @@ async fn check_early_shutdown(
     for is_downed in [false, true] {
         let node = start().await;
         node.cluster().join([node.address()]).await.unwrap();
-        let (till, _singleton) = (node.group("till"), start_singleton(&node).unwrap());
+        let till = node.group("till");
+        let _singleton = start_singleton(&node).unwrap();
         let before = counters.sleeps.load(Ordering::SeqCst);
         let sleeps = || u64::from(counters.sleeps.load(Ordering::SeqCst) - before);
         for _ in 0..100 {
@@ -125,7 +127,8 @@ async fn check_leave_and_down(
     for is_downed in [false, true] {
         let node = start().await;
         node.cluster().join([node.address()]).await.unwrap();
-        let (till, singleton) = (node.group("till"), start_singleton(&node).unwrap());
+        let till = node.group("till");
+        let singleton = start_singleton(&node).unwrap();
         let before = counters.sleeps.load(Ordering::SeqCst);
         let sleeps = || u64::from(counters.sleeps.load(Ordering::SeqCst) - before);
         for _ in 0..20 {
@@ -186,9 +189,11 @@ async fn ractor_actor_works_as_singleton() {
 
 #[tokio::test]
 async fn actix_actor_works_as_singleton() {
-    let (counters, arbiter) = (Counters::default(), run_in_system(Arbiter::current).await);
+    let counters = Counters::default();
+    let arbiter = run_in_system(Arbiter::current).await;
     let start_singleton = |node: &Node| {
-        let (counters, arbiter) = (counters.clone(), arbiter.clone());
+        let counters = counters.clone();
+        let arbiter = arbiter.clone();
         let singleton = node.singleton_with("till", move |node, run| {
             let ((sender, _), till) = (mpsc::unbounded_channel(), counters.till());
             let till = actix::Actor::start_in_arbiter(&arbiter, |_| ActixTill(till, sender));

@@ -86,7 +86,8 @@ async fn wait_for_problem(node: &Node, code: Code) -> Diagnostic {
 #[tokio::test]
 async fn kameo_actor_start_failure_is_logged() {
     for panics in [false, true] {
-        let (log, node) = (Log::start(), start().await);
+        let log = Log::start();
+        let node = start().await;
         let register = |actor: &ActorRef<FailingActor>, path: &str| {
             adapter::kameo(actor).accept::<Add>().register(&node, path)
         };
@@ -146,9 +147,11 @@ async fn kameo_singleton_start_failure_is_reported() {
 
 #[tokio::test]
 async fn failing_singleton_buffers_tells_and_stays_reported_across_retries() {
-    let (node, can_start) = (start().await, Arc::new(AtomicBool::new(false)));
+    let node = start().await;
+    let can_start = Arc::new(AtomicBool::new(false));
     node.cluster().join([node.address()]).await.unwrap();
-    let (counters, may_start) = (Counters::default(), Arc::clone(&can_start));
+    let counters = Counters::default();
+    let may_start = Arc::clone(&can_start);
     let instance_counters = counters.clone();
     let singleton = node.singleton_with("till", move |node, run| {
         if may_start.load(Ordering::SeqCst) {
@@ -188,7 +191,8 @@ async fn ractor_singleton_that_stops_at_startup_is_reported() {
 #[cfg(feature = "entities")]
 #[tokio::test]
 async fn kameo_entity_start_failure_is_logged() {
-    let (log, node) = (Log::start(), start().await);
+    let log = Log::start();
+    let node = start().await;
     node.cluster().join([node.address()]).await.unwrap();
     let spawn = |_| <FailingActor as Spawn>::spawn(FailingActor(false));
     let tills = adapter::entities(spawn).accept::<Add>().on(&node, "till").start().unwrap();

@@ -45,7 +45,9 @@ impl Service<Count> for SerialService {
 
 #[tokio::test]
 async fn service_is_called_only_when_ready() {
-    let (ada, bob, service) = (start().await, start().await, SerialService::default());
+    let ada = start().await;
+    let bob = start().await;
+    let service = SerialService::default();
     ada.spawn("/user/narrow", adapter::tower(service.clone())).unwrap();
     let remote = bob.resolve(ada.path("/user/narrow")).unwrap();
     let asks = (0..100).map(|at_most| {

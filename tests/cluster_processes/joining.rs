@@ -114,7 +114,8 @@ async fn separately_formed_clusters_merge() {
     for (member, seeds) in [(0, [0, 2]), (1, [0, 2]), (2, [2, 0]), (3, [2, 0])] {
         cluster.join(member, &seeds).await;
     }
-    let (first, second) = (cluster.wait_all_up(&[0, 1]).await, cluster.wait_all_up(&[2, 3]).await);
+    let first = cluster.wait_all_up(&[0, 1]).await;
+    let second = cluster.wait_all_up(&[2, 3]).await;
     assert_ne!(first, second);
     cluster.mesh.heal();
     cluster.wait_all_up(&[0, 1, 2, 3]).await;
@@ -129,7 +130,8 @@ async fn clusters_with_different_names_both_report_refusal_reason() {
     cluster.join(0, &[0]).await;
     cluster.wait_all_up(&[0]).await;
     cluster.join(1, &[0, 1]).await;
-    let (first, second) = (cluster.next_refusal(0).await, cluster.next_refusal(1).await);
+    let first = cluster.next_refusal(0).await;
+    let second = cluster.next_refusal(1).await;
     let first = first.split("; it has called from ").next().unwrap();
     assert_eq!(
         first.replace("this node", "it"),

@@ -24,7 +24,9 @@ async fn writer_and_ledger_journals_agree_after_random_kills() {
         let process = process.env(ROLE, role).env(DIRECTORY, directory.path());
         process.env(PORT, port.to_string()).max_output(64 << 10).start().unwrap()
     };
-    let (mut writer, mut ledger, mut acknowledged) = (start("writer"), start("ledger"), 0);
+    let mut writer = start("writer");
+    let mut ledger = start("ledger");
+    let mut acknowledged = 0;
     for _ in 0..kills {
         let victims = fastrand::u8(1..4);
         tokio::time::sleep(Duration::from_millis(fastrand::u64(30..500))).await;
@@ -48,10 +50,8 @@ async fn writer_and_ledger_journals_agree_after_random_kills() {
     ledger.kill().await.unwrap();
 
     let node = Node::builder("Test").listen("tcp://127.0.0.1:0").start().await.unwrap();
-    let (written, entered) = (
-        read(&node, &directory.path().join("writer"), "numbers").await,
-        read(&node, &directory.path().join("ledger"), "entries").await,
-    );
+    let written = read(&node, &directory.path().join("writer"), "numbers").await;
+    let entered = read(&node, &directory.path().join("ledger"), "entries").await;
     let last = written.len() as u64;
     assert!(written.iter().copied().eq(1..=last), "the writer's journal has gaps");
     assert!(
@@ -80,7 +80,8 @@ fn last_acknowledged(writer: &Process) -> u64 {
 
 async fn read(node: &Node, store: &Path, journal: &str) -> Vec<u64> {
     let journal = node.journal::<u64>(journal, &open(store).await).unwrap();
-    let (mut records, mut numbers) = (journal.records(1), Vec::new());
+    let mut records = journal.records(1);
+    let mut numbers = Vec::new();
     while let Some(record) = records.next().await.unwrap() {
         numbers.push(record.message);
     }

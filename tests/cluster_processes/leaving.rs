@@ -41,8 +41,8 @@ async fn leave_during_partition_completes_after_downing() {
     assert_eq!(cluster.wait_exit(4).await, "Stopped(Downed)");
     cluster.wait_all_up(&[0, 1, 2]).await;
     for member in [0, 1, 2] {
-        let (leaver_events, isolated_events) =
-            (cluster.events_about(member, 3), cluster.events_about(member, 4));
+        let leaver_events = cluster.events_about(member, 3);
+        let isolated_events = cluster.events_about(member, 4);
         assert!(
             leaver_events.contains(&"Exited".to_owned())
                 && !leaver_events.contains(&"Downed".to_owned())

@@ -38,8 +38,10 @@ pub(crate) async fn run() {
     let mut commands = processes::orders();
     let node = start(detours.parse().unwrap()).await;
     println!("\nat {}", node.listens_on().port());
-    let (cluster, mut events) = (node.cluster(), node.events());
-    let (mut updates, mut last_view) = (cluster.subscribe(), String::new());
+    let cluster = node.cluster();
+    let mut events = node.events();
+    let mut updates = cluster.subscribe();
+    let mut last_view = String::new();
     #[cfg(feature = "entities")]
     let mut entities = entity_host::EntityHost::start(&node);
     let mut poll_timer = tokio::time::interval(POLL_INTERVAL);

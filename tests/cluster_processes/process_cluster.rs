@@ -206,7 +206,8 @@ impl ProcessCluster {
     ) -> Vec<String> {
         let started = std::time::Instant::now();
         loop {
-            let (mut reports, mut found) = (Vec::new(), Vec::new());
+            let mut reports = Vec::new();
+            let mut found = Vec::new();
             for member in members {
                 let child = self.child(*member);
                 child.catch_up().await;

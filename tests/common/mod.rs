@@ -339,7 +339,8 @@ pub(crate) fn association(node: &Node, peer: &Address) -> AssociationSnapshot {
 /// letter on either node.
 pub(crate) async fn until_accounted(sender: &Node, receiver: &Node) {
     let balance = || {
-        let (from, to) = (sender.stats(), receiver.stats());
+        let from = sender.stats();
+        let to = receiver.stats();
         let letters = from.dead_letters_total() + to.dead_letters_total();
         (from.tells_sent, to.delivered + letters)
     };

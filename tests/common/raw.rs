@@ -206,13 +206,15 @@ impl RawLink {
 
     fn from_link(link: Link, node: Address, identity: Unique) -> Self {
         let (reader, writer) = link.split();
-        let (decoder, dictionary) = (FrameDecoder::default(), Dictionary::new());
+        let decoder = FrameDecoder::default();
+        let dictionary = Dictionary::new();
         Self { reader, writer, decoder, dictionary, identity, node }
     }
 
     /// Returns a valid `Hello`.
     pub(crate) fn hello(&self) -> Hello {
-        let (from, to) = (self.identity.clone(), self.node.to_string());
+        let from = self.identity.clone();
+        let to = self.node.to_string();
         Hello { from, to, max_message: 1 << 20, registry: 0, seen: None }
     }
 
@@ -463,7 +465,8 @@ fn identity() -> tellwire::transport::Identity {
     let shared = SHARED.get_or_init(|| {
         let hosts = ["127.0.0.1", "127.0.0.9"].map(str::to_owned);
         let generated = rcgen::generate_simple_self_signed(hosts).expect("a certificate");
-        let (certificate, key) = (generated.cert.pem(), generated.signing_key.serialize_pem());
+        let certificate = generated.cert.pem();
+        let key = generated.signing_key.serialize_pem();
         let identity = tellwire::transport::Identity::from_pem(&certificate, key, &certificate);
         identity.expect("an identity")
     });

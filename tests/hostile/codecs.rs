@@ -129,7 +129,8 @@ where
         + Codec<Kind>
         + Codec<String>,
 {
-    let (mut encoded, mut text) = (Vec::new(), Vec::new());
+    let mut encoded = Vec::new();
+    let mut text = Vec::new();
     let payment = Payment { card: CARD.to_owned(), cents: 250 };
     <C as Codec<Payment>>::encode(&payment, &mut encoded).expect("a payment");
     <C as Codec<String>>::encode(&CARD.to_owned(), &mut text).expect("a text");

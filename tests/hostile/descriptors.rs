@@ -57,7 +57,8 @@ async fn silent_links_do_not_exhaust_descriptors() {
 #[tokio::test]
 async fn clients_cannot_use_descriptors_reserved_for_nodes() {
     let mut child = StarvedNode::start(64);
-    let (path, mut clients) = (format!("{}/user/echo", child.address), Vec::new());
+    let path = format!("{}/user/echo", child.address);
+    let mut clients = Vec::new();
     let note = crate::Note { text: "are you there?".to_owned() };
     let system = child.address.parse::<tellwire::Address>().expect("an address");
     let refusal = loop {
@@ -80,7 +81,9 @@ async fn clients_cannot_use_descriptors_reserved_for_nodes() {
 #[tokio::test]
 async fn open_pages_do_not_block_health_checks_at_low_descriptor_limit() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let (mut child, mut page, mut open) = (StarvedNode::start(64), String::new(), Vec::new());
+    let mut child = StarvedNode::start(64);
+    let mut page = String::new();
+    let mut open = Vec::new();
     child.out.read_line(&mut page).expect("the child prints the page address");
     for path in ["/live"; 20].into_iter().chain(["/healthz"]) {
         let mut stream = with_timeout(TcpStream::connect(page.trim())).await.expect("a dial");

@@ -97,7 +97,8 @@ async fn no_pdu_from_non_member_ends_membership() {
     let from =
         UniqueAddress::new(raw::address_at(65_535).parse().expect("an address"), Uid::new(7));
     let cluster = ada.cluster().state().cluster().expect("a member");
-    let (contacts, stance) = (vec![from.address().clone()], Stance::Fixed);
+    let contacts = vec![from.address().clone()];
+    let stance = Stance::Fixed;
     let card = ClusterSummary {
         cluster: ClusterId::new(1),
         speaker: from.clone(),
@@ -105,10 +106,14 @@ async fn no_pdu_from_non_member_ends_membership() {
         contacts,
         stance,
     };
-    let (to, before) = (ada.unique_address(), ada.stats().gossip_received);
+    let to = ada.unique_address();
+    let before = ada.stats().gossip_received;
     let mut count = 0;
     for number in [1, u64::MAX] {
-        let (from, to, card, state) = (from.clone(), to.clone(), card.clone(), Gossip::default());
+        let from = from.clone();
+        let to = to.clone();
+        let card = card.clone();
+        let state = Gossip::default();
         for pdu in (SamplePdus { from, to, cluster, card, state, number }).into_pdus() {
             let mut bytes = Vec::new();
             encode(&pdu, &mut bytes).expect("a short PDU");
@@ -127,7 +132,8 @@ async fn node_forms_cluster_if_advertised_cluster_does_not_answer() {
     let mut spoofer = RawLink::join(&ada, non_chooser(7)).await;
     let from =
         UniqueAddress::new(raw::address_at(65_535).parse().expect("an address"), Uid::new(7));
-    let (cluster, settings) = (Some(ClusterId::new(1)), SharedSettings::default());
+    let cluster = Some(ClusterId::new(1));
+    let settings = SharedSettings::default();
     let mut bytes = Vec::new();
     let pdu = MembershipPdu::InitJoin { from, cluster, settings };
     encode(&pdu, &mut bytes).expect("a short PDU");

@@ -243,8 +243,8 @@ async fn impostor_cannot_replace_node_during_its_handshake() {
         // The lower address chooses the link. Give the honest node the lower address, so that the
         // handshake stays pending while `first` sends no `Activate`.
         let (target, honest) = loop {
-            let (target, honest) =
-                (Target::start_with(configure).await, HealthyPeer::start().await);
+            let target = Target::start_with(configure).await;
+            let honest = HealthyPeer::start().await;
             if honest.0.address() < target.node.address() {
                 break (target, honest);
             }

@@ -101,8 +101,8 @@ async fn unacknowledged_messages_to_stopped_peer_are_reported_lost() {
     let accepted = fill_outbox(&mut target, &mut raw).await;
     raw.send(&Control::Goodbye.frame()).await;
     target.event(|event| matches!(event, NodeEvent::PossiblyLost { .. })).await;
-    let (lost, waiting) =
-        (target.dead_letter_count(Reason::LinkLost), target.dead_letter_count(Reason::PeerStopped));
+    let lost = target.dead_letter_count(Reason::LinkLost);
+    let waiting = target.dead_letter_count(Reason::PeerStopped);
     assert!(lost > 0 && waiting > 0 && lost + waiting == accepted, "{lost} and {waiting}");
 }
 

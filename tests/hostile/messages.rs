@@ -279,7 +279,8 @@ async fn invalid_reply_fails_only_its_ask() {
         ("bincode:hostile.v1.Units", b"\0"),
         ("none", b""),
     ] {
-        let (recipient, request) = (remote.clone(), Note { text: "who?".to_owned() });
+        let recipient = remote.clone();
+        let request = Note { text: "who?".to_owned() };
         let asking =
             tokio::spawn(async move { recipient.ask::<_, Note>(&request, WAIT_TIMEOUT).await });
         let correlation = raw.read_tell().await.correlation.expect("an ask");
@@ -326,7 +327,8 @@ async fn panic_in_mailbox_or_codec_loses_only_that_message() {
         ("/user/fuse", "bincode:hostile.v1.Fuse", Vec::new(), Reason::Panicked),
     ];
     for (number, (path, name, bytes, reason)) in (1..).zip(cases) {
-        let (path_id, name_id) = (2 * number, 2 * number + 1);
+        let path_id = 2 * number;
+        let name_id = 2 * number + 1;
         raw.send(&[raw::define(path_id, path), raw::define(name_id, name)].concat()).await;
         let by_id = raw::tell_by_id(path_id, name_id, &bytes);
         for frame in [raw::tell(path, name, &bytes), by_id] {

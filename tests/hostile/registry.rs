@@ -72,7 +72,8 @@ async fn invalid_registry_list_closes_link() {
 async fn registry_list_over_limit_closes_link() {
     let target = Target::start().await;
     let mut raw = join(&target, chooser(1), OTHER_FINGERPRINT).await;
-    let (mut names, mut is_open) = (0, true);
+    let mut names = 0;
+    let mut is_open = true;
     while is_open && names < 4 * MAX_NAMES {
         let mut lines = String::new();
         for number in names..names + 400 {

@@ -78,7 +78,8 @@ impl Model for Cluster {
 fn explore(min_states: usize, bounds: Bounds) -> usize {
     let checker = Cluster(bounds).checker().threads(2).spawn_bfs().join();
     checker.assert_properties();
-    let (unique, generated) = (checker.unique_state_count(), checker.state_count());
+    let unique = checker.unique_state_count();
+    let generated = checker.state_count();
     println!("{unique} states, {generated} generated: {bounds:?}");
     assert!(unique >= min_states, "{unique} states of {bounds:?}");
     generated

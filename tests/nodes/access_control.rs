@@ -57,8 +57,10 @@ async fn secret_mismatch_is_refused_and_both_sides_report_reason() {
         (None, Some(SECRET), "one of the two nodes has a shared secret, and the other has none"),
         (Some(SECRET), Some(OTHER_SECRET), "the two nodes have different shared secrets"),
     ] {
-        let (host, guest) = (start(with_secret(host)).await, start(with_secret(guest)).await);
-        let (mut host_events, mut guest_events) = (host.events(), guest.events());
+        let host = start(with_secret(host)).await;
+        let guest = start(with_secret(guest)).await;
+        let mut host_events = host.events();
+        let mut guest_events = guest.events();
         ask(&guest, &host).await.unwrap_err();
         let failure = association(&guest, &host.address()).last_failure.unwrap();
         assert!(failure.contains(expected), "{failure}");
@@ -76,7 +78,8 @@ async fn secret_mismatch_is_refused_and_both_sides_report_reason() {
 async fn different_secrets_are_refused_even_if_one_is_optional() {
     let ada = start(Net::Tcp.builder().shared_secret(SharedSecret::new(SECRET).optional())).await;
     let bob = start(Net::Tcp.builder().shared_secret(OTHER_SECRET)).await;
-    let (mut ada_events, mut bob_events) = (ada.events(), bob.events());
+    let mut ada_events = ada.events();
+    let mut bob_events = bob.events();
     ask(&bob, &ada).await.unwrap_err();
     let failure = association(&bob, &ada.address()).last_failure.unwrap();
     assert!(failure.contains("different shared secrets"), "{failure}");
@@ -108,7 +111,8 @@ async fn node_with_an_outdated_secret_reports_the_refused_peer() {
 #[tokio::test]
 async fn running_cluster_can_introduce_and_rotate_secret() {
     let net = Net::Tcp;
-    let (first, next) = (SharedSecret::new(SECRET), SharedSecret::new(OTHER_SECRET));
+    let first = SharedSecret::new(SECRET);
+    let next = SharedSecret::new(OTHER_SECRET);
     let mut nodes = Vec::new();
     for _ in 0..3 {
         let seeds = nodes.iter().take(1).map(Node::address).collect::<Vec<_>>();
@@ -208,7 +212,8 @@ async fn former_member_is_refused_although_link_stays_up() {
 #[tokio::test]
 async fn watch_of_members_only_actor_ends_when_watcher_leaves() {
     let node = || Net::Tcp.node_with(|settings| settings.cluster.quarantine_left_after = LONG);
-    let (ada, bob) = (node().await, node().await);
+    let ada = node().await;
+    let bob = node().await;
     let actor = ada.actor::<Double, _>("/user/double", double).accept::<Double>();
     actor.only_from(Peers::Members).spawn().unwrap();
     bob.cluster().join([ada.address()]).await.unwrap();

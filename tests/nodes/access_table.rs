@@ -57,9 +57,10 @@ async fn permissions_match_documented_access_table() {
     };
     let client = |identity| Node::builder(SYSTEM).client().transport(Tls::new(identity));
     let host: &[&str] = &["127.0.0.1"];
-    let (laptop, anonymous) =
-        (authority.identity(&["laptop"]), Identity::anonymous(ca_file).unwrap());
-    let (local_host, remote_host) = ("127.0.0.1", "web-1.shop");
+    let laptop = authority.identity(&["laptop"]);
+    let anonymous = Identity::anonymous(ca_file).unwrap();
+    let local_host = "127.0.0.1";
+    let remote_host = "web-1.shop";
     let rows = [
         ("Any local user, at a `tcp://` node", tcp(host), tcp(host), local_host, LONG),
         ("Anyone who reaches the port of a `tcp://` node", tcp(host), tcp(host), remote_host, LONG),
@@ -76,7 +77,8 @@ async fn permissions_match_documented_access_table() {
     assert!(SECURITY_DOC.contains(&format!("| Peer | {} |", COLUMNS.join(" | "))));
     let rows = rows.map(|(peer, server, guest, host, timeout)| {
         tokio::spawn(async move {
-            let (server, guest) = (start(server.page("127.0.0.1:0")).await, start(guest).await);
+            let server = start(server.page("127.0.0.1:0")).await;
+            let guest = start(guest).await;
             let guest = Guest { node: guest, host, timeout };
             let mut row = format!("| {peer} |");
             for column in COLUMNS {

@@ -51,7 +51,8 @@ async fn concurrent_asks_each_receive_their_own_reply() {
 async fn task_with_many_ready_asks_yields_to_other_tasks() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
-        let (doubler, double) = (spawn_doubler(&ada, &bob), Double(1));
+        let doubler = spawn_doubler(&ada, &bob);
+        let double = Double(1);
         let ask = |_| Box::pin(doubler.ask::<_, Doubled>(&double, LONG));
         let mut asks: Vec<_> = (0..500).map(ask).collect();
         let mut count_ready = async || {

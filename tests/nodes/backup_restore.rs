@@ -110,8 +110,8 @@ impl Fixture {
         billing: Billing,
         delivered: mpsc::UnboundedReceiver<u64>,
     ) -> Self {
-        let (node, store) =
-            (Net::Tcp.node().await, store::open(folder.path().join("visits")).await);
+        let node = Net::Tcp.node().await;
+        let store = store::open(folder.path().join("visits")).await;
         let visits = node.journal::<u64>("visits", &store).unwrap();
         let actor = format!("{}/user/billing", billing.address.as_ref().unwrap());
         let follower =
@@ -175,7 +175,8 @@ impl Fixture {
 
 impl BillingNode {
     async fn bills(&self) -> Vec<u64> {
-        let (mut records, mut all) = (self.bills.records(1), Vec::new());
+        let mut records = self.bills.records(1);
+        let mut all = Vec::new();
         while let Some(record) = records.next().await.unwrap() {
             all.push(record.message);
         }
@@ -254,7 +255,8 @@ async fn restored_follower_catches_up_across_journal_restarts() {
             }
         }
         fixture.visit(&[20]).await;
-        let (bills, mut visits) = (run.bills().await, fixture.visits.records(1));
+        let bills = run.bills().await;
+        let mut visits = fixture.visits.records(1);
         while let Some(visit) = visits.next().await.unwrap() {
             let times = bills.iter().filter(|bill| **bill == visit.message).count();
             assert_eq!(times, 1, "{scenario}: {} in {bills:?}", visit.message);
@@ -332,7 +334,8 @@ async fn forgotten_follower_receives_unhandled_parked_records() {
 /// The actor's node does not persist offsets, and keeps running throughout.
 #[tokio::test]
 async fn storeless_actor_receives_record_unparked_by_journal_restore() {
-    let (folder, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
+    let folder = tempfile::tempdir().unwrap();
+    let node = Net::Tcp.node().await;
     let (sender, delivered) = mpsc::unbounded_channel();
     let handler = async |sender: &mut mpsc::UnboundedSender<u64>, visit: u64, _: &mut Context| {
         sender.send(visit).unwrap();

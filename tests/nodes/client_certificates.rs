@@ -102,7 +102,8 @@ async fn plaintext_listener_with_a_client_certificate_cannot_join() {
 async fn client_joins_without_loss_after_reloading_node_certificate() {
     for (endpoint, encrypt) in NETWORKS {
         for bob_endpoint in ["tcp://127.0.0.1:0", endpoint] {
-            let (authority, folder) = (Authority::new("the shop"), TempDir::new());
+            let authority = Authority::new("the shop");
+            let folder = TempDir::new();
             let write = |issued: &Issued| {
                 folder.write("node.pem", &issued.certificate);
                 folder.write("node.key", &issued.key);
@@ -115,7 +116,8 @@ async fn client_joins_without_loss_after_reloading_node_certificate() {
             let (notes, mut seen) = collector::<Note>();
             let notes = ada.register("/user/notes", notes).unwrap();
 
-            let (mut events, identity) = (ada.events(), folder.identity().unwrap());
+            let mut events = ada.events();
+            let identity = folder.identity().unwrap();
             let bob = encrypt(builder(bob_endpoint), identity.clone()).seeds([ada.address()]);
             let bob = start(bob).await;
             let is_refused =
@@ -124,7 +126,9 @@ async fn client_joins_without_loss_after_reloading_node_certificate() {
             write(&authority.issue(&["127.0.0.1"]));
             identity.reload().unwrap();
 
-            let (notes, cluster, mut sent) = (bob.resolve(notes).unwrap(), bob.cluster(), 0);
+            let notes = bob.resolve(notes).unwrap();
+            let cluster = bob.cluster();
+            let mut sent = 0;
             let sending = async {
                 loop {
                     notes.send(&Note { from: 0, seq: sent }).await.unwrap();

@@ -131,8 +131,8 @@ async fn node_of_other_system_is_refused_with_reason_on_both_sides(net: Net) {
         NodeEvent::HandshakeRefused { why: reason, .. } => Some(reason),
         _ => None,
     };
-    let (ada_reason, foreign_reason) =
-        (event(&mut ada_events, refused).await, event(&mut foreign_events, refused).await);
+    let ada_reason = event(&mut ada_events, refused).await;
+    let foreign_reason = event(&mut foreign_events, refused).await;
     let ada_reason = ada_reason.split_once("; it has called from ").unwrap().0;
     assert_eq!(
         ada_reason.replace("this node", "it"),
@@ -189,7 +189,8 @@ async fn crashed_node_is_unreachable_then_downed_then_removed(net: Net) {
 async fn restarted_node_rejoins_and_previous_incarnation_is_removed(net: Net) {
     let nodes = cluster(&net, 3).await;
     let [ada, bob, cleo] = <[Node; 3]>::try_from(nodes).unwrap();
-    let (address, before) = (cleo.address(), cleo.unique_address());
+    let address = cleo.address();
+    let before = cleo.unique_address();
     let mut updates = ada.cluster().subscribe();
     drop(cleo);
     let cleo = restart(&net, &address, &[ada.address()]).await;
@@ -201,7 +202,8 @@ async fn restarted_node_rejoins_and_previous_incarnation_is_removed(net: Net) {
 async fn incarnation_is_marked_terminated_when_successor_connects(net: Net) {
     let nodes = cluster(&net, 3).await;
     let [ada, bob, cleo] = <[Node; 3]>::try_from(nodes).unwrap();
-    let (address, before) = (cleo.address(), cleo.unique_address());
+    let address = cleo.address();
+    let before = cleo.unique_address();
     let mut updates = ada.cluster().subscribe();
     drop(cleo);
     // The new incarnation sends gossip but does not join, even though the members probe it to
@@ -284,7 +286,8 @@ async fn shutdown_leaves_cluster_first(net: Net) {
     assert_eq!(events, ["Leaving", "Exited", "Removed after Exiting"]);
     // `has_left` is also true for the last member, which has no peer to notify, and for a node that
     // never joined.
-    let (last, alone) = (nodes[2].shutdown(LONG).await, fast_builder(&net).start().await.unwrap());
+    let last = nodes[2].shutdown(LONG).await;
+    let alone = fast_builder(&net).start().await.unwrap();
     assert!(last.has_left && nodes[0].shutdown(LONG).await.has_left);
     assert!(alone.shutdown(LONG).await.has_left);
 }
@@ -313,7 +316,8 @@ async fn subscriber_tracks_state_from_snapshot_and_events(net: Net) {
     let cleo = fast_builder(&net).seeds([ada.address()]).start().await.unwrap();
     wait_all_up(&[&ada, &bob, &cleo]).await;
     cleo.cluster().leave().await.unwrap();
-    let (gone, mut has_joined) = (cleo.unique_address(), false);
+    let gone = cleo.unique_address();
+    let mut has_joined = false;
     while !has_joined || known.contains_key(&gone) || !is_all_up(&known) {
         apply_update(&mut known, within("an update", updates.next()).await.unwrap());
         has_joined |= known.contains_key(&gone);
@@ -341,7 +345,8 @@ async fn slow_subscriber_receives_missed_count_and_new_snapshot(net: Net) {
 
 async fn downed_node_rejoins_and_keeps_its_actors(net: Net) {
     let nodes = cluster(&net, 3).await;
-    let (before, mut updates) = (nodes[2].unique_address(), nodes[2].cluster().subscribe());
+    let before = nodes[2].unique_address();
+    let mut updates = nodes[2].cluster().subscribe();
     let (mailbox, mut received) = collector::<Text>();
     let path = nodes[2].register("/user/ear", mailbox).unwrap();
     nodes[0].cluster().down(&nodes[2].address()).await.unwrap();
@@ -417,7 +422,8 @@ async fn explanation_names_the_unreachable_member(net: Net) {
     let healthy = nodes[0].cluster().explain().await.unwrap();
     assert_eq!((healthy.members, healthy.accusations.len(), healthy.phase), (3, 0, Phase::Member));
     let [ada, bob, cleo] = <[Node; 3]>::try_from(nodes).unwrap();
-    let (mut updates, gone) = (ada.cluster().subscribe(), cleo.unique_address());
+    let mut updates = ada.cluster().subscribe();
+    let gone = cleo.unique_address();
     drop(cleo);
     next_event(&mut updates, |event| matches!(event, ClusterEvent::Unreachable(_)).then_some(()))
         .await;
@@ -462,7 +468,8 @@ async fn invalid_cluster_requests_are_refused_with_reason(net: Net) {
 async fn dropping_node_ends_its_membership(net: Net) {
     let nodes = cluster(&net, 2).await;
     let [ada, bob] = <[Node; 2]>::try_from(nodes).unwrap();
-    let (cluster, mut updates) = (bob.cluster(), bob.cluster().subscribe());
+    let cluster = bob.cluster();
+    let mut updates = bob.cluster().subscribe();
     let waiting = tokio::spawn({
         let cluster = cluster.clone();
         async move { cluster.when_stopped().await }

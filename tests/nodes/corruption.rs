@@ -56,8 +56,10 @@ async fn read_reports_damage(journal: &Journal<String>, from: u64) -> bool {
 
 #[tokio::test]
 async fn corrupted_last_write_before_crash_is_refused() {
-    let (directory, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
-    let (path, crashed) = (directory.path().join("store"), directory.path().join("crashed"));
+    let directory = tempfile::tempdir().unwrap();
+    let node = Net::Tcp.node().await;
+    let path = directory.path().join("store");
+    let crashed = directory.path().join("crashed");
     let texts = node.journal::<String>("texts", &open(&path).await).unwrap();
     for text in ["the first one", "the last one"] {
         texts.append(&text.to_owned()).await.unwrap();
@@ -78,9 +80,11 @@ async fn corrupted_last_write_before_crash_is_refused() {
 
 #[tokio::test]
 async fn discarded_last_write_before_crash_is_logged() {
-    let (directory, node, log) =
-        (tempfile::tempdir().unwrap(), Net::Tcp.node().await, Log::start());
-    let (path, crashed) = (directory.path().join("store"), directory.path().join("crashed"));
+    let directory = tempfile::tempdir().unwrap();
+    let node = Net::Tcp.node().await;
+    let log = Log::start();
+    let path = directory.path().join("store");
+    let crashed = directory.path().join("crashed");
     fill(&node, &path, 0).await;
     let database = redb::Database::open(&path).unwrap();
     let write = database.begin_write().unwrap();
@@ -98,7 +102,8 @@ async fn discarded_last_write_before_crash_is_logged() {
 
 #[tokio::test]
 async fn large_file_with_flipped_bit_is_refused_and_left_unchanged() {
-    let (directory, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
+    let directory = tempfile::tempdir().unwrap();
+    let node = Net::Tcp.node().await;
     let path = directory.path().join("store");
     fill(&node, &path, 9).await;
     drop(Store::open(&path).unwrap());
@@ -119,8 +124,10 @@ async fn large_file_with_flipped_bit_is_refused_and_left_unchanged() {
 
 #[tokio::test]
 async fn backup_of_store_corrupted_while_open_fails() {
-    let (directory, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
-    let (path, backup) = (directory.path().join("store"), directory.path().join("backup"));
+    let directory = tempfile::tempdir().unwrap();
+    let node = Net::Tcp.node().await;
+    let path = directory.path().join("store");
+    let backup = directory.path().join("backup");
     fill(&node, &path, 0).await;
     let store = open(&path).await;
     flip_bit(&path, "text 50 ");
@@ -133,7 +140,8 @@ async fn backup_of_store_corrupted_while_open_fails() {
 
 #[tokio::test]
 async fn backup_during_continuous_writes_reports_no_corruption() {
-    let (directory, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
+    let directory = tempfile::tempdir().unwrap();
+    let node = Net::Tcp.node().await;
     let path = directory.path().join("store");
     fill(&node, &path, 4).await;
     let store = open(&path).await;
@@ -156,7 +164,8 @@ async fn backup_during_continuous_writes_reports_no_corruption() {
 /// file.
 #[tokio::test]
 async fn compaction_does_not_mask_corruption() {
-    let (directory, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
+    let directory = tempfile::tempdir().unwrap();
+    let node = Net::Tcp.node().await;
     let path = directory.path().join("store");
     fill(&node, &path, 20).await;
     let store = open(&path).await;
@@ -171,7 +180,8 @@ async fn compaction_does_not_mask_corruption() {
 /// Such gaps can exist in a backup that an earlier version made of a corrupted file.
 #[tokio::test]
 async fn gap_in_records_is_reported_as_corruption_by_every_reader() {
-    let (directory, node) = (tempfile::tempdir().unwrap(), Net::Tcp.node().await);
+    let directory = tempfile::tempdir().unwrap();
+    let node = Net::Tcp.node().await;
     node.spawn("/user/reader", async |_: String, _: &mut Context| {}).unwrap();
     for reader in ["records", "records from there", "backup", "follower", "group", "sync"] {
         let path = directory.path().join(reader);
@@ -216,7 +226,8 @@ async fn gap_in_postgres_rows_is_reported_as_corruption() {
     else {
         return;
     };
-    let (node, store) = (Net::Tcp.node().await, Store::connect(&url).await.unwrap());
+    let node = Net::Tcp.node().await;
+    let store = Store::connect(&url).await.unwrap();
     let texts = node.journal::<String>("texts", &store).unwrap();
     texts.append_all(&vec![String::new(); 5]).await.unwrap();
     server.run(&url, "DELETE FROM tellwire.records WHERE number = 3").unwrap();

@@ -33,7 +33,8 @@ impl Fixture {
 
     /// Starts both nodes, and configures the receiver's builder with `ada`.
     async fn with(net: &Net, configure: impl FnOnce(NodeBuilder) -> NodeBuilder) -> Self {
-        let (ada, bob) = (configure(net.builder()).start().await.unwrap(), net.node().await);
+        let ada = configure(net.builder()).start().await.unwrap();
+        let bob = net.node().await;
         Self { letters: ada.dead_letters(), ada, bob }
     }
 
@@ -271,7 +272,8 @@ async fn tells_to_unreachable_peer_become_dead_letters_when_node_gives_up() {
         let bob = net
             .node_with(|settings| settings.association.give_up_after = Duration::from_millis(50))
             .await;
-        let (mut letters, mut events) = (bob.dead_letters(), bob.events());
+        let mut letters = bob.dead_letters();
+        let mut events = bob.events();
         let unused = net.unused_address();
         let target = bob.resolve(unused.path("/user/notes")).unwrap();
         (0..3).for_each(|seq| target.tell(&note(seq)).unwrap());
@@ -333,7 +335,8 @@ async fn tells_to_unreachable_peer_are_bounded_and_accounted_for() {
         let unused = net.unused_address();
         let target = bob.resolve(unused.path("/user/notes")).unwrap();
         let message = Text("x".repeat(100));
-        let (mut accepted, mut refused) = (0, 0);
+        let mut accepted = 0;
+        let mut refused = 0;
         for _ in 0..10_000 {
             match target.tell(&message) {
                 Ok(()) => accepted += 1,

@@ -140,7 +140,8 @@ fn sequence_numbers(messages: &[Slow]) -> Vec<u64> {
 async fn slow_decode_preserves_order_without_blocking_other_actors() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
-        let (gate, double) = (Gate::new(), doubler(&ada, &bob));
+        let gate = Gate::new();
+        let double = doubler(&ada, &bob);
         let (mailbox, mut messages) = collector::<Slow>();
         let slow = bob.resolve(ada.register("/user/slow", mailbox).unwrap()).unwrap();
         slow.tell(&Slow::new(0, gate.0, LARGE)).unwrap();
@@ -163,7 +164,8 @@ async fn slow_decode_preserves_order_without_blocking_other_actors() {
 async fn slow_decode_applies_backpressure_to_its_senders() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
-        let (gate, double) = (Gate::new(), doubler(&ada, &bob));
+        let gate = Gate::new();
+        let double = doubler(&ada, &bob);
         let (mailbox, mut messages) = collector::<Slow>();
         let slow = bob.resolve(ada.register("/user/slow", mailbox).unwrap()).unwrap();
         let number = gate.0;
@@ -191,7 +193,8 @@ async fn message_being_decoded_survives_link_loss() {
         let ada = net.node().await;
         let (transport, links) = WrappedTransport::breaking(&net);
         let bob = net.builder_over(transport).start().await.unwrap();
-        let (gate, double) = (Gate::new(), doubler(&ada, &bob));
+        let gate = Gate::new();
+        let double = doubler(&ada, &bob);
         let (mailbox, mut messages) = collector::<Slow>();
         let slow = bob.resolve(ada.register("/user/slow", mailbox).unwrap()).unwrap();
         slow.tell(&Slow::new(0, gate.0, LARGE)).unwrap();
@@ -291,7 +294,8 @@ async fn slow_reply_decode_blocks_no_traffic_and_survives_link_loss() {
         let ada = net.node().await;
         let (transport, links) = WrappedTransport::breaking(&net);
         let bob = net.builder_over(transport).start().await.unwrap();
-        let (gate, double) = (Gate::new(), doubler(&ada, &bob));
+        let gate = Gate::new();
+        let double = doubler(&ada, &bob);
         let grow = async |small: Slow, cx: &mut Context| {
             let gate = small.text.parse().unwrap();
             cx.reply(&Slow::new(small.seq, gate, LARGE))
@@ -317,7 +321,8 @@ async fn blocked_sender_encodes_message_once() {
     let net = Net::Tcp;
     let mut settings = Settings::local();
     settings.outbox.max_bulk_bytes = 64 * 1024;
-    let (ada, bob) = (net.node().await, net.builder().settings(settings).start().await.unwrap());
+    let ada = net.node().await;
+    let bob = net.builder().settings(settings).start().await.unwrap();
     let (mailbox, mut messages) = collector::<Counted>();
     let target = bob.resolve(ada.register("/user/counted", mailbox).unwrap()).unwrap();
     let message = Counted("x".repeat(LARGE));
@@ -333,7 +338,8 @@ async fn blocked_sender_encodes_message_once() {
 async fn writer_yields_even_if_link_never_blocks() {
     let (transport, bytes_written) = unbounded_transport();
     let bob = Node::builder(crate::common::SYSTEM).listen("tcp://127.0.0.1:0").transport(transport);
-    let (ada, bob) = (Net::Tcp.node().await, bob.start().await.unwrap());
+    let ada = Net::Tcp.node().await;
+    let bob = bob.start().await.unwrap();
     let (mailbox, mut messages) = collector::<Slow>();
     let target = bob.resolve(ada.register("/user/slow", mailbox).unwrap()).unwrap();
     target.tell(&Slow::new(0, OPEN_GATE, 10)).unwrap();

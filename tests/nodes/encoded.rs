@@ -33,7 +33,8 @@ fn register_encoded(node: &Node, from: &Node, mailbox: impl Mailbox<Received>) -
 #[tokio::test]
 async fn untyped_actor_receives_by_wire_name_and_replies_encoded() {
     on_each_transport(async |net| {
-        let (ada, bob) = (untyped_node(&net).await, net.node().await);
+        let ada = untyped_node(&net).await;
+        let bob = net.node().await;
         let (mailbox, mut inbox) = bounded::<Received>(8);
         let target = register_encoded(&ada, &bob, mailbox);
         target.tell(&Double(3)).unwrap();
@@ -56,7 +57,8 @@ async fn untyped_actor_receives_by_wire_name_and_replies_encoded() {
 #[tokio::test]
 async fn ask_error_names_reply_type_that_caller_cannot_decode() {
     on_each_transport(async |net| {
-        let (ada, bob) = (untyped_node(&net).await, net.node().await);
+        let ada = untyped_node(&net).await;
+        let bob = net.node().await;
         let (mailbox, mut inbox) = bounded::<Received>(8);
         let target = register_encoded(&ada, &bob, mailbox);
         let answer = async {
@@ -90,7 +92,8 @@ async fn replies_of_unknown_types_use_formats_from_replies_in() {
     on_each_transport(async |net| {
         let registry = CodecRegistry::from_tables(&[]).unwrap();
         let builder = net.builder().registry(registry).replies_in(["bincode"]);
-        let (ada, bob) = (builder.start().await.unwrap(), untyped_node(&net).await);
+        let ada = builder.start().await.unwrap();
+        let bob = untyped_node(&net).await;
         let typed = net.node().await;
         let echo = async |message: Double, cx: &mut Context| cx.reply(&message);
         let typed = typed.spawn("/user/echo", echo).unwrap();
@@ -121,7 +124,8 @@ async fn replies_of_unknown_types_use_formats_from_replies_in() {
 #[tokio::test]
 async fn undecodable_message_becomes_dead_letter_and_fails_ask() {
     on_each_transport(async |net| {
-        let (ada, bob) = (untyped_node(&net).await, net.node().await);
+        let ada = untyped_node(&net).await;
+        let bob = net.node().await;
         let mut letters = ada.dead_letters();
         let (mailbox, mut inbox) = bounded::<Received>(8);
         let target = register_encoded(&ada, &bob, mailbox);
@@ -142,7 +146,8 @@ async fn undecodable_message_becomes_dead_letter_and_fails_ask() {
 
 #[tokio::test]
 async fn encoded_send_waits_for_slow_actor() {
-    let (ada, bob) = (untyped_node(&Net::Tcp).await, untyped_node(&Net::Tcp).await);
+    let ada = untyped_node(&Net::Tcp).await;
+    let bob = untyped_node(&Net::Tcp).await;
     let (mailbox, mut inbox) = bounded::<Received>(1);
     let slow = register_encoded(&ada, &bob, mailbox);
     let payload = [7; 64 * 1024];
@@ -200,7 +205,8 @@ impl Mailbox<Received> for IdleProbe {
 
 #[tokio::test]
 async fn shutdown_waits_for_busy_mailboxes() {
-    let (ada, bob) = (untyped_node(&Net::Tcp).await, Net::Tcp.node().await);
+    let ada = untyped_node(&Net::Tcp).await;
+    let bob = Net::Tcp.node().await;
     let probe = IdleProbe::default();
     register_encoded(&ada, &bob, probe.clone());
     let shutdown = tokio::spawn(async move { ada.shutdown(LONG).await });

@@ -52,7 +52,8 @@ async fn oversized_reply_fails_ask_with_too_large() {
 #[tokio::test]
 async fn ask_if_up_fails_fast_when_peer_is_unreachable() {
     on_each_transport(async |net| {
-        let (ada, absent) = (net.node().await, net.unused_address());
+        let ada = net.node().await;
+        let absent = net.unused_address();
         let target = ada.resolve(absent.path("/user/away")).unwrap();
         for _ in 0..3 {
             let result =

@@ -25,7 +25,8 @@ struct SlowActor {
 
 impl SlowActor {
     fn new() -> (Self, Arc<AtomicU64>, Arc<AtomicU64>) {
-        let (next, out_of_order) = (Arc::default(), Arc::default());
+        let next = Arc::default();
+        let out_of_order = Arc::default();
         (
             Self { next: Arc::clone(&next), out_of_order: Arc::clone(&out_of_order) },
             next,
@@ -156,7 +157,8 @@ async fn backlog_of_many_senders_stays_within_documented_bound() {
         let path = ada.register("/user/slow", mailbox).unwrap();
         let double = async |Double(n): Double, cx: &mut Context| cx.reply(&Doubled(2 * n));
         let double = ada.spawn("/user/double", double).unwrap().path().clone();
-        let (mut bobs, mut sent) = (Vec::new(), 0);
+        let mut bobs = Vec::new();
+        let mut sent = 0;
         for _ in 0..8 {
             let bob = net.builder().settings(small_limits(64, 1000)).start().await.unwrap();
             let slow = bob.resolve(&path).unwrap();
@@ -198,7 +200,8 @@ async fn broken_links_do_not_leak_credit() {
         let slow = bob.resolve(ada.register("/user/slow", mailbox).unwrap()).unwrap();
         let sender = slow.clone();
         let sending = tokio::spawn(async move { send(&sender, 0..20_000).await });
-        let (mut last, mut received) = (None, 0);
+        let mut last = None;
+        let mut received = 0;
         for round in 1..=20 {
             for _ in 0..200 {
                 let delivery = within("the next message", inbox.recv()).await.unwrap();
@@ -398,7 +401,8 @@ async fn custom_mailbox_that_returns_full_applies_backpressure() {
         let path = ada.register::<Note, _>("/user/hatch", Arc::clone(&slot)).unwrap();
         let (channel, mut notes) = tokio::sync::mpsc::channel::<Note>(3);
         let other = ada.register::<Note, _>("/user/channel", channel).unwrap();
-        let (slot_ref, channel_ref) = (bob.resolve(path).unwrap(), bob.resolve(other).unwrap());
+        let slot_ref = bob.resolve(path).unwrap();
+        let channel_ref = bob.resolve(other).unwrap();
         (0..200).for_each(|seq| slot_ref.tell(&note(seq)).unwrap());
         (0..2000).for_each(|seq| channel_ref.tell(&note(seq)).unwrap());
         for seq in 0..2000 {

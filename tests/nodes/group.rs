@@ -214,8 +214,8 @@ async fn lost_ask_is_retried_only_with_repeat_lost_asks() {
     let group = nodes[0].group("g");
     within("both", group.when_members(2)).await.unwrap();
     let ask = |group: Group| async move { group.ask_any::<_, String>(&1_u32, LONG).await };
-    let (once, retried) =
-        (tokio::spawn(ask(group.clone())), tokio::spawn(ask(group.clone().repeat_lost_asks())));
+    let once = tokio::spawn(ask(group.clone()));
+    let retried = tokio::spawn(ask(group.clone().repeat_lost_asks()));
     within("both asks", async { (asks.recv().await, asks.recv().await) }).await;
     let helper = worker(&nodes[0], "g", "helper");
     for node in &nodes[1..] {
@@ -256,7 +256,8 @@ async fn group_is_filtered_by_role_and_data_centre() {
     let second = Net::Tcp.builder().seeds([first.address()]).roles(["web"]).data_centre("north");
     let second = second.start().await.unwrap();
     within("a member", second.cluster().when_up()).await.unwrap();
-    let (one, other) = (worker(&first, "g", "a"), worker(&second, "g", "b"));
+    let one = worker(&first, "g", "a");
+    let other = worker(&second, "g", "b");
     let group = second.group("g");
     wait_for_members(&group, &[&one, &other]).await;
     assert_eq!(group.clone().role("web").members().len(), 2);
@@ -269,7 +270,8 @@ async fn group_is_filtered_by_role_and_data_centre() {
 async fn rejoining_node_announces_only_its_current_actors() {
     let nodes = cluster(2).await;
     let third = join(&nodes[0]).await;
-    let (address, path) = (third.address(), worker(&third, "g", "a"));
+    let address = third.address();
+    let path = worker(&third, "g", "a");
     let group = nodes[0].group("g");
     wait_for_members(&group, &[&path]).await;
     drop(third);
@@ -301,7 +303,8 @@ async fn misuse_returns_specific_errors() {
         let error = nodes[0].group(&name).join("/user/a").unwrap_err();
         assert_eq!(error, GroupError::Name { length });
     }
-    let (name, only) = ("g".to_owned(), String::new());
+    let name = "g".to_owned();
+    let only = String::new();
     let empty = RouteError::Empty { group: name.clone(), only: only.clone() };
     assert_eq!(group.tell_any(&1_u32), Err(empty.clone()));
     assert_eq!(group.tell_by("k", &1_u32), Err(empty));

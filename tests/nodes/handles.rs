@@ -66,7 +66,8 @@ async fn subscriptions_implement_stream() {
 #[tokio::test]
 async fn streams_end_on_shutdown_while_node_handle_exists() {
     let node = node().await;
-    let (mut letters, mut events) = (node.dead_letters(), node.events());
+    let mut letters = node.dead_letters();
+    let mut events = node.events();
     node.resolve("/user/nobody").unwrap().tell(&Ping).unwrap();
     node.shutdown(std::time::Duration::from_secs(5)).await;
     let Some(Observed::Item(letter)) = letters.next().await else { panic!("no dead letter") };

@@ -49,7 +49,8 @@ async fn expect_records(
 #[tokio::test]
 async fn journal_supports_composite_messages() {
     on_each_store(async |store| {
-        let (here, there) = (node().await, node().await);
+        let here = node().await;
+        let there = node().await;
         here.journal::<Option<u64>>("sums", &store).unwrap().append(&Some(7)).await.unwrap();
         let sums = here.journal::<Option<u64>>("sums", &store).unwrap();
         let (sender, mut inbox) = mpsc::unbounded_channel();
@@ -67,7 +68,8 @@ async fn journal_supports_composite_messages() {
 #[tokio::test]
 async fn remote_follower_receives_each_record_once_in_order() {
     on_each_store(async |store| {
-        let (here, there) = (node().await, node().await);
+        let here = node().await;
+        let there = node().await;
         let numbers = here.journal::<u64>("numbers", &store).unwrap();
         let all: Vec<u64> = (1..=5_000).collect();
         assert_eq!(numbers.append_all(&all).await, Ok(5_000));
@@ -265,8 +267,8 @@ async fn journal_continues_after_restore_from_backup() {
     let (sender, mut inbox) = mpsc::unbounded_channel();
     let mut fixture = LedgerFixture { folder: tempfile::tempdir().unwrap(), sender, port: 0 };
     let _ledger = fixture.ledger(true).await;
-    let (file, backup) =
-        (fixture.folder.path().join("numbers"), fixture.folder.path().join("backup"));
+    let file = fixture.folder.path().join("numbers");
+    let backup = fixture.folder.path().join("backup");
     for (number, from, to) in [(1, &file, &backup), (2, &backup, &file), (2, &file, &backup)] {
         let (here, follower) = fixture.write(number).await;
         assert!(within("the record", follower.when_confirmed(number)).await);
@@ -282,8 +284,8 @@ async fn journal_continues_after_restore_from_backup() {
 async fn forgotten_follower_receives_only_records_missing_from_its_store() {
     let (sender, mut inbox) = mpsc::unbounded_channel();
     let mut fixture = LedgerFixture { folder: tempfile::tempdir().unwrap(), sender, port: 0 };
-    let (file, backup) =
-        (fixture.folder.path().join("ledger"), fixture.folder.path().join("backup"));
+    let file = fixture.folder.path().join("ledger");
+    let backup = fixture.folder.path().join("backup");
     for (number, from, to) in [(1, &file, &backup), (2, &backup, &file)] {
         let ledger = fixture.ledger(true).await;
         let (here, follower) = fixture.write(number).await;
@@ -309,7 +311,8 @@ async fn forgotten_follower_receives_only_records_missing_from_its_store() {
 #[tokio::test]
 async fn running_actor_receives_all_records_again_after_forget() {
     on_each_store(async |store| {
-        let (here, there) = (node().await, node().await);
+        let here = node().await;
+        let there = node().await;
         let numbers = here.journal::<u64>("numbers", &store).unwrap();
         numbers.append_all(&[1, 2, 3]).await.unwrap();
         let (listener, mut inbox) = listener(&there);
@@ -386,7 +389,8 @@ async fn group_shares_records_and_takes_over_from_dead_member() {
         assert_eq!(follower.name(), "group workers");
 
         let held = within("a record", dying.recv()).await.unwrap();
-        let (mut by_worker, mut handled) = ([0, 0], BTreeSet::new());
+        let mut by_worker = [0, 0];
+        let mut handled = BTreeSet::new();
         while handled.len() < 999 {
             let (worker, number) = within("a record", inbox.recv()).await.unwrap();
             by_worker[usize::try_from(worker).unwrap()] += 1;
@@ -441,7 +445,8 @@ async fn group_handles_other_records_while_some_keep_failing() {
 async fn single_records_reach_healthy_member_despite_failing_members() {
     on_each_store(async |store| {
         let node = node().await;
-        let (workers, (sender, mut inbox)) = (node.group("workers"), mpsc::unbounded_channel());
+        let workers = node.group("workers");
+        let (sender, mut inbox) = mpsc::unbounded_channel();
         // Failing workers sort before and after the healthy worker, so the test does not depend on
         // which worker is offered records first.
         for path in ["/user/a", "/user/c"] {
@@ -496,7 +501,8 @@ async fn parked_records_survive_restart_and_are_retried_on_request() {
     let (sender, mut inbox) = mpsc::unbounded_channel();
     let is_fixed = Arc::new(AtomicBool::new(false));
     let start = async || {
-        let (node, store) = (node().await, store::open(folder.path().join("store")).await);
+        let node = node().await;
+        let store = store::open(folder.path().join("store")).await;
         let work = async |(sender, is_fixed): &mut (RecordSender, Arc<AtomicBool>),
                           number: u64,
                           _: &mut Context| {
@@ -765,7 +771,8 @@ async fn graceful_shutdown_persists_follower_offset() {
 #[tokio::test]
 async fn unreachable_follower_does_not_delay_shutdown() {
     on_each_store(async |store| {
-        let (here, there) = (node().await, node().await);
+        let here = node().await;
+        let there = node().await;
         let numbers = here.journal::<u64>("numbers", &store).unwrap();
         let path = there.path("/user/gone").unwrap();
         there.shutdown(LONG).await;
@@ -781,12 +788,11 @@ async fn unreachable_follower_does_not_delay_shutdown() {
 #[tokio::test]
 async fn follower_on_stopped_node_reports_os_error() {
     for is_member in [false, true] {
-        let (here, there) = match is_member {
-            true => {
-                let mut nodes = cluster(2).await;
-                (nodes.remove(0), nodes.remove(0))
-            }
-            false => (node().await, node().await),
+        let (here, there) = if is_member {
+            let mut nodes = cluster(2).await;
+            (nodes.remove(0), nodes.remove(0))
+        } else {
+            (node().await, node().await)
         };
         let (listener, mut inbox) = listener(&there);
         let listener = here.resolve(listener.path().clone()).unwrap();
@@ -825,7 +831,8 @@ async fn journals_work_in_paused_time() {
 /// An actor may take minutes for a record, as long as no other records are waiting.
 #[tokio::test(start_paused = true)]
 async fn follower_that_blocks_later_records_is_reported_within_half_a_minute() {
-    let (log, node) = (Log::start(), node().await);
+    let log = Log::start();
+    let node = node().await;
     let hang = async |number: u64, _: &mut Context| {
         if number == 100 {
             std::future::pending::<()>().await;
@@ -854,7 +861,8 @@ async fn follower_that_blocks_later_records_is_reported_within_half_a_minute() {
 async fn actor_stuck_on_only_record_is_reported_after_minutes() {
     let node = node().await;
     let hang = async |_: u64, _: &mut Context| std::future::pending::<()>().await;
-    let (printer, worker) = (node.spawn("/user/printer", hang), node.spawn("/user/worker", hang));
+    let printer = node.spawn("/user/printer", hang);
+    let worker = node.spawn("/user/worker", hang);
     node.group("workers").join(worker.unwrap().path().clone()).unwrap();
     let numbers = node.journal::<u64>("numbers", &Store::in_memory()).unwrap();
     numbers.append(&1).await.unwrap();
@@ -942,7 +950,8 @@ async fn misuse_returns_specific_errors() {
 async fn members_only_actor_refuses_records_from_former_member() {
     on_each_store(async |store| {
         let node = || Net::Tcp.node_with(|settings| settings.cluster.quarantine_left_after = LONG);
-        let (here, there) = (node().await, node().await);
+        let here = node().await;
+        let there = node().await;
         here.cluster().join([there.address()]).await.unwrap();
         within("a member", here.cluster().when_up()).await.unwrap();
         let (mailbox, mut inbox) = mpsc::channel::<Delivery<u64>>(8);
@@ -967,7 +976,8 @@ async fn members_only_actor_refuses_records_from_former_member() {
 #[tokio::test]
 async fn remote_journal_cannot_deliver_terminated() {
     on_each_store(async |store| {
-        let (here, there) = (node().await, node().await);
+        let here = node().await;
+        let there = node().await;
         let (mailbox, mut inbox) = mpsc::channel::<Delivery<Terminated>>(8);
         let path = there.register::<Terminated, _>("/user/watcher", mailbox).unwrap();
         let terminated: Terminated = bincode::serde::decode_from_slice(

@@ -64,7 +64,8 @@ async fn tell_from_mailbox_during_link_read_wakes_writer() {
         settings.association.ping_interval = LONG;
         settings.association.liveness_timeout = 2 * LONG;
         let [ada, bob] = [(); 2].map(|()| net.builder().settings(settings.clone()));
-        let (ada, bob) = (ada.start().await.unwrap(), bob.start().await.unwrap());
+        let ada = ada.start().await.unwrap();
+        let bob = bob.start().await.unwrap();
         let (mailbox, mut echoes) = collector::<Note>();
         let back = ada.resolve(bob.register("/user/echoes", mailbox).unwrap()).unwrap();
         let echo = move |note: Note| {
@@ -169,7 +170,8 @@ async fn small_tell_to_other_actor_overtakes_large_message() {
         let large = order.clone();
         let large = ada.register("/user/large", move |_: Load| large("large")).unwrap();
         let small = ada.register("/user/small", move |_: Note| order("small")).unwrap();
-        let (large, small) = (bob.resolve(large).unwrap(), bob.resolve(small).unwrap());
+        let large = bob.resolve(large).unwrap();
+        let small = bob.resolve(small).unwrap();
         large.tell(&Load::new(0, 8 << 20)).unwrap();
         small.tell(&Note { from: 0, seq: 0 }).unwrap();
         assert_eq!(arrivals.take(2).await, ["small", "large"]);
@@ -238,7 +240,8 @@ async fn full_bulk_lane_refuses_only_large_messages() {
         assert_eq!(large.next(), Some(Err(TellError::Full)));
         small.tell(&Load::new(0, 1)).unwrap();
         let snapshot = association(&bob, &absent.address);
-        let (ordinary, bulk) = (snapshot.queued(Lane::Ordinary), snapshot.queued(Lane::Bulk));
+        let ordinary = snapshot.queued(Lane::Ordinary);
+        let bulk = snapshot.queued(Lane::Bulk);
         assert_eq!((ordinary.frames, bulk.frames, snapshot.queued_frames), (1, 4, 5));
         assert!((1_200_000..1_201_000).contains(&bulk.bytes), "{bulk:?}");
     })

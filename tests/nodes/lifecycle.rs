@@ -27,7 +27,8 @@ async fn messaging_resumes_after_peer_restarts_on_same_port() {
         let target = bob.resolve(ada.register("/user/notes", mailbox).unwrap()).unwrap();
         target.tell(&note(0)).unwrap();
         assert_eq!(notes.next().await, note(0));
-        let (mut events, old) = (bob.events(), ada.unique_address());
+        let mut events = bob.events();
+        let old = ada.unique_address();
         drop(ada);
         let ada = net.restart(&address).await;
         let (mailbox, mut notes) = collector::<Note>();
@@ -54,7 +55,8 @@ async fn messaging_resumes_after_peer_restarts_on_same_port() {
 async fn every_tell_during_restart_is_received_or_dead_letter() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
-        let (address, mut old_letters) = (ada.address(), ada.dead_letters());
+        let address = ada.address();
+        let mut old_letters = ada.dead_letters();
         let received = Arc::new(AtomicU64::new(0));
         let path = ada.register("/user/counter", counter(&received)).unwrap();
         let target = bob.resolve(path).unwrap();
@@ -202,7 +204,8 @@ async fn peer_shutdown_under_load_loses_no_tell_silently() {
             // Tells sent after the goodbye are still queued for the stopped peer. The shutdown
             // turns these tells into dead letters.
             bob.shutdown(LONG).await;
-            let (here, there) = (bob.stats(), ada.stats());
+            let here = bob.stats();
+            let there = ada.stats();
             let letters = here.dead_letters_total() + there.dead_letters_total();
             assert_eq!(received.load(Ordering::SeqCst) + letters, 5_000);
             assert_eq!(here.possibly_lost, 0);
@@ -280,7 +283,8 @@ fn assert_no_leaks(end: impl AsyncFn(Node)) {
 async fn streams_end_with_their_node() {
     on_each_transport(async |net| {
         let (ada, bob) = net.pair().await;
-        let (mut letters, mut events) = (ada.dead_letters(), bob.events());
+        let mut letters = ada.dead_letters();
+        let mut events = bob.events();
         ada.shutdown(LONG).await;
         drop(ada);
         drop(bob);
@@ -459,7 +463,8 @@ async fn peer_of_other_system_is_refused_and_both_sides_report_reason() {
         let bob = net.builder_for_system("Other", net.free_port()).start().await.unwrap();
         let foreign = bob.resolve(ada.path("/user/notes"));
         assert!(matches!(foreign, Err(ResolveError::OtherSystem { .. })), "{foreign:?}");
-        let (mut here, mut there) = (ada.events(), bob.events());
+        let mut here = ada.events();
+        let mut there = bob.events();
         let mut letters = bob.dead_letters();
         // Bob addresses the endpoint as if a node of his own system listened there.
         let path = format!("{}/user/notes", endpoint.with_system("Other").unwrap());

@@ -183,12 +183,15 @@ async fn dial_timeout_error_lists_resolved_addresses() {
 
 #[tokio::test]
 async fn ask_reports_a_listener_that_accepts_and_never_answers() {
-    let (hung, proxy) = (TcpListener::bind("127.0.0.1:0"), TcpListener::bind("127.0.0.1:0"));
-    let (hung, proxy) = (hung.unwrap(), proxy.unwrap());
+    let hung = TcpListener::bind("127.0.0.1:0");
+    let proxy = TcpListener::bind("127.0.0.1:0");
+    let hung = hung.unwrap();
+    let proxy = proxy.unwrap();
     let address = |listener: &TcpListener| -> Address {
         format!("tcp://{SYSTEM}@{}", listener.local_addr().unwrap()).parse().unwrap()
     };
-    let (hung_address, proxy_address) = (address(&hung), address(&proxy));
+    let hung_address = address(&hung);
+    let proxy_address = address(&proxy);
     // Simulate a proxy whose backend node is gone: the proxy closes every connection.
     std::thread::spawn(move || proxy.incoming().take(100).for_each(drop));
     let node = Net::Tcp.builder().seeds([hung_address.clone()]).start().await.unwrap();

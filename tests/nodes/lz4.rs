@@ -12,7 +12,8 @@ use tellwire::wire::FrameKind;
 async fn compression_ratio(net: &Net, compress: [bool; 2]) -> f64 {
     let [ada, bob] =
         compress.map(|enabled| if enabled { net.builder().compress() } else { net.builder() });
-    let (ada, bob) = (ada.start().await.unwrap(), bob.start().await.unwrap());
+    let ada = ada.start().await.unwrap();
+    let bob = bob.start().await.unwrap();
     let (texts, mut seen) = collector::<Text>();
     let texts = ada.resolve(bob.register("/user/texts", texts).unwrap()).unwrap();
     let text = |size: usize| Text("It is what it is. ".repeat(size));

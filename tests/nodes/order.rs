@@ -17,7 +17,8 @@ async fn million_tells_from_eight_senders_arrive_once_in_order() {
     let (ada, bob) = Net::Tcp.pair().await;
     let next: Arc<[AtomicU64; SENDERS]> = Arc::default();
     let out_of_order = Arc::new(AtomicU64::new(0));
-    let (expected, out_of_order_count) = (Arc::clone(&next), Arc::clone(&out_of_order));
+    let expected = Arc::clone(&next);
+    let out_of_order_count = Arc::clone(&out_of_order);
     let count = move |note: Note| {
         let position = expected[note.from as usize].fetch_add(1, Ordering::Relaxed);
         out_of_order_count.fetch_add(u64::from(position != note.seq), Ordering::Relaxed);
@@ -79,7 +80,9 @@ async fn tasks_racing_for_the_first_tell_dial_once() {
         let path = ada.register("/user/notes", mailbox).unwrap();
         let start = Arc::new(Barrier::new(RACERS));
         for from in 0..u32::try_from(RACERS).unwrap() {
-            let (bob, path, start) = (bob.clone(), path.clone(), Arc::clone(&start));
+            let bob = bob.clone();
+            let path = path.clone();
+            let start = Arc::clone(&start);
             tokio::spawn(async move {
                 start.wait().await;
                 bob.resolve(path).unwrap().tell(&Note { from, seq: 0 }).unwrap();
@@ -97,8 +100,8 @@ async fn tasks_racing_for_the_first_tell_dial_once() {
 #[tokio::test]
 async fn both_directions_share_one_link() {
     on_each_transport(async |net| {
-        let ((here, from_ada), (there, from_bob)) =
-            (WrappedTransport::counting(&net), WrappedTransport::counting(&net));
+        let (here, from_ada) = WrappedTransport::counting(&net);
+        let (there, from_bob) = WrappedTransport::counting(&net);
         let ada = net.builder_over(here).settings(long_link_timeouts()).start().await.unwrap();
         let bob = net.builder_over(there).settings(long_link_timeouts()).start().await.unwrap();
         let (mailbox, mut at_ada) = collector::<Note>();
@@ -272,7 +275,8 @@ async fn busy_sender_yields_to_writer_and_other_tasks() {
     notes.take(300).await;
     let others = tokio::spawn(async {});
     let waiting = || association(&bob, &ada.address()).queued_frames;
-    let (mut before, mut has_written) = (waiting(), false);
+    let mut before = waiting();
+    let mut has_written = false;
     for seq in 300..900 {
         send_range(&target, seq..seq + 1).await;
         has_written |= waiting() < before;

@@ -34,7 +34,8 @@ async fn node() -> Node {
 
 /// Opens the journal `numbers` on a new node with its own store connection.
 async fn numbers(url: &str) -> (Node, Journal<u64>) {
-    let (node, store) = (node().await, Store::connect(url).await.unwrap());
+    let node = node().await;
+    let store = Store::connect(url).await.unwrap();
     let journal = node.journal("numbers", &store).unwrap();
     (node, journal)
 }
@@ -49,7 +50,8 @@ impl OpenTransaction {
     /// Runs `sql` in a separate session, and returns once the statements have executed and the
     /// session is sleeping.
     async fn begin(url: &str, sql: &str) -> Self {
-        let (task_url, sql) = (url.to_owned(), format!("{sql}; SELECT pg_sleep(3600)"));
+        let task_url = url.to_owned();
+        let sql = format!("{sql}; SELECT pg_sleep(3600)");
         let session = spawn_blocking(move || server().unwrap().run(&task_url, &sql));
         let transaction = Self { url: url.to_owned(), session };
         until("the transaction", || transaction.query_activity("count(*)") == "1").await;
@@ -82,7 +84,9 @@ async fn concurrent_appends_on_two_nodes_are_gapless_and_in_commit_order() {
 /// records and checks their order.
 async fn check_concurrent_writers(url: &str, per_writer: u64) {
     const WRITERS: u64 = 8;
-    let (first, second, reader) = (numbers(url).await, numbers(url).await, numbers(url).await);
+    let first = numbers(url).await;
+    let second = numbers(url).await;
+    let reader = numbers(url).await;
     let mut writers = tokio::task::JoinSet::new();
     for writer in 0..WRITERS {
         let journal = if writer % 2 == 0 { first.1.clone() } else { second.1.clone() };
@@ -95,7 +99,8 @@ async fn check_concurrent_writers(url: &str, per_writer: u64) {
             }
         });
     }
-    let (mut records, mut next) = (reader.1.records(1), [0; 8]);
+    let mut records = reader.1.records(1);
+    let mut next = [0; 8];
     for expected in 1..=WRITERS * per_writer {
         let record = loop {
             match within("a record", records.next()).await.unwrap() {
@@ -122,7 +127,8 @@ async fn check_concurrent_writers(url: &str, per_writer: u64) {
 #[tokio::test]
 async fn journal_type_mismatch_is_detected_on_first_use() {
     let Some(url) = database() else { return };
-    let (node, store) = (node().await, Store::connect(&url).await.unwrap());
+    let node = node().await;
+    let store = Store::connect(&url).await.unwrap();
     node.journal::<String>("texts", &store).unwrap().append(&"ada".to_owned()).await.unwrap();
     let other = Store::connect(&url).await.unwrap();
     let texts = node.journal::<u64>("texts", &other).unwrap();

@@ -74,7 +74,8 @@ async fn nodes_join_communicate_and_see_peer_certificate_names() {
 
 #[tokio::test]
 async fn invalid_certificate_is_refused_and_both_sides_report_reason() {
-    let (ours, theirs) = (Authority::new("the shop"), Authority::new("another shop"));
+    let ours = Authority::new("the shop");
+    let theirs = Authority::new("another shop");
     let host = node(ours.identity(&["127.0.0.1"])).await;
     let path = double(&host);
     let stranger = theirs.issue(&["127.0.0.1"]);
@@ -119,7 +120,8 @@ async fn node_unreachable_at_its_advertised_address_cannot_join() {
     ];
     let bob = builder(authority.identity(&["localhost"])).seeds([ada.address()]);
     let bob = bob.advertise(format!("quic://localhost:{}", elsewhere.address().port()));
-    let (mut events, bob) = (ada.events(), bob.start().await.unwrap());
+    let mut events = ada.events();
+    let bob = bob.start().await.unwrap();
     let reason = event(&mut events, |event| match event {
         NodeEvent::HandshakeRefused { peer, why: reason, .. } if peer == Some(bob.address()) => {
             Some(reason)
@@ -244,7 +246,8 @@ async fn stalled_bulk_stream_blocks_same_target_but_not_gossip() {
     settings.association.liveness_timeout = LONG;
     let ada = net.builder_over(gated).settings(settings.clone()).gossip(GossipChannel(ada_gossip));
     let bob = net.builder().settings(settings).gossip(GossipChannel(bob_gossip));
-    let (ada, bob) = (ada.start().await.unwrap(), bob.start().await.unwrap());
+    let ada = ada.start().await.unwrap();
+    let bob = bob.start().await.unwrap();
     assert_eq!(ask(&ada, &double(&bob)).await, Ok(Doubled(8)));
     assert_eq!(ask(&bob, &double(&ada)).await, Ok(Doubled(8)));
 

@@ -11,7 +11,8 @@ use crate::common::{LONG, Text, association, next_dead_letter, on_each_transport
 #[tokio::test]
 async fn sender_sees_refused_message_with_reason() {
     on_each_transport(async |net| {
-        let (ada, bob) = (net.node().await, net.node().await);
+        let ada = net.node().await;
+        let bob = net.node().await;
         let mut letters = bob.dead_letters();
         let unknown = bob.resolve(ada.path("/user/nobody")).unwrap();
         unknown.tell(&Text("lost".into())).unwrap();
@@ -28,7 +29,8 @@ async fn sender_sees_refused_message_with_reason() {
 #[tokio::test]
 async fn many_refusals_are_aggregated_and_link_stays_up() {
     on_each_transport(async |net| {
-        let (ada, bob) = (net.node().await, net.node().await);
+        let ada = net.node().await;
+        let bob = net.node().await;
         let unknown = bob.resolve(ada.path("/user/nobody")).unwrap();
         for _ in 0..1000 {
             unknown.send(&Text("lost".into())).await.unwrap();
@@ -44,7 +46,8 @@ async fn many_refusals_are_aggregated_and_link_stays_up() {
 #[tokio::test]
 async fn refused_ask_is_not_also_reported_as_refused_tell() {
     on_each_transport(async |net| {
-        let (ada, bob) = (net.node().await, net.node().await);
+        let ada = net.node().await;
+        let bob = net.node().await;
         let unknown = bob.resolve(ada.path("/user/nobody")).unwrap();
         let answer = unknown.ask::<_, Text>(&Text("?".into()), LONG).await;
         assert!(answer.is_err());
@@ -73,7 +76,8 @@ impl Mailbox<Text> for FullThenOverflow {
 #[tokio::test]
 async fn sender_sees_refusal_of_message_that_waited_in_backlog() {
     on_each_transport(async |net| {
-        let (ada, bob) = (net.node().await, net.node().await);
+        let ada = net.node().await;
+        let bob = net.node().await;
         let mut letters = bob.dead_letters();
         let path = ada.register("/user/undecided", FullThenOverflow(AtomicU32::new(0))).unwrap();
         bob.resolve(path).unwrap().tell(&Text("late".into())).unwrap();

@@ -93,8 +93,10 @@ async fn node_admitted_to_other_cluster_does_not_reform_former_cluster() {
     let _bob = crash_and_reserve_port(bob).await;
     until("bob to become unreachable", || !ada.cluster().state().unreachable().is_empty()).await;
 
-    let (file, cy) = (tempfile::NamedTempFile::new().unwrap(), tcp().start().await.unwrap());
-    let (endpoint, seeds) = (format!("tcp://{}", host_port(&cy)), [cy.address(), ada.address()]);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let cy = tcp().start().await.unwrap();
+    let endpoint = format!("tcp://{}", host_port(&cy));
+    let seeds = [cy.address(), ada.address()];
     std::fs::write(&file, format!("# tellwire members 1 of 7\n{}\n", cy.address())).unwrap();
     drop(cy);
     let start = async || {
@@ -120,7 +122,8 @@ async fn crash_and_reserve_port(node: Node) -> impl Sized {
 #[tokio::test]
 async fn failed_members_file_write_is_retried() {
     let folder = tempfile::tempdir().unwrap();
-    let (file, blocker) = (folder.path().join("members"), folder.path().join("members.new"));
+    let file = folder.path().join("members");
+    let blocker = folder.path().join("members.new");
     std::fs::create_dir(&blocker).unwrap();
     let ada = tcp().members_file(&file).start().await.unwrap();
     let bob = tcp().seeds([ada.address()]).start().await.unwrap();
@@ -171,7 +174,8 @@ async fn empty_seed_list_means_no_seeds() {
 
 #[tokio::test]
 async fn seeds_file_is_reread_during_discovery() {
-    let (absent, ada) = (Net::Tcp.unused_address(), tcp().start().await.unwrap());
+    let absent = Net::Tcp.unused_address();
+    let ada = tcp().start().await.unwrap();
     let file = TempFile::new("changing", &format!("{} # gone\n", absent.address.endpoint()));
     let bob = tcp().seeds_file(&file.0).start().await.unwrap();
     assert_eq!(bob.cluster().phase(), Phase::Joining);
@@ -184,7 +188,8 @@ async fn seeds_file_is_reread_during_discovery() {
 
 #[tokio::test]
 async fn seeds_file_may_be_empty_but_not_missing_or_invalid() {
-    let (file, ada) = (TempFile::new("filled", "# none yet"), tcp().start().await.unwrap());
+    let file = TempFile::new("filled", "# none yet");
+    let ada = tcp().start().await.unwrap();
     let bob = tcp().seeds_file(&file.0).start().await.unwrap();
     assert_eq!(bob.cluster().phase(), Phase::Joining);
     file.write(ada.address().as_str());

@@ -198,7 +198,8 @@ async fn every_message_sent_during_shutdown_is_accounted_for() {
                     }
                 }
             });
-            let (address, node) = (ada.address(), bob.clone());
+            let address = ada.address();
+            let node = bob.clone();
             let sending = tokio::spawn(async move {
                 let mut sent = 0;
                 while association(&node, &address).up_since.is_some() {
@@ -280,8 +281,10 @@ async fn actor_can_shut_down_its_own_node() {
 #[tokio::test(start_paused = true)]
 async fn stalled_peer_does_not_extend_shutdown_deadline() {
     let net = Net::Mem(InProcessNetwork::new());
-    let (frozen, freeze) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-    let (state, signal) = (Arc::clone(&frozen), Arc::clone(&freeze));
+    let frozen = Arc::new(Notify::new());
+    let freeze = Arc::new(Notify::new());
+    let state = Arc::clone(&frozen);
+    let signal = Arc::clone(&freeze);
     let transport = WrappedTransport::over(&net, move |link| freezable_link(link, &state, &signal));
     let ada = net.node().await;
     let bob = net.builder_over(transport).codecs(COMMON).start().await.unwrap();
@@ -340,7 +343,8 @@ fn refused_count(node: &Node) -> u64 {
 /// `frozen` is notified when the traffic has stopped.
 fn freezable_link(link: Link, frozen: &Arc<Notify>, freeze: &Arc<Notify>) -> Link {
     let (near, mut far) = duplex(64 * 1024);
-    let (frozen, freeze) = (Arc::clone(frozen), Arc::clone(freeze));
+    let frozen = Arc::clone(frozen);
+    let freeze = Arc::clone(freeze);
     tokio::spawn(async move {
         let (reader, writer) = link.split();
         let mut link = join(reader, writer);

@@ -105,7 +105,8 @@ impl Fleet {
             node.cluster().join([node.address()]).await.unwrap();
         }
         within("a member", node.cluster().when_up()).await.unwrap();
-        let (tracker, sender) = (Arc::clone(&self.tracker), self.sender.clone());
+        let tracker = Arc::clone(&self.tracker);
+        let sender = self.sender.clone();
         let billing = node.singleton("billing", move |run| Billing::new(&run, &tracker, &sender));
         self.nodes.push((node.clone(), billing.start().unwrap()));
     }
@@ -195,7 +196,8 @@ async fn slow_singleton_drains_backlog_before_node_leaves() {
     // machine.
     let report = nodes.remove(0).shutdown(LONG).await;
     assert!(report.is_whole(), "{report}");
-    let (mut local, mut remote) = (Vec::new(), Vec::new());
+    let mut local = Vec::new();
+    let mut remote = Vec::new();
     for _ in 0..2 * TELLS {
         let number = within("a tell", done.recv()).await.unwrap();
         if number < TELLS { local.push(number) } else { remote.push(number) }

@@ -33,7 +33,8 @@ async fn node() -> Node {
 
 /// Creates a store with two journals, a synced record and a snapshot.
 async fn fill(path: &Path) {
-    let (node, store) = (node().await, Store::open(path).unwrap());
+    let node = node().await;
+    let store = Store::open(path).unwrap();
     let numbers = node.journal::<u64>("numbers", &store).unwrap();
     numbers.append_all(&(1..=100).collect::<Vec<_>>()).await.unwrap();
     let texts = node.journal::<String>("texts", &store).unwrap();
@@ -93,10 +94,12 @@ async fn stores_of_all_formats_can_be_opened() {
 #[tokio::test]
 async fn records_parked_by_earlier_versions_are_found() {
     let folder = tempfile::tempdir().unwrap();
-    let (golden, path) = ("tests/golden/store-2-aside.lz4", folder.path().join("store"));
+    let golden = "tests/golden/store-2-aside.lz4";
+    let path = folder.path().join("store");
     if std::env::var_os("WRITE_GOLDEN").is_some() {
         fill(&path).await;
-        let (node, store) = (node().await, open(&path).await);
+        let node = node().await;
+        let store = open(&path).await;
         node.spawn("/user/reader", async |_: String, _: &mut Context| Err::<(), _>("unknown"))
             .unwrap();
         node.group("readers").join("/user/reader").unwrap();
@@ -109,7 +112,8 @@ async fn records_parked_by_earlier_versions_are_found() {
     }
     let bytes = fs::read(golden).unwrap();
     fs::write(&path, lz4_flex::decompress_size_prepended(&bytes).unwrap()).unwrap();
-    let (node, store) = (node().await, Store::open(&path).unwrap());
+    let node = node().await;
+    let store = Store::open(&path).unwrap();
     let texts = node.journal::<String>("texts", &store).unwrap();
     let parked = texts.parked().await.unwrap();
     let summaries: Vec<_> = parked
@@ -123,7 +127,8 @@ async fn records_parked_by_earlier_versions_are_found() {
 #[tokio::test]
 async fn damaged_and_newer_files_are_refused_unmodified() {
     let folder = tempfile::tempdir().unwrap();
-    let (intact, path) = (folder.path().join("whole"), folder.path().join("store"));
+    let intact = folder.path().join("whole");
+    let path = folder.path().join("store");
     fill(&intact).await;
     let bytes = fs::read(&intact).unwrap();
     for damaged in [&bytes[..1], &bytes[..5_000], &bytes[..bytes.len() / 2], b"a text, saved here"]
@@ -164,8 +169,10 @@ async fn damaged_and_newer_files_are_refused_unmodified() {
 
 #[test]
 fn new_store_is_logged_once_with_its_path() {
-    let (folder, log) = (tempfile::tempdir().unwrap(), Log::with_level(Level::INFO));
-    let (missing, empty) = (folder.path().join("missing"), folder.path().join("empty"));
+    let folder = tempfile::tempdir().unwrap();
+    let log = Log::with_level(Level::INFO);
+    let missing = folder.path().join("missing");
+    let empty = folder.path().join("empty");
     fs::write(&empty, "").unwrap();
     for path in [missing, empty] {
         for _ in 0..2 {
@@ -194,7 +201,8 @@ async fn wait_for_append_error(journal: &Journal<u64>, expected: &str) {
 #[cfg(unix)]
 #[tokio::test]
 async fn copy_without_parked_record_is_refused() {
-    let (folder, node) = (tempfile::tempdir().unwrap(), node().await);
+    let folder = tempfile::tempdir().unwrap();
+    let node = node().await;
     let [path, away, copy] = ["store", "away", "copy"].map(|name| folder.path().join(name));
     let store = open(&path).await;
     let journal = node.journal::<u64>("numbers", &store).unwrap();
@@ -216,10 +224,14 @@ async fn copy_without_parked_record_is_refused() {
 #[cfg(unix)]
 #[tokio::test]
 async fn append_fails_after_file_is_moved_or_replaced() {
-    let (folder, node) = (tempfile::tempdir().unwrap(), node().await);
+    let folder = tempfile::tempdir().unwrap();
+    let node = node().await;
     let file = |name| folder.path().join(name);
-    let (path, link, away, copy, other) =
-        (file("store"), file("link"), file("away"), file("copy"), file("other"));
+    let path = file("store");
+    let link = file("link");
+    let away = file("away");
+    let copy = file("copy");
+    let other = file("other");
     std::os::unix::fs::symlink(&path, &link).unwrap();
     for opened in [&path, &link] {
         let journal = node.journal::<u64>("numbers", &open(opened).await).unwrap();
@@ -264,7 +276,8 @@ async fn append_fails_after_file_is_moved_or_replaced() {
 #[tokio::test]
 async fn append_fails_after_file_is_truncated() {
     for length in [0, 5_000] {
-        let (folder, node) = (tempfile::tempdir().unwrap(), node().await);
+        let folder = tempfile::tempdir().unwrap();
+        let node = node().await;
         let path = folder.path().join("store");
         let journal = node.journal::<u64>("numbers", &open(&path).await).unwrap();
         journal.append(&1).await.unwrap();
@@ -277,7 +290,9 @@ async fn append_fails_after_file_is_truncated() {
 #[cfg(unix)]
 #[tokio::test]
 async fn caught_up_follower_is_not_stalled_when_the_store_file_is_gone() {
-    let (folder, node, log) = (tempfile::tempdir().unwrap(), node().await, Log::start());
+    let folder = tempfile::tempdir().unwrap();
+    let node = node().await;
+    let log = Log::start();
     let path = folder.path().join("store");
     let journal = node.journal::<u64>("numbers", &open(&path).await).unwrap();
     let number = journal.append(&1).await.unwrap();
@@ -301,7 +316,8 @@ async fn caught_up_follower_is_not_stalled_when_the_store_file_is_gone() {
 #[tokio::test]
 async fn append_fails_after_mounted_file_is_removed() {
     use std::os::fd::AsRawFd;
-    let (folder, node) = (tempfile::tempdir().unwrap(), node().await);
+    let folder = tempfile::tempdir().unwrap();
+    let node = node().await;
     let path = folder.path().join("store");
     drop(Store::open(&path).unwrap());
     let mounted = fs::File::options().read(true).write(true).open(&path).unwrap();
@@ -318,7 +334,8 @@ async fn append_fails_after_mounted_file_is_removed() {
 #[tokio::test]
 async fn dangling_symlink_is_refused_and_preserved() {
     let folder = tempfile::tempdir().unwrap();
-    let (link, file) = (folder.path().join("link"), folder.path().join("disk/clinic.db"));
+    let link = folder.path().join("link");
+    let file = folder.path().join("disk/clinic.db");
     std::os::unix::fs::symlink(&file, &link).unwrap();
     let error = Store::open(&link).unwrap_err().to_string();
     assert!(error.contains(file.to_str().unwrap()), "{error}");
@@ -334,7 +351,8 @@ async fn store_without_id_is_assigned_one() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("store");
     fill(&path).await;
-    let (about, zero_id) = (TableDefinition::<&str, &[u8]>::new("about"), &[0; 16][..]);
+    let about = TableDefinition::<&str, &[u8]>::new("about");
+    let zero_id = &[0; 16][..];
     let database = redb::Database::open(&path).unwrap();
     let write = database.begin_write().unwrap();
     write.open_table(about).unwrap().insert("id", zero_id).unwrap();
@@ -386,7 +404,8 @@ async fn retention_deletes_records_during_appends() {
         for _ in 0..5 {
             logs.append_all(&vec!["x".repeat(99); 1_500]).await.unwrap();
         }
-        let (first, last) = (wait_for_first_record(&logs, 9_000).await, logs.last().unwrap());
+        let first = wait_for_first_record(&logs, 9_000).await;
+        let last = logs.last().unwrap();
         assert_eq!(last, 10_500);
         assert!(first <= last - 900, "{first} of {last}");
         logs.keep(Retention::For(Duration::ZERO)).await.unwrap();
@@ -430,7 +449,8 @@ async fn records_are_retained_as_soon_as_follower_starts() {
             numbers
         };
         for kind in ["fold", "actor", "group"] {
-            let (numbers, later) = (confirmed(kind).await, confirmed(&format!("{kind} 2")).await);
+            let numbers = confirmed(kind).await;
+            let later = confirmed(&format!("{kind} 2")).await;
             let sum = || numbers.fold(0_u64, |sum, record| *sum += record.message).named("sum");
             let mut sum = (kind == "fold").then(sum);
             let follow = match kind {

@@ -73,7 +73,8 @@ impl Site {
 
     /// Returns all records of the site, in journal order.
     async fn read_all(&self) -> Vec<String> {
-        let (mut records, mut all) = (self.visits.records(1), Vec::new());
+        let mut records = self.visits.records(1);
+        let mut all = Vec::new();
         while let Some(record) = records.next().await.unwrap() {
             assert_eq!(record.number, all.len() as u64 + 1);
             all.push(record.message);
@@ -99,7 +100,8 @@ impl Site {
 #[tokio::test]
 async fn sync_exchanges_missing_records_without_duplicates() {
     on_each_store(async |store| {
-        let (here, there) = (Site::in_memory().await, Site::new(&store).await);
+        let here = Site::in_memory().await;
+        let there = Site::new(&store).await;
         here.write(&["a1", "a2"]).await;
         there.write(&["b1"]).await;
         let first = here.sync(&there).await;
@@ -123,8 +125,9 @@ async fn sync_exchanges_missing_records_without_duplicates() {
 #[tokio::test]
 async fn records_relayed_through_hub_keep_order_and_timestamp() {
     on_each_store(async |store| {
-        let (a, hub, b) =
-            (Site::in_memory().await, Site::new(&store).await, Site::in_memory().await);
+        let a = Site::in_memory().await;
+        let hub = Site::new(&store).await;
+        let b = Site::in_memory().await;
         a.write(&["question"]).await;
         a.sync(&hub).await;
         b.sync(&hub).await;
@@ -146,8 +149,9 @@ async fn records_relayed_through_hub_keep_order_and_timestamp() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_sync_preserves_causal_order() {
-    let (hub, shop, other) =
-        (Site::in_memory().await, Site::in_memory().await, Site::in_memory().await);
+    let hub = Site::in_memory().await;
+    let shop = Site::in_memory().await;
+    let other = Site::in_memory().await;
     hub.write(&["hub"]).await;
     shop.write(&["shop"]).await;
     let ordering = async {
@@ -157,7 +161,8 @@ async fn concurrent_sync_preserves_causal_order() {
         }
     };
     let answering = async {
-        let (mut records, mut answered) = (hub.visits.records(1), 0);
+        let mut records = hub.visits.records(1);
+        let mut answered = 0;
         while answered < ORDERS {
             match records.next().await.unwrap() {
                 Some(record) if record.message.starts_with("order") => {
@@ -188,12 +193,15 @@ async fn concurrent_sync_preserves_causal_order() {
 #[tokio::test]
 async fn sync_stops_at_byte_limit_and_next_sync_resumes() {
     on_each_store(async |store| {
-        let (site, hub) = (Site::in_memory().await, Site::new(&store).await);
+        let site = Site::in_memory().await;
+        let hub = Site::new(&store).await;
         let text = |from: &str, number| format!("{from} {number} {}", fastrand::u64(..));
         let texts = |from| (0..500).map(|number| text(from, number)).collect::<Vec<_>>();
         site.visits.append_all(&texts("site")).await.unwrap();
         hub.visits.append_all(&texts("hub")).await.unwrap();
-        let (mut sessions, mut sent, mut received) = (0, 0, 0);
+        let mut sessions = 0;
+        let mut sent = 0;
+        let mut received = 0;
         loop {
             let before = site.node.stats();
             let synced = site.visits.sync(&hub.node.address()).max_bytes(4_096).await.unwrap();
@@ -228,7 +236,8 @@ async fn sync_stops_at_byte_limit_and_next_sync_resumes() {
 /// The range of limits includes cases in which the records fill the budget to the last byte.
 #[tokio::test]
 async fn sync_never_exceeds_byte_limit() {
-    let (site, hub) = (Site::in_memory().await, Site::in_memory().await);
+    let site = Site::in_memory().await;
+    let hub = Site::in_memory().await;
     for max in 1_500..1_900 {
         for writer in [&site, &hub] {
             let text = |_| (0..300).map(|_| fastrand::alphanumeric()).collect::<String>();
@@ -244,7 +253,8 @@ async fn diverging_copies_of_one_store_lose_no_records() {
     on_each_store(async |store| {
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name);
-        let (hub, third) = (Site::new(&store).await, Site::in_memory().await);
+        let hub = Site::new(&store).await;
+        let third = Site::in_memory().await;
         let site = Site::from_file(&path("site")).await;
         site.write(&["1", "2", "3"]).await;
         site.sync(&hub).await;
@@ -293,8 +303,10 @@ async fn restored_store_supports_concurrent_syncs_and_writes() {
         on_each_store(async |store| {
             let folder = tempfile::tempdir().unwrap();
             let path = |name: &str| folder.path().join(name);
-            let (hub, other) = (Site::in_memory().await, Site::new(&store).await);
-            let (mut seen, mut seen_there) = (Predecessors::new(), Predecessors::new());
+            let hub = Site::in_memory().await;
+            let other = Site::new(&store).await;
+            let mut seen = Predecessors::new();
+            let mut seen_there = Predecessors::new();
             let site = Site::from_file(&path("site")).await;
             site.write(&["first", "second"]).await;
             drop(site);
@@ -354,7 +366,8 @@ async fn hub_serves_many_concurrent_syncs() {
         for _ in 0..2 {
             let address = hub.node.address();
             let syncs = sites.iter().map(|site| {
-                let (visits, address) = (site.visits.clone(), address.clone());
+                let visits = site.visits.clone();
+                let address = address.clone();
                 tokio::spawn(async move { visits.sync(&address).await.unwrap() })
             });
             for sync in syncs.collect::<Vec<_>>() {
@@ -372,9 +385,11 @@ async fn hub_serves_many_concurrent_syncs() {
 
 #[tokio::test]
 async fn sync_reports_closed_journal_and_type_mismatch() {
-    let (here, there) = (Site::in_memory().await, Site::in_memory().await);
+    let here = Site::in_memory().await;
+    let there = Site::in_memory().await;
     let store = Store::in_memory();
-    let (peer, journal) = (there.node.address(), "closed".to_owned());
+    let peer = there.node.address();
+    let journal = "closed".to_owned();
     let closed = here.node.journal::<String>("closed", &store).unwrap();
     let refused = SyncError::Closed { peer: peer.clone(), journal };
     assert_eq!(closed.sync(&peer).await, Err(refused.clone()));
@@ -384,7 +399,8 @@ async fn sync_reports_closed_journal_and_type_mismatch() {
     for _ in 0..3 {
         assert_eq!(closed.sync(&peer).await, Err(refused.clone()));
     }
-    let (text, initiator) = (log.text(), here.node.address().to_string());
+    let text = log.text();
+    let initiator = here.node.address().to_string();
     assert_eq!(text.matches("a sync was refused").count(), 1, "{text}");
     let unknown = here.node.journal::<String>("made-up", &store).unwrap();
     unknown.sync(&peer).await.unwrap_err();
@@ -400,12 +416,14 @@ async fn sync_reports_closed_journal_and_type_mismatch() {
         "{text}"
     );
 
-    let (local_store, remote_store) = (Store::in_memory(), Store::in_memory());
+    let local_store = Store::in_memory();
+    let remote_store = Store::in_memory();
     let numbers = here.node.journal::<u64>("numbers", &local_store).unwrap();
     let texts = there.node.journal::<String>("numbers", &remote_store).unwrap();
     texts.open_to(Peers::Any);
     numbers.append(&1).await.unwrap();
-    let (journal, message) = ("numbers".to_owned(), "bincode:tellwire.v1.u64".to_owned());
+    let journal = "numbers".to_owned();
+    let message = "bincode:tellwire.v1.u64".to_owned();
     let other = SyncError::OtherType { peer: peer.clone(), journal, message };
     assert_eq!(numbers.sync(&peer).await, Err(other));
     assert!(log.text().contains("messages of different types"), "{}", log.text());
@@ -425,7 +443,8 @@ async fn sync_reports_closed_journal_and_type_mismatch() {
 #[tokio::test]
 async fn sync_refuses_shared_journal_of_other_type() {
     let Some(url) = crate::store_fixtures::database() else { return };
-    let (here, there) = (Site::in_memory().await, Site::in_memory().await);
+    let here = Site::in_memory().await;
+    let there = Site::in_memory().await;
     let numbers = Store::connect(&url).await.unwrap();
     here.node.journal::<u64>("counts", &numbers).unwrap().append(&1).await.unwrap();
     let wrong = Store::connect(&url).await.unwrap();
@@ -449,8 +468,8 @@ async fn sync_refuses_shared_journal_of_other_type() {
 async fn database_syncs_long_history_of_alternating_writers() {
     const TURNS: u64 = 20_000;
     let Some(url) = crate::store_fixtures::database() else { return };
-    let (hub, site) =
-        (Site::new(&Store::connect(&url).await.unwrap()).await, Site::in_memory().await);
+    let hub = Site::new(&Store::connect(&url).await.unwrap()).await;
+    let site = Site::in_memory().await;
     hub.write(&["first"]).await;
     let sql = format!(
         "INSERT INTO tellwire.records SELECT journal, 1 + n, time + n, \
@@ -540,7 +559,8 @@ impl Simulation {
     #[cfg(all(feature = "postgres", unix))]
     fn database(&self, name: &str) -> String {
         let server = crate::store_fixtures::server().unwrap();
-        let (name, admin_url) = (self.database_name(name), server.url("postgres", "postgres"));
+        let name = self.database_name(name);
+        let admin_url = server.url("postgres", "postgres");
         let known = format!("SELECT count(*) FROM pg_database WHERE datname = '{name}'");
         if server.run(&admin_url, &known).unwrap() == "0" {
             server.run(&admin_url, &format!("CREATE DATABASE \"{name}\"")).unwrap();
@@ -562,8 +582,10 @@ impl Simulation {
         for number in 0..60 {
             let index = self.random.usize(..self.sites.len());
             let other = self.random.usize(..self.sites.len());
-            let (text, max_bytes) = (format!("{number} of {index}"), self.random.u64(700..3_000));
-            let (site, peer) = (&self.sites[index], self.sites[other].node.address());
+            let text = format!("{number} of {index}");
+            let max_bytes = self.random.u64(700..3_000);
+            let site = &self.sites[index];
+            let peer = self.sites[other].node.address();
             let sync = || site.visits.sync(&peer);
             match self.random.u8(..20) {
                 0..8 => site.write_tracked(text, &mut self.seen).await,
@@ -618,7 +640,8 @@ impl Simulation {
         #[cfg(all(feature = "postgres", unix))]
         {
             let server = crate::store_fixtures::server().unwrap();
-            let (from, to) = (self.database_name(from), self.database_name(to));
+            let from = self.database_name(from);
+            let to = self.database_name(to);
             let run = |sql: String| server.run(&server.url("postgres", "postgres"), &sql);
             // The server refuses these statements while either database has connections.
             crate::common::until("the connections to end", || {
@@ -679,7 +702,9 @@ const SEEDS: u64 = 8;
 async fn both_nodes_log_records_deleted_before_sync() {
     for hub_initiates in [false, true] {
         on_each_store(async |store| {
-            let (site, hub, log) = (Site::new(&store).await, Site::in_memory().await, Log::start());
+            let site = Site::new(&store).await;
+            let hub = Site::in_memory().await;
+            let log = Log::start();
             let (initiator, other) = if hub_initiates { (&hub, &site) } else { (&site, &hub) };
             site.write(&["a1", "a2"]).await;
             initiator.sync(other).await;
@@ -700,8 +725,10 @@ async fn both_nodes_log_records_deleted_before_sync() {
 #[tokio::test]
 async fn deleted_last_records_of_writer_are_logged_once() {
     for hub_initiates in [false, true] {
-        let (site, hub) = (Site::in_memory().await, Site::in_memory().await);
-        let (third, log) = (Site::in_memory().await, Log::start());
+        let site = Site::in_memory().await;
+        let hub = Site::in_memory().await;
+        let third = Site::in_memory().await;
+        let log = Log::start();
         site.write(&["a1", "a2"]).await;
         third.write(&["b1"]).await;
         site.sync(&third).await;

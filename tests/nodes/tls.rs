@@ -126,8 +126,10 @@ async fn new_links_use_reloaded_certificate_and_old_links_stay_up() {
     folder.write("ca.pem", authority.pem());
     let identity = folder.identity().unwrap();
     let ada = node(identity.clone()).await;
-    let (bob, eve) = (authority.identity(&["127.0.0.1"]), authority.identity(&["127.0.0.1"]));
-    let (bob, eve) = (node(bob).await, node(eve).await);
+    let bob = authority.identity(&["127.0.0.1"]);
+    let eve = authority.identity(&["127.0.0.1"]);
+    let bob = node(bob).await;
+    let eve = node(eve).await;
     let double = double(&ada);
     assert_eq!(ask(&bob, &double).await, Ok(Doubled(8)));
 
@@ -222,7 +224,8 @@ async fn endpoints_without_client_authentication_are_logged() {
     let tls = Tls::new(authority.identity(&["127.0.0.1"])).allow_anonymous_clients();
     let bob = Node::builder(SYSTEM).listen("tls://127.0.0.1:0").transport(tls);
     let bob = bob.also_listen("tcp://127.0.0.1:0").start().await.unwrap();
-    let (tls, tcp) = (bob.listens_on().to_string(), bob.also_listens_on()[0].to_string());
+    let tls = bob.listens_on().to_string();
+    let tcp = bob.also_listens_on()[0].to_string();
     for (endpoint, expected) in [(tls, "anonymous clients"), (tcp, "without certificates")] {
         let is_match = |line: &str| line.contains(&endpoint) && line.contains(expected);
         assert_eq!(log.text().lines().filter(|line| is_match(line)).count(), 1, "{}", log.text());

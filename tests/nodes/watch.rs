@@ -258,7 +258,8 @@ fn watch_on_killed_node_ends_on_restart_or_timeout() {
     };
     let (runtime, ada) = killable_node("tcp://127.0.0.1:0");
     let address = ada.address();
-    let (long_watch, short_watch) = (watch(&ada, LONG), watch(&ada, Duration::from_millis(10)));
+    let long_watch = watch(&ada, LONG);
+    let short_watch = watch(&ada, Duration::from_millis(10));
     // Simulate a crash: the runtime drops all tasks and sockets without notifying peers.
     runtime.shutdown_background();
     std::mem::forget(ada);
@@ -275,7 +276,8 @@ fn watch_on_killed_node_ends_on_restart_or_timeout() {
 
 #[tokio::test]
 async fn watch_on_member_ends_with_downing_decision() {
-    let (ada, bob) = (Net::Tcp.node().await, Net::Tcp.node().await);
+    let ada = Net::Tcp.node().await;
+    let bob = Net::Tcp.node().await;
     // A node that rejoined immediately would be reported as restarted instead of downed.
     let mut settings = Settings::local();
     settings.cluster.when_downed = WhenDowned::GoOn;
@@ -430,7 +432,8 @@ async fn terminated_from_remote_sender_is_refused() {
 #[tokio::test]
 async fn watcher_that_lost_access_does_not_learn_termination_cause() {
     let node = || Net::Tcp.node_with(|settings| settings.cluster.quarantine_left_after = LONG);
-    let (ada, bob) = (node().await, node().await);
+    let ada = node().await;
+    let bob = node().await;
     bob.cluster().join([ada.address()]).await.unwrap();
     within("a member", bob.cluster().when_up()).await.unwrap();
     let actor = ada.actor::<Note, _>("/user/hidden", async |_: Note, _: &mut Context| {});

@@ -21,7 +21,8 @@ async fn lone_node() -> Node {
 async fn queries_and_commands_are_forwarded_only_to_members() {
     let shop = Shop::start(2, |_, builder| builder.cluster_settings(manual_downing())).await;
     shop.when_up(2).await;
-    let (stranger, operator) = (lone_node().await, client().await);
+    let stranger = lone_node().await;
+    let operator = client().await;
     let admin = Admin::new(&operator, &shop.nodes[0].address()).unwrap();
     let forwarded = admin.of(&stranger.address());
     let answers = [forwarded.ping().await.map(drop), forwarded.join([stranger.address()]).await];
@@ -49,7 +50,9 @@ async fn queries_and_commands_are_forwarded_only_to_members() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pending_queries_of_one_caller_do_not_block_others() {
-    let (node, greedy, operator) = (lone_node().await, client().await, client().await);
+    let node = lone_node().await;
+    let greedy = client().await;
+    let operator = client().await;
     let [greedy, operator] =
         [&greedy, &operator].map(|caller| Admin::new(caller, &node.address()).unwrap());
     let last = greedy.events(None, Duration::ZERO).await.unwrap().last;

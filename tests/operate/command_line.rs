@@ -34,7 +34,8 @@ pub(crate) async fn run_err(arguments: &[&str]) -> (i32, String) {
 async fn cluster_commands_print_text_and_json() {
     let shop = Shop::start(3, |_, builder| builder).await;
     shop.when_up(3).await;
-    let (first, last) = (shop.address(0), shop.address(2));
+    let first = shop.address(0);
+    let last = shop.address(2);
     let host_port = first.rsplit('@').next().unwrap().to_owned();
 
     // The node is given by host and port only, with stray characters, as a user might type the
@@ -99,7 +100,8 @@ async fn join_command_forms_and_joins_cluster() {
         let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
         builder.standalone().start().await.unwrap()
     };
-    let (first, second) = (start().await, start().await);
+    let first = start().await;
+    let second = start().await;
     let [address, other] = [&first, &second].map(|node| node.address().to_string());
     let (code, stderr) = run_err(&["-n", &address, "join", "nowhere:x"]).await;
     assert_eq!(code, 4, "{stderr}");
@@ -132,7 +134,8 @@ async fn tell_and_ask_commands_use_json() {
     })
     .unwrap();
     node.spawn("/user/vault", async |_: Secret, _: &mut Context| {}).unwrap();
-    let (address, item) = (node.address().to_string(), r#"{"sku":"tea","count":21}"#);
+    let address = node.address().to_string();
+    let item = r#"{"sku":"tea","count":21}"#;
 
     let cart = format!("{address}/user/cart");
     let reply = run_ok(&["ask", &cart, "operate.v1.AddItem", item, "--json"]).await;
@@ -178,7 +181,8 @@ async fn ask_command_supports_results_options_and_lists() {
     .unwrap();
     node.spawn("/user/twice", async |number: u64, cx: &mut Context| cx.reply(&(2 * number)))
         .unwrap();
-    let (address, item) = (node.address().to_string(), r#"{"sku":"tea","count":3}"#);
+    let address = node.address().to_string();
+    let item = r#"{"sku":"tea","count":3}"#;
     for (path, manifest, message, expected) in [
         ("/user/twice", "u64", "7", json!(14)),
         ("/user/cart", "Option<operate.v1.AddItem>", item, json!({"Ok": {"lines": 3}})),
@@ -196,7 +200,8 @@ async fn ask_command_supports_results_options_and_lists() {
 #[tokio::test(flavor = "multi_thread")]
 async fn parked_records_are_listed_and_retried() {
     let shop = Shop::start(1, |_, builder| builder).await;
-    let (node, address) = (&shop.nodes[0], shop.address(0));
+    let node = &shop.nodes[0];
+    let address = shop.address(0);
     let (sender, mut inbox) = tokio::sync::mpsc::unbounded_channel();
     let print = async |sender: &mut tokio::sync::mpsc::UnboundedSender<_>,
                        text: String,
@@ -242,7 +247,8 @@ async fn parked_records_are_listed_and_retried() {
 #[tokio::test(flavor = "multi_thread")]
 async fn forget_command_removes_follower_by_name() {
     let shop = Shop::start(1, |_, builder| builder).await;
-    let (node, address) = (&shop.nodes[0], shop.address(0));
+    let node = &shop.nodes[0];
+    let address = shop.address(0);
     let bills = node.journal::<String>("bills", &Store::in_memory()).unwrap();
     let forget = async |journal, name| run_err(&["-n", &address, "forget", journal, name]).await;
     let (code, stderr) = forget("bils", "group tills").await;
@@ -348,7 +354,8 @@ async fn node_is_reached_at_given_endpoint_despite_advertised_address() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tls_options_work_before_and_after_subcommand() {
-    let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
+    let authority = Authority::new("the shop");
+    let folder = tempfile::tempdir().unwrap();
     let tls = Tls::new(authority.identity(&["shop-0.shop.test"]));
     let node = Node::builder("Shop").listen("tls://127.0.0.1:0").transport(tls);
     let node = node.advertise("tls://shop-0.shop.test:0").admin(Peers::Trusted);
@@ -358,7 +365,8 @@ async fn tls_options_work_before_and_after_subcommand() {
         std::fs::write(folder.path().join(name), text).unwrap();
         folder.path().join(name).to_str().unwrap().to_owned()
     };
-    let (ca, cert) = (write("ca", authority.pem()), write("cert", issued.certificate));
+    let ca = write("ca", authority.pem());
+    let cert = write("cert", issued.certificate);
     let key = write("key", issued.key);
     let address = node.listens_on().to_string();
     let ping = ["-n", &address, "--cert", &cert, "ping", "--ca", &ca, "--key", &key];
@@ -472,26 +480,31 @@ async fn completions_and_man_page_are_printed() {
 async fn tcp_address_is_dialled_over_tcp_despite_certificate_options() {
     let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
     let node = node.start().await.unwrap();
-    let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
+    let authority = Authority::new("the shop");
+    let folder = tempfile::tempdir().unwrap();
     let issued = authority.issue(&["operator"]);
     let write = |name: &str, text: &str| {
         let file = folder.path().join(name);
         std::fs::write(&file, text).unwrap();
         file.display().to_string()
     };
-    let (ca, cert) = (write("ca.pem", &authority.pem()), write("me.pem", &issued.certificate));
-    let (key, address) = (write("me.key", &issued.key), node.address().endpoint().to_string());
+    let ca = write("ca.pem", &authority.pem());
+    let cert = write("me.pem", &issued.certificate);
+    let key = write("me.key", &issued.key);
+    let address = node.address().endpoint().to_string();
     run_ok(&["--ca", &ca, "--cert", &cert, "--key", &key, "--node", &address, "associations"])
         .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn allow_flag_accepts_certificate_without_host_name() {
-    let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
+    let authority = Authority::new("the shop");
+    let folder = tempfile::tempdir().unwrap();
     let tls = Tls::new(authority.identity(&["spiffe://shop/web"])).allow_anonymous_clients();
     let node = Node::builder("Shop").listen("tls://127.0.0.1:0").transport(tls);
     let node = node.admin(Peers::Trusted).start().await.unwrap();
-    let (ca, address) = (folder.path().join("ca.pem"), node.listens_on().to_string());
+    let ca = folder.path().join("ca.pem");
+    let address = node.listens_on().to_string();
     std::fs::write(&ca, authority.pem()).unwrap();
     let ping =
         ["-n", &address, "--ca", ca.to_str().unwrap(), "ping", "--allow", "x, spiffe://shop/*"];

@@ -53,7 +53,8 @@ fn logged_commands(log: &Log, needle: &str) -> Vec<String> {
 #[tokio::test]
 async fn every_command_is_logged_despite_log_rate_limit() {
     let (log, _guard) = Log::start();
-    let (node, operator) = (node().await, client().await);
+    let node = node().await;
+    let operator = client().await;
     let admin = Admin::new(&operator, &node.address()).unwrap();
     for port in 1..=14 {
         let unknown = format!("tcp://Shop@127.0.0.1:{port}").parse().unwrap();
@@ -70,7 +71,8 @@ async fn flood_of_no_op_commands_does_not_hide_effective_command() {
         let builder = Node::builder("Shop").listen(endpoint).seeds(["mem://ada:1"]);
         builder.transport(net.clone()).admin(Peers::Any).start()
     };
-    let (ada, bob) = (start("mem://ada:1").await.unwrap(), start("mem://bob:1").await.unwrap());
+    let ada = start("mem://ada:1").await.unwrap();
+    let bob = start("mem://bob:1").await.unwrap();
     bob.cluster().when_up().await.unwrap();
     let admin = Admin::new(&bob, &ada.address()).unwrap();
     for number in 0..300 {
@@ -88,7 +90,8 @@ async fn flood_of_no_op_commands_does_not_hide_effective_command() {
 #[tokio::test]
 async fn forwarded_command_is_logged_with_its_issuer() {
     let (log, _guard) = Log::start();
-    let (shop, operator) = (Shop::start(2, |_, builder| builder).await, client().await);
+    let shop = Shop::start(2, |_, builder| builder).await;
+    let operator = client().await;
     shop.when_up(2).await;
     let admin = Admin::new(&operator, &shop.nodes[0].address()).unwrap();
     let unknown = "tcp://Shop@127.0.0.1:1".parse().unwrap();
@@ -102,7 +105,8 @@ async fn forwarded_command_is_logged_with_its_issuer() {
 #[tokio::test]
 async fn recording_is_logged_once_per_operator_and_payload_mode() {
     let (log, _guard) = Log::start();
-    let (node, operators) = (node().await, [client().await, client().await]);
+    let node = node().await;
+    let operators = [client().await, client().await];
     let peer = operators[0].address();
     for _ in 0..2 {
         for operator in &operators {
@@ -130,7 +134,8 @@ async fn command_with_unknown_outcome_reports_uncertainty() {
     shop.mesh.split(&[2], Cut::Silent);
     let cluster = shop.nodes[0].cluster();
     until("a member to become unreachable", || !cluster.state().unreachable().is_empty()).await;
-    let (first, second) = (shop.address(0), shop.address(1));
+    let first = shop.address(0);
+    let second = shop.address(1);
     let command = tokio::spawn(async move { run_err(&["-n", &first, "leave", &second]).await });
     let leaving = shop.nodes[1].cluster();
     let is_leaving =
@@ -217,7 +222,8 @@ async fn former_member_cannot_be_queried_or_told_to_leave() {
     let shop =
         Shop::start_with_admin_peers(members_only_except_first, 2, |_, builder| builder).await;
     shop.when_up(2).await;
-    let (first, second) = (shop.address(0), shop.address(1));
+    let first = shop.address(0);
+    let second = shop.address(1);
     assert!(tellwire(&["-n", &first, "leave", &second]).await.status.success());
     until("the member to be removed", || shop.nodes[0].cluster().members().len() == 1).await;
     let (code, stderr) = run_err(&["-n", &first, "leave", &second]).await;
@@ -263,7 +269,8 @@ async fn join_command_is_refused_if_member_leaves_before_merge() {
         node.cluster().when_up().await.unwrap();
         node
     };
-    let (node, other) = (start().await, start().await);
+    let node = start().await;
+    let other = start().await;
     let leave = async {
         until("the join command", || !logged_commands(&log, "join").is_empty()).await;
         node.cluster().leave().await.unwrap();
@@ -277,7 +284,8 @@ async fn join_command_is_refused_if_member_leaves_before_merge() {
 
 #[tokio::test]
 async fn join_command_fails_if_node_shuts_down_meanwhile() {
-    let ((log, _guard), dead_seed) = (Log::start(), Net::Tcp.unused_address());
+    let (log, _guard) = Log::start();
+    let dead_seed = Net::Tcp.unused_address();
     let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
     let node = node.start().await.unwrap();
     let shutdown = async {
@@ -302,7 +310,8 @@ async fn node_waiting_for_dead_seed_accepts_successive_join_commands() {
         let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
         builder.preset(Preset::Local).seeds([&seed]).start().await.unwrap()
     };
-    let (first, second) = (start().await, start().await);
+    let first = start().await;
+    let second = start().await;
     let [address, other] = [&first, &second].map(|node| node.address().to_string());
     let mistyped = mistyped.address.endpoint().to_string();
     for node in [&address, &other] {
@@ -379,8 +388,10 @@ async fn downed_member_is_one_line_and_is_not_queried() {
     shop.mesh.split(&[3], Cut::Silent);
     let cluster = shop.nodes[0].cluster();
     until("a member to become unreachable", || !cluster.state().unreachable().is_empty()).await;
-    let (first, dead) = (shop.address(0), shop.address(2));
-    let (args, downed_cluster) = (["-n", &first, "down", &dead], shop.nodes[2].cluster());
+    let first = shop.address(0);
+    let dead = shop.address(2);
+    let args = ["-n", &first, "down", &dead];
+    let downed_cluster = shop.nodes[2].cluster();
     // Start waiting before the command runs, because the node rejoins soon after being downed.
     let stopped = async { tokio::join!(biased; downed_cluster.when_stopped(), tellwire(&args)) };
     let (cause, output) = within("the downed member to stop", stopped).await;

@@ -366,7 +366,8 @@ async fn server_yields_between_pipelined_requests() {
     let mut stream = TcpStream::connect(node.page_address().unwrap()).await.unwrap();
     let requests = "GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n".repeat(100);
     stream.write_all(requests.as_bytes()).await.unwrap();
-    let (mut responses, mut reads) = (Vec::with_capacity(1 << 16), 0);
+    let mut responses = Vec::with_capacity(1 << 16);
+    let mut reads = 0;
     while crate::text(&responses).matches("200 OK").count() < 100 {
         tokio::task::yield_now().await;
         reads += usize::from(stream.try_read_buf(&mut responses).is_ok());

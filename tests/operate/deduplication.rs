@@ -38,7 +38,8 @@ async fn member_restarted_on_new_port_before_detection_is_not_missing() {
     kill(&shop, 2).await;
     shop.add(till).await;
 
-    let (client_node, killed) = (client().await, shop.address(2));
+    let client_node = client().await;
+    let killed = shop.address(2);
     let admin = Admin::new(&client_node, &shop.nodes[0].address()).unwrap();
     let is_downed = async || {
         let events = admin.events(None, Duration::ZERO).await.unwrap().entries;
@@ -95,7 +96,8 @@ async fn members_downed_together_are_one_line() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_refused_for_its_certificate_reports_it_once() {
-    let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
+    let authority = Authority::new("the shop");
+    let folder = tempfile::tempdir().unwrap();
     let file = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
     std::fs::write(file("ca.pem"), authority.pem()).unwrap();
     write_certificate(folder.path(), &authority, -1);

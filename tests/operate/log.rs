@@ -36,7 +36,8 @@ async fn downing_is_logged_with_its_reason_and_source() {
 async fn repeated_unauthorized_queries_are_logged_once() {
     let (log, _guard) = Log::start();
     let node = || Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Members).start();
-    let (host, guest) = (node().await.unwrap(), node().await.unwrap());
+    let host = node().await.unwrap();
+    let guest = node().await.unwrap();
     for _ in 0..3 {
         Admin::new(&guest, &host.address()).unwrap().ping().await.unwrap_err();
     }
@@ -46,7 +47,8 @@ async fn repeated_unauthorized_queries_are_logged_once() {
 #[test]
 fn certificate_reloaded_together_with_new_ca_logs_warning() {
     let (log, _guard) = Log::start();
-    let (folder, old) = (tempfile::tempdir().unwrap(), Authority::new("the shop"));
+    let folder = tempfile::tempdir().unwrap();
+    let old = Authority::new("the shop");
     let path = |name| folder.path().join(name);
     let write = |authority: &Authority| {
         write_certificate(folder.path(), authority, 90);
@@ -65,7 +67,8 @@ fn certificate_reloaded_together_with_new_ca_logs_warning() {
 #[tokio::test]
 async fn tls_only_node_skips_plaintext_addresses_in_members_file() {
     let (log, _guard) = Log::start();
-    let (folder, authority) = (tempfile::tempdir().unwrap(), Authority::new("the shop"));
+    let folder = tempfile::tempdir().unwrap();
+    let authority = Authority::new("the shop");
     let file = folder.path().join("members");
     let head = include_str!("../golden/members-1.txt").lines().next().unwrap();
     std::fs::write(&file, format!("{head}\ntcp://Shop@127.0.0.1:2551\n")).unwrap();
@@ -83,7 +86,8 @@ async fn tls_only_node_skips_plaintext_addresses_in_members_file() {
 fn ignored_content_in_ca_bundle_logs_warning() {
     let (log, _guard) = Log::start();
     let authority = Authority::new("the shop");
-    let (issued, pem) = (authority.issue(&["127.0.0.1"]), authority.pem());
+    let issued = authority.issue(&["127.0.0.1"]);
+    let pem = authority.pem();
     let trusted = pem.replace("CERTIFICATE", "TRUSTED CERTIFICATE");
     let suffixes = [&b"# caf\xe9\n"[..], trusted.as_bytes(), b"\x30\x82\x01\x50\x30\x81"];
     for (warnings, suffix) in suffixes.into_iter().enumerate() {
@@ -126,7 +130,8 @@ async fn refused_join_command_leaves_no_association_or_problem() {
     member.cluster().join([member.address()]).await.unwrap();
     let admin = Admin::new(&member, &member.address()).unwrap();
     let other = node().shared_secret("1d3e7d2c6ab14f51b0a0fb2ad06ad1f5").start().await.unwrap();
-    let (open, unused) = (node().start().await.unwrap(), Net::Tcp.unused_address());
+    let open = node().start().await.unwrap();
+    let unused = Net::Tcp.unused_address();
     for (seed, expected) in [
         (unused.address.clone(), "refused"),
         (other.address(), "different shared secrets"),
@@ -188,7 +193,8 @@ async fn long_command_and_refusal_are_truncated_in_log() {
 #[tokio::test(start_paused = true)]
 async fn certificate_file_problem_is_resolved_when_files_are_restored() {
     let (log, _guard) = Log::start();
-    let (folder, authority) = (tempfile::tempdir().unwrap(), Authority::new("the shop"));
+    let folder = tempfile::tempdir().unwrap();
+    let authority = Authority::new("the shop");
     let path = |name| folder.path().join(name);
     write_certificate(folder.path(), &authority, 90);
     std::fs::write(path("ca.pem"), authority.pem()).unwrap();
@@ -211,8 +217,10 @@ async fn certificate_file_problem_is_resolved_when_files_are_restored() {
 async fn failing_seed_and_member_files_are_reported_until_restored() {
     let (log, _guard) = Log::start();
     let folder = tempfile::tempdir().unwrap();
-    let (directory, moved) = (folder.path().join("here"), folder.path().join("away"));
-    let (seeds, members) = (directory.join("seeds"), directory.join("members"));
+    let directory = folder.path().join("here");
+    let moved = folder.path().join("away");
+    let seeds = directory.join("seeds");
+    let members = directory.join("members");
     std::fs::create_dir(&directory).unwrap();
     std::fs::write(&seeds, "").unwrap();
     let network = Network::builder(2).seeds([0]).each(move |number, node| match number {
@@ -354,7 +362,8 @@ async fn stalled_follower_logs_resolution_when_it_resumes() {
 async fn unresolved_tie_is_logged_once() {
     let (log, _guard) = Log::start();
     let leases = tellwire::testkit::Leases::new();
-    let (node_leases, minute) = (leases.clone(), Duration::from_secs(60));
+    let node_leases = leases.clone();
+    let minute = Duration::from_secs(60);
     let network = tellwire::testkit::Network::builder(2).seeds([0]);
     let network =
         network.each(move |_, node| node.lease(node_leases.clone())).start().await.unwrap();

@@ -90,7 +90,8 @@ impl Shop {
 
     /// Starts the next node.
     async fn add(&mut self, change: impl FnOnce(NodeBuilder) -> NodeBuilder) {
-        let (mesh, number) = (&self.mesh, self.nodes.len());
+        let mesh = &self.mesh;
+        let number = self.nodes.len();
         let builder = Node::builder("Shop")
             .listen("tcp://127.0.0.1:0")
             .advertise(mesh.endpoint(number))

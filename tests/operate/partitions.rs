@@ -89,7 +89,8 @@ async fn member_that_misses_several_others_is_one_line() {
     for healthy in [0, 1, 4] {
         shop.mesh.deafen(healthy, 3);
     }
-    let (third, deaf) = (shop.nodes[2].cluster(), shop.address(3));
+    let third = shop.nodes[2].cluster();
+    let deaf = shop.address(3);
     until("three members to be reported unreachable", || third.state().unreachable().len() >= 3)
         .await;
     let output = text(&tellwire(&["-n", &shop.address(2), "explain"]).await.stdout);
@@ -173,7 +174,8 @@ async fn node_downed_while_leaving_reports_that_it_stays_out() {
 
     // After the partition heals, the peer refuses the node, which confirms the node's removal.
     shop.mesh.heal();
-    let (node, other) = (&shop.nodes[2], shop.nodes[0].address());
+    let node = &shop.nodes[2];
+    let other = shop.nodes[0].address();
     let refused = async {
         while !node.associations().iter().any(|association| {
             association.address == other
@@ -231,7 +233,8 @@ async fn single_member_cluster() -> Node {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn linked_clusters_report_each_other() {
-    let (first, second) = (single_member_cluster().await, single_member_cluster().await);
+    let first = single_member_cluster().await;
+    let second = single_member_cluster().await;
     // Any message establishes a link between the two clusters.
     Admin::new(&first, &second.address()).unwrap().ping().await.unwrap();
     for (node, other) in [(&first, &second), (&second, &first)] {
@@ -246,8 +249,9 @@ async fn linked_clusters_report_each_other() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn member_joins_through_seed_alias() {
-    let (first, second, operator) =
-        (single_member_cluster().await, single_member_cluster().await, client().await);
+    let first = single_member_cluster().await;
+    let second = single_member_cluster().await;
+    let operator = client().await;
     let admin = Admin::new(&operator, &first.address()).unwrap();
     admin.join([format!("localhost:{}", second.address().port())]).await.unwrap();
     until("one cluster", || first.cluster().members().len() == 2).await;
@@ -255,7 +259,8 @@ async fn member_joins_through_seed_alias() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn join_command_on_member_reports_blockers() {
-    let (first, second) = (single_member_cluster().await, single_member_cluster().await);
+    let first = single_member_cluster().await;
+    let second = single_member_cluster().await;
     let address = first.address().to_string();
     let by_name = format!("localhost:{}", second.address().port());
     let output = run_ok(&["-n", &address, "join", &by_name]).await;
@@ -321,7 +326,8 @@ async fn join_to_self_on_refused_node_reports_separate_cluster() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn untrusted_member_certificate_fails_explain() {
-    let (known, other) = (Authority::new("the shop"), Authority::new("the bank"));
+    let known = Authority::new("the shop");
+    let other = Authority::new("the bank");
     let start = async |authority: &Authority, seeds: Vec<String>| {
         let issued = authority.issue(&["127.0.0.1"]);
         let identity =
@@ -333,7 +339,8 @@ async fn untrusted_member_certificate_fails_explain() {
     let first = start(&known, Vec::new()).await;
     let second = start(&other, vec![first.address().to_string()]).await;
     within("a member", second.cluster().when_up()).await.unwrap();
-    let (issued, folder) = (known.issue(&["operator"]), tempfile::tempdir().unwrap());
+    let issued = known.issue(&["operator"]);
+    let folder = tempfile::tempdir().unwrap();
     let [ca, cert, key] =
         write_pem_files(folder.path(), [known.pem(), issued.certificate, issued.key]);
     let address = first.address().to_string();
@@ -346,7 +353,8 @@ async fn untrusted_member_certificate_fails_explain() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_that_reject_the_command_certificate_share_a_line() {
-    let (shop, operators) = (Authority::new("the shop"), Authority::new("the operators"));
+    let shop = Authority::new("the shop");
+    let operators = Authority::new("the operators");
     let mut nodes = Vec::<Node>::new();
     for known in [shop.pem() + &operators.pem(), shop.pem(), shop.pem()] {
         let issued = shop.issue(&["127.0.0.1"]);
@@ -356,7 +364,8 @@ async fn members_that_reject_the_command_certificate_share_a_line() {
         nodes.push(node.seeds(nodes.first().map(Node::address)).start().await.unwrap());
     }
     wait_for_all_up(&nodes).await;
-    let (issued, folder) = (operators.issue(&["operator"]), tempfile::tempdir().unwrap());
+    let issued = operators.issue(&["operator"]);
+    let folder = tempfile::tempdir().unwrap();
     let [ca, cert, key] =
         write_pem_files(folder.path(), [shop.pem(), issued.certificate, issued.key]);
     let [address, second, third] = [0, 1, 2].map(|node| nodes[node].address().to_string());
@@ -380,7 +389,8 @@ async fn members_that_reject_the_command_certificate_share_a_line() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn disallowed_certificate_names_are_one_line_on_each_side() {
-    let (shop, mut nodes) = (Authority::new("the shop"), Vec::<Node>::new());
+    let shop = Authority::new("the shop");
+    let mut nodes = Vec::<Node>::new();
     for name in ["127.0.0.1", "web-1", "web-2"] {
         let tls = Tls::new(shop.identity(&[name]).allow(["web-1", "web-2"]));
         let node = Node::builder("Shop").listen("tls://127.0.0.1:0").preset(Preset::Local);
@@ -388,7 +398,8 @@ async fn disallowed_certificate_names_are_one_line_on_each_side() {
         nodes.push(node.seeds(nodes.first().map(Node::address)).start().await.unwrap());
     }
     wait_for_all_up(&nodes).await;
-    let (issued, folder) = (shop.issue(&["operator"]), tempfile::tempdir().unwrap());
+    let issued = shop.issue(&["operator"]);
+    let folder = tempfile::tempdir().unwrap();
     let [ca, cert, key] =
         write_pem_files(folder.path(), [shop.pem(), issued.certificate, issued.key]);
     let address = nodes[0].address().to_string();
@@ -464,7 +475,8 @@ fn write_pem_files(folder: &std::path::Path, [ca, cert, key]: [String; 3]) -> [S
 
 #[tokio::test(flavor = "multi_thread")]
 async fn explain_queries_members_directly_when_forwarding_is_refused() {
-    let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
+    let authority = Authority::new("the shop");
+    let folder = tempfile::tempdir().unwrap();
     let file = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
     let start = async |identity, seeds: Vec<String>| {
         let node = Node::builder("Shop").listen("tls://127.0.0.1:0").transport(Tls::new(identity));
@@ -480,15 +492,18 @@ async fn explain_queries_members_directly_when_forwarding_is_refused() {
     let issued = authority.issue(&["operator"]);
     std::fs::write(file("own.pem"), issued.certificate).unwrap();
     std::fs::write(file("own.key"), issued.key).unwrap();
-    let (address, ca, cert, key) =
-        (first.address().to_string(), file("ca.pem"), file("own.pem"), file("own.key"));
+    let address = first.address().to_string();
+    let ca = file("ca.pem");
+    let cert = file("own.pem");
+    let key = file("own.key");
     let explain = ["-n", &address, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"];
     for named in [&[][..], &[&*second.address().to_string()]] {
         let all = crate::diagnostics::explain(&[&explain[..], named].concat()).await;
         problem(Code::NodeCertificate).about(second.address()).assert_among(&all);
     }
 
-    let (issued, mut letters) = (authority.issue(&["laptop"]), first.dead_letters());
+    let issued = authority.issue(&["laptop"]);
+    let mut letters = first.dead_letters();
     std::fs::write(file("own.pem"), issued.certificate).unwrap();
     std::fs::write(file("own.key"), issued.key).unwrap();
     let actor = async |_: u64, _: &mut tellwire::node::Context| {};
@@ -509,7 +524,8 @@ async fn explain_queries_members_directly_when_forwarding_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn same_problem_on_several_members_is_one_line() {
-    let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
+    let authority = Authority::new("the shop");
+    let folder = tempfile::tempdir().unwrap();
     let [ca, cert, key] = ["ca.pem", "cert.pem", "key.pem"]
         .map(|name| folder.path().join(name).to_str().unwrap().to_owned());
     std::fs::write(&ca, authority.pem()).unwrap();
@@ -554,11 +570,13 @@ async fn join_to_keep_apart_cluster_is_refused_even_by_alias() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn join_as_first_seed_explains_how_to_cancel() {
-    let (mut settings, absent) = (manual_downing(), Net::Tcp.unused_address());
+    let mut settings = manual_downing();
+    let absent = Net::Tcp.unused_address();
     settings.join.seed_timeout = Duration::from_secs(600);
     let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").cluster_settings(settings);
     let node = node.admin(Peers::Trusted).start().await.unwrap();
-    let (own_address, other) = (node.address().to_string(), absent.address.endpoint().to_string());
+    let own_address = node.address().to_string();
+    let other = absent.address.endpoint().to_string();
     let output = run_ok(&["-n", &own_address, "join", &own_address, &other]).await;
     assert!(output.contains("with another node takes that back"), "{output}");
 }

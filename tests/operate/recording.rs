@@ -37,7 +37,8 @@ async fn node(bonus: usize) -> Node {
 /// Returns a node, its peer, and the peer's reference to the node's cart actor. The actor has
 /// already handled one ask.
 async fn linked() -> (Node, Node, RemoteRef) {
-    let (recorded, peer) = (node(0).await, node(0).await);
+    let recorded = node(0).await;
+    let peer = node(0).await;
     let cart = peer.resolve(recorded.path("/user/cart")).unwrap();
     cart.ask::<_, Added>(&AddItem { sku: String::new(), count: 1 }, TIMEOUT).await.unwrap();
     (recorded, peer, cart)
@@ -49,7 +50,8 @@ async fn record(
     peer: &Node,
     extra_args: &[&str],
 ) -> (Child, Lines<BufReader<ChildStdout>>) {
-    let (node, peer) = (node.address().to_string(), peer.address().to_string());
+    let node = node.address().to_string();
+    let peer = peer.address().to_string();
     let mut recording = Command::new(env!("CARGO_BIN_EXE_tellwire"))
         .args(["--node", &node, "record", &peer])
         .args(extra_args)

@@ -99,7 +99,8 @@ pub(crate) fn write_certificate(folder: &Path, authority: &Authority, days: i64)
 #[tokio::test]
 async fn refusals_of_other_system_do_not_hide_other_errors_from_host() {
     let node = node().await;
-    let (endpoint, mut others) = (node.address().endpoint().to_string(), Vec::new());
+    let endpoint = node.address().endpoint().to_string();
+    let mut others = Vec::new();
     for _ in 0..10 {
         let other = Node::builder("Other").listen("tcp://127.0.0.1:0").seeds([&endpoint]);
         others.push(other.start().await.unwrap());
@@ -130,7 +131,8 @@ async fn protocol_version_mismatch_reports_host_and_versions() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn expired_certificate_is_one_line_until_renewed() {
-    let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
+    let authority = Authority::new("the shop");
+    let folder = tempfile::tempdir().unwrap();
     let file = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
     std::fs::write(file("ca.pem"), authority.pem()).unwrap();
     let first = over_tls(authority.identity(&["127.0.0.1"])).start().await.unwrap();
@@ -151,8 +153,10 @@ async fn expired_certificate_is_one_line_until_renewed() {
     let issued = authority.issue(&["127.0.0.1"]);
     std::fs::write(file("own.pem"), issued.certificate).unwrap();
     std::fs::write(file("own.key"), issued.key).unwrap();
-    let (address, ca, cert, key) =
-        (first.address().to_string(), file("ca.pem"), file("own.pem"), file("own.key"));
+    let address = first.address().to_string();
+    let ca = file("ca.pem");
+    let cert = file("own.pem");
+    let key = file("own.key");
     let explain = ["-n", &address, "--ca", &ca, "--cert", &cert, "--key", &key, "explain"];
     let refused = problem(Code::HandshakeRefused).caused_by(Code::TlsCertificateExpired);
     refused.assert_only(&explain.current().await);
@@ -210,7 +214,8 @@ fn over_tls(identity: Identity) -> NodeBuilder {
 
 #[tokio::test]
 async fn expiring_certificate_appears_in_metrics_until_renewed() {
-    let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
+    let authority = Authority::new("the shop");
+    let folder = tempfile::tempdir().unwrap();
     let file = |name: &str| folder.path().join(name);
     std::fs::write(file("ca.pem"), authority.pem()).unwrap();
     write_certificate(folder.path(), &authority, 1);
@@ -228,7 +233,8 @@ async fn expiring_certificate_appears_in_metrics_until_renewed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn joiner_blocked_by_expired_certificate_names_the_member() {
-    let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
+    let authority = Authority::new("the shop");
+    let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("ca.pem"), authority.pem()).unwrap();
     let first = over_tls(authority.identity(&["127.0.0.1"])).start().await.unwrap();
     first.cluster().join([first.address()]).await.unwrap();
@@ -247,7 +253,8 @@ async fn joiner_blocked_by_expired_certificate_names_the_member() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn renewed_certificate_is_not_blamed_for_later_crash() {
-    let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
+    let authority = Authority::new("the shop");
+    let folder = tempfile::tempdir().unwrap();
     let file = |name: &str| folder.path().join(name);
     std::fs::write(file("ca.pem"), authority.pem()).unwrap();
     let start = |identity| over_tls(identity).cluster_settings(manual_downing());
@@ -330,7 +337,8 @@ async fn join_refusal_ends_when_node_is_admitted() {
         builder.cluster_settings(settings)
     })
     .await;
-    let (address, missing) = (shop.address(0), shop.address(1));
+    let address = shop.address(0);
+    let missing = shop.address(1);
     let operator = client().await;
     let admin = Admin::new(&operator, &shop.nodes[0].address()).unwrap();
     problem(Code::MemberJoinRefused).about(missing).wait_among(&admin).await;
@@ -500,7 +508,8 @@ async fn graceful_shutdown_is_not_reported_as_problem() {
     static GATE: Notify = Notify::const_new();
     let shop = Shop::start(2, |_, builder| builder).await;
     shop.when_up(2).await;
-    let (address, stopping) = (shop.address(0), shop.nodes[1].clone());
+    let address = shop.address(0);
+    let stopping = shop.nodes[1].clone();
     let blocking = async |_: u32, _: &mut Context| GATE.notified().await;
     stopping.spawn("/user/works", blocking).unwrap();
     stopping.resolve("/user/works").unwrap().tell(&1_u32).unwrap();
@@ -524,7 +533,8 @@ async fn graceful_shutdown_is_not_reported_as_problem() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unresponsive_actor_is_reported_until_it_answers() {
     static GATE: Notify = Notify::const_new();
-    let (shop, caller) = (node().await, node().await);
+    let shop = node().await;
+    let caller = node().await;
     let actor = async |_: u32, cx: &mut Context| {
         GATE.notified().await;
         cx.reply(&1_u32)
@@ -562,8 +572,10 @@ async fn unresponsive_actor_is_reported_until_it_answers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_store_file_is_reported_until_restored() {
-    let (shop, folder) = (node().await, tempfile::tempdir().unwrap());
-    let (path, moved) = (folder.path().join("store"), folder.path().join("moved"));
+    let shop = node().await;
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("store");
+    let moved = folder.path().join("moved");
     let orders = shop.journal::<u64>("orders", &Store::open(&path).unwrap()).unwrap();
     shop.spawn("/user/till", async |_: u64, _: &mut Context| {}).unwrap();
     let till = shop.resolve(shop.path("/user/till").unwrap()).unwrap();
@@ -654,7 +666,8 @@ async fn singleton_on_unreachable_host_adds_no_problem() {
 
 #[tokio::test]
 async fn peer_supplied_text_is_escaped() {
-    let ((log, _guard), node) = (Log::start(), node().await);
+    let (log, _guard) = Log::start();
+    let node = node().await;
     let address = Net::Tcp.unused_address().address.endpoint().with_system("Shop").unwrap();
     let claimed = UniqueAddress::new(address, Uid::new(7));
     let mut guest = RawPeer::dial(&TcpTransport::new(), &node.address(), claimed).await.unwrap();
@@ -695,9 +708,11 @@ async fn peer_supplied_text_is_escaped() {
 
 #[tokio::test]
 async fn log_names_caller_of_admin_command() {
-    let ((log, _guard), node, operator) = (Log::start(), node().await, client().await);
-    let (admin, operator_address) =
-        (Admin::new(&operator, &node.address()).unwrap(), operator.address());
+    let (log, _guard) = Log::start();
+    let node = node().await;
+    let operator = client().await;
+    let admin = Admin::new(&operator, &node.address()).unwrap();
+    let operator_address = operator.address();
     let no_member = Net::Tcp.unused_address().address;
     admin.down(&no_member).await.unwrap_err();
     admin.leave().await.unwrap_err();
@@ -740,7 +755,8 @@ async fn mutual_refusal_is_explained_once() {
 
 #[tokio::test]
 async fn node_claiming_live_address_is_told_it_is_taken() {
-    let (host, live) = (node().await, node().await);
+    let host = node().await;
+    let live = node().await;
     let admin_from = |caller: &Node| Admin::new(caller, &host.address()).unwrap();
     admin_from(&live).ping().await.unwrap();
     let late =
@@ -791,7 +807,8 @@ async fn duplicate_of_first_seed_forms_no_cluster_and_both_report_it() {
 
 #[tokio::test]
 async fn lone_member_detects_address_conflict() {
-    let (first, other) = (with_seed(""), node().await);
+    let first = with_seed("");
+    let other = node().await;
     let proxy = FaultProxy::bind().await.unwrap();
     let endpoint = format!("tcp://{}", proxy.address());
     let first = first.advertise(&endpoint).start().await.unwrap();
@@ -842,7 +859,8 @@ impl Transport for Unresolvable {
     }
 
     async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
-        let (host, source) = (to.host().to_owned(), std::io::ErrorKind::NotFound.into());
+        let host = to.host().to_owned();
+        let source = std::io::ErrorKind::NotFound.into();
         Err(TransportError::Unresolvable { host, source })
     }
 
@@ -1127,7 +1145,8 @@ async fn refusals_from_one_host_are_bounded_across_addresses() {
 
 #[tokio::test]
 async fn certificate_refusal_by_client_is_resolved_by_renewal() {
-    let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
+    let authority = Authority::new("the shop");
+    let folder = tempfile::tempdir().unwrap();
     let [certificate, key, authorities] =
         ["cert", "key", "ca"].map(|name| folder.path().join(name));
     let write = |end: SystemTime| {
@@ -1222,14 +1241,17 @@ async fn downed_newcomers_are_resolved_by_one_replacement() {
 
 #[tokio::test]
 async fn peer_limit_is_reported_once() {
-    let ((log, _guard), mut settings) = (Log::start(), tellwire::Settings::default());
+    let (log, _guard) = Log::start();
+    let mut settings = tellwire::Settings::default();
     settings.inbound.max_peers = 1;
     let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
-    let (node, operator) = (node.settings(settings).start().await.unwrap(), client().await);
+    let node = node.settings(settings).start().await.unwrap();
+    let operator = client().await;
     let admin = Admin::new(&operator, &node.address()).unwrap();
     assert_eq!(admin.problems().await.unwrap(), [""; 0]);
     for _ in 0..3 {
-        let (other, before) = (client().await, node.stats().handshakes_refused);
+        let other = client().await;
+        let before = node.stats().handshakes_refused;
         other.resolve(format!("{}/user/a", node.address())).unwrap().tell(&1_u32).unwrap();
         until("a refusal", || node.stats().handshakes_refused > before).await;
         other.shutdown(Duration::ZERO).await;
@@ -1244,13 +1266,14 @@ async fn peer_limit_is_reported_once() {
 
 #[tokio::test]
 async fn actor_failure_text_is_recorded_only_with_payloads() {
-    let (node, operator) = (node().await, client().await);
+    let node = node().await;
+    let operator = client().await;
     node.spawn("/user/pay", async |card_number: u32, cx: &mut Context| {
         cx.fail(card_number.to_string())
     })
     .unwrap();
-    let (admin, operator_address) =
-        (Admin::new(&operator, &node.address()).unwrap(), operator.address());
+    let admin = Admin::new(&operator, &node.address()).unwrap();
+    let operator_address = operator.address();
     let last = admin.messages(&operator_address, true, None, Duration::ZERO).await.unwrap().last;
     let pay = operator.resolve(format!("{}/user/pay", node.address())).unwrap();
     pay.ask::<u32, u32>(&4111, LONG).await.unwrap_err();
@@ -1266,7 +1289,8 @@ async fn actor_failure_text_is_recorded_only_with_payloads() {
 
 #[tokio::test]
 async fn repeated_entity_panics_are_throttled_and_one_line() {
-    let ((log, _guard), node) = (Log::start(), node().await);
+    let (log, _guard) = Log::start();
+    let node = node().await;
     node.cluster().join([node.address()]).await.unwrap();
     let fail = async |number: u32, _: &mut Context| assert_eq!(number, u32::MAX);
     let _host = node.entities::<u32, _>("k", move |_| fail).start().unwrap();

@@ -130,7 +130,8 @@ async fn program_with_closed_stderr_exits_normally() {
 #[cfg(unix)]
 #[tokio::test(flavor = "multi_thread")]
 async fn program_without_cluster_shuts_down_cleanly() {
-    let (unused, silent) = (Net::Tcp.unused_address(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let unused = Net::Tcp.unused_address();
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let seeds = [
         String::new(),
         unused.address.endpoint().to_string(),

@@ -114,7 +114,8 @@ async fn foreign_trace_state_is_propagated() {
     shop.spawn_with("/user/cart", shelf.unwrap(), forward).unwrap();
 
     let state = "shop=web-1,congo=t61rcWkgMzE";
-    let (trace, flags) = (TraceId::from(7_u128), TraceFlags::SAMPLED);
+    let trace = TraceId::from(7_u128);
+    let flags = TraceFlags::SAMPLED;
     let browser = SpanContext::new(trace, SpanId::from(8_u64), flags, true, state.parse().unwrap());
     let sale = tracing::info_span!("sale");
     let from_browser = opentelemetry::Context::new().with_remote_span_context(browser);

@@ -57,7 +57,8 @@ async fn differing_setting_is_reported_with_both_values() {
     };
     let shop = Shop::start(5, on_last_node(change_setting)).await;
     shop.when_up(4).await;
-    let (first, missing) = (shop.address(0), shop.address(4));
+    let first = shop.address(0);
+    let missing = shop.address(4);
     let refused = problem(Code::MemberJoinRefused).about(&missing);
     let refused = refused.mentioning("downing.unstable wait").mentioning("down-all");
     refused.wait_among(["-n", &first, "explain"]).await;
@@ -78,7 +79,9 @@ async fn one_way_partition_names_both_members() {
     shop.mesh.deafen(3, 1);
     let cluster = shop.nodes[0].cluster();
     until("a member to become unreachable", || !cluster.state().unreachable().is_empty()).await;
-    let (first, one, other) = (shop.address(0), shop.address(1), shop.address(3));
+    let first = shop.address(0);
+    let one = shop.address(1);
+    let other = shop.address(3);
     let unreachable = problem(Code::MemberUnreachable).mentioning(&one).mentioning(&other);
     unreachable.wait_among(["-n", &first, "explain"]).await;
     assert_dashboard_shows(&shop, 0, &["Degraded", "member.unreachable", &one, &other]).await;
@@ -90,7 +93,8 @@ async fn one_way_partition_names_both_members() {
 #[tokio::test(flavor = "multi_thread")]
 async fn panicked_actor_is_reported_until_replaced() {
     let shop = Shop::start(1, |_, builder| builder).await;
-    let (node, address) = (&shop.nodes[0], shop.address(0));
+    let node = &shop.nodes[0];
+    let address = shop.address(0);
     let spawn = || {
         let cart = async |count: u32, _: &mut Context| assert_ne!(count, 0, "intentional panic");
         node.spawn("/user/cart", cart).unwrap()
@@ -110,7 +114,8 @@ async fn panicked_actor_is_reported_until_replaced() {
 #[tokio::test(flavor = "multi_thread")]
 async fn panic_is_resolved_after_replacement_stops_normally() {
     let shop = Shop::start(1, |_, builder| builder).await;
-    let (node, address) = (&shop.nodes[0], shop.address(0));
+    let node = &shop.nodes[0];
+    let address = shop.address(0);
     let spawn = || {
         let cart = async |count: u32, _: &mut Context| assert_ne!(count, 0, "intentional panic");
         node.spawn("/user/cart", cart).unwrap()
@@ -129,7 +134,8 @@ async fn panic_is_resolved_after_replacement_stops_normally() {
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_journal_consumers_are_reported_with_their_backlog() {
     let shop = Shop::start(1, |_, builder| builder).await;
-    let (node, address) = (&shop.nodes[0], shop.address(0));
+    let node = &shop.nodes[0];
+    let address = shop.address(0);
     // The actor accepts `u32`, but the records of the journal are strings.
     node.spawn("/user/till", async |_: u32, _: &mut Context| {}).unwrap();
     node.group("tills").join("/user/till").unwrap();
@@ -159,7 +165,8 @@ async fn stalled_journal_consumers_are_reported_with_their_backlog() {
 #[tokio::test(flavor = "multi_thread")]
 async fn group_member_that_fails_every_record_is_reported() {
     let shop = Shop::start(1, |_, builder| builder).await;
-    let (node, address) = (&shop.nodes[0], shop.address(0));
+    let node = &shop.nodes[0];
+    let address = shop.address(0);
     let fail =
         async |order: u32, _: &mut Context| if order < 100 { Err("no paper") } else { Ok(()) };
     node.spawn("/user/sick", fail).unwrap();
@@ -196,7 +203,8 @@ async fn node_that_left_during_partition_reports_no_unreachable_members() {
     shop.when_up(2).await;
     shop.mesh.deafen(0, 1);
     shop.mesh.deafen(1, 0);
-    let (cluster, page) = (shop.nodes[1].cluster(), shop.nodes[1].page_address().unwrap());
+    let cluster = shop.nodes[1].cluster();
+    let page = shop.nodes[1].page_address().unwrap();
     until("the other node to become unreachable", || !cluster.state().unreachable().is_empty())
         .await;
     let metrics = async || crate::dashboard::get(page, "/metrics", "x").await;

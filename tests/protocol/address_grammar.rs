@@ -150,7 +150,9 @@ proptest! {
 
     #[test]
     fn every_address_is_rebuilt_from_its_parts(address in address()) {
-        let (scheme, system, host) = (address.scheme(), address.system(), address.host());
+        let scheme = address.scheme();
+        let system = address.system();
+        let host = address.host();
         assert_eq!(Address::new(scheme, system, host, address.port()).as_ref(), Ok(&address));
         assert_eq!(address.endpoint().with_system(system).as_ref(), Ok(&address));
         let moved = address.endpoint().with_port(0);

@@ -190,7 +190,8 @@ fn failure_has_its_golden_bytes_and_bounded_text() {
     let failure = Failure { correlation: 256, text: "no" };
     assert_eq!(encode_frame(FrameKind::FAILURE, |out| failure.encode(out)), golden);
     assert_eq!(Failure::parse(&body_of(&golden, FrameKind::FAILURE)), Ok(failure));
-    let (long, mut body) = ("ä".repeat(600), Vec::new());
+    let long = "ä".repeat(600);
+    let mut body = Vec::new();
     Failure { correlation: 1, text: &long }.encode(&mut body);
     assert_eq!(Failure::parse(&body).unwrap().text, "ä".repeat(512));
     body.push(b'!');
@@ -430,12 +431,14 @@ proptest! {
         manifest in 1_u16..=1024,
         payload in vec(any::<u8>(), 0..300),
     ) {
-        let (mut pieces, mut whole) = (before.clone(), before);
+        let mut pieces = before.clone();
+        let mut whole = before;
         let mark = wire::begin(&mut pieces, FrameKind::TELL);
         prop_assert_eq!(TellHeader::new(id(target), id(manifest)).encode(&mut pieces), Ok(()));
         pieces.extend_from_slice(&payload);
         prop_assert!(wire::finish(&mut pieces, mark, usize::MAX).is_ok());
-        let (target, manifest) = (TextId::new(target).unwrap(), TextId::new(manifest).unwrap());
+        let target = TextId::new(target).unwrap();
+        let manifest = TextId::new(manifest).unwrap();
         prop_assert_eq!(TellHeader::encode_plain(target, manifest, &payload, &mut whole), Ok(()));
         prop_assert_eq!(whole, pieces);
     }
@@ -449,7 +452,8 @@ proptest! {
         records in any_records().prop_filter("an ask carries its timeout", |r| !r.is_empty()),
         payload in vec(any::<u8>(), 0..300),
     ) {
-        let (mut pieces, mut whole) = (before.clone(), before);
+        let mut pieces = before.clone();
+        let mut whole = before;
         let extensions = Extensions::parse(&records).unwrap();
         let tell = TellHeader::new(id(target), id(manifest));
         let ask = TellHeader { correlation: Some(correlation), extensions, ..tell };
@@ -461,7 +465,8 @@ proptest! {
         prop_assert_eq!(ReplyHeader::new(correlation, id(manifest)).encode(&mut pieces), Ok(()));
         pieces.extend_from_slice(&payload);
         prop_assert!(wire::finish(&mut pieces, mark, usize::MAX).is_ok());
-        let (target, manifest) = (TextId::new(target).unwrap(), TextId::new(manifest).unwrap());
+        let target = TextId::new(target).unwrap();
+        let manifest = TextId::new(manifest).unwrap();
         let ask = TellHeader::encode_plain_ask(
             target, manifest, correlation, extensions, &payload, &mut whole,
         );
@@ -506,8 +511,8 @@ proptest! {
         prop_assert_eq!(Define::parse(&body), Ok(define));
 
         body.clear();
-        let (min_version, max_version) =
-            (versions.0.min(versions.1), versions.0.max(versions.1));
+        let min_version = versions.0.min(versions.1);
+        let max_version = versions.0.max(versions.1);
         let hello = HelloPrefix { min_version, max_version };
         hello.encode(&mut body);
         prop_assert_eq!(HelloPrefix::parse(&body), Ok((hello, &[][..])));

@@ -36,7 +36,8 @@ async fn barrier_label_is_reusable_across_rounds() {
 #[tokio::test]
 async fn timed_out_barrier_stays_failed_for_late_arrivals() {
     let controller = Controller::start(["a", "b", "c"]).await.unwrap();
-    let (mut a, mut b) = (join(&controller, "a").await, join(&controller, "b").await);
+    let mut a = join(&controller, "a").await;
+    let mut b = join(&controller, "b").await;
     // The participant that times out also fails the barrier for the participant with the longer
     // timeout.
     let (long_wait, short_wait) =
@@ -93,7 +94,8 @@ async fn disconnected_participant_counts_as_missing_until_it_rejoins() {
 #[tokio::test]
 async fn barrier_does_not_wait_for_departed_or_removed_participants() {
     let controller = Controller::start(["a", "b", "c"]).await.unwrap();
-    let (mut a, b) = (join(&controller, "a").await, join(&controller, "b").await);
+    let mut a = join(&controller, "a").await;
+    let b = join(&controller, "b").await;
     let (arrivals, left) = with_timeout(async {
         tokio::join!(a.barrier("up", LONG), async {
             b.leave().await.unwrap();
@@ -131,7 +133,8 @@ async fn controller_waits_without_arriving_and_names_missing_participants() {
 #[tokio::test]
 async fn values_are_exchanged_and_waited_for() {
     let controller = Controller::start(["a", "b"]).await.unwrap();
-    let (mut a, mut b) = (join(&controller, "a").await, join(&controller, "b").await);
+    let mut a = join(&controller, "a").await;
+    let mut b = join(&controller, "b").await;
     let value = "tcp://Test@127.0.0.1:2551  and blanks ";
     let (got, put) =
         with_timeout(async { tokio::join!(a.get("address", LONG), b.put("address", value)) }).await;
@@ -245,7 +248,8 @@ async fn commands_reach_the_node_and_its_proxy() {
     let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let proxy = FaultProxy::to(target.local_addr().unwrap()).await.unwrap();
     let mut a = join(&controller, "a").await;
-    let (commands, handle) = (a.commands().unwrap(), proxy.handle().clone());
+    let commands = a.commands().unwrap();
+    let handle = proxy.handle().clone();
     assert!(a.commands().is_none(), "the command receiver can be taken only once");
     let obeying = tokio::spawn(async move { commands.obey(&handle).await });
     let mut near = TcpStream::connect(proxy.address()).await.unwrap();

@@ -227,11 +227,8 @@ async fn temporarily_failed_records_do_not_wait_for_slow_member() {
     let (_network, node, jobs) = start().await;
     let slow = async |_: u64, _: &mut Context| sleep(Duration::from_secs(30)).await;
     let recovers_at = Instant::now() + Duration::from_secs(5);
-    let flaky = async |recovers_at: &mut Instant, _: u64, _: &mut Context| match Instant::now()
-        < *recovers_at
-    {
-        true => Err("no database"),
-        false => Ok(()),
+    let flaky = async |recovers_at: &mut Instant, _: u64, _: &mut Context| {
+        if Instant::now() < *recovers_at { Err("no database") } else { Ok(()) }
     };
     node.spawn("/user/slow", slow).unwrap();
     node.spawn_with("/user/away", recovers_at, flaky).unwrap();

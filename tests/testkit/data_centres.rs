@@ -11,7 +11,8 @@ use tokio::time::sleep;
 
 /// Starts two data centres, and partitions them from each other.
 async fn start_partitioned(north: &[usize], south: &[usize]) -> Network {
-    let (size, first_south) = (north.len() + south.len(), south[0]);
+    let size = north.len() + south.len();
+    let first_south = south[0];
     let each = move |number, node: NodeBuilder| {
         #[cfg(feature = "admin")]
         let node = node.admin(tellwire::node::Peers::Members);

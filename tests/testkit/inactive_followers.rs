@@ -71,9 +71,10 @@ async fn inactive_follower_is_reported_until_resumed_or_forgotten() {
         for value in [shop.printer.as_str(), "record 2:", "2 records", "`tellwire forget`"] {
             assert_mentions(&all[0], value);
         }
-        match is_forgotten {
-            true => shop.admin.forget("orders", &shop.printer).await.unwrap(),
-            false => assert!(shop.follow().when_confirmed(3).await),
+        if is_forgotten {
+            shop.admin.forget("orders", &shop.printer).await.unwrap()
+        } else {
+            assert!(shop.follow().when_confirmed(3).await)
         }
         assert_eq!(shop.problems_after(0).await, []);
         assert_eq!(shop.problems_after(60).await, []);

@@ -27,14 +27,16 @@ fn spawn_printer(node: &Node) {
 #[tokio::test(start_paused = true)]
 async fn follower_reports_silent_node_before_link_times_out() {
     let network = Network::pair().await.unwrap();
-    let (local, remote) = (network.node(0).unwrap(), network.node(1).unwrap());
+    let local = network.node(0).unwrap();
+    let remote = network.node(1).unwrap();
     spawn_printer(&remote);
     let (orders, follower) = follow(&local, &remote);
     let first = orders.append(&1).await.unwrap();
     assert!(follower.when_confirmed(first).await);
     network.cut(0, 1).unwrap();
     orders.append(&2).await.unwrap();
-    let (started_at, mut errors) = (Instant::now(), Vec::new());
+    let started_at = Instant::now();
+    let mut errors = Vec::new();
     while started_at.elapsed() < Duration::from_secs(60) {
         errors.extend(follower.last_error());
         sleep(Duration::from_millis(50)).await;
@@ -56,7 +58,8 @@ async fn only_record_that_crashes_its_consumer_is_parked() {
         // Use three nodes, so that the cluster survives the crash of a single node.
         let network = Network::builder(3).seed(1).seeds([0]).start().await.unwrap();
         network.members().all_up(3).await;
-        let (local, (fatal, mut crashes)) = (network.node(0).unwrap(), mpsc::unbounded_channel());
+        let local = network.node(0).unwrap();
+        let (fatal, mut crashes) = mpsc::unbounded_channel();
         let spawn_printers = |node: &Node| {
             let work =
                 async |fatal: &mut mpsc::UnboundedSender<()>, order: u64, _: &mut Context| {
@@ -75,9 +78,10 @@ async fn only_record_that_crashes_its_consumer_is_parked() {
         let orders = local.journal::<u64>("orders", &Store::in_memory()).unwrap();
         orders.append_all(&(1..=100).collect::<Vec<_>>()).await.unwrap();
         let printer = format!("{}/user/printer", network.address(2).unwrap());
-        let follow = match is_shared {
-            true => orders.share(&local.group("printers")),
-            false => orders.follow(&local.resolve(printer).unwrap()),
+        let follow = if is_shared {
+            orders.share(&local.group("printers"))
+        } else {
+            orders.follow(&local.resolve(printer).unwrap())
         };
         let follower = follow.max_attempts(2).start().unwrap();
         // The last crash is caused by retrying the parked record.
@@ -99,7 +103,8 @@ async fn only_record_that_crashes_its_consumer_is_parked() {
 #[tokio::test(start_paused = true)]
 async fn hanging_retry_is_reported_and_blocks_no_other_record() {
     let network = Network::pair().await.unwrap();
-    let (node, is_fixed) = (network.node(0).unwrap(), Arc::new(AtomicBool::new(false)));
+    let node = network.node(0).unwrap();
+    let is_fixed = Arc::new(AtomicBool::new(false));
     for worker in ["/user/a", "/user/b"] {
         let work = async |is_fixed: &mut Arc<AtomicBool>, order: u64, _: &mut Context| {
             if order <= 6 && !is_fixed.load(Ordering::SeqCst) {
@@ -133,19 +138,20 @@ async fn retried_record_waits_for_consumer_and_is_reported_if_it_hangs() {
         let network = Network::pair().await.unwrap();
         let node = network.node(0).unwrap();
         let start = |is_fixed: bool| {
-            let work = async |is_fixed: &mut bool, _: u64, _: &mut Context| match is_fixed {
-                true => std::future::pending().await,
-                false => Err("no paper"),
+            let work = async |is_fixed: &mut bool, _: u64, _: &mut Context| {
+                if is_fixed { std::future::pending().await } else { Err("no paper") }
             };
             let printer = node.spawn_with("/user/printer", is_fixed, work).unwrap();
             node.group("printers").join(printer.path().clone()).unwrap();
             printer
         };
-        let (printer, orders) = (start(false), node.journal::<u64>("orders", &Store::in_memory()));
+        let printer = start(false);
+        let orders = node.journal::<u64>("orders", &Store::in_memory());
         let orders = orders.unwrap();
-        let follow = match is_shared {
-            true => orders.share(&node.group("printers")),
-            false => orders.follow(&node.resolve("/user/printer").unwrap()),
+        let follow = if is_shared {
+            orders.share(&node.group("printers"))
+        } else {
+            orders.follow(&node.resolve("/user/printer").unwrap())
         };
         let follower = follow.max_attempts(1).start().unwrap();
         assert!(follower.when_confirmed(orders.append(&1).await.unwrap()).await);
@@ -169,7 +175,8 @@ async fn retried_record_waits_for_consumer_and_is_reported_if_it_hangs() {
 async fn journal_crash_causes_no_dead_letters_at_followers() {
     for seed in 1..=20 {
         let network = Network::builder(2).seed(seed).start().await.unwrap();
-        let (local, remote) = (network.node(0).unwrap(), network.node(1).unwrap());
+        let local = network.node(0).unwrap();
+        let remote = network.node(1).unwrap();
         spawn_printer(&remote);
         let (orders, _follower) = follow(&local, &remote);
         for _ in 0..20 + seed {
@@ -197,7 +204,8 @@ async fn follower_error_names_unregistered_message_type() {
     }
     let network = Network::builder(2).seeds([0]).start().await.unwrap();
     network.members().all_up(2).await;
-    let (local, remote) = (network.node(0).unwrap(), network.node(1).unwrap());
+    let local = network.node(0).unwrap();
+    let remote = network.node(1).unwrap();
     spawn_printer(&remote);
     let printer = remote.path("/user/printer").unwrap();
     remote.group("printers").join(printer.clone()).unwrap();
@@ -265,7 +273,8 @@ async fn member_that_rejects_all_records_is_reported_while_others_handle_them() 
 #[tokio::test(start_paused = true)]
 async fn joining_node_does_not_report_group_as_empty() {
     let network = Network::pair().await.unwrap();
-    let (local, remote) = (network.node(0).unwrap(), network.node(1).unwrap());
+    let local = network.node(0).unwrap();
+    let remote = network.node(1).unwrap();
     local.cluster().join([remote.address()]).await.unwrap();
     network.cut(0, 1).unwrap();
     let orders = local.journal::<u64>("orders", &Store::in_memory()).unwrap();

@@ -167,7 +167,9 @@ async fn leased_singleton_moves_when_lease_cannot_be_renewed() {
 
 #[tokio::test(start_paused = true)]
 async fn clusters_sharing_lease_backend_run_one_leased_singleton() {
-    let (leases, mut nodes, mut singletons) = (Leases::new(), Vec::new(), Vec::new());
+    let leases = Leases::new();
+    let mut nodes = Vec::new();
+    let mut singletons = Vec::new();
     for _ in 0..2 {
         // Release the cluster lease, as if the backend had lost the lease. Otherwise the second
         // cluster could not form.
@@ -226,7 +228,8 @@ async fn problems(cluster: &LeasedCluster, node: usize) -> Vec<Diagnostic> {
 
 #[tokio::test(start_paused = true)]
 async fn any_member_renews_the_cluster_lease_and_reports_failure() {
-    let (cluster, long) = (LeasedCluster::start(4, 1).await, Duration::from_secs(60));
+    let cluster = LeasedCluster::start(4, 1).await;
+    let long = Duration::from_secs(60);
     cluster.network.isolate(0).unwrap();
     let first = cluster.network.restart(0).await.unwrap();
     sleep(long).await;
@@ -320,7 +323,9 @@ async fn missing_or_unavailable_lease_fails_at_startup() {
 
 #[tokio::test(start_paused = true)]
 async fn fencing_token_grows_with_each_holder() {
-    let (leases, ttl, mut last) = (Leases::new(), Duration::from_secs(1), 0);
+    let leases = Leases::new();
+    let ttl = Duration::from_secs(1);
+    let mut last = 0;
     for holder in ["ada", "bob", "ada"] {
         let taken = leases.take("it", holder, ttl).await.unwrap();
         let Taken::Yours { number } = taken else { panic!("{taken:?}") };
@@ -350,7 +355,8 @@ async fn form_command_outlasts_lease_of_dead_cluster_then_expires() {
 
 #[tokio::test(start_paused = true)]
 async fn expired_form_command_forms_no_cluster_with_empty_seeds_file() {
-    let (leases, file) = (Leases::new(), tempfile::NamedTempFile::new().unwrap());
+    let leases = Leases::new();
+    let file = tempfile::NamedTempFile::new().unwrap();
     leases.take("cluster/Test", "another", Duration::from_secs(60)).await.unwrap();
     let each = move |_, node: NodeBuilder| node.lease(leases.clone()).seeds_file(file.path());
     let network = Network::builder(1).each(each).start().await.unwrap();

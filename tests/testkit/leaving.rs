@@ -38,7 +38,8 @@ async fn cluster(size: usize, when_downed: WhenDowned) -> Network {
 /// Isolates the last node, and waits until the first node sees the last node as unreachable.
 async fn isolate_last_node(network: &Network) {
     let last = network.size() - 1;
-    let (first, lost) = (network.node(0).unwrap(), network.node(last).unwrap().unique_address());
+    let first = network.node(0).unwrap();
+    let lost = network.node(last).unwrap().unique_address();
     network.isolate(last).unwrap();
     until(|| first.cluster().state().unreachable().contains(&lost)).await;
 }
@@ -64,7 +65,8 @@ async fn assert_stays_out(node: &Node, cause: StopCause) {
 #[tokio::test(start_paused = true)]
 async fn node_downed_while_leaving_does_not_rejoin() {
     let network = cluster(4, WhenDowned::Rejoin).await;
-    let (ada, bob) = (network.node(0).unwrap(), network.node(1).unwrap());
+    let ada = network.node(0).unwrap();
+    let bob = network.node(1).unwrap();
     // No member can finish leaving while another member is unreachable.
     isolate_last_node(&network).await;
     let leaving = tokio::spawn({
@@ -84,7 +86,8 @@ async fn node_downed_while_leaving_does_not_rejoin() {
 #[tokio::test(start_paused = true)]
 async fn node_told_to_leave_after_downing_does_not_rejoin() {
     let network = cluster(3, WhenDowned::Rejoin).await;
-    let (ada, bob) = (network.node(0).unwrap(), network.node(1).unwrap());
+    let ada = network.node(0).unwrap();
+    let bob = network.node(1).unwrap();
     ada.cluster().down(&bob.address()).await.unwrap();
     assert_eq!(bob.cluster().when_stopped().await, Ok(StopCause::Downed));
     assert_eq!(bob.cluster().leave().await, Ok(StopCause::Downed));
@@ -94,7 +97,8 @@ async fn node_told_to_leave_after_downing_does_not_rejoin() {
 #[tokio::test(start_paused = true)]
 async fn node_does_not_rejoin_during_shutdown() {
     let network = cluster(3, WhenDowned::Rejoin).await;
-    let (ada, bob) = (network.node(0).unwrap(), network.node(1).unwrap());
+    let ada = network.node(0).unwrap();
+    let bob = network.node(1).unwrap();
     let slow = async |_: u32, _: &mut Context| sleep(Duration::from_secs(20)).await;
     let slow = bob.spawn("/user/slow", slow).unwrap();
     ada.resolve(slow.path().clone()).unwrap().tell(&7_u32).unwrap();
@@ -137,7 +141,8 @@ async fn rejoining_node_shuts_down_cleanly() {
 async fn shutdown_drains_actors_despite_unreachable_member() {
     for (deadline, has_left) in [(10, false), (60, true)] {
         let network = cluster(3, WhenDowned::Rejoin).await;
-        let (ada, bob) = (network.node(0).unwrap(), network.node(1).unwrap());
+        let ada = network.node(0).unwrap();
+        let bob = network.node(1).unwrap();
         let slow = async |_: u32, _: &mut Context| sleep(Duration::from_millis(100)).await;
         let slow = bob.spawn("/user/slow", slow).unwrap();
         let slow = ada.resolve(slow.path().clone()).unwrap();
@@ -145,7 +150,8 @@ async fn shutdown_drains_actors_despite_unreachable_member() {
         // Keep a constant backlog of twenty messages.
         (0..20_u32).for_each(|number| slow.tell(&number).unwrap());
         let sender = tokio::spawn({
-            let (ada, bob) = (ada.clone(), bob.unique_address());
+            let ada = ada.clone();
+            let bob = bob.unique_address();
             async move {
                 while ada.stats().refused_by_peers.is_empty() {
                     slow.tell(&0_u32).unwrap();
@@ -169,7 +175,8 @@ async fn removed_node_learns_of_removal_from_newer_member() {
     let undecided = move |_, builder: NodeBuilder| builder.cluster_settings(settings.clone());
     let network = Network::builder(3).seeds([0, 1]).each(undecided).start().await.unwrap();
     network.members().all_up(3).await;
-    let (first, paused) = (network.node(0).unwrap(), network.node(2).unwrap());
+    let first = network.node(0).unwrap();
+    let paused = network.node(2).unwrap();
     let old_incarnation = paused.unique_address();
     isolate_last_node(&network).await;
     first.cluster().down(&paused.address()).await.unwrap();
@@ -255,7 +262,8 @@ async fn downed_members_that_then_leave_share_one_line() {
     // Node 3 is told to leave before rejoining as a new incarnation, and node 4 afterwards.
     for (node, rejoins) in [(3, false), (4, true)] {
         let node = network.node(node).unwrap();
-        let (cluster, before) = (node.cluster(), node.unique_address());
+        let cluster = node.cluster();
+        let before = node.unique_address();
         first.cluster().down(&node.address()).await.unwrap();
         cluster.when_stopped().await.unwrap();
         until(|| !rejoins || node.unique_address() != before).await;
@@ -273,7 +281,8 @@ async fn downed_members_that_then_leave_share_one_line() {
 #[tokio::test(start_paused = true)]
 async fn rejoined_node_reports_only_members_that_the_cluster_downed() {
     let network = cluster(6, WhenDowned::Rejoin).await;
-    let (isolated, left) = (network.node(4).unwrap(), network.node(1).unwrap());
+    let isolated = network.node(4).unwrap();
+    let left = network.node(1).unwrap();
     network.crash(5).await.unwrap();
     until(|| isolated.cluster().members().len() == 5).await;
     network.isolate(4).unwrap();
@@ -326,7 +335,8 @@ async fn restarted_node_that_awaits_removal_is_reported_by_both_sides() {
 #[tokio::test(start_paused = true)]
 async fn communicating_clusters_do_not_merge_after_quick_restart() {
     let network = Network::builder(3).start().await.unwrap();
-    let (hub, hub_address) = (network.node(0).unwrap(), network.address(0).unwrap());
+    let hub = network.node(0).unwrap();
+    let hub_address = network.address(0).unwrap();
     for node in [0, 1] {
         network.node(node).unwrap().cluster().join([&hub_address]).await.unwrap();
     }
@@ -355,7 +365,8 @@ async fn member_downed_while_leaving_is_not_reported() {
     let [ada, bob] = [0, 1].map(|node| network.node(node).unwrap());
     // No member can finish leaving while another member is unreachable.
     isolate_last_node(&network).await;
-    let (cluster, address) = (bob.cluster(), bob.address());
+    let cluster = bob.cluster();
+    let address = bob.address();
     tokio::spawn(async move { cluster.leave().await });
     until(|| ada.cluster().members().iter().any(|member| member.status() == MemberStatus::Leaving))
         .await;
@@ -370,7 +381,8 @@ async fn member_downed_while_leaving_is_not_reported() {
 #[tokio::test(start_paused = true)]
 async fn join_error_on_rejoining_node_does_not_suggest_restart() {
     let network = cluster(3, WhenDowned::Rejoin).await;
-    let (first, last) = (network.node(0).unwrap(), network.node(2).unwrap());
+    let first = network.node(0).unwrap();
+    let last = network.node(2).unwrap();
     let before = last.unique_address();
     first.cluster().down(&last.address()).await.unwrap();
     let mut errors = Vec::new();
@@ -506,7 +518,8 @@ async fn shutdown_meets_deadline_when_every_phase_times_out() {
     network.isolate(0).unwrap();
     node.state::<u32>("stock").set("apples", &1).unwrap();
     // The clock is paused, so the elapsed time measures only the waits.
-    let (started_at, deadline) = (tokio::time::Instant::now(), Duration::from_secs(5));
+    let started_at = tokio::time::Instant::now();
+    let deadline = Duration::from_secs(5);
     let report = node.shutdown(deadline).await;
     assert!(
         started_at.elapsed() <= deadline + Duration::from_millis(110),

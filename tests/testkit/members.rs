@@ -36,7 +36,8 @@ async fn each_side_of_partition_can_be_checked_separately() {
     network.members().all_up(5).await;
     let ids: Vec<_> = (0..5).map(|node| id(&network, node)).collect();
     let nodes = network.nodes();
-    let (mut majority, mut minority) = (Members::of(&nodes[2..]), Members::of(&nodes[..2]));
+    let mut majority = Members::of(&nodes[2..]);
+    let mut minority = Members::of(&nodes[..2]);
     network.split(&[&[0, 1], &[2, 3, 4]]).unwrap();
     majority.unreachable(&ids[0]).await;
     minority.unreachable(&ids[4]).await;
@@ -82,7 +83,8 @@ async fn unmet_expectation_fails_at_timeout_and_shows_every_view() {
     let network = cluster(2).await;
     network.members().all_up(2).await;
     network.cut(0, 1).unwrap();
-    let (one, other) = (id(&network, 0), id(&network, 1));
+    let one = id(&network, 0);
+    let other = id(&network, 1);
     let start = Instant::now();
     let members = network.members().within(SECOND);
     let message = fails(members, async |members| members.all_up(3).await).await;

@@ -47,17 +47,20 @@ async fn start(seed: u64, clusters: usize, centres: usize) -> Network {
 
 async fn run_scenario(seed: u64) {
     let mut rng = Rng::with_seed(seed);
-    let (clusters, centres) = (rng.usize(2..=4), rng.usize(1..=2));
-    let (network, size) = (start(seed, clusters, centres).await, 3 * clusters);
+    let clusters = rng.usize(2..=4);
+    let centres = rng.usize(1..=2);
+    let network = start(seed, clusters, centres).await;
+    let size = 3 * clusters;
     let mut history = vec![format!("TELLWIRE_SEED={seed}: {clusters} clusters in {centres}")];
     let mut joining = Vec::from_iter(1..clusters);
     rng.shuffle(&mut joining);
     for cluster in joining {
         // The third node of each cluster may crash, so only the other two nodes are used for the
         // join.
-        let (one, other) =
-            (3 * cluster + rng.usize(..2), 3 * rng.usize(..cluster) + rng.usize(..2));
-        let (node, seed) = (network.node(one).unwrap(), network.address(other).unwrap());
+        let one = 3 * cluster + rng.usize(..2);
+        let other = 3 * rng.usize(..cluster) + rng.usize(..2);
+        let node = network.node(one).unwrap();
+        let seed = network.address(other).unwrap();
         for is_join in [false, true, false] {
             let (one_side, other_side): (Vec<_>, Vec<_>) = (0..size).partition(|_| rng.bool());
             let third = 3 * rng.usize(..clusters) + 2;

@@ -52,7 +52,8 @@ async fn crash_invalidates_handles_and_restart_is_new_incarnation() {
     let network = Network::pair().await.unwrap();
     let (ada, bob) = both(&network);
     let mut inbox = counter(&ada);
-    let (to_ada, to_bob) = (target(&bob, &ada), target(&ada, &bob));
+    let to_ada = target(&bob, &ada);
+    let to_bob = target(&ada, &bob);
     to_ada.tell(&Count(1)).unwrap();
     assert_eq!(inbox.recv().await, Some(Count(1)));
     let mut events = bob.events();
@@ -94,7 +95,8 @@ async fn in_flight_message_is_lost_in_crash_and_accounted_for() {
     assert_eq!(inbox.recv().await, Some(Count(1)));
     // Wait until a ping has acknowledged the first message.
     tokio::time::sleep(Duration::from_secs(3)).await;
-    let (mut letters, mut events) = (bob.dead_letters(), bob.events());
+    let mut letters = bob.dead_letters();
+    let mut events = bob.events();
     to_ada.tell(&Count(2)).unwrap();
     tokio::time::sleep(Duration::from_millis(20)).await;
     network.crash(0).await.unwrap();
@@ -146,8 +148,10 @@ async fn long_cut_is_detected_and_healed_by_new_link() {
 async fn one_way_cut_leaves_other_direction_open() {
     let network = Network::pair().await.unwrap();
     let (ada, bob) = both(&network);
-    let (mut at_ada, mut at_bob) = (counter(&ada), counter(&bob));
-    let (to_ada, to_bob) = (target(&bob, &ada), target(&ada, &bob));
+    let mut at_ada = counter(&ada);
+    let mut at_bob = counter(&bob);
+    let to_ada = target(&bob, &ada);
+    let to_bob = target(&ada, &bob);
     to_ada.tell(&Count(0)).unwrap();
     assert_eq!(at_ada.recv().await, Some(Count(0)));
     network.cut_one_way(1, 0).unwrap();
@@ -195,7 +199,8 @@ async fn only_ignored_frame_kinds_are_dropped() {
     let network = Network::pair().await.unwrap();
     let (ada, bob) = both(&network);
     let mut inbox = counter(&ada);
-    let (to_ada, ada_address) = (target(&bob, &ada), ada.address());
+    let to_ada = target(&bob, &ada);
+    let ada_address = ada.address();
     to_ada.tell(&Count(0)).unwrap();
     assert_eq!(inbox.recv().await, Some(Count(0)));
     network.ignore(FrameKind::GOSSIP);
@@ -471,7 +476,8 @@ fn dropped_network_leaks_no_tasks() {
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     runtime.block_on(async {
         let network = Network::mesh(3).await.unwrap();
-        let (ada, bob) = (network.node(0).unwrap(), network.node(1).unwrap());
+        let ada = network.node(0).unwrap();
+        let bob = network.node(1).unwrap();
         let mut inbox = counter(&ada);
         let to_ada = target(&bob, &ada);
         to_ada.tell(&Count(0)).unwrap();
@@ -500,7 +506,8 @@ fn target(from: &Node, to: &Node) -> RemoteRef {
 async fn linked() -> (Network, Node, RemoteRef, mpsc::Receiver<Count>) {
     let network = Network::pair().await.unwrap();
     let (ada, bob) = both(&network);
-    let (to_ada, mut inbox) = (target(&bob, &ada), counter(&ada));
+    let to_ada = target(&bob, &ada);
+    let mut inbox = counter(&ada);
     to_ada.tell(&Count(0)).unwrap();
     assert_eq!(inbox.recv().await, Some(Count(0)));
     (network, bob, to_ada, inbox)

@@ -46,9 +46,10 @@ impl Shop {
     }
 
     fn follow(&self, is_shared: bool) -> Follow {
-        match is_shared {
-            true => self.orders.share(&self.node.group("printers")),
-            false => self.orders.follow(&self.node.resolve("/user/printer").unwrap()),
+        if is_shared {
+            self.orders.share(&self.node.group("printers"))
+        } else {
+            self.orders.follow(&self.node.resolve("/user/printer").unwrap())
         }
     }
 
@@ -77,8 +78,10 @@ impl Shop {
 async fn newly_failed_record_does_not_wait_behind_retried_records() {
     let shop = Shop::open().await;
     shop.park(300, true).await.stop();
-    let (printer, follower) = (shop.printer("/user/printer", FAILS), shop.follow(true).start());
-    let (follower, last) = (follower.unwrap(), shop.orders.append(&0).await.unwrap());
+    let printer = shop.printer("/user/printer", FAILS);
+    let follower = shop.follow(true).start();
+    let follower = follower.unwrap();
+    let last = shop.orders.append(&0).await.unwrap();
     sleep(Duration::from_secs(1)).await;
     printer.stop();
     printer.stopped().await;

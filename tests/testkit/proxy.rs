@@ -152,7 +152,8 @@ fn dropped_proxy_closes_links_and_stops_tasks() {
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let (proxy, _target, mut near, _far) = linked().await;
-        let (handle, address) = (proxy.handle().clone(), proxy.address());
+        let handle = proxy.handle().clone();
+        let address = proxy.address();
         proxy.handle().blackhole();
         drop(proxy);
         assert!(with_timeout(near.read(&mut [0])).await.is_err());
@@ -196,7 +197,8 @@ async fn node_behind_proxy_recovers_from_reset() {
 async fn proxy_without_target_causes_no_handshake_refusal() {
     let node = Node::builder("Test").listen("tcp://127.0.0.1:0").settings(Settings::local());
     let node = node.start().await.unwrap();
-    let (mut events, mut proxies) = (node.events(), Vec::new());
+    let mut events = node.events();
+    let mut proxies = Vec::new();
     for _ in 0..PROXIES {
         let proxy = FaultProxy::bind().await.unwrap();
         let path = format!("tcp://Test@{}/user/counter", proxy.address());
@@ -222,14 +224,16 @@ async fn tcp_mesh_partitions_each_pair_and_direction_separately() {
 #[tokio::test]
 async fn udp_mesh_partitions_each_pair_and_direction_separately() {
     let generated = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-    let (certificate, key) = (generated.cert.pem(), generated.signing_key.serialize_pem());
+    let certificate = generated.cert.pem();
+    let key = generated.signing_key.serialize_pem();
     let identity = Identity::from_pem(&certificate, key, &certificate).unwrap();
     let over = |detours: Detours| detours.over(Quic::new(identity.clone()));
     assert_partitions_each_pair(Mesh::start_udp(3).await.unwrap(), "quic", over).await;
 }
 
 async fn assert_partitions_each_pair(mesh: Mesh, scheme: &str, over: impl Fn(Detours) -> Detours) {
-    let (mut nodes, mut inboxes) = (Vec::new(), Vec::new());
+    let mut nodes = Vec::new();
+    let mut inboxes = Vec::new();
     for number in 0..3 {
         // Convert the detours to text and back, as a child process would read them from its
         // environment.

@@ -227,9 +227,10 @@ fn entities_are_unique_across_crashes_with_members_files() {
             ScenarioConfig { centres, seeds: 6, has_members_files: true, ..DEFAULT_CONFIG },
             async |scenario| {
                 scenario.add_services().await;
-                match centres > 1 && scenario.rng.bool() {
-                    true => scenario.isolate_data_centre(),
-                    false => scenario.change_network(),
+                if centres > 1 && scenario.rng.bool() {
+                    scenario.isolate_data_centre()
+                } else {
+                    scenario.change_network()
                 }
                 scenario.run_crashes_and_verify().await;
             },
@@ -385,13 +386,16 @@ impl Scenario {
             centres, seeds, has_members_files, minimum, has_random_settings, ..
         } = config;
         let mut rng = Rng::with_seed(seed);
-        let (size, is_leased) = (rng.usize(2..=6), rng.u8(0..3) == 0);
+        let size = rng.usize(2..=6);
+        let is_leased = rng.u8(0..3) == 0;
         let jitter = Duration::from_millis(rng.choice([0, 20, 150]).unwrap());
-        let (leases, folder) = (Leases::new(), tempfile::tempdir().unwrap());
+        let leases = Leases::new();
+        let folder = tempfile::tempdir().unwrap();
         let other_strategy_mask = Arc::<AtomicU8>::default();
         let bits = Arc::clone(&other_strategy_mask);
         let centres = if centres > 1 { rng.usize(2..=centres) } else { 1 };
-        let (mut settings, mut strategy) = (ClusterSettings::default(), 0);
+        let mut settings = ClusterSettings::default();
+        let mut strategy = 0;
         settings.minimum.members = minimum.min(size);
         let mut header =
             format!("TELLWIRE_SEED={seed}: {size} nodes in {centres}, lease: {is_leased}");
@@ -483,7 +487,8 @@ impl Scenario {
     }
 
     fn register_singleton(&mut self, number: usize) {
-        let (node, checker) = (self.network.node(number).unwrap(), Arc::clone(&self.checker));
+        let node = self.network.node(number).unwrap();
+        let checker = Arc::clone(&self.checker);
         let singleton =
             node.singleton::<u32, _>("only", move |run| CheckedSingleton::start(&run, &checker));
         let singleton = if self.is_leased { singleton.leased() } else { singleton };
@@ -507,7 +512,8 @@ impl Scenario {
         for kind in self.kinds {
             let epochs = Arc::clone(&self.epochs);
             let echo = move |_: &mut u32, message: u32, cx: &mut Context| {
-                let (entity, mut epochs) = (cx.entity().unwrap(), epochs.lock().unwrap());
+                let entity = cx.entity().unwrap();
+                let mut epochs = epochs.lock().unwrap();
                 let key = format!("{kind}/{}", entity.key);
                 if epochs.last.insert(key.clone(), entity.number) > Some(entity.number) {
                     epochs.violation.get_or_insert((key, number));
@@ -564,7 +570,8 @@ impl Scenario {
 
     /// Cuts either all outgoing or all incoming traffic of a random node.
     fn cut_one_direction(&mut self) {
-        let (node, cuts_outgoing) = (self.rng.usize(..self.size), self.rng.bool());
+        let node = self.rng.usize(..self.size);
+        let cuts_outgoing = self.rng.bool();
         for other in (0..self.size).filter(|other| *other != node) {
             let (from, to) = if cuts_outgoing { (node, other) } else { (other, node) };
             self.network.cut_one_way(from, to).unwrap();
@@ -608,13 +615,15 @@ impl Scenario {
 
     /// Tells a random node either to leave the cluster and keep running, or to shut down.
     fn leave_or_shut_down(&mut self) {
-        let (number, is_shutdown) = (self.rng.usize(..self.size), self.rng.bool());
+        let number = self.rng.usize(..self.size);
+        let is_shutdown = self.rng.bool();
         let Some(node) = self.staying().remove(&number) else { return };
         self.history.push(format!("{} {number}", if is_shutdown { "shut down" } else { "leave" }));
         let command = async move {
-            match is_shutdown {
-                true => _ = node.shutdown(Duration::from_secs(30)).await,
-                false => drop(node.cluster().leave().await),
+            if is_shutdown {
+                _ = node.shutdown(Duration::from_secs(30)).await
+            } else {
+                drop(node.cluster().leave().await)
             }
         };
         self.departures.insert(number, (is_shutdown, tokio::spawn(command)));
@@ -623,7 +632,8 @@ impl Scenario {
     /// Restarts a random node that has crashed or was told to leave, or any node if there is no
     /// such node.
     async fn restart_random_node(&mut self) {
-        let (staying, any) = (self.staying(), self.rng.usize(..self.size));
+        let staying = self.staying();
+        let any = self.rng.usize(..self.size);
         let departed = Vec::from_iter((0..self.size).filter(|node| !staying.contains_key(node)));
         let node = self.rng.choice(departed).unwrap_or(any);
         self.restart(node).await;
@@ -739,7 +749,8 @@ impl Scenario {
             let reply = node.group("only").ask_any::<u32, u32>(&1, Duration::from_secs(5)).await;
             self.require(reply.is_ok(), &(reply, &explanation));
             if !self.kinds.is_empty() {
-                let (each, started) = (node.group("each").members(), node.state::<u32>("started"));
+                let each = node.group("each").members();
+                let started = node.state::<u32>("started");
                 self.require(each.len() == staying.len(), &(each, &explanation));
                 let is_known = |number: &usize| started.get(&number.to_string()).unwrap().is_some();
                 self.require(

@@ -105,7 +105,8 @@ async fn stalled_peer_delays_only_its_own_messages_and_they_stay_in_order() {
     let network = start(3, |_| {}).await;
     let server = network.node(0).unwrap();
     let handled = spawn_server(&server);
-    let (stalled, other) = (actor(&network, 1, "/user/docs"), actor(&network, 2, "/user/docs"));
+    let stalled = actor(&network, 1, "/user/docs");
+    let other = actor(&network, 2, "/user/docs");
     network.cut_one_way(0, 1).unwrap();
     let asks = ask_many(&stalled, 200, SMALL);
     sleep(SECOND / 10).await;

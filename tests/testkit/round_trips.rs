@@ -27,7 +27,8 @@ async fn measure_asks(from: usize, to: usize) -> [f64; 2] {
         slow.latency = ONE_WAY;
         network.set_conditions(from, to, slow).unwrap();
     }
-    let (asker, responder) = (network.node(from).unwrap(), network.node(to).unwrap());
+    let asker = network.node(from).unwrap();
+    let responder = network.node(to).unwrap();
     responder.spawn("/user/echo", async |count: Count, cx: &mut Context| cx.reply(&count)).unwrap();
     let echo = asker.resolve(responder.path("/user/echo").unwrap()).unwrap();
     let mut round_trips = [0.0; 2];

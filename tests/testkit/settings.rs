@@ -329,10 +329,12 @@ async fn stuck_actors_and_entities_are_reported_without_asks() {
 /// Starts a cluster in which the first node switches to another downing strategy when restarted.
 async fn start_with_strategy_change(nodes: usize) -> Network {
     let was_started = AtomicBool::new(false);
-    let each = move |number, node: NodeBuilder| match number == 0 && was_started.swap(true, Relaxed)
-    {
-        true => node.preset(Preset::Lan).downing(DownAll),
-        false => node.preset(Preset::Lan),
+    let each = move |number, node: NodeBuilder| {
+        if number == 0 && was_started.swap(true, Relaxed) {
+            node.preset(Preset::Lan).downing(DownAll)
+        } else {
+            node.preset(Preset::Lan)
+        }
     };
     start(nodes, each).await
 }
@@ -498,8 +500,10 @@ async fn join_command_does_not_turn_seedless_node_into_first_seed() {
     let each = |_, node: NodeBuilder| node.preset(Preset::Lan).admin(Peers::Any);
     let network = Network::builder(2).each(each).start().await.unwrap();
     network.isolate(0).unwrap();
-    let (node, other) = (network.node(0).unwrap(), network.address(1).unwrap());
-    let (own_address, cluster) = (node.address(), node.cluster());
+    let node = network.node(0).unwrap();
+    let other = network.address(1).unwrap();
+    let own_address = node.address();
+    let cluster = node.cluster();
     let admin = Admin::new(&node, &own_address).unwrap();
     admin.join([&own_address, &other]).await.unwrap();
     admin.join([&other]).await.unwrap();
@@ -564,8 +568,8 @@ async fn pending_admin_query_does_not_delay_shutdown() {
     let last = admin.dead_letters(None, Duration::ZERO).await.unwrap().last;
     let shutdown = async {
         sleep(Duration::from_millis(50)).await;
-        let (joined, started_at) =
-            (admin.join([node.address()]).await, tokio::time::Instant::now());
+        let joined = admin.join([node.address()]).await;
+        let started_at = tokio::time::Instant::now();
         assert!(node.shutdown(LONG).await.has_left);
         (joined.unwrap_err().to_string(), started_at.elapsed())
     };
@@ -599,9 +603,10 @@ async fn node_shut_down_during_merge_is_not_reported_as_missing() {
             cluster.join([network.address(seed).unwrap()]).await.unwrap();
         }
         network.node(3).unwrap().cluster().when_stopped().await.unwrap();
-        match is_graceful {
-            true => _ = network.node(3).unwrap().shutdown(LONG).await,
-            false => network.crash(3).await.unwrap(),
+        if is_graceful {
+            _ = network.node(3).unwrap().shutdown(LONG).await
+        } else {
+            network.crash(3).await.unwrap()
         }
         sleep(LONG).await;
         let all = problems(&network, 4).await;
@@ -726,11 +731,13 @@ async fn isolated_exiting_member_is_not_reported_as_outside_the_cluster() {
 #[tokio::test(start_paused = true)]
 async fn actor_that_stalls_many_journals_is_one_line_while_they_wait() {
     let network = start(3, |_, node| node).await;
-    let (host, sender) = (network.node(0).unwrap(), network.node(2).unwrap());
+    let host = network.node(0).unwrap();
+    let sender = network.node(2).unwrap();
     let hang = async |_: u64, _: &mut Context| std::future::pending::<()>().await;
     host.spawn("/user/printer", hang).unwrap();
     let printer = sender.resolve(host.path("/user/printer").unwrap()).unwrap();
-    let (store, mut followers) = (tellwire::service::journal::Store::in_memory(), Vec::new());
+    let store = tellwire::service::journal::Store::in_memory();
+    let mut followers = Vec::new();
     for name in 10..50 {
         let journal = sender.journal::<u64>(&format!("j{name}"), &store).unwrap();
         journal.append_all(&[1, 2]).await.unwrap();

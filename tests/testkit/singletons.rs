@@ -121,7 +121,8 @@ async fn failover_waits_for_isolated_member_after_manual_down() {
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
         let network = Network::builder(5).seed(seed).seeds([0, 1]).each(lan).start().await.unwrap();
         network.members().all_up(5).await;
-        let (nodes, checker) = (network.nodes(), Arc::<InstanceChecker>::default());
+        let nodes = network.nodes();
+        let checker = Arc::<InstanceChecker>::default();
         let start = |node: &Node| register_singleton(node, &checker);
         let singletons: Vec<_> = nodes.iter().map(start).collect();
         let first = wait_for_host(&singletons, 0..5).await;
@@ -229,13 +230,14 @@ async fn singleton_stays_available_to_members_that_can_reach_it() {
     let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
     let network = Network::builder(5).seed(1).seeds([0]).each(lan).start().await.unwrap();
     network.members().all_up(5).await;
-    let (nodes, checker) = (network.nodes(), Arc::<InstanceChecker>::default());
+    let nodes = network.nodes();
+    let checker = Arc::<InstanceChecker>::default();
     let start = |node: &Node| register_singleton(node, &checker);
     let singletons: Vec<_> = nodes.iter().map(start).collect();
     let first = wait_for_host(&singletons, 0..5).await;
     let others: Vec<_> = (0..5).filter(|node| *node != first).collect();
-    let (host, groups) =
-        (nodes[first].unique_address(), others.iter().map(|node| nodes[*node].group("only")));
+    let host = nodes[first].unique_address();
+    let groups = others.iter().map(|node| nodes[*node].group("only"));
     let groups: Vec<_> = groups.collect();
     for group in &groups {
         group.when_members(1).await.unwrap();
@@ -268,7 +270,8 @@ async fn stopping_singleton_handles_tells_buffered_by_stalled_sender() {
     };
     let network = Network::builder(2).seed(1).seeds([0]).each(small).start().await.unwrap();
     network.members().all_up(2).await;
-    let (nodes, done) = (network.nodes(), Arc::<AtomicU64>::default());
+    let nodes = network.nodes();
+    let done = Arc::<AtomicU64>::default();
     let handled = Arc::clone(&done);
     let start = move |node: &Node, run: Run| {
         let handle = async |handled: &mut Arc<AtomicU64>, _: u64, _: &mut Context| {
@@ -315,7 +318,8 @@ async fn tells_are_buffered_for_whole_handoff() {
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
         let network = Network::builder(3).seed(1).seeds([0]).each(lan).start().await.unwrap();
         network.members().all_up(3).await;
-        let (nodes, done) = (network.nodes(), Arc::<AtomicU64>::default());
+        let nodes = network.nodes();
+        let done = Arc::<AtomicU64>::default();
         let start = |node: &Node| {
             let done = Arc::clone(&done);
             let work = async |done: &mut Arc<AtomicU64>, seconds: u64, _: &mut Context| {
@@ -362,7 +366,8 @@ async fn isolated_singleton_stops_immediately_after_long_process_pause() {
     let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
     let network = Network::builder(3).seed(1).seeds([0]).each(lan).start().await.unwrap();
     network.members().all_up(3).await;
-    let (node, checker) = (network.node(0).unwrap(), Arc::<InstanceChecker>::default());
+    let node = network.node(0).unwrap();
+    let checker = Arc::<InstanceChecker>::default();
     let singletons = [node
         .singleton::<u32, _>("only", move |run| CheckedSingleton::start(&run, &checker))
         .start()
@@ -456,7 +461,8 @@ fn register_slow_singleton(
     checker: &Arc<InstanceChecker>,
     done: &Arc<AtomicU64>,
 ) -> Singleton {
-    let (checker, done) = (Arc::clone(checker), Arc::clone(done));
+    let checker = Arc::clone(checker);
+    let done = Arc::clone(done);
     let factory =
         move |run| SlowSingleton(CheckedSingleton::start(&run, &checker), Arc::clone(&done));
     node.singleton::<u64, _>("only", factory).start().unwrap()
@@ -471,14 +477,17 @@ async fn draining_singleton_stops_immediately_after_long_process_pause() {
         let network =
             Network::builder(3).seed(1).seeds([0]).each(with_long_timeout).start().await.unwrap();
         network.members().all_up(3).await;
-        let (node, checker, done) = (network.node(0).unwrap(), Arc::default(), Arc::default());
+        let node = network.node(0).unwrap();
+        let checker = Arc::default();
+        let done = Arc::default();
         wait_for_host(&[register_slow_singleton(&node, &checker, &done)], 0..1).await;
         (0..500).for_each(|_| node.group("only").tell_any(&1_u64).unwrap());
         let leaver = node.clone();
         tokio::spawn(async move {
-            match shuts_down {
-                true => leaver.shutdown(Duration::from_secs(600)).await.has_left,
-                false => leaver.cluster().leave().await.is_ok(),
+            if shuts_down {
+                leaver.shutdown(Duration::from_secs(600)).await.has_left
+            } else {
+                leaver.cluster().leave().await.is_ok()
             }
         });
         sleep(Duration::from_secs(4)).await;
@@ -497,10 +506,13 @@ async fn exiting_node_is_reported_only_once_it_is_isolated() {
     let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
     let network = Network::builder(3).seed(1).seeds([0]).each(lan).start().await.unwrap();
     network.members().all_up(3).await;
-    let (node, checker, done) = (network.node(0).unwrap(), Arc::default(), Arc::default());
+    let node = network.node(0).unwrap();
+    let checker = Arc::default();
+    let done = Arc::default();
     wait_for_host(&[register_slow_singleton(&node, &checker, &done)], 0..1).await;
     node.group("only").tell_any(&600_u64).unwrap();
-    let (leaver, cluster) = (node.cluster(), node.cluster());
+    let leaver = node.cluster();
+    let cluster = node.cluster();
     tokio::spawn(async move { leaver.leave().await });
     let is_reported = async || has(&explained(&node).await, Code::NodeExiting);
     while cluster.phase() != Phase::Exiting {
@@ -525,7 +537,9 @@ async fn busy_singleton_stops_before_successor_starts() {
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
         let network = Network::builder(3).seed(1).seeds([0]).each(lan).start().await.unwrap();
         network.members().all_up(3).await;
-        let (nodes, checker, done) = (network.nodes(), Arc::default(), Arc::<AtomicU64>::default());
+        let nodes = network.nodes();
+        let checker = Arc::default();
+        let done = Arc::<AtomicU64>::default();
         let singletons =
             Vec::from_iter(nodes.iter().map(|node| register_slow_singleton(node, &checker, &done)));
         let first = wait_for_host(&singletons, 0..3).await;
@@ -562,7 +576,9 @@ async fn draining_singleton_continues_if_lost_member_is_not_its_successor() {
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
         let network = Network::builder(3).seed(seconds).seeds([0]).each(lan).start().await.unwrap();
         network.members().all_up(3).await;
-        let (nodes, checker, done) = (network.nodes(), Arc::default(), Arc::<AtomicU64>::default());
+        let nodes = network.nodes();
+        let checker = Arc::default();
+        let done = Arc::<AtomicU64>::default();
         let singletons =
             Vec::from_iter(nodes.iter().map(|node| register_slow_singleton(node, &checker, &done)));
         wait_for_host(&singletons, 0..1).await;
@@ -624,7 +640,8 @@ async fn restarted_nodes_wait_for_isolated_host_to_stop_singleton() {
 async fn dead_letter_on_downed_node_blames_missing_membership() {
     let network = Network::builder(2).seeds([0]).start().await.unwrap();
     network.members().all_up(2).await;
-    let (nodes, checker) = (network.nodes(), Arc::<InstanceChecker>::default());
+    let nodes = network.nodes();
+    let checker = Arc::<InstanceChecker>::default();
     let _singletons =
         [register_singleton(&nodes[0], &checker), register_singleton(&nodes[1], &checker)];
     network.isolate(1).unwrap();
@@ -641,15 +658,17 @@ async fn crash_looping_node_does_not_block_singleton_failover() {
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
         let network = Network::builder(5).seeds([0, 1]).each(lan).start().await.unwrap();
         network.members().all_up(5).await;
-        let (nodes, checker) = (network.nodes(), Arc::<InstanceChecker>::default());
+        let nodes = network.nodes();
+        let checker = Arc::<InstanceChecker>::default();
         let singletons =
             [register_singleton(&nodes[0], &checker), register_singleton(&nodes[1], &checker)];
         wait_for_host(&singletons, 0..1).await;
         let moving = async {
             sleep(Duration::from_secs(10)).await;
-            match crashes {
-                true => network.crash(0).await.unwrap(),
-                false => _ = nodes[0].shutdown(Duration::from_secs(30)).await,
+            if crashes {
+                network.crash(0).await.unwrap()
+            } else {
+                _ = nodes[0].shutdown(Duration::from_secs(30)).await
             }
             wait_for_host(&singletons, 1..2).await;
         };
@@ -690,7 +709,8 @@ async fn partition_that_moves_during_downing_creates_no_second_cluster() {
         let network = Network::builder(size).seed(delay).seeds([0, 1]).each(lan);
         let network = network.latency(Duration::from_millis(20)).start().await.unwrap();
         network.members().all_up(size).await;
-        let (all, checker) = (Vec::from_iter(0..size), Arc::<InstanceChecker>::default());
+        let all = Vec::from_iter(0..size);
+        let checker = Arc::<InstanceChecker>::default();
         let singletons =
             Vec::from_iter(network.nodes().iter().map(|node| register_singleton(node, &checker)));
         wait_for_host(&singletons, 0..size).await;
@@ -709,7 +729,8 @@ async fn partition_that_moves_during_downing_creates_no_second_cluster() {
 async fn node_that_left_does_not_buffer_singleton_tells() {
     let network = Network::builder(2).seeds([0]).start().await.unwrap();
     network.members().all_up(2).await;
-    let (nodes, checker) = (network.nodes(), Arc::default());
+    let nodes = network.nodes();
+    let checker = Arc::default();
     let _all = [0, 1].map(|node| register_singleton(&nodes[node], &checker));
     let group = nodes[1].group("only");
     group.ask_any::<u32, u32>(&1, Duration::from_secs(30)).await.unwrap();
@@ -728,7 +749,8 @@ async fn buffered_tells_become_dead_letters_when_their_node_leaves() {
     let node = network.node(0).unwrap();
     let singleton = register_singleton(&node, &Arc::default());
     wait_for_host(std::slice::from_ref(&singleton), 0..1).await;
-    let (group, cluster) = (node.group("only"), node.cluster());
+    let group = node.group("only");
+    let cluster = node.cluster();
     tokio::spawn(async move { cluster.leave().await });
     let started_at = Instant::now();
     while group.tell_any(&1_u32).is_ok() {
@@ -743,7 +765,8 @@ async fn leaving_sender_waits_for_long_handoff_if_successor_remains() {
     for (shuts_down, has_successor) in [(true, true), (false, true), (true, false)] {
         let network = Network::builder(3).seeds([0]).start().await.unwrap();
         network.members().all_up(3).await;
-        let (nodes, checker) = (network.nodes(), Arc::default());
+        let nodes = network.nodes();
+        let checker = Arc::default();
         let all = [0, 1, 2].map(|node| register_singleton(&nodes[node], &checker));
         wait_for_host(&all, 0..1).await;
         let group = nodes[2].group("only");
@@ -756,12 +779,13 @@ async fn leaving_sender_waits_for_long_handoff_if_successor_remains() {
         sleep(Duration::from_secs(3)).await;
         group.tell_any(&1_u32).unwrap();
         let started_at = Instant::now();
-        match shuts_down {
-            true => assert!(nodes[2].shutdown(Duration::from_secs(30)).await.has_left),
-            false => drop(nodes[2].cluster().leave().await),
+        if shuts_down {
+            assert!(nodes[2].shutdown(Duration::from_secs(30)).await.has_left)
+        } else {
+            drop(nodes[2].cluster().leave().await)
         }
-        let (lost, waited) =
-            (nodes[2].stats().dead_letters_total(), started_at.elapsed().as_secs());
+        let lost = nodes[2].stats().dead_letters_total();
+        let waited = started_at.elapsed().as_secs();
         assert_eq!(
             (lost == 0, waited >= 10),
             (has_successor, has_successor),
@@ -774,12 +798,14 @@ async fn leaving_sender_waits_for_long_handoff_if_successor_remains() {
 async fn all_nodes_report_the_host_that_is_handing_over() {
     let network = Network::builder(3).seeds([0]).start().await.unwrap();
     network.members().all_up(3).await;
-    let (nodes, checker) = (network.nodes(), Arc::default());
+    let nodes = network.nodes();
+    let checker = Arc::default();
     let _all = [0, 1, 2].map(|node| register_singleton(&nodes[node], &checker));
     let group = nodes[1].group("only");
     sleep(Duration::from_secs(10)).await;
     (0..10).for_each(|_| group.tell_any(&SLOW).unwrap());
-    let (leaving, host) = (nodes[0].cluster(), nodes[0].clone());
+    let leaving = nodes[0].cluster();
+    let host = nodes[0].clone();
     tokio::spawn(async move { leaving.leave().await });
     sleep(Duration::from_secs(2)).await;
     let shutdown = tokio::spawn(async move { host.shutdown(Duration::from_secs(30)).await });

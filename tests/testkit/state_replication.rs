@@ -22,9 +22,11 @@ fn members_converge_after_random_writes_and_partitions() {
         for member in 0..count {
             members.skew(member, Duration::from_millis(random.u64(..3_000)));
         }
-        let (mut cut, mut acknowledged) = (Vec::new(), BTreeMap::new());
+        let mut cut = Vec::new();
+        let mut acknowledged = BTreeMap::new();
         for value in 0..300_u32 {
-            let (member, key) = (random.usize(..count), random.u32(..20).to_string());
+            let member = random.usize(..count);
+            let key = random.u32(..20).to_string();
             match random.u8(..10) {
                 0 if 2 * (cut.len() + 1) < count && !cut.contains(&member) => {
                     members.cut(member, true);

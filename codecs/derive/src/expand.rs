@@ -24,7 +24,8 @@ pub(crate) fn remote_message(input: &DeriveInput) -> Result<TokenStream> {
         Schema::None => None,
         Schema::Hash(hash) => Some(quote!(schema = #hash,)),
     };
-    let (into, message) = (into.into_iter(), &input.ident);
+    let into = into.into_iter();
+    let message = &input.ident;
     let older = older.iter().map(|(manifest, old)| quote!(until understood #manifest => #old));
     // `remote_messages!` always defines a table, which a single type does not need. The anonymous
     // constant keeps the table out of the caller's scope.

@@ -102,8 +102,5 @@ fn describe_error(error: &str) -> String {
     let kind = kind.filter(|kind| !kind.is_empty()).unwrap_or("invalid data");
     let names: Vec<_> = fields.split('"').skip(1).step_by(2).collect();
     let fields: Vec<_> = names.chunks(2).map(|field| field.join(".")).collect();
-    match fields.is_empty() {
-        true => kind.to_owned(),
-        false => format!("{kind} in {}", fields.join(", ")),
-    }
+    if fields.is_empty() { kind.to_owned() } else { format!("{kind} in {}", fields.join(", ")) }
 }

@@ -490,14 +490,16 @@ impl Amount {
     /// Returns the component-wise maximum.
     #[inline]
     pub fn max(self, other: Self) -> Self {
-        let (messages, bytes) = (self.messages.max(other.messages), self.bytes.max(other.bytes));
+        let messages = self.messages.max(other.messages);
+        let bytes = self.bytes.max(other.bytes);
         Self { messages, bytes }
     }
 
     /// Returns the component-wise minimum.
     #[inline]
     pub fn min(self, other: Self) -> Self {
-        let (messages, bytes) = (self.messages.min(other.messages), self.bytes.min(other.bytes));
+        let messages = self.messages.min(other.messages);
+        let bytes = self.bytes.min(other.bytes);
         Self { messages, bytes }
     }
 
@@ -652,12 +654,14 @@ mod tests {
 
     #[test]
     fn hello_is_validated_against_local_identity() {
-        let (acceptor, parse) = (identity(), |text: &str| text.parse::<Address>().unwrap());
+        let acceptor = identity();
+        let parse = |text: &str| text.parse::<Address>().unwrap();
         let check = |from: Address, to: Address| {
             let local = UniqueAddress::new(from, Uid::new(1));
             acceptor.check(&Identity { local, ..identity() }.hello(to, None))
         };
-        let (ada, eve) = (parse("mem://A@h.test:10"), parse("mem://A@h.test:11"));
+        let ada = parse("mem://A@h.test:10");
+        let eve = parse("mem://A@h.test:11");
         assert_eq!(check(eve.clone(), ada.clone()), Ok(()));
         assert_eq!(check(ada.clone(), ada.clone()), Err(Refusal::OwnAddress));
         let wrong = Refusal::WrongTarget { address: ada.clone() };

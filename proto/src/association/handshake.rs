@@ -196,8 +196,8 @@ impl Association {
         peer.generation = generation;
         let peer = UniqueAddress::new(self.remote.clone(), peer.uid);
         self.close_all_but(link);
-        let (previously_disconnected_since, liveness) =
-            (self.disconnected_since.take(), Liveness::new(now));
+        let previously_disconnected_since = self.disconnected_since.take();
+        let liveness = Liveness::new(now);
         self.state = State::Up(Up {
             link,
             since: now,

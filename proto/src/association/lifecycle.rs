@@ -62,7 +62,8 @@ impl Association {
     /// incoming link is kept.
     pub(super) fn fence(&mut self, now: Instant, reason: &'static str) {
         let State::Up(up) = &mut self.state else { return };
-        let (link, incoming) = (up.link, up.incoming.take());
+        let link = up.link;
+        let incoming = up.incoming.take();
         self.disconnected_since.get_or_insert(up.previously_disconnected_since.unwrap_or(now));
         self.state = State::Pending(Pending { outgoing: None, incoming });
         self.actions.push_back(Action::Deactivate { why: reason.to_owned() });
@@ -130,8 +131,8 @@ impl Association {
         let State::Up(up) = &mut self.state else { return };
         let expired = up.incoming.take_if(|link| now >= link.until).map(|link| link.id);
         let link = up.link;
-        let (ping_interval, liveness_timeout) =
-            (self.settings.ping_interval, self.settings.liveness_timeout);
+        let ping_interval = self.settings.ping_interval;
+        let liveness_timeout = self.settings.liveness_timeout;
         let action = up.liveness.check(now, ping_interval, liveness_timeout);
         if let Some(expired) = expired {
             self.close(expired, "handshake timed out");
@@ -172,7 +173,8 @@ impl Association {
 
     pub(super) fn drain(&mut self, now: Instant) {
         let State::Up(up) = &mut self.state else { return };
-        let (link, incoming) = (up.link, up.incoming.take());
+        let link = up.link;
+        let incoming = up.incoming.take();
         if let Some(incoming) = incoming {
             self.close(incoming.id, "this node is shutting down");
         }

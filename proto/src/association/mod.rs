@@ -473,8 +473,8 @@ impl Association {
             }
             State::Up(up) => {
                 let incoming = up.incoming.as_ref().map(|link| link.until);
-                let (ping_interval, liveness_timeout) =
-                    (self.settings.ping_interval, self.settings.liveness_timeout);
+                let ping_interval = self.settings.ping_interval;
+                let liveness_timeout = self.settings.liveness_timeout;
                 incoming
                     .into_iter()
                     .chain([up.liveness.next_check(ping_interval, liveness_timeout)])

@@ -196,7 +196,8 @@ mod tests {
         }
         assert_eq!(list.add("a:x.v1.O\n"), Err(ListFault::TooLong));
 
-        let (mut list, mut number) = (Accepted::default(), 0);
+        let mut list = Accepted::default();
+        let mut number = 0;
         let padding = "x".repeat(180);
         let fault = loop {
             number += 1;

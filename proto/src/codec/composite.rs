@@ -69,7 +69,8 @@ macro_rules! composite {
                 sent
             };
             const NAMES: [Name; MAX_VERSIONS] = {
-                let (mut names, mut at) = ([[0; NAME_BYTES]; MAX_VERSIONS], 0);
+                let mut names = [[0; NAME_BYTES]; MAX_VERSIONS];
+                let mut at = 0;
                 while at < version_count(Self::PART_VERSIONS) {
                     let versions = part_versions(at, Self::PART_VERSIONS);
                     names[at] = composite_name($kind, &[$(manifest::<$of>(versions[$at])),*]);
@@ -111,11 +112,10 @@ composite!(
         let errors = decodable_part_versions::<E>();
         let with_each = |ok: DecodableVersion<T>| {
             let with = move |err: &DecodableVersion<E>| {
-                let (names, ok, err) = ([&*ok.name, &*err.name], ok.clone(), err.clone());
-                DecodableVersion::new(kind, &names, move |values| match values.read()? {
-                    false => (ok.read)(values).map(Ok),
-                    true => (err.read)(values).map(Err),
-                })
+                let names = [&*ok.name, &*err.name];
+                let ok = ok.clone();
+                let err = err.clone();
+                DecodableVersion::new(kind, &names, move |values| if values.read()? { (err.read)(values).map(Err) } else { (ok.read)(values).map(Ok) })
             };
             errors.iter().map(with).collect::<Vec<_>>()
         };
@@ -134,10 +134,7 @@ composite!(
     },
     |kind| {
         let with = |part: DecodableVersion<T>| {
-            DecodableVersion::new(kind, &[&*part.name.clone()], move |values| match values.read()? {
-                false => Ok(None),
-                true => (part.read)(values).map(Some),
-            })
+            DecodableVersion::new(kind, &[&*part.name.clone()], move |values| if values.read()? { (part.read)(values).map(Some) } else { Ok(None) })
         };
         decodable_part_versions::<T>().into_iter().map(with).collect()
     }
@@ -348,9 +345,10 @@ impl<M: Composite, const AT: usize> SendableVersion<M, AT> {
     const BYTES: Name = M::NAMES[AT];
     const NAME: &'static str = name_as_str(&Self::BYTES);
     const ENCODING: Encoding<M> = {
-        let encoding = match AT > 0 && AT < version_count(M::PART_VERSIONS) {
-            true => Encoding::new::<Version<AT>>(Self::NAME, None),
-            false => Encoding::new::<Bincode>(Self::NAME, None),
+        let encoding = if AT > 0 && AT < version_count(M::PART_VERSIONS) {
+            Encoding::new::<Version<AT>>(Self::NAME, None)
+        } else {
+            Encoding::new::<Bincode>(Self::NAME, None)
         };
         encoding.into_composite(|accepts| {
             M::parts_accepted(part_versions(AT, M::PART_VERSIONS), accepts)
@@ -491,7 +489,8 @@ pub fn spelled(wire_name: &str) -> Option<String> {
 /// Parses the first type in `expression`, and returns the type's manifest and the remaining text.
 fn parse_type(expression: &str) -> Option<(String, &str)> {
     let end = expression.find(['<', ',', '>']).unwrap_or(expression.len());
-    let (word, mut rest) = (expression[..end].trim(), &expression[end..]);
+    let word = expression[..end].trim();
+    let mut rest = &expression[end..];
     if !rest.starts_with('<') {
         let builtin = format!("tellwire.v1.{}", if word == "()" { "unit" } else { word });
         let is_builtin = super::PLAIN.iter().any(|entry| entry.manifest() == builtin);
@@ -590,7 +589,8 @@ mod tests {
     fn composite_has_version_for_each_combination_of_part_versions() {
         let name = |kind, parts: &[&str]| name_as_str(&composite_name(kind, parts)).to_owned();
         let list = |part| name("Vec", &[&name("Option", &[part])]);
-        let (new, old) = ("made.v2.Price", "made.v1.Price");
+        let new = "made.v2.Price";
+        let old = "made.v1.Price";
         let versions = [(new, new), (new, old), (old, new), (old, old)];
         let expected = versions.map(|(ok, err)| name("Result", &[&list(ok), err]));
         assert_eq!(
@@ -605,12 +605,14 @@ mod tests {
     fn old_composite_version_encodes_like_old_types_and_round_trips() {
         let prices = || -> Prices { Ok(vec![None, Some(Price(300))]) };
         let euros: Result<Vec<Option<Euros>>, Euros> = Ok(vec![None, Some(Euros(3))]);
-        let (mut written, mut expected) = (Vec::new(), Vec::new());
+        let mut written = Vec::new();
+        let mut expected = Vec::new();
         Prices::ENCODINGS[3][0].encode(&prices(), &mut written).unwrap();
         Bincode::encode(&euros, &mut expected).unwrap();
         assert_eq!(written, expected);
         for version in Prices::ENCODINGS {
-            let (encoding, mut bytes) = (&version[0], Vec::new());
+            let encoding = &version[0];
+            let mut bytes = Vec::new();
             encoding.encode(&prices(), &mut bytes).unwrap();
             let name = format!("bincode:{}", encoding.manifest());
             assert_eq!(decode_reply(None, &name, &bytes), Ok(prices()), "{name}");

@@ -63,7 +63,8 @@ impl<M: 'static> Encoding<M> {
     /// Marks this encoding as the encoding of a composite.
     pub(super) const fn into_composite(self, parts_accepted: AreTaken) -> Self {
         let Self { manifest, codec, schema, encode, .. } = self;
-        let (part, parts_accepted) = (Some(encode), Some(parts_accepted));
+        let part = Some(encode);
+        let parts_accepted = Some(parts_accepted);
         Self { manifest, codec, schema, encode, part, parts_accepted }
     }
 

@@ -349,7 +349,8 @@ pub const fn ranked<const N: usize>(mut entries: [CodecEntry; N]) -> [CodecEntry
 
 /// Counts the entries of all lines.
 pub const fn count(lines: &[&[CodecEntry]]) -> usize {
-    let (mut count, mut index) = (0, 0);
+    let mut count = 0;
+    let mut index = 0;
     while index < lines.len() {
         count += lines[index].len();
         index += 1;
@@ -360,7 +361,8 @@ pub const fn count(lines: &[&[CodecEntry]]) -> usize {
 /// Concatenates the entries of all lines. `N` must be the total number of entries.
 pub const fn concat<const N: usize>(lines: &[&[CodecEntry]]) -> [CodecEntry; N] {
     let mut all = [CodecEntry::PLACEHOLDER; N];
-    let (mut filled, mut line) = (0, 0);
+    let mut filled = 0;
+    let mut line = 0;
     while line < lines.len() {
         let mut index = 0;
         while index < lines[line].len() {

@@ -151,7 +151,8 @@ impl CodecRegistry {
     /// flag is `false` if the list was truncated at its size limit.
     #[doc(hidden)]
     pub fn parts(&self, max_bytes: usize) -> (Vec<String>, bool) {
-        let (mut parts, mut bytes) = (vec![String::new()], 0);
+        let mut parts = vec![String::new()];
+        let mut bytes = 0;
         for (count, entry) in self.entries.iter().enumerate() {
             let line = entry.line();
             bytes += line.len();
@@ -325,7 +326,8 @@ pub fn decode_reply<R: RemoteMessage>(
         return decode_with(found, wire_name, bytes);
     }
     let decoded = catch_panic(|| R::Codec::decode(bytes));
-    let (manifest, codec) = (R::MANIFEST, R::Codec::NAME);
+    let manifest = R::MANIFEST;
+    let codec = R::Codec::NAME;
     Ok(decoded.map_err(|fault| CodecError { manifest, codec, fault })?)
 }
 

@@ -163,7 +163,8 @@ impl ManifestRow {
         }
         if let (Some(before), Some(after)) = (self.codecs.first(), after.codecs.first()) {
             if before != after {
-                let (before, after) = (before.clone(), after.clone());
+                let before = before.clone();
+                let after = after.clone();
                 changes.push(Change::FirstCodec { manifest: name(), before, after });
             }
         }
@@ -178,7 +179,9 @@ impl ManifestRow {
 
     fn parse(line: &str) -> Option<(String, Self)> {
         let mut fields = line.split_whitespace();
-        let (manifest, codecs, schema) = (fields.next()?, fields.next()?, fields.next()?);
+        let manifest = fields.next()?;
+        let codecs = fields.next()?;
+        let schema = fields.next()?;
         let schema = if schema == "-" { None } else { Some(parse_schema(schema)?) };
         let is_valid = is_manifest(manifest)
             && codecs.split(',').all(is_codec_name)

@@ -242,7 +242,8 @@ impl Host {
         steps: &mut Vec<HostStep>,
     ) -> EntityAnswer {
         let is_member = from.is_some_and(|from| self.view.members.contains_key(from));
-        let (mut refused, mut opened) = (Vec::new(), Vec::new());
+        let mut refused = Vec::new();
+        let mut opened = Vec::new();
         for (shard, epoch) in shards {
             if self.highest_epoch(*shard) >= *epoch {
                 // The cargo is a duplicate, or a higher epoch has superseded it.
@@ -304,7 +305,8 @@ impl Host {
     }
 
     fn take(&mut self, shards: &[(u16, u64)], steps: &mut Vec<HostStep>) -> EntityAnswer {
-        let (mut refused, mut opened) = (Vec::new(), Vec::new());
+        let mut refused = Vec::new();
+        let mut opened = Vec::new();
         for (shard, epoch) in shards {
             let next_epoch = self.handoffs.iter().find_map(|handoff| handoff.shards.get(shard));
             let may_open = match next_epoch {

@@ -13,7 +13,8 @@ use self::simulation::Simulation;
 #[test]
 fn no_shard_is_open_twice_and_placement_converges() {
     let (seeds, time_limit) = seeds();
-    let (started_at, first) = (Instant::now(), seeds.start);
+    let started_at = Instant::now();
+    let first = seeds.start;
     for seed in seeds {
         if time_limit.is_some_and(|time_limit| started_at.elapsed() > time_limit) {
             eprintln!("{} seeds", seed - first);

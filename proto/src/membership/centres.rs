@@ -70,8 +70,8 @@ pub fn unreachable(view: &Perspective<'_>, previous: &LostCentres) -> LostCentre
     if view.gossip.members().all(|member| member.profile().data_centre() == view.data_centre) {
         return lost;
     }
-    let (monitors, monitored) =
-        (active_monitors(view), monitored_members(view.gossip, view.data_centre));
+    let monitors = active_monitors(view);
+    let monitored = monitored_members(view.gossip, view.data_centre);
     for monitor in monitors.iter().map(|member| member.node()) {
         for centre in centres_unreachable_from(view, monitor, &monitored) {
             lost.entry(centre.clone()).or_default().insert(monitor.clone());
@@ -149,7 +149,8 @@ fn centres_unreachable_from<'a>(
     observer: &UniqueAddress,
     monitored: &BTreeSet<&UniqueAddress>,
 ) -> Vec<&'a Label> {
-    let (mut unreachable, mut reachable) = (LiteMap::new_vec(), LiteMap::new_vec());
+    let mut unreachable = LiteMap::new_vec();
+    let mut reachable = LiteMap::new_vec();
     for (subject, status) in view.gossip.reachability().rows_of(observer) {
         let member = view.gossip.member(subject).filter(|member| !member.status().is_ending());
         let Some(centre) = member.map(|member| member.profile().data_centre()) else { continue };

@@ -93,7 +93,8 @@ impl<'a> Perspective<'a> {
     }
 
     fn not_seen(&self) -> Vec<&'a UniqueAddress> {
-        let (mut has_active_member, mut has_promoted_member) = (false, false);
+        let mut has_active_member = false;
+        let mut has_promoted_member = false;
         for member in self.gossip.members() {
             has_active_member |=
                 member.status().takes_part() && member.profile().data_centre() == self.data_centre;
@@ -149,7 +150,8 @@ mod tests {
         inspect: impl FnOnce(Obstacles<'_>) -> T,
     ) -> T {
         let confirmed: BTreeSet<UniqueAddress> = confirmed.iter().map(|n| unique(*n)).collect();
-        let (own, profile) = (unique(1), Profile::default());
+        let own = unique(1);
+        let profile = Profile::default();
         let view = Perspective {
             gossip: state,
             own: &own,

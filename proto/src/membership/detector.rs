@@ -331,7 +331,8 @@ fn phi(silence: f64, expected: f64, deviation: f64) -> f64 {
 /// Returns how many deviations above the expected a silence is when its phi is `threshold`.
 fn deviations_at_threshold(threshold: f64) -> f64 {
     let target = (10f64.powf(clamp_threshold(threshold)) - 1.0).ln();
-    let (mut low, mut high) = (0.0, target);
+    let mut low = 0.0;
+    let mut high = target;
     for _ in 0..BISECTION_STEPS {
         let middle = (low + high) / 2.0;
         if middle * slope(middle) < target { low = middle } else { high = middle }

@@ -56,8 +56,9 @@ struct KnownSummary {
 impl DiscoveryResponses {
     /// Creates an empty record.
     pub(super) fn new(own_address: Address, ttl: Duration) -> Self {
-        let (answers, summaries, without_summary) =
-            (LiteMap::new(), LiteMap::new(), BTreeSet::new());
+        let answers = LiteMap::new();
+        let summaries = LiteMap::new();
+        let without_summary = BTreeSet::new();
         Self { own_address, ttl, answers, summaries, without_summary }
     }
 

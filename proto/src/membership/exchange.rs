@@ -193,7 +193,8 @@ impl Receiver<'_> {
             return Err(Refusal::WithoutMe);
         }
         let key = NodeKey::of(self.own);
-        let (claimed, made) = (remote.clock().count(key), self.local.clock().count(key));
+        let claimed = remote.clock().count(key);
+        let made = self.local.clock().count(key);
         if claimed > made {
             return Err(Refusal::ForgedChanges { claimed, made });
         }

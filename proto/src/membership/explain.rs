@@ -411,7 +411,8 @@ impl Explanation {
             writeln!(f, "  has not seen this version: {}", list(&self.not_seen))?;
         }
         for accusation in &self.accusations {
-            let (subject, status) = (&accusation.subject, accusation.status);
+            let subject = &accusation.subject;
+            let status = accusation.status;
             write!(f, "  {subject} is {status} according to {}: ", list(&accusation.observers))?;
             match self.outcome(accusation) {
                 Some(outcome) => writeln!(f, "{outcome}")?,
@@ -571,7 +572,8 @@ impl fmt::Display for IslandOutlook {
 
 impl fmt::Display for LostDataCentre {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Self { name, observers, .. }, members) = (self, self.addresses.len());
+        let Self { name, observers, .. } = self;
+        let members = self.addresses.len();
         write!(f, "data centre {name} is unreachable from {}: ", list(observers))?;
         write!(f, "its members ({members}) remain until they answer or are downed manually")
     }

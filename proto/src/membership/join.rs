@@ -568,7 +568,8 @@ impl Joiner {
         let (Some(rejoin), Stage::Asking { .. }) = (&self.rejoin, &self.stage) else {
             return;
         };
-        let (mut incompatible, mut from_later_cluster) = (Vec::new(), Vec::new());
+        let mut incompatible = Vec::new();
+        let mut from_later_cluster = Vec::new();
         for (_, node, answer) in rejoin.answers.unexpired(now) {
             let is_excluded = rejoin.excludes(answer);
             let is_non_member = *answer == Answer::Unjoined && self.uses_members_file();

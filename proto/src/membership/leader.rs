@@ -50,7 +50,8 @@ impl Minimum {
                 return Some(format!("{count} of {required} with the role `{role}`"));
             }
         }
-        let (count, required) = (living().count(), self.members);
+        let count = living().count();
+        let required = self.members;
         (count < required).then(|| format!("{count} of {required}"))
     }
 }

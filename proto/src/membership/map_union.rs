@@ -16,7 +16,8 @@ pub(super) fn union_with<K: Ord + Clone, V: Clone>(
     merge: impl Fn(&V, &V) -> V,
 ) -> LiteMap<K, V> {
     let mut entries = Vec::with_capacity(ours.len().max(theirs.len()));
-    let (mut ours, mut theirs) = (ours.as_slice(), theirs.as_slice());
+    let mut ours = ours.as_slice();
+    let mut theirs = theirs.as_slice();
     while let ([our, our_rest @ ..], [their, their_rest @ ..]) = (ours, theirs) {
         let order = our.0.cmp(&their.0);
         entries.push(match order {

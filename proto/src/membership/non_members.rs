@@ -187,7 +187,8 @@ mod tests {
 
     #[test]
     fn claim_needs_matching_challenge_reply_and_expires() {
-        let (mut non_members, now) = (NonMembers::default(), Instant::now());
+        let mut non_members = NonMembers::default();
+        let now = Instant::now();
         assert!(non_members.handle_claim(now, (CLUSTER, 1), pdu_from(unique(1))));
         assert!(!non_members.handle_claim(now, (CLUSTER, 2), pdu_from(unique(1))));
         assert!(non_members.handle_answer(now, &answer(unique(1), 2)).is_empty());
@@ -204,7 +205,8 @@ mod tests {
 
     #[test]
     fn tables_are_bounded() {
-        let (mut non_members, now) = (NonMembers::default(), Instant::now());
+        let mut non_members = NonMembers::default();
+        let now = Instant::now();
         for uid in 0..10_000 {
             let node = UniqueAddress::new(unique(1).address().clone(), Uid::new(uid));
             if non_members.handle_claim(now, (CLUSTER, 1), pdu_from(node.clone())) && uid % 2 == 0 {

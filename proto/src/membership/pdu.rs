@@ -406,7 +406,8 @@ mod tests {
     }
 
     fn summary() -> ClusterSummary {
-        let (cluster, speaker) = (ClusterId::new(8), unique(2));
+        let cluster = ClusterId::new(8);
+        let speaker = unique(2);
         let contacts = vec![speaker.address().clone()];
         ClusterSummary { cluster, speaker, size: 1, contacts, stance: Stance::Fixed }
     }

@@ -269,7 +269,8 @@ impl Reachability {
         for (observer, observations) in &self.observers {
             for (subject, Report { version, status }) in &observations.rows {
                 if status.is_failure() {
-                    let (status, version) = (*status, *version);
+                    let status = *status;
+                    let version = *version;
                     failures.push(Record { observer, subject, status, version });
                 }
             }

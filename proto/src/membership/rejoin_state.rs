@@ -105,7 +105,8 @@ impl RejoinState {
         let takes_precedence = |address: &Address| {
             *address < self.self_address && (self.is_remembered || self.former.contains(address))
         };
-        let (mut nodes, mut rank) = (BTreeSet::from([self.self_address.clone()]), 0);
+        let mut nodes = BTreeSet::from([self.self_address.clone()]);
+        let mut rank = 0;
         let mut grace_period = Duration::ZERO;
         for (_, address, answer) in self.answers.unexpired(now) {
             if matches!(answer, Answer::Rejoining(cluster) if *cluster != self.cluster) {
@@ -161,7 +162,8 @@ mod tests {
 
     /// Returns the state of node 2, whose former cluster consisted of nodes 1 to 5.
     fn rejoin_state() -> (RejoinState, Instant) {
-        let (former, now) = ((1..=5).map(address).collect(), Instant::now());
+        let former = (1..=5).map(address).collect();
+        let now = Instant::now();
         (RejoinState::new(address(2), OLD, former, 3 * SECOND), now)
     }
 
@@ -181,7 +183,8 @@ mod tests {
 
     #[test]
     fn previously_removed_node_takes_no_precedence() {
-        let (former, now) = ((2..=3).map(address).collect(), Instant::now());
+        let former = (2..=3).map(address).collect();
+        let now = Instant::now();
         let mut node = RejoinState::new(address(2), OLD, former, 3 * SECOND);
         for other in [1, 3] {
             node.answers.handle_answer(now, &address(other), Answer::Rejoining(OLD));
@@ -222,7 +225,8 @@ mod tests {
     #[test]
     fn summary_from_member_overrides_summary_from_non_member() {
         let (mut node, now) = rejoin_state();
-        let (outdated, current) = (summary(OLD, 4, &[1, 3, 4, 5]), summary(OLD, 2, &[3, 4]));
+        let outdated = summary(OLD, 4, &[1, 3, 4, 5]);
+        let current = summary(OLD, 2, &[3, 4]);
         let current = ClusterSummary { speaker: unique(3), ..current };
         // Node 5 is a restarted former member, and has since received the outdated summary from
         // this node.

@@ -208,7 +208,8 @@ mod tests {
 
     #[test]
     fn updated_ring_matches_rebuilt_ring() {
-        let (all, three) = (numbered(40).collect::<Vec<_>>(), NonZeroUsize::new(3).unwrap());
+        let all = numbered(40).collect::<Vec<_>>();
+        let three = NonZeroUsize::new(3).unwrap();
         let mut ring = Ring::default();
         for (first, last) in [(0, 10), (5, 30), (20, 40), (0, 40), (7, 8), (0, 0), (1, 12)] {
             let members: BTreeSet<_> = all[first..last].iter().cloned().collect();

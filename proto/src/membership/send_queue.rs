@@ -60,7 +60,8 @@ pub(super) struct SendQueue {
 impl SendQueue {
     /// Creates a queue that holds at most `limit` entries.
     pub(super) fn new(limit: usize) -> Self {
-        let (urgent, gossip) = (VecDeque::new(), VecDeque::new());
+        let urgent = VecDeque::new();
+        let gossip = VecDeque::new();
         Self { urgent, gossip, queued_keys: LiteMap::new(), limit, dropped: 0 }
     }
 

@@ -94,9 +94,10 @@ impl SharedSettings {
     /// cluster.
     #[must_use]
     pub fn check(&self, required: &Self) -> Admission {
-        let names = match self.has_version() {
-            true => self.different_settings(required),
-            false => self.mismatches(required).cloned().collect(),
+        let names = if self.has_version() {
+            self.different_settings(required)
+        } else {
+            self.mismatches(required).cloned().collect()
         };
         if names.is_empty() { Admission::Granted } else { Admission::Incompatible { names } }
     }

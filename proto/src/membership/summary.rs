@@ -87,7 +87,8 @@ mod tests {
     use crate::membership::tests::unique;
 
     fn summary(cluster: u64, size: u32, stance: Stance) -> ClusterSummary {
-        let (cluster, speaker) = (ClusterId::new(cluster), unique(1));
+        let cluster = ClusterId::new(cluster);
+        let speaker = unique(1);
         ClusterSummary { cluster, speaker, size, contacts: Vec::new(), stance }
     }
 

@@ -86,7 +86,8 @@ mod tests {
 
     #[test]
     fn age_counts_from_receipt_regardless_of_timestamp() {
-        let (mut expiry, now) = (TombstoneExpiry::default(), Instant::now());
+        let mut expiry = TombstoneExpiry::default();
+        let now = Instant::now();
         expiry.handle_state(now, &tombstones(&[(1, 0), (2, 1_000_000)]), DAY);
         expiry.handle_state(now + HOUR, &tombstones(&[(1, 0), (2, 1_000_000), (3, 50)]), DAY);
         assert!(expired(&expiry, now + DAY - HOUR).is_empty());
@@ -97,7 +98,8 @@ mod tests {
 
     #[test]
     fn initial_tombstones_expire_by_timestamp_after_at_least_one_hour() {
-        let (mut expiry, now) = (TombstoneExpiry::default(), Instant::now());
+        let mut expiry = TombstoneExpiry::default();
+        let now = Instant::now();
         let time = RemovalTime::since_1970(HOUR * 100);
         let initial = tombstones(&[(1, 0), (2, 90), (3, 200)]);
         expiry.handle_first_state((now, time), &initial, DAY);

@@ -163,7 +163,8 @@ impl FrameDecoder {
     #[cold]
     fn compact_and_grow(&mut self) {
         self.compact();
-        let (len, read_ahead) = (self.buffer.len(), self.read_ahead());
+        let len = self.buffer.len();
+        let read_ahead = self.read_ahead();
         if self.was_filled && len < read_ahead {
             self.resize((len * 2).clamp(INITIAL_BUFFER_BYTES, read_ahead));
         } else if self.end == len {

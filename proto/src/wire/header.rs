@@ -105,7 +105,8 @@ impl<'a> TellHeader<'a> {
         payload: &[u8],
         out: &mut Vec<u8>,
     ) -> Result<(), FrameError> {
-        let ([t0, t1], [m0, m1]) = (target.get().to_be_bytes(), manifest.get().to_be_bytes());
+        let [t0, t1] = target.get().to_be_bytes();
+        let [m0, m1] = manifest.get().to_be_bytes();
         let header = [0, 0, 0, 0, FrameKind::TELL.0, 0, t0, t1, m0, m1];
         append_frame(header, &[], payload, out)
     }
@@ -127,7 +128,8 @@ impl<'a> TellHeader<'a> {
         payload: &[u8],
         out: &mut Vec<u8>,
     ) -> Result<(), FrameError> {
-        let ([t0, t1], [m0, m1]) = (target.get().to_be_bytes(), manifest.get().to_be_bytes());
+        let [t0, t1] = target.get().to_be_bytes();
+        let [m0, m1] = manifest.get().to_be_bytes();
         let [c0, c1, c2, c3, c4, c5, c6, c7] = correlation.to_be_bytes();
         // The length was validated when the extensions were created, so the conversion cannot fail.
         let [e0, e1] = u16::try_from(records.len()).unwrap_or(0).to_be_bytes();

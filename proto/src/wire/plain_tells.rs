@@ -35,7 +35,8 @@ impl<'a> PlainTells<'a> {
             return None;
         }
         let (target, manifest, _) = TellHeader::parse_plain(body)?;
-        let (mut rest, mut count) = (bytes, 0);
+        let mut rest = bytes;
+        let mut count = 0;
         while let Some((prefix, after_prefix)) = rest.split_first_chunk::<PREFIX_BYTES>() {
             let length = u32::from_be_bytes(*prefix) as usize;
             let is_same_header = after_prefix.first_chunk() == Some(&header);

@@ -231,7 +231,9 @@ impl RecentFailures {
             Failure::Downed { .. } => false,
         };
         let replaced: Vec<_> = snapshot.into_iter().filter(replaced).collect();
-        let (now, rejoined_at, state) = (now(), *self.rejoined_at.lock(), node.cluster().state());
+        let now = now();
+        let rejoined_at = *self.rejoined_at.lock();
+        let state = node.cluster().state();
         let returned_unobserved = |downed: &Member, recorded_at: Instant| {
             Some(recorded_at) <= rejoined_at
                 && state.member(downed.node()).is_none()
@@ -314,7 +316,9 @@ impl Failure {
     /// restarted on the same host with another port.
     fn is_replaced_by(&self, newcomer: &Member) -> bool {
         let Self::Downed { member, others, .. } = self else { return false };
-        let (node, (old, new)) = (newcomer.node(), (member.profile(), newcomer.profile()));
+        let node = newcomer.node();
+        let old = member.profile();
+        let new = newcomer.profile();
         matches!(newcomer.status(), MemberStatus::WeaklyUp | MemberStatus::Up)
             && node.address().host() == member.node().address().host()
             && !others.contains(node.address())

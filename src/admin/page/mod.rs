@@ -91,10 +91,12 @@ impl HttpClient {
 
     /// Returns instructions for reaching the dashboard from another machine.
     fn port_forward_hint(self) -> String {
-        let (ip, port) = (self.listen_address.ip(), self.listen_address.port());
-        let target = match ip.is_unspecified() {
-            true => SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port),
-            false => self.listen_address,
+        let ip = self.listen_address.ip();
+        let port = self.listen_address.port();
+        let target = if ip.is_unspecified() {
+            SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port)
+        } else {
+            self.listen_address
         };
         // `kubectl port-forward` connects to the pod's loopback interface.
         let listens_on_loopback = ip.is_unspecified() || ip.is_loopback();
@@ -134,7 +136,8 @@ fn serve(node: &Node, address: &str) -> std::io::Result<()> {
         cap_to_fd_limit((MAX_CONNECTIONS, "connections to the dashboard"));
     let router = router.layer(Extension(StreamSlots::new(max_connections, log_lines)));
     let slots = ConnectionSlots::new("the dashboard", max_connections, limit_name, log_lines);
-    let (weak, log) = (node.downgrade(), Throttle::each_minute(log_lines));
+    let weak = node.downgrade();
+    let log = Throttle::each_minute(log_lines);
     node.core().tasks.spawn(async move { accept(&weak, &listener, &router, &slots, &log).await });
     Ok(())
 }

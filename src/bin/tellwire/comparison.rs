@@ -89,7 +89,8 @@ impl Comparison {
         };
         self.ms += u64::try_from(latency.as_millis()).unwrap_or(u64::MAX);
         self.ms_before += recorded.time_ms.saturating_sub(request.time_ms);
-        let (before, now) = (Outcome::from_recording(recorded), Outcome::from_result(result));
+        let before = Outcome::from_recording(recorded);
+        let now = Outcome::from_result(result);
         match (&before, &now) {
             _ if before.is_same(&now) => {
                 self.same += 1;
@@ -98,13 +99,15 @@ impl Comparison {
             (Outcome::Reply(_), Outcome::Failure(_)) => self.missing += 1,
             _ => self.changed += 1,
         }
-        let (before, now) = (before.describe(), now.describe());
+        let before = before.describe();
+        let now = now.describe();
         self.print_message(
             request,
             &[format!("    before: {before}"), format!("    now:    {now}")],
         )?;
         if self.differences.len() < MAX_DIFFERENCES {
-            let (target, message) = (target(request).to_owned(), format_payload(&encoded(request)));
+            let target = target(request).to_owned();
+            let message = format_payload(&encoded(request));
             self.differences.push(Difference { target, message, before, now });
         }
         Ok(())
@@ -142,7 +145,8 @@ impl Comparison {
     fn print_summary(&self) -> Result<(), CliError> {
         let Self { tells, refused, asks, same, changed, missing, unknown, left_out, .. } = self;
         let average = |ms| ms / asks.max(&1);
-        let (ms, before) = (average(self.ms), average(self.ms_before));
+        let ms = average(self.ms);
+        let before = average(self.ms_before);
         line(&format!("tells: {tells}, {refused} of them refused"))?;
         line(&format!(
             "asks:  {asks}, {same} unchanged, {changed} changed, {missing} without a reply; {ms} \

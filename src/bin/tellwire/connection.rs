@@ -142,7 +142,8 @@ impl Connection {
     /// Waits until all messages queued for the node are sent. Returns `false` if the link goes
     /// down, or if the queue makes no progress for `self.wait`.
     pub(crate) async fn flush(&self) -> bool {
-        let (mut queued, mut last_progress) = (usize::MAX, Instant::now());
+        let mut queued = usize::MAX;
+        let mut last_progress = Instant::now();
         loop {
             let Some(link) = self.link().filter(|_| self.is_up()) else { return false };
             match link.queued_frames {
@@ -170,7 +171,8 @@ impl Connection {
 pub(crate) async fn with_retry<T>(
     query: impl AsyncFn() -> Result<T, AdminError>,
 ) -> Result<(T, bool), AdminError> {
-    let (start, mut retried) = (Instant::now(), false);
+    let start = Instant::now();
+    let mut retried = false;
     loop {
         match query().await {
             // `Refused` comes from the forwarding member, if there is one. Retrying after `Unknown`

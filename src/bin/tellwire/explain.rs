@@ -267,7 +267,8 @@ fn print_headline(report: &NodeReport) -> Result<(), CliError> {
     let others = count_suffix("weakly up", |member| member.status == "WeaklyUp")
         + &count_suffix("leaving", is_leaving);
     let state = if has_partial_partition(report) { "up and reachable by all" } else { "up" };
-    let (up, total) = (report.members_up(), report.members.len());
+    let up = report.members_up();
+    let total = report.members.len();
     line(&format!("{up} of {total} members are {state}{others}, as seen by {local}"))?;
     report.downing.iter().try_for_each(|downing| {
         let seconds = downing.due_in_ms.div_ceil(1_000);

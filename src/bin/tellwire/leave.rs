@@ -138,7 +138,8 @@ fn check_can_leave(name: &str, report: &NodeReport) -> Result<(), CliError> {
 }
 
 fn not_a_member(name: &str, report: &NodeReport) -> CliError {
-    let (local, name) = (report.address(), Excerpt::before_secrets(name));
+    let local = report.address();
+    let name = Excerpt::before_secrets(name);
     CliError::Refused(match report.members.iter().find(|member| member.node == report.node) {
         Some(member) if member.status != "Down" && report.cluster.is_some() => {
             format!("{name} is not a member, as seen by {local}; see `tellwire members`")

@@ -30,9 +30,10 @@ pub(crate) fn json(document: &impl Serialize) -> Result<(), CliError> {
     // JSON leaves some terminal control characters unescaped.
     let mut line = String::with_capacity(text.len());
     for letter in text.chars() {
-        match letter.is_control() {
-            true => line += &format!("\\u{:04x}", u32::from(letter)),
-            false => line.push(letter),
+        if letter.is_control() {
+            line += &format!("\\u{:04x}", u32::from(letter))
+        } else {
+            line.push(letter)
         }
     }
     Ok(writeln!(io::stdout(), "{line}")?)
@@ -53,9 +54,10 @@ pub(crate) fn table(headings: &[&str], rows: &[Vec<String>]) -> Result<(), CliEr
         let mut text = String::new();
         for ((cell, width), heading) in row.iter().zip(&widths).zip(headings) {
             let width = *width;
-            text += &match heading.starts_with('>') {
-                true => format!("{cell:>width$}  "),
-                false => format!("{cell:<width$}  "),
+            text += &if heading.starts_with('>') {
+                format!("{cell:>width$}  ")
+            } else {
+                format!("{cell:<width$}  ")
             };
         }
         writeln!(io::stdout(), "{}", text.trim_end())?;
@@ -70,7 +72,10 @@ pub(crate) fn escape(text: &str) -> String {
 
 /// Formats a timestamp as the time of day in UTC.
 pub(crate) fn format_time(time_ms: u64) -> String {
-    let (seconds, ms) = (time_ms / 1_000 % 86_400, time_ms % 1_000);
-    let (hours, minutes, seconds) = (seconds / 3_600, seconds / 60 % 60, seconds % 60);
+    let seconds = time_ms / 1_000 % 86_400;
+    let ms = time_ms % 1_000;
+    let hours = seconds / 3_600;
+    let minutes = seconds / 60 % 60;
+    let seconds = seconds % 60;
     format!("{hours:02}:{minutes:02}:{seconds:02}.{ms:03}Z")
 }

@@ -68,9 +68,10 @@ pub(crate) async fn run(
 
 async fn ping(admin: &Admin, as_json: bool) -> Result<(), CliError> {
     let elapsed_ms = admin.ping().await?.as_secs_f64() * 1e3;
-    match as_json {
-        true => json(&serde_json::json!({ "ms": elapsed_ms })),
-        false => line(&format!("{elapsed_ms:.2} ms")),
+    if as_json {
+        json(&serde_json::json!({ "ms": elapsed_ms }))
+    } else {
+        line(&format!("{elapsed_ms:.2} ms"))
     }
 }
 
@@ -101,9 +102,10 @@ async fn forget(
     as_json: bool,
 ) -> Result<(), CliError> {
     admin.forget(journal, follower).await?;
-    match as_json {
-        true => json(&true),
-        false => line(&format!("`{journal}` no longer retains records for `{follower}`")),
+    if as_json {
+        json(&true)
+    } else {
+        line(&format!("`{journal}` no longer retains records for `{follower}`"))
     }
 }
 
@@ -144,9 +146,10 @@ fn members(report: &NodeReport, as_json: bool) -> Result<(), CliError> {
             ]
         })
         .collect();
-    match rows.is_empty() {
-        true => line(&format!("{} is not in a cluster: {}", report.address(), report.phase))?,
-        false => table(&["NODE", "STATUS", "", "ROLES", "VERSION", "DATA CENTRE"], &rows)?,
+    if rows.is_empty() {
+        line(&format!("{} is not in a cluster: {}", report.address(), report.phase))?
+    } else {
+        table(&["NODE", "STATUS", "", "ROLES", "VERSION", "DATA CENTRE"], &rows)?
     }
     match report.problems.len() {
         0 => Ok(()),

@@ -44,7 +44,8 @@ pub(crate) async fn record(
     let node = admin.node().await?;
     let links = admin.associations().await?;
     let Some(link) = links.iter().find(|link| matches_address(&peer, &link.peer)) else {
-        let (local, peer) = (node.address(), Excerpt::before_secrets(&peer));
+        let local = node.address();
+        let peer = Excerpt::before_secrets(&peer);
         let reason = format!("{local} has no association with {peer}; see `tellwire associations`");
         return Err(CliError::Refused(reason));
     };
@@ -54,9 +55,10 @@ pub(crate) async fn record(
     let header = RecordingHead::new(&node.node, &link.peer);
     let mut file = path.map(create).transpose()?;
     write(file.as_mut(), [&header])?;
-    match as_json {
-        true => json(&header)?,
-        false => line(&format!("messages between {} and {}", header.address(), header.with))?,
+    if as_json {
+        json(&header)?
+    } else {
+        line(&format!("messages between {} and {}", header.address(), header.with))?
     }
     let state = "up".to_owned();
     let mut recorder = Recorder { admin, peer_address, payloads, file, as_json, last, state };

@@ -46,14 +46,16 @@ impl RecordingFile {
                 )));
             }
         }
-        let (mut messages, mut is_truncated) = (Vec::new(), false);
+        let mut messages = Vec::new();
+        let mut is_truncated = false;
         while let Some((number, line)) = lines.next() {
             match serde_json::from_str(line) {
                 Ok(message) => messages.push(message),
                 Err(_) if lines.peek().is_none() => is_truncated = true,
                 // The parser's error text is omitted, because the text may quote a payload.
                 Err(error) => {
-                    let (line, column) = (number + 1, error.column());
+                    let line = number + 1;
+                    let column = error.column();
                     return Err(file_error(format!(
                         "invalid message at line {line}, column {column}"
                     )));
@@ -70,10 +72,7 @@ impl RecordingFile {
         }
         line(&format!("messages between {} and {}", self.header.address(), self.header.with))?;
         self.messages.iter().try_for_each(|message| line(&format_message(message)))?;
-        match self.is_truncated {
-            true => line("the last line of the file is truncated"),
-            false => Ok(()),
-        }
+        if self.is_truncated { line("the last line of the file is truncated") } else { Ok(()) }
     }
 
     /// Returns the number of messages that were not recorded or were truncated. A gap of unknown

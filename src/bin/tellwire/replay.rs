@@ -73,7 +73,8 @@ async fn send_all(
     let activations = || connection.link().map(|link| link.activations);
     let first_link = activations();
     let max_asks = if is_fast { MAX_FAST_ASKS } else { MAX_ASKS };
-    let (start, mut asks) = (Instant::now(), JoinSet::new());
+    let start = Instant::now();
+    let mut asks = JoinSet::new();
     for (message, payload) in &script.messages {
         if !is_fast {
             sleep_until(start + script.since_first(message)).await;
@@ -85,7 +86,8 @@ async fn send_all(
         }
         if let Some(ask) = &message.ask {
             let recorded = script.replies.get(ask.as_str()).map(|reply| (*reply).clone());
-            let (request, sent_at) = ((*message).clone(), Instant::now());
+            let request = (*message).clone();
+            let sent_at = Instant::now();
             let pending_ask = start_ask(connection, message, payload).await?;
             asks.spawn(async move {
                 let result = pending_ask.await;
@@ -144,13 +146,14 @@ fn nothing_to_send(recording: &RecordingFile, direction: Direction) -> CliError 
             ("received", "pass --sent to replay the messages that the node sent")
         }
     };
-    CliError::usage(match recording.messages.iter().any(is_for_actor) {
-        true => format!(
+    CliError::usage(if recording.messages.iter().any(is_for_actor) {
+        format!(
             "none of the messages that {} has {direction} can be replayed; record with \
              --payloads, or {hint}",
             recording.header.address()
-        ),
-        false => "the file contains no messages to actors".to_owned(),
+        )
+    } else {
+        "the file contains no messages to actors".to_owned()
     })
 }
 
@@ -197,7 +200,9 @@ async fn start_ask(
     payload: &[u8],
 ) -> Result<PendingAsk, CliError> {
     let actor = connection.actor(target(message), message.entity.as_deref())?;
-    let (name, payload, wait) = (wire_name(message).to_owned(), payload.to_vec(), connection.wait);
+    let name = wire_name(message).to_owned();
+    let payload = payload.to_vec();
+    let wait = connection.wait;
     let mut pending_ask: PendingAsk =
         Box::pin(async move { actor.ask_encoded(&name, &payload, wait).await });
     match poll_fn(|cx| Poll::Ready(pending_ask.as_mut().poll(cx))).await {

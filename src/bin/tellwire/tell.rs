@@ -16,7 +16,8 @@ use crate::error::CliError;
 use crate::output::{json, lines};
 
 pub(crate) async fn tell(connection: &Connection, args: &MessageArgs) -> Result<(), CliError> {
-    let (actor, (name, message)) = (resolve_actor(connection, args)?, encode(args)?);
+    let actor = resolve_actor(connection, args)?;
+    let (name, message) = encode(args)?;
     let mut dead_letters = connection.node.dead_letters();
     connection.wait_for_link().await?;
     actor.tell_encoded(&name, &message)?;
@@ -44,7 +45,8 @@ pub(crate) async fn ask(
     args: &MessageArgs,
     as_json: bool,
 ) -> Result<(), CliError> {
-    let (mut actor, (name, message)) = (resolve_actor(connection, args)?, encode(args)?);
+    let mut actor = resolve_actor(connection, args)?;
+    let (name, message) = encode(args)?;
     connection.wait_for_link().await?;
     if let Some(key) = &args.entity {
         if let Some(kind_on_host) = connection.resolve_on_host(&args.path, key).await {
@@ -61,9 +63,10 @@ pub(crate) async fn ask(
         }
     })?;
     let Some(value) = reply.to_json() else { return Err(non_json_reply_error(&reply)) };
-    match as_json {
-        true => json(&value),
-        false => lines(&serde_json::to_string_pretty(&value).map_err(CliError::usage)?),
+    if as_json {
+        json(&value)
+    } else {
+        lines(&serde_json::to_string_pretty(&value).map_err(CliError::usage)?)
     }
 }
 
@@ -72,10 +75,12 @@ fn resolve_actor(connection: &Connection, args: &MessageArgs) -> Result<RemoteRe
 }
 
 fn non_json_reply_error(reply: &Encoded) -> CliError {
-    let (name, size) = (&reply.wire_name, reply.payload.len());
-    let remedy = match name.contains(".made.") {
-        true => "upgrade that node, or build it with the feature `admin`",
-        false => "add Json to the `codecs` of that type",
+    let name = &reply.wire_name;
+    let size = reply.payload.len();
+    let remedy = if name.contains(".made.") {
+        "upgrade that node, or build it with the feature `admin`"
+    } else {
+        "add Json to the `codecs` of that type"
     };
     CliError::Refused(format!("the reply is not JSON, but {size} bytes of {name}: {remedy}"))
 }
@@ -83,7 +88,8 @@ fn non_json_reply_error(reply: &Encoded) -> CliError {
 /// Returns the wire name and the encoded payload of a message. Primitive values use bincode,
 /// because they have no JSON format on the wire.
 fn encode(args: &MessageArgs) -> Result<(String, Vec<u8>), CliError> {
-    let (manifest, message) = (&args.manifest, read_json(&args.message)?);
+    let manifest = &args.manifest;
+    let message = read_json(&args.message)?;
     macro_rules! encode_primitive {
         ($($type:ty),*) => {
             $(if manifest == stringify!($type) {

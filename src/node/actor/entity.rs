@@ -165,11 +165,10 @@ impl Context {
                 return Handled::Stops { deletes_state: false };
             }
             self.finish_message();
-            match std::mem::take(&mut self.is_stopping) {
-                true => {
-                    Handled::Stops { deletes_state: std::mem::take(&mut self.staged.deletes_state) }
-                }
-                false => Handled::Continues,
+            if std::mem::take(&mut self.is_stopping) {
+                Handled::Stops { deletes_state: std::mem::take(&mut self.staged.deletes_state) }
+            } else {
+                Handled::Continues
             }
         }
     }

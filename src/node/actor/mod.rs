@@ -157,7 +157,8 @@ impl LocalActor {
         started: CancellationToken,
         stopped: CancellationToken,
     ) -> Self {
-        let (path, stop) = (self.path.clone(), Arc::clone(&self.stop));
+        let path = self.path.clone();
+        let stop = Arc::clone(&self.stop);
         Self { path, stop, stopped, started: Some(started) }
     }
 }
@@ -166,7 +167,8 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
     pub(crate) fn new(core: Arc<Core>, path: Result<ActorPath, RegisterError>, actor: A) -> Self {
         let inbound = &core.settings.inbound;
         let (mailbox, inbox) = bounded_with_bytes(inbound.mailbox_capacity, inbound.mailbox_bytes);
-        let (when_full, allowed_peers) = (WhenFull::default(), None);
+        let when_full = WhenFull::default();
+        let allowed_peers = None;
         Self { core, path, actor, inbox, mailbox, acceptors: Vec::new(), when_full, allowed_peers }
     }
 

@@ -192,9 +192,10 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         }
         if self.is_handling || self.context.is_unhandled {
             self.context.report_outcome(false);
-            let detail = match self.is_handling {
-                true => "the actor stopped while handling this message",
-                false => "the actor stopped before receiving this message",
+            let detail = if self.is_handling {
+                "the actor stopped while handling this message"
+            } else {
+                "the actor stopped before receiving this message"
             };
             self.reject_current(Reason::ActorStopped, detail);
         }

@@ -409,7 +409,9 @@ mod tests {
                 _ => tx.send((name, None)).unwrap(),
             }))
         };
-        let (written, waiting, large) = (open("written"), open("waiting"), open("large"));
+        let written = open("written");
+        let waiting = open("waiting");
+        let large = open("large");
         asks.mark_sent(written, Position::Ordinary(1));
         asks.mark_sent(waiting, Position::Ordinary(2));
         asks.mark_sent(large, Position::Bulk(1));

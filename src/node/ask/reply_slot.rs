@@ -128,7 +128,8 @@ mod tests {
 
     #[test]
     fn outcome_wakes_latest_waker_and_is_taken_once() {
-        let (first, last) = (Arc::<CountingWaker>::default(), Arc::default());
+        let first = Arc::<CountingWaker>::default();
+        let last = Arc::default();
         let slot = ReplySlot::new(TIMEOUT);
         assert!(slot.poll_with(&first).is_pending() && slot.poll_with(&last).is_pending());
         slot.complete(reply(&[7])).unwrap().wake();

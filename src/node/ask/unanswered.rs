@@ -133,7 +133,8 @@ mod tests {
 
     #[test]
     fn actor_is_unresponsive_from_timeout_until_next_reply() {
-        let (mut asks, till) = (Unanswered::default(), Arc::from("/user/till"));
+        let mut asks = Unanswered::default();
+        let till = Arc::from("/user/till");
         for _ in 0..3 {
             asks.record(&till, Answer::TimedOut);
         }
@@ -158,7 +159,8 @@ mod tests {
 
     #[test]
     fn asks_without_a_reply_are_counted_by_reason() {
-        let (mut asks, till) = (Unanswered::default(), Arc::from("/user/till"));
+        let mut asks = Unanswered::default();
+        let till = Arc::from("/user/till");
         for answer in [
             Answer::Failed(Reason::NoReply),
             Answer::Failed(Reason::NoReply),

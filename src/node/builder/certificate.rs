@@ -83,8 +83,8 @@ mod tests {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-        let (node_params, key) =
-            (CertificateParams::new(["127.0.0.1".to_owned()]), KeyPair::generate());
+        let node_params = CertificateParams::new(["127.0.0.1".to_owned()]);
+        let key = KeyPair::generate();
         let key = key.unwrap();
         let certificate = node_params.unwrap().signed_by(&key, &authority).unwrap();
         let files = [certificate.pem(), key.serialize_pem(), authority.pem()];

@@ -85,7 +85,9 @@ impl ClusterPlan {
         let known = self.known_nodes(&rules)?;
         let source =
             self.seeds_from.clone().map(|seeds| SeedsSource { seeds, rules: rules.clone() });
-        let (seeds, join, profile) = (known.seeds()?, self.settings.join.clone(), self.profile()?);
+        let seeds = known.seeds()?;
+        let join = self.settings.join.clone();
+        let profile = self.profile()?;
         let may_get_seeds = source.is_some() || known.file.is_some();
         // A node without any source of seeds acts as a seed for other nodes.
         let is_seed = seeds.is_empty() && !self.is_standalone && !may_get_seeds;

@@ -43,7 +43,8 @@ impl ListenPlan {
     /// Binds all listeners. A client gets a unique placeholder address instead.
     pub(super) async fn bind(self, system: &str, entropy: &Entropy) -> Result<Bound, StartError> {
         let (listen, advertise) = self.endpoints(system)?;
-        let (scheme, plaintext) = (self.default_scheme(), self.plaintext);
+        let scheme = self.default_scheme();
+        let plaintext = self.plaintext;
         let transports = by_scheme(self.transports)?;
         let listener = match &listen {
             Some(endpoint) => listen_at(&transports, endpoint, plaintext).await?,
@@ -93,7 +94,8 @@ impl ListenPlan {
             let endpoint = |text| with_scheme(&tidy(text), scheme).parse::<Endpoint>();
             text.as_deref().map(endpoint).transpose()
         };
-        let (listen, advertise) = (parse(&self.listen)?, parse(&self.advertise)?);
+        let listen = parse(&self.listen)?;
+        let advertise = parse(&self.advertise)?;
         let listens = listen.is_some() || advertise.is_some() || !self.additional.is_empty();
         match &listen {
             _ if self.is_client && listens => return Err(StartError::ClientListens),

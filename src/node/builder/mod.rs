@@ -508,7 +508,8 @@ impl NodeBuilder {
     /// Starts the node with the given services.
     pub(crate) async fn start_with(mut self, services: &[ServicePlan]) -> Result<Node, StartError> {
         self.check()?;
-        let (startup_hooks, is_closed) = (std::mem::take(&mut self.startup_hooks), self.is_closed);
+        let startup_hooks = std::mem::take(&mut self.startup_hooks);
+        let is_closed = self.is_closed;
         let lease = self.lease.take();
         if let Some(lease) = &lease {
             // Tests the backend now, so that a failure does not first appear when a lease is

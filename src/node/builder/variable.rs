@@ -23,11 +23,10 @@ impl<'a> Variable<'a> {
     /// Returns the value, or an error if the value looks like a file path.
     pub(super) fn literal(self) -> Result<&'a str, String> {
         let Self { prefix, name, value } = self;
-        match is_path(Path::new(value)) {
-            true => {
-                Err(format!("the value looks like a file path; use {prefix}{name}_FILE for a path"))
-            }
-            false => Ok(value),
+        if is_path(Path::new(value)) {
+            Err(format!("the value looks like a file path; use {prefix}{name}_FILE for a path"))
+        } else {
+            Ok(value)
         }
     }
 
@@ -48,18 +47,20 @@ impl<'a> Variable<'a> {
     /// an address parse error would reveal the value.
     pub(super) fn addresses(self) -> Result<&'a str, String> {
         let Self { prefix, value, .. } = self;
-        match value.len() >= MIN_SECRET_BYTES && !value.contains([':', '.', ',', ' ']) {
-            true => Err(format!(
+        if value.len() >= MIN_SECRET_BYTES && !value.contains([':', '.', ',', ' ']) {
+            Err(format!(
                 "the value is not an address such as `tcp://host:2551`; use {prefix}SECRET for a \
                  secret"
-            )),
-            false => Ok(value),
+            ))
+        } else {
+            Ok(value)
         }
     }
 
     /// Returns the contents of the file that the value names.
     pub(super) fn contents(self) -> Result<Vec<u8>, String> {
-        let (prefix, literal_name) = (self.prefix, self.name.trim_end_matches("_FILE"));
+        let prefix = self.prefix;
+        let literal_name = self.name.trim_end_matches("_FILE");
         std::fs::read(self.value).map_err(|error| match error.kind() {
             ErrorKind::PermissionDenied => format!("cannot read the file: {error}"),
             _ => format!(
@@ -73,12 +74,13 @@ impl<'a> Variable<'a> {
     pub(super) fn path(self) -> Result<&'a str, String> {
         let port = self.value.rsplit(':').next().filter(|port| port.len() < self.value.len());
         let is_address = port.is_some_and(|port| port.parse::<u16>().is_ok());
-        match is_address && !Path::new(self.value).exists() {
-            true => Err(format!(
+        if is_address && !Path::new(self.value).exists() {
+            Err(format!(
                 "the value is an address, not a path; use {}SEEDS for addresses",
                 self.prefix
-            )),
-            false => Ok(self.value),
+            ))
+        } else {
+            Ok(self.value)
         }
     }
 

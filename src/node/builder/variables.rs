@@ -664,9 +664,11 @@ mod tests {
     #[test]
     fn value_meant_for_other_variable_is_rejected_with_hint() {
         let folder = tempfile::tempdir().unwrap();
-        let (existing, secret) = (folder.path().join("secret"), "6f1ed002ab5595859014ebf0951522d9");
+        let existing = folder.path().join("secret");
+        let secret = "6f1ed002ab5595859014ebf0951522d9";
         std::fs::write(&existing, secret).unwrap();
-        let (existing, missing) = (existing.to_str().unwrap(), folder.path().join("missing"));
+        let existing = existing.to_str().unwrap();
+        let missing = folder.path().join("missing");
         for (name, value, other) in [
             ("SHOP_SECRET", existing, "SHOP_SECRET_FILE"),
             ("SHOP_SECRET", missing.to_str().unwrap(), "SHOP_SECRET_FILE"),

@@ -99,7 +99,8 @@ impl PendingJoiners {
     fn dial(&mut self, core: &Arc<Core>) {
         while self.dials.len() < MAX_DIALS {
             let Some(node) = self.dial_queue.pop_front() else { return };
-            let (task_core, core) = (Arc::clone(core), core);
+            let task_core = Arc::clone(core);
+            let core = core;
             let dialling = async move {
                 let result = task_core.verify_address(&node).await;
                 (node, result)
@@ -113,7 +114,8 @@ impl PendingJoiners {
 /// accept its join request.
 pub(crate) fn join_advice(core: &Core, progress: Option<&JoinProgress>) -> Option<String> {
     let Some(JoinProgress::Requested { of: contact, .. }) = progress else { return None };
-    let (own_address, member) = (core.address(), contact.address());
+    let own_address = core.address();
+    let member = contact.address();
     let is_encrypted =
         |address: &Address| core.privacy(address.scheme()) == Some(Privacy::Encrypted);
     if is_encrypted(own_address) {

@@ -79,7 +79,8 @@ impl DialBackCheck {
         nodes.sort_by_key(|(_, failures)| failures.count);
         nodes.truncate(MAX_DIALS.saturating_sub(self.dials.len()));
         for (node, _) in nodes {
-            let (task_core, node) = (Arc::clone(core), node.clone());
+            let task_core = Arc::clone(core);
+            let node = node.clone();
             let dialling = async move {
                 let result = task_core.verify_address(&node).await;
                 (node, result)

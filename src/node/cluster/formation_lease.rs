@@ -97,12 +97,10 @@ impl FormationGuard {
         }
         self.last_request = Some(now());
         let is_member = machine.phase() == Phase::Member;
-        let id = match is_member {
-            true => machine.cluster(),
-            false => machine.poll_forming(),
-        };
+        let id = if is_member { machine.cluster() } else { machine.poll_forming() };
         let Some(id) = id else { return };
-        let (lease, lease_name) = (self.lease.clone(), self.lease_name.clone());
+        let lease = self.lease.clone();
+        let lease_name = self.lease_name.clone();
         let checker = self.needs_address_check(machine).then(|| Arc::clone(core));
         let request = async move {
             let conflict = match checker {
@@ -234,7 +232,8 @@ fn renewal_interval(machine: &Membership) -> Duration {
 }
 
 fn describe_conflict(core: &Core, other_node: &str) -> String {
-    let (bound, advertised) = (core.bound.first(), core.address().endpoint());
+    let bound = core.bound.first();
+    let advertised = core.address().endpoint();
     let node = bound.map_or_else(String::new, |bound| format!(" that listens on {bound}"));
     format!("the node{node} advertises {advertised}, but {other_node} answers at that address")
 }

@@ -36,7 +36,8 @@ struct PduQueue {
 
 impl GossipInbox {
     pub(crate) fn new(settings: ClusterTaskSettings) -> Self {
-        let (queue, arrived) = (Mutex::default(), Notify::new());
+        let queue = Mutex::default();
+        let arrived = Notify::new();
         Self { settings, queue, arrived, dropped: AtomicU64::new(0) }
     }
 
@@ -74,7 +75,8 @@ impl GossipInbox {
     pub(crate) fn receive(&self, from: &UniqueAddress, pdu: &[u8]) {
         let mut queue = self.queue.lock();
         let peer_count = queue.peer_counts.get(from).copied().unwrap_or(0);
-        let (limit, peer_limit) = (self.settings.max_pdus, self.settings.max_pdus_of_peer);
+        let limit = self.settings.max_pdus;
+        let peer_limit = self.settings.max_pdus_of_peer;
         let has_capacity = peer_count < peer_limit.max(MIN_PDU_LIMIT)
             && queue.pdus.len() < limit.max(MIN_PDU_LIMIT)
             && queue.bytes + pdu.len() <= self.settings.max_bytes;

@@ -167,7 +167,8 @@ pub(crate) fn fails_authentication(core: &Core, machine: &Membership) -> Option<
 ///
 /// This is the case if the node has a client certificate, or may not dial any of the seeds.
 pub(crate) fn is_ignored_by_all_seeds(core: &Core, machine: &Membership) -> bool {
-    let (mut has_seeds, mut may_dial) = (false, false);
+    let mut has_seeds = false;
+    let mut may_dial = false;
     for seed in machine.known_elsewhere() {
         // While a cluster migrates to TLS, the seed list names this node under both schemes.
         if !differs_only_in_scheme(core.address(), seed) {
@@ -225,7 +226,8 @@ mod tests {
 
     #[test]
     fn reports_back_off_and_reset_after_success() {
-        let (start, mut schedule) = (Instant::now(), ReportSchedule::default());
+        let start = Instant::now();
+        let mut schedule = ReportSchedule::default();
         let mut is_due_at = |second, is_searching| {
             schedule.is_due(start + Duration::from_secs(second), is_searching)
         };

@@ -104,7 +104,8 @@ impl ClusterView {
     /// Returns whether the members know that this node is leaving. While a member is unreachable,
     /// the node stays `Leaving`, so it is enough that all reachable members have seen this status.
     fn is_leave_announced(&self) -> bool {
-        let (state, unreachable) = (&self.state, self.state.unreachable());
+        let state = &self.state;
+        let unreachable = self.state.unreachable();
         let is_leaving = |member: &Member| member.status() == MemberStatus::Leaving;
         let is_reachable =
             |member: &&Member| member.status().takes_part() && !unreachable.contains(member.node());

@@ -242,8 +242,9 @@ pub(crate) async fn run(core: Arc<Core>, file: MembersFile, cluster: Cluster) {
     let clear_problem = || core.diagnostics().clear(Code::NodeMembersFileFailed, core.address());
     drop(cluster);
     let read = file.read();
-    let (mut is_foreign, mut written, mut was_exiting) =
-        (read.is_err(), read.ok().flatten(), false);
+    let mut is_foreign = read.is_err();
+    let mut written = read.ok().flatten();
+    let mut was_exiting = false;
     loop {
         // Retry a failed write even if the membership does not change.
         let retry_delay = if has_failed { RETRY_INTERVAL } else { Duration::MAX };
@@ -264,7 +265,8 @@ pub(crate) async fn run(core: Arc<Core>, file: MembersFile, cluster: Cluster) {
             clear_problem();
             continue;
         }
-        let (target, record) = (file.clone(), current.clone());
+        let target = file.clone();
+        let record = current.clone();
         let write = move || {
             if let Some(Err(SeedError::File { why: reason, .. })) =
                 is_foreign.then(|| target.read())
@@ -521,7 +523,8 @@ mod tests {
     #[cfg(unix)]
     #[test]
     fn write_follows_and_preserves_symlink() {
-        let (link, target) = (file("link"), file("linked"));
+        let link = file("link");
+        let target = file("linked");
         std::os::unix::fs::symlink(target.path.file_name().unwrap(), &link.path).unwrap();
         for members in [vec![], vec!["tcp://Shop@a:1".parse().unwrap()]] {
             let record = MembersRecord {

@@ -306,7 +306,8 @@ impl Cluster {
         settings: JoinSettings,
     ) -> DiscoveryParts {
         self.shared.given_seeds.send_replace(SeedList { begun: given_seeds, told: Vec::new() });
-        let (commands, view) = (self.shared.commands.clone(), self.shared.view.clone());
+        let commands = self.shared.commands.clone();
+        let view = self.shared.view.clone();
         DiscoveryParts {
             commands,
             view,
@@ -453,8 +454,8 @@ impl Cluster {
 
     #[inline]
     async fn join_through(&self, seeds: Vec<Address>, is_one_time: bool) -> Result<(), JoinError> {
-        let (given_seeds, is_initial) =
-            (seeds.clone(), self.phase() == Phase::Idle && !is_one_time);
+        let given_seeds = seeds.clone();
+        let is_initial = self.phase() == Phase::Idle && !is_one_time;
         self.ask(|done| ClusterCommand::Join { seeds, is_one_time, done }).await??;
         self.shared.given_seeds.send_modify(|list| {
             let part = if is_initial { &mut list.begun } else { &mut list.told };

@@ -88,7 +88,8 @@ mod tests {
     #[test]
     fn quarantine_is_immediate_after_downing_and_delayed_after_leaving() {
         let node = |uid| UniqueAddress::new("mem://Test@peer:1".parse().unwrap(), Uid::new(uid));
-        let (now, grace) = (Instant::now(), Duration::from_secs(5));
+        let now = Instant::now();
+        let grace = Duration::from_secs(5);
         let mut quarantines = PendingQuarantines::new(grace);
         quarantines.handle_removed(now, &node(1), MemberStatus::Exiting);
         quarantines.handle_removed(now, &node(2), MemberStatus::Down);

@@ -37,7 +37,8 @@ pub(crate) struct ResolvedSeeds {
 
 impl SeedResolver {
     pub(crate) fn new(own_address: Address) -> Self {
-        let (addresses, answered) = (LiteMap::new(), LiteMap::new());
+        let addresses = LiteMap::new();
+        let answered = LiteMap::new();
         Self { own_address, configured: Vec::new(), addresses, answered }
     }
 

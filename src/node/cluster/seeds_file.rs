@@ -26,13 +26,15 @@ impl SeedsFile {
         for (number, line) in (1..).zip(text.lines()) {
             let line = line.split('#').next().unwrap_or_default();
             for item in split_seeds(line) {
-                let seed =
-                    self.rules.parse([&item]).map_err(|error| match may_be_secret(&item) {
-                        true => file_error(format!(
+                let seed = self.rules.parse([&item]).map_err(|error| {
+                    if may_be_secret(&item) {
+                        file_error(format!(
                             "line {number} is not an address such as `tcp://host:2551`"
-                        )),
-                        false => file_error(with_line_number(number, &error)),
-                    })?;
+                        ))
+                    } else {
+                        file_error(with_line_number(number, &error))
+                    }
+                })?;
                 for seed in seed {
                     add_seed(&mut seeds, seed)
                         .map_err(|error| file_error(with_line_number(number, &error)))?;

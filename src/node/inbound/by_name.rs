@@ -67,7 +67,8 @@ pub(super) fn deliver_by_name(
 impl NamedTell<'_> {
     /// Adds the target and the wire name to a rejected message.
     pub(crate) fn rejected(&self, rejected: Rejected) -> RejectedTell {
-        let (target, wire_name) = (self.target.to_owned(), self.wire_name.to_owned());
+        let target = self.target.to_owned();
+        let wire_name = self.wire_name.to_owned();
         RejectedTell { target, wire_name, rejected }
     }
 }
@@ -104,7 +105,8 @@ impl TellByName<'_> {
     fn is_for_service(&self) -> bool {
         let TellByName { core, from, tell, .. } = self;
         let codec = core.registry.find(tell.wire_name);
-        let (directory, observers) = (&core.directory, &core.observers);
+        let directory = &core.directory;
+        let observers = &core.observers;
         let route = |codec| directory.service_route(tell.target, codec, observers, &from.peer);
         codec.and_then(route).is_some()
     }

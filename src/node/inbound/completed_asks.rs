@@ -121,7 +121,8 @@ mod tests {
     #[test]
     fn callers_are_woken_together_or_on_drop() {
         let peer = Peer::new("mem://a@b:1".parse().unwrap(), &Settings::default(), None, 0);
-        let (mut completed, counter) = (CompletedAsks::default(), Arc::<WakeCounter>::default());
+        let mut completed = CompletedAsks::default();
+        let counter = Arc::<WakeCounter>::default();
         let answer_two = |completed: &mut CompletedAsks| {
             for _ in 0..2 {
                 let ask = Arc::new(TestAsk(Arc::clone(&counter).into()));

@@ -63,7 +63,8 @@ impl CreditTracker {
         let (Some(backlog), Some(ticket)) = (registered.backlog(), ticket) else {
             return Err(pending.reject(Reason::MailboxFull));
         };
-        let (peer, held) = (Arc::clone(&self.peer), &core.observers.counters.held_bytes);
+        let peer = Arc::clone(&self.peer);
+        let held = &core.observers.counters.held_bytes;
         held.fetch_add(ticket.cost(), Ordering::Relaxed);
         match backlog.push(BacklogEntry { pending, peer, ticket }) {
             Ok(DrainTask::Running) => {}

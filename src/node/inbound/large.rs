@@ -32,7 +32,9 @@ impl Dispatcher {
         let raw = RawFrame { kind, body: &body };
         match ClusterFrame::parse(raw)? {
             ClusterFrame::Tell(header, payload) if payload.len() > MAX_INLINE_BYTES => {
-                let (tells, from, size) = (&mut self.tells, &mut self.from, payload.len());
+                let tells = &mut self.tells;
+                let from = &mut self.from;
+                let size = payload.len();
                 if let Some(key) = tells.deferrable_key(from, &header, size)? {
                     let envelope = from.envelope(&header)?;
                     tells.defer(from, key, EncodedFrame::new(body, size), envelope);
@@ -43,7 +45,8 @@ impl Dispatcher {
                 Ok(None)
             }
             ClusterFrame::Reply(header, payload) if self.may_defer_reply(payload.len()) => {
-                let (correlation, size) = (header.correlation, payload.len());
+                let correlation = header.correlation;
+                let size = payload.len();
                 let wire_name = self.from.dictionary.resolve(header.manifest)?.to_owned();
                 self.defer_reply(correlation, wire_name, EncodedFrame::new(body, size));
                 self.counts.replies += 1;

@@ -12,7 +12,8 @@ use crate::node::outbox::Batch;
 pub(crate) async fn run(core: Arc<Core>) {
     let peer = Arc::clone(core.peers.local());
     let mut dispatcher = Dispatcher::new(Arc::clone(&core), Arc::clone(&peer), None, None);
-    let (mut batch, mut defined) = (Batch::default(), 0);
+    let mut batch = Batch::default();
+    let mut defined = 0;
     loop {
         // Biased: cancellation takes priority over pending work.
         tokio::select! { biased;

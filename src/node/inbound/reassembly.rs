@@ -76,7 +76,8 @@ impl PartialMessage {
     }
 
     fn append(&mut self, bytes: &[u8]) -> Result<(), ChunkFault> {
-        let (arrived, total) = (self.body.len() + bytes.len(), self.total);
+        let arrived = self.body.len() + bytes.len();
+        let total = self.total;
         if bytes.is_empty() {
             return Err(ChunkFault::Empty);
         }
@@ -92,7 +93,8 @@ impl PartialMessage {
     }
 
     fn complete(self) -> Result<(FrameKind, Vec<u8>), ChunkFault> {
-        let (bytes, total) = (self.body.len(), self.total);
+        let bytes = self.body.len();
+        let total = self.total;
         if bytes == total {
             Ok((self.kind, self.body))
         } else {

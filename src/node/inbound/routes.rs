@@ -62,7 +62,8 @@ struct ResolvedRoute {
 impl Routes {
     /// Creates an empty table for the messages of `sender`.
     pub(crate) fn new(sender: MessageOrigin) -> Self {
-        let (by_target, filled) = (Vec::new(), Vec::new());
+        let by_target = Vec::new();
+        let filled = Vec::new();
         Self { sender, by_target, filled, len: 0, has_restricted: false, batched: 0 }
     }
 
@@ -79,7 +80,8 @@ impl Routes {
         let Some(routes) = self.by_target.get_mut(target.index()) else { return };
         let before = routes.len();
         routes.retain(|resolved| resolved.manifest != manifest);
-        let (registered, uncharged) = (Arc::clone(route.registered()), Amount::default());
+        let registered = Arc::clone(route.registered());
+        let uncharged = Amount::default();
         routes.push(ResolvedRoute { manifest, route, registered, is_restricted, uncharged });
         self.len += routes.len() - before;
         self.has_restricted |= is_restricted;
@@ -130,7 +132,8 @@ impl Routes {
         if !resolved.has_messages() {
             self.filled.push(key);
         }
-        let (messages, bytes) = (tells.count as u64, tells.payload_bytes() as u64);
+        let messages = tells.count as u64;
+        let bytes = tells.payload_bytes() as u64;
         resolved.uncharged = resolved.uncharged.plus(Amount { messages, bytes });
         self.batched += tells.count;
         true
@@ -320,7 +323,8 @@ mod tests {
 
     #[test]
     fn batches_are_flushed_in_order_of_first_message() {
-        let (mut routes, seen) = (Routes::new(MessageOrigin::Peer), Seen::default());
+        let mut routes = Routes::new(MessageOrigin::Peer);
+        let seen = Seen::default();
         insert(&mut routes, (1, 9), "first", &seen);
         insert(&mut routes, (1000, 9), "second", &seen);
         for (target, byte) in [(1000, 1), (1, 2), (1000, 3)] {
@@ -337,7 +341,8 @@ mod tests {
 
     #[test]
     fn other_type_for_same_actor_requires_flush() {
-        let (mut routes, seen) = (Routes::new(MessageOrigin::Peer), Seen::default());
+        let mut routes = Routes::new(MessageOrigin::Peer);
+        let seen = Seen::default();
         insert(&mut routes, (1, 8), "one type", &seen);
         insert(&mut routes, (1, 9), "other type", &seen);
         insert(&mut routes, (2, 8), "other actor", &seen);
@@ -351,7 +356,8 @@ mod tests {
 
     #[test]
     fn route_is_resolved_again_after_registration_ends() {
-        let (mut routes, seen) = (Routes::new(MessageOrigin::Peer), Seen::default());
+        let mut routes = Routes::new(MessageOrigin::Peer);
+        let seen = Seen::default();
         assert_eq!(push(&mut routes, (3, 4), 5), "resolve");
         insert(&mut routes, (3, 4), "ended", &seen);
         assert_eq!(push(&mut routes, (3, 4), 5), "resolve");
@@ -372,7 +378,8 @@ mod tests {
 
     #[test]
     fn only_restricted_routes_are_evicted() {
-        let (mut routes, seen) = (Routes::new(MessageOrigin::Peer), Seen::default());
+        let mut routes = Routes::new(MessageOrigin::Peer);
+        let seen = Seen::default();
         insert(&mut routes, (1, 8), "open", &seen);
         assert!(!routes.has_restricted());
         insert(&mut routes, (1, 9), "limited", &seen);

@@ -38,7 +38,8 @@ pub(super) struct Tells {
 
 impl Tells {
     pub(super) fn new(core: Arc<Core>, peer: Arc<Peer>, sender: MessageOrigin) -> Self {
-        let (routes, charges) = (Routes::new(sender), CreditTracker::new(peer));
+        let routes = Routes::new(sender);
+        let charges = CreditTracker::new(peer);
         Self { core, routes, charges, generation: None, delivered: 0 }
     }
 
@@ -159,7 +160,8 @@ impl Tells {
         from: &LinkPeer,
         key: RouteKey,
     ) -> Result<Result<(), DeliverError>, FrameFault> {
-        let (target, wire_name) = (from.dictionary.get(key.0)?, from.dictionary.get(key.1)?);
+        let target = from.dictionary.get(key.0)?;
+        let wire_name = from.dictionary.get(key.1)?;
         if let Err(mismatch) = from.check_schema(wire_name) {
             return Ok(Err(mismatch));
         }
@@ -256,7 +258,8 @@ impl Tells {
                 let denied = peer.view().denied_service.replace(tell.target.clone());
                 let is_repeat = denied.as_ref() == Some(&tell.target);
                 if let Some(held_back) = (!is_repeat).then(|| self.core.log.admit()).flatten() {
-                    let (peer, target) = (&peer.address, &tell.target);
+                    let peer = &peer.address;
+                    let target = &tell.target;
                     let reason = tell.rejected.error.detail.as_deref();
                     tracing::info!(%peer, target, reason, held_back, "denied a query from a peer that is not allowed, or not yet allowed, to \
                          send it");

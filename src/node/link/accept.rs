@@ -38,7 +38,8 @@ use crate::wire::FrameDecoder;
 
 /// Creates the pool of handshake slots that all listeners of a node share.
 pub(crate) fn handshake_slots(core: &Core) -> Arc<ConnectionSlots> {
-    let (inbound, observe) = (&core.settings.inbound, &core.settings.observe);
+    let inbound = &core.settings.inbound;
+    let observe = &core.settings.observe;
     let limit = cap_to_fd_limit((inbound.max_handshakes, "inbound.max_handshakes"));
     ConnectionSlots::new("handshakes", limit.0, limit.1, observe.log_lines_per_second)
 }
@@ -94,7 +95,8 @@ fn admit(core: &Arc<Core>, handshakes: &Arc<ConnectionSlots>, link: Link) {
 }
 
 async fn handshake(core: Arc<Core>, mut link: Link, slot: ConnectionSlot) {
-    let (remote, peer_names) = (link.remote().to_owned(), link.peer_names().cloned());
+    let remote = link.remote().to_owned();
+    let peer_names = link.peer_names().cloned();
     let is_local = link.is_local();
     let bulk = link.take_bulk_stream();
     let (mut reader, mut writer) = link.split();
@@ -123,7 +125,8 @@ async fn handshake(core: Arc<Core>, mut link: Link, slot: ConnectionSlot) {
             if secret_check == SecretProof::Mismatch {
                 warn_secret_mismatch(&core, &hello, &remote);
             }
-            let (handshake, remote_host) = (Some(slot), Some(host_of(&remote).to_owned()));
+            let handshake = Some(slot);
+            let remote_host = Some(host_of(&remote).to_owned());
             let new_link = NewLink {
                 reader,
                 writer,
@@ -195,7 +198,8 @@ async fn read_and_verify_hello(
 /// Returns whether a dialler that is about to be refused has already closed the connection.
 fn has_hung_up(reader: &mut LinkReader) -> bool {
     let mut byte = [0];
-    let (mut read, mut context) = (ReadBuf::new(&mut byte), Context::from_waker(Waker::noop()));
+    let mut read = ReadBuf::new(&mut byte);
+    let mut context = Context::from_waker(Waker::noop());
     Pin::new(reader).poll_read(&mut context, &mut read).is_ready() && read.filled().is_empty()
 }
 
@@ -319,7 +323,8 @@ mod tests {
         let node = Node::builder("Test").listen("mem://ada:1").seeds(["mem://ada:1"]);
         let node = node.transport(InProcessNetwork::new()).start().await.unwrap();
         node.cluster().when_up().await.unwrap();
-        let (core, fails) = (node.core(), Arc::new(AtomicBool::new(true)));
+        let core = node.core();
+        let fails = Arc::new(AtomicBool::new(true));
         let listener =
             Box::new(FailingListener("mem://ada:2".parse().unwrap(), Arc::clone(&fails)));
         tokio::spawn(run(Arc::clone(core), handshake_slots(core), listener));

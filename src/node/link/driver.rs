@@ -294,10 +294,14 @@ impl Driver {
         };
         tracing::debug!(peer = %self.peer.address, remote = dialled.remote(), "dialled");
         let resolved = resolved_address(&self.peer.address, &dialled);
-        let (peer_names, is_local) = (dialled.peer_names().cloned(), dialled.is_local());
-        let (bulk, (reader, writer)) = (dialled.take_bulk_stream(), dialled.split());
-        let (decoder, handshake) = (FrameDecoder::new(MAX_HANDSHAKE_FRAME_BYTES), None);
-        let (secret_check, remote_host) = (SecretProof::Absent, None);
+        let peer_names = dialled.peer_names().cloned();
+        let is_local = dialled.is_local();
+        let bulk = dialled.take_bulk_stream();
+        let (reader, writer) = dialled.split();
+        let decoder = FrameDecoder::new(MAX_HANDSHAKE_FRAME_BYTES);
+        let handshake = None;
+        let secret_check = SecretProof::Absent;
+        let remote_host = None;
         let new_link = NewLink {
             reader,
             writer,
@@ -407,7 +411,8 @@ impl Driver {
     }
 
     fn dial(&self, link: LinkId, timeout: Duration) {
-        let (core, peer) = (Arc::clone(&self.core), Arc::clone(&self.peer));
+        let core = Arc::clone(&self.core);
+        let peer = Arc::clone(&self.peer);
         self.core.tasks.spawn(async move {
             let result = dial(&core, &peer.address, timeout).await;
             let Some(inputs) = &peer.inputs else { return };
@@ -493,10 +498,8 @@ impl Driver {
     /// Sends the list of codecs that this node accepts.
     fn list_codecs(&self, link: LinkId) {
         let (parts, is_complete) = self.core.registry.parts(CODEC_LIST_PART_BYTES);
-        let end = match is_complete && self.core.sink.is_none() {
-            true => Rest::Nothing,
-            false => Rest::Unlisted,
-        };
+        let end =
+            if is_complete && self.core.sink.is_none() { Rest::Nothing } else { Rest::Unlisted };
         let last = parts.len() - 1;
         for (number, lines) in parts.into_iter().enumerate() {
             let rest = if number == last { end } else { Rest::More };

@@ -85,8 +85,8 @@ impl LinkExpiry {
     ///
     /// Pending asks postpone the expiry for a limited time, because their replies would be lost.
     fn has_expired(&self, context: &LinkContext) -> bool {
-        let (treated_as_client_since, peer) =
-            (context.shared.treated_as_client_since.get(), &context.peer);
+        let treated_as_client_since = context.shared.treated_as_client_since.get();
+        let peer = &context.peer;
         if self.max_age.is_none() && treated_as_client_since.is_none() {
             return false;
         }
@@ -120,7 +120,8 @@ impl LinkExpiry {
 /// Tries a graceful close first, and then drops the link unconditionally, because the peer could
 /// keep sending forever without reading.
 pub(super) async fn watch_peer_certificate(context: &LinkContext) {
-    let (max_age, names) = (context.core.settings.association.max_link_age, &context.peer_names);
+    let max_age = context.core.settings.association.max_link_age;
+    let names = &context.peer_names;
     let (Some(max_age), Some(names)) = (max_age, names) else { return };
     let phase = phase_duration(context, max_age);
     let fault = loop {
@@ -218,10 +219,12 @@ mod tests {
     ///
     /// Setting the counter to `n` makes the first `n` certificates that the node has seen expire.
     async fn start(net: &InProcessNetwork) -> (Node, Arc<AtomicU64>) {
-        let (seen, expired) = (AtomicU64::new(0), Arc::<AtomicU64>::default());
+        let seen = AtomicU64::new(0);
+        let expired = Arc::<AtomicU64>::default();
         let counter = Arc::clone(&expired);
         let certificate = move || {
-            let (number, expired) = (seen.fetch_add(1, Ordering::Relaxed), Arc::clone(&expired));
+            let number = seen.fetch_add(1, Ordering::Relaxed);
+            let expired = Arc::clone(&expired);
             let has_expired = move || number < expired.load(Ordering::Relaxed);
             let revalidate = Box::new(move || has_expired().then(|| "has expired".to_owned()));
             Some(PeerCertificate { revalidate, ..client_certificate() })
@@ -259,7 +262,8 @@ mod tests {
         settings.association.max_link_age = Some(MINUTE + Duration::from_millis(900));
         let node = Node::builder("Test").listen("mem://ada:1").transport(net).settings(settings);
         let node = node.start().await.unwrap();
-        let (mut server_events, mut node_events) = (server.events(), node.events());
+        let mut server_events = server.events();
+        let mut node_events = node.events();
         let double = node.resolve(server.path("/user/double").unwrap()).unwrap();
         assert_eq!(double.ask::<_, u32>(&4_u32, MINUTE).await, Ok(8));
         tokio::time::sleep(MINUTE).await;

@@ -341,7 +341,8 @@ impl Core {
         address: &Address,
         writer: &mut LinkWriter,
     ) -> Result<(), LinkError> {
-        let (hello, mut out) = (self.identity().hello(address.clone(), None), Vec::new());
+        let hello = self.identity().hello(address.clone(), None);
+        let mut out = Vec::new();
         frame::encode_hello(&hello, frame::versions(self.secret.is_some()), &mut out)?;
         writer.write_all(&out).await.map_err(|error| classify(&error))?;
         writer.flush().await.map_err(|error| classify(&error))

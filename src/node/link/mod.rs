@@ -138,7 +138,8 @@ impl LinkHandle {
         let (bulk_reader, bulk_writer) = bulk.unzip();
         let (has_written, written) = oneshot::channel();
         let is_dialled = handshake.is_none();
-        let (shared, closing) = (Arc::<LinkControl>::default(), core.tasks.cancel.child_token());
+        let shared = Arc::<LinkControl>::default();
+        let closing = core.tasks.cancel.child_token();
         shared.record_secret_check(secret_check);
         let context = LinkContext {
             core: Arc::clone(core),

@@ -106,7 +106,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn nodes_get_extra_half_of_max_peers_when_clients_fill_table() {
-        let (net, is_client) = (InProcessNetwork::new(), Arc::new(AtomicBool::new(false)));
+        let net = InProcessNetwork::new();
+        let is_client = Arc::new(AtomicBool::new(false));
         let switch = Arc::clone(&is_client);
         let certificate =
             move || switch.load(Ordering::Relaxed).then(mock_certificates::client_certificate);
@@ -117,7 +118,8 @@ mod tests {
         let echo = async |number: u64, context: &mut Context| drop(context.reply(&number));
         full.spawn("/user/echo", echo).unwrap();
 
-        let (mut callers, mut admitted) = (Vec::new(), String::new());
+        let mut callers = Vec::new();
+        let mut admitted = String::new();
         // `c` is a client without an address, `l` is a listening peer with a client certificate,
         // and `n` is a node.
         for (port, kind) in (1..).zip("ccllclnlnnc".chars()) {

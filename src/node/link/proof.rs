@@ -32,7 +32,8 @@ pub(super) async fn exchange(
     if versions.max_version < VERSION_WITH_PROOFS {
         return Ok(refuse(Refusal::NoSecret, SecretProof::Absent));
     }
-    let (acceptor, own_nonce) = (core.local(), random_nonce()?);
+    let acceptor = core.local();
+    let own_nonce = random_nonce()?;
     write_proof(&ProofPdu::Challenge { from: acceptor.clone(), number: own_nonce }, writer).await?;
     let answer = read_frame(reader, decoder, |frame| match frame {
         ClusterFrame::Proof(ProofPdu::Answer { number: nonce, codes }) => Ok((nonce, codes)),
@@ -40,7 +41,8 @@ pub(super) async fn exchange(
     });
     let (nonce, codes) = answer.await?;
     let versions = (versions.min_version, versions.max_version);
-    let (dialler, nonces) = (hello.from.clone(), (own_nonce, nonce));
+    let dialler = hello.from.clone();
+    let nonces = (own_nonce, nonce);
     let greeting = Greeting { dialler, acceptor, versions, numbers: nonces };
     let Some(known) = secret.proved(Side::Dialler, &greeting, &codes) else {
         return Ok(refuse(Refusal::OtherSecret, SecretProof::Mismatch));

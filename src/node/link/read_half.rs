@@ -207,7 +207,8 @@ impl ReadHalf {
 
     /// Reads once, and returns the number of bytes read or the reason why the link has ended.
     pub(super) async fn read(&mut self, peer: &Peer) -> Result<usize, LinkError> {
-        let (reader, decoder) = (&mut self.reader, &mut self.decoder);
+        let reader = &mut self.reader;
+        let decoder = &mut self.decoder;
         let read = match &mut self.bulk {
             Some(bulk) if bulk.is_waiting() => bulk.read(reader, decoder).await,
             _ => reader.read(decoder.space()).await.inspect(|bytes| decoder.filled(*bytes)),
@@ -236,7 +237,8 @@ impl ReadHalf {
     /// Closing a socket with unread data sends a reset, which can make the peer lose data that the
     /// peer has not read yet.
     pub(super) async fn linger(&mut self) {
-        let (reader, decoder) = (&mut self.reader, &mut self.decoder);
+        let reader = &mut self.reader;
+        let decoder = &mut self.decoder;
         let drain = async { while matches!(reader.read(decoder.space()).await, Ok(1..)) {} };
         if tokio::time::timeout(LINGER, drain).await.is_err() {
             tracing::trace!("the peer kept a closed link open");

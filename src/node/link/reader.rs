@@ -42,7 +42,8 @@ enum Next {
 
 /// Reads until the link ends or is closed.
 pub(super) async fn read(context: LinkContext, mut read_half: ReadHalf) {
-    let (closing, expiry) = (context.closing.clone(), LinkExpiry::new(&context));
+    let closing = context.closing.clone();
+    let expiry = LinkExpiry::new(&context);
     // Biased: a closed link must not deliver anything more.
     let error = tokio::select! { biased;
         () = cancelled(&closing) => None,

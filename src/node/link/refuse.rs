@@ -134,7 +134,8 @@ pub(super) fn report_anonymous_failure(core: &Core, remote: &str, error: HelloEr
 
 /// Warns of a peer that is admitted only because the secret is optional, once a minute per host.
 pub(super) fn warn_secret_mismatch(core: &Core, hello: &Hello, remote: &str) {
-    let (code, from) = (Code::AuthSecretMismatch, host_of(remote));
+    let code = Code::AuthSecretMismatch;
+    let from = host_of(remote);
     if let Some(held_back) = core.log.admit_once((code, from)) {
         tracing::warn!(%code, peer = %hello.from, from, held_back, "the peer has a different shared secret");
     }

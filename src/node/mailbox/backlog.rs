@@ -195,7 +195,9 @@ fn offer_batch(
     registered: &RegistrationState,
     backlog: &Backlog,
 ) -> BatchOutcome {
-    let (mut batch, mut delivered, mut capacity) = (VecDeque::new(), 0, None);
+    let mut batch = VecDeque::new();
+    let mut delivered = 0;
+    let mut capacity = None;
     backlog.take_batch(&mut batch);
     while let Some(BacklogEntry { pending, peer, ticket }) = batch.pop_front() {
         let codec = pending.codec();

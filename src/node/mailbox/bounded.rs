@@ -33,7 +33,8 @@ pub(crate) fn bounded_with_bytes<M>(
     let messages = MessageQueue::new();
     let receiver = Receiver::Busy(None);
     let queue = MailboxQueue { messages, is_closed: false, senders: 1, receiver, swap_count: 0 };
-    let (ready, space) = (Notify::new(), Notify::new());
+    let ready = Notify::new();
+    let space = Notify::new();
     let shared =
         Arc::new(MailboxShared { queue: Mutex::new(queue), ready, space, capacity, max_bytes });
     (MailboxSender(Arc::clone(&shared)), Inbox { shared, local: MessageQueue::new() })
@@ -211,7 +212,8 @@ impl<M> MailboxSender<M> {
         if queue.is_closed {
             return Err(Reason::MailboxGone);
         }
-        let (was_empty, offered) = (queue.messages.is_empty(), messages.len());
+        let was_empty = queue.messages.is_empty();
+        let offered = messages.len();
         let after = queue.messages.len() + offered;
         let after_bytes = queue.messages.bytes().saturating_add(messages.bytes());
         if after <= self.0.capacity && after_bytes <= self.0.max_bytes {
@@ -283,10 +285,8 @@ impl<M> MailboxShared<M> {
         let mut queue = self.queue.lock();
         std::mem::swap(&mut queue.messages, local);
         queue.swap_count += 1;
-        queue.receiver = match local.is_empty() {
-            true => Receiver::Waiting,
-            false => Receiver::Busy(task::try_id()),
-        };
+        queue.receiver =
+            if local.is_empty() { Receiver::Waiting } else { Receiver::Busy(task::try_id()) };
         local.is_empty() && queue.senders == 0
     }
 

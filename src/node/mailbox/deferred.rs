@@ -180,7 +180,8 @@ mod tests {
         let decoders = Decoders { queue: Mutex::default(), max_threads: 2 };
         let done = Arc::new(Mutex::new(Vec::new()));
         let wanted = (0..5).filter(|number| {
-            let (number, done) = (*number, Arc::clone(&done));
+            let number = *number;
+            let done = Arc::clone(&done);
             decoders.add(Box::new(move || done.lock().push(number)))
         });
         assert_eq!(wanted.collect::<Vec<_>>(), [0, 1]);

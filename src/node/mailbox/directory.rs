@@ -161,13 +161,15 @@ impl Directory {
         });
         let registered =
             Arc::new(RegistrationState::new(path.local(), number, backlog, allowed_peers));
-        let (has_panicked, services) = (AtomicBool::new(false), Arc::clone(&self.services));
+        let has_panicked = AtomicBool::new(false);
+        let services = Arc::clone(&self.services);
         let guard = Arc::new(RegistrationGuard {
             registered: Arc::clone(&registered),
             has_panicked,
             services,
         });
-        let (shared, _guard) = (Arc::clone(&registered), Arc::clone(&guard));
+        let shared = Arc::clone(&registered);
+        let _guard = Arc::clone(&guard);
         let entry = DirectoryEntry { acceptors, registered: shared, _guard };
         match self.entries.entry(path.local().into()) {
             Slot::Occupied(mut slot) if slot.get().is_gone() => {

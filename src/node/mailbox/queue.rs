@@ -102,7 +102,8 @@ impl<T> LazyDecoder<T> {
 
 impl<T> MessageQueue<T> {
     pub(crate) fn new() -> Self {
-        let (runs, encoded) = (VecDeque::new(), Vec::new());
+        let runs = VecDeque::new();
+        let encoded = Vec::new();
         Self { runs, encoded, read_offset: 0, last_source: None, messages: 0, bytes: 0 }
     }
 
@@ -386,12 +387,15 @@ mod tests {
     #[tokio::test]
     async fn moving_messages_between_queues_preserves_order_and_counts() {
         let node = node().await;
-        let (one, other) = (decoder(&node, "/user/one"), decoder(&node, "/user/other"));
+        let one = decoder(&node, "/user/one");
+        let other = decoder(&node, "/user/other");
         for seed in 0..300 {
             let mut random = fastrand::Rng::with_seed(seed);
             // The messages in `right` come after the messages in `left`.
-            let (mut left, mut right, mut next, mut seen) =
-                (MessageQueue::new(), MessageQueue::new(), 0, 0);
+            let mut left = MessageQueue::new();
+            let mut right = MessageQueue::new();
+            let mut next = 0;
+            let mut seen = 0;
             for _ in 0..200 {
                 match random.u8(0..10) {
                     0..3 => right.push_encoded(&one, &encoded(next)),
@@ -435,7 +439,8 @@ mod tests {
     #[tokio::test]
     async fn undecodable_message_becomes_dead_letter_and_others_are_delivered() {
         let node = node().await;
-        let (mut queue, decoder) = (MessageQueue::new(), decoder(&node, "/user/a"));
+        let mut queue = MessageQueue::new();
+        let decoder = decoder(&node, "/user/a");
         for payload in [encoded(1), b"no".to_vec(), encoded(3)] {
             queue.push_encoded(&decoder, &payload);
         }
@@ -448,7 +453,8 @@ mod tests {
     #[tokio::test]
     async fn burst_buffer_stays_with_its_queue_or_is_released() {
         let node = node().await;
-        let (mut queue, decoder) = (MessageQueue::new(), decoder(&node, "/user/a"));
+        let mut queue = MessageQueue::new();
+        let decoder = decoder(&node, "/user/a");
         let capacity_after = |messages: usize, queue: &mut MessageQueue<Number>| {
             (0..messages).for_each(|_| queue.push_encoded(&decoder, &[0; 1_000]));
             assert_eq!(std::iter::from_fn(|| queue.pop_undecoded()).count(), messages);

@@ -70,7 +70,8 @@ impl Acceptor for ReceivedAcceptor {
         if !self.wire_names.contains(&entry.wire_name()) {
             return None;
         }
-        let (codec, manifest) = (entry.codec(), entry.manifest());
+        let codec = entry.codec();
+        let manifest = entry.manifest();
         let receive = move |payload| Received { codec, manifest, payload };
         let mailbox = Arc::downgrade(&self.mailbox);
         let copy = |payload: &[u8]| Ok(payload.to_vec());

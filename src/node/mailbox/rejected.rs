@@ -77,7 +77,8 @@ impl RejectedTell {
 
     /// Fails the ask with the rejection's reason. Returns `false` if the message is not an ask.
     pub(crate) fn fail_ask(&mut self) -> bool {
-        let (reason, reply) = (self.reason(), self.rejected.envelope.reply.take());
+        let reason = self.reason();
+        let reply = self.rejected.envelope.reply.take();
         let is_ask = reply.is_some();
         if let Some(reply) = reply {
             reply.refuse(reason, self.rejected.error.detail.as_deref());

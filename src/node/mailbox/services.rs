@@ -85,7 +85,8 @@ impl Services {
     ///
     /// Returns whether all hooks completed within a total of `timeout`.
     pub(crate) async fn run_handoff_hooks(&self, timeout: Duration) -> bool {
-        let (hooks, deadline) = (Arc::clone(&self.handoff_hooks.read()), Instant::now() + timeout);
+        let hooks = Arc::clone(&self.handoff_hooks.read());
+        let deadline = Instant::now() + timeout;
         let mut is_complete = true;
         for hook in hooks.iter().map(Arc::clone) {
             // Run the hook in a separate task, so that a panic cannot abort the shutdown.

@@ -251,7 +251,8 @@ impl AckTracker {
             let places = marks.filter_map(|(position, _)| self.place_if_written(*position));
             places.filter(|place| is_lost(place) && counted.insert(*place)).count() as u64
         };
-        let (ignored, handled) = (count(LossAccounting::Ignored), count(LossAccounting::Counted));
+        let ignored = count(LossAccounting::Ignored);
+        let handled = count(LossAccounting::Counted);
         self.handled_losses += handled;
         self.prune_marks(written);
         self.reported_lost += lost;

@@ -92,7 +92,8 @@ impl BulkLane {
     ) -> u64 {
         let ordinary_barrier = self.ordering_barrier(target, ordinary);
         self.bytes += chunks.len();
-        let (bytes, kind) = (Arc::new(chunks), BulkKind::Chunks);
+        let bytes = Arc::new(chunks);
+        let kind = BulkKind::Chunks;
         self.items.push_back(BulkItem {
             bytes,
             frames: 1,
@@ -225,7 +226,8 @@ impl BulkLane {
     /// Returns the number of removed frames whose placeholders are queued ahead of the frame at
     /// position `number`.
     pub(super) fn placeholders_before(&self, number: u64) -> u64 {
-        let (mut position, mut placeholders) = (self.dequeued, 0);
+        let mut position = self.dequeued;
+        let mut placeholders = 0;
         for item in &self.items {
             position += item.frames as u64;
             if position >= number {

@@ -218,7 +218,8 @@ impl Lanes {
     ///
     /// Returns the correlation ids of the moved asks. Must be called only while no link is active.
     pub(super) fn hold_all(&mut self) -> Vec<u64> {
-        let (mut earlier, mut asks) = (HeldTells::default(), Vec::new());
+        let mut earlier = HeldTells::default();
+        let mut asks = Vec::new();
         for slab in self.ordinary.drain() {
             for (raw, frame) in frames(&slab) {
                 match QueuedTellHeader::parse(raw) {
@@ -321,9 +322,11 @@ impl Lanes {
         let Some(tell) = charged else {
             return (Released::default(), Some(HeldItem::Chunks(chunks)));
         };
-        let (ask, payload, bytes) = (tell.correlation, tell.payload, chunks.len());
-        let (target, is_service_message) =
-            (names.text(tell.target).to_owned(), names.is_service_message(&tell));
+        let ask = tell.correlation;
+        let payload = tell.payload;
+        let bytes = chunks.len();
+        let target = names.text(tell.target).to_owned();
+        let is_service_message = names.is_service_message(&tell);
         let number = bulk.push(chunks, payload, Some(&target), ordinary.enqueued());
         asks.extend(ask.map(|ask| (ask, Position::Bulk(number))));
         if is_service_message {
@@ -340,7 +343,9 @@ impl Lanes {
         asks: &mut Vec<(u64, Position)>,
     ) -> (Released, Option<HeldItem>) {
         let Self { flow, names, ordinary, bulk, .. } = self;
-        let (mut offset, mut frames, mut service_positions) = (start, 0, Vec::new());
+        let mut offset = start;
+        let mut frames = 0;
+        let mut service_positions = Vec::new();
         while offset - start < QUANTUM {
             let unreleased = bytes.get(offset..).unwrap_or_default();
             let Some((raw, remaining)) = wire::split_frame(unreleased) else { break };

@@ -225,7 +225,8 @@ impl Message for OutgoingReply<'_> {
     fn frame(&self, names: &mut NameTable, out: &mut Vec<u8>) -> Result<(), OfferError> {
         if let ReplyName::Local(name) = self.manifest {
             if let Some(manifest) = names.last_manifest(name) {
-                let (ask, payload) = (self.correlation, self.payload);
+                let ask = self.correlation;
+                let payload = self.payload;
                 return wire::ReplyHeader::encode_plain(ask, manifest, payload, out)
                     .map_err(|_| OfferError::Unframeable);
             }
@@ -391,7 +392,8 @@ impl<'a> QueuedTellHeader<'a> {
         }
         if let Some((target, manifest, payload)) = wire::TellHeader::parse_plain(frame.body) {
             if raw.kind == FrameKind::TELL {
-                let (target, manifest) = (TextRef::Id(target), TextRef::Id(manifest));
+                let target = TextRef::Id(target);
+                let manifest = TextRef::Id(manifest);
                 return Some(Self { target, manifest, payload: payload.len(), correlation: None });
             }
         }

@@ -262,10 +262,8 @@ impl Outbox {
     ) {
         let mut inner = self.inner.lock();
         inner.max_message_bytes = Some(set_max_message_size);
-        let (removed, held) = (
-            inner.bulk.remove_larger_than(set_max_message_size),
-            inner.remove_held_larger_than(set_max_message_size),
-        );
+        let removed = inner.bulk.remove_larger_than(set_max_message_size);
+        let held = inner.remove_held_larger_than(set_max_message_size);
         if removed.is_empty() && held.is_empty() {
             return;
         }
@@ -414,11 +412,13 @@ impl Outbox {
         inner.refund();
         inner.acks.unmark_unwritten();
         let held = inner.flow.held.drain();
-        let (ordinary, bulk) = (inner.ordinary.drain(), inner.bulk.drain());
+        let ordinary = inner.ordinary.drain();
+        let bulk = inner.bulk.drain();
         inner.control.clear();
         inner.control_frames = 0;
         self.release_overflow(&mut inner);
-        let (dequeued, texts) = (inner.dequeued(), inner.names.texts());
+        let dequeued = inner.dequeued();
+        let texts = inner.names.texts();
         drop(inner);
         self.capacity_available.notify_waiters();
         visit_frames(
@@ -509,7 +509,8 @@ impl Outbox {
         mut inner: MutexGuard<'_, Lanes>,
         message: &M,
     ) -> Result<Option<Position>, OfferError> {
-        let (mut header, size) = (Vec::new(), message.payload().len());
+        let mut header = Vec::new();
+        let size = message.payload().len();
         inner.admit_large(message, &self.settings)?;
         message.header(&mut inner.names, &mut header)?;
         let message_id = inner.bulk.reserve(size);
@@ -561,7 +562,8 @@ impl Outbox {
     /// Wakes the writer if held tells have received credit, and wakes the senders that are waiting
     /// for credit.
     fn wake_for_credit(&self, mut inner: MutexGuard<'_, Lanes>) {
-        let (is_ready, has_credit) = (inner.flow.is_ready(), inner.flow.take_credit_wakeup());
+        let is_ready = inner.flow.is_ready();
+        let has_credit = inner.flow.take_credit_wakeup();
         if is_ready {
             self.wake_now(inner);
         } else {

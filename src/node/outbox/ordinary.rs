@@ -167,7 +167,8 @@ mod tests {
             assert_eq!(append(&mut lane, 10_000), number);
         }
         assert_eq!((lane.bytes(), lane.frames()), (1_000_000, 100));
-        let (mut frames, mut slab) = (0, Vec::new());
+        let mut frames = 0;
+        let mut slab = Vec::new();
         while !lane.is_empty() {
             let taken = lane.take(&mut slab);
             assert_eq!(slab.len() as u64, 10_000 * taken);

@@ -25,7 +25,8 @@ fn offer(outbox: &Outbox) -> Position {
 }
 
 fn offer_sized(outbox: &Outbox, size: usize) -> Result<Position, OfferError> {
-    let (manifest, payload) = (ReplyName::Relayed("c:m"), vec![1; size]);
+    let manifest = ReplyName::Relayed("c:m");
+    let payload = vec![1; size];
     let position = outbox.offer(&OutgoingReply { correlation: 1, manifest, payload: &payload });
     position.map(|position| position.expect("a reply needs no credit"))
 }
@@ -63,7 +64,8 @@ fn offer_with(
 /// Writes all queued frames to a new link, and returns the batch of each write.
 fn write(outbox: &Outbox) -> Vec<Batch> {
     activate(outbox);
-    let (mut batches, mut defined) = (Vec::new(), 0);
+    let mut batches = Vec::new();
+    let mut defined = 0;
     while !outbox.is_empty() {
         batches.push(take(outbox, &mut defined));
     }
@@ -275,14 +277,16 @@ fn reply_overflow_does_not_block_tells() {
     for size in [50_000, 1 << 20] {
         let outbox = outbox();
         while tell(&outbox, "/a", size).is_ok() {}
-        let (manifest, payload) = (ReplyName::Relayed("c:m"), vec![1; size]);
+        let manifest = ReplyName::Relayed("c:m");
+        let payload = vec![1; size];
         for correlation in 0..50 {
             outbox
                 .offer_reply(&OutgoingReply { correlation, manifest, payload: &payload })
                 .unwrap();
         }
         assert!(outbox.is_backed_up());
-        let (mut batch, mut defined) = (Batch::default(), 0);
+        let mut batch = Batch::default();
+        let mut defined = 0;
         while tell(&outbox, "/a", size).is_err() {
             outbox.take_local(&mut batch, &mut defined);
         }

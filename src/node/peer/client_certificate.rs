@@ -117,7 +117,8 @@ mod tests {
 
     #[test]
     fn peer_stays_client_only_until_it_presents_node_certificate() {
-        let (client_names, node_names) = (PeerNames::default(), PeerNames::default());
+        let client_names = PeerNames::default();
+        let node_names = PeerNames::default();
         client_names.record(mock_certificates::client_certificate());
         node_names.prove(Vec::new(), MayBe::Named);
         let mut view = AssociationView::default();
@@ -143,7 +144,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn member_presenting_client_certificate_is_ignored_and_removed() {
-        let (net, is_client) = (InProcessNetwork::new(), Arc::new(AtomicBool::new(false)));
+        let net = InProcessNetwork::new();
+        let is_client = Arc::new(AtomicBool::new(false));
         let switch = Arc::clone(&is_client);
         let certificate =
             move || switch.load(Ordering::Relaxed).then(mock_certificates::client_certificate);

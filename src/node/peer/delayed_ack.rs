@@ -87,8 +87,8 @@ mod tests {
 
     #[test]
     fn ack_is_due_after_threshold_or_max_delay() {
-        let (acks, max_delay) =
-            (DelayedAck::default(), u64::try_from(MAX_ACK_DELAY.as_nanos()).unwrap());
+        let acks = DelayedAck::default();
+        let max_delay = u64::try_from(MAX_ACK_DELAY.as_nanos()).unwrap();
         let due = |now| [false, true].map(|is_standalone| acks.is_due(now, is_standalone));
         assert_eq!(due(max_delay), [false, false], "no messages are unacknowledged");
         acks.add(1);

@@ -362,7 +362,8 @@ impl Peer {
     /// Saves the refusal reports from the control lane, before the outbox clears the lane for a new
     /// incarnation.
     pub(crate) fn save_queued_refusals(&self) {
-        let (control, mut carried) = (self.outbox.take_control(), self.carried_refusals.lock());
+        let control = self.outbox.take_control();
+        let mut carried = self.carried_refusals.lock();
         let mut rest = &control[..];
         while let Some((raw, remaining)) = crate::wire::split_frame(rest) {
             if let Ok(ClusterFrame::Control(pdu)) = ClusterFrame::parse(raw) {

@@ -89,7 +89,8 @@ pub(crate) struct ChosenEncoding<M: 'static> {
 impl Negotiation {
     /// Creates the negotiation state for a node's messages to itself.
     pub(crate) fn loopback() -> Self {
-        let (has_same_registry, is_current) = (AtomicBool::new(true), AtomicBool::new(true));
+        let has_same_registry = AtomicBool::new(true);
+        let is_current = AtomicBool::new(true);
         Self { has_same_registry, is_current, ..Self::default() }
     }
 
@@ -144,8 +145,8 @@ impl Negotiation {
         let mismatches: Vec<_> = registry.mismatches(&accepted).collect();
         let difference = difference(registry, &accepted, accepts_unlisted, &mismatches);
         self.has_mismatches.store(!mismatches.is_empty(), Ordering::Release);
-        let (choices, is_untyped_caller) =
-            (HashMap::new(), accepted.iter().any(|(_, manifest, _)| manifest == ANYTHING));
+        let choices = HashMap::new();
+        let is_untyped_caller = accepted.iter().any(|(_, manifest, _)| manifest == ANYTHING);
         let reply_formats = ReplyFormats::from_accepted(&accepted);
         *known =
             Some(KnownRegistry { accepted, accepts_unlisted, reply_formats, mismatches, choices });
@@ -215,7 +216,8 @@ impl Negotiation {
 
     /// Returns whether the peer is known to accept a message in the given form.
     pub(crate) fn accepts(&self, Form { name, schema, parts_accepted, .. }: &Form) -> bool {
-        let (known, name) = (self.known.read(), (name.codec, name.manifest));
+        let known = self.known.read();
+        let name = (name.codec, name.manifest);
         let accepts = |known: &KnownRegistry| known.accepts(name, *schema, *parts_accepted).is_ok();
         self.has_same_registry.load(Ordering::Acquire) || known.as_ref().is_some_and(accepts)
     }
@@ -277,9 +279,10 @@ impl Negotiation {
         }
         let listed = known.accepted.iter().filter(|(_, listed, _)| *listed == manifest);
         let formats: Vec<_> = listed.map(|(codec, ..)| codec.to_owned()).collect();
-        match formats.is_empty() {
-            true => Err(TellError::UnknownToPeer { manifest }),
-            false => Err(TellError::OtherFormats { manifest, codec: codec.to_owned(), formats }),
+        if formats.is_empty() {
+            Err(TellError::UnknownToPeer { manifest })
+        } else {
+            Err(TellError::OtherFormats { manifest, codec: codec.to_owned(), formats })
         }
     }
 
@@ -438,7 +441,8 @@ fn encodings<M: RemoteMessage>() -> impl Iterator<Item = &'static Encoding<M>> {
 /// Returns all forms of a message type, in order of preference.
 pub(crate) fn forms<M: RemoteMessage>() -> impl Iterator<Item = (ChosenEncoding<M>, Form)> {
     (0..=u8::MAX).zip(encodings::<M>()).map(|(form, encoding)| {
-        let (schema, parts_accepted) = (encoding.schema(), encoding.are_taken());
+        let schema = encoding.schema();
+        let parts_accepted = encoding.are_taken();
         let is_fallback = form == fallback_form::<M>();
         let chosen = ChosenEncoding { encoding, form, is_provisional: true };
         let form = Form { name: chosen.wire_name(), schema, parts_accepted, is_fallback };
@@ -448,7 +452,8 @@ pub(crate) fn forms<M: RemoteMessage>() -> impl Iterator<Item = (ChosenEncoding<
 
 /// Returns whether a type has more than one encoding.
 const fn has_alternatives<M>(versions: &[&[Encoding<M>]]) -> bool {
-    let (mut forms, mut rest) = (0, versions);
+    let mut forms = 0;
+    let mut rest = versions;
     while let Some((version, older)) = rest.split_first() {
         forms += version.len();
         rest = older;
@@ -560,7 +565,8 @@ mod tests {
 
     fn known(lines: &str, accepts_unlisted: bool) -> Negotiation {
         let registry = CodecRegistry::from_tables(&[]).unwrap();
-        let (negotiation, mut accepted) = (Negotiation::default(), Accepted::default());
+        let negotiation = Negotiation::default();
+        let mut accepted = Accepted::default();
         accepted.add(lines).unwrap();
         assert!(negotiation.set_list(&registry, accepted.clone(), accepts_unlisted).is_some());
         assert_eq!(negotiation.set_list(&registry, accepted, accepts_unlisted), None);
@@ -606,7 +612,8 @@ mod tests {
     #[test]
     fn format_mismatch_error_lists_accepted_formats() {
         let formats = vec!["json".to_owned(), "messagepack".to_owned()];
-        let (manifest, codec) = ("x.v2.Item", "bincode".to_owned());
+        let manifest = "x.v2.Item";
+        let codec = "bincode".to_owned();
         let other = TellError::OtherFormats { manifest, codec, formats };
         assert_eq!(chosen(&known("json:x.v2.Item\nmessagepack:x.v2.Item\n", false)), Err(other));
     }

@@ -123,8 +123,8 @@ impl RecvWindow {
     /// Returns `None` if the peer has exceeded its credit, or if the message would exceed the limit
     /// on the peer's held bytes.
     pub(crate) fn enter_backlog(&mut self, id: AccountId, bytes: u64) -> Option<Ticket> {
-        let (epoch, held_bytes) =
-            (self.epoch, self.held_bytes.saturating_add(bytes + BACKLOG_OVERHEAD_BYTES));
+        let epoch = self.epoch;
+        let held_bytes = self.held_bytes.saturating_add(bytes + BACKLOG_OVERHEAD_BYTES);
         let has_capacity = held_bytes <= self.max_held_bytes;
         let account = self.account(id);
         let occupied = account.freed.plus(account.waiting);
@@ -153,7 +153,8 @@ impl RecvWindow {
         if ticket.epoch != self.epoch {
             return;
         }
-        let (account, amount) = (self.account(ticket.id), Amount::one(ticket.bytes));
+        let account = self.account(ticket.id);
+        let amount = Amount::one(ticket.bytes);
         account.waiting = account.waiting.minus(amount);
         account.freed = account.freed.plus(amount);
         self.maybe_grant(ticket.id);
@@ -241,7 +242,9 @@ impl RecvWindow {
         if self.withheld.iter().any(is_withheld) {
             return;
         }
-        let (full, spare, max_window) = (self.window, self.spare, self.max_window);
+        let full = self.window;
+        let spare = self.spare;
+        let max_window = self.max_window;
         let account = self.account(id);
         if account.window.is_some_and(|window| !account.should_grant(window)) {
             return;
@@ -334,7 +337,8 @@ impl RecvAccount {
 /// Returns the window of a target. All senders to the target share this window, in addition to each
 /// sender's initial window.
 pub(crate) fn window(settings: &InboundSettings) -> Amount {
-    let (messages, bytes) = (settings.mailbox_capacity as u64, settings.mailbox_bytes as u64);
+    let messages = settings.mailbox_capacity as u64;
+    let bytes = settings.mailbox_bytes as u64;
     Amount { messages, bytes }
 }
 

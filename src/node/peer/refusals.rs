@@ -52,7 +52,9 @@ impl Refusals {
     }
 
     fn add_count(&mut self, count: u64, reason: Reason, target: &str, manifest: &str) {
-        let (mut names, mut has_reason, mut is_known) = ((target, manifest), false, false);
+        let mut names = (target, manifest);
+        let mut has_reason = false;
+        let mut is_known = false;
         for entry in self.entries.iter().filter(|entry| entry.reason == reason) {
             (has_reason, is_known) = (true, is_known || entry.names() == names);
         }
@@ -65,7 +67,8 @@ impl Refusals {
             entry.count += count;
             return;
         }
-        let (target, manifest) = (names.0.to_owned(), names.1.to_owned());
+        let target = names.0.to_owned();
+        let manifest = names.1.to_owned();
         self.entries.push(Entry { reason, count, target, manifest });
     }
 
@@ -125,7 +128,8 @@ mod tests {
         refusals.add(Reason::MailboxFull, "/user/b", "bincode:x.v1.A");
         let pdus: Vec<_> = refusals.take_due(now).collect();
         let entry = |reason, count, target: &str| {
-            let (target, manifest) = (target.to_owned(), "bincode:x.v1.A".to_owned());
+            let target = target.to_owned();
+            let manifest = "bincode:x.v1.A".to_owned();
             ControlPdu::Refused { reason, count, target, manifest }
         };
         let expected = [
@@ -161,7 +165,8 @@ mod tests {
         let net = InProcessNetwork::new();
         let ada = builder(&net, "ada").start().await.unwrap();
         let bob = builder(&net, "bob").start().await.unwrap();
-        let (mut letters, mut counts) = (bob.dead_letters(), (0, 0));
+        let mut letters = bob.dead_letters();
+        let mut counts = (0, 0);
         for number in 0..50 {
             bob.resolve(ada.path(format!("/user/{number}"))).unwrap().tell(&1_u64).unwrap();
         }

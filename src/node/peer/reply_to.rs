@@ -259,7 +259,8 @@ impl ReplyTo {
     /// node is on this machine.
     #[cfg(any(feature = "admin", feature = "store"))]
     pub(crate) fn describe_caller(&self) -> String {
-        let (peer, view) = (&self.0.peer, self.0.peer.view());
+        let peer = &self.0.peer;
+        let view = self.0.peer.view();
         match &view.peer_names {
             Some(names) => format!("{} ({})", peer.address, OneLine(names.describe_owner())),
             None if view.is_local => format!("{} (on this machine)", peer.address),
@@ -397,7 +398,9 @@ impl ReplyTo {
 
     fn send_failure_text(&mut self, message: &dyn fmt::Display) {
         self.0.is_answered = true;
-        let (peer, correlation, text) = (&self.0.peer, self.0.correlation, message.to_string());
+        let peer = &self.0.peer;
+        let correlation = self.0.correlation;
+        let text = message.to_string();
         log_if_unsent(peer, peer.outbox.offer_failure_text(Failure { correlation, text: &text }));
     }
 

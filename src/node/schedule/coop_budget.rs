@@ -55,7 +55,8 @@ impl CoopBudget {
 
 /// Awaits a future, and also returns whether the future was ever pending.
 pub(crate) async fn track_pending<T>(future: impl Future<Output = T>) -> (bool, T) {
-    let (mut future, mut has_waited) = (pin!(future), false);
+    let mut future = pin!(future);
+    let mut has_waited = false;
     let output = poll_fn(|cx| {
         let poll = future.as_mut().poll(cx);
         has_waited |= poll.is_pending();

@@ -121,7 +121,8 @@ mod tests {
 
     #[tokio::test]
     async fn writer_runs_after_reader_without_wakeup() {
-        let (cork, steps) = (Cork::default(), Cell::new(0));
+        let cork = Cork::default();
+        let steps = Cell::new(0);
         let reader = async {
             tokio::task::yield_now().await;
             cork.follow_reader();
@@ -139,7 +140,8 @@ mod tests {
 
     #[tokio::test]
     async fn writer_keeps_yielding_while_yields_add_frames() {
-        let (cork, mut backoff) = (Cork::default(), YieldBackoff::default());
+        let cork = Cork::default();
+        let mut backoff = YieldBackoff::default();
         let queued = Arc::<AtomicUsize>::default();
         for sent in 1..4 {
             let sender = Arc::clone(&queued);
@@ -154,7 +156,8 @@ mod tests {
 
     #[tokio::test]
     async fn writer_rarely_yields_for_single_sender_unless_asks_are_expected() {
-        let (cork, mut backoff) = (Cork::default(), YieldBackoff::default());
+        let cork = Cork::default();
+        let mut backoff = YieldBackoff::default();
         let mut yields = 0;
         for _ in 0..320 {
             let (has_waited, ()) =

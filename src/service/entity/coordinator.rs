@@ -45,7 +45,9 @@ pub(super) fn register_singleton(
     let start = move |node: &Node, run: Run| {
         let stopped = CancellationToken::new();
         let actor = node.spawn(run.path, CoordinatorActor(stopped.clone().drop_guard()))?;
-        let (core, kinds, kind) = (Arc::clone(node.core()), Arc::clone(&kinds), Arc::clone(&kind));
+        let core = Arc::clone(node.core());
+        let kinds = Arc::clone(&kinds);
+        let kind = Arc::clone(&kind);
         let centre = centre.clone();
         node.core().tasks.spawn(async move {
             let coordinator = Coordinator::new(now(), kinds.cluster.detection_time());
@@ -70,7 +72,8 @@ async fn coordinate(
     mut coordinator: Coordinator,
 ) {
     let mut answers = JoinSet::new();
-    let (mut changes, mut tick) = (kind.changes.subscribe(), interval(TICK_INTERVAL));
+    let mut changes = kind.changes.subscribe();
+    let mut tick = interval(TICK_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut orphans = OrphanEntries::default();
     loop {

@@ -174,7 +174,8 @@ impl Kind {
         let waiting = |reason: String| {
             self.problem(Code::EntityShardsWaiting, UNASSIGNED).with_detail(reason)
         };
-        let (local, state) = (core.local(), cluster.state());
+        let local = core.local();
+        let state = cluster.state();
         let missing = self.missing.lock().clone();
         if !missing.is_empty() {
             return Some(waiting(format!(

@@ -108,7 +108,8 @@ impl Kind {
                 };
                 let unsupported: Vec<_> = to.into_iter().filter(lacks_entities).collect();
                 if !unsupported.is_empty() {
-                    let (kind, task_core) = (Arc::clone(self), Arc::clone(core));
+                    let kind = Arc::clone(self);
+                    let task_core = Arc::clone(core);
                     core.tasks.spawn(async move {
                         kind.act(&task_core, |host, now, steps| {
                             unsupported
@@ -293,7 +294,8 @@ impl Kind {
 
 /// Splits states into parts that each fit into a message. Always returns at least one part.
 fn split_into_parts(states: Vec<StateEntry>) -> Vec<Vec<StateEntry>> {
-    let (mut parts, mut bytes) = (vec![Vec::new()], 0);
+    let mut parts = vec![Vec::new()];
+    let mut bytes = 0;
     for state in states {
         if bytes > PART_BYTES {
             parts.push(Vec::new());

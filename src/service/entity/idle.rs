@@ -63,7 +63,8 @@ impl IdleTracker {
 
     /// Removes and returns the oldest entry if its idle timeout has expired.
     pub(super) fn pop_expired(&self, now: Instant) -> Option<IdleEntry> {
-        let (timeout, mut entries) = (self.timeout?, self.entries.lock());
+        let timeout = self.timeout?;
+        let mut entries = self.entries.lock();
         let (.., since) = entries.front()?;
         (now.saturating_duration_since(*since) >= timeout).then(|| entries.pop_front())?
     }

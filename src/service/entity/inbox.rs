@@ -170,8 +170,8 @@ mod tests {
         let echo = async |_: &mut u64, number: u64, cx: &mut Context| drop(cx.reply(&number));
         let _kind = host.entities_with("k", 0_u64, echo).start().unwrap();
         let client = Node::builder("Test").client().transport(net).start().await.unwrap();
-        let (via, wait) =
-            (|key: &str| client.entity("k", key).via(&host.address()), 1_000 * REFORWARD_DELAY);
+        let via = |key: &str| client.entity("k", key).via(&host.address());
+        let wait = 1_000 * REFORWARD_DELAY;
         assert_eq!(via(&"k".repeat(512)).ask::<u64, u64>(&1, wait).await, Ok(1));
         for length in [0, 513] {
             let key = "k".repeat(length);

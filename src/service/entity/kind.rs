@@ -257,9 +257,12 @@ impl Kind {
     /// Updates the routing table and the state machine from the membership and the statuses that
     /// hosts have published.
     pub(super) fn poll(self: &Arc<Self>, core: &Arc<Core>, members: &View) {
-        let (local, mut updates, mut published) = (core.local(), Vec::new(), None);
+        let local = core.local();
+        let mut updates = Vec::new();
+        let mut published = None;
         let has_changed = {
-            let (mut routes, hosting) = (self.routes.write(), self.hosting.lock());
+            let mut routes = self.routes.write();
+            let hosting = self.hosting.lock();
             if hosting.local != local {
                 routes.clear();
             }
@@ -332,7 +335,8 @@ impl Kind {
     /// this kind.
     pub(super) fn view(&self, members: &View) -> View {
         let former_highest = self.property().map_or(0, |FormerHighestEpoch(epoch)| epoch);
-        let (mut view, routes) = (View { former_highest, ..members.clone() }, self.routes.read());
+        let mut view = View { former_highest, ..members.clone() };
+        let routes = self.routes.read();
         view.members.iter_mut().for_each(|(node, standing)| standing.duty = routes.duty(node));
         view.overtaken = routes.overtaken();
         view
@@ -454,7 +458,8 @@ impl Kind {
         view: &View,
         orphans: &mut OrphanEntries,
     ) {
-        let (now, known) = (now(), std::mem::take(orphans));
+        let now = now();
+        let known = std::mem::take(orphans);
         for entry in self.states.entries(&self.state) {
             let owns_entry = |node: &UniqueAddress| {
                 let is_current =

@@ -63,9 +63,10 @@ pub(crate) fn locate(node: &Node, kind: &str, key: &str) -> Result<Option<Addres
     let no_host = || RouteError::NoHost { kind: kind.to_owned() };
     let found = found.ok_or_else(no_host)?;
     let routes = found.routes.read();
-    match routes.has_hosts() {
-        true => Ok(routes.owner(key).map(|owner| owner.node.address().clone())),
-        false => Err(no_host()),
+    if routes.has_hosts() {
+        Ok(routes.owner(key).map(|owner| owner.node.address().clone()))
+    } else {
+        Err(no_host())
     }
 }
 

@@ -330,7 +330,8 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     fn accept_wrapped<M: RemoteMessage + Sync>(mut self, wrap: Wrap<M, T>) -> Self {
         self.accepted.push(Box::new(move |target: &InboxTarget<T, A>| {
             target.runtime.accept(&wrap);
-            let (core, kind) = (Arc::downgrade(&target.core), Arc::clone(&target.kind));
+            let core = Arc::downgrade(&target.core);
+            let kind = Arc::clone(&target.kind);
             let inbox = Inbox { core, kind, runtime: Arc::clone(&target.runtime), wrap };
             rejecting_acceptor(Arc::new(inbox) as Arc<dyn Mailbox<M>>)
         }));
@@ -451,12 +452,14 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         let core = Arc::clone(self.node.core());
         let kinds: Arc<KindRegistry> = core.slots.get().ok_or(EntitiesError::Stopped)?;
         let kind = kinds.kind(&core, &self.kind).ok_or(EntitiesError::Stopped)?;
-        let (node, selector) = (self.node.clone(), self.selector.clone());
+        let node = self.node.clone();
+        let selector = self.selector.clone();
         *kind.placement.lock() = selector.to_string();
         let takes_over_after = self.takes_over_after;
-        let runtime = match selector.includes(kinds.cluster.profile()) {
-            true => Some(self.host(&kind, &kinds, path)?),
-            false => None,
+        let runtime = if selector.includes(kinds.cluster.profile()) {
+            Some(self.host(&kind, &kinds, path)?)
+        } else {
+            None
         };
         let coordinator =
             coordinator::register_singleton(&node, &kinds, &kind, (selector, takes_over_after));
@@ -478,7 +481,8 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         path: ActorPath,
     ) -> Result<Arc<dyn RuntimeControl>, EntitiesError> {
         let core = Arc::clone(self.node.core());
-        let (full_path, name) = (path.at(core.address())?, Arc::clone(&kind.name));
+        let full_path = path.at(core.address())?;
+        let name = Arc::clone(&kind.name);
         let total_bytes = core.settings.entity.max_waiting;
         let limits = QueueLimits { messages: self.max_queued, bytes: MAX_QUEUE_BYTES, total_bytes };
         #[cfg(feature = "store")]

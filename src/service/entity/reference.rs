@@ -44,8 +44,10 @@ pub struct EntityRef {
 
 impl EntityRef {
     pub(super) fn new(core: &Arc<Core>, kind: Option<Arc<Kind>>, name: &str, key: &str) -> Self {
-        let (core, cached_route) = (Arc::clone(core), Mutex::default());
-        let (name, key) = (name.into(), key.into());
+        let core = Arc::clone(core);
+        let cached_route = Mutex::default();
+        let name = name.into();
+        let key = key.into();
         Self {
             core,
             kind,
@@ -256,14 +258,12 @@ impl EntityRef {
             let Some(route) = self.wait_for_route(deadline).await? else {
                 return Err(lost.or(last_error.map_or_else(|| self.no_owner(), RouteAskError::Ask)));
             };
-            let (started_at, remaining) = (now(), deadline.saturating_duration_since(now()));
+            let started_at = now();
+            let remaining = deadline.saturating_duration_since(now());
             let answer = tokio::select! { biased;
                 answer = message.ask(&route, remaining) => answer,
                 // The entity has a new owner, and the old owner will never fail the ask.
-                () = self.moved_from(&route) => Err(match route.was_unreachable_for(started_at.elapsed()) {
-                    true => AskError::Failed(Reason::Unreachable),
-                    false => AskError::Failed(Reason::LinkLost),
-                }),
+                () = self.moved_from(&route) => Err(if route.was_unreachable_for(started_at.elapsed()) { AskError::Failed(Reason::Unreachable) } else { AskError::Failed(Reason::LinkLost) }),
             };
             match answer {
                 Ok(reply) => return Ok(reply),
@@ -431,21 +431,21 @@ impl EntityRef {
     #[cold]
     fn no_owner(&self) -> RouteAskError {
         let has_hosts = self.kind.as_ref().is_some_and(|kind| kind.routes.read().has_hosts());
-        match has_hosts && !self.core.tasks.closing.is_cancelled() {
-            true => RouteAskError::NoHome { kind: self.name.to_string() },
-            false => self.no_host().into(),
+        if has_hosts && !self.core.tasks.closing.is_cancelled() {
+            RouteAskError::NoHome { kind: self.name.to_string() }
+        } else {
+            self.no_host().into()
         }
     }
 
     #[cold]
     fn no_host(&self) -> RouteError {
-        match self.core.tasks.closing.is_cancelled() {
-            true => TellError::Stopped.into(),
-            false => {
-                let kind = self.kind.iter();
-                kind.for_each(|kind| kind.is_wanted.store(true, Ordering::Relaxed));
-                RouteError::NoHost { kind: self.name.to_string() }
-            }
+        if self.core.tasks.closing.is_cancelled() {
+            TellError::Stopped.into()
+        } else {
+            let kind = self.kind.iter();
+            kind.for_each(|kind| kind.is_wanted.store(true, Ordering::Relaxed));
+            RouteError::NoHost { kind: self.name.to_string() }
         }
     }
 }

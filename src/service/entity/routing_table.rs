@@ -297,9 +297,10 @@ impl RoutingTable {
         let last_epoch = |(shard, row): (usize, &Row)| {
             row.epoch.max(self.former_epochs.get(shard).copied().unwrap_or_default())
         };
-        let former_epochs = match self.rows.is_empty() {
-            true => std::mem::take(&mut self.former_epochs),
-            false => self.rows.iter().enumerate().map(last_epoch).collect(),
+        let former_epochs = if self.rows.is_empty() {
+            std::mem::take(&mut self.former_epochs)
+        } else {
+            self.rows.iter().enumerate().map(last_epoch).collect()
         };
         *self = Self { former_epochs, ..Self::default() };
     }
@@ -326,7 +327,9 @@ impl Row {
 
 impl HostStatus {
     pub(super) fn new(uid: u64, offer: Offer, is_leaving: bool) -> Self {
-        let (Offer { of: shard_count, store }, shards, overtaken) = (offer, Vec::new(), Vec::new());
+        let Offer { of: shard_count, store } = offer;
+        let shards = Vec::new();
+        let overtaken = Vec::new();
         Self { uid, of: shard_count, store, is_leaving, shards, overtaken }
     }
 
@@ -427,7 +430,9 @@ mod tests {
         assert_eq!((&*wire_name, released), (HOST_STATUS, (7, 16, 3, false, vec![(9, vec![2])])));
         let status = status.with_overtaken(&BTreeMap::from([(1, 5)]));
         for status in [status, HostStatus::new(7, Offer { of: 16, store: 3 }, true)] {
-            let (state, key, version) = ("s".into(), "k".into(), Default::default());
+            let state = "s".into();
+            let key = "k".into();
+            let version = Default::default();
             let entry = Entry { state, key, version, content: status.content() };
             assert_eq!(HostStatus::read(&entry), Some(status));
         }

@@ -225,7 +225,8 @@ impl KindRegistry {
     }
 
     async fn run(self: Arc<Self>) {
-        let (mut view, mut has_cluster) = (self.cluster.view(), true);
+        let mut view = self.cluster.view();
+        let mut has_cluster = true;
         let mut tick = interval(TICK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut failovers = HashMap::<Arc<str>, FailoverLog>::new();
@@ -273,7 +274,8 @@ impl KindRegistry {
         }
         let local = core.local();
         let others = members.members.keys().filter(|node| **node != local).cloned().collect();
-        let (kinds, task_core) = (Arc::clone(self), Arc::clone(core));
+        let kinds = Arc::clone(self);
+        let task_core = Arc::clone(core);
         core.tasks.spawn(async move {
             if is_member(&task_core, others).await {
                 kinds.membership.confirm();
@@ -284,8 +286,8 @@ impl KindRegistry {
 
     /// Rebuilds the membership view from the cluster state.
     fn refresh_view(&self, core: &Core) -> Arc<View> {
-        let (state, takes_part) =
-            (self.cluster.state(), self.cluster.view().borrow().may_run_exclusive_work());
+        let state = self.cluster.state();
+        let takes_part = self.cluster.view().borrow().may_run_exclusive_work();
         let local = core.local();
         let is_in_cluster = matches!(self.cluster.phase(), Phase::Member | Phase::Exiting);
         let standing = |member: &Member| {
@@ -300,11 +302,13 @@ impl KindRegistry {
         let is_active = |member: &&Member| {
             member.status() != MemberStatus::Down && (takes_part || *member.node() != local)
         };
-        let members: BTreeMap<UniqueAddress, Standing> = match is_in_cluster {
-            true => state.members().iter().filter(is_active).map(standing).collect(),
-            false => BTreeMap::new(),
+        let members: BTreeMap<UniqueAddress, Standing> = if is_in_cluster {
+            state.members().iter().filter(is_active).map(standing).collect()
+        } else {
+            BTreeMap::new()
         };
-        let (mut known, mut lost) = (self.members.write(), self.lost.lock());
+        let mut known = self.members.write();
+        let mut lost = self.lost.lock();
         let gone = known.members.keys().filter(|node| !members.contains_key(node));
         gone.for_each(|node| lost.record(node));
         let removed_at = lost
@@ -329,7 +333,8 @@ impl KindRegistry {
     /// Hands off all local shards that other hosts can take over.
     async fn leave(self: Arc<Self>, limit: Duration) {
         let Some(core) = self.core.upgrade() else { return };
-        let (started_at, mut hosted) = (now(), self.all());
+        let started_at = now();
+        let mut hosted = self.all();
         hosted.retain(|kind| kind.runtime().is_some());
         let had_shards: Vec<_> =
             hosted.iter().filter(|kind| !kind.shards().is_empty()).cloned().collect();

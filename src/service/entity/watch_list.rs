@@ -108,7 +108,8 @@ impl KindRegistry {
     /// Starts a watch by an ordinary actor on an entity.
     fn watch_for_actor(self: &Arc<Self>, watcher: &Context, watch: Watch) {
         let (watched, unreachable_after) = watch.target_name();
-        let (cancel, actor) = (CancellationToken::new(), watcher.registration());
+        let cancel = CancellationToken::new();
+        let actor = watcher.registration();
         if !self
             .actor_watches
             .lock()
@@ -118,7 +119,8 @@ impl KindRegistry {
         {
             return;
         }
-        let (kinds, path) = (Arc::downgrade(self), watcher.path().clone());
+        let kinds = Arc::downgrade(self);
+        let path = watcher.path().clone();
         let core = Arc::clone(watcher.core());
         watcher.core().tasks.spawn(async move {
             let Some(Ok(terminated)) = cancel.run_until_cancelled(watch.into_future()).await else {
@@ -147,8 +149,9 @@ fn start_watch(
     (key, path): (&Arc<str>, &str),
     watch: Watch,
 ) -> Result<(), WatchError> {
-    let ((watched, unreachable_after), cancel, mut is_new) =
-        (watch.target_name(), CancellationToken::new(), false);
+    let (watched, unreachable_after) = watch.target_name();
+    let cancel = CancellationToken::new();
+    let mut is_new = false;
     runtime
         .with_watchlist(key, &mut |list| is_new = list.add((&watched, unreachable_after), &cancel));
     if !is_new {
@@ -157,7 +160,8 @@ fn start_watch(
     let termination = watch.start_at_path(path).inspect_err(|_| {
         runtime.with_watchlist(key, &mut |list| list.remove(&watched));
     })?;
-    let (runtime, key) = (Arc::clone(runtime), Arc::clone(key));
+    let runtime = Arc::clone(runtime);
+    let key = Arc::clone(key);
     core.tasks.spawn(async move {
         let notification = async {
             let Ok(terminated) = termination.await else { return };
@@ -182,7 +186,9 @@ pub(super) fn resume(
     if arrived.is_empty() {
         return;
     }
-    let (task_core, runtime, path) = (Arc::clone(core), Arc::clone(runtime), path.to_owned());
+    let task_core = Arc::clone(core);
+    let runtime = Arc::clone(runtime);
+    let path = path.to_owned();
     core.tasks.spawn(async move {
         let core = &task_core;
         for (key, targets) in arrived {

@@ -31,7 +31,8 @@ type Watcher = (Instant, ReplyTo);
 impl Watchers {
     pub(super) fn add(&self, key: Arc<str>, watcher: ReplyTo) {
         self.has_watchers.store(true, Ordering::Release);
-        let (now, wait) = (now(), watcher.wait().unwrap_or(RENEW_INTERVAL));
+        let now = now();
+        let wait = watcher.wait().unwrap_or(RENEW_INTERVAL);
         let mut by_key = self.by_key.lock();
         let watchers = by_key.entry(key).or_default();
         watchers.retain(|(expires_at, _)| *expires_at > now);

@@ -96,9 +96,10 @@ async fn send_to_first_ready<M: Message + Sync>(
             result => return result,
         }
         let capacity = poll_fn(|cx| {
-            match waiters.iter_mut().any(|waiter| waiter.as_mut().poll(cx).is_ready()) {
-                true => Poll::Ready(()),
-                false => Poll::Pending,
+            if waiters.iter_mut().any(|waiter| waiter.as_mut().poll(cx).is_ready()) {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
             }
         });
         // The timeout also refreshes the member list.
@@ -115,7 +116,8 @@ pub(super) async fn ask<M, R>(
 where
     M: Askable<R>,
 {
-    let (deadline, mut lost) = (now() + wait, IndeterminateAsk::default());
+    let deadline = now() + wait;
+    let mut lost = IndeterminateAsk::default();
     let mut candidates = Candidates::new(group, deadline);
     loop {
         let member = candidates.next().await.map_err(|error| lost.or(error))?;
@@ -163,7 +165,8 @@ pub(super) fn buffer<M: Message>(
     let pending = &group.topic.pending;
     let can_wait = view.has_standby_nodes || !pending.is_empty();
     let Some(groups) = group.groups.as_ref().filter(|_| can_wait) else {
-        let (name, only) = (group.topic.name.to_string(), group.selector.to_string());
+        let name = group.topic.name.to_string();
+        let only = group.selector.to_string();
         return Err(RouteError::Empty { group: name, only });
     };
     if core.tasks.closing.is_cancelled() {

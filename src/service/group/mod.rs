@@ -421,7 +421,8 @@ impl Group {
     }
 
     fn broadcast(&self, message: &impl Message) -> Result<usize, BroadcastError> {
-        let (view, sender) = (self.view(), self.sender.as_deref());
+        let view = self.view();
+        let sender = self.sender.as_deref();
         let tell = |member: &Arc<GroupMember>| {
             let result = self.actor(member).and_then(|actor| message.tell(actor, sender, false));
             result.err().map(|error| (member.path.clone(), error))

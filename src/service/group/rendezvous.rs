@@ -65,7 +65,8 @@ impl KeyMap {
     /// Returns the key's bucket index, the key's upper bits, and the mask of the lower bits.
     fn split_key(&self, key: u64) -> (usize, u64, u64) {
         // `spread` is a bijection, so distinct keys stay distinct.
-        let (key, lower) = (spread(key), self.cache.len() as u64 - 1);
+        let key = spread(key);
+        let lower = self.cache.len() as u64 - 1;
         (usize::try_from(key & lower).unwrap_or_default(), key & !lower, lower)
     }
 }

@@ -100,7 +100,8 @@ impl Topic {
     /// Returns the view for `selector`, which all handles share. Calls `build` to build the view if
     /// no current view is cached.
     pub(super) fn view(&self, selector: &Selector, build: impl FnOnce() -> View) -> Arc<View> {
-        let (version, views) = (self.version(), || self.views.lock());
+        let version = self.version();
+        let views = || self.views.lock();
         if let Some(view) = views().get(selector).filter(|view| view.version == version) {
             return Arc::clone(view);
         }
@@ -259,7 +260,8 @@ mod tests {
         let view = view(3);
         let next = |cursor| view.next(cursor).unwrap();
         assert_eq!([next(0), next(1), next(2), next(3)], [0, 1, 2, 0]);
-        let (first, second) = (view.members[0].track_ask(), view.members[1].track_ask());
+        let first = view.members[0].track_ask();
+        let second = view.members[1].track_ask();
         assert_eq!([next(0), next(1), next(2), next(3)], [2, 2, 2, 2]);
         let third = [view.members[2].track_ask(), view.members[2].track_ask()];
         assert_eq!([next(0), next(1), next(2)], [0, 1, 0], "the least loaded member is chosen");

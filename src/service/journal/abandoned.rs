@@ -31,7 +31,8 @@ type TrackedFollower = (Arc<DeliveryStatus>, Instant);
 pub(super) fn start_monitor(core: &Arc<Core>) {
     core.slots.get_or_init(|| {
         let abandoned = Arc::<AbandonedFollowers>::default();
-        let (task_abandoned, task_core) = (Arc::clone(&abandoned), Arc::clone(core));
+        let task_abandoned = Arc::clone(&abandoned);
+        let task_core = Arc::clone(core);
         core.tasks.spawn(async move {
             loop {
                 sleep(POLL_INTERVAL).await;
@@ -99,7 +100,8 @@ impl AbandonedFollowers {
 
 /// Returns the followers in `store` that have waiting records and no delivering node.
 async fn find_abandoned(core: &Core, store: &Store) -> Vec<LaggingFollower> {
-    let (journals, task_store) = (store.journals().opened(), store.clone());
+    let journals = store.journals().opened();
+    let task_store = store.clone();
     if journals.is_empty() {
         return Vec::new();
     }

@@ -56,7 +56,9 @@ impl<M: RemoteMessage> Journal<M> {
     {
         let name: Arc<str> = format!("{}:{}", S::Codec::NAME, S::MANIFEST).into();
         let hold = Some(self.store.journals().hold(&self.name, &snapshot_follower(&name)));
-        let (journal, records, last_snapshot) = (self.clone(), None, None);
+        let journal = self.clone();
+        let records = None;
+        let last_snapshot = None;
         Fold { journal, name, state, step, records, last_applied: 0, last_snapshot, hold }
     }
 }
@@ -93,7 +95,8 @@ where
         }
         while let Some(records) = &mut self.records {
             let Some(record) = records.next().await? else { break };
-            let (before, number) = (self.last_applied, record.number);
+            let before = self.last_applied;
+            let number = record.number;
             self.last_applied = number;
             (self.step)(&mut self.state, record);
             if before > 0 && number > before + 1 {
@@ -159,7 +162,8 @@ where
                     why: error,
                 });
             }
-            let (journal, unused) = (&*self.journal.name, self.follower());
+            let journal = &*self.journal.name;
+            let unused = self.follower();
             tracing::warn!(journal, unused, %error, "snapshot has another schema; rebuilding the state");
         }
         self.rename(name);
@@ -228,9 +232,11 @@ where
     async fn save_snapshot(&mut self) -> Result<(), JournalError> {
         let mut state = Vec::new();
         encode(&self.state, &mut state)?;
-        let (journal, name) = (Arc::clone(&self.journal.name), Arc::clone(&self.name));
+        let journal = Arc::clone(&self.journal.name);
+        let name = Arc::clone(&self.name);
         let size = state.len() as u64;
-        let (number, format) = (self.last_applied, Self::format());
+        let number = self.last_applied;
+        let format = Self::format();
         self.journal
             .store
             .write(vec![WriteOp::Snapshot { journal, name, number, format, state }])

@@ -288,7 +288,8 @@ impl SingleFollower {
     async fn ask(&self, source: &Source, batch: &Batch) -> Result<BatchResult, AskError> {
         let first = batch.records.first().map_or(source.confirmed() + 1, |record| record.number);
         // A retried parked record is sent alone, so no query is needed to identify the slow record.
-        let (started, mut has_queried_progress) = (now(), batch.is_shared);
+        let started = now();
+        let mut has_queried_progress = batch.is_shared;
         let mut answer = pin!(self.service.ask(batch, BATCH_TIMEOUT));
         loop {
             tokio::select! { biased;
@@ -425,7 +426,8 @@ impl SingleFollower {
     /// Rewinds the offset to redeliver the records that `answer` reports as missing. Returns
     /// `false` if no records are missing.
     async fn rewind(&mut self, source: &mut Source, answer: &BatchResult) -> bool {
-        let (single, shared_source) = (&*self, &*source);
+        let single = &*self;
+        let shared_source = &*source;
         let ask = |batch| async move { batch_result(single.ask(shared_source, &batch).await) };
         match source.find_last_handled((self.actor.path(), answer), ask).await {
             Ok(number) => source.rewind(answer, number).await,

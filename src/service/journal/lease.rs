@@ -39,8 +39,10 @@ impl FollowerLease {
         let Source { core, store, journal, follower, .. } = source;
         let name = format!("follow/{journal}/{follower}");
         let holder = Holder::new(lease, name, &core.address().to_string());
-        let (core, store) = (Arc::clone(core), store.clone());
-        let (journal, follower) = (Arc::clone(journal), Arc::clone(follower));
+        let core = Arc::clone(core);
+        let store = store.clone();
+        let journal = Arc::clone(journal);
+        let follower = Arc::clone(follower);
         Some(Self { core, store, journal, follower, holder })
     }
 
@@ -119,7 +121,8 @@ impl FollowerLease {
         &self,
         read: impl FnOnce(&dyn SharedBackend, &str, &str) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let (store, journal) = (self.store.clone(), Arc::clone(&self.journal));
+        let store = self.store.clone();
+        let journal = Arc::clone(&self.journal);
         let follower = Arc::clone(&self.follower);
         let read = move || store.backend().shared().map(|shared| read(shared, &journal, &follower));
         // A turn exists only in a shared store, so `None` means that the node is stopping.
@@ -160,7 +163,8 @@ impl Source {
             return error;
         }
         self.restart_after(last_surviving.min(confirmed));
-        let (number, last_surviving) = (lost_record.0, last_surviving.min(confirmed));
+        let number = lost_record.0;
+        let last_surviving = last_surviving.min(confirmed);
         tracing::warn!(
             journal = &*self.journal,
             follower = &*self.follower,

@@ -43,7 +43,8 @@ pub(super) async fn wait_for_link(service: &RemoteRef) -> Result<(), AskError> {
     let peer = service.peer();
     loop {
         // Subscribe before checking the link, so that no notification is missed.
-        let (linked, failed) = (peer.linked.notified(), peer.dial_failed.notified());
+        let linked = peer.linked.notified();
+        let failed = peer.dial_failed.notified();
         if is_up(service) {
             return Ok(());
         }

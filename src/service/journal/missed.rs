@@ -65,7 +65,8 @@ mod tests {
 
     #[test]
     fn deleted_record_counts_once_unless_already_handled() {
-        let (mut missed, mut now) = (MissedRecords::default(), Instant::now());
+        let mut missed = MissedRecords::default();
+        let mut now = Instant::now();
         let mut take = |missed: &mut MissedRecords| {
             now += LOG_INTERVAL;
             missed.take(now)

@@ -224,7 +224,8 @@ impl Node {
             return Err(JournalError::Name { length: name.len() });
         }
         check_type::<M>(self.core(), name, store.backend().first_format(name).as_ref())?;
-        let (core, name) = (Arc::clone(self.core()), Arc::from(name));
+        let core = Arc::clone(self.core());
+        let name = Arc::from(name);
         let open = store.journals().open(&name, TypeId::of::<M>());
         let open = open.ok_or_else(|| type_mismatch::<M>(&name))?;
         let journal = Journal { core, store: store.clone(), name, open, message: PhantomData };
@@ -328,7 +329,8 @@ impl<M: RemoteMessage> Journal<M> {
     }
 
     fn follow_builder(&self, target: Target) -> Follow {
-        let (core, store) = (Arc::clone(&self.core), self.store.clone());
+        let core = Arc::clone(&self.core);
+        let store = self.store.clone();
         Follow {
             core,
             store,
@@ -358,7 +360,8 @@ impl<M: RemoteMessage> Journal<M> {
         }
         let mut format = tables.first_format(&self.name);
         if format.is_none() {
-            let (store, name) = (self.store.clone(), Arc::clone(&self.name));
+            let store = self.store.clone();
+            let name = Arc::clone(&self.name);
             let read = self.store.run_blocking(&self.core, move || store.first_format(&name)).await;
             format = read.transpose()?.flatten();
         }
@@ -399,7 +402,8 @@ impl<M> Journal<M> {
     ///
     /// Returns [`StoreError`] if the store cannot be read.
     pub async fn newest(&self) -> Result<u64, StoreError> {
-        let (store, name) = (self.store.clone(), Arc::clone(&self.name));
+        let store = self.store.clone();
+        let name = Arc::clone(&self.name);
         self.store.run_blocking(&self.core, move || store.read_last(&name)).await.unwrap_or(Ok(0))
     }
 
@@ -462,7 +466,8 @@ pub(crate) fn slow_actors(core: &Core) -> Vec<crate::diagnostic::Diagnostic> {
 
 impl<M> Clone for Journal<M> {
     fn clone(&self) -> Self {
-        let (core, store) = (Arc::clone(&self.core), self.store.clone());
+        let core = Arc::clone(&self.core);
+        let store = self.store.clone();
         let open = Arc::clone(&self.open);
         Self { core, store, name: Arc::clone(&self.name), open, message: PhantomData }
     }

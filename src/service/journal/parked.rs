@@ -64,12 +64,14 @@ impl<M: RemoteMessage> Journal<M> {
     ///
     /// Returns [`JournalError::Store`] if the store cannot be read.
     pub async fn parked(&self) -> Result<Vec<ParkedRecord<M>>, JournalError> {
-        let (store, name) = (self.store.clone(), Arc::clone(&self.name));
+        let store = self.store.clone();
+        let name = Arc::clone(&self.name);
         let read = self
             .store
             .run_blocking(&self.core, move || store.backend().parked(&name, None, READ_LIMIT))
             .await;
-        let (mut formats, mut all) = (Formats::default(), Vec::new());
+        let mut formats = Formats::default();
+        let mut all = Vec::new();
         for ParkedEntry { follower, parked_at, reason, record } in
             read.unwrap_or_else(|| Ok(Vec::new()))?
         {
@@ -107,7 +109,8 @@ impl<M> Journal<M> {
         follower: &str,
         numbers: impl RangeBounds<u64>,
     ) -> Result<u64, StoreError> {
-        let (journal, follower) = (Arc::clone(&self.name), follower.into());
+        let journal = Arc::clone(&self.name);
+        let follower = follower.into();
         write_and_count(
             &self.store,
             WriteOp::Retry { journal, follower, numbers: to_inclusive_range(&numbers) },
@@ -126,7 +129,8 @@ impl<M> Journal<M> {
         follower: &str,
         numbers: impl RangeBounds<u64>,
     ) -> Result<u64, StoreError> {
-        let (journal, follower) = (Arc::clone(&self.name), follower.into());
+        let journal = Arc::clone(&self.name);
+        let follower = follower.into();
         write_and_count(
             &self.store,
             WriteOp::Discard { journal, follower, numbers: to_inclusive_range(&numbers) },
@@ -170,7 +174,8 @@ impl ParkedRecords {
         let count = move || store.backend().count_parked(&journal, &follower, READ_LIMIT.0);
         // An unreadable store has its own diagnostic.
         let count = core.tasks.run_blocking(count).await?.ok().filter(|count| *count > 0)?;
-        let (Self { store, journal, follower }, node) = (self, core.address());
+        let Self { store, journal, follower } = self;
+        let node = core.address();
         let records = match count {
             1 => "record",
             _ if count == READ_LIMIT.0 => "or more records",

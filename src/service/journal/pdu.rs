@@ -182,8 +182,10 @@ mod tests {
     #[test]
     fn journal_wire_format_is_stable() {
         let record = Record { number: 3, time: 4, format: 0, message: Bytes(vec![5, 6]) };
-        let (journal, follower) = ("j".to_owned(), "/a".to_owned());
-        let (formats, records) = (vec!["b:m".to_owned()], vec![record]);
+        let journal = "j".to_owned();
+        let follower = "/a".to_owned();
+        let formats = vec!["b:m".to_owned()];
+        let records = vec![record];
         let mut bytes = Vec::new();
         let batch = Batch { source: 2, journal, follower, is_shared: false, formats, records };
         encode(&batch, &mut bytes).unwrap();

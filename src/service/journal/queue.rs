@@ -109,12 +109,11 @@ impl Queue {
     /// Charges the time that a member spent on a batch to the repeated or the untried class.
     pub(super) fn charge(&mut self, is_repeated: bool, time: Duration) {
         let time = time.max(MIN_CHARGE);
-        match is_repeated {
-            true => self.repeated_time += time,
-            false => {
-                self.untried_time =
-                    (self.untried_time + time).min(self.repeated_time + MAX_RETRY_CREDIT)
-            }
+        if is_repeated {
+            self.repeated_time += time
+        } else {
+            self.untried_time =
+                (self.untried_time + time).min(self.repeated_time + MAX_RETRY_CREDIT)
         }
     }
 
@@ -175,15 +174,19 @@ impl Queue {
         prefer_repeated: bool,
         assignee: Assignee,
     ) -> Vec<(Record, Attempts)> {
-        let untried = || match assignee.always_fails {
-            true => self.records.values().rev().find(|entry| !entry.attempts.is_repeated()),
-            false => self.first_untried(),
+        let untried = || {
+            if assignee.always_fails {
+                self.records.values().rev().find(|entry| !entry.attempts.is_repeated())
+            } else {
+                self.first_untried()
+            }
         };
         let due = prefer_repeated
             .then(|| self.next_due(|attempts| assignee.may_repeat(attempts)))
             .flatten();
         let Some(first) = due.or_else(untried) else { return Vec::new() };
-        let (number, mut bytes) = (first.record.number, 0);
+        let number = first.record.number;
+        let mut bytes = 0;
         let limit = if first.attempts.is_repeated() { 1 } else { limit.max(1) };
         let following = self.records.range(number..).map(|(_, entry)| entry);
         let same_class = following

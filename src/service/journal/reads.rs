@@ -29,7 +29,8 @@ impl Store {
         kind: &Arc<str>,
         key: &Arc<str>,
     ) -> Result<Option<EncodedState>, StoreError> {
-        let (kind, key) = (Arc::clone(kind), Arc::clone(key));
+        let kind = Arc::clone(kind);
+        let key = Arc::clone(key);
         match self.backend().shared() {
             Some(shared) => shared.entity(kind, key).await,
             None => self.read_local(core, move |tables| tables.entity(&kind, &key)).await,

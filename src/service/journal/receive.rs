@@ -90,7 +90,9 @@ impl JournalReceiver {
         let Some((store, key)) = self.position_to_read(&core, &batch) else {
             return self.dispatch_batch(batch, from, reply_to);
         };
-        let (receiver, from, task_core) = (Arc::clone(self), from.clone(), Arc::clone(&core));
+        let receiver = Arc::clone(self);
+        let from = from.clone();
+        let task_core = Arc::clone(&core);
         core.tasks.spawn(async move {
             let shared_key = key_with_node(&key, task_core.address());
             let reader = store.clone();
@@ -98,7 +100,8 @@ impl JournalReceiver {
             let (position, exact) = match store.run_blocking(&task_core, read).await.flatten() {
                 Some(Ok(position)) => position,
                 Some(Err(error)) => {
-                    let (reason, detail) = (Reason::MailboxFull, Some(error.to_string()));
+                    let reason = Reason::MailboxFull;
+                    let detail = Some(error.to_string());
                     return send_answer(Some((reply_to, Failure { reason, why: detail }.into())));
                 }
                 None => return reply_to.fail(Reason::NodeStopped),
@@ -275,7 +278,8 @@ impl JournalReceiver {
         let owner = (Arc::downgrade(self), id.clone());
         let subscription = Subscription::new(owner, &batch.follower, batch.is_shared, position);
         subscription.state.lock().has_new_store = may_have_lost && self.is_new_to_store(&id.1);
-        let (subscription, mut subscriptions) = (Arc::new(subscription), self.subscriptions.lock());
+        let subscription = Arc::new(subscription);
+        let mut subscriptions = self.subscriptions.lock();
         if !subscriptions.knows_peer(&peer.address) {
             subscriptions.remove_peers(|known| core.peers.get(known).is_none());
             subscriptions.limit_disconnected(|known| core.live_incarnation(known).is_none());
@@ -307,9 +311,12 @@ fn subscription_id(core: &Core, batch: &Batch) -> Result<SubscriptionId, Failure
     if journal.len() > MAX_NAME_BYTES {
         return Err(Failure::new(Reason::Malformed));
     }
-    let missing = || match core.directory.is_closing() {
-        true => Failure::new(Reason::NodeStopped),
-        false => Failure::new(Reason::UnknownPath),
+    let missing = || {
+        if core.directory.is_closing() {
+            Failure::new(Reason::NodeStopped)
+        } else {
+            Failure::new(Reason::UnknownPath)
+        }
     };
     let actor = core.directory.registered(follower).ok_or_else(missing)?;
     let key = format!("{source:032x}\0{journal}\0{follower}");
@@ -355,16 +362,19 @@ mod tests {
     use crate::store::Record;
 
     fn batch(journal: &str, follower: &str, format: &str) -> Batch {
-        let (journal, follower) = (journal.to_owned(), follower.to_owned());
+        let journal = journal.to_owned();
+        let follower = follower.to_owned();
         let record = Record { number: 1, time: 1, format: 0, message: Bytes(vec![5]) };
-        let (formats, records) = (vec![format.to_owned()], vec![record]);
+        let formats = vec![format.to_owned()];
+        let records = vec![record];
         Batch { source: 7, journal, follower, is_shared: false, formats, records }
     }
 
     #[tokio::test]
     async fn subscription_exists_only_for_accepted_batch_until_actor_stops() {
         let node = || Node::builder("Test").listen("tcp://127.0.0.1:0").start();
-        let (receiving_node, sending_node) = (node().await.unwrap(), node().await.unwrap());
+        let receiving_node = node().await.unwrap();
+        let sending_node = node().await.unwrap();
         let handler = async |_: u64, _: &mut Context| {};
         let actor = receiving_node.spawn("/user/open", handler).unwrap();
         let members = receiving_node.actor::<u64, _>("/user/members", handler).accept::<u64>();
@@ -487,7 +497,8 @@ mod tests {
     async fn subscriptions_of_disconnected_peers_are_evicted_over_limit() {
         let node = Node::builder("Test").listen("tcp://127.0.0.1:0").start().await.unwrap();
         node.spawn("/user/open", async |_: u64, _: &mut Context| {}).unwrap();
-        let (core, mut counts) = (node.core(), Vec::new());
+        let core = node.core();
+        let mut counts = Vec::new();
         let receiver: Arc<JournalReceiver> = core.slots.get().unwrap();
         for port in 1..=10 {
             let peer = core.peer(&format!("tcp://Test@gone:{port}").parse().unwrap()).unwrap();

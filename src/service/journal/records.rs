@@ -44,7 +44,8 @@ pub(super) struct Formats(HashMap<u16, Arc<str>>);
 
 impl<M: RemoteMessage> Records<M> {
     pub(super) fn new(journal: Journal<M>, after: u64) -> Self {
-        let (buffer, formats) = (VecDeque::new(), Formats::default());
+        let buffer = VecDeque::new();
+        let formats = Formats::default();
         Self { journal, after, time: 0, buffer, formats, bytes: 0, message: PhantomData }
     }
 
@@ -68,8 +69,10 @@ impl<M: RemoteMessage> Records<M> {
     pub async fn next(&mut self) -> Result<Option<Record<M>>, JournalError> {
         if self.buffer.is_empty() {
             self.journal.check_stored_type().await?;
-            let (store, name) = (self.journal.store.clone(), Arc::clone(&self.journal.name));
-            let (after, time) = (self.after, self.time);
+            let store = self.journal.store.clone();
+            let name = Arc::clone(&self.journal.name);
+            let after = self.after;
+            let time = self.time;
             let read = move || match store.backend().shared().filter(|_| time > 0) {
                 Some(shared) => {
                     let read = shared.read_after_checked(&name, (after, time), READ_LIMIT)?;

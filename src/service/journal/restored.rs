@@ -125,7 +125,8 @@ impl StoredPositions {
         if is_behind {
             let (journal, actor) =
                 any_term_key.get(17..).and_then(|rest| rest.split_once('\0')).unwrap_or_default();
-            let (first, last) = (through + 1, next - 1);
+            let first = through + 1;
+            let last = next - 1;
             tracing::warn!(
                 journal,
                 actor,
@@ -219,8 +220,10 @@ impl Source {
 
     /// Builds a query for the actor's position in `term`.
     fn position_query(&self, actor: &ActorPath, term: Term) -> Batch {
-        let (journal, follower) = (self.journal.to_string(), actor.local().to_owned());
-        let (formats, records) = (Vec::new(), Vec::new());
+        let journal = self.journal.to_string();
+        let follower = actor.local().to_owned();
+        let formats = Vec::new();
+        let records = Vec::new();
         Batch { source: term.id, journal, follower, is_shared: true, formats, records }
     }
 
@@ -233,7 +236,8 @@ impl Source {
             return false;
         }
         if let Some(held_back) = self.core.log.admit() {
-            let (journal, follower) = (&*self.journal, &*self.follower);
+            let journal = &*self.journal;
+            let follower = &*self.follower;
             tracing::warn!(
                 journal,
                 follower,
@@ -245,7 +249,8 @@ impl Source {
             );
         }
         self.confirm(number);
-        let (journal, follower) = (Arc::clone(&self.journal), Arc::clone(&self.follower));
+        let journal = Arc::clone(&self.journal);
+        let follower = Arc::clone(&self.follower);
         let written = self.store.write(vec![WriteOp::Rewind { journal, follower, number }]).await;
         // If the write failed, the offset is written again with the next records.
         self.saved = written.ok().map(|_| (number, Instant::now()));
@@ -262,7 +267,8 @@ impl Source {
             return;
         }
         if let Some(held_back) = self.core.log.admit() {
-            let (journal, follower) = (&*self.journal, &*self.follower);
+            let journal = &*self.journal;
+            let follower = &*self.follower;
             tracing::warn!(
                 journal,
                 follower,

@@ -120,7 +120,10 @@ impl Source {
         let core = Arc::clone(&source.core);
         let last_writes = core.tasks.final_writes.token();
         core.tasks.spawn(async move {
-            let (_last_writes, _guard, _hold, _open) = (last_writes, guard, hold, open);
+            let _last_writes = last_writes;
+            let _guard = guard;
+            let _hold = hold;
+            let _open = open;
             if let Some(previous_task) = previous_task {
                 source.wait_for_previous_task(&previous_task).await;
             }
@@ -309,7 +312,8 @@ impl Source {
         records: impl Iterator<Item = &'a Record>,
         is_shared: bool,
     ) -> Result<Batch, StoreError> {
-        let (mut formats, mut format_numbers) = (Vec::new(), Vec::<u16>::new());
+        let mut formats = Vec::new();
+        let mut format_numbers = Vec::<u16>::new();
         let mut sent = Vec::with_capacity(records.size_hint().0);
         for record in records {
             let index = format_numbers.iter().position(|known| *known == record.format);
@@ -433,7 +437,8 @@ impl Source {
 
     pub(super) fn confirm(&mut self, number: u64) {
         if let Some(missed) = self.missed.take(now()) {
-            let (journal, follower) = (&*self.journal, &*self.follower);
+            let journal = &*self.journal;
+            let follower = &*self.follower;
             tracing::warn!(
                 journal,
                 follower,
@@ -478,7 +483,8 @@ impl Source {
     }
 
     fn save_progress(&mut self, progress: Option<(u64, Vec<u64>)>) {
-        let (journal, receiver) = (Arc::clone(&self.journal), Arc::clone(&self.follower));
+        let journal = Arc::clone(&self.journal);
+        let receiver = Arc::clone(&self.follower);
         let progress_saved_at = progress.as_ref().map(|_| Instant::now());
         let time = progress.as_ref().map_or(0, |(last, _)| self.timestamp_of(*last));
         if self.store.try_write(WriteOp::SaveProgress { journal, receiver, progress, time }) {
@@ -505,7 +511,8 @@ impl Source {
     /// marked as new, so that the actor's node resets its position.
     async fn register(&mut self) -> Result<(), StoreError> {
         let names = || (Arc::clone(&self.journal), Arc::clone(&self.follower));
-        let ((journal, follower), number) = (names(), self.confirmed());
+        let (journal, follower) = names();
+        let number = self.confirmed();
         let mut ops = vec![WriteOp::Confirm { journal, follower, number, time: 0 }];
         if number == 0 && self.status.mode == DeliveryMode::Follow {
             let (journal, receiver) = names();
@@ -528,7 +535,8 @@ impl Source {
 
     /// Records in the store that the actor's node has reset the position.
     pub(super) async fn mark_position_reset(&self) -> Result<(), StoreError> {
-        let (journal, receiver) = (Arc::clone(&self.journal), Arc::clone(&self.follower));
+        let journal = Arc::clone(&self.journal);
+        let receiver = Arc::clone(&self.follower);
         let op = WriteOp::SaveProgress { journal, receiver, progress: None, time: 0 };
         self.store.write(vec![op]).await.map(drop)
     }
@@ -539,8 +547,8 @@ impl Source {
         if self.is_standby || self.store.backend().last(&self.journal) == 0 {
             return;
         }
-        let (number, names) =
-            (self.confirmed(), || (Arc::clone(&self.journal), Arc::clone(&self.follower)));
+        let number = self.confirmed();
+        let names = || (Arc::clone(&self.journal), Arc::clone(&self.follower));
         let (journal, follower) = names();
         let time = self.timestamp_of(number);
         let mut ops = vec![WriteOp::Confirm { journal, follower, number, time }];
@@ -565,7 +573,8 @@ impl Source {
         }
         let number = self.confirmed();
         if self.saved.is_none_or(|(saved, _)| saved != number) {
-            let (journal, follower) = (Arc::clone(&self.journal), Arc::clone(&self.follower));
+            let journal = Arc::clone(&self.journal);
+            let follower = Arc::clone(&self.follower);
             let time = self.timestamp_of(number);
             if self.store.try_write(WriteOp::Confirm { journal, follower, number, time }) {
                 self.saved = Some((number, Instant::now()));

@@ -110,7 +110,8 @@ impl DeliveryRegistry {
     /// unknown, the error message lists the known followers.
     #[cfg(feature = "admin")]
     pub(crate) async fn forget(&self, journal: &str, follower: &str) -> Result<(), String> {
-        let (mut is_known, mut others) = (false, BTreeSet::new());
+        let mut is_known = false;
+        let mut others = BTreeSet::new();
         self.check_journal_exists(journal)?;
         for store in self.open_stores() {
             let followers = store.followers_of(journal);

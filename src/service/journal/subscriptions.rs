@@ -149,8 +149,8 @@ impl Subscriptions {
         id: &SubscriptionId,
     ) -> Option<Arc<Subscription>> {
         let entry = self.by_actor.get(&id.0)?.get(&id.1)?;
-        let (subscription, has_other_owner) =
-            (Arc::clone(&entry.subscription), entry.peer != *peer);
+        let subscription = Arc::clone(&entry.subscription);
+        let has_other_owner = entry.peer != *peer;
         if has_other_owner && self.ensure_capacity(peer) {
             self.insert(peer, id.clone(), Arc::clone(&subscription));
         }

@@ -68,7 +68,8 @@ async fn short_lived_journals_leave_bounded_number_of_positions() {
     // Simulate a store that has accumulated too many positions since its last trim.
     let (ops, surplus) = crate::store::excess_positions("");
     positions.write(ops).await.unwrap();
-    let (store, open) = (Store::in_memory(), node.resolve("/user/open").unwrap());
+    let store = Store::in_memory();
+    let open = node.resolve("/user/open").unwrap();
     for number in 0..super::receive::POSITIONS_PER_TRIM {
         let journal = node.journal::<u64>(&format!("made up {number}"), &store).unwrap();
         journal.append(&1).await.unwrap();

@@ -82,8 +82,9 @@ impl Transaction {
             handling.and_then(|handling| handling.as_any().downcast::<InFlightRecord>().ok());
         let key = in_flight.as_ref().and_then(|record| record.stored_key(&self.store));
         if let Some((in_flight, key)) = in_flight.as_ref().zip(key) {
-            let (time, number, last_committed) =
-                (in_flight.time, in_flight.number, in_flight.last_committed());
+            let time = in_flight.time;
+            let number = in_flight.number;
+            let last_committed = in_flight.last_committed();
             let gaps = in_flight.gaps();
             self.ops.push(WriteOp::SetPosition {
                 key,

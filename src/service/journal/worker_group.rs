@@ -92,7 +92,8 @@ impl Scheduler for GroupScheduler {
     }
 
     async fn run(&mut self, source: &mut Source) {
-        let (mut commits, mut generation) = (source.store.committed(), None);
+        let mut commits = source.store.committed();
+        let mut generation = None;
         loop {
             if generation != Some(source.generation) {
                 generation = Some(source.generation);
@@ -112,7 +113,8 @@ impl Scheduler for GroupScheduler {
             }
             self.assign(source).await;
             self.check_stall(source);
-            let (is_idle, delay) = (self.is_idle(), self.next_wakeup());
+            let is_idle = self.is_idle();
+            let delay = self.next_wakeup();
             if is_idle {
                 // Records handled before this delivery started produce no answer, so confirm them
                 // here.
@@ -137,7 +139,9 @@ impl Scheduler for GroupScheduler {
 
 impl GroupScheduler {
     pub(super) fn new(group: Group) -> Self {
-        let (queue, members, answers) = (Queue::default(), HashMap::new(), JoinSet::new());
+        let queue = Queue::default();
+        let members = HashMap::new();
+        let answers = JoinSet::new();
         Self {
             group,
             queue,
@@ -368,8 +372,8 @@ impl GroupScheduler {
             return source.finish_retry(record, result).await;
         }
         let BatchResult { through, trouble: failure, .. } = result;
-        let (bit, handled) =
-            (member.bit, assigned.partition_point(|(record, _)| record.number <= through));
+        let bit = member.bit;
+        let handled = assigned.partition_point(|(record, _)| record.number <= through);
         assigned
             .drain(..handled)
             .for_each(|(record, _)| drop(self.failures.remove(&record.number)));
@@ -484,8 +488,13 @@ impl GroupScheduler {
 
 impl Member {
     fn new(bit: u64) -> Self {
-        let (assigned, assigned_at, batch_size) = (Vec::new(), Instant::now(), 1);
-        let (is_parked_retry, failures, is_overtaken, handled_by_others) = (false, 0, false, 0);
+        let assigned = Vec::new();
+        let assigned_at = Instant::now();
+        let batch_size = 1;
+        let is_parked_retry = false;
+        let failures = 0;
+        let is_overtaken = false;
+        let handled_by_others = 0;
         let backoff_until = None;
         Self {
             bit,

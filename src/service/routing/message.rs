@@ -69,7 +69,8 @@ impl<M: RemoteMessage> Message for M {
     }
 
     fn buffer(&self, sender: Option<&str>) -> Result<BufferedTell, TellError> {
-        let (mut bytes, sender) = (Vec::new(), sender.map(str::to_owned));
+        let mut bytes = Vec::new();
+        let sender = sender.map(str::to_owned);
         encode(self, &mut bytes)?;
         let size = bytes.len();
         let tell = move |to: &RemoteRef| {
@@ -98,8 +99,10 @@ impl Message for Untyped<'_> {
 
     fn buffer(&self, sender: Option<&str>) -> Result<BufferedTell, TellError> {
         let sender = sender.map(str::to_owned);
-        let (name, payload) = (self.wire_name.to_owned(), self.payload.to_owned());
-        let (manifest, size) = (name.clone(), payload.len());
+        let name = self.wire_name.to_owned();
+        let payload = self.payload.to_owned();
+        let manifest = name.clone();
+        let size = payload.len();
         let tell = move |to: &RemoteRef| {
             to.tell_encoded_as(sender.as_deref(), (name.as_str(), payload.as_slice()), false)
         };

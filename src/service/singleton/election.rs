@@ -164,7 +164,8 @@ impl Candidate {
 
     fn start_claim(&mut self, now: Instant, wall_clock_ms: u64, actions: &mut Vec<Action>) {
         self.round += 1;
-        let (round, number) = (self.round, wall_clock_ms.max(self.numbers.highest + 1));
+        let round = self.round;
+        let number = wall_clock_ms.max(self.numbers.highest + 1);
         let missing = self.facts.others.clone();
         let members: Vec<_> = missing.iter().cloned().collect();
         self.phase = Phase::Claiming { number, missing, resend_at: now + CLAIM_RETRY_DELAY };
@@ -307,9 +308,10 @@ impl Candidate {
 impl RunNumbers {
     /// Decides on a claim on a node that is not a candidate.
     pub(super) fn decide(&mut self, claim: &Claim, in_margin: bool) -> Answer {
-        match in_margin {
-            true => Answer::Taken { number: self.highest },
-            false => Answer::Free { number: self.grant(claim) },
+        if in_margin {
+            Answer::Taken { number: self.highest }
+        } else {
+            Answer::Free { number: self.grant(claim) }
         }
     }
 

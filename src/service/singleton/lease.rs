@@ -55,7 +55,8 @@ impl SingletonLease {
     pub(super) fn new(core: &Arc<Core>, backend: Arc<dyn Lease>, singleton: &str) -> Self {
         let name = format!("run/{}/{singleton}", core.address().system());
         let holder = Holder::new(Arc::clone(&backend), &*name, &core.address().to_string());
-        let (core, phase) = (Arc::clone(core), Phase::Idle);
+        let core = Arc::clone(core);
+        let phase = Phase::Idle;
         Self { core, backend, name, holder, phase }
     }
 
@@ -112,9 +113,11 @@ impl SingletonLease {
 
     /// Spawns a task that renews the lease independently of the singleton's task.
     fn hold(&self, held: Held) -> Phase {
-        let (lost, stop_renewal) = (CancellationToken::new(), CancellationToken::new());
-        let (stop_requested, lost_signal, renewal) =
-            (stop_renewal.clone(), lost.clone(), self.holder.renew_until_lost(held));
+        let lost = CancellationToken::new();
+        let stop_renewal = CancellationToken::new();
+        let stop_requested = stop_renewal.clone();
+        let lost_signal = lost.clone();
+        let renewal = self.holder.renew_until_lost(held);
         self.core.tasks.spawn(async move {
             tokio::select! {
                 () = stop_requested.cancelled() => {}

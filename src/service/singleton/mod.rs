@@ -225,7 +225,8 @@ impl SingletonBuilder {
         if is_leased && lease.is_none() {
             return Err(SingletonError::NoLease { name });
         }
-        let (stop, (sender, current_run)) = (CancellationToken::new(), watch::channel(None));
+        let stop = CancellationToken::new();
+        let (sender, current_run) = watch::channel(None);
         let (node, core) = (node.downgrade(), std::sync::Arc::clone(node.core()));
         let config = SingletonConfig {
             node,

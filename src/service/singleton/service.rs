@@ -330,11 +330,10 @@ impl Task {
             return;
         }
         self.is_withdrawn = lease.is_backing_off();
-        match self.is_withdrawn {
-            true => self.groups.withdraw_standby(&self.core, &self.config.name),
-            false => {
-                self.groups.announce_standby(&self.core, &self.config.name, &self.config.selector)
-            }
+        if self.is_withdrawn {
+            self.groups.withdraw_standby(&self.core, &self.config.name)
+        } else {
+            self.groups.announce_standby(&self.core, &self.config.name, &self.config.selector)
         }
     }
 
@@ -465,7 +464,8 @@ impl Task {
             }
             (LeaseEvent::BackendRecovered, _) => self.failure = None,
             (LeaseEvent::Lost, _) => {
-                let (singleton, reason) = (&self.config.name, "the lease could not be renewed");
+                let singleton = &self.config.name;
+                let reason = "the lease could not be renewed";
                 tracing::warn!(code = %Code::SingletonLeaseFailed, singleton, "{reason}; stopping the singleton on this node");
                 self.fail(Code::SingletonLeaseFailed, reason);
                 // Stop immediately, because another node may acquire the lease in 5 s.
@@ -476,7 +476,8 @@ impl Task {
 
     /// Builds the state machine's view of the cluster.
     fn facts(&self) -> ClusterFacts {
-        let (cluster, selector) = (&self.singletons.cluster, &self.config.selector);
+        let cluster = &self.singletons.cluster;
+        let selector = &self.config.selector;
         let state = cluster.state();
         let last_downed_at = cluster.view().borrow().lost_at();
         let local = state.self_member().filter(|_| self.may_run());
@@ -545,10 +546,8 @@ impl Task {
     /// another cluster.
     fn record_run_number(&self, number: u64) {
         let states: Option<Arc<StateService>> = self.core.slots.get();
-        let (entry_id, empty_value) = (
-            (RUN_NUMBERS_STATE, &*self.config.name),
-            Content::Value { by: String::new(), bytes: Vec::new() },
-        );
+        let entry_id = (RUN_NUMBERS_STATE, &*self.config.name);
+        let empty_value = Content::Value { by: String::new(), bytes: Vec::new() };
         let result =
             states.map(|states| states.write(&self.core, entry_id, empty_value, Some(number)));
         if let Some(Err(error)) = result {

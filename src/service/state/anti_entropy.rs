@@ -87,7 +87,8 @@ impl Replicator {
 
     /// Returns the messages that push the local writes made since the previous call.
     pub(super) fn take_pushes(&mut self) -> Vec<StatePdu> {
-        let (mut pushes, mut bytes) = (Vec::new(), 0);
+        let mut pushes = Vec::new();
+        let mut bytes = 0;
         let mut entries = Vec::new();
         for entry in self.unpushed.drain(..) {
             if bytes + entry.size() > MAX_PUSH_BYTES && !entries.is_empty() {
@@ -247,7 +248,8 @@ impl Replicator {
     /// Merges entries from another member. Returns `false` if any entry was rejected, for example
     /// because the table is full.
     fn merge(&mut self, now: Moment, entries: Vec<SharedEntry>, steps: &mut Vec<Step>) -> bool {
-        let (mut rejection, mut corrections) = (None, Vec::new());
+        let mut rejection = None;
+        let mut corrections = Vec::new();
         for SharedEntry(entry) in entries {
             match self.table.merge(now, Arc::clone(&entry)) {
                 Ok(Merged::New) => steps.push(Step::New(entry)),
@@ -275,7 +277,8 @@ impl Replicator {
 
 /// Splits the buckets into `Have` messages of bounded size.
 fn split_hashes(differing: Vec<(u8, Vec<u64>)>, messages: &mut Vec<StatePdu>) {
-    let (mut buckets, mut hash_count) = (Vec::new(), 0);
+    let mut buckets = Vec::new();
+    let mut hash_count = 0;
     for bucket in differing {
         hash_count += bucket.1.len();
         buckets.push(bucket);
@@ -318,7 +321,8 @@ mod tests {
     fn pending_entries_per_member_are_limited_to_max_entries() {
         let mut settings = StateSettings::default();
         settings.max_entries = 3;
-        let (mut replicator, mut steps) = (Replicator::new(settings), Vec::new());
+        let mut replicator = Replicator::new(settings);
+        let mut steps = Vec::new();
         let now = Moment { instant: Instant::now(), since_1970: Duration::ZERO };
         let member = "mem://Test@a:1".parse().unwrap();
         for _ in 0..2 {
@@ -330,7 +334,8 @@ mod tests {
 
     #[test]
     fn peer_cannot_force_tombstone_expiry() {
-        let (mut replicator, mut steps) = (Replicator::new(StateSettings::default()), Vec::new());
+        let mut replicator = Replicator::new(StateSettings::default());
+        let mut steps = Vec::new();
         let now = Moment { instant: Instant::now(), since_1970: Duration::from_secs(9_000_000) };
         let tombstone = replicator.write(now, ("s", "k"), Content::TOMBSTONE, None).unwrap();
         let member = "mem://Test@a:1".parse().unwrap();

@@ -35,8 +35,8 @@ impl ExpiredTombstones {
     /// Records a tombstone that is no longer replicated. A version above `latest` is assumed to
     /// come from a clock that was far ahead.
     pub(super) fn record(&mut self, now: Instant, tombstone: &Entry, latest: u64) {
-        let (key_hash, version) =
-            (self.key_hash(&tombstone.state, &tombstone.key), tombstone.version);
+        let key_hash = self.key_hash(&tombstone.state, &tombstone.key);
+        let version = tombstone.version;
         let removes_up_to = if version <= latest { version } else { 0 };
         self.tombstones.insert(key_hash, Tombstone { version, removes_up_to });
         self.order.push_back((now, key_hash, version));
@@ -84,7 +84,8 @@ impl ExpiredTombstones {
             }
             Content::Value { .. } | Content::Removed { .. } => return None,
         };
-        let (state, key) = (entry.state.clone(), entry.key.clone());
+        let state = entry.state.clone();
+        let key = entry.key.clone();
         Some(Entry { state, key, version, content })
     }
 

@@ -330,7 +330,8 @@ impl<V: RemoteMessage> State<V> {
             Content::Value { by: wire_name, bytes } => {
                 let decoded =
                     decode_reply(self.core.registry.find(wire_name), wire_name, bytes).map(Some);
-                let (state, key) = (&entry.state, &entry.key);
+                let state = &entry.state;
+                let key = &entry.key;
                 decoded.map_err(|error| Unreadable {
                     state: state.clone(),
                     key: key.clone(),
@@ -418,7 +419,8 @@ impl<V: RemoteMessage> Changes<V> {
             let change = match ready!(stream.poll_observed(cx)) {
                 Some(Observed::Item(entry)) if *entry.state != *self.state.name => continue,
                 Some(Observed::Item(entry)) => {
-                    let (key, value) = (entry.key.clone(), self.state.decode(&entry));
+                    let key = entry.key.clone();
+                    let value = self.state.decode(&entry);
                     Some(Observed::Item(Change { key, value }))
                 }
                 Some(Observed::Missed(missed)) => Some(Observed::Missed(missed)),

@@ -137,7 +137,8 @@ mod tests {
     #[test]
     fn wire_format_is_stable() {
         let entry = |content| {
-            let (state, key) = ("s".to_owned(), "k".to_owned());
+            let state = "s".to_owned();
+            let key = "k".to_owned();
             SharedEntry(Arc::new(Entry { state, key, version: 7, content }))
         };
         let value = || Content::Value { by: "b:m".to_owned(), bytes: vec![1, 2] };

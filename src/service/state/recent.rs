@@ -56,11 +56,13 @@ impl RecentWrites {
         local: &UniqueAddress,
         is_up: &dyn Fn(&UniqueAddress) -> bool,
     ) -> HashSet<UniqueAddress> {
-        let (known, were_up) = (std::mem::take(&mut self.known), std::mem::take(&mut self.up));
+        let known = std::mem::take(&mut self.known);
+        let were_up = std::mem::take(&mut self.up);
         let mut has_come_up = |node: &UniqueAddress| {
             is_up(node) && self.up.insert(node.clone()) && !were_up.contains(node)
         };
-        let (local_came_up, mut missed) = (has_come_up(local), HashSet::new());
+        let local_came_up = has_come_up(local);
+        let mut missed = HashSet::new();
         for member in members {
             if has_come_up(&member) || local_came_up || !known.contains(&member) {
                 missed.insert(member.clone());

@@ -273,7 +273,8 @@ impl StateService {
         loop {
             // New writes are pushed anyway. Repeat the comparison until all other entries have been
             // transferred.
-            let (mut all_done, inventory) = (true, self.replicator.lock().inventory());
+            let mut all_done = true;
+            let inventory = self.replicator.lock().inventory();
             for hashes in inventory {
                 match service.ask::<_, SyncStatus>(&hashes, ASK_TIMEOUT).await {
                     Ok(status) => all_done &= is_done(&status),
@@ -323,7 +324,8 @@ impl StateService {
 
     /// Spawns a task that sends a member its queued entries, with backpressure.
     fn send_pending(self: &Arc<Self>, core: &Arc<Core>, node: Address) {
-        let (states, to) = (Arc::clone(self), RemoteRef::to_service(core, SERVICE_PATH, &node));
+        let states = Arc::clone(self);
+        let to = RemoteRef::to_service(core, SERVICE_PATH, &node);
         core.tasks.spawn(async move {
             loop {
                 let next = states.replicator.lock().next_pending(&node);
@@ -352,7 +354,8 @@ impl StateService {
     async fn run(&self) {
         let mut round = interval(self.settings.gossip_interval);
         round.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut view, mut is_member) = (self.cluster.view(), false);
+        let mut view = self.cluster.view();
+        let mut is_member = false;
         let mut recent = RecentWrites::default();
         view.mark_changed();
         loop {
@@ -452,7 +455,8 @@ async fn store_on(
     members: Vec<UniqueAddress>,
     (wanted, wait): (usize, Duration),
 ) -> Vec<UniqueAddress> {
-    let (mut asks, mut acknowledged) = (JoinSet::new(), Vec::new());
+    let mut asks = JoinSet::new();
+    let mut acknowledged = Vec::new();
     for member in members.into_iter().filter(|member| !core.is_excluded(member.address())) {
         let to = RemoteRef::to_service(core, SERVICE_PATH, member.address());
         let store = StatePdu::Store(SharedEntry(Arc::clone(entry)));

@@ -88,7 +88,8 @@ impl Spread {
         let interval = settings.gossip_interval.as_secs_f64();
         let first_round = |_: &SimMember| start + Duration::from_secs_f64(interval * rng.f64());
         let first_rounds: Vec<_> = members.iter().map(first_round).collect();
-        let (schedule, now) = (BTreeMap::new(), start);
+        let schedule = BTreeMap::new();
+        let now = start;
         let mut spread =
             Self { start, now, rng, settings, members, schedule, event_count: 0, bytes: 0 };
         for (index, at) in first_rounds.into_iter().enumerate() {
@@ -150,7 +151,8 @@ impl Spread {
             if self.members[*other].is_partitioned {
                 continue;
             }
-            let (now, mut steps) = (self.moment(*other), Vec::new());
+            let now = self.moment(*other);
+            let mut steps = Vec::new();
             let pdu = StatePdu::Store(pdu::SharedEntry(entry.clone()));
             self.members[*other].replicator.handle(now, &from, pdu, &mut steps);
             let is_stored =
@@ -248,7 +250,8 @@ impl Spread {
         if self.members[from].is_partitioned || self.members[to].is_partitioned {
             return;
         }
-        let (now, mut steps) = (self.moment(to), Vec::new());
+        let now = self.moment(to);
+        let mut steps = Vec::new();
         let sender = self.members[from].address.clone();
         self.members[to].replicator.handle(now, &sender, pdu, &mut steps);
         for step in steps {

@@ -108,7 +108,8 @@ impl Table {
             Content::Removed { .. } => Content::removed(version),
             value @ Content::Value { .. } => value,
         };
-        let (state, key) = (state.to_owned(), key.to_owned());
+        let state = state.to_owned();
+        let key = key.to_owned();
         let entry = Arc::new(Entry { state, key, version, content });
         self.put(now, Arc::clone(&entry))?;
         Ok(entry)
@@ -139,7 +140,8 @@ impl Table {
     }
 
     fn put(&mut self, now: Moment, entry: Arc<Entry>) -> Result<(), StateError> {
-        let (size, limit) = (entry.content.size(), self.limits.max_value);
+        let size = entry.content.size();
+        let limit = self.limits.max_value;
         if size > limit {
             return Err(StateError::TooLarge { size, limit });
         }
@@ -171,7 +173,8 @@ impl Table {
     /// Evicts the oldest tombstones until `entry` fits. Returns `StateError::Full` if no tombstone
     /// is left to evict.
     fn reserve(&mut self, now: Moment, entry: &Entry) -> Result<(), StateError> {
-        let (max_entries, max_bytes) = (self.limits.max_entries, self.limits.max_bytes);
+        let max_entries = self.limits.max_entries;
+        let max_bytes = self.limits.max_bytes;
         if self.by_hash.len() < max_entries && self.bytes + entry.size() <= max_bytes {
             return Ok(());
         }
@@ -272,7 +275,8 @@ impl Table {
     /// Pops hashes from the end of `hashes`, and returns their entries, up to the size of one
     /// message.
     pub(super) fn batch(&self, hashes: &mut Vec<u64>) -> Vec<Arc<Entry>> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while bytes < MAX_BATCH_BYTES {
             let Some(hash) = hashes.pop() else { break };
             let Some(entry) = self.by_hash.get(&hash) else { continue };
@@ -402,7 +406,8 @@ mod tests {
 
     /// Reconciles two tables as two nodes would. Returns the number of entries transferred.
     fn reconcile(one: &mut Table, other: &mut Table) -> usize {
-        let (mut moved, mut rounds) = (0, 0);
+        let mut moved = 0;
+        let mut rounds = 0;
         while one.checksum() != other.checksum() {
             for (bucket, hashes) in one.differing_buckets(other.bucket_checksums()) {
                 let mut difference = Difference::default();
@@ -422,7 +427,8 @@ mod tests {
 
     #[test]
     fn tables_converge_in_any_order_and_transfer_only_differences() {
-        let (mut one, mut other) = (table(), table());
+        let mut one = table();
+        let mut other = table();
         let mut rng = fastrand::Rng::with_seed(7);
         for number in 0..5_000_u64 {
             let to = if rng.bool() { &mut one } else { &mut other };
@@ -441,7 +447,8 @@ mod tests {
     #[test]
     fn entry_hashes_are_stable() {
         let entry = |content| {
-            let (state, key) = ("s".to_owned(), "k".to_owned());
+            let state = "s".to_owned();
+            let key = "k".to_owned();
             Entry { state, key, version: 7, content }.hash()
         };
         let hashes = [entry(value("v")), entry(Content::Removed { at: 9 })];
@@ -450,7 +457,8 @@ mod tests {
 
     #[test]
     fn write_version_exceeds_all_seen_versions() {
-        let (mut one, mut other) = (table(), table());
+        let mut one = table();
+        let mut other = table();
         // The clock of `one` is an hour ahead, and the second entry has a version in the far
         // future.
         let ahead = write(&mut one, 3_600_000, "a", value("ahead"));
@@ -473,7 +481,8 @@ mod tests {
 
     #[test]
     fn equal_versions_converge_and_explicit_versions_must_increase() {
-        let (mut one, mut other) = (table(), table());
+        let mut one = table();
+        let mut other = table();
         let write_at = |table: &mut Table, version, text| {
             table.write(at(0), ("s", "k"), value(text), Some(version)).map(|entry| entry.version)
         };
@@ -487,7 +496,9 @@ mod tests {
 
     #[test]
     fn removed_key_stays_removed_until_expired_tombstone_is_pruned() {
-        let (mut one, mut other, mut disconnected) = (table(), table(), table());
+        let mut one = table();
+        let mut other = table();
+        let mut disconnected = table();
         let entry = write(&mut one, 0, "k", value("v"));
         for table in [&mut other, &mut disconnected] {
             transfer(Arc::clone(&entry), &mut one, table);
@@ -520,7 +531,9 @@ mod tests {
 
     #[test]
     fn far_future_tombstone_expires_without_removing_later_writes() {
-        let (mut one, mut other, mut new) = (table(), table(), table());
+        let mut one = table();
+        let mut other = table();
+        let mut new = table();
         write(&mut one, 0, "k", value("v"));
         let tombstone = write(&mut one, 3_650 * DAY, "k", Content::TOMBSTONE);
         let normal = write(&mut one, 5, "l", value("v"));

@@ -87,7 +87,8 @@ impl IncomingWatches {
         node: &Address,
         predicate: &dyn Fn(&RemoteWatcher) -> bool,
     ) -> Vec<(u64, RemoteWatcher)> {
-        let (mut numbers, mut removed) = (Vec::new(), Vec::new());
+        let mut numbers = Vec::new();
+        let mut removed = Vec::new();
         let Some(watches) = self.by_node.get(node) else { return removed };
         for (number, watcher) in watches {
             if predicate(watcher) {

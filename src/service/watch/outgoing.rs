@@ -110,7 +110,10 @@ impl OutgoingWatches {
             let watches = self.by_actor.entry(*registration).or_default();
             watches.insert(target.clone(), self.last_number);
         }
-        let (registration, node, sent_on, unreachable_since) = (None, None, None, None);
+        let registration = None;
+        let node = None;
+        let sent_on = None;
+        let unreachable_since = None;
         self.open.insert(
             self.last_number,
             OutgoingWatch {
@@ -273,7 +276,8 @@ impl OutgoingWatch {
 
     fn mark_sent(&mut self, number: u64, peer: &PeerView) -> Step {
         (self.sent_on, self.node) = (peer.link, peer.node);
-        let (path, registration) = (self.target.local().to_owned(), self.registration);
+        let path = self.target.local().to_owned();
+        let registration = self.registration;
         let pdu = WatchPdu::Watch { number, path, registration };
         Step::tell(&peer.address, self.watcher.path(), pdu)
     }
@@ -282,7 +286,9 @@ impl OutgoingWatch {
 impl PeerView {
     /// Returns the view of a node that has no link and no known state.
     pub(super) fn disconnected(address: Address) -> Self {
-        let (link, node, supports_watch) = (None, None, None);
+        let link = None;
+        let node = None;
+        let supports_watch = None;
         Self { address, link, node, supports_watch, is_quarantined: false, is_member: false }
     }
 }
@@ -372,7 +378,8 @@ mod tests {
         fixture.outgoing.confirm(&address, 1, 33);
         assert_eq!(fixture.link_down(), ["call"]);
         assert_eq!(fixture.link_up(2, 7), ["watch Some(33)"]);
-        let (mut steps, elsewhere) = (Vec::new(), "mem://Test@else:1".parse().unwrap());
+        let mut steps = Vec::new();
+        let elsewhere = "mem://Test@else:1".parse().unwrap();
         fixture.outgoing.handle_ended(&elsewhere, 1, Cause::Stopped, &mut steps);
         assert!(steps.is_empty(), "a report from another node must be ignored");
         fixture.outgoing.handle_ended(&address, 1, Cause::Stopped, &mut steps);

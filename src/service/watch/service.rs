@@ -100,11 +100,13 @@ impl WatchService {
 
     /// Returns an error if the local actor `watcher` does not accept `Terminated`.
     pub(super) fn check_accepts(&self, watcher: &Context) -> Result<(), WatchError> {
-        let (core, path) = (watcher.core(), watcher.path());
+        let core = watcher.core();
+        let path = watcher.path();
         let codec = core.registry.find(TERMINATED_WIRE_NAME);
-        match core.directory.accepts(path.local(), codec, &core.observers, core.peers.local()) {
-            true => Ok(()),
-            false => Err(WatchError::NotAccepted { path: path.clone() }),
+        if core.directory.accepts(path.local(), codec, &core.observers, core.peers.local()) {
+            Ok(())
+        } else {
+            Err(WatchError::NotAccepted { path: path.clone() })
         }
     }
 
@@ -115,7 +117,9 @@ impl WatchService {
         actor: &RemoteRef,
         timeout: Option<Duration>,
     ) -> Result<(), WatchError> {
-        let (core, path, registration) = (watcher.core(), watcher.path(), watcher.registration());
+        let core = watcher.core();
+        let path = watcher.path();
+        let registration = watcher.registration();
         let node = actor.path().address().unwrap_or(core.address());
         if self.peer_view(core, node).supports_watch == Some(false) {
             return Err(WatchError::Unwatchable { node: node.clone() });
@@ -238,12 +242,14 @@ impl WatchService {
             (_, Some(_)) => return Err(termination_cause(core, false)),
             (None, None) => return Err(Cause::Unknown),
         };
-        let (registration, path) = (registered.number, from.clone());
+        let registration = registered.number;
+        let path = from.clone();
         let activation = self.peer_view(core, node).link.unwrap_or_default();
         let watcher = RemoteWatcher { registered, path, activation };
-        match tables.incoming.add(node, number, watcher, core.settings.outbox.max_watches) {
-            true => Ok(registration),
-            false => Err(Cause::Unwatchable),
+        if tables.incoming.add(node, number, watcher, core.settings.outbox.max_watches) {
+            Ok(registration)
+        } else {
+            Err(Cause::Unwatchable)
         }
     }
 

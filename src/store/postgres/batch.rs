@@ -140,7 +140,8 @@ fn op_params(op: WriteOp) -> Option<(&'static str, Arc<str>, Arc<str>, OpParams)
         }
         WriteOp::WriteEntity { kind, shard, epoch, key, base, state } => {
             let (format, message) = state.unzip();
-            let (last, text) = (Some(shard.into()), format.as_deref().map(escape));
+            let last = Some(shard.into());
+            let text = format.as_deref().map(escape);
             let time = Some(slot_of(&key).into());
             let base = Some(base.0);
             ("entity", kind, key, OpParams { last, time, text, message, base, ..numbered(epoch) })
@@ -157,7 +158,8 @@ fn op_params(op: WriteOp) -> Option<(&'static str, Arc<str>, Arc<str>, OpParams)
 impl OpParams {
     fn parked(record: Record, reason: &str, last: Option<u64>) -> Self {
         let Record { number, time, format, message: Bytes(message) } = record;
-        let (text, message) = (Some(escape(reason)), Some(message));
+        let text = Some(escape(reason));
+        let message = Some(message);
         let format = Some(format.into());
         Self { number, last, time: Some(time), format, text, message, base: None }
     }
@@ -329,7 +331,8 @@ impl Batch {
                 (MERGE, args)
             }
             Some(WriteOp::Split { journal, part, after, new }) => {
-                let (part, new) = (Arg::text(format_part(part)), Arg::text(format_part(new)));
+                let part = Arg::text(format_part(part));
+                let new = Arg::text(format_part(new));
                 (SPLIT, vec![Arg::text(escape(&journal)), part, Arg::number(after), new])
             }
             _ if self.positions.previous_committed.iter().all(|number| *number == 0) => {
@@ -351,10 +354,11 @@ impl Batch {
 
     fn args(&mut self, writer_id: &str, call_number: u64) -> Vec<Arg> {
         let journals = self.journals.iter().map(|(name, _)| escape(name)).collect();
-        let (appends, expectations) =
-            (std::mem::take(&mut self.appends), std::mem::take(&mut self.expectations));
+        let appends = std::mem::take(&mut self.appends);
+        let expectations = std::mem::take(&mut self.expectations);
         self.appended = appends.writes.iter().copied().zip(appends.journals.clone()).collect();
-        let (positions, ops) = (std::mem::take(&mut self.positions), std::mem::take(&mut self.ops));
+        let positions = std::mem::take(&mut self.positions);
+        let ops = std::mem::take(&mut self.ops);
         vec![
             Arg::text(writer_id),
             Arg::number(call_number),
@@ -394,7 +398,8 @@ impl Batch {
     /// new last record of each journal.
     pub(super) fn assign_numbers(&self, outcomes: &[i64]) -> (Vec<i64>, Vec<i64>) {
         let (write_outcomes, lasts) = outcomes.split_at(self.callers.len().min(outcomes.len()));
-        let (mut write_outcomes, mut lasts) = (write_outcomes.to_vec(), lasts.to_vec());
+        let mut write_outcomes = write_outcomes.to_vec();
+        let mut lasts = lasts.to_vec();
         let index = |position: i32| usize::try_from(position - 1).unwrap_or(usize::MAX);
         for (write, journal) in &self.appended {
             let write_outcome =

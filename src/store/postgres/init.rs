@@ -42,7 +42,8 @@ impl Target {
             let row = metadata.iter().find(|row| row.get::<_, &str>(0) == name);
             row.map_or("", |row| row.get::<_, &str>(1)).to_owned()
         };
-        let (version, id) = (value("version").parse(), u128::from_str_radix(&value("id"), 16));
+        let version = value("version").parse();
+        let id = u128::from_str_radix(&value("id"), 16);
         Ok(version.ok().zip(id.ok()).ok_or_else(|| StoreError::Damaged {
             path: self.name.clone().into(),
             why: "the table `tellwire.about` has no valid `version` or `id`".to_owned(),

@@ -51,7 +51,8 @@ impl PostgresBackend {
         let texts = |field: fn(&LeaseRequest) -> &str| {
             Arg::texts(requests.iter().map(|request| escape(field(request))).collect())
         };
-        let (names, holders) = (texts(|request| &request.name), texts(|request| &request.holder));
+        let names = texts(|request| &request.name);
+        let holders = texts(|request| &request.holder);
         let durations = Arg::numbers(requests.iter().map(|request| request.ms).collect());
         let rows = self.lease_rows(ACQUIRE, &[names, holders, durations]).await;
         let mut states = rows.map(|rows| {
@@ -106,7 +107,8 @@ impl Lease for Arc<PostgresBackend> {
         let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).min(MAX_LEASE_MILLIS);
         for _ in 0..MAX_ATTEMPTS {
             let (reply, receiver) = oneshot::channel();
-            let (name, holder) = (name.to_owned(), holder.to_owned());
+            let name = name.to_owned();
+            let holder = holder.to_owned();
             self.lease_queue.waiting.lock().push(LeaseRequest {
                 name,
                 holder: holder.clone(),

@@ -141,7 +141,8 @@ impl Store {
         let (commits, committed) = watch::channel(0);
         let (open_sender, open_receiver) = oneshot::channel();
         let journals = Arc::new(Journals::default());
-        let (weak_journals, error_target) = (Arc::downgrade(&journals), target.clone());
+        let weak_journals = Arc::downgrade(&journals);
+        let error_target = target.clone();
         let writer = thread::Builder::new()
             .name("tellwire-store".to_owned())
             .spawn(move || run(target, (queue, commits), weak_journals, open_sender));

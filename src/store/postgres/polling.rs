@@ -56,7 +56,8 @@ impl PostgresBackend {
         let rows = self.rows(LASTS, vec![names_arg(journals)]).await.unwrap_or_default();
         let mut is_new = false;
         for row in &rows {
-            let (journal, last) = (unescape(row.get(0)), number(row, 1));
+            let journal = unescape(row.get(0));
+            let last = number(row, 1);
             // The result includes all records that were known before the query, unless a failover
             // has lost them.
             if before.get(&*journal).is_some_and(|before| last < *before) {

@@ -263,7 +263,8 @@ impl OffsetStorage for Arc<PostgresBackend> {
         let parse_row = |row: Row| {
             let journal = unescape(row.get(0));
             self.cache.advance_last(&journal, number(&row, 3));
-            let (follower, confirmed) = (unescape(row.get(1)).into(), number(&row, 2));
+            let follower = unescape(row.get(1)).into();
+            let confirmed = number(&row, 2);
             LaggingFollower { journal: journal.into(), follower, confirmed }
         };
         Ok(self
@@ -365,7 +366,8 @@ impl SharedBackend for Arc<PostgresBackend> {
     }
 
     fn position(&self, key: &str) -> Result<((u64, u64), Option<u64>), StoreError> {
-        let (store, rest) = (key.get(..16).unwrap_or(key), key.get(32..).unwrap_or_default());
+        let store = key.get(..16).unwrap_or(key);
+        let rest = key.get(32..).unwrap_or_default();
         let args = vec![Arg::text(escape(key)), Arg::text(escape(store)), Arg::text(escape(rest))];
         let rows = self.query(POSITION, args)?;
         let this_term = rows.iter().find(|row| row.get::<_, bool>(0));
@@ -388,7 +390,8 @@ fn record(row: &Row, column: usize) -> Record {
 
 /// Reverses the escaping of [`text`].
 pub(super) fn unescape(text: &str) -> String {
-    let (mut unescaped, mut rest) = (String::with_capacity(text.len()), text.chars());
+    let mut unescaped = String::with_capacity(text.len());
+    let mut rest = text.chars();
     while let Some(next) = rest.next() {
         unescaped.push(match next {
             '\\' if rest.next() == Some('0') => '\0',

@@ -22,7 +22,8 @@ impl SyncStorage for Arc<PostgresBackend> {
     fn version_vector(&self, journal: &str) -> Result<Vec<VersionEntry>, StoreError> {
         let rows = self.query(VERSION_VECTOR, vec![Arg::text(escape(journal))])?;
         let parse_row = |row: &Row| {
-            let (last, time) = (number(row, 1), number(row, 2));
+            let last = number(row, 1);
+            let time = number(row, 2);
             VersionEntry { part: parse_part(row), last, time }
         };
         Ok(rows.iter().map(parse_row).collect())
@@ -63,10 +64,11 @@ impl SyncStorage for Arc<PostgresBackend> {
             Arg::number(MAX_RECORDS),
             Arg::count(max_bytes),
         ];
-        let (mut deltas, mut last_ids) = (Vec::<PartDelta>::new(), HashMap::new());
+        let mut deltas = Vec::<PartDelta>::new();
+        let mut last_ids = HashMap::new();
         for row in self.query(DELTAS, args)? {
-            let (part, id) =
-                (parse_part(&row), RecordId { number: number(&row, 3), time: number(&row, 4) });
+            let part = parse_part(&row);
+            let id = RecordId { number: number(&row, 3), time: number(&row, 4) };
             let before = *last_ids
                 .entry(part)
                 .or_insert_with(|| RecordId { number: number(&row, 1), time: number(&row, 2) });
@@ -93,7 +95,8 @@ impl SyncStorage for Arc<PostgresBackend> {
 pub(super) fn merge_args(format_count: usize, deltas: Vec<PartDelta>) -> Vec<Arg> {
     let mut records = Records::default();
     for PartDelta { part, before, records: part_records } in deltas {
-        let (part, mut id) = (format_part(part), before);
+        let part = format_part(part);
+        let mut id = before;
         records.push(&part, id, None);
         for record in part_records {
             id = id.next(&record);

@@ -149,9 +149,11 @@ impl Writer {
     /// Sends a batch, and retries transient failures for as long as any caller is waiting.
     async fn write(&mut self, mut batch: Batch) {
         self.call_number += 1;
-        let (names, number) = (batch.journals.clone(), self.call_number);
+        let names = batch.journals.clone();
+        let number = self.call_number;
         let call = batch.take_statement(&self.id, number);
-        let (mut backoff, mut may_be_committed) = (BACKOFF, false);
+        let mut backoff = BACKOFF;
+        let mut may_be_committed = false;
         loop {
             let failure = match self.attempt(&mut batch, &call).await {
                 Ok(outcomes) => {
@@ -200,7 +202,8 @@ impl Writer {
         let link = self.ready_connection(batch).await?;
         let backend = Arc::clone(&self.backend);
         let (journals, formats) = batch.names();
-        let (formats, limit) = (formats.to_vec(), QUERY_TIMEOUT + transfer_time(batch));
+        let formats = formats.to_vec();
+        let limit = QUERY_TIMEOUT + transfer_time(batch);
         let call = async move {
             let target = &backend.target;
             let send = async || -> Result<Option<Vec<i64>>, Failure> {
@@ -227,7 +230,8 @@ impl Writer {
     /// Returns a connection, after ensuring that the server can no longer execute an abandoned
     /// call.
     async fn ready_connection(&mut self, batch: &mut Batch) -> Result<Connection, Failure> {
-        let (backend, link) = (Arc::clone(&self.backend), self.link.take());
+        let backend = Arc::clone(&self.backend);
+        let link = self.link.take();
         let abandoned =
             self.abandoned.map(|number| [Arg::text(self.id.clone()), Arg::number(number)]);
         let ready = async move {
@@ -293,8 +297,8 @@ impl Writer {
 /// Never completes if there is no abandoned call.
 async fn revoke_until_writable(backend: &PostgresBackend, writer_id: &str, abandoned: Option<u64>) {
     let Some(abandoned) = abandoned else { return std::future::pending().await };
-    let (target, call) =
-        (&backend.target, [Arg::text(writer_id.to_owned()), Arg::number(abandoned)]);
+    let target = &backend.target;
+    let call = [Arg::text(writer_id.to_owned()), Arg::number(abandoned)];
     loop {
         sleep(IDLE_RETRY_INTERVAL).await;
         let result = async { backend.connect().await?.rows(target, REVOKE, &call).await }.await;

@@ -102,7 +102,8 @@ impl Writer {
                 self.wall_clock.merge_sample(first_uptime, boot_time)
             });
         }
-        let (boot_time, now) = (estimate_boot_time(uptime), wall_micros());
+        let boot_time = estimate_boot_time(uptime);
+        let now = wall_micros();
         let is_behind =
             self.journals.values().any(|tail| tail.header.time > now + CLOCK_SKEW_TOLERANCE_MICROS);
         if !is_behind
@@ -141,7 +142,8 @@ fn last_record_before(
     first: u64,
     cutoff: u64,
 ) -> Result<u64, DbError> {
-    let (mut low, mut high) = (first, tail.initial_last + 1);
+    let mut low = first;
+    let mut high = tail.initial_last + 1;
     while low < high {
         let middle = low + (high - low) / 2;
         let record = tables.records.get((tail.journal, middle))?;

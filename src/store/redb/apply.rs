@@ -207,8 +207,8 @@ impl Writer {
         let time = now.max(tail.header.time + 1 + tail.jitter);
         let is_ahead =
             warn_if_clock_behind(journal, tail.header.time.saturating_sub(now), tail.is_ahead);
-        let (end, origin_time) =
-            (tail.header.end + message.len() as u64, origin_time.unwrap_or(time));
+        let end = tail.header.end + message.len() as u64;
+        let origin_time = origin_time.unwrap_or(time);
         let header = RecordHeader { time, end, format, origin_time };
         let tail = Tail { last: tail.last + 1, header, jitter: 0, is_ahead, ..tail };
         header.encode(message, &mut self.encode_buffer);

@@ -118,12 +118,13 @@ impl Compaction {
 /// parked records.
 fn retained_size(read: &ReadTransaction) -> Result<(u64, u64), DbError> {
     let parked = open_optional(read, PARKED)?.map(|table| table.stats()).transpose()?;
-    let (table, mut totals) =
-        (read.open_table(RECORDS)?, (0, parked.map_or(0, |stats| stats.stored_bytes())));
+    let table = read.open_table(RECORDS)?;
+    let mut totals = (0, parked.map_or(0, |stats| stats.stored_bytes()));
     for journal in read.open_table(JOURNALS)?.iter()? {
         let journal = journal?.1.value().0;
         let mut records = table.range((journal, 0)..=(journal, u64::MAX))?;
-        let (first, last) = (records.next().transpose()?, records.next_back().transpose()?);
+        let first = records.next().transpose()?;
+        let last = records.next_back().transpose()?;
         let Some((number, end, size)) = first.as_ref().and_then(record_extent) else { continue };
         let (last, last_end, _) =
             last.as_ref().and_then(record_extent).unwrap_or((number, end, size));

@@ -34,7 +34,9 @@ pub(super) fn next_batch(
     old: &ReadTransaction,
     last_copied: &HashMap<u32, u64>,
 ) -> Result<(RecordBatch, bool), DbError> {
-    let (table, mut records, mut bytes) = (old.open_table(RECORDS)?, RecordBatch::new(), 0);
+    let table = old.open_table(RECORDS)?;
+    let mut records = RecordBatch::new();
+    let mut bytes = 0;
     for journal in old.open_table(JOURNALS)?.iter()? {
         let journal = journal?.1.value().0;
         let mut previous = last_copied.get(&journal).copied().unwrap_or(0);
@@ -101,7 +103,8 @@ fn copy_other_tables(old: &ReadTransaction, new: &WriteTransaction) -> Result<()
     copy_table(old, new, TERMS)?;
     copy_table(old, new, EPOCHS)?;
     copy_table(old, new, ENTITIES)?;
-    let (table, mut copied) = (old.open_table(RECORDS)?, new.open_table(RECORDS)?);
+    let table = old.open_table(RECORDS)?;
+    let mut copied = new.open_table(RECORDS)?;
     for journal in old.open_table(JOURNALS)?.iter()? {
         let journal = journal?.1.value().0;
         if let (Some(first_copied), Some(first_retained)) =

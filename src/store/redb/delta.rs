@@ -66,7 +66,8 @@ impl JournalView {
         if self.progress().any(|(_, progress)| range.includes(progress.part, progress.last + 1)) {
             return Ok(Vec::new());
         }
-        let (mut deltas, mut bytes) = (Vec::<PartDelta>::new(), 0);
+        let mut deltas = Vec::<PartDelta>::new();
+        let mut bytes = 0;
         for record in self.records_in(range)? {
             let (part, before, record) = record?;
             bytes += record.message.0.len() + RECORD_OVERHEAD_BYTES;
@@ -118,7 +119,8 @@ impl DeltaRecords<'_> {
                 let last = (self.view.journal, cursor.position.saturating_sub(1));
                 if let Some(record) = records.next() {
                     let (key, value) = record?;
-                    let (position, before) = (key.value().1, cursor.last_sent);
+                    let position = key.value().1;
+                    let before = cursor.last_sent;
                     check_contiguous(&self.view.records, last, position)?;
                     cursor.position = position + 1;
                     if !self.range.includes(cursor.part, cursor.run.number(position)) {
@@ -162,7 +164,8 @@ impl PartCursor {
         let Some((header, message)) = RecordHeader::decode(value) else {
             return Err(corrupted(format!("record {position} is too short")));
         };
-        let (number, previous) = (self.run.number(position), self.last_sent);
+        let number = self.run.number(position);
+        let previous = self.last_sent;
         let Some(skipped) = number.checked_sub(previous.number + 1) else {
             return Err(corrupted(format!("record {position} belongs to two parts")));
         };

@@ -32,7 +32,8 @@ pub(super) fn migrate_to_slots(database: &Database) -> Result<bool, DbError> {
     }
     let write = database.begin_write()?;
     {
-        let (old, mut new) = (write.open_table(LEGACY_ENTITIES)?, write.open_table(ENTITIES)?);
+        let old = write.open_table(LEGACY_ENTITIES)?;
+        let mut new = write.open_table(ENTITIES)?;
         for entry in old.iter()? {
             let (legacy_key, state) = entry?;
             let (kind, key) = legacy_key.value();

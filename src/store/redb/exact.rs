@@ -81,7 +81,8 @@ pub(super) fn finish_restore(database: &Database) -> Result<bool, DbError> {
     let write = database.begin_write()?;
     {
         write.open_table(ABOUT)?.remove(BACKUP_KEY)?;
-        let (handled, mut exact) = (write.open_table(HANDLED)?, write.open_table(EXACT)?);
+        let handled = write.open_table(HANDLED)?;
+        let mut exact = write.open_table(EXACT)?;
         for position in handled.iter()? {
             exact.insert(position?.0.value(), true)?;
         }
@@ -114,7 +115,8 @@ mod tests {
 
     #[test]
     fn position_is_exact_only_while_all_updates_are_transactional() {
-        let (tables, mut writer) = (RedbBackend::in_memory(), Writer::default());
+        let tables = RedbBackend::in_memory();
+        let mut writer = Writer::default();
         let mut save_position = |term: u8, number: u64, is_first: bool| {
             let key = format!("{:016x}{term:016x}\0visits\0/user/billing", 7).into();
             let ops = vec![WriteOp::SetPosition {

@@ -26,7 +26,9 @@ impl LogStorage for RedbBackend {
             let read = database.begin_read()?;
             let Some(journal) = journal_number(&read, journal)? else { return Ok(Vec::new()) };
             let table = read.open_table(RECORDS)?;
-            let (mut records, mut bytes, mut previous) = (Vec::new(), 0, after);
+            let mut records = Vec::new();
+            let mut bytes = 0;
+            let mut previous = after;
             for record in table.range((journal, after.saturating_add(1))..=(journal, u64::MAX))? {
                 let (key, value) = record?;
                 let (_, number) = key.value();

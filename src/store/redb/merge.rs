@@ -64,11 +64,14 @@ impl<'a> JournalParts<'a> {
     /// Loads the parts, and stores the trailing local records as an explicit run, because the next
     /// record may belong to another writer.
     fn open(transaction: &'a WriteTransaction, tail: &Tail, store: u128) -> Result<Self, DbError> {
-        let (table, runs) = (transaction.open_table(PARTS)?, transaction.open_table(RUNS)?);
+        let table = transaction.open_table(PARTS)?;
+        let runs = transaction.open_table(RUNS)?;
         let by_index = read_parts(&table, tail.journal, store)?;
         let indices = by_index.iter().map(|(index, part)| (part.id, *index)).collect();
         let fork_starts = by_index.values().map(|part| fork_start(part.id)).collect();
-        let (journal, changed, parts) = (tail.journal, BTreeSet::new(), table);
+        let journal = tail.journal;
+        let changed = BTreeSet::new();
+        let parts = table;
         let mut parts = Self { journal, by_index, indices, fork_starts, changed, parts, runs };
         let local = parts.by_index.get(&LOCAL_PART).copied();
         if let Some((local, run)) =
@@ -274,7 +277,8 @@ impl Writer {
         delta: &PartDelta,
     ) -> Result<(), DbError> {
         let (index, mut part) = parts.find_or_create(delta.part);
-        let (mut id, mut run) = (delta.before, None);
+        let mut id = delta.before;
+        let mut run = None;
         merge.diverged = part.last.number < id.number || !parts.matches(tables, index, id)?;
         for record in &delta.records {
             id = id.next(record);
@@ -318,8 +322,8 @@ impl Writer {
     ) -> Result<(), DbError> {
         let Some(tail) = self.tail(tables, journal)? else { return Ok(()) };
         let mut parts = JournalParts::open(tables.transaction, &tail, self.store)?;
-        let ((index, old), (new_index, existing)) =
-            (parts.find_or_create(part), parts.find_or_create(new_part));
+        let (index, old) = parts.find_or_create(part);
+        let (new_index, existing) = parts.find_or_create(new_part);
         if old.last.number <= after || index == new_index {
             return Ok(());
         }

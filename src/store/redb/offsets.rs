@@ -48,7 +48,8 @@ impl OffsetStorage for RedbBackend {
         limits: (usize, usize),
     ) -> Result<Vec<ParkedEntry>, StoreError> {
         let parked: Vec<ParkedEntry> = self.with_table(journal, PARKED, |journal, table| {
-            let (mut parked, mut bytes) = (Vec::new(), 0);
+            let mut parked = Vec::new();
+            let mut bytes = 0;
             let first = (journal, follower.unwrap_or_default(), 0);
             for entry in table.range(first..(journal + 1, "", 0))? {
                 let (key, value) = entry?;
@@ -63,7 +64,8 @@ impl OffsetStorage for RedbBackend {
                     break;
                 }
                 let record = Record { number, time, format, message: Bytes(message.to_vec()) };
-                let (follower, reason) = (owner.to_owned(), reason.to_owned());
+                let follower = owner.to_owned();
+                let reason = reason.to_owned();
                 parked.push(ParkedEntry { follower, parked_at, reason, record });
             }
             Ok(parked)
@@ -95,7 +97,8 @@ impl OffsetStorage for RedbBackend {
         let record = self.with_database(|database| {
             let read = database.begin_read()?;
             let Some(journal) = journal_number(&read, journal)? else { return Ok(None) };
-            let (parked, retries) = (open_optional(&read, PARKED)?, open_optional(&read, RETRIES)?);
+            let parked = open_optional(&read, PARKED)?;
+            let retries = open_optional(&read, RETRIES)?;
             let Some((parked, retries)) = parked.zip(retries) else { return Ok(None) };
             let keys = (journal, follower, 0)..=(journal, follower, u64::MAX);
             let mut numbers =

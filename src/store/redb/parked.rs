@@ -56,7 +56,8 @@ impl Writer {
         numbers: &RangeInclusive<u64>,
     ) -> Result<u64, DbError> {
         let Some(tail) = self.tail(tables, journal)? else { return Ok(0) };
-        let (parked, mut count) = (tables.transaction.open_table(PARKED)?, 0);
+        let parked = tables.transaction.open_table(PARKED)?;
+        let mut count = 0;
         let mut retries = tables.transaction.open_table(RETRIES)?;
         let key = |number| (tail.journal, follower, number);
         for entry in parked.range(key(*numbers.start())..=key(*numbers.end()))? {
@@ -74,7 +75,8 @@ impl Writer {
         numbers: &RangeInclusive<u64>,
     ) -> Result<u64, DbError> {
         let Some(tail) = self.tail(tables, journal)? else { return Ok(0) };
-        let (mut parked, mut count) = (tables.transaction.open_table(PARKED)?, 0);
+        let mut parked = tables.transaction.open_table(PARKED)?;
+        let mut count = 0;
         let key = |number| (tail.journal, follower, number);
         let keys = || key(*numbers.start())..=key(*numbers.end());
         parked.retain_in(keys(), |_, _| {
@@ -92,7 +94,8 @@ impl Writer {
         acks: Option<&(u64, Vec<u64>)>,
     ) -> Result<(), DbError> {
         let Some(tail) = self.tail(tables, journal)? else { return Ok(()) };
-        let (mut table, key) = (tables.transaction.open_table(ACKS)?, (tail.journal, receiver));
+        let mut table = tables.transaction.open_table(ACKS)?;
+        let key = (tail.journal, receiver);
         match acks {
             Some(acks) => table.insert(key, acks)?,
             None => table.remove(key)?,

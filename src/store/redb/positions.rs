@@ -28,7 +28,8 @@ impl Writer {
         // Evict future timestamps first, or such positions would never be evicted.
         let now = wall_micros();
         positions.sort_by_key(|(_, time)| (*time > now, Reverse(*time)));
-        let (mut used_bytes, mut count) = (HashMap::<_, usize>::new(), 0);
+        let mut used_bytes = HashMap::<_, usize>::new();
+        let mut count = 0;
         for (key, _) in &positions {
             if tables.exact_table()?.get(&**key)?.is_some() {
                 continue;
@@ -77,7 +78,8 @@ pub(super) mod tests {
             format!("{number:016x}{:016x}\0{number:01000}\0/user/{actor}{suffix}", 0).into()
         };
         let set_position = |key: &Arc<str>, time: u64, is_first: bool| {
-            let (key, gaps) = (Arc::clone(key), Vec::new());
+            let key = Arc::clone(key);
+            let gaps = Vec::new();
             WriteOp::SetPosition { key, time, number: 1, gaps, is_first, previous_committed: 0 }
         };
         let capacity =
@@ -94,7 +96,8 @@ pub(super) mod tests {
 
     #[test]
     fn trim_evicts_oldest_positions_only_of_actor_over_limit() {
-        let (backend, mut writer) = (RedbBackend::in_memory(), Writer::default());
+        let backend = RedbBackend::in_memory();
+        let mut writer = Writer::default();
         let (ops, surplus) = excess_positions("");
         let count = ops.len();
         for ops in [ops, vec![WriteOp::Trim]] {

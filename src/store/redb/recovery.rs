@@ -86,7 +86,8 @@ impl RedbBackend {
     }
 
     pub(super) fn unopened(path: Option<PathBuf>, disk: Box<dyn Disk>) -> Self {
-        let (state, cache) = (RwLock::new(State::Closed(None)), MetadataCache::default());
+        let state = RwLock::new(State::Closed(None));
+        let cache = MetadataCache::default();
         let (unsynced, health, hit_size_limit, retry_generation) = Default::default();
         Self { path, disk, state, unsynced, cache, health, hit_size_limit, retry_generation, id: 0 }
     }
@@ -207,7 +208,8 @@ impl RedbBackend {
             return Err(self.damaged(CHECKSUM_MISMATCH));
         }
         let [is_repaired, has_fallen_back] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
-        let (repaired, fallen_back) = (Arc::clone(&is_repaired), Arc::clone(&has_fallen_back));
+        let repaired = Arc::clone(&is_repaired);
+        let fallen_back = Arc::clone(&has_fallen_back);
         let mut builder = Database::builder();
         // Later versions of redb read file format 3.
         builder.create_with_file_format_v3(true).set_cache_size(CACHE_BYTES);
@@ -237,7 +239,8 @@ impl RedbBackend {
         if !is_intact.map_err(|error| self.db_error(error))? {
             return Err(self.damaged(CHECKSUM_MISMATCH));
         }
-        let (guard, first_write_lock) = (Arc::clone(guard), RwLock::default());
+        let guard = Arc::clone(guard);
+        let first_write_lock = RwLock::default();
         let opened = OpenFile { database: Some(database), guard, first_write_lock };
         let (id, is_changed) = self.identify(&opened)?;
         let metadata = opened.with_database(|database| Metadata::read(&database.begin_read()?));
@@ -323,9 +326,8 @@ impl RedbBackend {
             let _first_write = opened.first_write_lock.read();
             opened.with_database(|database| read(database, &opened.guard))
         };
-        self.attempt(read).or_else(|(error, is_closed)| match is_closed {
-            true => self.attempt(read).map_err(|(error, _)| error),
-            false => Err(error),
+        self.attempt(read).or_else(|(error, is_closed)| {
+            if is_closed { self.attempt(read).map_err(|(error, _)| error) } else { Err(error) }
         })
     }
 
@@ -485,7 +487,8 @@ impl Disk for MemoryDisk {
 fn read_version_and_id(database: &Database) -> Result<(Option<u32>, u128), DbError> {
     // Another program's database does not have this table.
     let about = database.begin_read()?.open_table(ABOUT)?;
-    let (version, id) = (about.get("version")?, about.get("id")?);
+    let version = about.get("version")?;
+    let id = about.get("id")?;
     let version = version.and_then(|entry| entry.value().try_into().ok()).map(u32::from_le_bytes);
     let id = id.and_then(|entry| entry.value().try_into().ok()).map_or(0, u128::from_le_bytes);
     Ok((version, id))

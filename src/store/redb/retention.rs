@@ -27,7 +27,8 @@ impl Writer {
         for (journal, policy) in self.policies_to_apply(writes, now, is_due) {
             let Some(tail) = self.tail(tables, &journal)? else { continue };
             let (last, end) = tail.retention_checked.unwrap_or((tail.last, tail.header.end));
-            let (records, bytes) = (tail.last - last, tail.header.end - end);
+            let records = tail.last - last;
+            let bytes = tail.header.end - end;
             let is_below_threshold =
                 records < RETENTION_THRESHOLD.0 && bytes < RETENTION_THRESHOLD.1;
             if tail.retention_checked.is_some() && is_below_threshold && !is_due {
@@ -160,7 +161,8 @@ impl Writer {
                 Box::new(move |header| header.end > from)
             }
         };
-        let (mut low, mut high) = (first, tail.last);
+        let mut low = first;
+        let mut high = tail.last;
         while low < high {
             let middle = low + (high - low) / 2;
             let record = tables.records.get((tail.journal, middle))?;
@@ -202,21 +204,24 @@ mod tests {
         for policy in
             [Retention::For(Duration::ZERO), Retention::Bytes(1), Retention::UntilConfirmed]
         {
-            let (backend, mut writer) = (RedbBackend::in_memory(), Writer::default());
+            let backend = RedbBackend::in_memory();
+            let mut writer = Writer::default();
             let mut write = |ops: Vec<Vec<WriteOp>>| {
                 let write = |ops| Write { ops, done: None };
                 writer.write_all(&backend, &mut ops.into_iter().map(write).collect());
                 writer.next_retention_check
             };
             let append = || {
-                let (journal, format) = (Arc::clone(&journal), ("bincode", "test.v1.Number"));
+                let journal = Arc::clone(&journal);
+                let format = ("bincode", "test.v1.Number");
                 vec![WriteOp::Append { journal, format, message: vec![7] }]
             };
             write(vec![
                 vec![WriteOp::SetRetention { journal: Arc::clone(&journal), retention: policy }],
                 append(),
             ]);
-            let (confirmed, follower) = (Arc::clone(&journal), "somebody".into());
+            let confirmed = Arc::clone(&journal);
+            let follower = "somebody".into();
             let confirm = WriteOp::Confirm { journal: confirmed, follower, number: 3, time: 0 };
             let next_check = write(vec![append(), append(), vec![confirm]]);
             let numbers = || {
@@ -250,7 +255,8 @@ mod tests {
 
         fn new() -> Self {
             let backend = RedbBackend::in_memory();
-            let (appended, elapsed) = (Vec::new(), Duration::ZERO);
+            let appended = Vec::new();
+            let elapsed = Duration::ZERO;
             let mut journal = Self { backend, writer: Writer::default(), appended, elapsed };
             journal.restart();
             journal.append();
@@ -269,7 +275,8 @@ mod tests {
         }
 
         fn append(&mut self) {
-            let (journal, format) = ("hour".into(), ("bincode", "test.v1.Number"));
+            let journal = "hour".into();
+            let format = ("bincode", "test.v1.Number");
             self.write(vec![WriteOp::Append { journal, format, message: vec![7] }]);
             self.appended.push(self.elapsed);
         }

@@ -171,7 +171,8 @@ impl RecordHeader {
         let (time, rest) = value.split_first_chunk()?;
         let (end, rest) = rest.split_first_chunk()?;
         let (format, message) = rest.split_first_chunk()?;
-        let (time, end) = (u64::from_le_bytes(*time), u64::from_le_bytes(*end));
+        let time = u64::from_le_bytes(*time);
+        let end = u64::from_le_bytes(*end);
         let format = u16::from_le_bytes(*format);
         if format & Self::FOREIGN_FLAG == 0 {
             return Some((Self { time, end, format, origin_time: time }, message));

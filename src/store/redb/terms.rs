@@ -58,7 +58,8 @@ impl Writer {
         key: &str,
     ) -> Result<(), DbError> {
         let (Some(store), Some(suffix)) = (key.get(..16), key.get(32..)) else { return Ok(()) };
-        let (mut count, mut oldest) = (0, None::<(u64, String)>);
+        let mut count = 0;
+        let mut oldest = None::<(u64, String)>;
         // All hexadecimal digits sort before `g`.
         for position in tables.handled.range(store..&*format!("{store}g"))? {
             let (other, value) = position?;

@@ -113,7 +113,8 @@ impl JournalView {
         let read = database.begin_read()?;
         let Some(journal) = journal_number(&read, journal)? else { return Ok(None) };
         let parts = read_parts(&read.open_table(PARTS)?, journal, store)?;
-        let (runs, records) = (read.open_table(RUNS)?, read.open_table(RECORDS)?);
+        let runs = read.open_table(RUNS)?;
+        let records = read.open_table(RECORDS)?;
         let last = records.range((journal, 0)..=(journal, u64::MAX))?.next_back().transpose()?;
         let last = last
             .and_then(|(key, value)| Some((key.value().1, RecordHeader::decode(value.value())?.0)));

@@ -71,7 +71,8 @@ mod tests {
 
     #[test]
     fn stalled_disk_is_reported_until_operation_completes() {
-        let (health, error) = (Health::default(), StoreError::Full { path: "a".into() });
+        let health = Health::default();
+        let error = StoreError::Full { path: "a".into() };
         StallWatchdog::watch(&health, error.clone(), |watchdog| {
             watchdog.monitor(|| {
                 watchdog.check();

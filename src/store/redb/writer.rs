@@ -213,9 +213,10 @@ impl Writer {
         self.send_results(small, &small_result);
         if !parking.is_empty() {
             let parking_result = self.try_commit(backend, &parking);
-            match is_full(&parking_result) {
-                true => growing.extend(parking),
-                false => self.send_results(parking, &parking_result),
+            if is_full(&parking_result) {
+                growing.extend(parking)
+            } else {
+                self.send_results(parking, &parking_result)
             }
         }
         while is_full(&written) && self.reclaim_pages(backend) {
@@ -295,7 +296,8 @@ impl Writer {
             return Err(StoreError::Full { path: backend.path() });
         }
         let seals = self.seal_at.take_if(|seal_at| *seal_at <= now()).is_some();
-        let (deferred, deleted_before) = (mem::take(&mut self.deferred), self.deleted_records);
+        let deferred = mem::take(&mut self.deferred);
+        let deleted_before = self.deleted_records;
         backend.hit_size_limit.store(false, Ordering::Relaxed);
         let written =
             backend.write(|database| self.commit((backend, database), writes, &deferred, seals));
@@ -382,8 +384,8 @@ impl Writer {
         deferred: &HashMap<(Arc<str>, Option<Arc<str>>), WriteOp>,
         seals: bool,
     ) -> Result<Vec<Outcome>, DbError> {
-        let (transaction, changes_before) =
-            (database.begin_write()?, self.deleted_records + self.marks_written);
+        let transaction = database.begin_write()?;
+        let changes_before = self.deleted_records + self.marks_written;
         let outcomes = {
             let mut tables = WriteTables {
                 transaction: &transaction,

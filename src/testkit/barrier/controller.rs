@@ -292,7 +292,8 @@ impl ControllerState {
 /// Accepts and serves connections. Dropping the future closes all connections.
 async fn accept(listener: TcpListener, shared: Arc<ControllerState>) {
     let permits = Arc::new(Semaphore::new(shared.settings.max_links));
-    let (mut sessions, mut last_link) = (JoinSet::new(), 0);
+    let mut sessions = JoinSet::new();
+    let mut last_link = 0;
     loop {
         while sessions.try_join_next().is_some() {}
         let Ok((stream, _)) = listener.accept().await else {
@@ -302,7 +303,8 @@ async fn accept(listener: TcpListener, shared: Arc<ControllerState>) {
         };
         let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { continue };
         last_link += 1;
-        let (shared, number) = (Arc::clone(&shared), last_link);
+        let shared = Arc::clone(&shared);
+        let number = last_link;
         sessions.spawn(async move {
             serve(stream, shared, number).await;
             drop(permit);
@@ -394,8 +396,8 @@ impl Session {
 
     async fn handle_request(&mut self, request: NumberedLine<Request>) -> Option<()> {
         let NumberedLine { number, body } = request;
-        let (is_leave, full) =
-            (body == Request::Leave, self.waiting.len() >= self.shared.settings.max_waiting);
+        let is_leave = body == Request::Leave;
+        let full = self.waiting.len() >= self.shared.settings.max_waiting;
         let reply = match body {
             Request::Join { .. } => Reply::Refused("this connection has already joined".to_owned()),
             Request::Put { key, value } => {
@@ -412,7 +414,8 @@ impl Session {
                 Reply::Refused("too many pending requests (limit set by `max_waiting`)".to_owned())
             }
             Request::Barrier { label, wait } => {
-                let (shared, name) = (Arc::clone(&self.shared), self.name.clone());
+                let shared = Arc::clone(&self.shared);
+                let name = self.name.clone();
                 self.spawn_reply(
                     number,
                     async move { shared.barrier(label, Some(&name), wait).await },

@@ -64,7 +64,8 @@ mod tests {
     use super::*;
 
     async fn read_all(stream: &[u8], max_line: usize) -> (Vec<String>, Option<String>) {
-        let (mut lines, mut received) = (LineReader::new(stream, max_line), Vec::new());
+        let mut lines = LineReader::new(stream, max_line);
+        let mut received = Vec::new();
         loop {
             match lines.next().await {
                 Ok(Some(line)) => received.push(line),

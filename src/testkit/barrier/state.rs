@@ -79,7 +79,8 @@ pub(super) enum RoundOutcome {
 impl BarrierState {
     pub(super) fn new(names: BTreeSet<String>, max_labels: usize, max_values: usize) -> Self {
         let nodes = names.into_iter().map(|name| (name, Presence::Absent)).collect();
-        let (barriers, values) = (BTreeMap::new(), BTreeMap::new());
+        let barriers = BTreeMap::new();
+        let values = BTreeMap::new();
         Self { nodes, barriers, values, max_labels, max_values }
     }
 
@@ -155,7 +156,8 @@ impl BarrierState {
     pub(super) fn outcome(&self, label: &str, round: u64) -> Option<RoundOutcome> {
         let barrier = self.barriers.get(label)?;
         if barrier.round > round {
-            let (round, missing) = (barrier.round - 1, BTreeSet::new());
+            let round = barrier.round - 1;
+            let missing = BTreeSet::new();
             let arrived = barrier.last_arrived.clone();
             return Some(RoundOutcome::Opened(Arrivals { round, arrived, missing }));
         }

@@ -55,7 +55,8 @@ impl SimCluster {
     #[doc(hidden)]
     pub fn try_join(&mut self, node: u16, seeds: &[u16]) -> Result<(), JoinError> {
         self.record_action(format_args!("node {node} is asked to join through {seeds:?}"));
-        let (now, seeds) = (self.now, seeds.iter().map(|seed| address(*seed)).collect());
+        let now = self.now;
+        let seeds = seeds.iter().map(|seed| address(*seed)).collect();
         self.handle_input(node, |membership| membership.handle_join(now, seeds)).unwrap_or(Ok(()))
     }
 
@@ -73,7 +74,8 @@ impl SimCluster {
             return self.try_join(node, seeds);
         }
         self.record_action(format_args!("member {node} receives the seeds {seeds:?}"));
-        let (now, seeds) = (self.now, seeds.iter().map(|seed| address(*seed)).collect());
+        let now = self.now;
+        let seeds = seeds.iter().map(|seed| address(*seed)).collect();
         self.handle_input(node, |membership| membership.handle_join_as_member(now, seeds))
             .unwrap_or(Ok(()))
     }
@@ -104,7 +106,8 @@ impl SimCluster {
 
     /// Asks the node `by` to down `node`. Has no effect if `by` does not know `node`.
     pub fn down(&mut self, by: u16, node: u16) {
-        let (now, target) = (self.now, address(node));
+        let now = self.now;
+        let target = address(node);
         if let Some(process) = self.processes.get(&by) {
             let known = process.membership.gossip().members_at(&target);
             self.manually_downed.extend(known.map(|member| member.node().clone()));

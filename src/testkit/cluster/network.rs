@@ -65,7 +65,8 @@ pub(super) struct SimNetwork {
 
 impl SimNetwork {
     pub(super) fn new(settings: NetworkSettings) -> Self {
-        let (sides, isolated) = (BTreeMap::new(), BTreeSet::new());
+        let sides = BTreeMap::new();
+        let isolated = BTreeSet::new();
         Self { settings, sides, isolated, cut: BTreeSet::new(), latest: BTreeMap::new() }
     }
 
@@ -163,7 +164,8 @@ mod tests {
         let millis = Duration::from_millis;
         let mut network =
             SimNetwork::new(NetworkSettings::default().with_delay(millis(1), millis(200)));
-        let (mut rng, start) = (Rng::with_seed(3), Instant::now());
+        let mut rng = Rng::with_seed(3);
+        let start = Instant::now();
         let sent = (0..500).map(|step| start + millis(step));
         let arrivals: Vec<_> = sent.flat_map(|now| network.send(&mut rng, now, (1, 2))).collect();
         assert_eq!(arrivals.len(), 500);
@@ -178,7 +180,8 @@ mod tests {
     fn loss_and_duplication_match_configured_probabilities() {
         let settings = NetworkSettings::default().with_loss(0.25).with_duplication(0.5);
         let mut network = SimNetwork::new(settings);
-        let (mut rng, now) = (Rng::with_seed(3), Instant::now());
+        let mut rng = Rng::with_seed(3);
+        let now = Instant::now();
         let arrived = (0..10_000).map(|_| network.send(&mut rng, now, (1, 2)).count());
         let mut counts = [0; 3];
         arrived.for_each(|count| counts[count] += 1);

@@ -56,7 +56,8 @@ impl SimCluster {
         let end = self.now + within;
         while !condition(self) {
             if !self.advance(end)? {
-                let (description, state) = (description.to_owned(), self.standing());
+                let description = description.to_owned();
+                let state = self.standing();
                 return Err(self.fail(Fault::Missed {
                     what: description,
                     within,
@@ -88,7 +89,8 @@ impl SimCluster {
         if condition {
             return Ok(());
         }
-        let (description, state) = (description.to_owned(), self.standing());
+        let description = description.to_owned();
+        let state = self.standing();
         Err(self.fail(Fault::Missed { what: description, within: Duration::ZERO, standing: state }))
     }
 
@@ -224,7 +226,8 @@ impl SimCluster {
         if let Some(tamper) = &mut process.tamper {
             tamper(&mut pdu);
         }
-        let (from, target) = (process.unique_address.clone(), to.port());
+        let from = process.unique_address.clone();
+        let target = to.port();
         self.record(format_args!("{node} -> {target} {}", kind(&pdu)));
         let Some(content) = self.encode_pdu(node, pdu) else { return };
         let receiver = self
@@ -355,7 +358,8 @@ impl SimCluster {
     }
 
     fn notify_quarantined(&mut self, node: &UniqueAddress, by: &UniqueAddress) {
-        let (target, source) = (node.address().port(), by.address().port());
+        let target = node.address().port();
+        let source = by.address().port();
         let is_delivered = self.own(target) == Some(node)
             && !self.is_paused(target)
             && self.carries(source, target);
@@ -372,14 +376,16 @@ impl SimCluster {
         match process.membership.phase() {
             Phase::Exiting if !process.is_exiting => {
                 process.is_exiting = true;
-                let (at, uid) = (self.now + self.settings.exit_tasks, process.unique_address.uid());
+                let at = self.now + self.settings.exit_tasks;
+                let uid = process.unique_address.uid();
                 self.queue.push(at, SimEvent::Exited { node, uid });
             }
             Phase::Stopped(cause) if !process.has_ended => {
                 process.has_ended = true;
                 let rejoin_at =
                     process.membership.poll_renewal().filter(|_| !process.never_rejoins);
-                let (uid, after_end) = (process.unique_address.uid(), self.settings.after_end);
+                let uid = process.unique_address.uid();
+                let after_end = self.settings.after_end;
                 self.record(format_args!("node {node} stops: {cause}"));
                 self.stopped.insert(node, cause);
                 match rejoin_at.filter(|_| after_end == AfterEnd::BeginAnew) {

@@ -93,10 +93,8 @@ pub(super) fn check_unknown_fields<C: SerdeCodec>(meter: Meter) {
         return;
     };
     let Some(nesting) = NestingBytes::derive::<C, NestedLists>() else { return };
-    let (head, tail) = (
-        outer.get(..offset).unwrap_or_default(),
-        outer.get(offset + inner.len()..).unwrap_or_default(),
-    );
+    let head = outer.get(..offset).unwrap_or_default();
+    let tail = outer.get(offset + inner.len()..).unwrap_or_default();
     let attacks =
         [nesting.deeply_nested(), nesting.unterminated()].map(|deep| [head, &deep, tail].concat());
     run_with_watchdog(meter, move |watchdog| {

@@ -167,8 +167,8 @@ impl NetworkBuilder {
         });
         let seeds = seeds.collect::<Result<_, _>>()?;
         let rules = NetworkRules { default_conditions: self.conditions, ..NetworkRules::default() };
-        let (trace, checker) =
-            (NetworkTrace::new(self.trace_lines), Checker::new(self.seed, self.invariants));
+        let trace = NetworkTrace::new(self.trace_lines);
+        let checker = Checker::new(self.seed, self.invariants);
         let fabric = Fabric::new(addresses, rules, trace, checker, self.seed);
         let inner = NetworkState {
             fabric: Arc::new(fabric),

@@ -35,7 +35,8 @@ pub(crate) struct Crashed {
 impl Checker {
     pub(super) fn new(seed: u64, invariants: Vec<Box<dyn Invariant>>) -> Self {
         let is_disabled = invariants.is_empty();
-        let (network, violation) = (OnceLock::new(), Mutex::default());
+        let network = OnceLock::new();
+        let violation = Mutex::default();
         Self { seed, invariants: Mutex::new(invariants), is_disabled, network, violation }
     }
 
@@ -96,13 +97,16 @@ impl Checker {
         check: impl Fn(&mut dyn Invariant, &Look<'_>) -> Result<(), String>,
     ) -> Option<Broken> {
         let network = self.network.get().and_then(Weak::upgrade)?;
-        let (nodes, crashed) = (network.nodes.lock().clone(), network.crashed.lock().clone());
+        let nodes = network.nodes.lock().clone();
+        let crashed = network.crashed.lock().clone();
         let trace = &network.fabric.trace;
-        let (elapsed, links) = (trace.elapsed(), network.fabric.held_links());
+        let elapsed = trace.elapsed();
+        let links = network.fabric.held_links();
         let view = Look { step, elapsed, nodes: &nodes, crashed: &crashed, links };
         invariants.iter_mut().find_map(|invariant| {
             let reason = check(invariant.as_mut(), &view).err()?;
-            let (invariant, trace) = (invariant.name().to_owned(), trace.tail(TRACE_TAIL_LINES));
+            let invariant = invariant.name().to_owned();
+            let trace = trace.tail(TRACE_TAIL_LINES);
             Some(Broken { seed: self.seed, at: elapsed, invariant, why: reason, trace })
         })
     }

@@ -111,7 +111,8 @@ impl Fabric {
         let links = self.links.lock();
         let open = links.open.iter().filter(|(_, open)| !open.broken.is_cancelled());
         let held = open.flat_map(|(link, open)| {
-            let (link, age) = (*link, open.opened_at.elapsed());
+            let link = *link;
+            let age = open.opened_at.elapsed();
             let directions = [open.direction, open.direction.reverse()].into_iter().zip(&open.held);
             let held = directions.filter(|(_, end)| end.strong_count() > 0);
             held.map(move |(direction, _)| HeldLink {
@@ -153,7 +154,8 @@ impl Fabric {
 
     fn link(self: &Arc<Self>, direction: Direction) -> (Link, Link) {
         let broken = CancellationToken::new();
-        let (near, far) = (Arc::new(()), Arc::new(()));
+        let near = Arc::new(());
+        let far = Arc::new(());
         let number = {
             let mut links = self.links.lock();
             links.last_id += 1;
@@ -167,8 +169,8 @@ impl Fabric {
         self.trace.record(format_args!("{direction} #{number} link"));
         let guard = Arc::new(LinkGuard { fabric: Arc::downgrade(self), number });
         let pipe = |direction: Direction, [from, to]: [&Arc<()>; 2]| {
-            let ((writer, input), (output, reader)) =
-                (tokio::io::duplex(PIPE_CAPACITY), tokio::io::duplex(PIPE_CAPACITY));
+            let (writer, input) = tokio::io::duplex(PIPE_CAPACITY);
+            let (output, reader) = tokio::io::duplex(PIPE_CAPACITY);
             let half = HalfLink {
                 direction,
                 link: number,
@@ -240,7 +242,8 @@ impl Transport for NodeTransport {
         let (links, incoming) = mpsc::channel(BACKLOG);
         let run = self.fabric.next_random();
         listening.insert(self.node, AcceptQueue { run, links });
-        let (fabric, local_endpoint) = (Arc::clone(&self.fabric), endpoint.clone());
+        let fabric = Arc::clone(&self.fabric);
+        let local_endpoint = endpoint.clone();
         Ok(Box::new(NodeListener {
             fabric,
             node: self.node,

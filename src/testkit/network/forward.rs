@@ -45,11 +45,14 @@ pub(super) struct HalfLink {
 /// Forwards data in one direction until the stream ends or the link breaks.
 pub(super) async fn forward(half: HalfLink, mut input: DuplexStream, mut output: DuplexStream) {
     let broken = half.broken.clone();
-    let (rules, checker) = (Arc::clone(&half.rules), Arc::clone(&half.checker));
+    let rules = Arc::clone(&half.rules);
+    let checker = Arc::clone(&half.checker);
     let direction = half.direction;
-    let (mut faults, mut queue) = (FaultInjector::new(half), VecDeque::new());
+    let mut faults = FaultInjector::new(half);
+    let mut queue = VecDeque::new();
     let mut chunk = vec![0; READ_BUFFER_BYTES];
-    let (mut bytes_in_flight, mut has_ended) = (0, false);
+    let mut bytes_in_flight = 0;
+    let mut has_ended = false;
     loop {
         // Biased, so that no data passes a broken link and due bytes are written before more are
         // read.
@@ -185,8 +188,11 @@ impl FaultInjector {
         let rng = &mut self.half.rng;
         // Always draw every random number, so that changing one probability does not affect the
         // outcome of the other faults.
-        let (break_roll, loss_roll, corruption_roll) = (rng.f64(), rng.f64(), rng.f64());
-        let (offset, bit) = (rng.usize(..size), rng.u8(..8));
+        let break_roll = rng.f64();
+        let loss_roll = rng.f64();
+        let corruption_roll = rng.f64();
+        let offset = rng.usize(..size);
+        let bit = rng.u8(..8);
         let outcome = if break_roll < conditions.link_loss {
             FrameOutcome::BreaksTheLink
         } else if loss_roll < rules.frame_loss(self.half.direction, kind) {
@@ -201,7 +207,9 @@ impl FaultInjector {
 
     fn record(&self, frame: &Frame) {
         let Frame { kind, size, digest, outcome, .. } = frame;
-        let (direction, link, kind) = (self.half.direction, self.half.link, kind.0);
+        let direction = self.half.direction;
+        let link = self.half.link;
+        let kind = kind.0;
         self.half.trace.record(format_args!(
             "{direction} #{link} kind {kind}, {size} bytes {digest} {outcome:?}"
         ));
@@ -220,7 +228,8 @@ impl FaultInjector {
 impl Frame {
     /// Appends the next bytes of the frame to `out`, unless the frame is lost.
     fn forward(&mut self, bytes: &[u8], out: &mut Vec<u8>) {
-        let (from, start) = (self.offset, out.len());
+        let from = self.offset;
+        let start = out.len();
         self.offset += bytes.len();
         match self.outcome {
             FrameOutcome::Passes | FrameOutcome::IsCorrupted { .. } => out.extend_from_slice(bytes),

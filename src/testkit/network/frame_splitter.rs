@@ -81,8 +81,10 @@ mod tests {
     use super::*;
 
     fn split_in_chunks(stream: &[u8], size: usize) -> (Vec<(FrameKind, usize)>, usize, Vec<u8>) {
-        let (mut splitter, mut opened, mut closed, mut out) =
-            (FrameSplitter::default(), Vec::new(), 0, Vec::new());
+        let mut splitter = FrameSplitter::default();
+        let mut opened = Vec::new();
+        let mut closed = 0;
+        let mut out = Vec::new();
         for mut chunk in stream.chunks(size) {
             while let Some(part) = splitter.next_part(&mut chunk) {
                 opened.extend(part.opens);

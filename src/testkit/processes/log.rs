@@ -74,7 +74,8 @@ impl OutputLog {
 
     /// Appends a stream's lines to the log until the stream ends.
     pub(super) async fn read(self: Arc<Self>, mut stream: impl AsyncRead + Unpin) {
-        let (mut line, mut chunk) = (Vec::new(), vec![0; READ_BUFFER_BYTES]);
+        let mut line = Vec::new();
+        let mut chunk = vec![0; READ_BUFFER_BYTES];
         while let Ok(read @ 1..) = stream.read(&mut chunk).await {
             for byte in chunk.get(..read).unwrap_or_default() {
                 if *byte == b'\n' {

@@ -121,7 +121,8 @@ impl Session {
 
 impl DatagramQueue {
     fn new(direction: Direction, shared: &ProxyState) -> Self {
-        let (rules, rng) = (shared.rules.subscribe(), shared.rng.lock().fork());
+        let rules = shared.rules.subscribe();
+        let rng = shared.rng.lock().fork();
         Self { direction, rules, rng, pacer: Pacer::new(), queue: VecDeque::new() }
     }
 

@@ -50,7 +50,8 @@ impl Flow {
         if rng.f64() >= self.corruption || bytes.is_empty() {
             return;
         }
-        let (offset, bit) = (rng.usize(..bytes.len()), rng.u8(..8));
+        let offset = rng.usize(..bytes.len());
+        let bit = rng.u8(..8);
         if let Some(byte) = bytes.get_mut(offset) {
             *byte ^= 1 << bit;
         }

@@ -31,8 +31,8 @@ pub(super) async fn run(
     mut rng: fastrand::Rng,
 ) {
     let is_graceful = {
-        let ((client_in, client_out), (upstream_in, upstream_out)) =
-            (client.split(), upstream.split());
+        let (client_in, client_out) = client.split();
+        let (upstream_in, upstream_out) = upstream.split();
         let up = Forwarder::new(Direction::ToTarget, rules.clone(), rng.fork());
         let down = Forwarder::new(Direction::FromTarget, rules, rng);
         // Biased, so that no data is forwarded after a stop signal.
@@ -73,7 +73,8 @@ struct Forwarder {
 impl Forwarder {
     fn new(direction: Direction, rules: watch::Receiver<ProxyRules>, rng: fastrand::Rng) -> Self {
         let half_closes = rules.borrow().faults(direction).half_closes;
-        let (pacer, queue) = (Pacer::new(), VecDeque::new());
+        let pacer = Pacer::new();
+        let queue = VecDeque::new();
         Self { direction, rules, rng, pacer, queue, bytes_in_flight: 0, half_closes }
     }
 
@@ -83,7 +84,8 @@ impl Forwarder {
         mut output: WriteHalf<'_>,
     ) -> io::Result<()> {
         let mut closing = self.rules.clone();
-        let (direction, half_closes) = (self.direction, self.half_closes);
+        let direction = self.direction;
+        let half_closes = self.half_closes;
         let mut chunk = vec![0; READ_BUFFER_BYTES];
         let mut has_ended = false;
         loop {

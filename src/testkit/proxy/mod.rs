@@ -290,7 +290,8 @@ async fn accept(listener: TcpListener, shared: Arc<ProxyState>, shutdown: Cancel
         };
         let signals =
             StopSignals { reset: shared.reset.lock().clone(), shutdown: shutdown.clone() };
-        let (rules, rng) = (shared.rules.subscribe(), shared.rng.lock().fork());
+        let rules = shared.rules.subscribe();
+        let rng = shared.rng.lock().fork();
         tokio::spawn(async move {
             match TcpStream::connect(target).await {
                 Ok(upstream) => link::run(client, upstream, signals, rules, rng).await,

@@ -66,7 +66,8 @@ pub struct Quic {
 impl Quic {
     /// Creates a QUIC transport that authenticates with `identity`.
     pub fn new(identity: Identity) -> Self {
-        let (dialler, sockets) = (Dialler::default(), ListenSockets::default());
+        let dialler = Dialler::default();
+        let sockets = ListenSockets::default();
         Self { identity, dialler, sockets, resolver: TcpTransport::new() }
     }
 }

@@ -25,14 +25,16 @@ pub(super) enum Handshake {
 /// Wraps a connection in a `Link` with a main stream and a bulk stream.
 pub(super) fn link(handshake: Handshake, identity: &Identity) -> Link {
     let (Handshake::Dialling(connecting) | Handshake::Accepting(connecting)) = &handshake;
-    let (local_ip, mut remote) = (connecting.local_ip(), connecting.remote_address());
+    let local_ip = connecting.local_ip();
+    let mut remote = connecting.remote_address();
     let host = remote.ip().to_canonical();
     if host.is_ipv4() {
         remote.set_ip(host);
     }
     let remote = remote.to_string();
     let names = PeerNames::default();
-    let (bulk_reader, bulk_writer) = (oneshot::channel(), oneshot::channel());
+    let bulk_reader = oneshot::channel();
+    let bulk_writer = oneshot::channel();
     let opening = handshake.open((bulk_reader.0, bulk_writer.0));
     let stream = Stream {
         state: State::Opening(Box::pin(opening)),

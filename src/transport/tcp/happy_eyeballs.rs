@@ -184,8 +184,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn unresponsive_address_is_tried_last() {
-        let (unresponsive, all) =
-            (UnresponsiveAddresses::default(), addresses(&["10.0.0.1:1", "10.0.0.2:1"]));
+        let unresponsive = UnresponsiveAddresses::default();
+        let all = addresses(&["10.0.0.1:1", "10.0.0.2:1"]);
         unresponsive.record_attempt(all[0]);
         assert_eq!(unresponsive.order(&all), [all[1], all[0]]);
         tokio::time::advance(ATTEMPT_DELAY).await;

@@ -113,7 +113,8 @@ pub(super) fn is_signed_by(der: &[u8], signer: &[u8], provider: &CryptoProvider)
     let signer = Certificate::from_der(signer).ok()?.tbs_certificate;
     let Certificate { tbs_certificate: signed, signature_algorithm, signature } =
         Certificate::from_der(der).ok()?;
-    let (algorithm, bytes) = (signature_algorithm.to_der().ok()?, signed.to_der().ok()?);
+    let algorithm = signature_algorithm.to_der().ok()?;
+    let bytes = signed.to_der().ok()?;
     let key = signer.subject_public_key_info.subject_public_key.raw_bytes();
     let supported = provider.signature_verification_algorithms.all.iter();
     let matching = supported.filter(|verifier| algorithm.ends_with(&verifier.signature_alg_id()));
@@ -176,7 +177,8 @@ impl CertificateInfo {
 
     /// Returns a description if the certificate is not yet valid, has expired or expires soon.
     pub(super) fn validity_problem(&self, now: SystemTime) -> Option<&'static str> {
-        let (from, until) = (self.not_before.to_system_time(), self.not_after.to_system_time());
+        let from = self.not_before.to_system_time();
+        let until = self.not_after.to_system_time();
         let lifetime = until.duration_since(from).unwrap_or_default();
         match now {
             _ if now < from => Some("is not valid yet"),

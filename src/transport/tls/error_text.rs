@@ -321,12 +321,14 @@ mod tests {
 
     #[test]
     fn out_of_order_messages_share_one_description() {
-        let (dir, key) = (tempfile::tempdir().unwrap(), rcgen::KeyPair::generate().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let key = rcgen::KeyPair::generate().unwrap();
         let authority = rcgen::CertificateParams::default().self_signed(&key).unwrap();
         std::fs::write(dir.path().join("ca.pem"), authority.pem()).unwrap();
         let identity = Identity::anonymous(dir.path().join("ca.pem")).unwrap();
         let message = |kind: u8| {
-            let (expect_types, got_type) = (Vec::new(), kind.into());
+            let expect_types = Vec::new();
+            let got_type = kind.into();
             describe(&Error::InappropriateHandshakeMessage { expect_types, got_type }, &identity)
         };
         assert_eq!(message(0x20), message(0x21));

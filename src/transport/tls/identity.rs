@@ -139,7 +139,8 @@ impl Identity {
     }
 
     fn from_files(files: Sources<PathBuf>) -> Result<Self, IdentityError> {
-        let (contents, hasher) = (files.read()?, RandomState::new());
+        let contents = files.read()?;
+        let hasher = RandomState::new();
         let content_hash = hasher.hash_one(&contents);
         Ok(Self::new(Some(files), Keys::new(&contents)?, hasher, content_hash))
     }
@@ -189,16 +190,18 @@ impl Identity {
         let subject = info.as_ref().map(CertificateInfo::subject_name).unwrap_or_default();
         let names = info.map(|info| info.names).unwrap_or_default();
         let keys = Arc::clone(&self.0.state.lock().keys);
-        let (may_be, is_client_only) =
-            (self.0.allowed_addresses(&names), keys.is_client_only(chain));
+        let may_be = self.0.allowed_addresses(&names);
+        let is_client_only = keys.is_client_only(chain);
         let chain: Vec<_> = chain.iter().cloned().map(CertificateDer::into_owned).collect();
         let infos = chain.iter().filter_map(|der| certificate::parse(der));
         let expires_at = infos.map(|info| info.not_after.to_system_time()).min();
         // Links may revalidate every second, so verify signatures only if the keys have changed or
         // a certificate has expired.
-        let (identity, verified_with) = (self.clone(), Mutex::new(Weak::new()));
+        let identity = self.clone();
+        let verified_with = Mutex::new(Weak::new());
         let revalidate = Box::new(move || {
-            let (keys, mut verified_with) = (identity.keys(), verified_with.lock());
+            let keys = identity.keys();
+            let mut verified_with = verified_with.lock();
             let current = Arc::downgrade(&keys);
             if verified_with.ptr_eq(&current) && Some(SystemTime::now()) < expires_at {
                 return None;
@@ -255,9 +258,10 @@ impl Identity {
         });
         let general = reload_error.into_iter().chain(skipped_renewal).chain(weak).map(diagnostic);
         let Some(info) = keys.leaf_info() else { return general.collect() };
-        let Rejections { as_client, as_server } = match address.is_nowhere() {
-            true => keys.rejections().ignoring_unknown_issuer(),
-            false => keys.rejections(),
+        let Rejections { as_client, as_server } = if address.is_nowhere() {
+            keys.rejections().ignoring_unknown_issuer()
+        } else {
+            keys.rejections()
         };
         // A client is never dialed, so problems with the server usage matter only for other nodes.
         let client_only =
@@ -344,7 +348,8 @@ impl Shared {
     /// Returns a description of the mismatch if the `next` certificate no longer covers a node that
     /// the current certificate covers.
     fn lost_name(&self, next: &Keys, state: &State) -> Option<String> {
-        let (next, current) = (next.leaf_info()?, state.keys.leaf_info()?);
+        let next = next.leaf_info()?;
+        let current = state.keys.leaf_info()?;
         let mut covered =
             state.nodes.iter().filter(|node| self.name_mismatch(current, node).is_none());
         covered.find_map(|node| self.name_mismatch(next, node))
@@ -354,9 +359,10 @@ impl Shared {
     /// any.
     fn regression(&self, next: &Keys, state: &State) -> Option<String> {
         let is_client_only = state.has_client && state.nodes.is_empty();
-        let rejections = match is_client_only {
-            true => Rejections { as_server: None, ..next.rejections().ignoring_unknown_issuer() },
-            false => next.rejections(),
+        let rejections = if is_client_only {
+            Rejections { as_server: None, ..next.rejections().ignoring_unknown_issuer() }
+        } else {
+            next.rejections()
         };
         // Ignore the current certificate's expiry, which does not justify a faulty replacement: the
         // node keeps its existing links.
@@ -451,7 +457,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let [certificate, key, authorities] =
             ["node.pem", "node.key", "ca.pem"].map(|name| dir.path().join(name));
-        let (clients, day) = (authority("clients"), Duration::from_secs(24 * 60 * 60));
+        let clients = authority("clients");
+        let day = Duration::from_secs(24 * 60 * 60);
         std::fs::write(&authorities, authority("nodes").pem()).unwrap();
         let write = |until| {
             let issued = issue(&clients, until);
@@ -480,9 +487,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let [certificate, key, authorities] =
             ["node.pem", "node.key", "ca.pem"].map(|name| dir.path().join(name));
-        let (nodes, clients) = (authority("nodes"), authority("clients"));
+        let nodes = authority("nodes");
+        let clients = authority("clients");
         let day = Duration::from_secs(24 * 60 * 60);
-        let (yesterday, tomorrow) = (SystemTime::now() - day, SystemTime::now() + day);
+        let yesterday = SystemTime::now() - day;
+        let tomorrow = SystemTime::now() + day;
         let issued = issue(&nodes, tomorrow);
         std::fs::write(&certificate, issued.0.pem()).unwrap();
         std::fs::write(&key, issued.1.serialize_pem()).unwrap();
@@ -493,7 +502,8 @@ mod tests {
             identity.record_peer(&[issue(authority, until).0.der().clone()], &names);
             names
         };
-        let (node, client) = (connect(&nodes, tomorrow), connect(&clients, tomorrow));
+        let node = connect(&nodes, tomorrow);
+        let client = connect(&clients, tomorrow);
         assert_eq!((node.revalidate(), client.revalidate()), (None, None));
         let expired = connect(&clients, yesterday).revalidate().unwrap();
         assert!(expired.contains("has expired"), "{expired}");

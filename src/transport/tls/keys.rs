@@ -70,7 +70,8 @@ impl Keys {
             added.map_err(|_| sources.authorities.malformed(&"a certificate cannot be parsed"))?;
         }
         if roots.is_empty() && !leaves.is_empty() {
-            let (file, found) = (sources.authorities.name.clone(), LEAVES.to_owned());
+            let file = sources.authorities.name.clone();
+            let found = LEAVES.to_owned();
             return Err(IdentityError::Missing { file, wanted: AUTHORITY, found });
         }
         if roots.is_empty() {
@@ -119,12 +120,14 @@ impl Keys {
     /// Describes an intermediate certificate that expires soon, unless an equally usable renewed
     /// copy is available.
     pub(super) fn expiring_intermediate(&self) -> Option<String> {
-        let (chain, now) = (self.chain.as_ref()?, SystemTime::now());
+        let chain = self.chain.as_ref()?;
+        let now = SystemTime::now();
         let intermediates = chain.presented.iter().skip(1);
         intermediates
             .filter(|entry| entry.info.validity_problem(now) == Some(EXPIRES_SOON))
             .find_map(|old| {
-                let (subject, dates) = (old.info.subject_name(), old.info.describe_validity());
+                let subject = old.info.subject_name();
+                let dates = old.info.describe_validity();
                 let warning = format!("{BY_INTERMEDIATE} {EXPIRES_SOON}: {subject} is {dates}");
                 let Some(remaining) = chain.after_expiry(old) else { return Some(warning) };
                 let reason = self
@@ -346,7 +349,8 @@ fn load_own_chain(
     (trusted, authorities): (Vec<CertificateDer<'static>>, &[CertificateDer<'static>]),
     provider: &Arc<CryptoProvider>,
 ) -> Result<Chain, IdentityError> {
-    let (first, second) = (Blocks::read(certificate)?, Blocks::read(key)?);
+    let first = Blocks::read(certificate)?;
+    let second = Blocks::read(key)?;
     let private_key = second.keys.first().or(first.keys.first());
     let private_key = private_key.ok_or_else(|| second.missing(key, PRIVATE_KEY))?.clone_key();
     let signing = provider.key_provider.load_private_key(private_key);

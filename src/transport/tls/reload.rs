@@ -24,7 +24,8 @@ impl BackgroundRead {
     pub(super) fn poll(&mut self, files: &Sources<PathBuf>) -> Option<Outcome> {
         let wait = if self.0.is_some() { Duration::ZERO } else { INITIAL_WAIT };
         if self.0.is_none() {
-            let ((sender, receiver), to_read) = (channel(), files.clone());
+            let (sender, receiver) = channel();
+            let to_read = files.clone();
             let thread = std::thread::Builder::new().name("tellwire-keys".to_owned());
             if let Err(error) = thread.spawn(move || drop(sender.send(to_read.read()))) {
                 return Some(Err(unreadable(files, error)));

@@ -52,14 +52,16 @@ impl Authorities {
 
     /// Returns the verifier for the certificates of dialed peers.
     pub(super) fn server_verifier(&self) -> Result<ServerVerifier, VerifierBuilderError> {
-        let (roots, provider) = (Arc::clone(&self.roots), Arc::clone(&self.provider));
+        let roots = Arc::clone(&self.roots);
+        let provider = Arc::clone(&self.provider);
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider).build()?;
         Ok(ServerVerifier(verifier, self.clone()))
     }
 
     /// Returns the verifier for the certificates of dialing peers.
     pub(super) fn client_verifier(&self) -> Result<ClientVerifier, VerifierBuilderError> {
-        let (roots, provider) = (Arc::clone(&self.roots), Arc::clone(&self.provider));
+        let roots = Arc::clone(&self.roots);
+        let provider = Arc::clone(&self.provider);
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider).build()?;
         Ok(ClientVerifier(verifier, self.clone()))
     }
@@ -105,9 +107,10 @@ impl Authorities {
             let mut candidates = self.weak.iter().chain(&chain);
             candidates.any(|info| info.subject == issuer && info.has_weak_key())
         };
-        match chain.iter().any(|signed| is_weak(&signed.issuer)) {
-            true => CertificateError::Other(OtherError(Arc::new(WeakKey))).into(),
-            false => error,
+        if chain.iter().any(|signed| is_weak(&signed.issuer)) {
+            CertificateError::Other(OtherError(Arc::new(WeakKey))).into()
+        } else {
+            error
         }
     }
 
@@ -149,9 +152,10 @@ struct UnprovenKey;
 /// Maps a bad handshake signature to `UnprovenKey`, to distinguish the error from a bad CA
 /// signature.
 fn map_handshake_signature_error(error: Error) -> Error {
-    match error == CertificateError::BadSignature.into() {
-        true => CertificateError::Other(OtherError(Arc::new(UnprovenKey))).into(),
-        false => error,
+    if error == CertificateError::BadSignature.into() {
+        CertificateError::Other(OtherError(Arc::new(UnprovenKey))).into()
+    } else {
+        error
     }
 }
 

@@ -66,7 +66,8 @@ impl Harness {
         let (mut reader, mut writer) = link.split();
         // The write may fail, because the node is allowed to close the link.
         let is_sent = self.send(mode, frames, &mut writer).await.is_ok();
-        let (mut bytes_read, mut buffer) = (0, [0; 1024]);
+        let mut bytes_read = 0;
+        let mut buffer = [0; 1024];
         while let Ok(length @ 1..) = reader.read(&mut buffer).await {
             bytes_read += length;
         }

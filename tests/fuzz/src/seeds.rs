@@ -114,7 +114,8 @@ fn gossip() -> Vec<Vec<u8>> {
     let settings = SharedSettings::try_from(shared).expect("few settings");
     let names = vec![label("codec")];
     let profile = Profile::default().with_roles([label("web")]).expect("few roles");
-    let (cluster, declined) = (ClusterId::new(300), Admission::Incompatible { names });
+    let cluster = ClusterId::new(300);
+    let declined = Admission::Incompatible { names };
     let beat = Beat { from: from(), cluster, sequence: 3 };
     let version = Version::of(&state());
     let mut pdus = vec![

@@ -35,7 +35,9 @@ fn same_seed_produces_same_trace() {
         Ok((lines.join("\n"), cluster.trace().digest()))
     };
     for seed in 0..5 {
-        let (first, second, other) = (run(seed), run(seed), run(seed + 100));
+        let first = run(seed);
+        let second = run(seed);
+        let other = run(seed + 100);
         assert!(first.as_ref().is_ok_and(|(lines, _)| lines.lines().count() > 1_000), "{first:?}");
         assert!(first == second, "seed {seed} produced two different traces");
         assert_ne!(first.map(|trace| trace.1), other.map(|trace| trace.1));

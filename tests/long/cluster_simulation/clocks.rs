@@ -91,8 +91,8 @@ fn wall_clock_skew_of_years_is_harmless() {
                 cluster.crash(node);
             }
             run_for_random(cluster, 0..=20_000)?;
-            let (start, seeds) =
-                (with_random_wall_clock(cluster), (1..=5).filter(|seed| *seed != node));
+            let start = with_random_wall_clock(cluster);
+            let seeds = (1..=5).filter(|seed| *seed != node);
             cluster.restart(node, start, &seeds.collect::<Vec<_>>());
             wait_agreed(cluster, secs(90))?;
         }

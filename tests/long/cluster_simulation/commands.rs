@@ -242,7 +242,8 @@ fn commanded_joiner_waits_until_it_reaches_all_members() {
     check(name, |cluster| {
         let nodes = random(cluster, 2..=6);
         form_cluster(cluster, nodes)?;
-        let (before, newcomer) = (incarnations(cluster), nodes + 1);
+        let before = incarnations(cluster);
+        let newcomer = nodes + 1;
         let mut members: Vec<u16> = (1..=nodes).collect();
         cluster.rng().shuffle(&mut members);
         let unreachable = usize::from(random(cluster, 1..=nodes - 1));
@@ -380,7 +381,8 @@ impl PartitionSnapshot {
             known.iter().all(|gossip| gossip.member(node).is_some_and(counts))
         };
         let voters = operators.founders.iter().filter(is_certain).map(|(node, _)| *node).collect();
-        let (since, max_votes) = (cluster.elapsed(), all.len());
+        let since = cluster.elapsed();
+        let max_votes = all.len();
         let before = incarnations(cluster);
         Self { since, sides: random_partition(cluster, operators.nodes), before, voters, max_votes }
     }

@@ -156,7 +156,8 @@ fn truncated_or_oversized_pdus_are_ignored() {
 #[test]
 fn pdu_with_spoofed_sender_is_ignored() {
     check("pdu_with_spoofed_sender_is_ignored", |cluster| {
-        let (attacker, spoofed) = (unique_address(cluster, 4), unique_address(cluster, 2));
+        let attacker = unique_address(cluster, 4);
+        let spoofed = unique_address(cluster, 2);
         let mut state = gossip_of(cluster, 2);
         down_all_but(&mut state, &spoofed);
         state.stamp(&spoofed, OwnMark::Give);

@@ -39,7 +39,8 @@ fn two_clusters_commanded_to_join_each_other_stay_separate() {
         boot(cluster, 4..=6, &[4, 1]);
         cluster.run_for(secs(30))?;
         cluster.recover();
-        let (left, right) = (random(cluster, 1..=3), random(cluster, 4..=6));
+        let left = random(cluster, 1..=3);
+        let right = random(cluster, 4..=6);
         for (node, seed) in [(left, right), (right, left)] {
             let is_refused = cluster.try_join(node, &[seed]).is_err();
             cluster.require("a member refuses the join command", is_refused)?;

@@ -93,7 +93,8 @@ fn minority_restarted_during_partition_rejoins() {
 #[test]
 fn any_number_of_islands_merge_into_one_cluster() {
     check("any_number_of_islands_merge_into_one_cluster", |cluster| {
-        let (nodes, islands) = (random(cluster, 2..=9), random(cluster, 2..=4));
+        let nodes = random(cluster, 2..=9);
+        let islands = random(cluster, 2..=4);
         let island_nodes = |island: u16| (1..=nodes).filter(move |node| node % islands == island);
         let groups: Vec<Vec<u16>> =
             (0..islands).map(|island| island_nodes(island).collect()).collect();

@@ -19,7 +19,8 @@ fn newcomers_do_not_change_which_partition_side_survives() {
         cluster.rng().shuffle(&mut founders);
         let (smaller, larger) = founders.split_at(2);
         let before: Vec<_> = larger.iter().map(|node| cluster.own(*node).cloned()).collect();
-        let (mut minority_side, mut majority_side) = (smaller.to_vec(), larger.to_vec());
+        let mut minority_side = smaller.to_vec();
+        let mut majority_side = larger.to_vec();
         for node in FOUNDERS + 1..=LAST_NODE {
             if random(cluster, 0..=2) == 0 { &mut majority_side } else { &mut minority_side }
                 .push(node);
@@ -182,8 +183,8 @@ impl Newcomers {
     /// Starts some new nodes, and makes some of them leave or crash, at intervals of a few seconds.
     fn churn(&mut self, cluster: &mut SimCluster) -> TestResult {
         for _ in 0..random(cluster, 1..=6) {
-            let (node, founder) =
-                (random(cluster, FOUNDERS + 1..=LAST_NODE), random(cluster, 1..=FOUNDERS));
+            let node = random(cluster, FOUNDERS + 1..=LAST_NODE);
+            let founder = random(cluster, 1..=FOUNDERS);
             match random(cluster, 0..=5) {
                 _ if !running(cluster).contains(&node) => {
                     self.asked_to_leave.remove(&node);

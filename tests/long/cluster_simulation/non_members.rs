@@ -102,9 +102,12 @@ impl NonMembers {
     /// Returns a random PDU with plausible contents.
     fn random_pdu(&self, cluster: &mut SimCluster, from: &UniqueAddress, to: u16) -> MembershipPdu {
         let to = cluster.own(to).cloned().unwrap_or_else(|| from.clone());
-        let (rng, from) = (cluster.rng(), from.clone());
-        let (cluster, summary) = (self.cluster_id(rng), self.summary(rng, &from));
-        let (state, number) = (self.state(rng, &from), self.number(rng));
+        let rng = cluster.rng();
+        let from = from.clone();
+        let cluster = self.cluster_id(rng);
+        let summary = self.summary(rng, &from);
+        let state = self.state(rng, &from);
+        let number = self.number(rng);
         let mut pdus = SamplePdus { from, to, cluster, summary, state, number }.into_pdus();
         pdus.swap_remove(rng.usize(..pdus.len()))
     }
@@ -125,7 +128,8 @@ impl NonMembers {
         let speaker = speakers[rng.usize(..2)].clone();
         let stances = [Stance::Ready, Stance::Unsettled, Stance::Fixed, Stance::Apart];
         let contacts = vec![speaker.address().clone(), from.address().clone()];
-        let (cluster, stance) = (ClusterId::new(rng.u64(..8)), stances[rng.usize(..4)]);
+        let cluster = ClusterId::new(rng.u64(..8));
+        let stance = stances[rng.usize(..4)];
         let cluster = if rng.u8(..4) > 0 { cluster } else { self.cluster };
         ClusterSummary { cluster, speaker, size: rng.u32(1..100), contacts, stance }
     }

@@ -54,7 +54,8 @@ fn shifting_partition_leaves_at_most_one_cluster() {
             let first = random_partition(cluster, size);
             let began = cluster.elapsed();
             run_for_random(cluster, 4_000..=20_000)?;
-            let (after, second) = (cluster.elapsed() - began, random_partition(cluster, size));
+            let after = cluster.elapsed() - began;
+            let second = random_partition(cluster, size);
             cluster.run_for(secs(60))?;
             let description = format!(
                 "at most one cluster survives partition {first:?}, followed after {after:?} by \
@@ -113,7 +114,9 @@ pub(crate) fn max_split_brain(
     cluster: &mut SimCluster,
     time: Duration,
 ) -> Result<Duration, crate::Failure> {
-    let (end, mut since, mut split_brain) = (cluster.elapsed() + time, None, Duration::ZERO);
+    let end = cluster.elapsed() + time;
+    let mut since = None;
+    let mut split_brain = Duration::ZERO;
     while cluster.elapsed() < end {
         cluster.run_for(secs(1))?;
         let now = cluster.elapsed();

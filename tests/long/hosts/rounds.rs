@@ -25,7 +25,8 @@ struct Round {
 /// `TELLWIRE_NETWORKS` rounds run concurrently.
 #[tokio::test]
 async fn hosts_form_single_cluster_after_random_faults() {
-    let (count, seed) = (env_number("TELLWIRE_ROUNDS", 5), env_number("TELLWIRE_SEED", 1));
+    let count = env_number("TELLWIRE_ROUNDS", 5);
+    let seed = env_number("TELLWIRE_SEED", 1);
     let cores = thread::available_parallelism().map_or(1, usize::from);
     let networks = env_number("TELLWIRE_NETWORKS", 8 * cores as u64);
     let permits = Arc::new(Semaphore::new(usize::try_from(networks).unwrap()));

@@ -43,7 +43,9 @@ impl View {
     /// Parses the output of `Display`.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut words = text.split_whitespace().map(str::to_owned);
-        let (phase, cluster, identity) = (words.next()?, words.next()?, words.next()?);
+        let phase = words.next()?;
+        let cluster = words.next()?;
+        let identity = words.next()?;
         Some(Self { phase, cluster, identity, members: words.collect() })
     }
 

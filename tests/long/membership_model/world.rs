@@ -226,7 +226,8 @@ impl World {
                 self.stop(index);
             }
             Step::MarkUnreachable(index, node) => {
-                let (address, node) = (self.unique_address(index), self.unique_address(node));
+                let address = self.unique_address(index);
+                let node = self.unique_address(node);
                 self.change(index, |_, gossip| {
                     gossip.observe(&address, &node, ReachabilityStatus::Unreachable).unwrap();
                 });
@@ -308,7 +309,8 @@ impl World {
     /// Describes a member whose status has moved backward, or that has returned after its removal.
     fn find_regression(&self, before: &[NodeState; 3]) -> Option<String> {
         self.nodes.iter().zip(before).find_map(|(node_state, old)| {
-            let (new, old) = (node_state.gossip.as_ref()?, old.gossip.as_ref()?);
+            let new = node_state.gossip.as_ref()?;
+            let old = old.gossip.as_ref()?;
             let has_regressed = |member: &&Member| {
                 old.has_tombstone(member.node())
                     || old.member(member.node()).is_some_and(|old| old.status() > member.status())

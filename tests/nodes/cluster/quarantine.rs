@@ -17,8 +17,9 @@ pub(crate) async fn removed_incarnation_can_no_longer_deliver(net: Net) {
     wait_all_up(&[&ada, &bob]).await;
     let (mailbox, mut received) = collector::<Text>();
     ada.register("/user/ear", mailbox).unwrap();
-    let (mut ada_events, mut bob_events, mut letters) =
-        (ada.events(), bob.events(), bob.dead_letters());
+    let mut ada_events = ada.events();
+    let mut bob_events = bob.events();
+    let mut letters = bob.dead_letters();
     ada.cluster().down(&bob.address()).await.unwrap();
     expect_quarantined(&mut ada_events, &bob).await;
     let is_down = |event| matches!(event, NodeEvent::AssociationDown { .. }).then_some(());

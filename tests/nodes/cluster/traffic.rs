@@ -73,7 +73,8 @@ impl ManualNode {
             up.count() == 2
         };
         // Run for at least 10 s, so that some heartbeats have been answered.
-        let (started, min_duration) = (Self::now(), Duration::from_secs(10));
+        let started = Self::now();
+        let min_duration = Duration::from_secs(10);
         while !is_up(&self.machine.state()) || Self::now() < started + min_duration {
             self.step().await;
         }

@@ -78,7 +78,8 @@ async fn host_main() {
     let (node, entities) = start(Some(seed.parse().unwrap()), &url).await;
     println!("\nat {}", node.address());
     while let Some(key) = commands.recv().await {
-        let (entity, epochs) = (node.entity("sum", &key), entities.shards());
+        let entity = node.entity("sum", &key);
+        let epochs = entities.shards();
         let target = entity.clone();
         let asking = tokio::spawn(async move { target.ask::<u64, u64>(&SLOW, TIMEOUT).await });
         while STARTED.load(Ordering::Relaxed) == 0 {

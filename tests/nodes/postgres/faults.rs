@@ -22,7 +22,8 @@ use crate::common::{LONG, until, within};
 use crate::store_fixtures::server;
 
 async fn read_all(journal: &Journal<u64>) -> Vec<u64> {
-    let (mut messages, mut records) = (Vec::new(), journal.records(1));
+    let mut messages = Vec::new();
+    let mut records = journal.records(1);
     while let Some(record) = records.next().await.unwrap() {
         messages.push(record.message);
         assert_eq!(record.number, messages.len() as u64, "record numbers should have no gap");
@@ -135,7 +136,8 @@ async fn silently_disconnected_writer_does_not_block_others() {
 async fn locked_journal_does_not_block_other_journals() {
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
-    let (first, second) = (numbers(&url).await, numbers(&url).await);
+    let first = numbers(&url).await;
+    let second = numbers(&url).await;
     let other = second.0.journal::<u64>("others", &Store::connect(&url).await.unwrap()).unwrap();
     first.1.append(&1).await.unwrap();
     other.append(&1).await.unwrap();
@@ -156,7 +158,8 @@ async fn transactions_in_opposite_journal_order_do_not_deadlock() {
     let url = server.database().unwrap();
     let mut writers = tokio::task::JoinSet::new();
     for is_reversed in [false, true] {
-        let (node, store) = (node().await, Store::connect(&url).await.unwrap());
+        let node = node().await;
+        let store = Store::connect(&url).await.unwrap();
         let [a, b] = ["a", "b"].map(|name| node.journal::<u64>(name, &store).unwrap());
         writers.spawn(async move {
             let (first, last) = if is_reversed { (&b, &a) } else { (&a, &b) };
@@ -217,7 +220,8 @@ async fn contended_lease_has_one_holder_and_increasing_tokens() {
     for _ in 0..3 {
         leases.push(Store::connect(&url).await.unwrap().leases());
     }
-    let (ttl, mut last) = (Duration::from_secs(15), 0);
+    let ttl = Duration::from_secs(15);
+    let mut last = 0;
     for _ in 0..rounds(100) {
         let take = |index: usize| leases[index].take("it", ["a", "b", "c"][index], ttl);
         let taken = tokio::join!(take(0), take(1), take(2));
@@ -242,8 +246,10 @@ async fn contended_lease_has_one_holder_and_increasing_tokens() {
 async fn acknowledged_writes_survive_server_crashes() {
     let Some(server) = Postgres::start().unwrap() else { return };
     let url = server.database().unwrap();
-    let (node, store) = (node().await, Store::connect(&url).await.unwrap());
-    let (leases, ttl) = (store.leases(), Duration::from_millis(500));
+    let node = node().await;
+    let store = Store::connect(&url).await.unwrap();
+    let leases = store.leases();
+    let ttl = Duration::from_millis(500);
     let Ok(Taken::Yours { number }) = leases.take("it", "ada", ttl).await else { panic!() };
     let should_stop = Arc::new(AtomicBool::new(false));
     let mut writers = tokio::task::JoinSet::new();
@@ -318,7 +324,8 @@ async fn follower_receives_records_that_replace_those_lost_in_failover() {
 async fn format_ids_reused_after_failover_are_not_confused() {
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
-    let (node, store) = (node().await, Store::connect(&url).await.unwrap());
+    let node = node().await;
+    let store = Store::connect(&url).await.unwrap();
     let texts = node.journal::<String>("texts", &store).unwrap();
     texts.append(&"ada".to_owned()).await.unwrap();
     assert_eq!(texts.records(1).next().await.unwrap().unwrap().message, "ada");
@@ -420,7 +427,8 @@ async fn numbers_as_role(
     server.run(url, &format!("CREATE ROLE {user} SUPERUSER LOGIN")).unwrap();
     let role_url = server.url(user, &server.run(url, "SELECT current_database()").unwrap());
     let node = crate::common::Net::Tcp.builder().admin(tellwire::node::Peers::Any);
-    let (node, store) = (node.start().await.unwrap(), Store::connect(&role_url).await.unwrap());
+    let node = node.start().await.unwrap();
+    let store = Store::connect(&role_url).await.unwrap();
     let journal = node.journal("numbers", &store).unwrap();
     (node, journal)
 }

@@ -94,7 +94,8 @@ async fn effects_happen_once_per_node_despite_repeated_crashes() {
         assert!(within("all", follower.when_confirmed(last)).await);
     }
     let entries = ledgers[0].journal::<u64>("entries", &Store::connect(&url).await.unwrap());
-    let (mut records, mut entered) = (entries.unwrap().records(1), BTreeSet::new());
+    let mut records = entries.unwrap().records(1);
+    let mut entered = BTreeSet::new();
     while let Some(record) = records.next().await.unwrap() {
         assert!(entered.insert(record.message), "{:?} twice", record.message);
     }
@@ -105,15 +106,18 @@ async fn effects_happen_once_per_node_despite_repeated_crashes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn repeated_server_crashes_lose_no_record_and_duplicate_no_effect() {
     let Some(server) = Postgres::start_with(&["fsync=on"]).unwrap() else { return };
-    let (server, (sender, mut inbox)) = (Arc::new(server), mpsc::unbounded_channel());
+    let server = Arc::new(server);
+    let (sender, mut inbox) = mpsc::unbounded_channel();
     let url = server.database().unwrap();
     let there = ledger(&url, 0, &sender).await;
     let (here, journal) = numbers(&url).await;
     let ledger = here.resolve(there.path("/user/ledger").unwrap()).unwrap();
     let follower = journal.follow(&ledger).start().unwrap();
-    let (stop, mut writers) = (CancellationToken::new(), JoinSet::new());
+    let stop = CancellationToken::new();
+    let mut writers = JoinSet::new();
     for writer in 0..4 {
-        let (journal, stop) = (journal.clone(), stop.clone());
+        let journal = journal.clone();
+        let stop = stop.clone();
         writers.spawn(async move {
             let mut acknowledged = Vec::new();
             for message in (writer..).step_by(4).take_while(|_| !stop.is_cancelled()) {
@@ -141,7 +145,8 @@ async fn repeated_server_crashes_lose_no_record_and_duplicate_no_effect() {
         assert!(within("the next confirmation", follower.when_confirmed(next)).await);
     }
     let entries = there.journal::<u64>("entries", &Store::connect(&url).await.unwrap()).unwrap();
-    let (mut records, mut entries) = (journal.records(1), entries.records(1));
+    let mut records = journal.records(1);
+    let mut entries = entries.records(1);
     let port = u64::from(there.listens_on().port());
     for (number, message) in acknowledged {
         let record = records.next().await.unwrap().unwrap();
@@ -232,7 +237,8 @@ async fn group_receives_records_that_replace_those_lost_in_failover() {
 #[tokio::test]
 async fn standby_node_tracks_offset_and_reports_no_backlog() {
     let Some(url) = database() else { return };
-    let (first, second) = (numbers(&url).await, numbers(&url).await);
+    let first = numbers(&url).await;
+    let second = numbers(&url).await;
     let actor = first.0.spawn("/user/reader", async |_: u64, _: &mut Context| {}).unwrap();
     let follow = |(node, journal): &(Node, Journal<u64>)| {
         journal.follow(&node.resolve(actor.path().clone()).unwrap()).start().unwrap()
@@ -278,7 +284,8 @@ async fn node_with_followers_reports_a_database_outage_immediately() {
 #[tokio::test]
 async fn fold_and_forget_work_across_nodes() {
     let Some(url) = database() else { return };
-    let (first, second) = (numbers(&url).await, numbers(&url).await);
+    let first = numbers(&url).await;
+    let second = numbers(&url).await;
     first.1.append_all(&(1..=1_000).collect::<Vec<_>>()).await.unwrap();
     for (_, journal) in [&first, &second] {
         let mut sum = journal.fold(0_u64, |sum, record| *sum += record.message);
@@ -302,7 +309,8 @@ async fn standby_takes_over_follower_when_active_node_dies() {
     let path = there.path("/user/listener").unwrap();
     // Shutting down this runtime kills the node's tasks without notifying any peer.
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    let (first_url, target) = (url.clone(), path.clone());
+    let first_url = url.clone();
+    let target = path.clone();
     let first = runtime.spawn(async move {
         let (node, journal) = numbers(&first_url).await;
         let follower = journal.follow(&node.resolve(target).unwrap()).start().unwrap();
@@ -340,7 +348,8 @@ async fn idle_node_releases_follower_lease_on_shutdown() {
 #[tokio::test]
 async fn standby_takes_over_group_when_active_node_leaves_cluster() {
     let Some(url) = database() else { return };
-    let ((first, journal), (second, second_journal)) = (numbers(&url).await, numbers(&url).await);
+    let (first, journal) = numbers(&url).await;
+    let (second, second_journal) = numbers(&url).await;
     for node in [&first, &second] {
         node.cluster().join([second.address()]).await.unwrap();
     }

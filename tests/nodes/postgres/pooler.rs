@@ -40,7 +40,8 @@ async fn start(url: &str, folder: &Path) -> Option<(Pooler, String)> {
         socket.parent().unwrap().display(),
         folder.display()
     );
-    let (file, log) = (folder.join("pgbouncer.ini"), folder.join("log"));
+    let file = folder.join("pgbouncer.ini");
+    let log = folder.join("log");
     fs::write(&file, config).unwrap();
     // PgBouncer refuses to run as root, so the directory must be writable by another user.
     fs::set_permissions(folder, std::os::unix::fs::PermissionsExt::from_mode(0o1777)).unwrap();
@@ -57,7 +58,8 @@ async fn start(url: &str, folder: &Path) -> Option<(Pooler, String)> {
         }
     };
     within("the pooler", listening).await;
-    let (host, database) = (folder.to_str()?.replace('/', "%2F"), url.rsplit('/').next()?);
+    let host = folder.to_str()?.replace('/', "%2F");
+    let database = url.rsplit('/').next()?;
     Some((pooler, format!("postgres://postgres@{host}/{database}")))
 }
 
@@ -70,11 +72,13 @@ async fn store_works_through_transaction_pooler() {
 
 async fn check_through_pooler() {
     let Some(server) = server() else { return };
-    let (url, folder) = (server.database().unwrap(), tempfile::tempdir().unwrap());
+    let url = server.database().unwrap();
+    let folder = tempfile::tempdir().unwrap();
     let Some((_pooler, url)) = start(&url, folder.path()).await else { return };
     check_concurrent_writers(&url, 25).await;
 
-    let (node, store) = (node().await, Store::connect(&url).await.unwrap());
+    let node = node().await;
+    let store = Store::connect(&url).await.unwrap();
     let numbers = node.journal::<u64>("numbers", &store).unwrap();
     let entries = node.journal::<u64>("entries", &store).unwrap();
     let (sender, mut inbox) = mpsc::unbounded_channel();

@@ -73,13 +73,15 @@ async fn lease_duration_is_unaffected_by_clock_skew() {
     let clock = ahead.line(|line| line.starts_with("clock "), LONG).await.unwrap();
     assert!(clock["clock ".len()..].parse::<u64>().unwrap() > unix_seconds() + 3_000, "{clock}");
 
-    let (long, mut last) = (Duration::from_secs(600), 0);
+    let long = Duration::from_secs(600);
+    let mut last = 0;
     for _ in 0..rounds(10) {
         let (here, there) = tokio::join!(
             leases.take("it", "ada", long),
             send_command(&mut ahead, "take it bob 600000")
         );
-        let (here, there) = (here.unwrap(), there.strip_prefix("has ").unwrap().parse().ok());
+        let here = here.unwrap();
+        let there = there.strip_prefix("has ").unwrap().parse().ok();
         let number = match (here, there) {
             (Taken::Yours { number }, None) | (Taken::Others { .. }, Some(number)) => number,
             both => panic!("{both:?}"),

@@ -114,7 +114,8 @@ async fn forward(
     mut server: UnixStream,
     (next_fault, shared): (Arc<Mutex<Option<Fault>>>, Arc<Shared>),
 ) {
-    let (mut request, mut response) = (vec![0; 1 << 16], vec![0; 1 << 16]);
+    let mut request = vec![0; 1 << 16];
+    let mut response = vec![0; 1 << 16];
     let mut fault = None;
     loop {
         tokio::select! {

@@ -39,7 +39,8 @@ async fn wait_for_statistics(server: &Postgres, url: &str) {
 async fn catching_up_reads_each_row_at_most_four_times() {
     const RECORDS: u64 = 4_000;
     let Some(server) = server() else { return };
-    let (node, url) = (node().await, server.database().unwrap());
+    let node = node().await;
+    let url = server.database().unwrap();
     let texts = node.journal::<String>("texts", &Store::connect(&url).await.unwrap()).unwrap();
     texts.append_all(&vec!["x".repeat(1_800); 4_000]).await.unwrap();
     server.run(&url, "ANALYZE").unwrap();
@@ -76,7 +77,8 @@ async fn reader_buffers_at_most_two_large_records() {
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
     let relay = Relay::start(server.socket(), &url).await;
-    let (node, count) = (node().await, rounds(5) as usize);
+    let node = node().await;
+    let count = rounds(5) as usize;
     let texts = node.journal::<String>("texts", &Store::connect(&url).await.unwrap()).unwrap();
     for _ in 0..count {
         texts.append(&"x".repeat(SIZE)).await.unwrap();
@@ -87,7 +89,8 @@ async fn reader_buffers_at_most_two_large_records() {
         let record = within("a record", records.next()).await.unwrap().unwrap();
         assert_eq!(record.message.len(), SIZE);
         // Records already returned belong to the caller, and do not count toward the limit.
-        let (received, returned) = (relay.bytes_from_server(), number * SIZE);
+        let received = relay.bytes_from_server();
+        let returned = number * SIZE;
         assert!(
             received < returned + 2 * SIZE,
             "{received} bytes were received for {number} records"
@@ -100,7 +103,8 @@ async fn reader_buffers_at_most_two_large_records() {
 async fn follower_reads_large_record_that_outlasts_response_timeout() {
     let Some(server) = server() else { return };
     let relay = Relay::start(server.socket(), &server.database().unwrap()).await;
-    let (node, store) = (node().await, Store::connect(relay.url()).await.unwrap());
+    let node = node().await;
+    let store = Store::connect(relay.url()).await.unwrap();
     let texts = node.journal::<String>("texts", &store).unwrap();
     texts.append(&"x".repeat(2_200_000)).await.unwrap();
     relay.slow_down();
@@ -113,7 +117,8 @@ async fn follower_reads_large_record_that_outlasts_response_timeout() {
 async fn large_record_is_written_although_upload_outlasts_write_timeout() {
     let Some(server) = server() else { return };
     let relay = Relay::start(server.socket(), &server.database().unwrap()).await;
-    let (node, store) = (node().await, Store::connect(relay.url()).await.unwrap());
+    let node = node().await;
+    let store = Store::connect(relay.url()).await.unwrap();
     let texts = node.journal::<String>("texts", &store).unwrap();
     texts.append(&String::new()).await.unwrap();
     relay.slow_down();

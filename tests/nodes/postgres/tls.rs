@@ -22,7 +22,8 @@ async fn verify_full_requires_trusted_certificate_for_host_name() {
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let settings = ["listen_addresses=127.0.0.1", &format!("port={port}")];
     let Some(server) = Postgres::start_with(&settings).unwrap() else { return };
-    let (url, folder) = (server.database().unwrap(), tempfile::tempdir().unwrap());
+    let url = server.database().unwrap();
+    let folder = tempfile::tempdir().unwrap();
     let data = server.run(&url, "SHOW data_directory").unwrap();
     let authority = Authority::new("Databases");
     let issued = authority.issue(&["127.0.0.1"]);
@@ -37,7 +38,8 @@ async fn verify_full_requires_trusted_certificate_for_host_name() {
         std::fs::write(&file, authority.pem()).unwrap();
         file.to_str().unwrap().to_owned()
     };
-    let (right, wrong) = (pem("ca.pem", &authority), pem("other.pem", &Authority::new("Others")));
+    let right = pem("ca.pem", &authority);
+    let wrong = pem("other.pem", &Authority::new("Others"));
     let database = url.rsplit('/').next().unwrap();
     let url_for = |host: &str, settings: &str| {
         format!("postgres://postgres@{host}:{port}/{database}?{settings}")
@@ -45,7 +47,8 @@ async fn verify_full_requires_trusted_certificate_for_host_name() {
     let verified =
         |host: &str, file: &str| url_for(host, &format!("sslmode=verify-full&sslrootcert={file}"));
     for url in [url_for("127.0.0.1", "sslmode=require"), verified("127.0.0.1", &right)] {
-        let (node, store) = (node().await, Store::connect(&url).await.unwrap());
+        let node = node().await;
+        let store = Store::connect(&url).await.unwrap();
         node.journal::<u64>("numbers", &store).unwrap().append(&1).await.unwrap();
         let encrypted = "SELECT count(*) > 0 AND bool_and(s.ssl) FROM pg_stat_ssl s \
             JOIN pg_stat_activity a USING (pid) WHERE a.application_name = 'tellwire'";

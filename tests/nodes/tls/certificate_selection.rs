@@ -39,7 +39,8 @@ impl Subject {
     }
 
     fn presenting(&self, certificates: &[String], root: &Self) -> Tls {
-        let (key, root) = (self.1.serialize_pem(), root.signed(root, LONG_LIVED));
+        let key = self.1.serialize_pem();
+        let root = root.signed(root, LONG_LIVED);
         Tls::new(Identity::from_pem(certificates.concat(), key, root).unwrap())
     }
 }
@@ -50,7 +51,8 @@ fn concerns(tls: &Tls) -> String {
 
 #[test]
 fn future_certificate_is_presented_once_valid() {
-    let (node, [root, mid]) = (Subject::node(), ["root", "mid"].map(Subject::authority));
+    let node = Subject::node();
+    let [root, mid] = ["root", "mid"].map(Subject::authority);
     let twice = |subject: &Subject, issuer| {
         subject.signed(issuer, EXPIRING) + &subject.signed(issuer, [2, 90 * DAY_SECS])
     };
@@ -64,7 +66,8 @@ fn future_certificate_is_presented_once_valid() {
 
 #[test]
 fn short_lived_certificate_warns_in_last_quarter_of_lifetime() {
-    let (node, root) = (Subject::node(), Subject::authority("root"));
+    let node = Subject::node();
+    let root = Subject::authority("root");
     let is_soon = |days: [i64; 2]| {
         let certificate = node.signed(&root, days.map(|days| days * DAY_SECS));
         concerns(&node.presenting(&[certificate], &root)).contains("expires soon")
@@ -75,7 +78,8 @@ fn short_lived_certificate_warns_in_last_quarter_of_lifetime() {
 
 #[test]
 fn copy_from_unknown_root_does_not_hide_expiry_of_trusted_one() {
-    let (node, [root, mid]) = (Subject::node(), ["root", "mid"].map(Subject::authority));
+    let node = Subject::node();
+    let [root, mid] = ["root", "mid"].map(Subject::authority);
     for unknown in ["root", "other"].map(Subject::authority) {
         let untrusted_chain = node.signed(&mid, LONG_LIVED) + &mid.signed(&unknown, LONG_LIVED);
         for (untrusted, trusted, expected) in [
@@ -91,7 +95,8 @@ fn copy_from_unknown_root_does_not_hide_expiry_of_trusted_one() {
 
 #[test]
 fn unusable_renewed_intermediate_does_not_clear_warning() {
-    let (node, [root, mut mid]) = (Subject::node(), ["root", "mid"].map(Subject::authority));
+    let node = Subject::node();
+    let [root, mut mid] = ["root", "mid"].map(Subject::authority);
     let former = node.signed(&mid, LONG_LIVED) + &mid.signed(&root, EXPIRING);
     mid.0.is_ca = IsCa::ExplicitNoCa;
     let warnings = concerns(&node.presenting(&[former, mid.signed(&root, LONG_LIVED)], &root));
@@ -100,7 +105,8 @@ fn unusable_renewed_intermediate_does_not_clear_warning() {
 
 #[test]
 fn warning_distinguishes_intermediate_from_node_certificate() {
-    let (mut node, [root, mut mid]) = (Subject::node(), ["root", "mid"].map(Subject::authority));
+    let mut node = Subject::node();
+    let [root, mut mid] = ["root", "mid"].map(Subject::authority);
     let mut unknown = CustomExtension::from_oid_content(&[1, 3, 9999, 1], vec![5, 0]);
     unknown.set_criticality(true);
     let warnings = |node: &Subject, mid: &Subject| {
@@ -122,7 +128,8 @@ fn warning_distinguishes_intermediate_from_node_certificate() {
 
 #[test]
 fn skipped_renewed_certificate_is_reported() {
-    let (mut node, root) = (Subject::node(), Subject::authority("root"));
+    let mut node = Subject::node();
+    let root = Subject::authority("root");
     let former = node.signed(&root, EXPIRING);
     node.0 = CertificateParams::new(["elsewhere".to_owned()]).unwrap();
     let tls = node.presenting(&[former, node.signed(&root, [2, 90 * DAY_SECS])], &root);

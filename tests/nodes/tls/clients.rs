@@ -32,7 +32,8 @@ async fn forged_gossip_from_client_does_not_affect_membership() {
     let authority = Authority::new("the shop");
     let ada = member(&authority, &[]).await;
     let seeds = [&ada];
-    let (bob, cyd) = (member(&authority, &seeds).await, member(&authority, &seeds).await);
+    let bob = member(&authority, &seeds).await;
+    let cyd = member(&authority, &seeds).await;
     let members = [&ada, &bob, &cyd];
     until("all nodes to see three members", || {
         members.iter().all(|peer| peer.cluster().members().len() == 3)
@@ -88,7 +89,8 @@ async fn client_certificate_that_names_the_host_cannot_join() {
 
 #[tokio::test]
 async fn client_link_does_not_resolve_a_refusal_of_its_host() {
-    let (authority, other) = (Authority::new("the shop"), Authority::new("another shop"));
+    let authority = Authority::new("the shop");
+    let other = Authority::new("another shop");
     let ada = member(&authority, &[]).await;
     let mut events = ada.events();
     let stranger = builder(authority.identity_of(&other.issue(&["127.0.0.1"])));
@@ -181,7 +183,8 @@ async fn client_claiming_seed_address_does_not_block_join() {
     let laptop = laptop.standalone().start().await.unwrap();
     // The client connects before the seed does, and keeps reconnecting.
     let ada = member(&authority, &[]).await;
-    let (path, mut events) = (double(&ada), ada.events());
+    let path = double(&ada);
+    let mut events = ada.events();
     assert_eq!(ask(&laptop, &path).await, Ok(Doubled(8)));
     let target = laptop.resolve(path).unwrap();
     let sending = tokio::spawn(async move {
@@ -289,7 +292,8 @@ async fn unauthenticated_first_seed_forms_no_second_cluster() {
 
 #[tokio::test]
 async fn first_seed_forms_no_cluster_until_client_certificate_is_replaced() {
-    let (authority, folder) = (Authority::new("the shop"), tempfile::tempdir().unwrap());
+    let authority = Authority::new("the shop");
+    let folder = tempfile::tempdir().unwrap();
     let [certificate, key, ca] = ["pem", "key", "ca"].map(|name| folder.path().join(name));
     let write = |usages| {
         let issued =
@@ -301,7 +305,8 @@ async fn first_seed_forms_no_cluster_until_client_certificate_is_replaced() {
     std::fs::write(&ca, authority.pem()).unwrap();
     let identity = Identity::from_pem_files(&certificate, &key, ca).unwrap();
     let first = builder(identity.clone()).cluster_settings(ClusterSettings::local());
-    let (first, absent) = (first.start().await.unwrap(), Net::Tcp.unused_address());
+    let first = first.start().await.unwrap();
+    let absent = Net::Tcp.unused_address();
     let seeds = [first.address().to_string(), format!("tls://127.0.0.1:{}", absent.address.port())];
     first.cluster().join(seeds).await.unwrap();
     tokio::time::sleep(3 * ClusterSettings::local().join.seed_timeout).await;
@@ -321,8 +326,9 @@ async fn first_seed_with_a_different_scheme_forms_no_second_cluster() {
     let endpoint = |scheme, node: &Node| format!("{scheme}://127.0.0.1:{}", node.address().port());
     let mut nodes = Vec::new();
     for [own_scheme, other_scheme] in [["tls", "tcp"], ["tcp", "tls"]] {
-        let (first, seed, alone) =
-            (start(own_scheme).await, start(other_scheme).await, start(own_scheme).await);
+        let first = start(own_scheme).await;
+        let seed = start(other_scheme).await;
+        let alone = start(own_scheme).await;
         first
             .cluster()
             .join([endpoint(own_scheme, &first), endpoint(own_scheme, &seed)])
@@ -461,7 +467,8 @@ async fn member(authority: &Authority, seeds: &[&Node]) -> Node {
 /// exists, that all members are down, and that the client is joining.
 fn send_forged_gossip(laptop: &Node, to: &Node, members: &[UniqueAddress]) {
     let from = laptop.unique_address();
-    let (contacts, stance) = (vec![from.address().clone()], Stance::Fixed);
+    let contacts = vec![from.address().clone()];
+    let stance = Stance::Fixed;
     let summary = ClusterSummary {
         cluster: ClusterId::new(1),
         speaker: from.clone(),
@@ -497,7 +504,8 @@ async fn peer_cannot_take_over_client_address() {
         let impostor = builder(authority.identity(&[name]));
         let impostor =
             impostor.advertise(admin.address().endpoint().to_string()).start().await.unwrap();
-        let (uid, mut events) = (impostor.unique_address().uid(), ada.events());
+        let uid = impostor.unique_address().uid();
+        let mut events = ada.events();
         impostor.resolve(&path).unwrap().tell(&Double(4)).unwrap();
         let is_admitted = event(&mut events, |event| match event {
             NodeEvent::HandshakeRefused { uid: refused_uid, .. } if refused_uid == Some(uid) => {
@@ -532,7 +540,8 @@ async fn client_only_ca_with_the_name_of_the_root_admits_no_member() {
     });
     let mut issued = client_ca.issue(&["127.0.0.1"]);
     issued.certificate += &client_ca.pem();
-    let (tls, mut events) = (Tls::new(authority.identity_of(&issued)), ada.events());
+    let tls = Tls::new(authority.identity_of(&issued));
+    let mut events = ada.events();
     let bob = Node::builder(SYSTEM).listen("tcp://127.0.0.1:0").transport(tls);
     let bob = bob.seeds([ada.address()]).start().await.unwrap();
     let reason = event(&mut events, |event| match event {

@@ -69,7 +69,8 @@ impl AsRef<Path> for TempDir {
 
 /// Returns a directory with the files of an identity, and the issuing CA.
 fn folder() -> (TempDir, Authority) {
-    let (folder, authority) = (TempDir::new(), Authority::new("the shop"));
+    let folder = TempDir::new();
+    let authority = Authority::new("the shop");
     let issued = authority.issue(&["127.0.0.1"]);
     folder.write("node.pem", &issued.certificate);
     folder.write("node.key", &issued.key);
@@ -164,7 +165,8 @@ async fn documented_commands_create_working_identity() {
     assert_eq!(format!("{identity:?}"), r#"Identity { names: ["web-1.shop", "10.0.0.7"], .. }"#);
     // The certificate does not name the node's address, so its names must be allowed explicitly.
     let trusting = identity.allow(["web-*"]);
-    let (ada, bob) = (node(trusting.clone()).await, node(trusting).await);
+    let ada = node(trusting.clone()).await;
+    let bob = node(trusting).await;
     assert_eq!(ask(&bob, &double(&ada)).await, Ok(Doubled(8)));
 
     // The commands must not copy extensions from the signing request into the certificate.
@@ -192,7 +194,8 @@ fn certificate_and_key_may_be_swapped_or_together() {
 #[tokio::test]
 async fn certificate_chain_may_be_in_any_file_and_order() {
     let root = Authority::new("the shop");
-    let (folder, intermediate) = (TempDir::new(), root.intermediate("its nodes"));
+    let folder = TempDir::new();
+    let intermediate = root.intermediate("its nodes");
     let host = node(root.identity(&["127.0.0.1"])).await;
     let path = double(&host);
     let issued = intermediate.issue(&["127.0.0.1"]);
@@ -212,7 +215,9 @@ async fn certificate_chain_may_be_in_any_file_and_order() {
 fn unusable_file_error_names_file_and_cause() {
     let (folder, authority) = folder();
     let read = |name: &str| fs::read(folder.0.join(name)).unwrap();
-    let (certificate, key, authorities) = (read("node.pem"), read("node.key"), read("ca.pem"));
+    let certificate = read("node.pem");
+    let key = read("node.key");
+    let authorities = read("ca.pem");
     let other = authority.issue(&["127.0.0.1"]);
     folder.openssl("pkey -in node.key -aes256 -passout pass:secret -out locked.key");
     folder
@@ -263,7 +268,8 @@ fn reload_rejects_certificate_that_peers_would_refuse() {
             params.extended_key_usages = vec![usage];
         })
     };
-    let (server, client) = (only_for(Usage::ServerAuth), only_for(Usage::ClientAuth));
+    let server = only_for(Usage::ServerAuth);
+    let client = only_for(Usage::ClientAuth);
     for (issued, expected) in [
         (&expired, "has expired"),
         (&foreign, "is signed by no authority that this node knows"),
@@ -295,7 +301,8 @@ fn expired_certificate_is_not_replaced_by_unusable_one() {
             }
         })
     };
-    let (folder, other) = (TempDir::new(), Authority::new("another shop"));
+    let folder = TempDir::new();
+    let other = Authority::new("another shop");
     let write = |issued: &Issued| {
         folder.write("node.pem", &issued.certificate);
         folder.write("node.key", &issued.key);
@@ -510,7 +517,8 @@ async fn unacceptable_certificate_is_reported_at_startup() {
 
 #[tokio::test]
 async fn intermediate_ca_expiry_is_warned_of_and_named_in_refusals() {
-    let (root, now) = (Authority::new("the shop"), SystemTime::now());
+    let root = Authority::new("the shop");
+    let now = SystemTime::now();
     let day = Duration::from_secs(super::DAY_SECS);
     let valid_until = |end: SystemTime| {
         root.intermediate_with("its nodes", |params| params.not_after = end.into())
@@ -543,8 +551,8 @@ async fn intermediate_ca_expiry_is_warned_of_and_named_in_refusals() {
             let builder = builder.transport(Quic::new(identity.clone()));
             builder.transport(Tls::new(identity)).start().await.unwrap()
         };
-        let (ada, bob) =
-            (start(root.identity(&["127.0.0.1"])).await, start(identity_below(&expired, "")).await);
+        let ada = start(root.identity(&["127.0.0.1"])).await;
+        let bob = start(identity_below(&expired, "")).await;
         let mut events = [ada.events(), bob.events()];
         bob.resolve(ada.path("/user/till").unwrap()).unwrap().tell(&7_u64).unwrap();
         for events in &mut events {
@@ -664,7 +672,8 @@ async fn certificate_without_ca_flag_and_short_key_get_distinct_refusals() {
         ("namesake", "of the same name"),
         ("short", "has an RSA key"),
     ] {
-        let (mut events, port) = (node.events(), node.address().port());
+        let mut events = node.events();
+        let port = node.address().port();
         let dial = format!(
             "s_client -connect 127.0.0.1:{port} -cert {name}.pem -key {name}.key -ign_eof \
              -cipher DEFAULT@SECLEVEL=0"
@@ -724,8 +733,8 @@ fn order_of_certificates_with_same_name_is_irrelevant() {
     for (key, name) in [("mid", "mid"), ("rekeyed", "mid"), ("node", "node")] {
         folder.openssl(&format!("{new} -subj /CN={name} -keyout {key}.key -out {key}.csr"));
     }
-    let (ca_extension, node_extension) =
-        ("basicConstraints=CA:TRUE", "subjectAltName=IP:127.0.0.1");
+    let ca_extension = "basicConstraints=CA:TRUE";
+    let node_extension = "subjectAltName=IP:127.0.0.1";
     let sign = |key: &str, issuer: &str, extension: &str, days: i32| {
         folder.write("ext", extension);
         let sign =
@@ -753,7 +762,8 @@ fn order_of_certificates_with_same_name_is_irrelevant() {
 #[test]
 fn hanging_file_read_is_reported_without_blocking() {
     let (folder, _) = folder();
-    let (tls, key) = (Tls::new(folder.identity().unwrap()), folder.0.join("node.key"));
+    let tls = Tls::new(folder.identity().unwrap());
+    let key = folder.0.join("node.key");
     fs::remove_file(&key).unwrap();
     assert!(Command::new("mkfifo").arg(&key).status().unwrap().success());
     let (sender, receiver) = std::sync::mpsc::channel();

@@ -244,7 +244,8 @@ async fn peer_with_duplicate_uid_is_not_dialled_back_in_plaintext() {
 async fn tls_mismatch_is_resolved_when_the_peer_answers_over_tls() {
     let authority = Authority::new("the shop");
     let node = || super::node(authority.identity(&["127.0.0.1"]));
-    let (ada, bob) = (node().await, node().await);
+    let ada = node().await;
+    let bob = node().await;
     let as_tcp = Address::new("tcp", SYSTEM, "127.0.0.1", bob.address().port()).unwrap();
     let target = ada.resolve(format!("{as_tcp}/user/double")).unwrap();
     target.ask_if_up::<_, Doubled>(&Double(4), LONG).await.unwrap_err();

@@ -57,7 +57,8 @@ fn valid_between(authority: &Authority, from: i64, until: i64) -> Issued {
 
 #[tokio::test]
 async fn invalid_certificate_is_refused_and_both_sides_report_reason() {
-    let (ours, theirs) = (Authority::new("the shop"), Authority::new("another shop"));
+    let ours = Authority::new("the shop");
+    let theirs = Authority::new("another shop");
     let host = node(ours.identity(&["127.0.0.1"])).await;
     let path = double(&host);
     let stranger = theirs.issue(&["127.0.0.1"]);
@@ -129,7 +130,8 @@ async fn weak_signature_is_reported_by_both_sides() {
         weak.reload().unwrap();
         for (host, guest) in [(tls(host()), tls(weak.clone())), (quic(host()), quic(weak.clone()))]
         {
-            let (host, guest) = (host.start().await.unwrap(), guest.start().await.unwrap());
+            let host = host.start().await.unwrap();
+            let guest = guest.start().await.unwrap();
             let reasons = refusal_reasons(&host, &guest, &double(&host)).await;
             assert!(reasons.by_host.contains(expected), "{}", reasons.by_host);
             assert!(reasons.by_guest.contains(expected), "{}", reasons.by_guest);

@@ -71,7 +71,8 @@ async fn in_flight_ask_fails_as_soon_as_entity_has_new_owner() {
     reset_checker();
     let retry = entity.ask::<u64, u64>(&1, 20 * WAIT).await;
     assert_eq!(retry, Ok(1));
-    let (failed, answered) = (failed_at - crashed_at, crashed_at.elapsed());
+    let failed = failed_at - crashed_at;
+    let answered = crashed_at.elapsed();
     assert!(
         answered < Duration::from_secs(30) && failed < Duration::from_secs(25),
         "{failed:?} {answered:?}"
@@ -102,7 +103,8 @@ async fn minority_stops_entities_before_majority_restarts_them() {
     let nodes = network.nodes();
     add_to(&nodes[0], 300, 1).await;
     network.split(&[&[0, 1], &[2, 3, 4]]).unwrap();
-    let (first, started_at) = (hosts[2].shards().len(), Instant::now());
+    let first = hosts[2].shards().len();
+    let started_at = Instant::now();
     while shard_counts(&hosts[2..]).iter().sum::<usize>() < 64 {
         if shard_counts(&hosts[2..]).iter().sum::<usize>() > 3 * first {
             assert_eq!(
@@ -159,7 +161,8 @@ async fn epochs_after_merge_exceed_those_of_both_clusters() {
     let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
     let network = Network::builder(5).latency(Duration::from_millis(1));
     let network = network.each(lan).start().await.unwrap();
-    let (nodes, mut hosts) = (network.nodes(), Vec::new());
+    let nodes = network.nodes();
+    let mut hosts = Vec::new();
     // The younger cluster dissolves in the merge, and has the higher epochs.
     for (node, first) in [0, 0, 0, 3, 3].into_iter().enumerate() {
         nodes[node].cluster().join([nodes[first].address()]).await.unwrap();

@@ -42,7 +42,8 @@ async fn start_unconfirmed_handoff() -> (Network, Vec<Entities>, BTreeMap<u16, u
 #[tokio::test(start_paused = true)]
 async fn unconfirmed_handoff_is_restored_when_new_owner_crashes() {
     let (network, mut hosts, before) = start_unconfirmed_handoff().await;
-    let (arrived, crashed_at) = (hosts.pop().unwrap().shards(), Instant::now());
+    let arrived = hosts.pop().unwrap().shards();
+    let crashed_at = Instant::now();
     network.crash(2).await.unwrap();
     assert!(arrived.iter().all(|(shard, epoch)| before[shard] < *epoch));
     // The old owners keep the states for the new owner until the shards are reopened with a higher
@@ -192,14 +193,16 @@ async fn confirmed_handoffs_survive_crash_of_leaving_node() {
     let mut slow = Conditions::default();
     slow.latency = Duration::from_millis(300);
     network.set_conditions(2, 1, slow).unwrap();
-    let (leaving, initial_shards) = (nodes[2].clone(), hosts[0].shards().len());
+    let leaving = nodes[2].clone();
+    let initial_shards = hosts[0].shards().len();
     tokio::spawn(async move { leaving.shutdown(6 * WAIT).await });
     while hosts[0].shards().len() == initial_shards {
         sleep(Duration::from_millis(1)).await;
     }
     sleep(Duration::from_millis(10)).await;
     network.crash(2).await.unwrap();
-    let (crashed_at, first) = (Instant::now(), Some(nodes[0].address()));
+    let crashed_at = Instant::now();
+    let first = Some(nodes[0].address());
     let (moved, lost): (Vec<_>, Vec<_>) =
         owned_keys.into_iter().partition(|key| owner_of(*key) == first);
     assert!(moved.len() > 50 && lost.len() > 50, "{} and {}", moved.len(), lost.len());
@@ -250,7 +253,8 @@ async fn time_to_leave(isolates_another_node: bool) -> Duration {
             sleep(Duration::from_millis(10)).await;
         }
     }
-    let (leaving, started_at) = (nodes[4].clone(), Instant::now());
+    let leaving = nodes[4].clone();
+    let started_at = Instant::now();
     let leaving = tokio::spawn(async move { leaving.shutdown(6 * WAIT).await });
     while !hosts[4].shards().is_empty() {
         sleep(Duration::from_millis(1)).await;
@@ -264,7 +268,8 @@ async fn time_to_leave(isolates_another_node: bool) -> Duration {
 
 #[tokio::test(start_paused = true)]
 async fn unreachable_member_barely_delays_handoff_of_leaving_node() {
-    let (baseline, delayed) = (time_to_leave(false).await, time_to_leave(true).await);
+    let baseline = time_to_leave(false).await;
+    let delayed = time_to_leave(true).await;
     assert!(
         delayed < baseline + Duration::from_secs(2),
         "took {delayed:?} instead of {baseline:?}"

@@ -37,7 +37,8 @@ async fn tells_stay_in_order_while_their_entity_moves() {
         nodes[node].entities_with("f", vec![0_u64, 0], check_sequence).shards(16).start()
     };
     let mut current = host(0).unwrap();
-    let (entity, mut host_index) = (nodes[2].entity("f", "a"), 0);
+    let entity = nodes[2].entity("f", "a");
+    let mut host_index = 0;
     entity.send(&1_u64).await.unwrap();
     let sender = tokio::spawn(async move {
         for number in 2..=TELL_COUNT {
@@ -102,7 +103,8 @@ async fn slow_entity_blocks_no_other_and_its_overflow_is_refused() {
         drop(cx.reply(&ms));
     };
     let _host = nodes[0].entities_with("s", (), slow).shards(16).queue(1_024).start().unwrap();
-    let (a, b) = (nodes[1].entity("s", "a"), nodes[1].entity("s", "b"));
+    let a = nodes[1].entity("s", "a");
+    let b = nodes[1].entity("s", "b");
     assert_eq!(b.ask::<u64, u64>(&0, WAIT).await, Ok(0));
     for _ in 0..1_100 {
         a.send(&10_u64).await.unwrap();
@@ -131,7 +133,8 @@ async fn senders_get_backpressure_when_host_queues_are_full() {
         HANDLED.fetch_add(text.len(), Ordering::Relaxed);
     };
     let _host = nodes[0].entities_with("s", (), slow).shards(16).start().unwrap();
-    let (text, mut peak) = ("x".repeat(8 << 10), 0);
+    let text = "x".repeat(8 << 10);
+    let mut peak = 0;
     let entities: Vec<_> = (0..100).map(|key| nodes[1].entity("s", &key.to_string())).collect();
     for message in 0..64 * MIB / text.len() {
         entities[message % entities.len()].send(&text).await.unwrap();
@@ -216,7 +219,8 @@ async fn forwarding_buffer_is_bounded_and_does_not_block_local_entities() {
     network.crash(3).await.unwrap();
     sleep(Duration::from_secs(60)).await;
     settle(&hosts[..3], &[21, 21, 22]).await;
-    let (nodes, client) = (network.nodes(), client(&network, 3).await);
+    let nodes = network.nodes();
+    let client = client(&network, 3).await;
     let [local, lost] = [0, 2].map(|node| key_at(&nodes[node], "k"));
     let via = |key: &str| client.entity("k", key).via(&nodes[0].address());
     network.crash(2).await.unwrap();
@@ -261,7 +265,8 @@ async fn leaving_host_waits_for_tells_from_briefly_unreachable_sender() {
 async fn host_that_has_left_refuses_to_forward_client_messages() {
     let (network, hosts) = start(2).await;
     settle(&hosts, &[32, 32]).await;
-    let (left, client) = (network.node(1).unwrap(), client(&network, 0).await);
+    let left = network.node(1).unwrap();
+    let client = client(&network, 0).await;
     left.cluster().leave().await.unwrap();
     sleep(WAIT).await;
     let entity = client.entity("k", "ada").via(&left.address());
@@ -325,7 +330,8 @@ async fn entities_that_ask_each_other_do_not_block_handoff() {
     NODE.with(|node| *node.borrow_mut() = Some(nodes[0].clone()));
     let first = nodes[0].entities_with("r", (), relay).shards(16).start().unwrap();
     let tasks = ["a", "b"].map(|key| {
-        let (entity, other) = (nodes[1].entity("r", key), if key == "a" { "c" } else { "d" });
+        let entity = nodes[1].entity("r", key);
+        let other = if key == "a" { "c" } else { "d" };
         tokio::spawn(async move {
             for _ in 0..1_000 {
                 let started_at = Instant::now();
@@ -377,9 +383,11 @@ async fn forwarded_client_ask_uses_callers_timeout() {
     network.members().all_up(2).await;
     let hosts: Vec<_> = network.nodes().iter().map(host).collect();
     settle(&hosts, &[32, 32]).await;
-    let (nodes, client) = (network.nodes(), client(&network, 1).await);
+    let nodes = network.nodes();
+    let client = client(&network, 1).await;
     let entity = client.entity("k", &key_at(&nodes[1], "k")).via(&nodes[0].address());
-    let (slow, wait) = (100_000 * DELAY_MS + 1, Duration::from_secs(120));
+    let slow = 100_000 * DELAY_MS + 1;
+    let wait = Duration::from_secs(120);
     assert_eq!(entity.ask::<u64, u64>(&slow, wait).await, Ok(1));
     let wait = Duration::from_micros(1_000_900);
     assert_eq!(entity.ask::<u64, u64>(&slow, wait).await, Err(AskError::Timeout(wait).into()));
@@ -395,7 +403,8 @@ async fn repeatable_ask_fails_at_sender_shutdown_and_may_have_run() {
             hosts.remove(0).stop(WAIT).await;
         }
         let entity = nodes[0].entity("k", &key_at(&nodes[1], "k")).repeat_lost_asks();
-        let (slow, started_at) = (30_000 * DELAY_MS, Instant::now());
+        let slow = 30_000 * DELAY_MS;
+        let started_at = Instant::now();
         let shutdown = async {
             sleep(Duration::from_millis(100)).await;
             nodes[0].shutdown(WAIT).await

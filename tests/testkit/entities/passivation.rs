@@ -58,8 +58,8 @@ async fn message_racing_with_passivation_is_handled_once() {
     let builder = node.entities_with("i", 0_u64, add).shards(16);
     let _host = builder.idle_after(Duration::from_secs(10)).start().unwrap();
     let tasks = (0..100_u64).map(|key| {
-        let (entity, mut random) =
-            (node.entity("i", &key.to_string()), fastrand::Rng::with_seed(key));
+        let entity = node.entity("i", &key.to_string());
+        let mut random = fastrand::Rng::with_seed(key);
         tokio::spawn(async move {
             for _ in 0..40 {
                 assert!(entity.ask::<u64, u64>(&1, WAIT).await.unwrap() > 0);
@@ -101,7 +101,8 @@ async fn watcher_is_notified_when_entity_stops_or_moves() {
     for key in ["stops", "moves"] {
         assert_eq!(ask(&entity(key), 1).await, Ok(1));
     }
-    let (stops, moves) = (watch("stops"), watch("moves"));
+    let stops = watch("stops");
+    let moves = watch("moves");
     sleep(Duration::from_secs(100)).await;
     assert!(!stops.is_finished() && !moves.is_finished());
     assert_eq!(ask(&entity("stops"), 100).await, Ok(1));

@@ -38,7 +38,8 @@ async fn add(node: &Node, key: usize, number: u64) -> u64 {
 #[tokio::test(start_paused = true)]
 async fn states_outlive_their_node() {
     let (network, _hosts) = start(3).await;
-    let (nodes, store) = (network.nodes(), Store::in_memory());
+    let nodes = network.nodes();
+    let store = Store::in_memory();
     let hosts: Vec<_> = nodes.iter().map(|node| host(node, &store)).collect();
     settle(&hosts, &[21, 21, 22]).await;
     for round in 1..=3 {
@@ -56,7 +57,8 @@ async fn states_outlive_their_node() {
 #[tokio::test(start_paused = true)]
 async fn state_survives_passivation_and_panic_but_not_forget() {
     let (network, _hosts) = start(1).await;
-    let (node, store) = (network.node(0).unwrap(), Store::in_memory());
+    let node = network.node(0).unwrap();
+    let store = Store::in_memory();
     let host = host(&node, &store);
     assert_eq!((add(&node, 1, 5).await, host.here()), (5, 1));
     sleep(Duration::from_secs(125)).await;
@@ -85,7 +87,8 @@ async fn host_with_another_store_runs_no_shards_and_is_reported() {
 #[tokio::test(start_paused = true)]
 async fn entities_wait_while_node_with_their_store_file_is_down() {
     let (network, _hosts) = start(2).await;
-    let (store, nodes) = (Store::in_memory(), network.nodes());
+    let store = Store::in_memory();
+    let nodes = network.nodes();
     let first = host(&nodes[0], &store);
     settle(&[first], &[64]).await;
     assert_eq!(add(&nodes[1], 1, 1).await, 1);
@@ -107,7 +110,8 @@ async fn entities_wait_while_node_with_their_store_file_is_down() {
 #[tokio::test(start_paused = true)]
 async fn node_that_restarts_without_its_file_is_reported() {
     let (network, _hosts) = start(2).await;
-    let (store, nodes) = (Store::in_memory(), network.nodes());
+    let store = Store::in_memory();
+    let nodes = network.nodes();
     settle(&[host(&nodes[0], &store)], &[64]).await;
     assert_eq!(add(&nodes[1], 1, 1).await, 1);
     nodes[0].shutdown(WAIT).await;
@@ -129,8 +133,8 @@ async fn file_store_restores_states_after_restart() {
     let folder = tempfile::tempdir().unwrap();
     for round in 1..=2 {
         let (network, _hosts) = start(1).await;
-        let (node, store) =
-            (network.node(0).unwrap(), Store::open(folder.path().join("s")).unwrap());
+        let node = network.node(0).unwrap();
+        let store = Store::open(folder.path().join("s")).unwrap();
         let _host = host(&node, &store);
         assert_eq!(add(&node, 1, 1).await, round);
         node.shutdown(Duration::from_secs(5)).await;
@@ -174,7 +178,8 @@ fn oldest(nodes: &[Node]) -> usize {
 async fn shards_of_unreachable_host_are_taken_over_and_its_writes_fenced() {
     let store = Store::in_memory();
     let (network, _hosts) = start_ten(&store).await;
-    let (nodes, first) = (network.nodes(), oldest(&network.nodes()));
+    let nodes = network.nodes();
+    let first = oldest(&network.nodes());
     let mut others = (0..10).filter(|node| *node != first);
     let [crashed, isolated, asker] = [(); 3].map(|()| others.next().unwrap());
     let entity = |node: usize, key: usize| nodes[node].entity("s", &key.to_string());
@@ -205,7 +210,8 @@ async fn shards_of_unreachable_host_are_taken_over_and_its_writes_fenced() {
 async fn host_that_returns_after_takeover_regains_even_share() {
     let store = Store::in_memory();
     let (network, hosts) = start_ten(&store).await;
-    let (nodes, first) = (network.nodes(), oldest(&network.nodes()));
+    let nodes = network.nodes();
+    let first = oldest(&network.nodes());
     let isolated = (first + 1) % 10;
     network.isolate(isolated).unwrap();
     let is_taken_over = || {
@@ -226,8 +232,10 @@ async fn host_that_returns_after_takeover_regains_even_share() {
 async fn isolated_coordinator_takes_over_no_shards() {
     let store = Store::in_memory();
     let (network, hosts) = start_ten(&store).await;
-    let (nodes, first) = (network.nodes(), oldest(&network.nodes()));
-    let (asker, before) = (&nodes[(first + 1) % 10], hosts[first].shards());
+    let nodes = network.nodes();
+    let first = oldest(&network.nodes());
+    let asker = &nodes[(first + 1) % 10];
+    let before = hosts[first].shards();
     let is_elsewhere = |key: &usize| {
         let owner = asker.entity("s", &key.to_string()).location();
         owner.is_some_and(|owner| owner != nodes[first].address())
@@ -251,14 +259,17 @@ async fn isolated_coordinator_takes_over_no_shards() {
 #[tokio::test(start_paused = true)]
 async fn two_clusters_on_one_store_report_the_conflict_and_lose_nothing() {
     let store = Store::in_memory();
-    let ((one, _one), (other, _other)) = (start(1).await, start(1).await);
+    let (one, _one) = start(1).await;
+    let (other, _other) = start(1).await;
     let nodes = [one.node(0).unwrap(), other.node(0).unwrap()];
     let _one_host = host(&nodes[0], &store);
     // Nodes in two simulated networks have the same ids, and could choose the same epochs if they
     // started at the same time.
     sleep(Duration::from_millis(10)).await;
     let _other_host = host(&nodes[1], &store);
-    let (mut answered, mut last, mut is_reported) = ([0, 0], 0, false);
+    let mut answered = [0, 0];
+    let mut last = 0;
+    let mut is_reported = false;
     while answered.iter().any(|count| *count < 20) || !is_reported {
         for (node, answered) in nodes.iter().zip(&mut answered) {
             if let Ok(sum) = node.entity("s", "1").ask::<u64, u64>(&1, WAIT).await {
@@ -274,7 +285,8 @@ async fn two_clusters_on_one_store_report_the_conflict_and_lose_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn full_restart_keeps_states_and_reports_no_conflict() {
-    let ((network, _hosts), store) = (start(3).await, Store::in_memory());
+    let (network, _hosts) = start(3).await;
+    let store = Store::in_memory();
     let _all: Vec<_> = network.nodes().iter().map(|node| host(node, &store)).collect();
     for key in 0..30 {
         assert_eq!(add(&network.node(0).unwrap(), key, 1).await, 1);
@@ -300,7 +312,8 @@ async fn full_restart_keeps_states_and_reports_no_conflict() {
 #[tokio::test(start_paused = true)]
 async fn remembered_entities_restart_gradually_without_messages() {
     const KEYS: usize = 5_000;
-    let ((network, _hosts), store) = (start(1).await, Store::in_memory());
+    let (network, _hosts) = start(1).await;
+    let store = Store::in_memory();
     let host = |node: &Node| {
         let entities = node.entities_with("s", 0_u64, count).shards(64).persist_in(&store);
         entities.remembered().start().unwrap()
@@ -336,7 +349,8 @@ async fn remembered_entities_restart_gradually_without_messages() {
 /// after a restart.
 #[tokio::test(start_paused = true)]
 async fn factory_entity_is_remembered_until_forgotten() {
-    let ((network, _hosts), store) = (start(1).await, Store::in_memory());
+    let (network, _hosts) = start(1).await;
+    let store = Store::in_memory();
     let host = |node: &Node, created: &Arc<Mutex<BTreeSet<String>>>| {
         let created = Arc::clone(created);
         let factory = move |entity: Entity| {
@@ -351,7 +365,8 @@ async fn factory_entity_is_remembered_until_forgotten() {
         let entities: EntitiesBuilder<bool, _> = node.entities("a", factory);
         entities.shards(64).persist_in(&store).remembered().start().unwrap()
     };
-    let (node, created) = (network.node(0).unwrap(), Arc::default());
+    let node = network.node(0).unwrap();
+    let created = Arc::default();
     let _first = host(&node, &created);
     for (key, forgets) in [("a", false), ("b", false), ("c", false), ("b", true)] {
         assert_eq!(node.entity("a", key).ask(&forgets, 10 * WAIT).await, Ok(forgets));
@@ -428,7 +443,8 @@ async fn reply_is_discarded_if_turn_panics() {
 
 #[tokio::test(start_paused = true)]
 async fn states_in_an_unused_file_are_reported() {
-    let (store, (before, _hosts)) = (Store::in_memory(), start(1).await);
+    let store = Store::in_memory();
+    let (before, _hosts) = start(1).await;
     let _host = host(&before.node(0).unwrap(), &store);
     assert_eq!(add(&before.node(0).unwrap(), 1, 5).await, 5);
     before.crash(0).await.unwrap();

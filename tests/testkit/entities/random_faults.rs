@@ -115,7 +115,8 @@ impl Scenario {
 async fn no_entity_runs_twice_and_all_recover_after_random_faults() {
     let seeds = std::env::var("TELLWIRE_SEEDS").ok().and_then(|text| text.parse().ok());
     let first = std::env::var("TELLWIRE_SEED").ok().and_then(|text| text.parse().ok());
-    let (first, count) = (first.unwrap_or(0), seeds.unwrap_or(3_u64));
+    let first = first.unwrap_or(0);
+    let count = seeds.unwrap_or(3_u64);
     for seed in first..first + count {
         let mut scenario = Scenario::start(seed).await;
         for node in scenario.network.nodes() {

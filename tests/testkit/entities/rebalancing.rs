@@ -135,9 +135,10 @@ async fn ask_aborted_by_shutdown_counts_as_unhandled_and_is_not_retried() {
             .find(|entity| entity.location() == Some(nodes[2].address()))
             .unwrap();
         let request = async {
-            match asks_entity {
-                true => entity.ask::<u64, u64>(&(30_000 * DELAY_MS), 20 * WAIT).await,
-                false => Ok(nodes[0].resolve(actor.path()).unwrap().ask(&0_u64, 20 * WAIT).await?),
+            if asks_entity {
+                entity.ask::<u64, u64>(&(30_000 * DELAY_MS), 20 * WAIT).await
+            } else {
+                Ok(nodes[0].resolve(actor.path()).unwrap().ask(&0_u64, 20 * WAIT).await?)
             }
         };
         let shutdown = async {
@@ -168,7 +169,8 @@ async fn concurrent_large_shard_transfers_arrive_intact() {
     let ask = async |key: u64, millis: u64| {
         nodes[1].entity("g", &key.to_string()).ask::<u64, u64>(&millis, 10 * WAIT).await
     };
-    let (leaving, staying) = (host(0), host(1));
+    let leaving = host(0);
+    let staying = host(1);
     sleep(WAIT).await;
     // Each shard finishes its turns at a different time, while parts of earlier transfers are still
     // in flight.
@@ -286,7 +288,8 @@ async fn stateless_entity_is_dropped_before_its_successor_starts() {
     let network = Network::builder(2).seeds([0]).latency(Duration::from_millis(50));
     let network = network.start().await.unwrap();
     network.members().all_up(2).await;
-    let (nodes, alive) = (network.nodes(), Arc::new(()));
+    let nodes = network.nodes();
+    let alive = Arc::new(());
     let host = |node: &tellwire::Node| {
         let alive = Arc::downgrade(&alive);
         let factory = move |_| {
@@ -314,7 +317,8 @@ async fn stateless_entity_is_dropped_before_its_successor_starts() {
 async fn dropped_nodes_release_their_entity_factories() {
     let network = Network::builder(2).seeds([0]).start().await.unwrap();
     network.members().all_up(2).await;
-    let (nodes, dependency) = (network.nodes(), Arc::new(()));
+    let nodes = network.nodes();
+    let dependency = Arc::new(());
     let host = |node: &tellwire::Node| {
         let dependency = Arc::clone(&dependency);
         let factory = move |_| {

@@ -202,7 +202,8 @@ async fn passivation_of_persistent_entity_does_not_notify_watchers() {
     use tellwire::service::journal::Store;
 
     let (network, _hosts) = start(1).await;
-    let (node, store) = (network.node(0).unwrap(), Store::in_memory());
+    let node = network.node(0).unwrap();
+    let store = Store::in_memory();
     let builder = node
         .entities_with("g", Vec::<String>::new(), record_and_watch)
         .shards(16)
@@ -223,7 +224,8 @@ async fn passivated_persistent_watcher_is_still_notified() {
     use tellwire::service::journal::Store;
 
     let (network, _hosts) = start(1).await;
-    let (node, store) = (network.node(0).unwrap(), Store::in_memory());
+    let node = network.node(0).unwrap();
+    let store = Store::in_memory();
     let builder = node
         .entities_with("g", Vec::<String>::new(), record_and_watch)
         .shards(16)

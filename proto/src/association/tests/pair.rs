@@ -283,7 +283,8 @@ impl Pair {
         for effect in effects {
             match effect {
                 Effect::Dial(link) => {
-                    let (uid, outcome) = (self.drivers[side].uid(), self.dial_outcomes[side]);
+                    let uid = self.drivers[side].uid();
+                    let outcome = self.dial_outcomes[side];
                     let wait = self.random_latency();
                     self.schedule(wait, Event::Dialled { side, uid, link, outcome });
                 }

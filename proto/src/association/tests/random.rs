@@ -134,7 +134,8 @@ proptest! {
 /// Checks that every frame written to the peer's current incarnation was either delivered or
 /// reported as lost.
 fn assert_accounted(pair: &Pair, side: Side) {
-    let (driver, peer) = (&pair.drivers[side], &pair.drivers[1 - side]);
+    let driver = &pair.drivers[side];
+    let peer = &pair.drivers[1 - side];
     let arrived = peer.inbox.iter().filter(|(uid, _)| *uid == driver.uid()).count();
     assert!(driver.outbox.is_empty());
     assert_eq!(arrived as u64 + driver.lost, driver.written.len() as u64, "side {side}");
@@ -222,7 +223,8 @@ proptest! {
         let side = if is_chooser { ADA } else { PEER + 1 };
         let mut driver =
             TestDriver::new(Settings::lan().association, unique(side, 1), &unique(PEER, 2));
-        let (mut now, mut dials) = (Instant::now(), BTreeSet::new());
+        let mut now = Instant::now();
+        let mut dials = BTreeSet::new();
         for input in inputs {
             let effects = apply_input(&mut driver, &mut now, &mut dials, input);
             dials.extend(effects.iter().filter_map(|effect| match effect {

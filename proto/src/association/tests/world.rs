@@ -257,7 +257,8 @@ impl World {
         };
         let [ada, bob] = [ADA, BOB].map(|side| active(side).map(|(id, _)| id));
         let is_accounted = |side: Side| {
-            let (driver, peer) = (&self.drivers[side], &self.drivers[1 - side]);
+            let driver = &self.drivers[side];
+            let peer = &self.drivers[1 - side];
             driver.outbox.is_empty()
                 && (ada.is_none() || peer.received + driver.lost == driver.written.len() as u64)
         };

@@ -40,9 +40,10 @@ struct Newtype(Option<u64>);
 /// Returns a random number of any magnitude, often near a boundary where the encoded width changes.
 fn number(rng: &mut Rng) -> u128 {
     let edge = rng.choice([0, 125, 250, 1 << 15, 1 << 16, 1 << 31, 1 << 32, 1 << 63, 1 << 64]);
-    match rng.bool() {
-        true => edge.unwrap_or(0_u128).wrapping_add(rng.u128(0..4)).wrapping_sub(2),
-        false => rng.u128(..) >> rng.u32(0..128),
+    if rng.bool() {
+        edge.unwrap_or(0_u128).wrapping_add(rng.u128(0..4)).wrapping_sub(2)
+    } else {
+        rng.u128(..) >> rng.u32(0..128)
     }
 }
 
@@ -59,7 +60,10 @@ fn value(rng: &mut Rng, depth: u32) -> Value {
     let mut next = || number(rng);
     let numbers = [next(), next(), next(), next()];
     let [a, b, c, d] = numbers;
-    let (i, j, k, l) = (a as i16, b as i32, c as i64, d as i128);
+    let i = a as i16;
+    let j = b as i32;
+    let k = c as i64;
+    let l = d as i128;
     let inner = depth.saturating_sub(1);
     match rng.u8(0..if depth == 0 { 12 } else { 15 }) {
         0 => Value::Nothing,
@@ -101,7 +105,8 @@ fn encoding_matches_bincode_crate() {
 
 #[test]
 fn decoding_of_corrupted_input_matches_bincode_crate() {
-    let (mut decoded, mut rejected) = (0, 0);
+    let mut decoded = 0;
+    let mut rejected = 0;
     for seed in 0..100_000 {
         let rng = &mut Rng::with_seed(seed);
         let mut bytes = encode(&value(rng, 2));

@@ -193,7 +193,8 @@ impl Coordinator {
     /// Returns the shards that each host hands off in one rebalancing round.
     fn plan_round(&self, loads: &mut Loads, offer: Offer) -> BTreeMap<UniqueAddress, Moves> {
         let mut allowed = usize::from(offer.of / ACTIVE_MOVES_DIVISOR).max(1);
-        let (mut moves, mut exhausted) = (BTreeMap::<_, Moves>::new(), BTreeSet::new());
+        let mut moves = BTreeMap::<_, Moves>::new();
+        let mut exhausted = BTreeSet::new();
         let mut movable = BTreeMap::new();
         while let Some((from, to)) = find_imbalance(loads, &exhausted) {
             let remaining =

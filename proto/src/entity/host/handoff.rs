@@ -42,7 +42,9 @@ impl Host {
         to: &UniqueAddress,
         steps: &mut Vec<HostStep>,
     ) -> Option<EntityAnswer> {
-        let (mut refused, mut accepted, mut is_in_progress) = (Vec::new(), BTreeMap::new(), false);
+        let mut refused = Vec::new();
+        let mut accepted = BTreeMap::new();
+        let mut is_in_progress = false;
         for (shard, epoch) in shards {
             match self.epochs.get(shard) {
                 Some(_) if self.is_in_handoff(*shard) => is_in_progress = true,
@@ -224,8 +226,8 @@ impl Host {
         let mut reopened = Shards::new();
         for handoff in &mut self.handoffs {
             let new_owner = self.view.members.get(&handoff.to);
-            let (is_member, is_reachable) =
-                (new_owner.is_some(), new_owner.is_some_and(|info| info.is_reachable));
+            let is_member = new_owner.is_some();
+            let is_reachable = new_owner.is_some_and(|info| info.is_reachable);
             match &mut handoff.phase {
                 // The next owner is no longer a member. No states have been sent, so reopening is
                 // safe.

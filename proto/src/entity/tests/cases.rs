@@ -54,8 +54,8 @@ impl Cluster {
     }
 
     fn join(&mut self, member: u32, version: &str, shard_count: Option<u16>) {
-        let (mut host, duty) =
-            (Host::new(name(member)), shard_count.map_or(Duty::None, |_| Duty::Host));
+        let mut host = Host::new(name(member));
+        let duty = shard_count.map_or(Duty::None, |_| Duty::Host);
         if let Some(shard_count) = shard_count {
             host.offer(Offer { of: shard_count, store: 0 });
         }
@@ -107,7 +107,8 @@ impl Cluster {
         name: &UniqueAddress,
         act: impl FnOnce(&mut Host, Instant, &mut Vec<HostStep>) -> T,
     ) -> Option<T> {
-        let (now, mut steps) = (self.now, Vec::new());
+        let now = self.now;
+        let mut steps = Vec::new();
         let host = self.hosts.get_mut(name).filter(|_| !self.unresponsive.contains(name))?;
         let result = act(host, now, &mut steps);
         steps.into_iter().for_each(|step| self.perform(name, step));
@@ -234,7 +235,8 @@ fn stuck_entity_blocks_only_its_own_shard() {
 
 #[test]
 fn aborted_handoff_reopens_and_pins_shard() {
-    let ((mut host, now), mut steps) = (host(), Vec::new());
+    let (mut host, now) = host();
+    let mut steps = Vec::new();
     host.receive(Some(&name(1)), &[(1, 5), (2, 5)], &mut steps);
     host.ordered(now, (&name(1), 1), &Order::Report { number: 6 }, &mut steps);
     let give = Order::Give { shards: vec![(1, 7), (2, 7)], to: name(1) };
@@ -287,7 +289,8 @@ fn shard_taken_by_other_cluster_is_reopened_with_growing_backoff() {
     for seconds in [10, 20, 40] {
         let owns_shard = |entry: &(&UniqueAddress, &Host)| entry.1.stays().contains_key(&7);
         let (owner, host) = cluster.hosts.iter().find(owns_shard).unwrap();
-        let (owner, later) = (owner.clone(), (7, host.stays()[&7] + 100));
+        let owner = owner.clone();
+        let later = (7, host.stays()[&7] + 100);
         cluster.act(&owner, |host, _, steps| host.refused(&[later], steps));
         cluster.view.overtaken = [later].into();
         cluster.run_for(seconds * 1_000 - 100);
@@ -307,14 +310,16 @@ fn assert_crash_recovery_cost(hosts: u32, shard_count: u16) {
     cluster.run_for(100);
     cluster.now += Duration::from_secs(1);
     cluster.run_for(200);
-    let (share, others) = (usize::from(shard_count) / hosts as usize, hosts as usize - 1);
+    let share = usize::from(shard_count) / hosts as usize;
+    let others = hosts as usize - 1;
     assert!(cluster.counts().iter().all(|count| [share, share + 1].contains(count)));
     cluster.remove(hosts - 1);
     cluster.now += MARGIN;
     (cluster.commands, cluster.broadcasts) = (0, 0);
     cluster.run_for(200);
     assert_eq!(cluster.counts().iter().sum::<usize>(), usize::from(shard_count));
-    let (commands, broadcasts) = (cluster.commands, cluster.broadcasts);
+    let commands = cluster.commands;
+    let broadcasts = cluster.broadcasts;
     assert!(broadcasts <= share + 1, "{broadcasts} hosts broadcast ownership changes");
     assert!(commands <= others + share + 1, "{commands} commands");
     eprintln!("{hosts} hosts: {} messages", 2 * commands + broadcasts * (others - 1));
@@ -366,7 +371,8 @@ fn each_shard_moves_once_during_rolling_update() {
 
 /// Returns a host of a kind with 64 shards, in a cluster of two members.
 fn host() -> (Host, Instant) {
-    let (now, mut cluster) = (Instant::now(), Cluster::new(2));
+    let now = Instant::now();
+    let mut cluster = Cluster::new(2);
     let mut host = cluster.hosts.remove(&name(0)).unwrap();
     host.look(now, cluster.view, &mut Vec::new());
     (host, now)
@@ -413,8 +419,8 @@ fn take_command_waits_for_cargo_answer_until_timeout() {
 
 #[test]
 fn stale_commands_and_commands_from_non_members_are_refused() {
-    let (take, report) =
-        (|number| Order::Take { shards: vec![(1, number)] }, |number| Order::Report { number });
+    let take = |number| Order::Take { shards: vec![(1, number)] };
+    let report = |number| Order::Report { number };
     // Each row has the sender, the coordinator's fencing token, the command, and whether the host
     // obeys. The host has already answered query 10 from the coordinator with token 2.
     for (from, token, command, is_obeyed) in [
@@ -427,7 +433,8 @@ fn stale_commands_and_commands_from_non_members_are_refused() {
         (1, 2, report(9), false),
         (1, 2, report(10), true),
     ] {
-        let ((mut host, now), mut steps) = (host(), Vec::new());
+        let (mut host, now) = host();
+        let mut steps = Vec::new();
         host.ordered(now, (&name(1), 2), &report(10), &mut steps);
         let answer = host.ordered(now, (&name(from), token), &command, &mut steps).unwrap();
         let is_refused = matches!(answer, EntityAnswer::Refused { .. });
@@ -437,7 +444,8 @@ fn stale_commands_and_commands_from_non_members_are_refused() {
 
 #[test]
 fn duplicate_cargo_opens_once_and_refused_cargo_stays_refused() {
-    let ((mut host, now), mut steps) = (host(), Vec::new());
+    let (mut host, now) = host();
+    let mut steps = Vec::new();
     let opened = |steps: &[HostStep]| steps.iter().any(|step| matches!(step, HostStep::Open(_)));
     assert_eq!(host.receive(Some(&name(1)), &[(1, 5)], &mut steps), EntityAnswer::Done);
     assert!(opened(&std::mem::take(&mut steps)));
@@ -455,7 +463,8 @@ fn duplicate_cargo_opens_once_and_refused_cargo_stays_refused() {
 
 #[test]
 fn host_closes_shards_on_removal_or_higher_epoch() {
-    let ((mut host, now), mut steps) = (host(), Vec::new());
+    let (mut host, now) = host();
+    let mut steps = Vec::new();
     host.receive(Some(&name(1)), &[(1, 5), (2, 5)], &mut steps);
     steps.clear();
     host.heard_from(&name(7), &[(1, 6)], &mut steps);

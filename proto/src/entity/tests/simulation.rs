@@ -236,7 +236,8 @@ impl Simulation {
     /// Updates a member's reachability information, and shows the member a random number of new log
     /// entries.
     fn receive_gossip(&mut self, member: usize) {
-        let (before, all) = (self.members[member].seen, self.log.len());
+        let before = self.members[member].seen;
+        let all = self.log.len();
         if !self.is_fault_free && self.rng.u8(..3) > 0 {
             return;
         }
@@ -262,13 +263,16 @@ impl Simulation {
     }
 
     fn view(&self, member: usize) -> View {
-        let (state, mut members) = (&self.members[member], BTreeMap::new());
+        let state = &self.members[member];
+        let mut members = BTreeMap::new();
         for (position, event) in self.log[..state.seen].iter().enumerate() {
             let position = u32::try_from(position).unwrap();
             match event {
                 Event::Joined(other) => {
                     let is_reachable = !state.unreachable.contains(other);
-                    let (age, duty, version) = (u32::MAX, Duty::None, state.version.clone());
+                    let age = u32::MAX;
+                    let duty = Duty::None;
+                    let version = state.version.clone();
                     let info = Standing { age, is_reachable, duty, version };
                     members.insert(name(*other), info);
                 }
@@ -308,7 +312,8 @@ impl Simulation {
     /// Writes the states of a member's open shards, if there is a store.
     fn write_states(&mut self, member: usize) {
         let Some(store) = &mut self.store else { return };
-        let (mut refused, mut steps) = (Shards::new(), Vec::new());
+        let mut refused = Shards::new();
+        let mut steps = Vec::new();
         for (shard, epoch) in &self.members[member].open {
             let last = store.entry(*shard).or_default();
             if *last > *epoch {
@@ -323,7 +328,8 @@ impl Simulation {
 
     /// Simulates another cluster that takes a random shard through the same store.
     pub(super) fn steal_shard(&mut self) {
-        let (shard, ahead) = (self.rng.u16(..SHARDS), self.rng.u64(..20_000));
+        let shard = self.rng.u16(..SHARDS);
+        let ahead = self.rng.u64(..20_000);
         let epoch = u64::try_from((self.now - self.started_at).as_millis()).unwrap() + ahead;
         if let Some(store) = &mut self.store {
             let last = store.entry(shard).or_default();
@@ -333,7 +339,9 @@ impl Simulation {
     }
 
     fn poll_member(&mut self, member: usize) {
-        let (view, mut steps, mut asks) = (self.view(member), Vec::new(), Vec::new());
+        let view = self.view(member);
+        let mut steps = Vec::new();
+        let mut asks = Vec::new();
         let is_removed = !view.members.contains_key(&name(member));
         let clock = u64::try_from((self.now - self.started_at).as_millis()).unwrap();
         let state = &mut self.members[member];
@@ -380,7 +388,8 @@ impl Simulation {
         let all: BTreeSet<_> = open.iter().flat_map(|shards| shards.keys()).collect();
         assert_eq!(all.len(), usize::from(SHARDS), "shards without an owner: {counts:?}");
         assert_eq!(counts.iter().sum::<usize>(), all.len(), "a shard has two owners: {counts:?}");
-        let (max, min) = (counts.iter().max().unwrap(), counts.iter().min().unwrap());
+        let max = counts.iter().max().unwrap();
+        let min = counts.iter().min().unwrap();
         assert!(max - min < 2, "uneven: {counts:?}");
         let elapsed = self.now - self.last_change;
         assert!(elapsed > ms(20_000), "a shard moved {elapsed:?} ago");

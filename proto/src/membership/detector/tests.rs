@@ -84,7 +84,8 @@ fn full_history_evicts_oldest_interval() {
 
 #[test]
 fn peer_with_regular_heartbeats_is_suspected_at_predicted_time() {
-    let (mut detector, start) = (phi_detector(), Instant::now());
+    let mut detector = phi_detector();
+    let start = Instant::now();
     let last = replay_heartbeats(&mut detector, start, (0..=300).map(|beat| beat * 1_000));
     let silence = first_suspicion(&detector, last);
     let predicted = PhiSettings::default().detection_time();
@@ -93,7 +94,8 @@ fn peer_with_regular_heartbeats_is_suspected_at_predicted_time() {
 
 #[test]
 fn peer_with_single_heartbeat_is_suspected_at_predicted_time() {
-    let (mut detector, start) = (phi_detector(), Instant::now());
+    let mut detector = phi_detector();
+    let start = Instant::now();
     let last = replay_heartbeats(&mut detector, start, [0]);
     assert_eq!(first_suspicion(&detector, last), Duration::from_millis(5_307));
 }
@@ -104,7 +106,8 @@ fn peer_with_irregular_heartbeats_is_not_suspected() {
         0, 1_003, 1_998, 3_010, 4_001, 5_250, 6_020, 7_004, 9_950, 9_951, 10_420, 11_003, 12_010,
         14_300, 14_301, 15_002, 16_011, 19_600, 19_601, 19_602, 20_010, 21_005,
     ];
-    let (mut detector, start) = (phi_detector(), Instant::now());
+    let mut detector = phi_detector();
+    let start = Instant::now();
     for arrival in recorded {
         let now = start + Duration::from_millis(arrival);
         assert!(detector.is_available(now), "suspected before {arrival}");
@@ -118,7 +121,8 @@ fn peer_with_irregular_heartbeats_is_not_suspected() {
 
 #[test]
 fn outage_does_not_delay_next_detection() {
-    let (mut detector, start) = (phi_detector(), Instant::now());
+    let mut detector = phi_detector();
+    let start = Instant::now();
     let last = replay_heartbeats(&mut detector, start, (0..100).map(|beat| beat * 1_000));
     let before = first_suspicion(&detector, last);
     let recovered_at = last + Duration::from_secs(600);
@@ -130,7 +134,8 @@ fn outage_does_not_delay_next_detection() {
 
 #[test]
 fn traffic_ends_silence_without_changing_interval_history() {
-    let (mut detector, start) = (phi_detector(), Instant::now());
+    let mut detector = phi_detector();
+    let start = Instant::now();
     let last = replay_heartbeats(&mut detector, start, (0..100).map(|beat| beat * 1_000));
     let usual = first_suspicion(&detector, last);
     for step in 1..900 {
@@ -170,7 +175,8 @@ fn deadline_detector_suspects_exactly_at_limit() {
 #[test]
 fn out_of_order_times_are_ignored() {
     let start = Instant::now();
-    let (later, latest) = (start + Duration::from_secs(60), start + Duration::from_secs(61));
+    let later = start + Duration::from_secs(60);
+    let latest = start + Duration::from_secs(61);
     for mut detector in all_detectors() {
         detector.heartbeat(later);
         detector.heartbeat(latest);

@@ -50,9 +50,12 @@ impl KeepMajority {
     /// Returns whether this side has the majority even if the other side sees this side's `Leaving`
     /// members as `Exiting`, and its own `Joining` and `WeaklyUp` members as `Up`.
     fn has_worst_case_majority(&self, view: &View) -> bool {
-        let counts = |member: &&ViewMember| match view.is_reachable(&member.address) {
-            true => member.status == ViewStatus::Up,
-            false => member.status.is_downable(),
+        let counts = |member: &&ViewMember| {
+            if view.is_reachable(&member.address) {
+                member.status == ViewStatus::Up
+            } else {
+                member.status.is_downable()
+            }
         };
         let with_role =
             view.members().iter().filter(|member| member.has_role(self.role.as_deref()));

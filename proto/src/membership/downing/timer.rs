@@ -158,9 +158,12 @@ impl Downing {
     /// Makes a machine that has seen nothing yet.
     #[must_use]
     pub fn new(strategy: Box<dyn DowningStrategy>, settings: DowningSettings) -> Self {
-        let (view, changes) = (None, ChangeTimes::default());
-        let (is_quarantined, losing_since) = (false, None);
-        let (halves, lease_result) = (None, None);
+        let view = None;
+        let changes = ChangeTimes::default();
+        let is_quarantined = false;
+        let losing_since = None;
+        let halves = None;
+        let lease_result = None;
         Self {
             strategy,
             settings,
@@ -200,7 +203,8 @@ impl Downing {
 
     /// Returns the halves about which a lease is to be asked, and from when on.
     pub(crate) fn poll_lease_request(&self) -> Option<(Instant, &Halves)> {
-        let (halves, view) = (self.halves.as_ref()?, self.view.as_ref()?);
+        let halves = self.halves.as_ref()?;
+        let view = self.view.as_ref()?;
         let is_answered =
             self.lease_result.as_ref().is_some_and(|(answered_for, ..)| answered_for == halves);
         let request_at = halves.request_at(self.changes.last_change?, self.wait(view));
@@ -217,7 +221,8 @@ impl Downing {
 
     /// Returns a lease that this side has got, and needs no more since all are there again.
     pub(crate) fn poll_lease_release(&mut self) -> Option<Halves> {
-        let (view, (halves, ..)) = (self.view.as_ref()?, self.lease_result.as_ref()?);
+        let view = self.view.as_ref()?;
+        let (halves, ..) = self.lease_result.as_ref()?;
         let is_healed = halves.is_healed_in(view);
         self.lease_result
             .take_if(|_| is_healed)
@@ -291,7 +296,8 @@ impl Downing {
     pub(crate) fn has_quorum_returned(&self, former: &View, unjoined: &BTreeSet<Address>) -> bool {
         let (role, (min_members, _)) =
             (self.strategy.counted_role(), self.strategy.counted_between());
-        let (mut returned, mut margin) = (0, 0);
+        let mut returned = 0;
+        let mut margin = 0;
         for member in former.members() {
             if matches!(role, Some(role) if !member.roles.contains(role)) {
                 continue;
@@ -339,7 +345,9 @@ impl Downing {
     /// Says what was just decided, and from what.
     pub(crate) fn describe_verdict(&self, verdict: &Verdict) -> Option<String> {
         let view = self.view.as_ref()?;
-        let (role, mut reachable, mut total) = (self.strategy.counted_role(), 0, 0);
+        let role = self.strategy.counted_role();
+        let mut reachable = 0;
+        let mut total = 0;
         for member in view.unconfirmed() {
             total += usize::from(member.has_role(role));
         }
@@ -554,7 +562,8 @@ enum ViewChange {
 
 impl ViewChange {
     fn between(old: Option<&View>, new: &View) -> Self {
-        let (before, after) = (old.map_or_else(BTreeSet::new, View::contested), new.contested());
+        let before = old.map_or_else(BTreeSet::new, View::contested);
+        let after = new.contested();
         // One that is removed or downed has not come back.
         let is_alive = |node: &&UniqueAddress| {
             new.status(node).is_some_and(|status| status != ViewStatus::Down)
@@ -565,7 +574,8 @@ impl ViewChange {
         if !after.is_subset(&before) || old.is_some_and(|old| has_undetected_loss(old, new)) {
             return Self::Loss;
         }
-        let (before, after) = (old.map_or_else(BTreeSet::new, View::troubled), new.troubled());
+        let before = old.map_or_else(BTreeSet::new, View::troubled);
+        let after = new.troubled();
         if !after.is_subset(&before) || before.difference(&after).any(is_alive) {
             return Self::LoneReport;
         }

@@ -155,7 +155,8 @@ fn remove(graph: &mut Graph, member: usize) {
 fn connected_components(mut graph: Graph) -> Vec<Graph> {
     let mut components = Vec::new();
     while let Some((first, _)) = graph.first() {
-        let (mut stack, mut component) = (vec![*first], Graph::new());
+        let mut stack = vec![*first];
+        let mut component = Graph::new();
         while let Some(member) = stack.pop() {
             if let Some(neighbours) = graph.remove(&member) {
                 stack.extend(neighbours.keys());

@@ -97,9 +97,12 @@ impl Explanation {
                 self.accusations.iter().filter(|report| report.observers.contains(&self.own));
             self.outcome(local_reports.find(|report| report.subject == *node)?)
         };
-        let outcome = |report: &Accusation| match report.subject == self.own {
-            true => report.observers.iter().find_map(local_outcome),
-            false => self.outcome(report),
+        let outcome = |report: &Accusation| {
+            if report.subject == self.own {
+                report.observers.iter().find_map(local_outcome)
+            } else {
+                self.outcome(report)
+            }
         };
         self.accusations.iter().filter_map(|report| Some((report, outcome(report)?))).collect()
     }

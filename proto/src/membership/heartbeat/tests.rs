@@ -239,7 +239,8 @@ fn lone_node_runs_no_rounds_and_first_round_is_never_late() {
 
 #[test]
 fn many_silent_peers_receive_heartbeats_in_rotation() {
-    let (all, mut unreachable) = (nodes(60), BTreeSet::new());
+    let all = nodes(60);
+    let mut unreachable = BTreeSet::new();
     let mut fixture = Fixture::monitoring(60, 2);
     // Each unreachable peer causes the next peer on the ring to be monitored.
     while unreachable.len() < 59 {

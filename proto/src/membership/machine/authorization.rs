@@ -157,7 +157,8 @@ impl Membership {
         } else {
             // The sender's state may be large and is not trusted yet, so queue an empty `Status` in
             // its place.
-            let (from, version) = (from.clone(), Version::of(&Gossip::default()));
+            let from = from.clone();
+            let version = Version::of(&Gossip::default());
             let placeholder = MembershipPdu::Status(Status { from, cluster, version });
             self.challenge(now, cluster, placeholder);
         }
@@ -165,7 +166,8 @@ impl Membership {
 
     /// Queues a PDU and challenges the sender to prove its membership in `cluster`.
     fn challenge(&mut self, now: Instant, cluster: ClusterId, pdu: MembershipPdu) {
-        let (to, sequence) = (pdu.sender().clone(), self.rng.u64(MIN_CHALLENGE..));
+        let to = pdu.sender().clone();
+        let sequence = self.rng.u64(MIN_CHALLENGE..);
         if self.non_members.handle_claim(now, (cluster, sequence), pdu) {
             let beat = Beat { from: self.own.clone(), cluster, sequence };
             self.send(&to, MembershipPdu::Heartbeat(beat));
@@ -206,9 +208,10 @@ impl Membership {
         // The speaker may be an earlier incarnation of a member, which would take the probe as a
         // sign of its own removal.
         let is_replaced = self.gossip.members_at(speaker).next().is_some();
-        let targets: Vec<_> = match is_removed || is_replaced {
-            true => summary.contacts.iter().filter(is_other).cloned().collect(),
-            false => vec![speaker.clone()],
+        let targets: Vec<_> = if is_removed || is_replaced {
+            summary.contacts.iter().filter(is_other).cloned().collect()
+        } else {
+            vec![speaker.clone()]
         };
         if self.non_members.handle_cluster_report(now, summary) {
             targets.into_iter().for_each(|address| self.probe(address));

@@ -31,7 +31,8 @@ impl Membership {
         if !self.is_bootstrapping() {
             return None;
         }
-        let (unreachable, mut decider) = (self.perspective().unreachable(), None);
+        let unreachable = self.perspective().unreachable();
+        let mut decider = None;
         // A leaving member acts as leader during bootstrap, and may have let other members exit
         // without this side's knowledge.
         let mut has_unreachable_leaver = false;

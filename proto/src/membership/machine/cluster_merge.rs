@@ -107,7 +107,8 @@ impl Membership {
             || self.gossip.members().filter(|member| may_speak(member) && !is_gone(member.node()));
         let speaker = eligible().next()?.node().clone();
         let contacts = eligible().map(|member| member.node().address().clone()).take(MAX_CONTACTS);
-        let (view, missing) = (self.perspective(), self.perspective().unreachable());
+        let view = self.perspective();
+        let missing = self.perspective().unreachable();
         let has_unreachable_member =
             view.neighbours().any(|member| missing.contains(member.node()));
         let supports_merge = |member: &Member| member.profile().supports_v2();
@@ -131,7 +132,8 @@ impl Membership {
     /// dissolve its own.
     pub(super) fn send_placeholder_summary(&mut self, to: &UniqueAddress) {
         if let (Some(cluster), None) = (self.cluster, self.summary()) {
-            let (speaker, contacts) = (self.own.clone(), vec![self.own.address().clone()]);
+            let speaker = self.own.clone();
+            let contacts = vec![self.own.address().clone()];
             self.send_summary(
                 to,
                 ClusterSummary { cluster, speaker, size: 0, contacts, stance: Stance::Unsettled },
@@ -184,7 +186,8 @@ impl Membership {
     fn forward_summary(&mut self, other: &ClusterSummary) {
         let mut recipients = Vec::new();
         for member in self.gossip.members() {
-            let (node, supports_merge) = (member.node(), member.profile().supports_v2());
+            let node = member.node();
+            let supports_merge = member.profile().supports_v2();
             if supports_merge && *node != self.own && recipients.len() < MAX_CONTACTS {
                 recipients.push(node.clone());
             }
@@ -246,7 +249,8 @@ impl Membership {
         if self.gossip.add_tombstones(removed, removal_time) {
             self.bump_version();
         }
-        let (own_node, to) = (self.own.clone(), summary.cluster);
+        let own_node = self.own.clone();
+        let to = summary.cluster;
         self.send(&from, MembershipPdu::Promise { from: own_node, to, card: local });
     }
 
@@ -339,7 +343,8 @@ impl Membership {
         }
         self.merge_state.offered = Some((other.cluster, now));
         let removed = self.gossip.tombstones().map(|(node, at)| (node.clone(), at)).collect();
-        let (from, to) = (self.own.clone(), other.cluster);
+        let from = self.own.clone();
+        let to = other.cluster;
         self.send(&other.speaker, MembershipPdu::Offer { from, to, card: local, removed });
     }
 
@@ -347,7 +352,8 @@ impl Membership {
         let Some(cluster) = self.cluster else { return };
         let others = self.gossip.members().map(Member::node).filter(|node| **node != self.own);
         for member in others.cloned().collect::<Vec<_>>() {
-            let (from, into) = (self.own.clone(), into.clone());
+            let from = self.own.clone();
+            let into = into.clone();
             self.send(&member, MembershipPdu::Move { from, cluster, into });
         }
         self.process_dissolve(now, into);

@@ -56,7 +56,8 @@ impl Membership {
                 continue;
             }
             for local in self.perspective().neighbours() {
-                let (local, remote) = (local.node(), remote.node());
+                let local = local.node();
+                let remote = remote.node();
                 let is_connected = table.is_reachable_from(local, remote)
                     && table.is_reachable_from(remote, local);
                 if self.gossip.has_seen(local) && !is_connected {
@@ -173,10 +174,12 @@ impl Membership {
             let centre = member.profile().data_centre();
             (!self.reported.unreachable_centres.contains_key(centre)).then_some(centre)
         };
-        let (table, local_centre) = (self.gossip.reachability(), self.profile.data_centre());
+        let table = self.gossip.reachability();
+        let local_centre = self.profile.data_centre();
         let mut centres_with_leader = Vec::new();
         for member in self.gossip.members().filter(|member| member.status().takes_part()) {
-            let (node, centre) = (member.node(), member.profile().data_centre());
+            let node = member.node();
+            let centre = member.profile().data_centre();
             let is_unreachable = || {
                 table.observers_of(node).iter().any(|observer| centre_of(observer) == Some(centre))
             };
@@ -188,8 +191,9 @@ impl Membership {
             let Some(centre) = centre_of(subject).filter(|_| *subject != self.own) else {
                 continue;
             };
-            let (mut is_reported, mut is_reported_in_centre, mut has_decider) =
-                (false, false, false);
+            let mut is_reported = false;
+            let mut is_reported_in_centre = false;
+            let mut has_decider = false;
             for observer in table.observers_of(subject) {
                 let is_same_centre = centre_of(observer) == Some(centre);
                 let is_full_member =

@@ -173,7 +173,8 @@ impl Membership {
         if !is_entering || !verdict.nodes.contains(&self.own) {
             return false;
         }
-        let (view, unreachable_centres) = (self.perspective(), &self.reported.unreachable_centres);
+        let view = self.perspective();
+        let unreachable_centres = &self.reported.unreachable_centres;
         let unreachable = view.unreachable();
         let mut local_members = view.neighbours().filter(|member| member.status().takes_part());
         let full_members = self.gossip.members().filter(|member| member.status().takes_part());

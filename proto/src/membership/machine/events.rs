@@ -191,7 +191,8 @@ impl Membership {
     }
 
     fn report_centres(&mut self, previous_state: &ReportedState) {
-        let (old, new) = (&previous_state.unreachable_centres, &self.reported.unreachable_centres);
+        let old = &previous_state.unreachable_centres;
+        let new = &self.reported.unreachable_centres;
         // A data centre whose members have all left or been downed has not become reachable again.
         let has_live_member = |centre: &&Label| {
             let mut live =

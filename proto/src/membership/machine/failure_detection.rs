@@ -25,7 +25,8 @@ impl Membership {
                 Finding::Reachable(peer) => self.observe(&peer, ReachabilityStatus::Reachable),
                 Finding::Starved { silent_for } => {
                     self.downing.handle_stall(now);
-                    let (mut members, mut voters) = (0, 0);
+                    let mut members = 0;
+                    let mut voters = 0;
                     for member in self.perspective().neighbours() {
                         members += 1;
                         // Count only voting members, because the other nodes may not know of the
@@ -53,7 +54,8 @@ impl Membership {
         let Some(round) = self.pause_check_round else { return };
         // Newcomers had no part in a possible removal, so they count only if no full member is
         // monitored.
-        let (mut all_balance, mut full_balance) = (0, None);
+        let mut all_balance = 0;
+        let mut full_balance = None;
         for member in self.perspective().neighbours() {
             if let Some(has_replied) = self.heartbeats.has_replied(member.node(), round) {
                 let weight = if has_replied { 1 } else { -1 };
@@ -85,7 +87,9 @@ impl Membership {
         if !self.heartbeats.was_paused() {
             return None;
         }
-        let (mut since, mut balance, mut is_undetected) = (None, 0, false);
+        let mut since = None;
+        let mut balance = 0;
+        let mut is_undetected = false;
         for member in self.perspective().neighbours() {
             let node = member.node();
             if let Some(missed) = self.heartbeats.missed_since_pause(node) {

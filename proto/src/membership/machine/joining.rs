@@ -354,7 +354,8 @@ impl Membership {
     }
 
     fn send_join(&mut self, via: &UniqueAddress, cluster: ClusterId) {
-        let (from, profile) = (self.own.clone(), self.profile.as_ref().clone());
+        let from = self.own.clone();
+        let profile = self.profile.as_ref().clone();
         self.send(via, MembershipPdu::Join { from, cluster, profile });
     }
 
@@ -421,7 +422,8 @@ impl Membership {
     }
 
     fn send_init_join(&mut self, seed: Address, cluster: Option<ClusterId>) {
-        let (from, settings) = (self.own.clone(), self.shared_settings.clone().with_version());
+        let from = self.own.clone();
+        let settings = self.shared_settings.clone().with_version();
         self.send_queue
             .push(PendingSend::Pdu(seed, MembershipPdu::InitJoin { from, cluster, settings }));
     }

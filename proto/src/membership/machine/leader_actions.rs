@@ -76,7 +76,8 @@ impl Membership {
 
     /// Records the removed members, and when this node learned of each removal.
     pub(super) fn record_removals(&mut self, now: Instant) {
-        let (state, age) = (self.gossip.shared_tombstones(), self.settings.tombstone_age);
+        let state = self.gossip.shared_tombstones();
+        let age = self.settings.tombstone_age;
         if self.joined_at == Some(now) {
             let time = self.removal_time(now);
             self.tombstone_expiry.handle_first_state((now, time), state, age);
@@ -118,9 +119,10 @@ impl Membership {
             return Err(RequestError::NoMember);
         }
         let nodes: Vec<_> = self.gossip.members_at(address).map(Member::node).cloned().collect();
-        match nodes.is_empty() {
-            true => Err(RequestError::NotAMember { address: address.clone() }),
-            false => Ok(nodes),
+        if nodes.is_empty() {
+            Err(RequestError::NotAMember { address: address.clone() })
+        } else {
+            Ok(nodes)
         }
     }
 

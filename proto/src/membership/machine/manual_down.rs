@@ -38,13 +38,14 @@ impl Membership {
     pub(super) fn down_manually(&mut self, now: Instant, nodes: &[UniqueAddress]) -> Vec<String> {
         // Include a node that was already downed through another member, because the other member
         // may soon be gone.
-        let may_run = |node: &&UniqueAddress| match self.is_down(node) {
-            true => {
+        let may_run = |node: &&UniqueAddress| {
+            if self.is_down(node) {
                 **node != self.own
                     && !self.gossip.has_seen(node)
                     && !self.finished_members.contains(node)
+            } else {
+                self.may_still_run(node)
             }
-            false => self.may_still_run(node),
         };
         let Some(node) = nodes.iter().find(may_run) else {
             self.down(nodes);
@@ -55,14 +56,16 @@ impl Membership {
         let existing = self.possibly_running.get(node).copied();
         let decision_time = existing.unwrap_or_else(|| self.decision_time(now, node));
         let was_losing = self.is_on_losing_side(now);
-        let duration_clause = match self.is_exempt_from_downing(node) {
-            true => "with its data centre until the partition heals, and so do its singletons",
-            false => "until its own side downs itself",
+        let duration_clause = if self.is_exempt_from_downing(node) {
+            "with its data centre until the partition heals, and so do its singletons"
+        } else {
+            "until its own side downs itself"
         };
         self.possibly_running.insert(node.clone(), decision_time);
         self.down(nodes);
         self.settle(now);
-        let (node, wait) = (node.address(), seconds(decision_time - now + self.detection_time()));
+        let node = node.address();
+        let wait = seconds(decision_time - now + self.detection_time());
         let singletons = match self.own_status() {
             Some(MemberStatus::Leaving | MemberStatus::Exiting) => {
                 "this node is leaving, and once it has left, no singleton waits for the downed \
@@ -77,8 +80,8 @@ impl Membership {
         );
         let unreachable = self.perspective().unreachable();
         let unreachable: Vec<_> = unreachable.into_iter().map(UniqueAddress::address).collect();
-        let split_brain_warning = match was_losing && !self.is_on_losing_side(now) {
-            true => format!(
+        let split_brain_warning = if was_losing && !self.is_on_losing_side(now) {
+            format!(
                 "this side would have downed itself, but now survives: there will be two clusters \
                  if the unreachable members{} are still running and are partitioned from all of \
                  this side",
@@ -87,12 +90,13 @@ impl Membership {
                 } else {
                     format!(" ({})", list(&unreachable))
                 }
-            ),
-            false => format!(
+            )
+        } else {
+            format!(
                 "{node} no longer counts on this side, but still counts on its own side of a \
                  partition: if that side also survives, there will be two clusters, each running \
                  its own singletons"
-            ),
+            )
         };
         vec![still_running_warning, split_brain_warning]
     }
@@ -114,7 +118,8 @@ impl Membership {
         if status != Some(MemberStatus::Exiting) {
             return;
         }
-        let (mut staying, mut unreachable) = (0, 0);
+        let mut staying = 0;
+        let mut unreachable = 0;
         for member in self.perspective().neighbours() {
             if member.status().takes_part() && !self.finished_members.contains(member.node()) {
                 staying += 1;
@@ -155,9 +160,10 @@ impl Membership {
         silent_since: Instant,
         group: &BTreeSet<Address>,
     ) {
-        let undecided = match self.is_former_from_file {
-            true => self.former_view.as_slice(),
-            false => &self.former_centres,
+        let undecided = if self.is_former_from_file {
+            self.former_view.as_slice()
+        } else {
+            &self.former_centres
         };
         for former in undecided {
             let wait = self.settings.downing.stable_after.for_members(former.members().len());

@@ -126,13 +126,14 @@ impl Membership {
         };
         // If a seed was removed before this node joined, the reason may be unknown to all current
         // members.
-        let is_known = |seed: &Address| match is_alone {
-            true => {
+        let is_known = |seed: &Address| {
+            if is_alone {
                 !self.lost_addresses.contains(seed)
                     && self.is_or_was_member(seed)
                     && was_removed(seed)
+            } else {
+                self.is_or_was_member(seed) || self.joiner.is_command_only_seed(seed)
             }
-            false => self.is_or_was_member(seed) || self.joiner.is_command_only_seed(seed),
         };
         self.joiner.other_seeds().filter(|seed| !is_known(seed)).cloned().collect()
     }

@@ -55,10 +55,11 @@ impl Membership {
         }
         // The node is no longer trying to join.
         self.refused_joiners.remove(member.address());
-        let (is_kept_apart, is_recent) =
-            (self.keeps_apart(), self.is_cluster_recently_seen(now, cluster));
+        let is_kept_apart = self.keeps_apart();
+        let is_recent = self.is_cluster_recently_seen(now, cluster);
         if let Some(entry) = self.islands.get_mut(&cluster) {
-            let (previous, node) = (entry.member.address(), member.address());
+            let previous = entry.member.address();
+            let node = member.address();
             if previous != node {
                 entry.earlier_members.retain(|(other, _)| other != node);
                 entry.earlier_members.insert(0, (previous.clone(), entry.last_seen));

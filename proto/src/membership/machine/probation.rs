@@ -27,7 +27,8 @@ pub(super) struct Probation {
 impl Membership {
     /// Records a request for admission, and returns whether the node must wait.
     pub(super) fn check_probation(&mut self, now: Instant, node: &UniqueAddress) -> bool {
-        let (period, host) = (self.probation_period(), node.address().host());
+        let period = self.probation_period();
+        let host = node.address().host();
         if self.gossip.members_at(node.address()).next().is_some() {
             return false;
         }
@@ -50,7 +51,8 @@ impl Membership {
         if self.probation.since.is_empty() {
             return;
         }
-        let (retention, mut admitted_hosts) = (2 * self.probation_period(), Vec::new());
+        let retention = 2 * self.probation_period();
+        let mut admitted_hosts = Vec::new();
         for (node, _) in &self.probation.since {
             if self.gossip.contains(node) {
                 admitted_hosts.push(node.address().host().to_owned());
@@ -79,7 +81,8 @@ impl Membership {
     /// Returns whether several members on `host` are unreachable, including a member that never
     /// became `Up`.
     fn is_crash_looping(&self, host: &str) -> bool {
-        let (mut unreachable, mut has_newcomer) = (0, false);
+        let mut unreachable = 0;
+        let mut has_newcomer = false;
         for node in &self.reported.unreachable {
             if let Some(member) = self.gossip.member(node).filter(|_| node.address().host() == host)
             {

@@ -66,7 +66,8 @@ impl Membership {
         }
         if matches!(self.phase, Phase::Stopped(_)) {
             // Give the same answer as after the rejoin has started.
-            let (former, leavers) = (self.last_view(now), self.unfinished_leavers());
+            let former = self.last_view(now);
+            let leavers = self.unfinished_leavers();
             return addresses_of(Some(&former), &self.other_centre_views(), &leavers)
                 .contains(node.address());
         }
@@ -120,7 +121,8 @@ impl Membership {
         }
         let (cluster, former) = self.former_membership(now);
         let downs = self.take_unannounced_downs();
-        let (centres, leavers) = (self.other_centre_views(), self.unfinished_leavers());
+        let centres = self.other_centre_views();
+        let leavers = self.unfinished_leavers();
         self.record_member_seeds();
         let setup = Setup {
             own: own.clone(),
@@ -247,7 +249,8 @@ impl Membership {
         if self.cluster.is_none() {
             return self.former_centres.clone();
         }
-        let (mut views, is_bootstrapping) = (Vec::new(), self.is_bootstrapping());
+        let mut views = Vec::new();
+        let is_bootstrapping = self.is_bootstrapping();
         for centre in centres::other_centres(&self.gossip, self.profile.data_centre()) {
             let mut members = Vec::new();
             for member in self.gossip.members() {
@@ -509,7 +512,8 @@ impl Membership {
     fn would_survive_in(&self, former: &View, group: &BTreeSet<Address>) -> bool {
         let is_present = |member: &&ViewMember| group.contains(member.address.address());
         let counted = || former.members().iter().filter(|member| member.status.is_counted());
-        let (present, total) = (counted().filter(is_present).count(), counted().count());
+        let present = counted().filter(is_present).count();
+        let total = counted().count();
         if present == 0 || present == total {
             return present == total;
         }

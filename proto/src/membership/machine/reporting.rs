@@ -34,8 +34,8 @@ impl Membership {
         let refused = self.refused.get(&self.own).cloned().filter(|(by, _)| {
             self.is_still_refused(now) && !self.joiner.is_refusal_resolved(now, by.address())
         });
-        let (shortfall, waiting) =
-            (self.settings.minimum.shortfall(&self.gossip), self.waiting_members(&view));
+        let shortfall = self.settings.minimum.shortfall(&self.gossip);
+        let waiting = self.waiting_members(&view);
         let mut reported = self.probation_diagnostics(now);
         let delays = self.describe_join_delays(now, joining.as_ref().filter(|_| refused.is_none()));
         let self_address = self.own.address();
@@ -175,7 +175,8 @@ impl Membership {
     fn unreachable_data_centres(&self) -> Vec<LostDataCentre> {
         let mut centres = Vec::new();
         for (name, observers) in &self.reported.unreachable_centres {
-            let (mut members, mut addresses) = (0, Vec::new());
+            let mut members = 0;
+            let mut addresses = Vec::new();
             for member in self.gossip.members() {
                 if member.profile().data_centre() == name {
                     members += 1;
@@ -184,7 +185,8 @@ impl Membership {
                     }
                 }
             }
-            let (name, observers) = (name.clone(), observers.iter().cloned().collect());
+            let name = name.clone();
+            let observers = observers.iter().cloned().collect();
             centres.push(LostDataCentre { name, members, observers, addresses });
         }
         centres
@@ -207,8 +209,8 @@ impl Membership {
 
     fn waiting_members(&self, view: &Perspective<'_>) -> Vec<Waiting> {
         let entering = self.gossip.members().filter(|member| member.status().is_entering());
-        let (is_converged, has_enough) =
-            (view.is_converged(), self.settings.minimum.is_met(&self.gossip));
+        let is_converged = view.is_converged();
+        let has_enough = self.settings.minimum.is_met(&self.gossip);
         let waiting = |member: &Member| {
             let reason = if member.profile().data_centre() != view.data_centre {
                 WaitReason::OtherDataCentre
@@ -225,9 +227,10 @@ impl Membership {
     }
 
     pub(super) fn forecast(&self, now: Instant) -> Option<Forecast> {
-        let forecast = match self.is_view_stale {
-            true => self.downing.forecast_with(now, &self.downing_view(now)),
-            false => self.downing.forecast(),
+        let forecast = if self.is_view_stale {
+            self.downing.forecast_with(now, &self.downing_view(now))
+        } else {
+            self.downing.forecast()
         };
         let (deadline, verdict) = forecast
             .filter(|(_, verdict)| self.is_member() && !self.is_pointless_self_down(verdict))?;
@@ -236,7 +239,9 @@ impl Membership {
             Cause::Stable | Cause::Quarantined => leader::leader(&self.perspective()).cloned(),
         };
         let due_in = deadline.saturating_duration_since(now);
-        let (decision, cause, nodes) = (verdict.decision, verdict.cause, verdict.nodes);
+        let decision = verdict.decision;
+        let cause = verdict.cause;
+        let nodes = verdict.nodes;
         Some(Forecast { due_in, decision, cause, nodes, by })
     }
 }

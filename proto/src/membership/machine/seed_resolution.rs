@@ -21,7 +21,8 @@ impl Membership {
         let valid_seeds = |seeds: Vec<Address>| {
             seeds.into_iter().filter(|seed| seed.system() == system).take(MAX_SEEDS).collect()
         };
-        let (nodes, names) = (valid_seeds(nodes), valid_seeds(names));
+        let nodes = valid_seeds(nodes);
+        let names = valid_seeds(names);
         self.joiner.handle_resolved_seeds(now, nodes, names);
         self.settle(now);
     }

@@ -211,7 +211,9 @@ impl Membership {
     /// The risk exists if the remaining members do not outnumber the `Exiting` members, which they
     /// keep counting until one of them has seen the `Exiting` status.
     fn is_needed_by_remaining_members(&mut self) -> bool {
-        let (mut staying, mut exiting, mut is_known) = (0, 0, self.termination.is_exit_known);
+        let mut staying = 0;
+        let mut exiting = 0;
+        let mut is_known = self.termination.is_exit_known;
         for member in self.perspective().neighbours() {
             if member.status() == MemberStatus::Up && !self.finished_members.contains(member.node())
             {

@@ -57,9 +57,10 @@ impl Gossiper {
                 Phase::Stopped(cause) => cause,
                 _ => StopCause::Downed,
             };
-            return Err(match self.rejoins_after(cause) {
-                true => JoinError::BeginsAnew(cause),
-                false => JoinError::Stopped(cause),
+            return Err(if self.rejoins_after(cause) {
+                JoinError::BeginsAnew(cause)
+            } else {
+                JoinError::Stopped(cause)
             });
         }
         let is_member = |seed| self.machine.gossip().members_at(seed).next().is_some();

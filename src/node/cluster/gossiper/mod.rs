@@ -92,8 +92,8 @@ impl Gossiper {
         let GossiperParts { machine, ends, founding } = parts;
         let events = core.observers.events();
         let quarantines = PendingQuarantines::new(core.settings.cluster.quarantine_left_after);
-        let (tie_breaker, one_cluster) =
-            (TieBreaker::new(&core), FormationGuard::new(&core, &machine));
+        let tie_breaker = TieBreaker::new(&core);
+        let one_cluster = FormationGuard::new(&core, &machine);
         Self {
             core,
             machine,
@@ -120,8 +120,10 @@ impl Gossiper {
 
     /// Runs the event loop, which handles inputs and timers, sends messages, and publishes changes.
     pub(crate) async fn run(mut self) {
-        let (core, inbox) = (Arc::clone(&self.core), Arc::clone(&self.ends.inbox));
-        let (phase, detection_time) = (self.machine.phase(), self.machine.detection_time());
+        let core = Arc::clone(&self.core);
+        let inbox = Arc::clone(&self.ends.inbox);
+        let phase = self.machine.phase();
+        let detection_time = self.machine.detection_time();
         tracing::info!(local = %self.machine.own(), ?phase, ?detection_time, "membership started");
         loop {
             self.flush_output();
@@ -226,9 +228,10 @@ impl Gossiper {
                 Ok(pdu) => {
                     self.handle_init_join(&from, &pdu);
                     let is_member = self.machine.gossip().contains(&from);
-                    let pdu = match is_member {
-                        true => Some(pdu),
-                        false => self.newcomers.receive(&self.core, &from, (pdu, bytes.len())),
+                    let pdu = if is_member {
+                        Some(pdu)
+                    } else {
+                        self.newcomers.receive(&self.core, &from, (pdu, bytes.len()))
                     };
                     if let Some(pdu) = pdu {
                         self.handle_pdu(&from, pdu);

@@ -117,8 +117,8 @@ impl Gossiper {
             was_removed_first: self.is_end_confirmed,
         };
         let summary = EventSummary::new(events, self.machine.own());
-        let (generation, first) =
-            (&self.ends.generation, self.ends.view.borrow().last_sequence + 1);
+        let generation = &self.ends.generation;
+        let first = self.ends.view.borrow().last_sequence + 1;
         self.ends.view.send_if_modified(|view| {
             if membership.phase != view.phase || membership.state.members() != view.state.members()
             {

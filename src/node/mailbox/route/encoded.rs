@@ -59,7 +59,8 @@ impl<M: RemoteMessage, T: Send + 'static, F: Convert<M, T>> EncodedRoute<M, T, F
         on_leftover: &mut dyn FnMut(Leftover),
         to_leftover: impl Fn(&Self, Delivery<T>) -> Leftover,
     ) -> u64 {
-        let (mut drained, mut message) = (0, None);
+        let mut drained = 0;
+        let mut message = None;
         while let Some(envelope) = self.batch.pop(&mut message) {
             if let Some(message) = message.take() {
                 drained += 1;

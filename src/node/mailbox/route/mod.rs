@@ -190,7 +190,8 @@ impl<M: RemoteMessage, T: Send + 'static, F: Convert<M, T>> Acceptor for InboxAc
         observers: &Arc<Observers>,
         peer: &Arc<Peer>,
     ) -> Option<Box<dyn Route>> {
-        let (registered, origin) = (Arc::clone(registered), TellOrigin::new(observers, peer));
+        let registered = Arc::clone(registered);
+        let origin = TellOrigin::new(observers, peer);
         let source = TellSource { codec, registered, origin };
         Some(Box::new(EncodedRoute::new(&self.inbox, source, self.convert.clone())?))
     }
@@ -241,7 +242,9 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> Route for TypedRoute<M, T,
         encoded: EncodedFrame,
         envelope: Envelope,
     ) -> (Box<dyn PendingMessage>, DecodeJob) {
-        let (codec, decoder, mailbox) = (self.codec, self.decode, Weak::clone(&self.mailbox));
+        let codec = self.codec;
+        let decoder = self.decode;
+        let mailbox = Weak::clone(&self.mailbox);
         let convert = self.convert.clone();
         let source = self.source.clone().or(envelope.source);
         let envelope = Envelope { source, ..envelope };
@@ -263,7 +266,8 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> Route for TypedRoute<M, T,
             gone.for_each(|rejected| on_leftover(Leftover::Rejected(rejected)));
             return 0;
         };
-        let (offered, lost) = (self.batch.len(), self.deliver(&*mailbox, on_leftover));
+        let offered = self.batch.len();
+        let lost = self.deliver(&*mailbox, on_leftover);
         let lost = lost + self.refused.len();
         for refused in std::mem::take(&mut self.refused) {
             on_leftover(self.backlog_or_reject(refused));
@@ -314,7 +318,8 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> TypedRoute<M, T, F> {
         observers: &Arc<Observers>,
         peer: &Arc<Peer>,
     ) -> Self {
-        let (registered, origin) = (Arc::clone(&self.registered), TellOrigin::new(observers, peer));
+        let registered = Arc::clone(&self.registered);
+        let origin = TellOrigin::new(observers, peer);
         let source = TellSource { codec: self.codec, registered, origin };
         Self { source: Some(Arc::new(source)), ..self }
     }
@@ -329,7 +334,8 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> TypedRoute<M, T, F> {
     ) -> usize {
         let mut lost = 0;
         while !self.batch.is_empty() {
-            let (batch, refused) = (&mut self.batch, &mut self.refused);
+            let batch = &mut self.batch;
+            let refused = &mut self.refused;
             let before = batch.len();
             let outcome = catch_unwind(AssertUnwindSafe(|| {
                 mailbox.try_deliver_batch(batch, refused);

@@ -21,7 +21,8 @@ impl Kind {
         if hosted.has_file && !self.is_synchronized(core, hosting) {
             return;
         }
-        let (local_store, has_shards) = (hosted.offer.store, !hosting.machine.stays().is_empty());
+        let local_store = hosted.offer.store;
+        let has_shards = !hosting.machine.stays().is_empty();
         self.has_used_file.fetch_or(has_shards && hosted.has_file, Ordering::Relaxed);
         let file = self.property::<FileStore>();
         let had_file = file.as_ref().is_some_and(|file| file.node == *core.address());
@@ -57,7 +58,8 @@ impl Kind {
             return;
         }
         hosted.is_file_unused = true;
-        let (code, kind) = (Code::EntityHostMismatch, &self.name);
+        let code = Code::EntityHostMismatch;
+        let kind = &self.name;
         if had_file {
             tracing::warn!(%code, %kind, "not hosting entities: this node {FILE_REPLACED}");
         } else {
@@ -71,9 +73,10 @@ impl Kind {
         let uid = hosting.local.uid().get();
         let is_synchronized = hosting.synchronized_uid.load(Ordering::Acquire) == uid;
         if !is_synchronized && !hosting.is_synchronizing.swap(true, Ordering::AcqRel) {
-            let (states, task_core) = (Arc::clone(&self.states), Arc::clone(core));
-            let (synchronized_uid, is_synchronizing) =
-                (Arc::clone(&hosting.synchronized_uid), Arc::clone(&hosting.is_synchronizing));
+            let states = Arc::clone(&self.states);
+            let task_core = Arc::clone(core);
+            let synchronized_uid = Arc::clone(&hosting.synchronized_uid);
+            let is_synchronizing = Arc::clone(&hosting.is_synchronizing);
             core.tasks.spawn(async move {
                 states.wait_for_sync(&task_core).await;
                 synchronized_uid.store(uid, Ordering::Release);

@@ -23,7 +23,8 @@ fn state(byte: u8) -> Encoded {
 /// Passes a shard back and forth between two hosts, while the first host keeps its cached state.
 async fn check_stale_writes(first: &Store, second: &Store) {
     let node = node().await;
-    let (first, second) = (entity_store(first), entity_store(second));
+    let first = entity_store(first);
+    let second = entity_store(second);
     let [one, two, three] = [1, 2, 3].map(|epoch| entity("ada", epoch));
     let absent = first.read(node.core(), (0, &one)).await.unwrap();
     assert_eq!((absent.state, absent.version), (None, Version::NONE));
@@ -74,7 +75,8 @@ mod postgres {
     async fn database_refuses_writes_based_on_stale_read() {
         let Some(server) = Postgres::start().unwrap() else { return };
         let url = server.database().unwrap();
-        let (first, second) = (Store::connect(&url).await, Store::connect(&url).await);
+        let first = Store::connect(&url).await;
+        let second = Store::connect(&url).await;
         check_stale_writes(&first.unwrap(), &second.unwrap()).await;
     }
 
@@ -149,7 +151,8 @@ mod postgres {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(1).max_blocking_threads(24).enable_all();
         runtime.build().unwrap().block_on(async {
-            let (node, store) = (node().await, Store::connect(&url).await.unwrap());
+            let node = node().await;
+            let store = Store::connect(&url).await.unwrap();
             let carts = Arc::new(entity_store(&store));
             // Together, the states exceed the byte limit of one query.
             let state = |key: u16| Encoded { payload: key.to_be_bytes().repeat(5_000), ..state(0) };
@@ -166,7 +169,8 @@ mod postgres {
 
             let mut reads = JoinSet::new();
             for key in 0..KEYS {
-                let (reader, core) = (Arc::clone(&carts), Arc::clone(node.core()));
+                let reader = Arc::clone(&carts);
+                let core = Arc::clone(node.core());
                 reads.spawn(async move {
                     // Half of the shards have a new epoch to claim.
                     let entity = entity(&key.to_string(), 1 + u64::from(key % 2));
@@ -176,7 +180,8 @@ mod postgres {
                 });
             }
             for shard in 0..64 {
-                let (carts, core) = (Arc::clone(&carts), Arc::clone(node.core()));
+                let carts = Arc::clone(&carts);
+                let core = Arc::clone(node.core());
                 let slots = shard << 10..=shard << 10 | 1_023;
                 reads
                     .spawn(async move { carts.keys(&core, slots, "".into()).await.unwrap().len() });

@@ -118,7 +118,8 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
         for batch in shards.chunks(CONCURRENT_SHARDS) {
             let mut tasks = JoinSet::new();
             for (shard, epoch) in batch {
-                let (task_core, limiter) = (Arc::clone(&core), Arc::clone(&limiter));
+                let task_core = Arc::clone(&core);
+                let limiter = Arc::clone(&limiter);
                 let task = Arc::clone(&self).activate_shard(task_core, *shard, *epoch, limiter);
                 tasks.spawn_on(task, &core.tasks.runtime);
             }

@@ -28,7 +28,8 @@ async fn queued_messages_are_limited_per_entity_and_per_node() {
         (factory, None, 16),
         (limits, IdleTracker::default()),
     );
-    let (a, b) = (shard_of("a", 16), shard_of("b", 16));
+    let a = shard_of("a", 16);
+    let b = shard_of("b", 16);
     assert_eq!(runtime.admission(a, "a", 1), Admission::NotOwner);
     runtime.open(&[(a, 1), (b, 1)]);
     // The first message starts a turn, and does not count against the queue limit.

@@ -32,7 +32,9 @@ impl Groups {
         let mut view = self.cluster.view();
         let mut tick = interval(TICK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut has_cluster, mut ticks, mut orphans) = (true, 0_u64, OrphanedEntries::new());
+        let mut has_cluster = true;
+        let mut ticks = 0_u64;
+        let mut orphans = OrphanedEntries::new();
         loop {
             let is_tick = tokio::select! {
                 changed = view.changed(), if has_cluster => {
@@ -57,7 +59,8 @@ impl Groups {
     /// Refreshes the cached cluster membership, and invalidates the views of all groups if the
     /// membership has changed.
     pub(super) fn refresh_members(&self, core: &Core) {
-        let (state, local) = (self.cluster.state(), core.local());
+        let state = self.cluster.state();
+        let local = core.local();
         let is_staying = |status| !matches!(status, MemberStatus::Leaving | MemberStatus::Exiting);
         // A node that other members cannot reach may still have a link to this node.
         let has_link = |node: &UniqueAddress| {
@@ -88,7 +91,8 @@ impl Groups {
         let members = state.members().iter();
         let members = members.filter(|member| !is_stopped && member.status() != MemberStatus::Down);
         let members = members.map(|member| {
-            let (node, profile) = (member.node(), Arc::clone(member.profile()));
+            let node = member.node();
+            let profile = Arc::clone(member.profile());
             let is_available = is_staying(member.status())
                 && !is_unreachable(node)
                 && !core.is_excluded(node.address());
@@ -155,7 +159,8 @@ impl Groups {
 
     /// Removes the entries of nodes that are no longer members. Only the leader sweeps.
     fn sweep(&self, core: &Arc<Core>, orphans: &mut OrphanedEntries) {
-        let (state, previous) = (self.cluster.state(), std::mem::take(orphans));
+        let state = self.cluster.state();
+        let previous = std::mem::take(orphans);
         if state.leader() != Some(state.own()) {
             return;
         }

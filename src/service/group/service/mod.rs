@@ -151,7 +151,8 @@ impl Groups {
     /// Returns the round-robin counter for a group and selector. All matching handles share the
     /// counter, because many programs create a new handle for each message.
     pub(super) fn round_robin(&self, name: &str, selector: &Selector) -> Arc<AtomicUsize> {
-        let (mut counters, key) = (self.round_robins.lock(), format!("{name}\0{selector}"));
+        let mut counters = self.round_robins.lock();
+        let key = format!("{name}\0{selector}");
         if let Some(counter) = counters.get(&key) {
             return Arc::clone(counter);
         }
@@ -178,7 +179,9 @@ impl Groups {
     pub(super) fn view(&self, topic: &Topic, selector: &Selector) -> View {
         let number = topic.version();
         let live_nodes = Arc::clone(&self.live_nodes.read());
-        let (mut members, mut unavailable, mut has_standby) = (Vec::new(), Vec::new(), false);
+        let mut members = Vec::new();
+        let mut unavailable = Vec::new();
+        let mut has_standby = false;
         for entry in self.states.entries(&state_of(&topic.name)) {
             let Some((path, value)) = GroupEntry::read(&entry) else { continue };
             let address = path

@@ -88,7 +88,8 @@ impl Groups {
     /// that are leaving too are ignored, because they will not run the singleton.
     pub(super) async fn wait_until_flushed(&self) {
         let runs_elsewhere = |name: &str| {
-            let (state, standbys) = (self.cluster.state(), self.standby_nodes(name));
+            let state = self.cluster.state();
+            let standbys = self.standby_nodes(name);
             state.members().iter().any(|member| {
                 let stays =
                     member.status() != MemberStatus::Leaving && !member.status().is_ending();
@@ -111,7 +112,8 @@ impl Groups {
         core: &Arc<Core>,
         topic: Arc<Topic>,
     ) {
-        let (groups, task_core) = (Arc::clone(self), Arc::clone(core));
+        let groups = Arc::clone(self);
+        let task_core = Arc::clone(core);
         let guard = FlushGuard { core: task_core, topic };
         core.tasks.spawn(async move {
             let FlushGuard { core, topic } = &guard;

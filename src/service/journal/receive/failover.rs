@@ -63,7 +63,8 @@ impl JournalReceiver {
         position: (u64, u64),
         exact: Option<u64>,
     ) {
-        let (journal, actor) = (subscription.key.split('\0').nth(1), &subscription.follower);
+        let journal = subscription.key.split('\0').nth(1);
+        let actor = &subscription.follower;
         let (first, last) = {
             let state = subscription.state.lock();
             (state.first_committed.unwrap_or(1), state.last_committed)

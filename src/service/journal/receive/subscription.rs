@@ -258,7 +258,8 @@ impl Subscription {
                 return send_answer(answer);
             };
             (state.in_flight, state.is_delivering) = (Some((record.time, record.number)), true);
-            let (cached_route, peer) = (state.cached_route.take(), state.peer.clone());
+            let cached_route = state.cached_route.take();
+            let peer = state.peer.clone();
             let codec = state.formats.get(usize::from(record.format)).cloned().unwrap_or(Ok(None));
             drop(state);
             let cached_route =

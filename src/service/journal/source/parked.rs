@@ -40,7 +40,8 @@ impl Source {
         record: &Record,
         failure: &Failure,
     ) -> Result<(), StoreError> {
-        let (number, attempts) = (record.number, self.retry.max_attempts);
+        let number = record.number;
+        let attempts = self.retry.max_attempts;
         self.write_parked(record.clone(), failure).await?;
         let manifest = self.formats.name(&self.store, record.format).ok();
         self.core.observers.dead_letter(failure.reason, 1, || {
@@ -56,8 +57,10 @@ impl Source {
     }
 
     async fn write_parked(&self, record: Record, failure: &Failure) -> Result<Outcome, StoreError> {
-        let (journal, follower) = (Arc::clone(&self.journal), Arc::clone(&self.follower));
-        let (confirmed, reason) = (self.confirmed(), failure.to_string());
+        let journal = Arc::clone(&self.journal);
+        let follower = Arc::clone(&self.follower);
+        let confirmed = self.confirmed();
+        let reason = failure.to_string();
         // Only a single follower's next record extends its skipped range. A retried record is
         // before the offset, and the members of a group have no common position.
         let is_next = self.status.mode == DeliveryMode::Follow && record.number > confirmed;
@@ -115,7 +118,8 @@ impl Source {
         result: BatchResult,
     ) {
         let Some(record) = record else { return };
-        let (number, BatchResult { through, trouble: failure, .. }) = (record.number, result);
+        let number = record.number;
+        let BatchResult { through, trouble: failure, .. } = result;
         self.put_back(number);
         // A lost link counts as a failed attempt. Otherwise, a record that crashes every process
         // would be retried forever.
@@ -125,7 +129,8 @@ impl Source {
             );
         let written = match failure {
             None if through == number => {
-                let (journal, follower) = (Arc::clone(&self.journal), Arc::clone(&self.follower));
+                let journal = Arc::clone(&self.journal);
+                let follower = Arc::clone(&self.follower);
                 let numbers = number..=number;
                 self.store.write(vec![WriteOp::Discard { journal, follower, numbers }]).await
             }

@@ -60,7 +60,8 @@ pub(super) fn pack(
         let encoded = delta.encode(use_compression);
         let size = encoded.bytes.0.len();
         if size <= budget {
-            let (last_numbers, missed) = (delta.last_numbers(), delta.missed());
+            let last_numbers = delta.last_numbers();
+            let missed = delta.missed();
             return Ok(PackedDelta { encoded, last_numbers, records, missed, next_size: 0 });
         }
         next_size = size as u64;
@@ -76,7 +77,8 @@ pub(super) fn pack(
 impl Delta {
     /// Replaces the store's format numbers with indices into `formats`.
     fn index_formats(&mut self, store: &Store) -> Result<(), StoreError> {
-        let (mut names, mut indices) = (Formats::default(), HashMap::<u16, u16>::new());
+        let mut names = Formats::default();
+        let mut indices = HashMap::<u16, u16>::new();
         for record in self.passed.iter_mut().flat_map(|part_delta| &mut part_delta.records) {
             let index = match indices.get(&record.format) {
                 Some(index) => *index,
@@ -281,7 +283,8 @@ mod tests {
 
     #[test]
     fn split_part_has_no_missing_records_before_its_first() {
-        let (random, split) = (u128::MAX / 3, fork_part_id(4, 7));
+        let random = u128::MAX / 3;
+        let split = fork_part_id(4, 7);
         assert_eq!([count_between(random, 0, 3), count_between(random, 2, 5)], [3, 3]);
         assert_eq!(
             [count_between(split, 0, 3), count_between(split, 0, 5), count_between(split, 4, 5)],

@@ -41,7 +41,8 @@ pub(super) fn split_ops(
     local: &[VersionEntry],
     remote: &[VersionEntry],
 ) -> Result<Vec<WriteOp>, StoreError> {
-    let (tables, mut splits) = (store.backend(), Vec::new());
+    let tables = store.backend();
+    let mut splits = Vec::new();
     let known: HashSet<u128> = local.iter().map(|progress| progress.part).collect();
     let last = local.iter().map(|progress| progress.last).max().unwrap_or(0);
     for remote in remote.iter().filter(|remote| !known.contains(&remote.part)) {
@@ -52,7 +53,8 @@ pub(super) fn split_ops(
         for VersionEntry { part, .. } in local.iter().filter(|local| number <= local.last) {
             let time = tables.record_time(journal, *part, number)?;
             if time != 0 && fork_part_id(number, time) == remote.part {
-                let (journal, new) = (Arc::clone(journal), remote.part);
+                let journal = Arc::clone(journal);
+                let new = remote.part;
                 splits.push(WriteOp::Split { journal, part: *part, after: number - 1, new });
                 break;
             }

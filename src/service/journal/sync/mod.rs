@@ -145,8 +145,8 @@ impl<M: RemoteMessage> Journal<M> {
     /// # Ok(()) }
     /// ```
     pub fn sync(&self, peer: &Address) -> Syncing {
-        let (core, journal) =
-            (Arc::clone(&self.core), (self.store.clone(), Arc::clone(&self.name)));
+        let core = Arc::clone(&self.core);
+        let journal = (self.store.clone(), Arc::clone(&self.name));
         let session = Session::new(core, journal, peer.clone(), CodecEntry::decodes::<M>);
         Syncing { session }
     }

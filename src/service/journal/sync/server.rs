@@ -93,7 +93,9 @@ impl SyncServer {
             self.queued_bytes.fetch_sub(size, Ordering::Relaxed);
             return reply_to.fail(Reason::OutboxFull);
         }
-        let (server, task_core, from) = (Arc::clone(self), Arc::clone(&core), from.clone());
+        let server = Arc::clone(self);
+        let task_core = Arc::clone(&core);
+        let from = from.clone();
         core.tasks.spawn(async move {
             let permit = server.permits.acquire().await;
             server.queued_bytes.fetch_sub(size, Ordering::Relaxed);
@@ -129,8 +131,8 @@ fn log_refusal(
     reply_to: &ReplyTo,
     (event, reason): (&str, &str),
 ) {
-    let (journal, peer) =
-        (String::from_iter(journal.chars().take(MAX_NAME_BYTES)), reply_to.describe_caller());
+    let journal = String::from_iter(journal.chars().take(MAX_NAME_BYTES));
+    let peer = reply_to.describe_caller();
     if let Some(held_back) = core.log.admit_once(format!("sync {key} {peer} {reason}")) {
         tracing::warn!(journal, peer, reason, held_back, "{event}");
     }
@@ -284,7 +286,8 @@ pub(super) async fn merge(
     if delta.passed.is_empty() {
         return Ok(Outcome::Merged { new: 0, has_conflict: false });
     }
-    let (journal, Delta { formats, passed: deltas }) = (Arc::clone(journal), delta);
+    let journal = Arc::clone(journal);
+    let Delta { formats, passed: deltas } = delta;
     store.write(vec![WriteOp::Merge { journal, formats, deltas }]).await
 }
 

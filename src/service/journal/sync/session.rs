@@ -66,7 +66,8 @@ impl Session {
         peer: Address,
         matches_type: fn(&CodecEntry) -> bool,
     ) -> Self {
-        let (stats, exchange_bytes) = (Synced::default(), MIN_EXCHANGE_BYTES);
+        let stats = Synced::default();
+        let exchange_bytes = MIN_EXCHANGE_BYTES;
         Self { core, store, journal, peer, max_bytes: None, matches_type, stats, exchange_bytes }
     }
 
@@ -124,7 +125,8 @@ impl Session {
             // Both sides detect a fork if their parts have the same length.
             forked.sort_unstable();
             forked.dedup();
-            let (local, remote) = (version_vector(&local), version_vector(&remote));
+            let local = version_vector(&local);
+            let remote = version_vector(&remote);
             if forked.is_empty() {
                 let outgoing = Direction::new(remote.clone(), local.clone());
                 return Ok((outgoing, Direction::new(local, remote)));
@@ -159,7 +161,8 @@ impl Session {
         local: &[VersionEntry],
         remote: &[VersionEntry],
     ) -> Result<(Vec<WriteOp>, Vec<u128>), SyncError> {
-        let (local, remote) = (local.to_vec(), remote.to_vec());
+        let local = local.to_vec();
+        let remote = remote.to_vec();
         let compare = move |store: &Store, journal: &Arc<str>| {
             let splits = split_ops(store, journal, &local, &remote)?;
             Ok((splits, forked_parts(store, journal, &local, &remote)?))
@@ -184,7 +187,8 @@ impl Session {
             let split = Request::Split { part, after: last, time: remote };
             return self.ask(split).await.map(drop);
         }
-        let (journal, new) = (Arc::clone(&self.journal), fork_part_id(last + 1, local));
+        let journal = Arc::clone(&self.journal);
+        let new = fork_part_id(last + 1, local);
         self.store.write(vec![WriteOp::Split { journal, part, after: last, new }]).await?;
         Ok(())
     }
@@ -236,7 +240,8 @@ impl Session {
             }
             // A record that exceeds the current exchange size is transferred alone.
             let budget = budget.min(self.exchange_bytes.max(incoming.next_size));
-            let (encoded, accepts_compression) = (packed.encoded, cfg!(feature = "lz4"));
+            let encoded = packed.encoded;
+            let accepts_compression = cfg!(feature = "lz4");
             let request = Request::Exchange {
                 encoded,
                 lacks: missing,
@@ -270,7 +275,8 @@ impl Session {
     /// Every sync finds the same records missing until a later record of the same writer is
     /// transferred.
     fn warn_of_deleted(&self, deleted: (u64, u64)) {
-        let (source, peer) = ((&self.store, &self.journal), self.peer.to_string().into());
+        let source = (&self.store, &self.journal);
+        let peer = self.peer.to_string().into();
         if DeliveryRegistry::of(&self.core)
             .sync_status(source, &peer)
             .update_deleted(deleted.0.saturating_add(deleted.1))
@@ -296,7 +302,8 @@ impl Session {
         request: Request,
         received: Delta,
     ) -> Result<(SyncAnswer, bool), SyncError> {
-        let (store, journal) = (self.store.clone(), Arc::clone(&self.journal));
+        let store = self.store.clone();
+        let journal = Arc::clone(&self.journal);
         let started = Instant::now();
         let (answer, stored) = tokio::join!(self.ask(request), merge(&store, &journal, received));
         self.adapt_exchange_size(started.elapsed());
@@ -314,7 +321,8 @@ impl Session {
     }
 
     fn type_mismatch(&self, format: &str) -> SyncError {
-        let (peer, journal) = (self.peer.clone(), self.journal.to_string());
+        let peer = self.peer.clone();
+        let journal = self.journal.to_string();
         SyncError::OtherType { peer, journal, message: format.to_owned() }
     }
 
@@ -332,8 +340,9 @@ impl Session {
         let share = if peer_has_records { remaining / 2 } else { remaining };
         // At the start of a sync, a large record may use the whole budget.
         let limit = if self.stats.sent + self.stats.received > 0 { share } else { remaining };
-        let (current, target, exchange_bytes) =
-            (outgoing.current.clone(), outgoing.target.clone(), self.exchange_bytes);
+        let current = outgoing.current.clone();
+        let target = outgoing.target.clone();
+        let exchange_bytes = self.exchange_bytes;
         let pack = move |store: &Store, journal: &Arc<str>| {
             let use_compression = cfg!(feature = "lz4");
             let pack =
@@ -411,7 +420,8 @@ impl Session {
             (None, error) => self.error(&error.to_string()),
         })?;
         self.stats.bytes_received += encoded_size(&answer);
-        let (peer, journal) = (self.peer.clone(), self.journal.to_string());
+        let peer = self.peer.clone();
+        let journal = self.journal.to_string();
         match answer {
             SyncAnswer::Refused(Refusal::Closed) => Err(SyncError::Closed { peer, journal }),
             SyncAnswer::Refused(Refusal::OtherType(message)) => {
@@ -438,7 +448,8 @@ impl Session {
         &self,
         read: impl FnOnce(&Store, &Arc<str>) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, SyncError> {
-        let (store, journal) = (self.store.clone(), Arc::clone(&self.journal));
+        let store = self.store.clone();
+        let journal = Arc::clone(&self.journal);
         let read = self.store.run_blocking(&self.core, move || read(&store, &journal)).await;
         Ok(read.ok_or_else(|| self.error("this node has stopped"))??)
     }

@@ -46,15 +46,18 @@ impl SyncTracker {
         peer: &Address,
     ) -> Self {
         let status = DeliveryRegistry::of(core).sync_status(source, &peer.to_string().into());
-        let (store, journal) = (source.0.clone(), Arc::clone(source.1));
+        let store = source.0.clone();
+        let journal = Arc::clone(source.1);
         let receiver = Arc::from(format!("sync {peer}"));
-        let (task_store, name) = (store.clone(), Arc::clone(&journal));
+        let task_store = store.clone();
+        let name = Arc::clone(&journal);
         let last = store.run_blocking(core, move || task_store.read_last(&name)).await;
         // If the store fails, the sync itself reports the error.
         let last = last.and_then(Result::ok).unwrap_or(0);
         let tracker = Self { core: Arc::clone(core), store, journal, receiver, status, last };
         if tracker.status.delivered() == 0 && last > 0 {
-            let (store, journal) = (tracker.store.clone(), Arc::clone(&tracker.journal));
+            let store = tracker.store.clone();
+            let journal = Arc::clone(&tracker.journal);
             let receiver = Arc::clone(&tracker.receiver);
             let stored = tracker
                 .store
@@ -75,7 +78,8 @@ impl SyncTracker {
                     if stats.is_exhausted { status.delivered() + stats.sent } else { self.last };
                 status.set_delivered(delivered.min(self.last) + stats.received);
                 status.clear_stall(|_| true);
-                let (journal, receiver) = (self.journal, self.receiver);
+                let journal = self.journal;
+                let receiver = self.receiver;
                 let progress = Some((status.delivered(), Vec::new()));
                 // If this write is dropped, the only effect is an overstated lag after a restart.
                 self.store.try_write(WriteOp::SaveProgress {

@@ -157,7 +157,9 @@ async fn follower_parks_a_record_with_another_schema() {
 #[tokio::test]
 async fn sync_carries_the_schema_in_both_directions() {
     for location in StoreLocation::all() {
-        let (origin, middle, end) = (Store::in_memory(), location.open().await, Store::in_memory());
+        let origin = Store::in_memory();
+        let middle = location.open().await;
+        let end = Store::in_memory();
         append_from_each_build(&origin).await;
         let hub = start::<UNHASHED>().await;
         hub.journal::<Account<UNHASHED>>("accounts", &middle).unwrap().open_to(Peers::Any);

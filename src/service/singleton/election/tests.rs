@@ -71,9 +71,14 @@ fn node_address(node: usize) -> UniqueAddress {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let (now, random) = (Instant::now(), fastrand::Rng::with_seed(seed));
-        let (log, nodes, messages) = (Vec::new(), Vec::new(), Vec::new());
-        let (removals, last_number, run_count) = (Vec::new(), 0, 0);
+        let now = Instant::now();
+        let random = fastrand::Rng::with_seed(seed);
+        let log = Vec::new();
+        let nodes = Vec::new();
+        let messages = Vec::new();
+        let removals = Vec::new();
+        let last_number = 0;
+        let run_count = 0;
         Self {
             now,
             started_at: now,
@@ -146,7 +151,8 @@ impl World {
     /// Returns the Up nodes, oldest first, according to the first `seen` events. Leaving and
     /// removed nodes are excluded.
     fn nodes_by_age(&self, seen: usize) -> Vec<usize> {
-        let (removed, mut ages) = (self.removed_by(seen), Vec::new());
+        let removed = self.removed_by(seen);
+        let mut ages = Vec::new();
         for event in &self.log[..seen] {
             match event {
                 Event::Up(node) => ages.push(*node),
@@ -168,8 +174,8 @@ impl World {
     }
 
     fn facts(&self, node: usize) -> ClusterFacts {
-        let (removed, ages) =
-            (self.removed_by(self.nodes[node].seen), self.nodes_by_age(self.nodes[node].seen));
+        let removed = self.removed_by(self.nodes[node].seen);
+        let ages = self.nodes_by_age(self.nodes[node].seen);
         let is_out = self.nodes[node].notices_at.is_some_and(|at| at <= self.now);
         let others = self.log[..self.nodes[node].seen].iter().filter_map(|event| match event {
             Event::Joined(other) if *other != node && !removed.contains(other) => {
@@ -308,7 +314,8 @@ impl World {
             if !self.nodes[node].is_standby {
                 continue;
             }
-            let (facts, mut actions) = (self.facts(node), Vec::new());
+            let facts = self.facts(node);
+            let mut actions = Vec::new();
             let clock = clock + self.nodes[node].skew;
             self.nodes[node].candidate.update(now, clock, facts, &mut actions);
             self.execute(node, actions);
@@ -363,8 +370,8 @@ fn singleton_wire_format_is_stable() {
 
 #[test]
 fn claim_from_older_node_invalidates_received_grants() {
-    let (now, age) =
-        (Instant::now(), |up_number| Age { up_number, address: node_address(0).address().clone() });
+    let now = Instant::now();
+    let age = |up_number| Age { up_number, address: node_address(0).address().clone() };
     let others = [node_address(1), node_address(2)].into();
     let local_age = Some(age(2));
     let facts = ClusterFacts {
@@ -374,7 +381,8 @@ fn claim_from_older_node_invalidates_received_grants() {
         others,
         ..ClusterFacts::default()
     };
-    let (mut younger, mut actions) = (candidate(RunNumbers::default()), Vec::new());
+    let mut younger = candidate(RunNumbers::default());
+    let mut actions = Vec::new();
     let free = Answer::Free { number: 0 };
     younger.update(now, 9, facts.clone(), &mut actions);
     younger.update(now, 9, facts.clone(), &mut actions);
@@ -402,24 +410,24 @@ fn claim_from_older_node_invalidates_received_grants() {
 
 #[test]
 fn run_restarts_with_higher_number_after_later_run_elsewhere() {
-    let (now, age) =
-        (Instant::now(), Age { up_number: 1, address: node_address(0).address().clone() });
+    let now = Instant::now();
+    let age = Age { up_number: 1, address: node_address(0).address().clone() };
     let mut facts = ClusterFacts {
         local_age: Some(age),
         incarnation: Some(1),
         is_oldest: true,
         ..ClusterFacts::default()
     };
-    let (mut oldest, mut actions) = (candidate(RunNumbers::default()), Vec::new());
+    let mut oldest = candidate(RunNumbers::default());
+    let mut actions = Vec::new();
     oldest.update(now, 5, facts.clone(), &mut actions);
     oldest.update(now, 5, facts.clone(), &mut actions);
     facts.number = 8;
     oldest.update(now, 6, facts.clone(), &mut actions);
     oldest.on_stopped(now);
     oldest.update(now, 6, facts, &mut actions);
-    let (stop, start) = (Action::Stop { immediate: false, reason: super::SUPERSEDED }, |number| {
-        Action::Start { number }
-    });
+    let stop = Action::Stop { immediate: false, reason: super::SUPERSEDED };
+    let start = |number| Action::Start { number };
     assert_eq!(actions, [start(5), stop, start(9)]);
 }
 
@@ -460,8 +468,9 @@ fn runs_never_overlap_and_oldest_node_eventually_runs() {
 
 #[test]
 fn claim_restarts_when_member_is_removed_without_answering() {
-    let (mut candidate, now, mut actions) =
-        (candidate(RunNumbers::default()), Instant::now(), Vec::new());
+    let mut candidate = candidate(RunNumbers::default());
+    let now = Instant::now();
+    let mut actions = Vec::new();
     let facts = |others: &[usize]| ClusterFacts {
         local_age: Some(Age { up_number: 3, address: node_address(2).address().clone() }),
         incarnation: Some(3),

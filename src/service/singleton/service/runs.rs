@@ -192,7 +192,8 @@ impl Task {
         senders.push(Arc::clone(self.core.peers.local()));
         let mut barrier = FlushBarrier::start(&self.core, senders, path);
         let quiet_period = QUIET_PERIOD + 4 * barrier.round_trip().min(MAX_ROUND_TRIP);
-        let (mut last_turns, mut idle_since) = (None, now());
+        let mut last_turns = None;
+        let mut idle_since = now();
         let mut stop_reason = self.forced_stop_reason(LEAVE_NOTICE_TIMEOUT);
         while stop_reason.is_none() && timeout(DRAIN_POLL_INTERVAL, actor.stopped()).await.is_err()
         {

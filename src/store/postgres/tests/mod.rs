@@ -24,14 +24,18 @@ fn append(journal: &str) -> WriteOp {
 async fn write_from_old_epoch_is_refused_after_new_epoch_begins() {
     let Some(server) = Postgres::start().unwrap() else { return };
     let url = server.database().unwrap();
-    let (old, new) = (Store::connect(&url).await.unwrap(), Store::connect(&url).await.unwrap());
+    let old = Store::connect(&url).await.unwrap();
+    let new = Store::connect(&url).await.unwrap();
     let kind: Arc<str> = "carts".into();
     let state = |number: u64| Some(("bincode:cart".to_owned(), vec![u8::from(number % 2 == 0)]));
     for round in 1..=300 {
-        let (shard, key) = (7, Arc::from(format!("cart {round}")));
+        let shard = 7;
+        let key = Arc::from(format!("cart {round}"));
         old.begin_epoch(&kind, (shard, 2 * round)).await.unwrap();
         let late_write = {
-            let (old, kind, key) = (old.clone(), Arc::clone(&kind), Arc::clone(&key));
+            let old = old.clone();
+            let kind = Arc::clone(&kind);
+            let key = Arc::clone(&key);
             let shard_epoch = (shard, 2 * round);
             tokio::spawn(async move {
                 old.write_entity(&kind, shard_epoch, &key, Version::NONE, state(0)).await
@@ -64,7 +68,8 @@ async fn confirm_is_ignored_for_record_lost_in_failover() {
     let Some(server) = Postgres::start().unwrap() else { return };
     let url = server.database().unwrap();
     let store = Store::connect(&url).await.unwrap();
-    let (journal, follower) = (Arc::<str>::from("numbers"), Arc::<str>::from("ada"));
+    let journal = Arc::<str>::from("numbers");
+    let follower = Arc::<str>::from("ada");
     let append = || WriteOp::Append {
         journal: Arc::clone(&journal),
         format: ("bincode", "number"),
@@ -83,7 +88,8 @@ async fn confirm_is_ignored_for_record_lost_in_failover() {
     let time = "SELECT time FROM tellwire.records WHERE number = 2";
     let time: u64 = server.run(&url, time).unwrap().parse().unwrap();
     for (number, time, expected) in [(2, time + 1, 0), (9, time, 0), (2, time, 2), (3, 0, 3)] {
-        let (journal, follower) = (Arc::clone(&journal), Arc::clone(&follower));
+        let journal = Arc::clone(&journal);
+        let follower = Arc::clone(&follower);
         store.write(vec![WriteOp::Confirm { journal, follower, number, time }]).await.unwrap();
         let confirmed = |store: &Store| {
             store.backend().shared().unwrap().read_confirmed("numbers", "ada").unwrap().unwrap()
@@ -98,7 +104,8 @@ async fn trim_evicts_oldest_positions_only_of_actor_over_limit() {
     let url = server.database().unwrap();
     let store = Store::connect(&url).await.unwrap();
     let (mut ops, surplus) = excess_positions("\0tcp://Test@node:1");
-    let (gaps, key) = (Vec::new(), surplus[1].replace("node:1", "node:2").into());
+    let gaps = Vec::new();
+    let key = surplus[1].replace("node:1", "node:2").into();
     ops.push(WriteOp::SetPosition {
         key,
         time: 1,
@@ -137,7 +144,8 @@ async fn merge(store: &Store, part: u128, ids: &[(u64, u64)]) -> Outcome {
     };
     let before = RecordId { number: ids[0].0, time: ids[0].1 };
     let deltas = vec![PartDelta { part, before, records: ids.windows(2).map(record).collect() }];
-    let (journal, formats) = ("numbers".into(), vec!["bincode:number".to_owned()]);
+    let journal = "numbers".into();
+    let formats = vec!["bincode:number".to_owned()];
     store.write(vec![WriteOp::Merge { journal, formats, deltas }]).await.unwrap()
 }
 
@@ -145,7 +153,8 @@ async fn merge(store: &Store, part: u128, ids: &[(u64, u64)]) -> Outcome {
 async fn merge_accepts_only_successors_and_keeps_each_record_in_one_part() {
     let Some(server) = Postgres::start().unwrap() else { return };
     let shared = Store::connect(&server.database().unwrap()).await.unwrap();
-    let (old, new) = (7 << 100, fork_part_id(3, 30));
+    let old = 7 << 100;
+    let new = fork_part_id(3, 30);
     let merged = |new| Outcome::Merged { new, has_conflict: false };
     let refused = Outcome::Merged { new: 0, has_conflict: true };
     for store in [Store::in_memory(), shared] {
@@ -197,7 +206,8 @@ async fn merge_accepts_only_successors_and_keeps_each_record_in_one_part() {
         assert_eq!(store.backend().record_time("numbers", fork_part_id(4, 40), 5), Ok(50));
         assert_eq!(store.backend().record_time("numbers", new, 5), Ok(0));
         // A store that no longer retains record 2 has forwarded the part that starts at record 2.
-        let (other, fork) = (9 << 100, fork_part_id(2, 2));
+        let other = 9 << 100;
+        let fork = fork_part_id(2, 2);
         assert_eq!(merge(&store, other, &[(0, 0), (1, 1), (2, 2), (3, 3)]).await, merged(3));
         assert_eq!(merge(&store, fork, &[(0, 0), (3, 3)]).await, merged(1));
         split(other, 1, fork).await;
@@ -222,12 +232,14 @@ async fn upgrade_from_v1_preserves_all_data() {
     server.run(&url, fill).unwrap();
     // Two nodes upgrade concurrently.
     let (store, other) = tokio::join!(Store::connect(&url), Store::connect(&url));
-    let (store, _other) = (store.unwrap(), other.unwrap());
+    let store = store.unwrap();
+    let _other = other.unwrap();
     let shared = store.backend().shared().unwrap();
     let keys = shared.keys("carts".into(), 0..=u16::MAX, "".into(), 20_000).await.unwrap();
     let state = shared.entity("carts".into(), "key 7".into()).await.unwrap();
     assert_eq!((state, keys.len()), (Some(("bincode:cart".to_owned(), vec![1])), 12_000));
-    let (journal, format) = ("numbers".into(), ("bincode", "number"));
+    let journal = "numbers".into();
+    let format = ("bincode", "number");
     let appended = store.write(vec![WriteOp::Append { journal, format, message: vec![8] }]).await;
     assert_eq!(appended.unwrap(), Outcome::Written(2));
     assert_eq!(

@@ -49,7 +49,8 @@ async fn writes_use_indexes_despite_stale_statistics() {
     let store = Store::connect(&url).await.unwrap();
     let write_to_all_tables = async |round: u16| {
         let name = format!("name {round}");
-        let (kind, key) = ("carts".into(), name.as_str().into());
+        let kind = "carts".into();
+        let key = name.as_str().into();
         store.begin_epoch(&kind, (round, 1)).await.unwrap();
         let state = Some((String::new(), vec![1]));
         store.write_entity(&kind, (round, 1), &key, Version::NONE, state).await.unwrap();
@@ -112,8 +113,8 @@ async fn migration_requires_owner_once_and_preserves_grants() {
     assert!(refused.contains("GRANT keeper TO app"), "{refused}");
 
     // Two nodes migrate concurrently, and one connects as a superuser.
-    let (keeper, superuser) =
-        (server.url("keeper", "postgres"), server.url("postgres", "postgres"));
+    let keeper = server.url("keeper", "postgres");
+    let superuser = server.url("postgres", "postgres");
     tokio::try_join!(Store::connect(&superuser), Store::connect(&keeper)).unwrap();
     let owners = "SELECT DISTINCT proowner::regrole FROM pg_proc \
         WHERE pronamespace = 'tellwire'::regnamespace";
@@ -184,7 +185,8 @@ async fn limited_encoding_rejects_new_store_but_not_existing_one() {
         assert!(refused.contains("server_encoding") && refused.contains(encoding), "{refused}");
     }
     let store = Store::connect(&create("bytes", "SQL_ASCII")).await.unwrap();
-    let (kind, key) = ("carts".into(), "Łukasz".into());
+    let kind = "carts".into();
+    let key = "Łukasz".into();
     store.write_entity(&kind, (0, 0), &key, Version::NONE, Some(Default::default())).await.unwrap();
     let keys = store.backend().shared().unwrap().keys(kind, 0..=u16::MAX, "".into(), 9).await;
     assert_eq!(keys, Ok(vec![key]));

@@ -116,7 +116,8 @@ async fn assert_calls_wait_for_standby(interrupt: &str) {
     let appended = pair.run_interrupted("append", interrupt, store.write(vec![append("numbers")]));
     assert_eq!(appended.await, Ok(Outcome::Written(2)));
 
-    let (kind, key) = ("carts".into(), "ada".into());
+    let kind = "carts".into();
+    let key = "ada".into();
     pair.run_interrupted("claim", interrupt, store.begin_epoch(&kind, (3, 7))).await.unwrap();
     let state = Some(("bincode:cart".to_owned(), vec![9]));
     let write = store.write_entity(&kind, (3, 7), &key, Version::NONE, state);

@@ -214,9 +214,11 @@ pub(crate) fn checked_length(file: &dyn StorageBackend) -> io::Result<u64> {
         return if has_magic { Err(truncated(actual, PAGE_SIZE as u64)) } else { Ok(actual) };
     }
     let needs_recovery = header.starts_with(b"redb") && header[9] & 2 != 0;
-    let (page_size, region_header_pages, trailing_pages) =
-        (header_field(&header, 12), header_field(&header, 16), header_field(&header, 28));
-    let (pages, stated) = (page_count(&header), stated_length(&header));
+    let page_size = header_field(&header, 12);
+    let region_header_pages = header_field(&header, 16);
+    let trailing_pages = header_field(&header, 28);
+    let pages = page_count(&header);
+    let stated = stated_length(&header);
     // A single region at least doubles in size, and a file with several regions grows by whole
     // regions. Any other difference means that another program truncated the file.
     let has_grown = trailing_pages == 0

@@ -76,7 +76,8 @@ impl Guard {
         // Read the mount first, so that the file can belong to a later mount but never to an
         // earlier mount.
         let mount = disk.mount();
-        let (identity, file) = (disk.identity()?, Box::new(VerifiedFile::new(disk.open()?)));
+        let identity = disk.identity()?;
+        let file = Box::new(VerifiedFile::new(disk.open()?));
         // The fsync also reports earlier background writeback errors.
         let sync_failed = file.sync_data(false).is_err();
         let marked = Mount::read_unsynced(&*file)?;
@@ -88,7 +89,8 @@ impl Guard {
         let buffer = RwLock::new(Some(WriteBuffer::new(&*file)?));
         let reserve =
             Mutex::new(SpaceReserve { file: disk.anonymous_file().ok(), length: 0, min_bytes: 0 });
-        let (length, failure) = (file.len()?.into(), OnceLock::new());
+        let length = file.len()?.into();
+        let failure = OnceLock::new();
         Ok(Self { file, identity, length, buffer, reserve, failure, mount, unsynced })
     }
 
@@ -174,7 +176,8 @@ impl Guard {
         if self.identity.is_none() {
             return Ok(());
         }
-        let (actual, expected) = (self.file.len()?, self.length.load(Ordering::Acquire));
+        let actual = self.file.len()?;
+        let expected = self.length.load(Ordering::Acquire);
         self.record_failure(if actual < expected {
             Err(truncated(actual, expected))
         } else {
@@ -199,7 +202,8 @@ impl Guard {
 
     /// Returns an error stating the actual and expected length, if the file is truncated.
     pub(crate) fn truncation_error(&self) -> Option<io::Error> {
-        let (actual, expected) = (self.file.len().ok()?, checked_length(&*self.file).ok()?);
+        let actual = self.file.len().ok()?;
+        let expected = checked_length(&*self.file).ok()?;
         (expected > actual).then(|| truncated(actual, expected))
     }
 
@@ -383,10 +387,8 @@ impl SpaceReserve {
 /// Copies the overlapping range of `patch` into `bytes`. `bytes` starts at the file offset `offset`, and
 /// `patch` at the file offset `patch_offset`.
 pub(crate) fn overlay(bytes: &mut [u8], offset: u64, patch: &[u8], patch_offset: u64) {
-    let (start, skipped) = (
-        to_usize(patch_offset.saturating_sub(offset)),
-        to_usize(offset.saturating_sub(patch_offset)),
-    );
+    let start = to_usize(patch_offset.saturating_sub(offset));
+    let skipped = to_usize(offset.saturating_sub(patch_offset));
     if let (Some(bytes), Some(patch)) = (bytes.get_mut(start..), patch.get(skipped..)) {
         let length = bytes.len().min(patch.len());
         bytes[..length].copy_from_slice(&patch[..length]);

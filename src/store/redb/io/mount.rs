@@ -93,7 +93,8 @@ impl Mount {
 /// wrongly suggest that the file system has been remounted since the failure.
 fn write_marker(file: &dyn StorageBackend, mount: Mount, tag: &[u8]) -> io::Result<()> {
     let first_write_marker = read_with_retry(file, MARKER_OFFSET + 24, 8)?;
-    let (boot, number) = (mount.boot.to_le_bytes(), mount.number.to_le_bytes());
+    let boot = mount.boot.to_le_bytes();
+    let number = mount.number.to_le_bytes();
     let marker = [&boot[..], &number[..], &first_write_marker[..], tag].concat();
     file.write(MARKER_OFFSET, &marker).or_else(|_| file.write(MARKER_OFFSET, &marker))
 }
@@ -104,7 +105,8 @@ fn find_mount<'a>(mounts: &'a str, path: &Path) -> Option<(&'a str, &'a str)> {
     let mounts = mounts.lines().filter_map(|line| {
         let (fields, fs_type) = line.split_once(" - ")?;
         let mut fields = fields.split(' ').skip(2);
-        let (device, mount_point) = (fields.next()?, fields.nth(1)?);
+        let device = fields.next()?;
+        let mount_point = fields.nth(1)?;
         let mount_point = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")]
             .iter()
             .fold(mount_point.to_owned(), |unescaped, (escape, character)| {

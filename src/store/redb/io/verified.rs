@@ -46,9 +46,10 @@ impl StorageBackend for VerifiedFile {
         }
         // A concurrent write may have changed the page, so read again under the lock.
         let bytes = self.file.read(offset, length)?;
-        match verify_or_record(&mut checksums, &page_checksums(offset, &bytes)) {
-            true => Ok(bytes),
-            false => Err(io::Error::new(ErrorKind::InvalidData, CHECKSUM_MISMATCH)),
+        if verify_or_record(&mut checksums, &page_checksums(offset, &bytes)) {
+            Ok(bytes)
+        } else {
+            Err(io::Error::new(ErrorKind::InvalidData, CHECKSUM_MISMATCH))
         }
     }
 

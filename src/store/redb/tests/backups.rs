@@ -36,7 +36,8 @@ fn backup_during_appends_is_independent_store() {
             backup.join().unwrap().unwrap();
             fixture.first_and_last().1
         });
-        let (store, journal) = (Store::open(&path).unwrap(), fixture.journal.clone());
+        let store = Store::open(&path).unwrap();
+        let journal = fixture.journal.clone();
         assert_eq!(store.backend().id(), fixture.store.backend().id());
         assert_eq!(store.backend().confirmed(&journal, "follower"), Some(3));
         let copy = Fixture { disk: SimDisk::new(0), store, journal };
@@ -52,7 +53,8 @@ fn backup_during_appends_is_independent_store() {
 #[test]
 fn failed_backup_reports_reason_and_leaves_no_file() {
     let dir = tempfile::tempdir().unwrap();
-    let (fixture, existing) = (Fixture::new(0), dir.path().join("there"));
+    let fixture = Fixture::new(0);
+    let existing = dir.path().join("there");
     fixture.append(300).unwrap();
     fs::write(&existing, "something else").unwrap();
     let error = back_up(&fixture, &existing).unwrap_err().to_string();
@@ -74,7 +76,8 @@ fn failed_backup_reports_reason_and_leaves_no_file() {
 #[cfg(feature = "entities")]
 #[test]
 fn backup_contains_entity_states_and_shard_epochs() {
-    let (dir, fixture) = (tempfile::tempdir().unwrap(), Fixture::new(0));
+    let dir = tempfile::tempdir().unwrap();
+    let fixture = Fixture::new(0);
     let (kind, key): (Arc<str>, Arc<str>) = ("cart".into(), "ada".into());
     let begin_epoch = |epoch| WriteOp::BeginEpoch { kind: kind.clone(), shard: 3, epoch };
     let state = Some(("bincode:a.v1.B".to_owned(), vec![7]));
@@ -90,7 +93,8 @@ fn backup_contains_entity_states_and_shard_epochs() {
     fixture.write(vec![write_state(5)]).unwrap();
     let path = dir.path().join("backup");
     back_up(&fixture, &path).unwrap();
-    let (store, journal) = (Store::open(&path).unwrap(), fixture.journal.clone());
+    let store = Store::open(&path).unwrap();
+    let journal = fixture.journal.clone();
     assert_eq!(store.backend().local().unwrap().entity(&kind, &key), Ok(state.clone()));
     let copy = Fixture { disk: SimDisk::new(0), store, journal };
     assert!(matches!(copy.write(vec![begin_epoch(4)]), Err(StoreError::Refused { highest: 5 })));
@@ -100,16 +104,19 @@ fn backup_contains_entity_states_and_shard_epochs() {
 /// Set `WRITE_GOLDEN` to regenerate the golden backup.
 #[test]
 fn golden_backup_preserves_follower_positions() {
-    let (dir, golden) = (tempfile::tempdir().unwrap(), "tests/golden/store-2-backup.lz4");
-    let (path, actor) = (dir.path().join("backup"), "/user/billing");
+    let dir = tempfile::tempdir().unwrap();
+    let golden = "tests/golden/store-2-backup.lz4";
+    let path = dir.path().join("backup");
+    let actor = "/user/billing";
     if std::env::var_os("WRITE_GOLDEN").is_some() {
         let fixture = Fixture::new(0);
         fixture.append_many(5, 300);
         let owner = || (fixture.journal.clone(), actor.into());
         for number in [4, 5] {
-            let ((journal, follower), message) = (owner(), Bytes(vec![7]));
-            let (record, reason) =
-                (Record { number, time: 1, format: 0, message }, "why".to_owned());
+            let (journal, follower) = owner();
+            let message = Bytes(vec![7]);
+            let record = Record { number, time: 1, format: 0, message };
+            let reason = "why".to_owned();
             let after = Some(number - 1);
             fixture
                 .write(vec![WriteOp::Park { journal, follower, record, reason, after }])
@@ -143,11 +150,15 @@ fn golden_backup_preserves_follower_positions() {
 /// Set `WRITE_GOLDEN` to regenerate the golden backup.
 #[test]
 fn golden_backup_preserves_position_gaps() {
-    let (dir, golden) = (tempfile::tempdir().unwrap(), "tests/golden/store-2-gaps.lz4");
-    let (path, gaps) = (dir.path().join("backup"), vec![(2, 2), (4, 7)]);
+    let dir = tempfile::tempdir().unwrap();
+    let golden = "tests/golden/store-2-gaps.lz4";
+    let path = dir.path().join("backup");
+    let gaps = vec![(2, 2), (4, 7)];
     let key: Arc<str> = format!("{:032x}\0visits\0/user/billing", 7).into();
     if std::env::var_os("WRITE_GOLDEN").is_some() {
-        let (fixture, key, gaps) = (Fixture::new(0), Arc::clone(&key), gaps.clone());
+        let fixture = Fixture::new(0);
+        let key = Arc::clone(&key);
+        let gaps = gaps.clone();
         let handled = WriteOp::SetPosition {
             key,
             time: 8,
@@ -170,7 +181,8 @@ fn golden_backup_preserves_position_gaps() {
 
 /// Moves `backend` into a new file with the contents of `from`.
 fn replace_file(backend: &RedbBackend, from: &RedbBackend) {
-    let (old, sibling) = (from.begin_verified_read().unwrap(), backend.create_sibling().unwrap());
+    let old = from.begin_verified_read().unwrap();
+    let sibling = backend.create_sibling().unwrap();
     let (records, _) =
         next_batch(&old, &HashMap::new()).map_err(|error| backend.db_error(error)).unwrap();
     write_batch(&sibling, &records, Some(&old)).unwrap();
@@ -180,14 +192,16 @@ fn replace_file(backend: &RedbBackend, from: &RedbBackend) {
 #[test]
 fn backup_succeeds_despite_repeated_file_replacement() {
     let dir = tempfile::tempdir().unwrap();
-    let (file, journal) = (dir.path().join("store"), "journal".into());
+    let file = dir.path().join("store");
+    let journal = "journal".into();
     Fixture { disk: SimDisk::new(0), store: Store::open(&file).unwrap(), journal }
         .append_many(20, 20_000);
     // Copy from a twin, because the move would otherwise cache the pages that the backup should
     // fail to read.
     let twin = dir.path().join("twin");
     fs::copy(&file, &twin).unwrap();
-    let (backend, twin) = (RedbBackend::open(&file).unwrap(), RedbBackend::open(&twin).unwrap());
+    let backend = RedbBackend::open(&file).unwrap();
+    let twin = RedbBackend::open(&twin).unwrap();
     let moves = Cell::new(0);
     let is_wanted = || {
         if moves.replace(moves.get() + 1) < 3 {

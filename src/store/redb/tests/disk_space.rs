@@ -51,8 +51,9 @@ fn records_can_be_parked_on_full_disk() {
         fill(&fixture, size);
         for number in 1..=20 {
             let record = Record { number, time: number, format: 0, message: Bytes(vec![7; size]) };
-            let (journal, follower, reason) =
-                (Arc::clone(&fixture.journal), "follower".into(), "no paper".into());
+            let journal = Arc::clone(&fixture.journal);
+            let follower = "follower".into();
+            let reason = "no paper".into();
             let op = WriteOp::Park { journal, follower, record, reason, after: Some(number - 1) };
             assert_eq!(fixture.write(vec![op]), Ok(Outcome::Written(0)), "{size}, {number}");
         }
@@ -135,7 +136,8 @@ fn append_to_full_disk_does_not_rescan_file() {
     let mut state = fixture.disk.state();
     // Another program has taken all free space.
     state.other_pages = state.free_pages();
-    let (read, length) = (state.bytes_read, state.bytes().len());
+    let read = state.bytes_read;
+    let length = state.bytes().len();
     drop(state);
     fill(&fixture, 20_000);
     for _ in 0..20 {

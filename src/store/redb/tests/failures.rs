@@ -103,9 +103,10 @@ fn recovery_after_remount_needs_no_space_for_copy() {
         let error = open(&fixture.disk).unwrap_err().to_string();
         assert!(error.contains("free at least"), "{error}");
 
-        match is_power_cut {
-            true => fixture.disk.state().cut_power(),
-            false => fixture.disk.state().remount(),
+        if is_power_cut {
+            fixture.disk.state().cut_power()
+        } else {
+            fixture.disk.state().remount()
         }
         let file = fixture.disk.state().store_file;
         fixture.restart();
@@ -200,7 +201,8 @@ fn deferred_write_is_committed_after_disk_returns() {
     let fixture = Fixture::new(0);
     let number = fixture.append_with_retry();
     fixture.disk.state().is_attached = false;
-    let (journal, follower) = (Arc::clone(&fixture.journal), "follower".into());
+    let journal = Arc::clone(&fixture.journal);
+    let follower = "follower".into();
     assert!(fixture.store.try_write(WriteOp::Confirm { journal, follower, number, time: 0 }));
     for _ in 0..3 {
         fixture.append(300).unwrap_err();
@@ -217,7 +219,8 @@ async fn records_are_retained_for_follower_started_while_disk_is_detached() {
         let node = Node::builder("Clinic").listen("tcp://127.0.0.1:0").start().await.unwrap();
         let numbers = node.journal::<u64>("numbers", &store).unwrap();
         numbers.append_all(&[1, 2, 3]).await.unwrap();
-        let (journal, follower) = ("numbers".into(), "old".into());
+        let journal = "numbers".into();
+        let follower = "old".into();
         store
             .write(vec![WriteOp::Confirm { journal, follower, number: 3, time: 0 }])
             .await
@@ -239,7 +242,8 @@ async fn records_are_retained_for_follower_started_while_disk_is_detached() {
 
 #[test]
 fn appends_fail_until_original_file_is_back() {
-    let (fixture, other) = (Fixture::new(0), Fixture::new(1));
+    let fixture = Fixture::new(0);
+    let other = Fixture::new(1);
     let last = fixture.append_with_retry();
     other.append_with_retry();
     let theirs = other.disk.state().bytes().clone();
@@ -300,8 +304,9 @@ fn corrupt_file_is_refused_and_left_unchanged() {
         .filter(|offset| original[*offset..offset + PAGE_SIZE] != [0; PAGE_SIZE]);
     let mut detected = 0;
     for offset in pages.step_by(3) {
-        let (mut zeros, mut noise, mut flipped) =
-            (original.clone(), original.clone(), original.clone());
+        let mut zeros = original.clone();
+        let mut noise = original.clone();
+        let mut flipped = original.clone();
         zeros[offset..offset + PAGE_SIZE].fill(0);
         fastrand::Rng::with_seed(offset as u64).fill(&mut noise[offset..offset + PAGE_SIZE]);
         flipped[offset + offset / PAGE_SIZE % 64] ^= 1;
@@ -390,8 +395,9 @@ fn truncated_copy_is_reported_as_truncated_without_panic() {
 /// Counts the panics on this thread, including caught panics, which still appear in the log.
 fn count_thread_panics() -> Arc<AtomicUsize> {
     let panics = Arc::new(AtomicUsize::new(0));
-    let (counter, thread, previous_hook) =
-        (Arc::clone(&panics), thread::current().id(), panic::take_hook());
+    let counter = Arc::clone(&panics);
+    let thread = thread::current().id();
+    let previous_hook = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
         counter.fetch_add(usize::from(thread::current().id() == thread), Ordering::Relaxed);
         previous_hook(panic);

@@ -48,7 +48,8 @@ impl Fixture {
 
     fn append_all(&self, messages: &[Vec<u8>]) -> Result<Outcome, StoreError> {
         let op = |message: &Vec<u8>| {
-            let (journal, message) = (Arc::clone(&self.journal), message.clone());
+            let journal = Arc::clone(&self.journal);
+            let message = message.clone();
             WriteOp::Append { journal, format: ("codec", "message"), message }
         };
         self.write(messages.iter().map(op).collect())
@@ -83,13 +84,15 @@ impl Fixture {
     }
 
     fn confirm(&self, number: u64) -> Result<Outcome, StoreError> {
-        let (journal, follower) = (Arc::clone(&self.journal), "follower".into());
+        let journal = Arc::clone(&self.journal);
+        let follower = "follower".into();
         self.write(vec![WriteOp::Confirm { journal, follower, number, time: 0 }])
     }
 
     /// Returns the number and message of every record.
     fn records(&self) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
-        let (mut records, mut after) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut after = 0;
         loop {
             let read = self.store.backend().read(&self.journal, after, (1_024, 1 << 20))?;
             let Some(last) = read.last() else { return Ok(records) };

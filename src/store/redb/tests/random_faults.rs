@@ -38,7 +38,8 @@ fn acknowledged_writes_survive_random_disk_faults() {
 
 impl Scenario {
     fn new(seed: u64) -> Self {
-        let (rng, fixture) = (fastrand::Rng::with_seed(seed), Fixture::new(seed));
+        let rng = fastrand::Rng::with_seed(seed);
+        let fixture = Fixture::new(seed);
         fixture.disk.state().capacity_pages = 2_000;
         // Lower the threshold, so that the file is sometimes compacted and not always fully
         // checked.

@@ -29,8 +29,8 @@ async fn open_when_closed<T>(open: impl Fn() -> Result<T, StoreError>) -> T {
 /// Appends messages as a new process whose clock is `seconds` ahead.
 async fn append(file: &Path, seconds: i64, messages: RangeInclusive<u8>) {
     set_ahead(seconds);
-    let (backend, mut writer) =
-        (open_when_closed(|| RedbBackend::open(file)).await, Writer::default());
+    let backend = open_when_closed(|| RedbBackend::open(file)).await;
+    let mut writer = Writer::default();
     let format = ("bincode", "tellwire.v1.u64");
     let op =
         |message| WriteOp::Append { journal: "numbers".into(), format, message: vec![message] };
@@ -62,7 +62,8 @@ async fn restored_journal_delivers_new_records_despite_earlier_timestamps() {
     node.spawn_with("/user/listener", sender, forward).unwrap();
     let actor = node.resolve("/user/listener").unwrap();
     let dir = tempfile::tempdir().unwrap();
-    let (file, backup) = (dir.path().join("store"), dir.path().join("backup"));
+    let file = dir.path().join("store");
+    let backup = dir.path().join("backup");
 
     append(&file, 0, 1..=3).await;
     follow(&node, &file, &actor, 3, false).await;
@@ -88,8 +89,8 @@ async fn restored_journal_delivers_new_records_despite_earlier_timestamps() {
 #[test]
 fn clock_set_back_at_runtime_logs_one_warning() {
     let dir = tempfile::tempdir().unwrap();
-    let (backend, mut writer) =
-        (RedbBackend::open(&dir.path().join("a")).unwrap(), Writer::default());
+    let backend = RedbBackend::open(&dir.path().join("a")).unwrap();
+    let mut writer = Writer::default();
     let levels = Levels::default();
     let _guard =
         tracing::subscriber::set_default(tracing_subscriber::registry().with(levels.clone()));

@@ -334,7 +334,8 @@ impl DiskState {
                 }
                 self.file(file).allocated.insert(offset / PAGE_SIZE);
             }
-            let (file, end) = (self.file(file), offset + chunk.len());
+            let file = self.file(file);
+            let end = offset + chunk.len();
             if file.page_cache.len() < end {
                 fast_resize(&mut file.page_cache, end);
             }
@@ -424,7 +425,8 @@ impl StorageBackend for Handle {
     }
 
     fn read(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
-        let (mut state, offset) = (self.state()?, usize::try_from(offset).unwrap());
+        let mut state = self.state()?;
+        let offset = usize::try_from(offset).unwrap();
         if should_fail(&mut state.fail_read_after) || state.failing_reads > 0 {
             state.failing_reads = state.failing_reads.saturating_sub(1);
             return Err(disk_error());
@@ -435,7 +437,8 @@ impl StorageBackend for Handle {
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {
-        let (mut state, length) = (self.state()?, usize::try_from(length).unwrap());
+        let mut state = self.state()?;
+        let length = usize::try_from(length).unwrap();
         if length > state.max_file_bytes.max(state.file(self.file).page_cache.len()) {
             return Err(ErrorKind::FileTooLarge.into());
         }

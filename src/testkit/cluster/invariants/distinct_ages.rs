@@ -30,7 +30,8 @@ impl Invariant for DistinctAges {
             let centre = member.profile().data_centre();
             let other = by_up_number.insert((centre, number), member);
             if let Some(other) = other.filter(|_| !has_removals) {
-                let (left, right) = (other.node(), member.node());
+                let left = other.node();
+                let right = member.node();
                 return Err(format!("{left} and {right} both have up number {number:?}"));
             }
         }

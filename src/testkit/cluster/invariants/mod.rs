@@ -128,7 +128,8 @@ pub struct Look<'a> {
 
 impl<'a> Look<'a> {
     pub(super) fn for_node(cluster: &'a SimCluster, node: u16) -> Option<Self> {
-        let (own, membership) = (cluster.own(node)?, cluster.membership(node)?);
+        let own = cluster.own(node)?;
+        let membership = cluster.membership(node)?;
         Some(Self { cluster, node, own, membership })
     }
 }

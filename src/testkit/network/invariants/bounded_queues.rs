@@ -34,7 +34,8 @@ impl Invariant for BoundedQueues {
 
 /// Returns a description of the first queue that exceeds its limit, if any.
 fn excess(node: &Node, peer: &AssociationSnapshot) -> Option<String> {
-    let (outbox, inbound) = (&node.settings().outbox, &node.settings().inbound);
+    let outbox = &node.settings().outbox;
+    let inbound = &node.settings().inbound;
     let [control, ordinary, bulk] = Lane::ALL.map(|lane| peer.queued(lane));
     let largest = inbound.max_message + inbound.max_message / 8;
     let overflow = peer.reply_overflow;

@@ -31,7 +31,8 @@ impl Invariant for OneLink {
         let mut held = BTreeMap::new();
         for link in view.links().iter().filter(|link| link.age > self.patience) {
             if let Some(other) = held.insert((link.node, link.peer), link) {
-                let (node, peer) = (link.node, link.peer);
+                let node = link.node;
+                let peer = link.peer;
                 return Err(format!(
                     "node {node} has two links to node {peer}: #{} and #{}",
                     other.link, link.link

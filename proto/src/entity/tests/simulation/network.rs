@@ -35,9 +35,10 @@ pub(super) enum Message {
 
 impl Simulation {
     pub(super) fn send(&mut self, from: usize, to: usize, message: Message) {
-        let (is_lost, is_duplicated) = match self.is_fault_free {
-            true => (false, false),
-            false => (self.rng.u8(..10) == 0, self.rng.u8(..20) == 0),
+        let (is_lost, is_duplicated) = if self.is_fault_free {
+            (false, false)
+        } else {
+            (self.rng.u8(..10) == 0, self.rng.u8(..20) == 0)
         };
         if is_lost {
             return;
@@ -55,7 +56,8 @@ impl Simulation {
     }
 
     pub(super) fn deliver(&mut self, from: usize, to: usize, message: Message) {
-        let (now, sender) = (self.now, name(from));
+        let now = self.now;
+        let sender = name(from);
         if !self.members[to].is_alive || self.members[from].side != self.members[to].side {
             return;
         }
@@ -78,7 +80,8 @@ impl Simulation {
         message: Message,
         steps: &mut Vec<HostStep>,
     ) -> Option<Message> {
-        let (now, member) = (self.now, &mut self.members[to]);
+        let now = self.now;
+        let member = &mut self.members[to];
         match message {
             Message::Order { run, order } => {
                 return self.handle_command((sender, run), to, order, steps);

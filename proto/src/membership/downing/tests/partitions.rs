@@ -28,7 +28,8 @@ proptest! {
             Box::new(KeepOldest::new(Alone::Keep)),
         ] {
             let decide = |side| outcome(&*strategy, &members, |index| sides[index] == side);
-            let (here, there) = (decide(true), decide(false));
+            let here = decide(true);
+            let there = decide(false);
             assert_ne!(here.survives, there.survives, "{strategy:?}");
             // Both sides down exactly the same members: the members of the losing side.
             assert_eq!(here.downed, there.downed, "{strategy:?}");

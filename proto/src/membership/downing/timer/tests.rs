@@ -189,7 +189,8 @@ fn instability_downs_only_affected_members_if_others_suffice() {
 
 #[test]
 fn missing_seen_mark_delays_decision_until_timeout() {
-    let (members, rows) = ("a b c d e", "b>c c>b");
+    let members = "a b c d e";
+    let rows = "b>c c>b";
     let mut fixture = Fixture::new(members);
     let marked = ["a", "b", "c", "d"].map(address).into();
     let missing = view(members, rows).with_marks(Marks { marked, monitored: 9 });
@@ -207,7 +208,8 @@ fn missing_seen_mark_delays_decision_until_timeout() {
 
 #[test]
 fn decision_awaits_mark_of_member_reported_by_single_observer() {
-    let (members, rows) = ("a b c", "a>c");
+    let members = "a b c";
+    let rows = "a>c";
     let mut fixture = Fixture::new(members);
     let marked = ["a", "b"].map(address).into();
     let missing = view(members, rows).with_marks(Marks { marked, monitored: 9 });

@@ -22,7 +22,8 @@ fn summary(cluster: u64, speaker: &UniqueAddress) -> ClusterSummary {
 /// Delivers a PDU to a node, and returns the PDUs that the node then sends, with their destination
 /// ports.
 fn responses_to(sim: &mut Simulation, to: u16, pdu: MembershipPdu) -> Vec<(u16, MembershipPdu)> {
-    let (now, from) = (sim.now, pdu.sender().clone());
+    let now = sim.now;
+    let from = pdu.sender().clone();
     let node = sim.node(to);
     node.handle_pdu(now, &from, pdu);
     let sent = std::iter::from_fn(|| node.poll_transmit());
@@ -33,7 +34,8 @@ fn responses_to(sim: &mut Simulation, to: u16, pdu: MembershipPdu) -> Vec<(u16, 
 fn cluster_with_lost_summary_is_not_mistaken_for_legacy() {
     for is_legacy in [false, true] {
         let mut sim = Simulation::formed(&[1, 2]);
-        let (from, cluster) = (unique(9), ClusterId::new(5));
+        let from = unique(9);
+        let cluster = ClusterId::new(5);
         let admission = Admission::Granted;
         let ack = MembershipPdu::InitJoinAck { from: from.clone(), cluster, admission };
         let sent = sim.inject(1, &ack);
@@ -102,8 +104,9 @@ fn probe_from_responsive_member_does_not_imply_removal() {
     let mut sim = Simulation::formed(&[1, 2]);
     sim.run(30);
     let prober = &sim.nodes[&2];
-    let (from, cluster, settings) =
-        (prober.own().clone(), prober.cluster(), prober.shared_settings.clone());
+    let from = prober.own().clone();
+    let cluster = prober.cluster();
+    let settings = prober.shared_settings.clone();
     sim.inject(1, &MembershipPdu::InitJoin { from, cluster, settings });
     assert_eq!(sim.phase(1), Phase::Member);
 }
@@ -111,7 +114,8 @@ fn probe_from_responsive_member_does_not_imply_removal() {
 #[test]
 fn join_requires_prior_admission_offer() {
     let mut sim = Simulation::formed(&[1, 2]);
-    let (from, cluster) = (unique(9), sim.nodes[&1].cluster().unwrap());
+    let from = unique(9);
+    let cluster = sim.nodes[&1].cluster().unwrap();
     let join = MembershipPdu::Join { from, cluster, profile: Profile::default() };
     let denied = responses_to(&mut sim, 1, join.clone());
     assert!(matches!(&denied[..], [(9, MembershipPdu::InitJoinNack { .. })]), "{denied:?}");
@@ -124,7 +128,8 @@ fn join_requires_prior_admission_offer() {
 #[test]
 fn unknown_node_is_invited_after_challenge_response() {
     let mut sim = Simulation::formed(&[1, 2]);
-    let (from, cluster) = (unique(9), sim.nodes[&1].cluster().unwrap());
+    let from = unique(9);
+    let cluster = sim.nodes[&1].cluster().unwrap();
     let version = Version::of(sim.nodes[&1].gossip());
     let status = MembershipPdu::Status(Status { from, cluster, version });
     assert!(matches!(

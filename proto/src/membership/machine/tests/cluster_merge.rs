@@ -90,7 +90,8 @@ fn speaker_quarantined_by_merge_target_downs_itself() {
     // The other cluster may have been unsettled for as long as the removal of this node took.
     for stance in [Stance::Ready, Stance::Unsettled] {
         let (mut sim, _) = separate_clusters();
-        let (now, by) = (sim.now, sim.nodes[&1].own().clone());
+        let now = sim.now;
+        let by = sim.nodes[&1].own().clone();
         sim.node(2).handle_quarantined_by(now, &by);
         assert_eq!(
             sim.nodes[&2].phase(),
@@ -162,8 +163,8 @@ fn cluster_formed_by_old_leaver_merges_back_on_traffic() {
 #[test]
 fn summary_of_unsettled_cluster_is_forwarded_to_members() {
     let (mut sim, summary) = separate_clusters();
-    let (from, summary) =
-        (summary.speaker.clone(), ClusterSummary { stance: Stance::Unsettled, ..summary });
+    let from = summary.speaker.clone();
+    let summary = ClusterSummary { stance: Stance::Unsettled, ..summary };
     sim.cut_links.remove(&(3, 2));
     sim.cut_links.remove(&(2, 3));
     sim.with(1, |node, now| node.process_summary(now, &from, summary));

@@ -132,16 +132,15 @@ fn centre_stays_unreachable_after_observers_leave_until_it_replies() {
         }
         sim.run(2);
         for n in [2, 3] {
-            let (events, unreachable) =
-                (centre_events(&sim, n), sim.nodes[&n].state().unreachable().len());
-            match heals_early {
-                true => assert!(
+            let events = centre_events(&sim, n);
+            let unreachable = sim.nodes[&n].state().unreachable().len();
+            if heals_early {
+                assert!(
                     events == [MOON_UNREACHABLE, MOON_REACHABLE] && unreachable == 0,
                     "by {n}: {events:?}"
-                ),
-                false => {
-                    assert!(events == [MOON_UNREACHABLE] && unreachable == 2, "by {n}: {events:?}")
-                }
+                )
+            } else {
+                assert!(events == [MOON_UNREACHABLE] && unreachable == 2, "by {n}: {events:?}")
             }
         }
         sim.heal();

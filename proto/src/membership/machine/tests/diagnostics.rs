@@ -161,7 +161,8 @@ fn member_moved_before_outage_is_not_missing_at_old_port() {
         [1, 2, 3].iter().for_each(|n| sim.crash(*n));
         for n in [1, 2, 3] {
             sim.launch(n, settings(), Profile::default(), Box::new(KeepMajority::default()));
-            let (seed, former) = (seeds(&[1, 2]), seeds(&[1, 2, 3, 4, 5]));
+            let seed = seeds(&[1, 2]);
+            let former = seeds(&[1, 2, 3, 4, 5]);
             sim.with(n, |node, now| node.handle_remembered(now, seed, cluster, former)).unwrap();
         }
         run_with_rejoins(&mut sim, &[1, 2, 3, 5, 6], 120);
@@ -384,7 +385,8 @@ fn start_with_members_file(
     former: &[u16],
     node_settings: super::ClusterSettings,
 ) {
-    let (cluster, former) = (sim.nodes[&n].cluster().unwrap(), seeds(former));
+    let cluster = sim.nodes[&n].cluster().unwrap();
+    let former = seeds(former);
     sim.launch(n, node_settings, Profile::default(), Box::new(KeepMajority::default()));
     sim.with(n, |node, now| node.handle_remembered(now, seeds(&[1, 2, 3]), cluster, former))
         .unwrap();
@@ -419,8 +421,8 @@ fn refused_node_names_awaited_seeds_once_the_refusal_ends() {
 fn refusing_seed_stops_blocking_majority_once_it_is_non_member() {
     for incompatible in [1, 3] {
         let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
-        let (mut other, rest) =
-            (settings(), Vec::from_iter((1..=5).filter(|n| *n != incompatible)));
+        let mut other = settings();
+        let rest = Vec::from_iter((1..=5).filter(|n| *n != incompatible));
         other.heartbeat.interval *= 2;
         sim.paused.extend(&rest);
         for n in &rest {
@@ -460,7 +462,8 @@ fn responsive_nodes_explain_why_formation_is_delayed() {
     }
     // Simulate a summary from a node that has resumed after a pause and does not yet know that its
     // cluster has ended.
-    let (from, cluster) = (sim.nodes[&2].own().clone(), sim.nodes[&2].cluster().unwrap());
+    let from = sim.nodes[&2].own().clone();
+    let cluster = sim.nodes[&2].cluster().unwrap();
     let contacts = vec![address(2)];
     let summary =
         ClusterSummary { cluster, speaker: from.clone(), size: 5, contacts, stance: Stance::Ready };
@@ -585,7 +588,9 @@ fn exiting_member_keeps_own_report_after_other_observers_are_downed() {
 
 #[test]
 fn unstable_self_down_forecast_warns_that_all_may_be_downed() {
-    let (decision, cause, due_in) = (Decision::DownSelf, Cause::Unstable, super::SECOND);
+    let decision = Decision::DownSelf;
+    let cause = Cause::Unstable;
+    let due_in = super::SECOND;
     let forecast = Forecast { due_in, decision, cause, nodes: Vec::new(), by: None }.to_string();
     assert!(forecast.contains("will down itself") && forecast.contains("each other"), "{forecast}");
 }

@@ -308,7 +308,8 @@ pub(super) fn restarted_after_outage(members: &[u16], restarted: &[u16]) -> Simu
     members.iter().for_each(|n| sim.crash(*n));
     for n in restarted {
         sim.launch(*n, settings(), Profile::default(), Box::new(KeepMajority::default()));
-        let (seed_list, former) = (seeds(&members[..2]), seeds(members));
+        let seed_list = seeds(&members[..2]);
+        let former = seeds(members);
         sim.with(*n, |node, now| node.handle_remembered(now, seed_list, cluster, former)).unwrap();
     }
     sim.run(60);
@@ -507,7 +508,8 @@ fn former_members_reform_cluster_despite_wrong_seed_command() {
     (1..=5).for_each(|n| sim.crash(n));
     for n in [3, 4, 5] {
         sim.launch(n, settings(), Profile::default(), Box::new(KeepMajority::default()));
-        let (seed_list, former) = (seeds(&[1, 2]), seeds(&[1, 2, 3, 4, 5]));
+        let seed_list = seeds(&[1, 2]);
+        let former = seeds(&[1, 2, 3, 4, 5]);
         sim.with(n, |node, now| node.handle_remembered(now, seed_list, cluster, former)).unwrap();
         sim.join(n, &[9]).unwrap();
     }
@@ -592,7 +594,8 @@ fn stale_members_file_does_not_count_losers_of_later_partition() {
         }
         for n in crashed {
             sim.launch(*n, settings(), Profile::default(), Box::new(KeepMajority::default()));
-            let (seed_list, former) = (seeds(&[1, 2, 3]), seeds(&[1, 2, 3, 4, 5]));
+            let seed_list = seeds(&[1, 2, 3]);
+            let former = seeds(&[1, 2, 3, 4, 5]);
             sim.with(*n, |node, now| node.handle_remembered(now, seed_list, cluster, former))
                 .unwrap();
         }
@@ -634,9 +637,10 @@ fn formation_command_is_cancelled_by_next_command_or_rejoin() {
         sim.partition(&[1], &[2, 3, 4, 5]);
         run_with_rejoins(&mut sim, &[1], 60);
         sim.join(1, &[1]).unwrap();
-        match is_quarantined {
-            true => sim.with(1, |node, now| node.handle_shut_out(now, &address(2))),
-            false => sim.join(1, &[3]).unwrap(),
+        if is_quarantined {
+            sim.with(1, |node, now| node.handle_shut_out(now, &address(2)))
+        } else {
+            sim.join(1, &[3]).unwrap()
         }
         run_with_rejoins(&mut sim, &[1], 600);
         assert_eq!(sim.phase(1), Phase::Joining, "quarantined: {is_quarantined}");
@@ -653,7 +657,8 @@ fn downed_node_does_not_count_peer_whose_members_file_omits_it() {
     sim.heal();
     sim.partition(&[1, 2], &[3, 4, 5]);
     sim.launch(3, settings(), Profile::default(), Box::new(KeepMajority::default()));
-    let (seed_list, former) = (seeds(&[1, 2]), seeds(&[1, 2, 3]));
+    let seed_list = seeds(&[1, 2]);
+    let former = seeds(&[1, 2, 3]);
     sim.with(3, |node, now| node.handle_remembered(now, seed_list, cluster, former)).unwrap();
     sim.run(120);
     sim.assert_converged(&[1, 2]);
@@ -668,7 +673,8 @@ fn stopped_node_counts_members_that_stopped_later() {
     let mut sim = Simulation::new();
     for n in [3, 4, 5] {
         sim.launch(n, settings(), Profile::default(), Box::new(KeepMajority::default()));
-        let (seed_list, former) = (seeds(&[1, 2]), (1..=n).map(address).collect());
+        let seed_list = seeds(&[1, 2]);
+        let former = (1..=n).map(address).collect();
         let cluster = ClusterId::new(7);
         sim.with(n, |node, now| node.handle_remembered(now, seed_list, cluster, former)).unwrap();
     }
@@ -697,7 +703,8 @@ fn unfinished_leavers_count_toward_replacement_cluster() {
         sim.partition(&[1, 4], &[2, 3, 5]);
         for n in [1, 2, 3, 5] {
             sim.launch(n, settings(), Profile::default(), Box::new(KeepMajority::default()));
-            let (seed_list, former) = (seeds(&[1, 2]), seeds(&[1, 2, 3, 4, 5]));
+            let seed_list = seeds(&[1, 2]);
+            let former = seeds(&[1, 2, 3, 4, 5]);
             sim.with(n, |node, now| node.handle_remembered(now, seed_list, cluster, former))
                 .unwrap();
         }
@@ -719,7 +726,8 @@ fn former_members_briefly_wait_for_seed_outside_former_cluster() {
     sim.partition(&[1, 2], &[3]);
     for n in [1, 2] {
         sim.launch(n, settings(), Profile::default(), Box::new(KeepMajority::default()));
-        let (seed_list, former) = (seeds(&[1, 2, 3]), seeds(&[1, 2]));
+        let seed_list = seeds(&[1, 2, 3]);
+        let former = seeds(&[1, 2]);
         sim.with(n, |node, now| node.handle_remembered(now, seed_list, cluster, former)).unwrap();
     }
     sim.run(1);
@@ -737,7 +745,8 @@ fn sequentially_stopped_nodes_form_one_cluster_in_any_reply_order() {
     sim.partition(&[1], &[2, 3]);
     for (n, former) in [(3, &[2, 3][..]), (2, &[2, 3]), (1, &[1, 2, 3])] {
         sim.launch(n, settings(), Profile::default(), Box::new(KeepMajority::default()));
-        let (seed_list, former) = (seeds(&[1, 2, 3]), seeds(former));
+        let seed_list = seeds(&[1, 2, 3]);
+        let former = seeds(former);
         sim.with(n, |node, now| node.handle_remembered(now, seed_list, cluster, former)).unwrap();
     }
     sim.run(1);

@@ -274,7 +274,8 @@ impl Simulation {
     /// Delivers a PDU to a node, answers any membership challenge on the sender's behalf, and
     /// returns the other PDUs that the node sends.
     fn inject(&mut self, to: u16, pdu: &MembershipPdu) -> Vec<MembershipPdu> {
-        let (now, from) = (self.now, pdu.sender().clone());
+        let now = self.now;
+        let from = pdu.sender().clone();
         let node = self.node(to);
         node.handle_pdu(now, &from, pdu.clone());
         let mut replies = Vec::new();

@@ -26,8 +26,11 @@ impl FaultInjector {
     }
 
     fn inject_fault(&mut self) {
-        let (rng, sim) = (&mut self.rng, &mut self.sim);
-        let (a, b, fault) = (rng.u16(1..7), rng.u16(1..7), rng.u8(..8));
+        let rng = &mut self.rng;
+        let sim = &mut self.sim;
+        let a = rng.u16(1..7);
+        let b = rng.u16(1..7);
+        let fault = rng.u8(..8);
         eprintln!(
             "seed {}, {:?}: fault {fault} on nodes {a} and {b}",
             self.seed,

@@ -20,12 +20,14 @@ fn run_scenario(seed: u64) -> BTreeSet<ClusterId> {
     let mut rng = fastrand::Rng::with_seed(seed);
     let mut all: Vec<u16> = (1..=rng.u16(3..=6)).collect();
     let mut sim = Simulation::formed(&all);
-    let (file, cluster) = (seeds(&all), sim.nodes[&1].cluster().unwrap());
+    let file = seeds(&all);
+    let cluster = sim.nodes[&1].cluster().unwrap();
     rng.shuffle(&mut all);
     let (left, right) = all.split_at(rng.usize(1..all.len()));
     let leaver = all[rng.usize(..all.len())];
-    let (leave_at, paused, pause_at) =
-        (rng.u32(..80), all[rng.usize(..all.len())], rng.u32(100..250));
+    let leave_at = rng.u32(..80);
+    let paused = all[rng.usize(..all.len())];
+    let pause_at = rng.u32(100..250);
     let mut actions = vec![(rng.u32(..80), Action::Partition), (leave_at, Action::Leave)];
     actions.push((leave_at + rng.u32(30..250), Action::Restart));
     if paused != leaver {
@@ -44,7 +46,8 @@ fn run_scenario(seed: u64) -> BTreeSet<ClusterId> {
                 Action::Restart => {
                     let strategy = Box::new(KeepMajority::default());
                     sim.launch(leaver, settings(), Profile::default(), strategy);
-                    let (seed_list, file) = (seeds(&[1, 2]), file.clone());
+                    let seed_list = seeds(&[1, 2]);
+                    let file = file.clone();
                     let start = |node: &mut Membership, now| {
                         node.handle_remembered(now, seed_list, cluster, file)
                     };
@@ -89,7 +92,8 @@ fn crash_loop_on_changing_ports_does_not_delay_downing() {
     for lifetime in [1, 3, 5, 8, 10, 13, 16, 22] {
         let mut sim = Simulation::formed(&[1, 2, 3, 4, 10]);
         sim.crash(1);
-        let (started, mut port) = (sim.now, 10);
+        let started = sim.now;
+        let mut port = 10;
         while sim.now < started + Duration::from_secs(120) {
             sim.crash(port);
             port += 1;
@@ -119,7 +123,8 @@ fn crash_loop_on_changing_ports_does_not_delay_downing() {
 fn members_file_majority_does_not_override_refusal() {
     for has_auth_failure in [true, false] {
         let mut sim = Simulation::formed(&[2]);
-        let (file, cluster) = (seeds(&[1, 2]), sim.nodes[&2].cluster().unwrap());
+        let file = seeds(&[1, 2]);
+        let cluster = sim.nodes[&2].cluster().unwrap();
         let mut incompatible = settings();
         incompatible.heartbeat.interval *= 2;
         if has_auth_failure {
@@ -159,7 +164,8 @@ fn start_with_members_file(
 
 #[test]
 fn one_incompatible_node_does_not_block_formation_after_outage() {
-    let (mut sim, all) = (Simulation::new(), &[1, 2, 3][..]);
+    let mut sim = Simulation::new();
+    let all = &[1, 2, 3][..];
     start_with_members_file(&mut sim, 1, (all, all), true);
     start_with_members_file(&mut sim, 2, (all, all), false);
     sim.run(30);
@@ -177,7 +183,8 @@ fn one_incompatible_node_does_not_block_formation_after_outage() {
 
 #[test]
 fn nodes_with_different_strategies_form_only_one_cluster() {
-    let (mut sim, all) = (Simulation::new(), &[1, 2, 3, 4, 5][..]);
+    let mut sim = Simulation::new();
+    let all = &[1, 2, 3, 4, 5][..];
     for node in [1, 2] {
         sim.launch(node, settings(), Profile::default(), Box::new(KeepOldest::new(Alone::Keep)));
         let cluster = ClusterId::new(7);
@@ -194,7 +201,8 @@ fn nodes_with_different_strategies_form_only_one_cluster() {
 
 #[test]
 fn refused_nodes_form_one_cluster_after_refusing_cluster_ends() {
-    let (mut sim, all) = (Simulation::formed(&[1]), &[1, 2, 3, 4, 5][..]);
+    let mut sim = Simulation::formed(&[1]);
+    let all = &[1, 2, 3, 4, 5][..];
     sim.partition(&[1], &all[1..]);
     (2..=5).for_each(|node| start_with_members_file(&mut sim, node, (&[2], all), true));
     sim.run(2);
@@ -221,7 +229,8 @@ fn node_with_newer_members_file_has_time_to_find_cluster() {
 
 #[test]
 fn rejoining_node_reports_number_of_missing_members() {
-    let (mut sim, all) = (Simulation::new(), &[1, 2, 3, 4, 5, 6, 7][..]);
+    let mut sim = Simulation::new();
+    let all = &[1, 2, 3, 4, 5, 6, 7][..];
     let mut start_and_explain = |n: u16| {
         start_with_members_file(&mut sim, n, (all, all), false);
         sim.run(5);
@@ -237,7 +246,8 @@ fn rejoining_node_reports_number_of_missing_members() {
 
 #[test]
 fn first_seed_reports_settings_of_blocking_former_member() {
-    let (mut sim, all) = (Simulation::new(), &[1, 2][..]);
+    let mut sim = Simulation::new();
+    let all = &[1, 2][..];
     start_with_members_file(&mut sim, 2, (all, all), true);
     sim.start(1, all);
     sim.run(30);
@@ -254,7 +264,8 @@ fn first_seed_reports_settings_of_blocking_former_member() {
 
 #[test]
 fn incompatible_node_without_members_file_is_not_counted() {
-    let (mut sim, all) = (Simulation::new(), &[1, 2, 3][..]);
+    let mut sim = Simulation::new();
+    let all = &[1, 2, 3][..];
     start_with_members_file(&mut sim, 1, (all, all), true);
     sim.start(2, all);
     sim.run(30);
@@ -277,7 +288,8 @@ fn awaited(sim: &Simulation, node: u16) -> Option<Address> {
 
 #[test]
 fn singletons_wait_until_counted_nodes_join_replacement_cluster() {
-    let (mut sim, all) = (Simulation::new(), &[1, 2][..]);
+    let mut sim = Simulation::new();
+    let all = &[1, 2][..];
     sim.drop_next = Some(|pdu| matches!(pdu, MembershipPdu::Join { .. }));
     [2, 1].into_iter().for_each(|node| start_with_members_file(&mut sim, node, (all, all), false));
     assert_eq!((sim.phase(1), awaited(&sim, 1)), (Phase::Member, Some(address(2))));

@@ -25,7 +25,8 @@ fn admitted_node_that_formed_another_cluster_is_removed() {
     // Recreate the same incarnation, as if the node had found no cluster.
     let own = sim.nodes[&3].own().clone();
     let started = (sim.start, RemovalTime::since_1970(SECOND));
-    let (profile, settings) = (Profile::default(), settings());
+    let profile = Profile::default();
+    let settings = settings();
     let strategy = Box::new(KeepMajority::default());
     let setup = Setup { own, profile, settings, strategy, seed: 3, started };
     sim.nodes.insert(3, Membership::new(setup).unwrap());
@@ -96,8 +97,8 @@ fn late_init_join_with_incompatible_settings_causes_no_merge() {
     [3, 4, 5].iter().for_each(|n| sim.start_with(*n, &[3, 1], other.clone(), Profile::default()));
     sim.run(20);
     sim.heal();
-    let (from, settings) =
-        (sim.nodes[&4].own().clone(), sim.nodes[&4].shared_settings.clone().with_version());
+    let from = sim.nodes[&4].own().clone();
+    let settings = sim.nodes[&4].shared_settings.clone().with_version();
     let init_join = MembershipPdu::InitJoin { from: from.clone(), cluster: None, settings };
     sim.with(1, |node, now| node.handle_pdu(now, &from, init_join));
     sim.run(30);

@@ -398,9 +398,10 @@ fn takeover_wait_ends_on_goodbye_or_restart() {
         sim.with(1, |node, now| node.handle_down(now, &address(3))).unwrap();
         sim.run(3);
         assert!(sim.nodes[&1].unwarned_until().is_some());
-        match sends_goodbye {
-            true => sim.with(1, |node, now| node.handle_goodbye(now, &dead)),
-            false => sim.start(3, &[1]),
+        if sends_goodbye {
+            sim.with(1, |node, now| node.handle_goodbye(now, &dead))
+        } else {
+            sim.start(3, &[1])
         }
         sim.run(3);
         assert_eq!(sim.nodes[&1].unwarned_until(), None, "goodbye: {sends_goodbye}");
