@@ -13,7 +13,7 @@ pub(crate) struct SamplePdus {
     pub(crate) from: UniqueAddress,
     pub(crate) to: UniqueAddress,
     pub(crate) cluster: ClusterId,
-    pub(crate) card: ClusterSummary,
+    pub(crate) summary: ClusterSummary,
     pub(crate) state: Gossip,
     pub(crate) number: u64,
 }
@@ -21,7 +21,7 @@ pub(crate) struct SamplePdus {
 impl SamplePdus {
     /// Returns PDUs of every variant. The settings in the `InitJoin` PDUs match no cluster.
     pub(crate) fn into_pdus(self) -> Vec<MembershipPdu> {
-        let Self { from: sender, to, cluster, card, state, number } = self;
+        let Self { from: sender, to, cluster, summary, state, number } = self;
         let from = || sender.clone();
         let gossip = Box::new(GossipForm::from(&state));
         let beat = Beat { from: from(), cluster, sequence: number };
@@ -29,7 +29,7 @@ impl SamplePdus {
         let removed = state.members().map(|member| (member.node().clone(), removed_at)).collect();
         let status = Status { from: from(), cluster, version: Version::of(&state) };
         let envelope = Envelope { from: from(), to, cluster, gossip: gossip.clone() };
-        let requests = [None, Some(cluster), Some(card.cluster)].map(|cluster| {
+        let requests = [None, Some(cluster), Some(summary.cluster)].map(|cluster| {
             let settings = SharedSettings::default();
             MembershipPdu::InitJoin { from: from(), cluster, settings }
         });
@@ -49,11 +49,11 @@ impl SamplePdus {
             MembershipPdu::HeartbeatReply(beat),
             MembershipPdu::Leave { node: from() },
             MembershipPdu::ExitingConfirmed { node: from() },
-            MembershipPdu::Card { from: from(), card: card.clone() },
+            MembershipPdu::Card { from: from(), summary: summary.clone() },
             MembershipPdu::Returning { from: from(), cluster },
-            MembershipPdu::Offer { from: from(), to: cluster, card: card.clone(), removed },
-            MembershipPdu::Promise { from: from(), to: cluster, card: card.clone() },
-            MembershipPdu::Move { from: from(), cluster, into: card },
+            MembershipPdu::Offer { from: from(), to: cluster, summary: summary.clone(), removed },
+            MembershipPdu::Promise { from: from(), to: cluster, summary: summary.clone() },
+            MembershipPdu::Move { from: from(), cluster, into: summary },
         ];
         requests.into_iter().chain(replies).chain(others).collect()
     }

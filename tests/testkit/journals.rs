@@ -139,7 +139,7 @@ async fn retried_record_waits_for_consumer_and_is_reported_if_it_hangs() {
         let node = network.node(0).unwrap();
         let start = |is_fixed: bool| {
             let work = async |is_fixed: &mut bool, _: u64, _: &mut Context| {
-                if is_fixed { std::future::pending().await } else { Err("no paper") }
+                if *is_fixed { std::future::pending().await } else { Err("no paper") }
             };
             let printer = node.spawn_with("/user/printer", is_fixed, work).unwrap();
             node.group("printers").join(printer.path().clone()).unwrap();

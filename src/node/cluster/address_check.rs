@@ -100,7 +100,6 @@ impl PendingJoiners {
         while self.dials.len() < MAX_DIALS {
             let Some(node) = self.dial_queue.pop_front() else { return };
             let task_core = Arc::clone(core);
-            let core = core;
             let dialling = async move {
                 let result = task_core.verify_address(&node).await;
                 (node, result)
