@@ -65,7 +65,6 @@ mod peer_discovery;
 mod probation;
 mod rejoin;
 mod reporting;
-mod seed_resolution;
 mod termination;
 
 use std::collections::{BTreeSet, VecDeque};
