@@ -970,7 +970,7 @@ mod tests {
         joiner.handle_nack(now, &unique(1));
         let progress = |seconds| joiner.progress(now + SECOND * seconds).unwrap().to_string();
         assert_eq!(
-            [1, 20].map(|seconds| progress(seconds).contains("1 of them is in no")),
+            [1, 20].map(|seconds| progress(seconds).contains("1 of them is not in a cluster")),
             [true, false]
         );
     }

@@ -38,8 +38,8 @@ fn centre_events(sim: &Simulation, n: u16) -> Vec<String> {
     sim.events[&n].iter().filter_map(describe).collect()
 }
 
-const MOON_UNREACHABLE: &str = "data centre moon cannot be reached";
-const MOON_REACHABLE: &str = "data centre moon can be reached again";
+const MOON_UNREACHABLE: &str = "data centre moon is unreachable";
+const MOON_REACHABLE: &str = "data centre moon is reachable again";
 
 #[test]
 fn unreachable_data_centre_is_reported_and_not_downed() {
@@ -61,7 +61,10 @@ fn unreachable_data_centre_is_reported_and_not_downed() {
     assert_eq!((lost.name.as_str(), lost.members, lost.observers.len()), ("moon", 2, 3));
     assert_eq!(explanation.downing, None);
     let text = explanation.to_string();
-    assert!(text.contains("converged") && text.contains("data centre moon cannot"), "{text}");
+    assert!(
+        text.contains("converged") && text.contains("data centre moon is unreachable"),
+        "{text}"
+    );
     explanation.link_errors.insert(address(11), LinkError::new(LinkErrorKind::Connect, "no route"));
     let [problem] = &explanation.diagnostics()[..] else { panic!("{explanation}") };
     assert_eq!(
@@ -348,7 +351,7 @@ fn broken_link_between_centres_is_reported_identically_by_all() {
     let lines: BTreeSet<_> = sim.nodes.keys().map(report).collect();
     let [line] = &Vec::from_iter(&lines)[..] else { panic!("{lines:#?}") };
     assert!([2, 12].iter().all(|n| line.contains(address(*n).as_str())), "{line}");
-    assert!(line.contains("nor does it reach"), "{line}");
+    assert!(line.contains("it also cannot reach"), "{line}");
 }
 
 #[test]
@@ -360,7 +363,7 @@ fn crashed_member_that_blocks_newcomers_is_reported_once_with_remedy() {
     for n in [1, 11] {
         let problem = sim.only_problem(n, Code::MemberRemoteUnreachable);
         assert_eq!(problem.subject, subject(13), "on node {n}");
-        assert!(problem.message.contains("by hand"), "on node {n}: {problem}");
+        assert!(problem.message.contains("manually down"), "on node {n}: {problem}");
     }
 }
 
@@ -436,7 +439,7 @@ fn member_that_needs_manual_downing_does_not_suppress_its_singleton() {
     start_on_moon(&mut sim, 11, &[1, 2]);
     sim.run(60);
     let mut explanation = sim.nodes[&1].explain(sim.now);
-    assert!(!explanation.to_string().contains("blocks nothing"), "{explanation}");
+    assert!(!explanation.to_string().contains("does not block convergence"), "{explanation}");
     explanation.report(singleton_on(12));
     assert!(explanation.diagnostics().contains(&singleton_on(12)), "{explanation}");
 }
@@ -463,7 +466,7 @@ fn downing_observer_does_not_report_its_subject_as_reachable() {
     }
     sim.run(1);
     let events = sim.events[&1].iter().map(ToString::to_string);
-    let reachable_event = format!("{} can be reached again", sim.nodes[&2].own());
+    let reachable_event = format!("{} is reachable again", sim.nodes[&2].own());
     assert!(!Vec::from_iter(events).contains(&reachable_event));
 }
 
@@ -476,7 +479,7 @@ fn explanation_counts_the_lines_that_it_omits() {
         explanation.report(Diagnostic::new(Code::SingletonWaiting, Subject::singleton(&name), n));
     }
     let text = explanation.to_string();
-    assert!(text.contains("`255`") && text.contains("\n44 more"), "{text}");
+    assert!(text.contains("`255`") && text.contains("\n44 similar lines omitted"), "{text}");
     let all = explanation.diagnostics();
     assert_eq!(all.len(), 300);
     let mut groups = group(&all);

@@ -254,7 +254,10 @@ fn rejoining_node_does_not_report_seed_name_as_missing() {
     sim.run(40);
     super::restarting::rejoin_due_nodes(&mut sim, 0);
     let message = sim.only_problem(3, Code::NodeNotJoined).message;
-    assert!(message.contains("was a member before") && !message.contains("everybody"), "{message}");
+    assert!(
+        message.contains("was previously a member") && !message.contains("everybody"),
+        "{message}"
+    );
 }
 
 #[test]
@@ -534,8 +537,11 @@ fn waiting_node_reports_that_downed_member_is_not_counted() {
     }
     assert_eq!(sim.phase(3), Phase::Joining);
     let message = sim.only_problem(3, Code::NodeNotJoined).message;
-    let line =
-        format!("it does not count {}: not a member when the former cluster ended", address(5));
+    let line = format!(
+        "this node does not count {} toward forming a cluster: not a member when the former \
+         cluster ended",
+        address(5)
+    );
     assert!(message.contains(&line), "{message}");
 }
 
@@ -592,5 +598,8 @@ fn unstable_self_down_forecast_warns_that_all_may_be_downed() {
     let cause = Cause::Unstable;
     let due_in = super::SECOND;
     let forecast = Forecast { due_in, decision, cause, nodes: Vec::new(), by: None }.to_string();
-    assert!(forecast.contains("will down itself") && forecast.contains("each other"), "{forecast}");
+    assert!(
+        forecast.contains("will down itself") && forecast.contains("every other node"),
+        "{forecast}"
+    );
 }

@@ -143,7 +143,8 @@ fn explanation_names_blocking_and_waiting_members() {
     assert_eq!(forecast.nodes.as_slice(), std::slice::from_ref(&accusation.subject));
     assert_eq!(forecast.by.as_ref(), Some(sim.nodes[&1].own()));
     let text = explanation.to_string();
-    for part in ["not converged", "blocks convergence", "waits for convergence", "downing decides"]
+    for part in
+        ["not converged", "blocks convergence", "waiting for convergence", "downing decision in"]
     {
         assert!(text.contains(part), "{part} in {text}");
     }

@@ -50,7 +50,7 @@ fn nodes_wait_for_late_first_seed() {
     sim.start(3, &[1, 2]);
     sim.run(60);
     assert_eq!([sim.phase(2), sim.phase(3)], [Phase::Joining; 2]);
-    assert!(sim.nodes[&2].explain(sim.now).to_string().contains("asks"));
+    assert!(sim.nodes[&2].explain(sim.now).to_string().contains("is contacting the seeds"));
     sim.start(1, &[1, 2]);
     sim.run(10);
     sim.assert_converged(&[1, 2, 3]);
@@ -107,7 +107,7 @@ fn settings_refusal_is_reported_on_both_sides() {
         "the node retries, but reports the refusal only once"
     );
     let text = sim.nodes[&3].explain(sim.now).to_string();
-    assert!(text.contains("does not let it in") && text.contains("detector"), "{text}");
+    assert!(text.contains("refused the join request") && text.contains("detector"), "{text}");
     assert_eq!(sim.join(3, &[2]), Ok(()), "other seeds may lead to another cluster");
 }
 
@@ -397,7 +397,7 @@ fn join_command_waits_until_all_members_are_reachable() {
             assert_eq!(sim.phase(4), Phase::Joining, "command seeds: {command_seeds:?}");
         }
         let text = sim.nodes[&4].explain(sim.now).to_string();
-        let missing = format!("joins once it reaches {} too", address(3));
+        let missing = format!("joins once it also reaches {}", address(3));
         assert!(text.contains(&missing), "{text}");
         sim.assert_converged(&[1, 2, 3]);
         sim.heal();

@@ -138,7 +138,7 @@ fn members_file_majority_does_not_override_refusal() {
         sim.run(10);
         sim.partition(&[1], &[2]);
         sim.run(60);
-        assert_eq!(sim.phase(1), Phase::Joining, "unproven: {has_auth_failure}");
+        assert_eq!(sim.phase(1), Phase::Joining, "authentication failure: {has_auth_failure}");
         sim.join(1, &[1]).unwrap();
         sim.run(10);
         assert_eq!(sim.phase(1), Phase::Member, "the formation command overrides the wait");
@@ -171,7 +171,9 @@ fn one_incompatible_node_does_not_block_formation_after_outage() {
     sim.run(30);
     let message = sim.only_problem(2, Code::NodeNotJoined).message;
     assert!(
-        message.contains("it does not count mem://Test@node:1: different settings"),
+        message.contains(
+            "does not count mem://Test@node:1 toward forming a cluster: different settings"
+        ),
         "{message}"
     );
     start_with_members_file(&mut sim, 3, (all, all), false);
@@ -238,10 +240,10 @@ fn rejoining_node_reports_number_of_missing_members() {
     };
     start_and_explain(1);
     let one = start_and_explain(3);
-    assert!(one.contains("node:3 is in no cluster either"), "{one}");
+    assert!(one.contains("node:3 is not in a cluster either"), "{one}");
     assert!(one.contains("missing: 5 (mem://Test@node:2, ") && one.contains("`join`"), "{one}");
     let two = start_and_explain(5);
-    assert!(two.contains("node:5 are in no") && two.contains("missing: 4 ("), "{two}");
+    assert!(two.contains("node:5 are not in a cluster") && two.contains("missing: 4 ("), "{two}");
 }
 
 #[test]
@@ -271,7 +273,9 @@ fn incompatible_node_without_members_file_is_not_counted() {
     sim.run(30);
     let message = sim.only_problem(1, Code::NodeNotJoined).message;
     assert!(
-        message.contains("it does not count mem://Test@node:2: different settings"),
+        message.contains(
+            "does not count mem://Test@node:2 toward forming a cluster: different settings"
+        ),
         "{message}"
     );
     assert!(message.contains("(mem://Test@node:2 has heartbeat.interval 1s, not 2s)"), "{message}");

@@ -59,7 +59,7 @@ fn clusters_kept_apart_report_each_other() {
     assert_eq!([sim.island_events(1), sim.island_events(2)], [1, 1]);
     assert_eq!(sim.join(1, &[2]), Err(JoinError::AlreadyMember));
     let text = sim.nodes[&1].explain(sim.now).to_string();
-    assert!(text.contains("they stay apart, as one of them is set to"), "{text}");
+    assert!(text.contains("stay separate because one of them is set to"), "{text}");
 }
 
 #[test]
