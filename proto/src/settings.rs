@@ -604,8 +604,8 @@ impl ClusterTaskSettings {
 
 settings_serde! {
     Settings {
-        association: Nested, outbox: Nested, inbound: Nested, observe: Nested, cluster: Nested, state: Nested,
-        entity: Nested,
+        association: Nested, outbox: Nested, inbound: Nested, observe: Nested, cluster: Nested,
+        state: Nested, entity: Nested,
     }
     AssociationSettings {
         connect_timeout: Time, handshake_timeout: Time, backoff_min: Time, backoff_max: Time,
@@ -613,8 +613,9 @@ settings_serde! {
         max_link_age: TimeOrNever,
     }
     OutboxSettings {
-        max_bytes: Size, max_bulk_bytes: Size, max_frames: Plain, max_control_bytes: Size, max_asks: Plain,
-        max_watches: Plain, max_held_bytes: Size, max_held_frames: Plain, max_reply_bytes: Size,
+        max_bytes: Size, max_bulk_bytes: Size, max_frames: Plain, max_control_bytes: Size,
+        max_asks: Plain, max_watches: Plain, max_held_bytes: Size, max_held_frames: Plain,
+        max_reply_bytes: Size,
     }
     InboundSettings {
         max_message: Size, max_handshakes: Plain, max_peers: Plain, mailbox_capacity: Plain,

@@ -383,8 +383,11 @@ impl Explanation {
     /// missing nodes.
     fn progress(&self) -> Option<String> {
         let progress = self.joining.as_ref()?;
-        let has_unjoined_peers = matches!(progress, JoinProgress::Returning { free, out_of_reach, .. }
-            if !free.is_empty() && out_of_reach.is_empty());
+        let has_unjoined_peers = matches!(
+            progress,
+            JoinProgress::Returning { free, out_of_reach, .. }
+                if !free.is_empty() && out_of_reach.is_empty()
+        );
         Some(match self.awaited_nodes.len() {
             count @ 1.. if has_unjoined_peers => {
                 format!(

@@ -438,20 +438,26 @@ fn pop_first<T>(pending: &mut LiteMap<UniqueAddress, T>) -> Option<(UniqueAddres
 /// then stands still until the next one.
 #[derive(Debug, Default)]
 struct MonitorClock {
-    /// The latest round, by the real time and by this one.
-    round: Option<(Instant, Instant)>,
+    last_round: Option<RoundTime>,
+}
+
+/// The time of a heartbeat round on both clocks.
+#[derive(Debug, Clone, Copy)]
+struct RoundTime {
+    real_time: Instant,
+    clock_time: Instant,
 }
 
 impl MonitorClock {
     fn handle_round(&mut self, now: Instant, interval: Duration) {
-        self.round = Some((now, self.at(now, interval)));
+        self.last_round = Some(RoundTime { real_time: now, clock_time: self.at(now, interval) });
     }
 
     /// Returns the time by this clock.
     fn at(&self, now: Instant, interval: Duration) -> Instant {
-        let Some((round, clock_time)) = self.round else { return now };
-        let elapsed = now.saturating_duration_since(round).min(interval);
-        let rewind = round.saturating_duration_since(now);
+        let Some(RoundTime { real_time, clock_time }) = self.last_round else { return now };
+        let elapsed = now.saturating_duration_since(real_time).min(interval);
+        let rewind = real_time.saturating_duration_since(now);
         clock_time.checked_add(elapsed).and_then(|time| time.checked_sub(rewind)).unwrap_or(now)
     }
 }

@@ -58,7 +58,8 @@ impl NonMembers {
     pub(super) fn handle_claim(
         &mut self,
         now: Instant,
-        (cluster, challenge): (ClusterId, u64),
+        cluster: ClusterId,
+        challenge: u64,
         pdu: MembershipPdu,
     ) -> bool {
         self.claims.retain(|_, claim| now < claim.since + CHALLENGE_TIMEOUT);
@@ -189,8 +190,8 @@ mod tests {
     fn claim_needs_matching_challenge_reply_and_expires() {
         let mut non_members = NonMembers::default();
         let now = Instant::now();
-        assert!(non_members.handle_claim(now, (CLUSTER, 1), pdu_from(unique(1))));
-        assert!(!non_members.handle_claim(now, (CLUSTER, 2), pdu_from(unique(1))));
+        assert!(non_members.handle_claim(now, CLUSTER, 1, pdu_from(unique(1))));
+        assert!(!non_members.handle_claim(now, CLUSTER, 2, pdu_from(unique(1))));
         assert!(non_members.handle_answer(now, &answer(unique(1), 2)).is_empty());
         assert!(non_members.handle_answer(now, &answer(unique(2), 1)).is_empty());
         assert!(!non_members.is_proven_member(now, &unique(1), CLUSTER));
@@ -199,8 +200,8 @@ mod tests {
         assert!(!non_members.is_proven_member(now, &unique(1), ClusterId::new(8)));
         assert!(!non_members.is_proven_member(now + PROOF_TTL, &unique(1), CLUSTER));
         let later = now + CHALLENGE_TIMEOUT;
-        assert!(non_members.handle_claim(now, (CLUSTER, 1), pdu_from(unique(2))));
-        assert!(non_members.handle_claim(later, (CLUSTER, 3), pdu_from(unique(2))));
+        assert!(non_members.handle_claim(now, CLUSTER, 1, pdu_from(unique(2))));
+        assert!(non_members.handle_claim(later, CLUSTER, 3, pdu_from(unique(2))));
     }
 
     #[test]
@@ -209,7 +210,7 @@ mod tests {
         let now = Instant::now();
         for uid in 0..10_000 {
             let node = UniqueAddress::new(unique(1).address().clone(), Uid::new(uid));
-            if non_members.handle_claim(now, (CLUSTER, 1), pdu_from(node.clone())) && uid % 2 == 0 {
+            if non_members.handle_claim(now, CLUSTER, 1, pdu_from(node.clone())) && uid % 2 == 0 {
                 non_members.handle_answer(now, &answer(node.clone(), 1));
             }
             non_members.admit(now, &node);

@@ -492,7 +492,10 @@ mod tests {
         #![proptest_config(Config { failure_persistence: None, ..Config::default() })]
 
         #[test]
-        fn decoding_arbitrary_bytes_does_not_panic(bytes in vec(any::<u8>(), 0..400), kind in 0..17u8) {
+        fn decoding_arbitrary_bytes_does_not_panic(
+            bytes in vec(any::<u8>(), 0..400),
+            kind in 0..17u8,
+        ) {
             decode_and_validate(&bytes);
             // A random first byte is rarely a valid variant tag, so also try a prefix that is
             // usually valid.

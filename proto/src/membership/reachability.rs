@@ -487,7 +487,10 @@ mod tests {
             for (subject, status) in later {
                 change(&mut after, 1, subject, status);
             }
-            prop_assert_eq!(after.merge(&early, |_| true).status(&unique(1), &unique(2)), Terminated);
+            prop_assert_eq!(
+                after.merge(&early, |_| true).status(&unique(1), &unique(2)),
+                Terminated
+            );
         }
 
         #[test]
@@ -495,7 +498,9 @@ mod tests {
             for (observer, version) in table.versions() {
                 let mut rows = table.records().filter(|row| row.observer == observer).peekable();
                 prop_assert!(rows.peek().is_none() || rows.any(|row| row.status != Reachable));
-                prop_assert!(table.records().all(|row| row.observer != observer || row.version <= version));
+                prop_assert!(
+                    table.records().all(|row| row.observer != observer || row.version <= version)
+                );
             }
         }
     }

@@ -188,7 +188,8 @@ mod tests {
 
         #[test]
         fn enough_reachable_members_are_always_monitored(
-            lost in (2..40usize).prop_flat_map(|size| proptest::collection::vec(any::<bool>(), size)),
+            lost in (2..40usize)
+                .prop_flat_map(|size| proptest::collection::vec(any::<bool>(), size)),
             count in 1..12usize,
         ) {
             let members: BTreeSet<_> = numbered(lost.len()).collect();

@@ -247,9 +247,9 @@ impl ClusterSettings {
 
 settings_serde! {
     ClusterSettings {
-        gossip_interval: Time, leader_interval: Time, heartbeat: Nested, detector: Plain, downing: Nested,
-        minimum: Nested, weakly_up_after: TimeOrNever, join: Nested, islands: Plain, tombstone_age: Time,
-        max_queued: Plain,
+        gossip_interval: Time, leader_interval: Time, heartbeat: Nested, detector: Plain,
+        downing: Nested, minimum: Nested, weakly_up_after: TimeOrNever, join: Nested,
+        islands: Plain, tombstone_age: Time, max_queued: Plain,
     }
     HeartbeatSettings { interval: Time, monitored: Plain, first_answer_within: Time }
     PhiSettings {

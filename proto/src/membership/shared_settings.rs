@@ -27,14 +27,13 @@ impl SharedSettings {
         texts.filter(differs).map(|(name, _)| name)
     }
 
-    /// Returns the individual values that are present on both sides but differ, as tuples of the
-    /// key, the value in `self` and the value in `other`.
-    fn different_values<'a>(&'a self, other: &'a Self) -> Vec<(&'a str, &'a Label, &'a Label)> {
+    /// Returns the individual values that are present on both sides but differ.
+    fn different_values<'a>(&'a self, other: &'a Self) -> Vec<Difference<'a>> {
         let mut differences = Vec::new();
         for (name, theirs) in &other.0 {
             match self.0.get(name) {
                 Some(ours) if ours != theirs && name.as_str().contains(VALUE_SEPARATOR) => {
-                    differences.push((name.as_str(), ours, theirs));
+                    differences.push(Difference { key: name.as_str(), ours, theirs });
                 }
                 _ => {}
             }
@@ -44,7 +43,8 @@ impl SharedSettings {
 
     /// Returns the names of the settings that have differing individual values.
     fn different_settings(&self, other: &Self) -> Vec<Label> {
-        let setting = |(name, ..): (&str, _, _)| name.split(VALUE_SEPARATOR).next()?.parse().ok();
+        let setting =
+            |difference: Difference<'_>| difference.key.split(VALUE_SEPARATOR).next()?.parse().ok();
         let mut names: Vec<_> =
             self.different_values(other).into_iter().filter_map(setting).collect();
         // The values of a setting are adjacent, because the keys are sorted.
@@ -58,8 +58,8 @@ impl SharedSettings {
     /// first version, which sends no individual values.
     pub(super) fn describe_differences(&self, required: &Self) -> Option<String> {
         let mut parts = Vec::new();
-        for (name, ours, theirs) in self.different_values(required) {
-            parts.push(match name.split_once(VALUE_SEPARATOR)? {
+        for Difference { key, ours, theirs } in self.different_values(required) {
+            parts.push(match key.split_once(VALUE_SEPARATOR)? {
                 // `detector` is the only setting with several values.
                 (setting @ "detector", value) => format!("{setting} {value} {ours}, not {theirs}"),
                 (setting, _) => format!(
@@ -101,6 +101,13 @@ impl SharedSettings {
         };
         if names.is_empty() { Admission::Granted } else { Admission::Incompatible { names } }
     }
+}
+
+/// An individual value that differs between two sets of shared settings.
+struct Difference<'a> {
+    key: &'a str,
+    ours: &'a Label,
+    theirs: &'a Label,
 }
 
 /// Converts a value from its wire form to the configuration syntax. The wire form cannot change,

@@ -195,7 +195,8 @@ fn any_event() -> impl Strategy<Value = Event> {
     prop_oneof![
         8 => pair().prop_map(|(a, b)| Event::Gossip(a, b)),
         3 => (pair(), status).prop_map(|((a, b), status)| Event::Advance(a, b, status)),
-        2 => (pair(), reachability).prop_map(|((a, b), reachability)| Event::Observe(a, b, reachability)),
+        2 => (pair(), reachability)
+            .prop_map(|((a, b), reachability)| Event::Observe(a, b, reachability)),
         2 => pair().prop_map(|(a, b)| Event::Remove(a, b)),
         1 => (1..6u16).prop_map(Event::Admit),
         1 => pair().prop_map(|(a, b)| Event::Promote(a, b)),

@@ -35,7 +35,8 @@ impl TombstoneExpiry {
     /// their timestamps. `time` is the node's current wall-clock time.
     pub(super) fn handle_first_state(
         &mut self,
-        (now, time): (Instant, RemovalTime),
+        now: Instant,
+        time: RemovalTime,
         state: &Arc<Tombstones>,
         retention: Duration,
     ) {
@@ -102,7 +103,7 @@ mod tests {
         let now = Instant::now();
         let time = RemovalTime::since_1970(HOUR * 100);
         let initial = tombstones(&[(1, 0), (2, 90), (3, 200)]);
-        expiry.handle_first_state((now, time), &initial, DAY);
+        expiry.handle_first_state(now, time, &initial, DAY);
         assert!(expired(&expiry, now + HOUR / 2).is_empty());
         assert_eq!(expired(&expiry, now + HOUR), [unique(1)]);
         assert_eq!(expired(&expiry, now + HOUR * 14), [unique(1), unique(2)]);

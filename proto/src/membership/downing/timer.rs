@@ -135,7 +135,16 @@ pub struct Downing {
     /// The halves in the present view, if a lease is to say which goes on.
     halves: Option<Halves>,
     /// What it has said last, and when.
-    lease_result: Option<(Halves, bool, Instant)>,
+    lease_result: Option<LeaseResult>,
+}
+
+/// The answer to a lease request.
+#[derive(Debug)]
+struct LeaseResult {
+    request: Halves,
+    /// Whether this side has acquired the lease.
+    is_won: bool,
+    answered_at: Instant,
 }
 
 /// Says that nobody knows yet which of two halves has the lease.
@@ -158,21 +167,15 @@ impl Downing {
     /// Makes a machine that has seen nothing yet.
     #[must_use]
     pub fn new(strategy: Box<dyn DowningStrategy>, settings: DowningSettings) -> Self {
-        let view = None;
-        let changes = ChangeTimes::default();
-        let is_quarantined = false;
-        let losing_since = None;
-        let halves = None;
-        let lease_result = None;
         Self {
             strategy,
             settings,
-            view,
-            changes,
-            is_quarantined,
-            losing_since,
-            halves,
-            lease_result,
+            view: None,
+            changes: ChangeTimes::default(),
+            is_quarantined: false,
+            losing_since: None,
+            halves: None,
+            lease_result: None,
         }
     }
 
@@ -206,14 +209,14 @@ impl Downing {
         let halves = self.halves.as_ref()?;
         let view = self.view.as_ref()?;
         let is_answered =
-            self.lease_result.as_ref().is_some_and(|(answered_for, ..)| answered_for == halves);
+            self.lease_result.as_ref().is_some_and(|result| result.request == *halves);
         let request_at = halves.request_at(self.changes.last_change?, self.wait(view));
         (!is_answered).then_some((request_at, halves))
     }
 
     /// Takes what the lease says: whether this side goes on.
     pub(crate) fn handle_lease_result(&mut self, now: Instant, halves: Halves, is_won: bool) {
-        self.lease_result = Some((halves, is_won, now));
+        self.lease_result = Some(LeaseResult { request: halves, is_won, answered_at: now });
         if let Some(view) = self.view.clone() {
             self.update_losing_since(now, &view);
         }
@@ -222,19 +225,20 @@ impl Downing {
     /// Returns a lease that this side has got, and needs no more since all are there again.
     pub(crate) fn poll_lease_release(&mut self) -> Option<Halves> {
         let view = self.view.as_ref()?;
-        let (halves, ..) = self.lease_result.as_ref()?;
-        let is_healed = halves.is_healed_in(view);
+        let is_healed = self.lease_result.as_ref()?.request.is_healed_in(view);
         self.lease_result
             .take_if(|_| is_healed)
-            .filter(|(_, is_won, _)| *is_won)
-            .map(|(halves, ..)| halves)
+            .filter(|result| result.is_won)
+            .map(|result| result.request)
     }
 
     /// Returns whether a lease has yet to say which of two halves goes on, or when it has.
     fn lease_answered_at(&self) -> Result<Option<Instant>, LeasePending> {
         match (&self.halves, &self.lease_result) {
             (None, _) => Ok(None),
-            (Some(halves), Some((answered_for, _, at))) if answered_for == halves => Ok(Some(*at)),
+            (Some(halves), Some(result)) if result.request == *halves => {
+                Ok(Some(result.answered_at))
+            }
             _ => Err(LeasePending),
         }
     }
@@ -294,8 +298,8 @@ impl Downing {
     /// Returns whether nodes that are in no cluster are a quorum of these members, with those that
     /// were declared dead, and more than half without them. Then the others are no quorum.
     pub(crate) fn has_quorum_returned(&self, former: &View, unjoined: &BTreeSet<Address>) -> bool {
-        let (role, (min_members, _)) =
-            (self.strategy.counted_role(), self.strategy.counted_between());
+        let role = self.strategy.counted_role();
+        let (min_members, _) = self.strategy.counted_between();
         let mut returned = 0;
         let mut margin = 0;
         for member in former.members() {
@@ -331,8 +335,8 @@ impl Downing {
             )),
             (count @ 1.., Some(role)) if count < min_members + spare && count == min_members => {
                 Some(format!(
-                    "the downing quorum needs {min_members} or more members (counted: {count}); only \
-                 a member without the role `{role}` can fail safely"
+                    "the downing quorum needs {min_members} or more members (counted: {count}); \
+                     only a member without the role `{role}` can fail safely"
                 ))
             }
             (count @ 1.., _) if count < min_members + spare => Some(format!(
@@ -362,16 +366,16 @@ impl Downing {
         let keeps_one_side = self.strategy.keeps_one_side();
         let caveat =
             if keeps_one_side && *decision == Decision::DownAll { UNCONFIRMED_CAVEAT } else { "" };
-        let details = match view.indirectly_connected().is_empty() {
-            _ if *cause == Cause::Unstable => {
-                let caveat = if *decision == Decision::DownSelf { UNSTABLE_CAVEAT } else { "" };
-                format!("only members that stayed reachable throughout count{caveat}")
-            }
-            true => format!(
+        let details = if *cause == Cause::Unstable {
+            let caveat = if *decision == Decision::DownSelf { UNSTABLE_CAVEAT } else { "" };
+            format!("only members that stayed reachable throughout count{caveat}")
+        } else if view.indirectly_connected().is_empty() {
+            format!(
                 "{reachable} of {total} counted members are on this side, {oldest} the \
                  oldest{caveat}"
-            ),
-            false => list(&view.describe_reports()),
+            )
+        } else {
+            list(&view.describe_reports())
         };
         let details = self.describe_misconfiguration(view).unwrap_or(details);
         let nodes = list(nodes);
@@ -451,8 +455,8 @@ impl Downing {
                 let result = self
                     .lease_result
                     .as_ref()
-                    .filter(|(answered_for, ..)| Some(answered_for) == halves.as_ref());
-                let view = view.with_tie(result.is_some_and(|(_, is_won, _)| *is_won));
+                    .filter(|result| Some(&result.request) == halves.as_ref());
+                let view = view.with_tie(result.is_some_and(|result| result.is_won));
                 let decision = self.strategy.decide(&view);
                 return Verdict { decision, cause, nodes: decision.nodes(&*self.strategy, &view) };
             }
@@ -622,8 +626,8 @@ const MIN_UNSTABLE_MARGIN: Duration = Duration::from_secs(4);
 /// Why a node goes at the end of an unrest.
 const UNSTABLE_CAVEAT: &str = ", and they are too few or do not include this node";
 /// Why a side goes that has what its strategy asks for.
-const UNCONFIRMED_CAVEAT: &str = ", but members became Up or left just before the partition, and the other side may survive if \
-     it missed that change";
+const UNCONFIRMED_CAVEAT: &str = ", but members became Up or left just before the partition, and \
+     the other side may survive if it missed that change";
 
 #[cfg(test)]
 mod tests;

@@ -241,8 +241,8 @@ impl Explanation {
 
 impl Missing {
     pub(super) fn diagnostic(&self) -> Diagnostic {
-        let message = "was a member before this cluster was formed or merged, and has not rejoined; restart \
-             it, or run `explain` on that node";
+        let message = "was a member before this cluster was formed or merged, and has not \
+             rejoined; restart it, or run `explain` on that node";
         let minutes = self.over_in.as_secs().div_ceil(60);
         Diagnostic::new(Code::MemberMissing, &self.node, message)
             .with_detail(format_args!("reported for {minutes} more min"))

@@ -168,7 +168,7 @@ impl Membership {
     fn challenge(&mut self, now: Instant, cluster: ClusterId, pdu: MembershipPdu) {
         let to = pdu.sender().clone();
         let sequence = self.rng.u64(MIN_CHALLENGE..);
-        if self.non_members.handle_claim(now, (cluster, sequence), pdu) {
+        if self.non_members.handle_claim(now, cluster, sequence, pdu) {
             let beat = Beat { from: self.own.clone(), cluster, sequence };
             self.send(&to, MembershipPdu::Heartbeat(beat));
         }

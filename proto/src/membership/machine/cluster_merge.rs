@@ -37,10 +37,10 @@ use crate::membership::summary::{ClusterSummary, MAX_CONTACTS, Stance};
 /// The state of this node's merge negotiations with the speakers of other clusters.
 #[derive(Debug, Default)]
 pub(super) struct MergeState {
-    /// The cluster into which this node has offered to dissolve its own, and the time of the offer.
-    offered: Option<(ClusterId, Instant)>,
-    /// The latest offer from another cluster, and the heartbeat round that must be answered first.
-    pending_offer: Option<(Offer, u64)>,
+    /// This node's latest offer to dissolve its cluster.
+    offered: Option<SentOffer>,
+    /// The latest unanswered offer from another cluster.
+    pending_offer: Option<PendingOffer>,
     /// The time until which this node has promised not to dissolve its cluster.
     promised_until: Option<Instant>,
     /// The formation time, in seconds since 1970, of the youngest cluster with `Up` members that
@@ -62,6 +62,21 @@ pub(super) struct Offer {
     pub(super) removed: Vec<(UniqueAddress, RemovalTime)>,
 }
 
+/// This node's offer to dissolve its cluster into the cluster `to`.
+#[derive(Debug, Clone, Copy)]
+struct SentOffer {
+    to: ClusterId,
+    sent_at: Instant,
+}
+
+/// A received offer whose answer is deferred.
+#[derive(Debug)]
+struct PendingOffer {
+    offer: Offer,
+    /// The heartbeat round that the monitored members must answer first.
+    round: u64,
+}
+
 /// The twin cluster: the other side of a split in which both sides have removed each other.
 #[derive(Debug)]
 struct TwinCluster {
@@ -81,8 +96,8 @@ struct UnawareMember {
 impl MergeState {
     /// Returns the target cluster of the current offer, unless the offer has expired.
     fn offered(&self, now: Instant) -> Option<ClusterId> {
-        let offered = self.offered.filter(|(_, at)| now < *at + OFFER_TTL);
-        offered.map(|(cluster, _)| cluster)
+        let offered = self.offered.filter(|offer| now < offer.sent_at + OFFER_TTL);
+        offered.map(|offer| offer.to)
     }
 
     fn has_promised(&self, now: Instant) -> bool {
@@ -202,7 +217,7 @@ impl Membership {
         // With a long heartbeat interval, an offer is repeated before the awaited round has run, so
         // keep waiting for the same round.
         let round = match self.merge_state.pending_offer.take() {
-            Some((_, round)) if self.heartbeats.round() <= round => round,
+            Some(PendingOffer { round, .. }) if self.heartbeats.round() <= round => round,
             _ => self.heartbeats.round() + 1,
         };
         self.reply_to_offer(now, offer, round);
@@ -211,7 +226,7 @@ impl Membership {
     /// Answers the pending offer, if the monitored members have replied to the awaited heartbeat
     /// round.
     pub(super) fn retry_pending_offer(&mut self, now: Instant) {
-        if let Some((offer, round)) = self.merge_state.pending_offer.take() {
+        if let Some(PendingOffer { offer, round }) = self.merge_state.pending_offer.take() {
             self.reply_to_offer(now, offer, round);
         }
     }
@@ -225,7 +240,7 @@ impl Membership {
             return self.send_summary(&offer.from, local);
         }
         if !self.merge_state.has_promised(now) && !self.have_all_replied(round) {
-            self.merge_state.pending_offer = Some((offer, round));
+            self.merge_state.pending_offer = Some(PendingOffer { offer, round });
             return;
         }
         let Offer { from, summary, removed, .. } = offer;
@@ -341,7 +356,7 @@ impl Membership {
             // and cannot be contacted.
             return self.dissolve(now, other);
         }
-        self.merge_state.offered = Some((other.cluster, now));
+        self.merge_state.offered = Some(SentOffer { to: other.cluster, sent_at: now });
         let removed = self.gossip.tombstones().map(|(node, at)| (node.clone(), at)).collect();
         let from = self.own.clone();
         let to = other.cluster;

@@ -51,7 +51,7 @@ impl Membership {
     /// members.
     pub(super) fn has_bridge(&self) -> bool {
         let table = self.gossip.reachability();
-        'far: for remote in self.gossip.members() {
+        'remote: for remote in self.gossip.members() {
             if self.is_in_local_centre(remote) || !self.gossip.has_seen(remote.node()) {
                 continue;
             }
@@ -61,7 +61,7 @@ impl Membership {
                 let is_connected = table.is_reachable_from(local, remote)
                     && table.is_reachable_from(remote, local);
                 if self.gossip.has_seen(local) && !is_connected {
-                    continue 'far;
+                    continue 'remote;
                 }
             }
             return true;
@@ -208,11 +208,13 @@ impl Membership {
                     && is_full_member
                     && table.is_reachable_from(&self.own, observer);
             }
-            let outcome = match is_reported_in_centre {
-                true if has_decider || centres_with_leader.contains(&centre) => Outcome::Blocks,
-                true => Outcome::Undecided,
-                false if is_reported => Outcome::Harmless,
-                false => continue,
+            let outcome = if is_reported_in_centre {
+                let can_decide = has_decider || centres_with_leader.contains(&centre);
+                if can_decide { Outcome::Blocks } else { Outcome::Undecided }
+            } else if is_reported {
+                Outcome::Harmless
+            } else {
+                continue;
             };
             outcomes.push((subject.clone(), outcome));
         }

@@ -130,7 +130,9 @@ impl Membership {
         for (centre, observers) in &previous_state.unreachable_centres {
             let is_in_centre = |node: &UniqueAddress| {
                 let member = self.gossip.member(node);
-                matches!(member, Some(other) if other.profile().data_centre() == centre && !other.status().is_ending())
+                member.is_some_and(|other| {
+                    other.profile().data_centre() == centre && !other.status().is_ending()
+                })
             };
             if self.reported.unreachable_centres.contains_key(centre)
                 || !centres::is_inherited(&self.perspective(), observers)
@@ -151,7 +153,8 @@ impl Membership {
     fn report_members(&mut self, previous_state: &ReportedState) {
         for (node, member) in previous_state.members.iter() {
             if !self.reported.members.contains_key(node) {
-                let (member, previous) = (member.clone(), member.status());
+                let member = member.clone();
+                let previous = member.status();
                 self.record_removed_seed(member.node().address());
                 if previous == MemberStatus::Down {
                     self.record_lost_address(member.node().address());

@@ -117,8 +117,8 @@ impl Membership {
     /// member that could have reported the removal is gone, and without this member the node might
     /// consider itself a majority and take over.
     pub(super) fn down_replaced(&mut self, node: &UniqueAddress) {
-        if matches!(self.pause_check_round, Some(round) if self.heartbeats.round() < round + PAUSE_REPLY_ROUNDS)
-        {
+        let awaits_replies = |round: u64| self.heartbeats.round() < round + PAUSE_REPLY_ROUNDS;
+        if self.pause_check_round.is_some_and(awaits_replies) {
             if !self.replaced.contains(node) {
                 self.replaced.push(node.clone());
             }

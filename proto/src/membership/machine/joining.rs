@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::downing::has_vote;
 use super::non_member_diagnostics::is_same_host_and_port;
+use super::rejoin::FormationBasis;
 use super::{Membership, Phase, Rounds};
 use crate::address::{Address, UniqueAddress};
 use crate::membership::cluster_id::ClusterId;
@@ -17,6 +18,22 @@ use crate::membership::refusals::RefusedPdu;
 use crate::membership::send_queue::PendingSend;
 use crate::membership::sets::set_of;
 use crate::membership::vector_clock::NodeKey;
+
+/// A refused join request.
+#[derive(Debug)]
+pub(super) struct RefusalRecord {
+    /// The refusing member.
+    pub(super) by: UniqueAddress,
+    pub(super) reason: JoinRefusal,
+}
+
+/// A cluster formation that is waiting for a lease or for the driver's permission.
+#[derive(Debug)]
+pub(super) struct PendingFormation {
+    id: ClusterId,
+    /// Set if the new cluster replaces this node's former cluster.
+    basis: Option<FormationBasis>,
+}
 
 impl Membership {
     /// Performs the steps requested by the joiner.
@@ -437,8 +454,8 @@ impl Membership {
         }
         // Keep searching, because another node may get the lease. Keep the first id, for which the
         // lease was requested.
-        let id = self.pending_formation.take().map_or(id, |(id, _)| id);
-        self.pending_formation = Some((id, self.formation_basis.take()));
+        let id = self.pending_formation.take().map_or(id, |pending| pending.id);
+        self.pending_formation = Some(PendingFormation { id, basis: self.formation_basis.take() });
         self.joiner.handle_wait(now);
     }
 
@@ -467,14 +484,16 @@ impl Membership {
     #[must_use]
     pub fn poll_forming(&self) -> Option<ClusterId> {
         let forming = self.pending_formation.as_ref().filter(|_| self.phase == Phase::Joining)?;
-        Some(forming.0)
+        Some(forming.id)
     }
 
     /// Permits the formation of the cluster `id`, as requested through `poll_forming`. Has no
     /// effect if this node is about to join another cluster.
     pub fn handle_may_form(&mut self, now: Instant, id: ClusterId) {
         let is_requested = self.poll_forming() == Some(id) && self.joiner.pending_join().is_none();
-        if let Some((id, basis)) = self.pending_formation.take_if(|_| is_requested) {
+        if let Some(PendingFormation { id, basis }) =
+            self.pending_formation.take_if(|_| is_requested)
+        {
             self.formation_basis = basis;
             self.form_as(now, id);
             self.settle(now);
@@ -625,14 +644,15 @@ impl Membership {
     ) {
         let peer = if joiner == self.own { &by } else { &joiner };
         let is_reported =
-            self.refused.get(&joiner).is_some_and(|(_, previous)| *previous == reason);
+            self.refused.get(&joiner).is_some_and(|previous| previous.reason == reason);
         if is_reported || !self.try_notify(now, peer) {
             return;
         }
         if self.refused.len() >= MAX_REFUSED_JOINERS {
             self.refused.clear();
         }
-        self.refused.insert(joiner.clone(), (by.clone(), reason.clone()));
+        let record = RefusalRecord { by: by.clone(), reason: reason.clone() };
+        self.refused.insert(joiner.clone(), record);
         self.events.push_back(ClusterEvent::JoinRefused { joiner, by, why: reason });
     }
 }

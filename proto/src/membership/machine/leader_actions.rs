@@ -80,7 +80,7 @@ impl Membership {
         let age = self.settings.tombstone_age;
         if self.joined_at == Some(now) {
             let time = self.removal_time(now);
-            self.tombstone_expiry.handle_first_state((now, time), state, age);
+            self.tombstone_expiry.handle_first_state(now, time, state, age);
         } else {
             self.tombstone_expiry.handle_state(now, state, age);
         }

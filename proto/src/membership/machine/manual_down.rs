@@ -14,6 +14,14 @@ use crate::membership::downing::Decision;
 use crate::membership::explain::{list, seconds};
 use crate::membership::member::{Member, MemberStatus};
 
+/// A partition that separates an `Exiting` node from some of the remaining members.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ExitPartition {
+    since: Instant,
+    /// Whether the unreachable members may be the surviving side.
+    may_lose: bool,
+}
+
 impl Membership {
     /// Returns the latest time at which the strategy would have decided about members that were
     /// downed or removed without a decision and may still be running.
@@ -130,14 +138,14 @@ impl Membership {
             // The last member of a data centre is removed by the other data centres.
             unreachable = self.reported.unreachable_centres.len();
         }
-        let since = self.exit_partition.map_or(now, |(since, _)| since);
+        let since = self.exit_partition.map_or(now, |partition| partition.since);
         // Evaluate the split as if all members had detected it. Until they have, the split looks
         // like a partial partition.
         let partitioned = || self.downing_view(now).partitioned_from(&self.reported.unreachable);
         let may_lose = staying == 0
             || 2 * unreachable >= staying
                 && self.downing.decide(&partitioned()) != Decision::DownUnreachable;
-        self.exit_partition = (unreachable > 0).then_some((since, may_lose));
+        self.exit_partition = (unreachable > 0).then_some(ExitPartition { since, may_lose });
     }
 
     /// Returns the time from which other members may take over the work of this `Exiting` node. No
@@ -146,7 +154,7 @@ impl Membership {
     /// If only a few members or the losing side are unreachable, they have most likely crashed. The
     /// returned time is then late enough for them to be downed first.
     pub(super) fn exit_takeover_at(&self) -> Option<Instant> {
-        let (since, may_lose) = self.exit_partition?;
+        let ExitPartition { since, may_lose } = self.exit_partition?;
         Some(if may_lose { since } else { since + self.stable_after() + self.detection_time() / 2 })
     }
 

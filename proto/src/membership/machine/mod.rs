@@ -82,7 +82,7 @@ use self::termination::Termination;
 use super::cluster_id::ClusterId;
 use super::convergence::Perspective;
 use super::downing::{Downing, View, ViewMember};
-use super::event::{ClusterEvent, JoinRefusal};
+use super::event::ClusterEvent;
 use super::gossip::{Gossip, OwnMark, RemovalTime};
 use super::heartbeat::{Heartbeats, Signal};
 use super::join::Joiner;
@@ -151,9 +151,8 @@ pub struct Membership {
     /// The members that may still be running without knowing that they were downed, for example
     /// manually. Each entry has the time at which the strategy would have decided.
     possibly_running: LiteMap<UniqueAddress, Instant>,
-    /// For an `Exiting` node: the time since which some remaining members have been unreachable,
-    /// and whether they may be the surviving side.
-    exit_partition: Option<(Instant, bool)>,
+    /// Set while this node is `Exiting` and some remaining members are unreachable.
+    exit_partition: Option<manual_down::ExitPartition>,
     /// Whether the state has changed and `settle` has yet to derive the consequences.
     is_changed: bool,
     exiting_confirmed: BTreeSet<UniqueAddress>,
@@ -168,9 +167,8 @@ pub struct Membership {
     termination: Termination,
     /// The other clusters that have been reported to subscribers.
     islands: LiteMap<ClusterId, OtherCluster>,
-    /// The refused joiners, possibly including this node, each with the refusing member and the
-    /// reason.
-    refused: LiteMap<UniqueAddress, (UniqueAddress, JoinRefusal)>,
+    /// The refused joiners, possibly including this node.
+    refused: LiteMap<UniqueAddress, joining::RefusalRecord>,
     /// When the member recorded in `refused` last refused this node.
     refused_at: Option<Instant>,
     /// The nodes that this member refuses because of their settings, each with its latest request.
@@ -224,7 +222,7 @@ pub struct Membership {
     /// Whether this node needs the driver's permission to form its first cluster.
     needs_formation_permit: bool,
     /// The cluster that this node will form once the driver gives permission.
-    pending_formation: Option<(ClusterId, Option<rejoin::FormationBasis>)>,
+    pending_formation: Option<joining::PendingFormation>,
     /// The addresses of lost members, which are probed for other clusters.
     lost_addresses: VecDeque<Address>,
     /// The seeds that are or were in the same cluster as this node.
@@ -512,7 +510,7 @@ impl Membership {
                 self.process_init_join(now, &from, cluster, &settings);
             }
             MembershipPdu::InitJoinAck { from, cluster, admission } => {
-                if !self.process_discovery_reply(now, &from, (cluster, &admission)) {
+                if !self.process_discovery_reply(now, &from, cluster, &admission) {
                     self.process_ack_as_member(now, &from, cluster, &admission);
                 }
             }

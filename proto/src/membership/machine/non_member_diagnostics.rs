@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::joining::MAX_REFUSED_JOINERS;
+use super::joining::{MAX_REFUSED_JOINERS, RefusalRecord};
 use super::rejoin::MAX_LOST_ADDRESSES;
 use super::{Membership, Phase};
 use crate::address::Address;
@@ -63,7 +63,7 @@ impl Membership {
             return;
         };
         let is_awaited = self.is_expected(pdu);
-        let Some((by, JoinRefusal::Settings { names: known_names })) =
+        let Some(RefusalRecord { by, reason: JoinRefusal::Settings { names: known_names } }) =
             self.refused.get_mut(&self.own)
         else {
             return;

@@ -90,7 +90,8 @@ impl Membership {
         &mut self,
         now: Instant,
         from: &UniqueAddress,
-        (cluster, admission): (ClusterId, &Admission),
+        cluster: ClusterId,
+        admission: &Admission,
     ) -> bool {
         let is_discovery_reply = *admission == Admission::Full
             && self.cluster != Some(cluster)

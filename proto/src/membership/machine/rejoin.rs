@@ -582,8 +582,8 @@ fn had_vote(member: &Member, is_bootstrapping: bool) -> bool {
 }
 
 /// Explains why a node keeps waiting although more than half of the former members are present.
-const SELF_NOT_COUNTED: &str = "this node does not count itself: it was downed, or was not yet up, while other members were \
-     able to continue";
+const SELF_NOT_COUNTED: &str = "this node does not count itself: it was downed, or was not yet \
+     up, while other members were able to continue";
 /// The number of nodes that a single round of join requests is assumed to cover.
 const REQUESTS_PER_ROUND: usize = 64;
 /// The number of request rounds for which a reply stays valid.

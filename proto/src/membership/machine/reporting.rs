@@ -31,9 +31,10 @@ impl Membership {
         let view = self.perspective();
         let blockers = view.obstacles();
         let joining = self.joiner.progress(now);
-        let refused = self.refused.get(&self.own).cloned().filter(|(by, _)| {
-            self.is_still_refused(now) && !self.joiner.is_refusal_resolved(now, by.address())
+        let refusal = self.refused.get(&self.own).filter(|record| {
+            self.is_still_refused(now) && !self.joiner.is_refusal_resolved(now, record.by.address())
         });
+        let refused = refusal.map(|record| (record.by.clone(), record.reason.clone()));
         let shortfall = self.settings.minimum.shortfall(&self.gossip);
         let waiting = self.waiting_members(&view);
         let mut reported = self.probation_diagnostics(now);
@@ -116,7 +117,10 @@ impl Membership {
             .describe_awaited_seeds(now)
             .or_else(|| self.joiner.describe_incompatible_seed(now));
         messages.extend(incompatible.or_else(|| self.joiner.describe_formation_delay(now)));
-        let reaches_none = matches!(progress, JoinProgress::Returning { out_of_reach, .. } if out_of_reach.is_empty());
+        let reaches_none = matches!(
+            progress,
+            JoinProgress::Returning { out_of_reach, .. } if out_of_reach.is_empty()
+        );
         if reaches_none && !self.former_centres.is_empty() {
             messages.push(
                 "enough members of each data centre are required, because each data centre can \
@@ -250,7 +254,8 @@ fn cluster_diagnostic(code: Code, message: &str) -> Diagnostic {
     Diagnostic::new(code, Subject::cluster(), message)
 }
 
-const EXITING_MESSAGE: &str = "leaves without waiting for downing, once its handoff has finished or timed out \
-     (`cluster.leave_timeout`, or the shutdown deadline)";
-const BELOW_MINIMUM_MESSAGE: &str = "the cluster is smaller than this node's `minimum` setting: if the leader has the same \
-     setting, a restarted member does not become Up until there are enough members";
+const EXITING_MESSAGE: &str = "leaves without waiting for downing, once its handoff has finished \
+     or timed out (`cluster.leave_timeout`, or the shutdown deadline)";
+const BELOW_MINIMUM_MESSAGE: &str = "the cluster is smaller than this node's `minimum` setting: \
+     if the leader has the same setting, a restarted member does not become Up until there are \
+     enough members";

@@ -113,7 +113,8 @@ proptest! {
         ages in proptest::collection::vec(0..4_u64, 7),
     ) {
         let is_open = |a: usize, b: usize| a == b || links[7 * a.min(b) + a.max(b)];
-        let members: Vec<_> = (0..size).map(|index| member(index, ViewStatus::Up, ages[index])).collect();
+        let members: Vec<_> =
+            (0..size).map(|index| member(index, ViewStatus::Up, ages[index])).collect();
         let pairs = (0..size).flat_map(|a| (0..size).map(move |b| (a, b)));
         let rows: Vec<_> = pairs.filter(|(a, b)| !is_open(*a, *b)).map(|(a, b)| {
             let [observer, subject] = [a, b].map(|index| members[index].address.clone());
@@ -122,13 +123,17 @@ proptest! {
         let all: BTreeSet<_> = members.iter().map(|member| member.address.clone()).collect();
         prop_assume!(is_connected(size, is_open));
         let downed_by = |local: &ViewMember| {
-            let view = View::new(local.address.clone(), None, members.clone(), rows.clone(), all.clone());
-            view.with_marks(Marks { marked: all.clone(), monitored: 9 }).indirectly_connected().clone()
+            let view =
+                View::new(local.address.clone(), None, members.clone(), rows.clone(), all.clone());
+            let marks = Marks { marked: all.clone(), monitored: 9 };
+            view.with_marks(marks).indirectly_connected().clone()
         };
         let outcomes: BTreeSet<_> = members.iter().map(downed_by).collect();
         assert_eq!(outcomes.len(), 1, "the nodes disagree");
         let downed = outcomes.first().unwrap();
-        assert!(rows.iter().all(|row| downed.contains(&row.observer) || downed.contains(&row.subject)));
+        assert!(
+            rows.iter().all(|row| downed.contains(&row.observer) || downed.contains(&row.subject))
+        );
         let covers = |set: &u32| {
             let is_in = |index: usize| set >> index & 1 == 1;
             (0..size).all(|a| (0..size).all(|b| is_open(a, b) || is_in(a) || is_in(b)))
@@ -163,7 +168,7 @@ proptest! {
                 let is_on_side = |index: &usize| members[*index].0 == side;
                 let (here, there): (Vec<_>, Vec<_>) = (0..members.len()).partition(is_on_side);
                 let [here, there] = [here, there].map(|indices| {
-                    indices.into_iter().map(|index| members_known[index].clone()).collect::<Vec<_>>()
+                    Vec::from_iter(indices.into_iter().map(|index| members_known[index].clone()))
                 });
                 let Some(local) = here.first().map(|member| member.address.clone()) else {
                     return false;
@@ -177,8 +182,10 @@ proptest! {
                 }
                 let view = View::new(local, None, members_known, rows, seen).with_marks(marks);
                 let downed = strategy.decide(&view).nodes(&*strategy, &view);
-                let mut local_side = here.iter().filter(|member| member.status.is_downable()).peekable();
-                local_side.peek().is_some() && !local_side.any(|member| downed.contains(&member.address))
+                let mut local_side =
+                    here.iter().filter(|member| member.status.is_downable()).peekable();
+                local_side.peek().is_some()
+                    && !local_side.any(|member| downed.contains(&member.address))
             };
             assert!(!(survives(0) && survives(1)), "both sides survive with {strategy:?}");
         }

@@ -56,7 +56,8 @@ proptest! {
             Box::new(KeepOldest::new(Alone::Keep)),
             Box::new(StaticQuorum::new(majority)),
         ] {
-            let survives = |side: &u8| outcome(&*strategy, &members, |index| sides[index] == *side).survives;
+            let survives =
+                |side: &u8| outcome(&*strategy, &members, |index| sides[index] == *side).survives;
             let present = (0..4).filter(|side| sides.contains(side));
             assert!(present.filter(survives).count() <= 1, "{strategy:?}");
         }

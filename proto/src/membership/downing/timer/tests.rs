@@ -143,9 +143,9 @@ fn prolonged_instability_downs_all_on_every_node() {
             assert_eq!(fixture.poll_at(1_000 * second), None, "second {second}");
         }
         assert_eq!(fixture.poll_at(35_999), None);
-        let verdict = fixture.poll_at(36_000).unwrap();
-        assert_eq!((verdict.0, verdict.1), (Decision::DownAll, Cause::Unstable));
-        assert_eq!(verdict.2.len(), 6);
+        let (decision, cause, downed) = fixture.poll_at(36_000).unwrap();
+        assert_eq!((decision, cause), (Decision::DownAll, Cause::Unstable));
+        assert_eq!(downed.len(), 6);
     }
 }
 

@@ -9,12 +9,11 @@ use crate::membership::pdu::Admission;
 use crate::membership::summary::{ClusterSummary, Stance};
 
 fn summary(cluster: u64, speaker: &UniqueAddress) -> ClusterSummary {
-    let (speaker, contacts) = (speaker.clone(), vec![speaker.address().clone()]);
     ClusterSummary {
         cluster: ClusterId::new(cluster),
-        speaker,
+        speaker: speaker.clone(),
         size: 9,
-        contacts,
+        contacts: vec![speaker.address().clone()],
         stance: Stance::Fixed,
     }
 }

@@ -125,12 +125,10 @@ fn members_file_majority_does_not_override_refusal() {
         let mut sim = Simulation::formed(&[2]);
         let file = seeds(&[1, 2]);
         let cluster = sim.nodes[&2].cluster().unwrap();
-        let mut incompatible = settings();
-        incompatible.heartbeat.interval *= 2;
         if has_auth_failure {
             sim.partition(&[1], &[2]);
         }
-        sim.launch(1, incompatible, Profile::default(), Box::new(KeepMajority::new()));
+        sim.launch(1, incompatible_settings(), Profile::default(), Box::new(KeepMajority::new()));
         sim.with(1, |node, now| {
             node.handle_remembered(now, file.clone(), cluster, file).unwrap();
             node.handle_unproven(now, has_auth_failure);
@@ -145,15 +143,20 @@ fn members_file_majority_does_not_override_refusal() {
     }
 }
 
+fn incompatible_settings() -> ClusterSettings {
+    let mut incompatible = settings();
+    incompatible.heartbeat.interval *= 2;
+    incompatible
+}
+
 /// Starts a node with the given seeds and members file.
 fn start_with_members_file(
     sim: &mut Simulation,
     node: u16,
-    (seed_ports, file): (&[u16], &[u16]),
-    is_incompatible: bool,
+    seed_ports: &[u16],
+    file: &[u16],
+    node_settings: ClusterSettings,
 ) {
-    let mut node_settings = settings();
-    node_settings.heartbeat.interval *= 1 + u32::from(is_incompatible);
     sim.launch(node, node_settings, Profile::default(), Box::new(KeepMajority::new()));
     let cluster = ClusterId::new(7);
     sim.with(node, |machine, now| {
@@ -166,8 +169,8 @@ fn start_with_members_file(
 fn one_incompatible_node_does_not_block_formation_after_outage() {
     let mut sim = Simulation::new();
     let all = &[1, 2, 3][..];
-    start_with_members_file(&mut sim, 1, (all, all), true);
-    start_with_members_file(&mut sim, 2, (all, all), false);
+    start_with_members_file(&mut sim, 1, all, all, incompatible_settings());
+    start_with_members_file(&mut sim, 2, all, all, settings());
     sim.run(30);
     let message = sim.only_problem(2, Code::NodeNotJoined).message;
     assert!(
@@ -176,7 +179,7 @@ fn one_incompatible_node_does_not_block_formation_after_outage() {
         ),
         "{message}"
     );
-    start_with_members_file(&mut sim, 3, (all, all), false);
+    start_with_members_file(&mut sim, 3, all, all, settings());
     sim.run(10);
     sim.assert_converged(&[2, 3]);
     assert_eq!(sim.phase(1), Phase::Joining);
@@ -195,7 +198,7 @@ fn nodes_with_different_strategies_form_only_one_cluster() {
         })
         .unwrap();
     }
-    (3..=5).for_each(|node| start_with_members_file(&mut sim, node, (all, all), false));
+    (3..=5).for_each(|node| start_with_members_file(&mut sim, node, all, all, settings()));
     sim.run(30);
     assert_eq!([sim.phase(1), sim.phase(2)], [Phase::Joining; 2]);
     sim.assert_converged(&[3, 4, 5]);
@@ -206,7 +209,9 @@ fn refused_nodes_form_one_cluster_after_refusing_cluster_ends() {
     let mut sim = Simulation::formed(&[1]);
     let all = &[1, 2, 3, 4, 5][..];
     sim.partition(&[1], &all[1..]);
-    (2..=5).for_each(|node| start_with_members_file(&mut sim, node, (&[2], all), true));
+    (2..=5).for_each(|node| {
+        start_with_members_file(&mut sim, node, &[2], all, incompatible_settings())
+    });
     sim.run(2);
     sim.heal();
     sim.run(60);
@@ -220,9 +225,9 @@ fn refused_nodes_form_one_cluster_after_refusing_cluster_ends() {
 fn node_with_newer_members_file_has_time_to_find_cluster() {
     let mut sim = Simulation::formed(&[3]);
     sim.partition(&[3], &[1, 2]);
-    start_with_members_file(&mut sim, 2, (&[1, 2], &[2, 3]), false);
+    start_with_members_file(&mut sim, 2, &[1, 2], &[2, 3], settings());
     sim.run_for(Duration::from_millis(500));
-    start_with_members_file(&mut sim, 1, (&[1, 2], &[1, 2]), false);
+    start_with_members_file(&mut sim, 1, &[1, 2], &[1, 2], settings());
     sim.heal();
     assert_eq!(sim.phase(1), Phase::Joining);
     sim.run(10);
@@ -234,7 +239,7 @@ fn rejoining_node_reports_number_of_missing_members() {
     let mut sim = Simulation::new();
     let all = &[1, 2, 3, 4, 5, 6, 7][..];
     let mut start_and_explain = |n: u16| {
-        start_with_members_file(&mut sim, n, (all, all), false);
+        start_with_members_file(&mut sim, n, all, all, settings());
         sim.run(5);
         sim.nodes[&1].explain(sim.now).to_string()
     };
@@ -250,7 +255,7 @@ fn rejoining_node_reports_number_of_missing_members() {
 fn first_seed_reports_settings_of_blocking_former_member() {
     let mut sim = Simulation::new();
     let all = &[1, 2][..];
-    start_with_members_file(&mut sim, 2, (all, all), true);
+    start_with_members_file(&mut sim, 2, all, all, incompatible_settings());
     sim.start(1, all);
     sim.run(30);
     let message = sim.only_problem(1, Code::NodeNotJoined).message;
@@ -259,7 +264,7 @@ fn first_seed_reports_settings_of_blocking_former_member() {
         "{message}"
     );
     sim.crash(2);
-    start_with_members_file(&mut sim, 2, (all, all), false);
+    start_with_members_file(&mut sim, 2, all, all, settings());
     sim.run(30);
     sim.assert_converged(all);
 }
@@ -268,7 +273,7 @@ fn first_seed_reports_settings_of_blocking_former_member() {
 fn incompatible_node_without_members_file_is_not_counted() {
     let mut sim = Simulation::new();
     let all = &[1, 2, 3][..];
-    start_with_members_file(&mut sim, 1, (all, all), true);
+    start_with_members_file(&mut sim, 1, all, all, incompatible_settings());
     sim.start(2, all);
     sim.run(30);
     let message = sim.only_problem(1, Code::NodeNotJoined).message;
@@ -295,7 +300,9 @@ fn singletons_wait_until_counted_nodes_join_replacement_cluster() {
     let mut sim = Simulation::new();
     let all = &[1, 2][..];
     sim.drop_next = Some(|pdu| matches!(pdu, MembershipPdu::Join { .. }));
-    [2, 1].into_iter().for_each(|node| start_with_members_file(&mut sim, node, (all, all), false));
+    [2, 1]
+        .into_iter()
+        .for_each(|node| start_with_members_file(&mut sim, node, all, all, settings()));
     assert_eq!((sim.phase(1), awaited(&sim, 1)), (Phase::Member, Some(address(2))));
     sim.run(3);
     assert_eq!(awaited(&sim, 1), None);
