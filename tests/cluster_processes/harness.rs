@@ -162,7 +162,7 @@ async fn output_is_bounded() {
     verbose.ended(LONG_TIMEOUT).await.unwrap();
     let output = verbose.output();
     assert!(output.len() < 2_000 && output.contains("line 4999"), "{output}");
-    assert!(output.contains("lines left off"));
+    assert!(output.contains("earlier lines omitted"));
 }
 
 #[tokio::test]

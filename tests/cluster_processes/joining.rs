@@ -134,9 +134,9 @@ async fn clusters_with_different_names_both_report_refusal_reason() {
     let second = cluster.next_refusal(1).await;
     let first = first.split("; it has called from ").next().unwrap();
     assert_eq!(
-        first.replace("this node", "it"),
+        first.replace("this node", "the peer"),
         second,
-        "each side should name the node that is meant"
+        "each side should describe the same node from its own point of view"
     );
     assert!(first.contains("Shop") || first.contains("Bank"), "{first}");
     cluster.wait_all_up(&[0]).await;

@@ -119,7 +119,7 @@ async fn cluster_size_settings_work_or_are_rejected_at_boundaries() {
         check(&net, row, [0, MAX], (Settings::local(), NodeBuilder::settings)).await;
     }
     let rows: [Row<ClusterSettings, usize>; 4] = [
-        ("max_queued", 64, MAX, "less than 64", |s, v| s.max_queued = v),
+        ("max_queued", 64, MAX, "at least 64", |s, v| s.max_queued = v),
         ("minimum.members", 0, MAX, "", |s, v| s.minimum.members = v),
         ("heartbeat.monitored", 0, MAX, "", |s, v| s.heartbeat.monitored = at_least_one(v)),
         ("detector.max_samples", 0, MAX, "", |s, v| phi(s).max_samples = at_least_one(v)),
@@ -146,7 +146,7 @@ async fn cluster_duration_settings_work_or_are_rejected_at_boundaries() {
     for row in rows {
         check(&net, row, [ZERO, FOREVER], (Settings::local(), NodeBuilder::settings)).await;
     }
-    let interval_range = "10ms and 3600s";
+    let interval_range = "10ms to 3600s";
     let rows: [Row<ClusterSettings, Duration>; 15] = [
         ("gossip_interval", 10 * MS, HOUR, interval_range, |s, v| s.gossip_interval = v),
         ("leader_interval", 10 * MS, HOUR, interval_range, |s, v| s.leader_interval = v),
@@ -158,7 +158,7 @@ async fn cluster_duration_settings_work_or_are_rejected_at_boundaries() {
         ("join.ask_interval", 10 * MS, HOUR, interval_range, |s, v| s.join.ask_interval = v),
         ("join.retry_after", 10 * MS, HOUR, interval_range, |s, v| s.join.retry_after = v),
         ("join.probe_interval", 10 * MS, HOUR, interval_range, |s, v| s.join.probe_interval = v),
-        ("tombstone_age", HOUR / 60, 720 * HOUR, "60s and 2592000s", |s, v| s.tombstone_age = v),
+        ("tombstone_age", HOUR / 60, 720 * HOUR, "60s to 2592000s", |s, v| s.tombstone_age = v),
         ("weakly_up_after", ZERO, FOREVER, "", |s, v| s.weakly_up_after = Some(v)),
         ("detector.acceptable_pause", MS, FOREVER, "1ms", |s, v| {
             s.detector = DetectorSettings::Deadline { acceptable_pause: v };

@@ -29,7 +29,7 @@ async fn queries_and_commands_are_forwarded_only_to_members() {
     for answer in answers {
         let refused = answer.unwrap_err();
         assert!(matches!(refused, AdminError::Refused { .. }), "{refused}");
-        assert!(refused.to_string().contains("is no member"), "{refused}");
+        assert!(refused.to_string().contains("is not a member"), "{refused}");
     }
     let links = shop.nodes[0].associations();
     assert!(
@@ -44,8 +44,8 @@ async fn queries_and_commands_are_forwarded_only_to_members() {
     shop.mesh.split(&[1], Cut::Silent);
     let cluster = shop.nodes[0].cluster();
     until("the member to become unreachable", || !cluster.state().unreachable().is_empty()).await;
-    let error = member.ping().await.unwrap_err();
-    assert!(!error.to_string().contains("is no member"), "{error}");
+    let error = member.ping().await.unwrap_err().to_string();
+    assert!(!error.contains("not a member") && !error.contains("no longer a member"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -49,7 +49,7 @@ async fn cluster_commands_print_text_and_json() {
     assert_eq!(report["is_ready"], true);
 
     let explained = run_ok(&["-n", &first, "explain"]).await;
-    assert!(explained.contains("3 of 3 members are up") && explained.contains("nothing is wrong"));
+    assert!(explained.contains("3 of 3 members are up") && explained.contains("no problems found"));
     assert!(run_ok(&["-n", &first, "explain", "--full"]).await.contains("converged"));
 
     shop.nodes[1]
@@ -74,18 +74,18 @@ async fn cluster_commands_print_text_and_json() {
     for command in ["down", "leave"] {
         let (code, stderr) = run_err(&["-n", &first, command, &format!("{second}#1")]).await;
         assert!(
-            code == 4 && stderr.contains("is no member"),
+            code == 4 && stderr.contains("is not a member"),
             "the command should be refused for an outdated UID: {stderr}"
         );
     }
     let output = run_ok(&["-n", &first, "down", second.rsplit('@').next().unwrap()]).await;
     assert!(
-        output.contains("still runs and is cut off") && output.contains("two clusters"),
+        output.contains("still running behind a partition") && output.contains("two clusters"),
         "{output}"
     );
     let (code, stderr) = run_err(&["-n", &first, "down", "127.0.0.1:1"]).await;
     assert_eq!(code, 4, "{stderr}");
-    assert!(stderr.contains("is no member"), "{stderr}");
+    assert!(stderr.contains("is not a member"), "{stderr}");
     for command in ["down", "leave", "record", "join", "ping", "explain"] {
         for node in ["tcp://me:sesame@127.0.0.1:1", "127.0.0.1:1?secret=sesame"] {
             let (_, stderr) = run_err(&["-n", &first, command, node]).await;
@@ -155,8 +155,8 @@ async fn tell_and_ask_commands_use_json() {
         ("/user/cart", "operate.v9.Unknown", "1", 4, "does not accept `operate.v9.Unknown`"),
         ("/user/nobody", "operate.v1.AddItem", item, 4, "unknown path"),
         ("/user/cart", "operate.v1.AddItem", r#"{"sku":"tea"}"#, 4, "undecodable"),
-        ("/user/cart", "operate.v1.AddItem", "{sku", 2, "no JSON"),
-        ("/user/cart", "AddItem", item, 2, "no wire name"),
+        ("/user/cart", "operate.v1.AddItem", "{sku", 2, "not valid JSON"),
+        ("/user/cart", "AddItem", item, 2, "valid wire name"),
     ] {
         let (found, stderr) = run_err(&["-n", &address, "tell", path, manifest, message]).await;
         assert_eq!(found, code, "{path} {manifest}: {stderr}");
@@ -172,7 +172,7 @@ async fn ask_command_supports_results_options_and_lists() {
     let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").start().await.unwrap();
     node.spawn("/user/cart", async |item: Option<AddItem>, cx: &mut Context| {
         let added = item.map(|item| Added { lines: item.sku.len() });
-        cx.reply(&added.ok_or("there is none".to_owned()))
+        cx.reply(&added.ok_or("no item".to_owned()))
     })
     .unwrap();
     node.spawn("/user/upto", async |AddItem { count, .. }: AddItem, cx: &mut Context| {
@@ -186,7 +186,7 @@ async fn ask_command_supports_results_options_and_lists() {
     for (path, manifest, message, expected) in [
         ("/user/twice", "u64", "7", json!(14)),
         ("/user/cart", "Option<operate.v1.AddItem>", item, json!({"Ok": {"lines": 3}})),
-        ("/user/cart", "Option<operate.v1.AddItem>", "null", json!({"Err": "there is none"})),
+        ("/user/cart", "Option<operate.v1.AddItem>", "null", json!({"Err": "no item"})),
         ("/user/upto", "operate.v1.AddItem", item, json!([null, 1, 2])),
     ] {
         let reply = run_ok(&["-n", &address, "ask", path, manifest, message]).await;
@@ -215,7 +215,7 @@ async fn parked_records_are_listed_and_retried() {
     let follower = bills.follow(&printer).max_attempts(1).start().unwrap();
     for bill in ["tea", "milk"] {
         let number = bills.append(&bill.to_owned()).await.unwrap();
-        assert!(within("it", follower.when_confirmed(number)).await);
+        assert!(within("the confirmation", follower.when_confirmed(number)).await);
         assert_eq!(inbox.recv().await.as_deref(), Some(bill));
     }
     let shown = run_ok(&["-n", &address, "parked"]).await;
@@ -230,14 +230,14 @@ async fn parked_records_are_listed_and_retried() {
     let parked = parked.mentioning("2 records").mentioning("`tellwire parked`");
     parked.assert_among(&["-n", &address, "explain"].current().await);
     assert!(run_ok(&["-n", &address, "retry", "bills", "2"]).await.ends_with(": 1\n"));
-    assert_eq!(within("it", inbox.recv()).await.as_deref(), Some("milk"));
+    assert_eq!(within("the retried record", inbox.recv()).await.as_deref(), Some("milk"));
     assert_eq!(run_ok(&["-n", &address, "retry", "nothing", "--json"]).await, "0\n");
     for (arguments, expected) in [
         (
             &["retry", "nothing"][..],
-            "nothing is set aside in `nothing` on this node; `tellwire parked`",
+            "no records of `nothing` are parked on this node; `tellwire parked`",
         ),
-        (&["retry", "bills", "7"], "record 7 of `bills` is not set aside"),
+        (&["retry", "bills", "7"], "record 7 of `bills` is not parked"),
     ] {
         let printed = run_ok(&[&["-n", &address], arguments].concat()).await;
         assert!(printed.starts_with(expected), "{printed}");
@@ -252,21 +252,31 @@ async fn forget_command_removes_follower_by_name() {
     let bills = node.journal::<String>("bills", &Store::in_memory()).unwrap();
     let forget = async |journal, name| run_err(&["-n", &address, "forget", journal, name]).await;
     let (code, stderr) = forget("bils", "group tills").await;
-    assert!(code == 4 && stderr.contains("has no journal `bils`, but `bills`"), "{code}: {stderr}");
+    assert!(
+        code == 4 && stderr.contains("has no journal `bils`; open journals: `bills`"),
+        "{code}: {stderr}"
+    );
     let (code, stderr) = forget("bills", "group tills").await;
-    assert!(code == 4 && stderr.contains("nobody follows the journal `bills`"), "{code}: {stderr}");
+    assert!(
+        code == 4 && stderr.contains("the journal `bills` has no followers"),
+        "{code}: {stderr}"
+    );
     let number = bills.append(&"tea".to_owned()).await.unwrap();
 
     node.spawn("/user/printer", async |_: String, _: &mut Context| {}).unwrap();
     let printer = bills.follow(&node.resolve("/user/printer").unwrap()).start().unwrap();
-    assert!(within("it", printer.when_confirmed(number)).await);
+    assert!(within("the confirmation", printer.when_confirmed(number)).await);
     let (code, stderr) = forget("bills", "/user/printer").await;
-    let known = format!("does not follow the journal `bills`, but `{}`", printer.name());
+    let known =
+        format!("does not follow the journal `bills`; its followers are `{}`", printer.name());
     assert!(code == 4 && stderr.contains(&known), "{code}: {stderr}");
     let output = run_ok(&["-n", &address, "forget", "bills", printer.name()]).await;
-    assert!(output.contains("keeps nothing for"), "{output}");
+    assert!(output.contains("no longer retains records for"), "{output}");
     let (code, stderr) = forget("bills", printer.name()).await;
-    assert!(code == 4 && stderr.contains("nobody follows the journal `bills`"), "{code}: {stderr}");
+    assert!(
+        code == 4 && stderr.contains("the journal `bills` has no followers"),
+        "{code}: {stderr}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -285,7 +295,7 @@ async fn refused_query_explains_how_to_get_access() {
     let (code, stderr) = run_err(&["-n", &members.address().to_string(), "members"]).await;
     assert_eq!(code, 4);
     assert!(stderr.contains("through a member"), "{stderr}");
-    assert!(stderr.contains("with `Peers::named`, with a certificate"), "{stderr}");
+    assert!(stderr.contains("`Peers::named` requires a certificate"), "{stderr}");
 
     let absent = crate::common::Net::Tcp.unused_address();
     let (code, stderr) = run_err(&["-n", &absent.address.to_string(), "members"]).await;
@@ -304,7 +314,7 @@ async fn member_that_refuses_queries_is_named_but_no_problem() {
     let shop = Shop::start_with_admin_peers(only_the_first, 3, |_, builder| builder).await;
     shop.when_up(3).await;
     let output = run_ok(&["-n", &shop.address(0), "explain"]).await;
-    assert!(output.contains("nothing is wrong with those that answer"), "{output}");
+    assert!(output.contains("no problems found on the nodes that answered"), "{output}");
     let line = output.lines().find(|line| line.contains(" no questions")).expect(&output);
     assert!([1, 2].iter().all(|silent| line.contains(&shop.address(*silent))), "{output}");
     assert!(!output.contains("certificate"), "{output}");
@@ -372,7 +382,11 @@ async fn tls_options_work_before_and_after_subcommand() {
     let ping = ["-n", &address, "--cert", &cert, "ping", "--ca", &ca, "--key", &key];
     assert!(run_ok(&ping).await.contains("ms"));
     let (code, stderr) = run_err(&ping[..7]).await;
-    assert_eq!((code, stderr.contains("--cert and --key need each other")), (2, true), "{stderr}");
+    assert_eq!(
+        (code, stderr.contains("--cert and --key must be given together")),
+        (2, true),
+        "{stderr}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -509,6 +523,6 @@ async fn allow_flag_accepts_certificate_without_host_name() {
     let ping =
         ["-n", &address, "--ca", ca.to_str().unwrap(), "ping", "--allow", "x, spiffe://shop/*"];
     let (_, stderr) = run_err(&ping[..5]).await;
-    assert!(stderr.contains("--allow") && !stderr.contains("it refuses"), "{stderr}");
+    assert!(stderr.contains("--allow") && !stderr.contains("the peer refused"), "{stderr}");
     assert!(run_ok(&ping).await.contains("ms"));
 }

@@ -46,7 +46,7 @@ fn members_only_except_first(number: usize) -> Peers {
 fn logged_commands(log: &Log, needle: &str) -> Vec<String> {
     let lines = log.lines();
     let commands =
-        lines.iter().filter(|line| line.contains("an operator's order") && line.contains(needle));
+        lines.iter().filter(|line| line.contains("admin command") && line.contains(needle));
     commands.cloned().collect()
 }
 
@@ -60,7 +60,7 @@ async fn every_command_is_logged_despite_log_rate_limit() {
         let unknown = format!("tcp://Shop@127.0.0.1:{port}").parse().unwrap();
         admin.down(&unknown).await.unwrap_err();
     }
-    assert_eq!(logged_commands(&log, "dead").len(), 14);
+    assert_eq!(logged_commands(&log, "downs").len(), 14);
 }
 
 #[tokio::test(start_paused = true)]
@@ -82,7 +82,7 @@ async fn flood_of_no_op_commands_does_not_hide_effective_command() {
         admin.messages(&bob.address(), true, None, Duration::ZERO).await.unwrap();
     }
     admin.down(&bob.address()).await.unwrap();
-    let lines = ["tries records", "this node records", "declares"]
+    let lines = ["retries parked records", "this node records", "downs"]
         .map(|needle| logged_commands(&log, needle).len());
     assert_eq!(lines, [100, 1, 1]);
 }
@@ -96,7 +96,7 @@ async fn forwarded_command_is_logged_with_its_issuer() {
     let admin = Admin::new(&operator, &shop.nodes[0].address()).unwrap();
     let unknown = "tcp://Shop@127.0.0.1:1".parse().unwrap();
     admin.of(&shop.nodes[1].address()).down(&unknown).await.unwrap_err();
-    let logged = logged_commands(&log, "this node declares");
+    let logged = logged_commands(&log, "this node downs");
     let names = [shop.nodes[0].address(), operator.address()];
     let names_both = |line: &String| names.iter().all(|address| line.contains(address.as_str()));
     assert!(matches!(&logged[..], [line] if names_both(line)), "{logged:?}");
@@ -118,7 +118,7 @@ async fn recording_is_logged_once_per_operator_and_payload_mode() {
     }
     for operator in operators {
         let issuer = operator.address().to_string();
-        let logged = logged_commands(&log, &format!("by=\"{issuer}"));
+        let logged = logged_commands(&log, &format!("caller=\"{issuer}"));
         assert!(
             matches!(&logged[..], [kinds, all] if kinds.contains("kind and size") && !all.contains("kind")),
             "{logged:?}"
@@ -158,7 +158,7 @@ async fn leave_command_reports_blocking_member() {
     let cluster = shop.nodes[0].cluster();
     until("a member to become unreachable", || !cluster.state().unreachable().is_empty()).await;
     let (mut command, mut stderr) = spawn_leave_command(&shop, 1);
-    for needle in ["waiting for".to_owned(), format!("declared dead: {}", shop.address(2))] {
+    for needle in ["waiting for".to_owned(), format!("or downed: {}", shop.address(2))] {
         let line = within("a line", stderr.next_line()).await.unwrap().unwrap();
         assert!(line.contains(&needle), "{line}");
     }
@@ -188,12 +188,12 @@ async fn leave_command_reports_progress_of_exiting_member() {
     within("the singleton to start", group.when_members(1)).await.unwrap();
     group.tell_any(&1_u64).unwrap();
     let (_command, mut stderr) = spawn_leave_command(&shop, 1);
-    wait_for_line(&mut stderr, "hands over").await;
+    wait_for_line(&mut stderr, "handing off").await;
     shop.mesh.split(&[1], Cut::Silent);
     wait_for_line(&mut stderr, "it may have left already").await;
     until("the member to be removed", || shop.nodes[0].cluster().members().len() == 1).await;
     shop.mesh.split(&[1], Cut::Reset);
-    wait_for_line(&mut stderr, "is no member any more").await;
+    wait_for_line(&mut stderr, "is no longer a member").await;
 }
 
 async fn wait_for_line(stderr: &mut Lines<BufReader<ChildStderr>>, needle: &str) {
@@ -227,8 +227,8 @@ async fn former_member_cannot_be_queried_or_told_to_leave() {
     assert!(tellwire(&["-n", &first, "leave", &second]).await.status.success());
     until("the member to be removed", || shop.nodes[0].cluster().members().len() == 1).await;
     let (code, stderr) = run_err(&["-n", &first, "leave", &second]).await;
-    assert!(code == 4 && stderr.contains("is no member"), "{code}: {stderr}");
-    let not_member = format!("{second}: not a member, as {first} sees it");
+    assert!(code == 4 && stderr.contains("is not a member"), "{code}: {stderr}");
+    let not_member = format!("{second}: not a member, as seen by {first}");
     let (code, stderr) = run_err(&["-n", &first, "ping", &second]).await;
     assert!(code == 4 && stderr.contains(&not_member), "{code}: {stderr}");
     let all = ["-n", &first, "explain", &second].current().await;
@@ -248,7 +248,7 @@ async fn join_command_overtaken_by_leave_is_refused() {
         .await
         .unwrap();
     let ready = crate::dashboard::get(node.page_address().unwrap(), "/readyz", "x").await;
-    assert!(ready.contains("it is joining; `tellwire explain`"), "{ready}");
+    assert!(ready.contains("the node is joining; run `tellwire explain`"), "{ready}");
     let address = node.address().to_string();
     let leave = async {
         until("the join command", || !logged_commands(&log, "join").is_empty()).await;
@@ -256,7 +256,7 @@ async fn join_command_overtaken_by_leave_is_refused() {
     };
     let args = ["-n", &address, "join", &address];
     let ((code, stderr), ()) = tokio::join!(run_err(&args), leave);
-    assert!(code == 4 && !stderr.contains("goes on trying"), "{code}: {stderr}");
+    assert!(code == 4 && !stderr.contains("keeps trying"), "{code}: {stderr}");
 }
 
 #[tokio::test]
@@ -279,7 +279,10 @@ async fn join_command_is_refused_if_member_leaves_before_merge() {
     let (output, ()) = tokio::join!(tellwire(&args), leave);
     let printed = text(&output.stdout) + &text(&output.stderr);
     // The node may have joined before the leave took effect.
-    assert!(printed.contains("it stays out") || printed.starts_with("it joins"), "{printed}");
+    assert!(
+        printed.contains("it stays out") || printed.starts_with("the node is joining"),
+        "{printed}"
+    );
 }
 
 #[tokio::test]
@@ -298,7 +301,9 @@ async fn join_command_fails_if_node_shuts_down_meanwhile() {
         ["-n", &node.address().to_string(), "join", &dead_seed.address.endpoint().to_string()];
     let ((code, stderr), ()) = tokio::join!(run_err(&args), shutdown);
     // The command may see the node abandon the join before the node stops.
-    let is_outcome_unknown = code == 5 && stderr.contains("the order");
+    let may_have_run =
+        stderr.contains("the order may have been taken") || stderr.contains("accepted the command");
+    let is_outcome_unknown = code == 5 && may_have_run;
     assert!(is_outcome_unknown || code == 4 && stderr.contains("stays out"), "{code}: {stderr}");
 }
 
@@ -342,7 +347,7 @@ async fn client_certificate_prevents_joining_and_is_reported() {
         let till = start(endpoint, authority.identity_of(&issued)).await;
         let address = till.also_listens_on()[0].to_string();
         let has_explanation = |stderr: &str| {
-            stderr.contains("may not become a member")
+            stderr.contains("cannot become a member")
                 && stderr.contains("serverAuth and clientAuth")
         };
         let (code, stderr) = run_err(&["-n", &address, "join", &seed]).await;
@@ -460,7 +465,7 @@ async fn unreachable_leaving_member_is_not_logged_as_warning() {
     leaving.shutdown(Duration::ZERO).await;
     until("the stopped member to become unreachable", || cluster.state().unreachable().len() == 2)
         .await;
-    let message = format!("{} cannot be reached", leaving.unique_address());
+    let message = format!("{} is unreachable", leaving.unique_address());
     let lines = || log.lines().into_iter().skip(before).filter(|line| line.contains(&message));
     until("the log line", || lines().next().is_some()).await;
     assert!(lines().all(|line| line.starts_with("INFO")), "{:#?}", Vec::from_iter(lines()));
@@ -475,7 +480,7 @@ async fn refused_command_is_logged_once() {
     for count in 1..=2 {
         assert!(!tellwire(&["--node", &address, "leave", &address]).await.status.success());
         let lines = log.lines();
-        let refusals = lines.iter().filter(|line| line.contains("may not ask"));
+        let refusals = lines.iter().filter(|line| line.contains("denied a query"));
         assert_eq!(refusals.count(), count, "{lines:#?}");
     }
 }

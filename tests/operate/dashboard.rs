@@ -297,7 +297,7 @@ async fn oldest_dashboard_connection_is_evicted_to_admit_probes() {
         assert_ne!(read, 0, "the newest connection was closed");
     }
     let lines = log.lines();
-    let lines = lines.iter().filter(|line| line.contains("as many connections as may be"));
+    let lines = lines.iter().filter(|line| line.contains("connection limit reached"));
     assert_eq!(lines.count(), 1, "the message is throttled to once a minute");
 }
 
@@ -342,14 +342,14 @@ async fn dashboard_reports_silent_node() {
     let tunnel = FaultProxy::to(node.page_address().unwrap()).await.unwrap();
     let browser = Browser::open(tunnel.address()).await;
     browser.wait_for_text(&["Healthy"]).await;
-    let watch = "new MutationObserver(() => window.said ||= document.title === 'no answer')\
+    let watch = "new MutationObserver(() => window.sawOutage ||= document.title === 'no answer')\
         .observe(document.head, { childList: true, subtree: true }); \
-        live.onopen = () => document.body.append('connected anew'); 0";
+        live.onopen = () => document.body.append('reconnected'); 0";
     browser.evaluate(watch).await;
     tunnel.handle().reset();
-    browser.wait_for_text(&["connected anew"]).await;
+    browser.wait_for_text(&["reconnected"]).await;
     assert_ne!(
-        browser.evaluate("window.said").await,
+        browser.evaluate("window.sawOutage").await,
         true,
         "a brief reconnect must not be shown as an outage"
     );

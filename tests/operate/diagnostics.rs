@@ -255,9 +255,9 @@ async fn typical_problems_match_wording_snapshot() {
         Vec::from_iter(lines),
         [
             "B: unreachable: blocks convergence [member.unreachable]",
-            "A/user/cart: panicked, and no other actor has taken its place [actor.panicked]",
-            "journal `bills`: A/user/printer has failed with records, which are set aside on A \
-             (1 record; see `tellwire parked` on A) [journal.records_parked]",
+            "A/user/cart: panicked and has not been replaced [actor.panicked]",
+            "journal `bills`: A/user/printer has records that were parked after repeated failures \
+             on A (1 record; see `tellwire parked` on A) [journal.records_parked]",
         ]
     );
 }

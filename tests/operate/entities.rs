@@ -96,7 +96,7 @@ async fn misdirected_entity_request_is_redirected_or_explained() {
         (&owner, &ask[..], 4, "--entity KEY"),
         (&owner, &[&ask[..], &["--entity="]].concat(), 2, "1 to 512"),
         (&owner, &["where", "cart", ""], 4, "1 to 512"),
-        (&owner, &["where", "a\nb", "ada"], 4, "no node runs entities of the kind `a\\nb`"),
+        (&owner, &["where", "a\nb", "ada"], 4, "no node is known to host entities of kind `a\\nb`"),
     ] {
         let (exit_code, stderr) = run_err(&[&["-n", node], args].concat()).await;
         assert!(exit_code == code && stderr.contains(expected), "{args:?}: {exit_code}: {stderr}");

@@ -26,7 +26,11 @@ async fn downing_is_logged_with_its_reason_and_source() {
     network.members().all_up(5).await;
     network.split(&[&[0, 1], &[2, 3, 4]]).unwrap();
     tokio::time::sleep(Duration::from_secs(30)).await;
-    for needle in ["2 of 5 members", "3 of 5 members", "has heard of its end"] {
+    for needle in [
+        "2 of 5 counted members",
+        "3 of 5 counted members",
+        "learned that its membership has ended",
+    ] {
         assert_eq!(count(&log, needle), 1, "{needle}");
     }
     assert_eq!(count(&log, "KeepMajority"), 2);
@@ -41,7 +45,7 @@ async fn repeated_unauthorized_queries_are_logged_once() {
     for _ in 0..3 {
         Admin::new(&guest, &host.address()).unwrap().ping().await.unwrap_err();
     }
-    assert_eq!(count(&log, "may not ask"), 1);
+    assert_eq!(count(&log, "denied a query"), 1);
 }
 
 #[test]
@@ -60,7 +64,7 @@ fn certificate_reloaded_together_with_new_ca_logs_warning() {
     for (authority, warnings) in [(old, 0), (Authority::new("the new shop"), 1)] {
         write(&authority);
         identity.reload().unwrap();
-        assert_eq!(count(&log, "did not know until now"), warnings);
+        assert_eq!(count(&log, "did not trust before"), warnings);
     }
 }
 
@@ -79,7 +83,7 @@ async fn tls_only_node_skips_plaintext_addresses_in_members_file() {
     let seed = node().start().await.unwrap();
     let moved = node().seeds([seed.address()]).members_file(file).start().await.unwrap();
     moved.cluster().when_up().await.unwrap();
-    assert_eq!(count(&log, "does not encrypt"), 0);
+    assert_eq!(count(&log, "is not encrypted"), 0);
 }
 
 #[test]
@@ -93,7 +97,7 @@ fn ignored_content_in_ca_bundle_logs_warning() {
     for (warnings, suffix) in suffixes.into_iter().enumerate() {
         let both = [pem.as_bytes(), suffix].concat();
         Identity::from_pem(&issued.certificate, &issued.key, both).unwrap();
-        assert_eq!(count(&log, "is left out"), warnings);
+        assert_eq!(count(&log, "ignoring "), warnings);
     }
 }
 
@@ -148,7 +152,7 @@ async fn refused_join_command_leaves_no_association_or_problem() {
     assert_eq!((member.stats().dead_letters, member.stats().handshakes_refused), (vec![], 2));
     until("the peer to record the refused handshake", || open.stats().handshakes_refused == 1)
         .await;
-    assert_eq!(count(&log, "an operator's order was refused"), 3);
+    assert_eq!(count(&log, "admin command was refused"), 3);
     assert_eq!(admin.problems().await.unwrap(), [""; 0]);
     let itself = format!("localhost:{}", member.address().port());
     assert!(admin.join([itself]).await.unwrap_err().to_string().contains("leads back"));
@@ -174,7 +178,8 @@ async fn forwarding_node_logs_refusal_of_command() {
     without_admin.cluster().when_up().await.unwrap();
     let admin = Admin::new(&forwarder, &forwarder.address()).unwrap();
     admin.of(&without_admin.address()).leave().await.unwrap_err();
-    let lines = ["order has come", "order was refused"].map(|needle| count(&log, needle));
+    let lines =
+        ["admin command received", "admin command was refused"].map(|needle| count(&log, needle));
     assert_eq!(lines, [1, 1], "{:#?}", log.lines());
 }
 
@@ -185,7 +190,8 @@ async fn long_command_and_refusal_are_truncated_in_log() {
     let node = node.start().await.unwrap();
     let admin = Admin::new(&node, &node.address()).unwrap();
     admin.forget(&"é".repeat(5_000), "group tills").await.unwrap_err();
-    let lines = Vec::from_iter(log.lines().into_iter().filter(|line| line.contains("'s order")));
+    let lines =
+        Vec::from_iter(log.lines().into_iter().filter(|line| line.contains("admin command")));
     let is_truncated = |line: &String| line.contains("é…") && line.chars().count() < 1_000;
     assert!(lines.len() == 2 && lines.iter().all(is_truncated), "{lines:#?}");
 }
@@ -380,7 +386,7 @@ async fn advertising_tls_on_plaintext_listener_is_logged() {
     for (scheme, lines) in [("tcp", 0), ("tls", 1)] {
         let node = Node::builder("Shop").listen("tcp://127.0.0.1:0");
         node.advertise(format!("{scheme}://127.0.0.1:0")).start().await.unwrap();
-        assert_eq!(count(&log, "listens in the clear"), lines);
+        assert_eq!(count(&log, "listens in plaintext"), lines);
     }
 }
 
@@ -391,7 +397,10 @@ async fn node_that_never_joined_does_not_log_leaving() {
     let alone = node().standalone().start().await.unwrap();
     let outside = node().seeds([alone.address()]).start().await.unwrap();
     outside.cluster().leave().await.unwrap();
-    assert_eq!(["has left", "looks for no cluster"].map(|needle| count(&log, needle)), [0, 1]);
+    assert_eq!(
+        ["has left", "stopped looking for a cluster"].map(|needle| count(&log, needle)),
+        [0, 1]
+    );
 }
 
 /// Runs in child processes, so that the environment variables do not affect other tests.
@@ -410,7 +419,10 @@ fn ineffective_secret_logs_warning_without_its_value() {
         crate::text(&program.output().unwrap().stderr)
     };
     let unreplaced = stderr_with(&format!("${{{NAME}}}"));
-    assert!(unreplaced.starts_with("WARN message=LOOSE_SECRET has the name of"), "{unreplaced}");
+    assert!(
+        unreplaced.starts_with("WARN message=LOOSE_SECRET contains an unexpanded"),
+        "{unreplaced}"
+    );
     assert!(!unreplaced.contains(NAME), "{unreplaced}");
     assert!(stderr_with("").starts_with("WARN message=LOOSE_SECRET is empty"));
     assert_eq!(stderr_with(NAME), "");

@@ -134,7 +134,7 @@ async fn join_through_unresponsive_seed_fails_on_member() {
     shop.when_up(1).await;
     let absent = Net::Tcp.unused_address().address.endpoint().to_string();
     let (code, stderr) = run_err(&["-n", &shop.address(0), "join", &absent]).await;
-    assert!(code == 4 && stderr.contains("none of the new seeds talks"), "{code}: {stderr}");
+    assert!(code == 4 && stderr.contains("failed with every new seed"), "{code}: {stderr}");
     // The failed command leaves the node's seeds unchanged.
     let output = tellwire(&["-n", &shop.address(0), "explain"]).await;
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stdout));
@@ -154,8 +154,8 @@ async fn join_names_unreachable_member() {
     shop.add(|builder| builder.seeds([absent.address.endpoint()])).await;
 
     let output = run_ok(&["-n", &shop.address(3), "join", &shop.address(0)]).await;
-    let missing = format!("joins once it reaches {} too", shop.address(2));
-    assert!(output.contains("goes on trying") && output.contains(&missing), "{output}");
+    let missing = format!("joins once it also reaches {}", shop.address(2));
+    assert!(output.contains("keeps trying") && output.contains(&missing), "{output}");
     assert_eq!(shop.nodes[0].cluster().members().len(), 3);
     shop.mesh.heal();
     shop.when_up(4).await;
@@ -264,16 +264,16 @@ async fn join_command_on_member_reports_blockers() {
     let address = first.address().to_string();
     let by_name = format!("localhost:{}", second.address().port());
     let output = run_ok(&["-n", &address, "join", &by_name]).await;
-    assert!(output.starts_with("it joins"), "{output}");
+    assert!(output.starts_with("the node is joining"), "{output}");
     until("one cluster", || first.cluster().members().len() == 2).await;
     until("the second node to see both members", || second.cluster().members().len() == 2).await;
     let (code, stderr) = run_err(&["-n", &address, "join", &by_name]).await;
-    assert!(code == 4 && stderr.contains("are in one cluster already"), "{code}: {stderr}");
+    assert!(code == 4 && stderr.contains("are already in the same cluster"), "{code}: {stderr}");
 
     second.cluster().leave().await.unwrap();
     until("the member's removal", || first.cluster().members().len() == 1).await;
     let output = run_ok(&["-n", &address, "join", &second.address().to_string()]).await;
-    let line = format!("goes on trying:\n- {}: is in no cluster", second.address());
+    let line = format!("keeps trying:\n- {}: is not in a cluster", second.address());
     assert!(output.contains(&line) && output.contains("left"), "{output}");
 }
 
@@ -315,11 +315,11 @@ async fn join_to_self_on_refused_node_reports_separate_cluster() {
     shop.nodes[1].cluster().when_up().await.unwrap_err();
     let output = run_ok(&["-n", &shop.address(1), "join", &shop.address(1)]).await;
     assert!(
-        output.contains("does not let it in") && output.contains("a cluster of its own"),
+        output.contains("refused the join request") && output.contains("a new cluster"),
         "{output}"
     );
     let output = run_ok(&["-n", &shop.address(1), "join", &shop.address(0)]).await;
-    assert!(!output.contains("a cluster of its own"), "{output}");
+    assert!(!output.contains("a new cluster"), "{output}");
     shop.nodes[1].cluster().leave().await.unwrap();
     assert_eq!(shop.nodes[1].cluster().explain().await.unwrap().refused, None);
 }
@@ -448,7 +448,7 @@ async fn first_seed_with_server_only_certificate_forms_no_second_cluster() {
     tokio::time::sleep(Duration::from_secs(5)).await;
     let explanation = first.cluster().explain().await.unwrap().to_string();
     assert!(
-        first.cluster().members().is_empty() && explanation.contains("not for this use"),
+        first.cluster().members().is_empty() && explanation.contains("wrong extended key usage"),
         "{explanation}"
     );
     assert!(
@@ -516,7 +516,7 @@ async fn explain_queries_members_directly_when_forwarding_is_refused() {
     tellwire(&[&options[..], &["tell", "/user/ear", "u64", "7"]].concat()).await;
     let letter = format!("{:?}", within("a dead letter", letters.next()).await);
     assert!(
-        letter.contains("of operator only, not of laptop"),
+        letter.contains("only from operator, not from laptop"),
         "the dead letter should name the sender: {letter}"
     );
     assert!(letter.contains("/user/ear") && first.stats().dead_letters_total() == 1, "{letter}");
@@ -578,5 +578,5 @@ async fn join_as_first_seed_explains_how_to_cancel() {
     let own_address = node.address().to_string();
     let other = absent.address.endpoint().to_string();
     let output = run_ok(&["-n", &own_address, "join", &own_address, &other]).await;
-    assert!(output.contains("with another node takes that back"), "{output}");
+    assert!(output.contains("to cancel, run `tellwire join` with another node"), "{output}");
 }

@@ -98,13 +98,13 @@ async fn replay_resends_recording_and_compares_replies() {
 
     let address = recorded.address().to_string();
     let (code, stderr) = run_err(&["--node", &address, "replay", file]).await;
-    assert_eq!((code, stderr.contains("is the node that was recorded")), (4, true), "{stderr}");
+    assert_eq!((code, stderr.contains("is the recorded node")), (4, true), "{stderr}");
     // This node has the state that the recorded node had after its first ask.
     let same_state = node(1).await;
     let address = same_state.address().to_string();
     let stdout = run_ok(&["--node", &address, "replay", file]).await;
     assert!(
-        stdout.contains("tells: 1, 0 of them refused") && stdout.contains("asks:  2, 2 as before"),
+        stdout.contains("tells: 1, 0 of them refused") && stdout.contains("asks:  2, 2 unchanged"),
         "{stdout}"
     );
     // A node that has handled no message yet gives different replies.
@@ -121,7 +121,7 @@ async fn replay_resends_recording_and_compares_replies() {
     let without_actor = Node::builder("Shop").listen("tcp://127.0.0.1:0").start().await.unwrap();
     let address = without_actor.address().to_string();
     let (code, stderr) = run_err(&["--node", &address, "replay", file, "--fast"]).await;
-    assert_eq!((code, stderr.contains("that had one: 3")), (4, true), "{stderr}");
+    assert_eq!((code, stderr.contains("unlike in the recording: 3")), (4, true), "{stderr}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -167,7 +167,7 @@ async fn recording_omits_payloads_unless_requested() {
         run_err(&["--node", &address, "record", &peer.address().to_string(), "--to", file]).await;
     assert_eq!((code, stderr.contains("exists")), (2, true), "{stderr}");
     let (code, stderr) = run_err(&["replay", "Cargo.toml"]).await;
-    assert_eq!((code, stderr.contains("no recording")), (2, true), "{stderr}");
+    assert_eq!((code, stderr.contains("not a recording")), (2, true), "{stderr}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -203,7 +203,7 @@ async fn version_1_recording_is_readable() {
     let address = same_state.address().to_string();
     let stdout = run_ok(&["--node", &address, "replay", file, "--fast"]).await;
     assert!(
-        stdout.contains("tells: 1, 0 of them refused") && stdout.contains("asks:  3, 3 as before"),
+        stdout.contains("tells: 1, 0 of them refused") && stdout.contains("asks:  3, 3 unchanged"),
         "{stdout}"
     );
 }
@@ -232,5 +232,5 @@ async fn replay_sends_entity_messages_to_recorded_key() {
     while !within("a message", lines.next_line()).await.unwrap().unwrap().contains("Added") {}
     recording.kill().await.unwrap();
     let stdout = run_ok(&["--node", &target.address().to_string(), "replay", file]).await;
-    assert!(stdout.contains("asks:  1, 1 as before"), "{stdout}");
+    assert!(stdout.contains("asks:  1, 1 unchanged"), "{stdout}");
 }

@@ -721,7 +721,7 @@ async fn log_names_caller_of_admin_command() {
     }
     let lines = log.lines();
     for command in [
-        format!("this node declares {no_member} dead"),
+        format!("this node downs {no_member}"),
         "this node leaves its cluster".to_owned(),
         format!("this node records messages and their payloads to and from {operator_address}"),
     ] {
@@ -990,7 +990,7 @@ async fn leave_while_joining_reports_that_node_was_in_no_cluster() {
     let absent = Net::Tcp.unused_address();
     let node = with_seed(absent.address.endpoint()).start().await.unwrap();
     let reply = Admin::new(&node, &node.address()).unwrap().leave().await.unwrap();
-    assert!(reply.contains("was in no cluster") && reply.contains("started again"), "{reply}");
+    assert!(reply.contains("was not in a cluster") && reply.contains("started again"), "{reply}");
 }
 
 #[tokio::test]
@@ -1076,7 +1076,7 @@ async fn node_without_reachable_seeds_reports_each_reason_once() {
     let all_tried = async {
         loop {
             let problems = admin.problems().await.unwrap();
-            let silent = problems[0].split("it asks").next().unwrap();
+            let silent = problems[0].split("is contacting").next().unwrap();
             if absent.iter().all(|seed| silent.contains(&format!(":{}", seed.address.port()))) {
                 return problems;
             }
@@ -1298,7 +1298,7 @@ async fn repeated_entity_panics_are_throttled_and_one_line() {
     within("a shard owner", ada.wait_for_location()).await.unwrap();
     (0..500).for_each(|number: u32| ada.tell(&number).unwrap());
     ada.ask::<u32, u32>(&0, LONG).await.unwrap_err();
-    let lines = log.lines().iter().filter(|line| line.contains("an entity panicked")).count();
+    let lines = log.lines().iter().filter(|line| line.contains("message=entity panicked")).count();
     assert!((1..250).contains(&lines), "{lines}");
     let operator = client().await;
     assert_eq!(warnings(&log, Code::EntityPanicked).len(), 1);

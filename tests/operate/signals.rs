@@ -85,7 +85,7 @@ async fn program_exits_by_deadline_despite_blocked_threads() {
         let status = within("the program to exit", program.wait()).await.unwrap();
         let stderr = read_remaining(&mut stderr).await;
         assert_eq!(status.code(), Some(i32::from(!is_clean)), "{blocking_site}: {stderr}");
-        assert_eq!(stderr.contains("nothing was left undone"), is_clean, "{stderr}");
+        assert_eq!(stderr.contains("node shut down cleanly"), is_clean, "{stderr}");
         assert!(stderr.contains("threads"), "{stderr}");
     };
     // Run both cases concurrently, because each program runs until its deadline.
@@ -113,7 +113,7 @@ async fn second_signal_terminates_program_immediately() {
         // test harness.
         let is_stuck = blocking_site == "actor";
         assert!(is_stuck || status.code() == Some(1), "{stderr}");
-        assert!(!is_stuck || stderr.contains("a second signal"), "{stderr}");
+        assert!(!is_stuck || stderr.contains("second signal received"), "{stderr}");
     }
 }
 
@@ -144,7 +144,7 @@ async fn program_without_cluster_shuts_down_cleanly() {
         let status = within("the program to exit", program.wait()).await.unwrap();
         let stderr = read_remaining(&mut stderr).await;
         assert!(status.success(), "{signal} with the seeds `{seeds}`: {stderr}");
-        assert!(stderr.contains("nothing was left undone"), "{stderr}");
+        assert!(stderr.contains("node shut down cleanly"), "{stderr}");
     }
 }
 
@@ -236,7 +236,7 @@ async fn program_leaves_cluster_on_sigterm() {
     let mut stderr = String::new();
     program.stderr.take().unwrap().read_to_string(&mut stderr).await.unwrap();
     assert!(status.success(), "{stderr}");
-    assert!(stderr.contains("nothing was left undone"), "{stderr}");
+    assert!(stderr.contains("node shut down cleanly"), "{stderr}");
     // The node left gracefully, so the member is removed without ever being unreachable.
     loop {
         match within("the member to be removed", updates.next()).await.unwrap() {

@@ -33,7 +33,7 @@ async fn wrong_seed_is_reported_by_the_joining_node() {
     // The four members are unaware of the fifth node, unless the operator names the node or gives
     // the expected cluster size.
     let first = shop.address(0);
-    let hint = "on that machine: tellwire --node HOST:PORT explain";
+    let hint = "on its machine: tellwire --node HOST:PORT explain";
     let output = text(&tellwire(&["-n", &first, "explain"]).await.stdout);
     assert!(output.contains("4 of 4") && !output.contains(hint), "{output}");
     let missing = shop.address(4);

@@ -195,7 +195,7 @@ async fn malformed_input_closes_only_its_own_link() {
     }
     let mut early = RawClient::connect(&controller).await;
     early.send("1 barrier up 5").await;
-    assert_eq!(early.read_line().await, "0 malformed join first");
+    assert_eq!(early.read_line().await, "0 malformed the first request must be `join`");
     let mut a = join(&controller, "a").await;
     let (at_a, at_b) =
         with_timeout(async { tokio::join!(a.barrier("up", LONG), b.barrier("up", LONG)) }).await;
@@ -216,7 +216,10 @@ async fn controller_enforces_all_limits() {
     a.send("4 barrier one 60000\n5 barrier two 60000").await;
     assert!(a.read_line().await.starts_with("5 refused"));
     a.send("6 get none 60000\n7 get none 60000").await;
-    assert_eq!(a.read_line().await, "7 refused too many requests wait");
+    assert_eq!(
+        a.read_line().await,
+        "7 refused too many pending requests (limit set by `max_waiting`)"
+    );
     let mut silent = RawClient::connect(&controller).await;
     let mut excess = RawClient::connect(&controller).await;
     assert_eq!(excess.read_line().await, "", "a link beyond the limit is closed immediately");

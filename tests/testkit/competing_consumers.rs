@@ -31,7 +31,7 @@ async fn work(attempts: &mut Attempts, job: u64, _: &mut Context) -> Result<(), 
     attempts.0.lock().unwrap().push(job);
     assert!(job < POISON, "poison job");
     if job >= BAD {
-        return Err("it is a bad one");
+        return Err("invalid job");
     }
     if job >= SLOW {
         sleep(Duration::from_millis(500)).await;
@@ -185,7 +185,7 @@ async fn follower_error_names_first_failing_record() {
     for _ in 0..20 {
         sleep(Duration::from_millis(700)).await;
         let error = follower.last_error().unwrap();
-        assert!(error.starts_with("record 2: it is a bad one"), "{error}");
+        assert!(error.starts_with("record 2: invalid job"), "{error}");
     }
 }
 
@@ -219,7 +219,7 @@ async fn hang_within_batch_is_not_blamed_on_first_record() {
     let follower = share(&node, &jobs);
     sleep(Duration::from_secs(15)).await;
     let error = follower.last_error().unwrap();
-    assert!(error.contains("10 s, and may hang with it, or with any of the"), "{error}");
+    assert!(error.contains("10 s, and may be stuck on it or on any of the"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]

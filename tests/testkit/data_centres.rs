@@ -72,17 +72,20 @@ async fn leave_during_partition_is_reported_by_both_sides() {
     let [first, leaver] = [0, 2].map(|node| network.node(node).unwrap());
     let admin = |node: &tellwire::Node| tellwire::admin::Admin::new(node, &node.address()).unwrap();
     let reply = admin(&leaver).leave().await.unwrap();
-    assert!(!reply.contains("heard"), "the other member of the data centre saw the leave: {reply}");
+    assert!(
+        !reply.contains("the notice"),
+        "the other member of the data centre saw the leave: {reply}"
+    );
     let last = network.node(3).unwrap();
     let reply = admin(&last).leave().await.unwrap();
-    assert!(reply.contains("no member that stays is known to have heard of it"), "{reply}");
+    assert!(reply.contains("no remaining member is known to have received the notice"), "{reply}");
     network.crash(2).await.unwrap();
     network.recover();
     sleep(Duration::from_secs(30)).await;
     let all = reported(&first).await;
     let lost = expect_one(&all, Code::DataCentreUnreachable, "south");
     assert_mentions(lost, last.address().as_str());
-    assert_mentions(lost, "has left");
+    assert_mentions(lost, "has announced its departure");
     let refused = admin(&first).of(&last.address()).ping().await.unwrap_err().to_string();
-    assert!(refused.contains("says that it has left"), "{refused}");
+    assert!(refused.contains("reports that it has left"), "{refused}");
 }

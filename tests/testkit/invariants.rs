@@ -75,7 +75,7 @@ async fn closure_invariant_sees_every_step_and_fails_with_seed_and_trace() {
             let kind = usize::from(snapshot.step() == Step::Fault);
             counted[kind].fetch_add(1, Ordering::Relaxed);
             let delivered: u64 = snapshot.nodes().map(|(_, node)| node.stats().delivered).sum();
-            if delivered > 0 { Err(format!("{delivered} are")) } else { Ok(()) }
+            if delivered > 0 { Err(format!("{delivered} delivered")) } else { Ok(()) }
         })
         .start()
         .await
@@ -93,16 +93,21 @@ async fn closure_invariant_sees_every_step_and_fails_with_seed_and_trace() {
     assert!(steps[0].load(Ordering::Relaxed) > 3, "a handshake and a tell");
     assert_eq!((violation.seed, violation.invariant.as_str()), (9, "nothing is delivered"));
     assert!(violation.trace.iter().any(|line| line.contains("0>1 #1 kind")), "{violation}");
-    assert!(violation.to_string().contains("seed 9") && violation.to_string().contains("1 are"));
+    assert!(
+        violation.to_string().contains("seed 9") && violation.to_string().contains("1 delivered")
+    );
     assert_eq!(network.verify().unwrap_err(), violation, "the first violation is retained");
 }
 
 #[tokio::test(start_paused = true)]
 async fn unchecked_violation_panics_when_network_is_dropped() {
-    let builder = || Network::builder(1).invariant_that("never", |_| Err("as ever".to_owned()));
+    let builder =
+        || Network::builder(1).invariant_that("never", |_| Err("always fails".to_owned()));
     let unchecked = builder().start().await.unwrap();
     let payload = catch_unwind(AssertUnwindSafe(|| drop(unchecked))).unwrap_err();
-    assert!(payload.downcast::<String>().unwrap().contains("never does not hold: as ever"));
+    assert!(
+        payload.downcast::<String>().unwrap().contains("\"never\" does not hold: always fails")
+    );
     let checked = builder().start().await.unwrap();
     assert!(checked.verify().is_err());
     drop(checked);
@@ -140,7 +145,10 @@ async fn in_flight_tell_prevents_settling() {
     network.cut(0, 1).unwrap();
     tell(&network, 0, 1, 1);
     let violation = network.settle(Duration::from_secs(1)).await.unwrap_err();
-    assert!(violation.why.contains("some have not ended: 1 sent, 0 delivered"), "{violation}");
+    assert!(
+        violation.why.contains("some tells have no outcome: 1 sent, 0 delivered"),
+        "{violation}"
+    );
     network.recover();
     network.settle(Duration::from_secs(10)).await.unwrap();
 }
@@ -180,13 +188,13 @@ async fn duplicate_links_are_detected_during_simultaneous_dial() {
     tell(&network, 1, 0, 1);
     eventually("both dials are seen", Duration::from_secs(5), || network.verify().is_err()).await;
     let violation = network.verify().unwrap_err();
-    assert!(violation.why.contains("has the links"), "{violation}");
+    assert!(violation.why.contains("has two links"), "{violation}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn invariant_that_injects_faults_neither_hangs_nor_recurses() {
     let (sender, handle) = tokio::sync::watch::channel(None::<Network>);
-    let injector = invariants::that("meddles", move |_| {
+    let injector = invariants::that("injects faults", move |_| {
         handle
             .borrow()
             .as_ref()

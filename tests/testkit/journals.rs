@@ -42,7 +42,7 @@ async fn follower_reports_silent_node_before_link_times_out() {
         sleep(Duration::from_millis(50)).await;
     }
     errors.dedup();
-    assert_eq!(errors[0], "record 2: nothing is heard of its node", "{errors:?}");
+    assert_eq!(errors[0], "record 2: the follower's node is not responding", "{errors:?}");
     assert!(
         !errors.iter().any(|error| error.contains("ask")),
         "the errors must not mention an ask: {errors:?}"
@@ -129,7 +129,10 @@ async fn hanging_retry_is_reported_and_blocks_no_other_record() {
     sleep(Duration::from_secs(330)).await;
     assert!(follower.when_confirmed(orders.append(&7).await.unwrap()).await);
     let error = follower.last_error().unwrap_or_default();
-    assert!(error.starts_with("record 1: ") && error.contains("has had it"), "{error}");
+    assert!(
+        error.starts_with("record 1: ") && error.contains("has been processing the record"),
+        "{error}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -216,7 +219,7 @@ async fn follower_error_names_unregistered_message_type() {
     for follower in builders.map(|builder| builder.start().unwrap()) {
         sleep(Duration::from_secs(5)).await;
         let error = follower.last_error().unwrap();
-        assert!(error.contains("or this version: `bincode:shop.v1.Refund`"), "{error}");
+        assert!(error.contains("this type or version: `bincode:shop.v1.Refund`"), "{error}");
     }
 }
 
@@ -281,8 +284,8 @@ async fn joining_node_does_not_report_group_as_empty() {
     orders.append(&1).await.unwrap();
     let follower = orders.share(&local.group("printers")).start().unwrap();
     sleep(Duration::from_secs(5)).await;
-    assert!(follower.last_error().unwrap().contains("this node is in no cluster yet"));
+    assert!(follower.last_error().unwrap().contains("this node has not joined a cluster yet"));
     network.recover();
     sleep(Duration::from_secs(60)).await;
-    assert_eq!(follower.last_error().unwrap(), "record 1: nobody is in the group");
+    assert_eq!(follower.last_error().unwrap(), "record 1: the group has no members");
 }

@@ -118,10 +118,7 @@ async fn younger_of_two_survives_crash_of_older_once_the_lease_answers() {
             assert!(cluster.survives(1, 2), "nothing is decided");
             let explanation = cluster.network.node(1).unwrap().cluster().explain().await.unwrap();
             let all = explanation.diagnostics();
-            assert_mentions(
-                expect_one(&all, Code::ClusterTieUnresolved, ""),
-                "of the test are away",
-            );
+            assert_mentions(expect_one(&all, Code::ClusterTieUnresolved, ""), "simulated outage");
             assert_eq!(explanation.downing, None, "the downing outcome is unknown");
             cluster.connections[1].set_away(false);
         }
@@ -279,7 +276,7 @@ async fn leased_singleton_reports_the_latest_lease_error() {
     let node = network.node(0).unwrap();
     let singleton = start_leased(&node);
     until("the singleton to start", || singleton.runs_here().is_some()).await;
-    for message in ["nobody listens", "wrong password"] {
+    for message in ["connection refused", "wrong password"] {
         *backend.0.lock().unwrap() = Some(message);
         sleep(Duration::from_secs(30)).await;
         assert_mentions(
@@ -304,7 +301,10 @@ async fn lease_error_is_cleared_on_node_that_yields_the_singleton() {
     sleep(long).await;
     let all = problems(&cluster, 1).await;
     assert!(all.iter().any(|problem| problem.subject.name == "only"), "{all:#?}");
-    assert!(!all.iter().any(|problem| problem.to_string().contains("are away")), "{all:#?}");
+    assert!(
+        !all.iter().any(|problem| problem.to_string().contains("simulated outage")),
+        "{all:#?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -318,7 +318,7 @@ async fn missing_or_unavailable_lease_fails_at_startup() {
     unavailable.set_away(true);
     let refused =
         Node::builder("Test").listen("tcp://127.0.0.1:0").lease(unavailable).start().await;
-    assert!(refused.unwrap_err().to_string().contains("the leases of the test are away"));
+    assert!(refused.unwrap_err().to_string().contains("the test lease store is unavailable"));
 }
 
 #[tokio::test(start_paused = true)]

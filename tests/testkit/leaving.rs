@@ -220,7 +220,7 @@ async fn rejoining_node_names_linked_member_that_does_not_answer() {
     sleep(Duration::from_secs(30)).await;
     let all = explained(&bob).await;
     let not_joined = expect_one(&all, Code::NodeNotJoined, bob.address().as_str());
-    assert_mentions(not_joined, &format!("{}: there is a link", ada.address()));
+    assert_mentions(not_joined, &format!("{}: connected, but no answer", ada.address()));
 }
 
 #[tokio::test(start_paused = true)]
@@ -232,7 +232,10 @@ async fn joining_node_names_linked_seed_that_does_not_answer() {
     sleep(Duration::from_secs(30)).await;
     let all = explained(&bob).await;
     let not_joined = expect_one(&all, Code::NodeNotJoined, bob.address().as_str());
-    assert_mentions(not_joined, &format!("{}: there is a link", network.address(0).unwrap()));
+    assert_mentions(
+        not_joined,
+        &format!("{}: connected, but no answer", network.address(0).unwrap()),
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -274,7 +277,7 @@ async fn downed_members_that_then_leave_share_one_line() {
     let downed = [3, 4].map(|node| network.address(node).unwrap());
     assert_eq!(summary(&all), downed.each_ref().map(|node| (Code::MemberDowned, node.as_str())));
     assert_eq!(tellwire::diagnostic::lines(&all).len(), 1, "{all:#?}");
-    all.iter().for_each(|problem| assert_mentions(problem, "(the process runs"));
+    all.iter().for_each(|problem| assert_mentions(problem, "(the process is running"));
 }
 
 #[cfg(feature = "admin")]
@@ -322,7 +325,7 @@ async fn restarted_node_that_awaits_removal_is_reported_by_both_sides() {
     let restarted = network.address(3).unwrap();
     let member_view = reported(&network.node(0).unwrap()).await;
     let downed = expect_one(&member_view, Code::MemberDowned, restarted.as_str());
-    assert_mentions(downed, "(the process runs");
+    assert_mentions(downed, "(the process is running");
     let restarted_view = reported(&network.node(3).unwrap()).await;
     assert_mentions(
         expect_one(&restarted_view, Code::NodeNotJoined, restarted.as_str()),
@@ -393,7 +396,7 @@ async fn join_error_on_rejoining_node_does_not_suggest_restart() {
         sleep(Duration::from_millis(10)).await;
     }
     let mentions = |needle| errors.iter().flatten().any(|error| error.contains(needle));
-    assert!(mentions("begins anew by itself") && !mentions("restart"), "{errors:?}");
+    assert!(mentions("rejoin its cluster automatically") && !mentions("restart"), "{errors:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -490,7 +493,7 @@ async fn node_that_reaches_no_member_does_not_report_partial_reachability() {
     for _ in 0..40 {
         sleep(Duration::from_secs(1)).await;
         let explanation = last.explain().await.unwrap().to_string();
-        assert!(!explanation.contains("joins once it reaches"), "{explanation}");
+        assert!(!explanation.contains("joins once it also reaches"), "{explanation}");
     }
     assert_eq!(last.phase(), Phase::Joining);
 }

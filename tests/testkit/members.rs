@@ -89,8 +89,8 @@ async fn unmet_expectation_fails_at_timeout_and_shows_every_view() {
     let members = network.members().within(SECOND);
     let message = fails(members, async |members| members.all_up(3).await).await;
     assert!((SECOND..2 * SECOND).contains(&start.elapsed()), "{:?}", start.elapsed());
-    assert!(message.contains("members.rs"), "where: {message}");
-    for needed in [format!("{one} sees"), format!("{other} Up"), "a crash is found".to_owned()] {
+    assert!(message.contains("members.rs"), "the caller's location is missing: {message}");
+    for needed in [format!("{one} sees"), format!("{other} Up"), "a crash is detected".to_owned()] {
         assert!(message.contains(&needed), "`{needed}` is missing in\n{message}");
     }
     let members = network.members().within(SECOND);
@@ -125,7 +125,7 @@ async fn expectation_about_non_member_fails_immediately() {
             1 => members.unreachable(&stranger).await,
             _ => members.reachable(&stranger).await,
         });
-        assert!(message.await.contains("never a member"));
+        assert!(message.await.contains("has ever seen the node as a member"));
     }
     assert_eq!(start.elapsed(), Duration::ZERO, "the expectation fails immediately");
 }

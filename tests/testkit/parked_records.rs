@@ -92,7 +92,8 @@ async fn newly_failed_record_does_not_wait_behind_retried_records() {
 
 #[tokio::test(start_paused = true)]
 async fn retried_records_count_as_waiting_and_stall_reason_is_reported() {
-    for (is_shared, reason) in [(true, "nobody is in the group"), (false, "no actor at this path")]
+    for (is_shared, reason) in
+        [(true, "the group has no members"), (false, "no actor at this path")]
     {
         let shop = Shop::open().await;
         let follower = shop.park(10, is_shared).await;
@@ -113,7 +114,7 @@ async fn working_group_is_not_reported_and_handled_records_do_not_wait() {
     let shop = Shop::open().await;
     shop.orders.append_all(&(1..=30).collect::<Vec<_>>()).await.unwrap();
     let follower = shop.follow(true).start().unwrap();
-    assert_mentions(&shop.stall_after(5).await.unwrap(), "nobody is in the group");
+    assert_mentions(&shop.stall_after(5).await.unwrap(), "the group has no members");
     for path in ["/user/one", "/user/other"] {
         shop.printer(path, |order| (order != 1).then_some(Ok(())));
     }
@@ -124,6 +125,6 @@ async fn working_group_is_not_reported_and_handled_records_do_not_wait() {
     }
     let _restarted = shop.follow(true).start().unwrap();
     let stall = shop.stall_after(5).await.unwrap();
-    assert_mentions(&stall, "nobody is in the group");
+    assert_mentions(&stall, "the group has no members");
     assert_mentions(&stall, " 1 record ");
 }

@@ -180,14 +180,14 @@ async fn strategy_that_can_keep_no_side_is_reported_before_any_failure() {
             start(nodes, |_, node| node.downing(StaticQuorum::new(2.try_into().unwrap()))).await;
         let all = problems(&network, 0).await;
         assert_eq!(summary(&all), vec![(Code::ClusterFragile, ""); count]);
-        all.iter().for_each(|problem| assert_mentions(problem, "3 at most"));
+        all.iter().for_each(|problem| assert_mentions(problem, "maximum size of 3"));
     }
     for (nodes, count) in [(4, 0), (3, 1), (2, 1)] {
         let network =
             start(nodes, |_, node| node.downing(StaticQuorum::new(3.try_into().unwrap()))).await;
         let all = problems(&network, 0).await;
         assert_eq!(summary(&all), vec![(Code::ClusterFragile, ""); count]);
-        all.iter().for_each(|problem| assert_mentions(problem, "3 at least"));
+        all.iter().for_each(|problem| assert_mentions(problem, "needs 3 or more"));
     }
 }
 
@@ -665,7 +665,7 @@ async fn reformed_cluster_reports_that_downed_member_still_runs() {
     sleep(LONG).await;
     let all = problems(&network, 1).await;
     assert_eq!(summary(&all), [(Code::MemberDowned, nodes[0].address().as_str())]);
-    assert_mentions(&all[0], "(the process runs");
+    assert_mentions(&all[0], "(the process is running");
 }
 
 #[tokio::test(start_paused = true)]
@@ -685,7 +685,7 @@ async fn lone_member_reports_unreachable_seed_while_another_seed_runs() {
     let outside = network.restart(1).await.unwrap();
     outside.cluster().leave().await.unwrap();
     let report = Admin::new(&outside, &outside.address()).unwrap().node().await.unwrap();
-    assert_eq!(report.phase, "told to leave while it looked for one");
+    assert_eq!(report.phase, "told to leave before it had joined a cluster");
 }
 
 #[tokio::test(start_paused = true)]
@@ -724,7 +724,8 @@ async fn isolated_exiting_member_is_not_reported_as_outside_the_cluster() {
     }
     assert!(summary(&all).contains(&(Code::SingletonSuspended, "one")), "{all:#?}");
     assert!(!has(&all, Code::NodeNotJoined), "{all:#?}");
-    assert!(!lines(&all).concat().contains("no cluster"), "{all:#?}");
+    let text = lines(&all).concat();
+    assert!(!text.contains("not in a cluster") && !text.contains("no cluster"), "{all:#?}");
 }
 
 #[cfg(feature = "store")]

@@ -649,7 +649,7 @@ async fn dead_letter_on_downed_node_blames_missing_membership() {
     let mut letters = nodes[1].dead_letters();
     nodes[1].group("only").tell_any(&1_u32).unwrap();
     let letter = format!("{:?}", letters.next().await);
-    assert!(letter.contains("this node is in no cluster"), "{letter}");
+    assert!(letter.contains("this node is not in a cluster"), "{letter}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -813,7 +813,7 @@ async fn all_nodes_report_the_host_that_is_handing_over() {
     for node in nodes.iter().rev() {
         let all = explained(node).await;
         let waiting = expect_one(&all, Code::SingletonWaiting, "only");
-        assert_mentions(waiting, &format!("finishes on {}", nodes[0].address()));
+        assert_mentions(waiting, &format!("draining pending messages on {}", nodes[0].address()));
     }
     sleep(Duration::from_secs(9)).await;
     assert!(shutdown.is_finished() && shutdown.await.unwrap().is_whole());

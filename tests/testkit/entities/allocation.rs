@@ -23,7 +23,7 @@ async fn node_outside_cluster_runs_no_entities() {
     assert_eq!(result, Err(RouteAskError::NoHost { kind: "k".to_owned() }));
     assert!(started_at.elapsed() >= Duration::from_secs(1));
     let explanation = node.cluster().explain().await.unwrap().to_string();
-    assert!(explanation.contains("it is told to join"), "{explanation}");
+    assert!(explanation.contains("for a `join` command"), "{explanation}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -35,7 +35,7 @@ async fn entities_of_crashed_node_restart_and_others_keep_running() {
             assert!(asked_at.elapsed() < Duration::from_millis(10), "{:?}", asked_at.elapsed());
             sleep(Duration::from_millis(100)).await;
         }
-        assert_eq!(pending.await.unwrap(), Ok(1), "anew");
+        assert_eq!(pending.await.unwrap(), Ok(1), "the entity restarts with its initial state");
         assert!(
             started_at.elapsed() > Duration::from_secs(5),
             "failover must wait until the lost node would have stopped its entities"
@@ -257,7 +257,10 @@ async fn ask_to_entity_on_lost_node_reports_lost_node_not_missing_host() {
     network.crash(2).await.unwrap();
     sleep(Duration::from_secs(1)).await;
     let error = entity.ask::<u64, u64>(&1, Duration::from_secs(1)).await.unwrap_err();
-    assert!(error.to_string().contains("its node is lost") && !error.may_have_run(), "{error}");
+    assert!(
+        error.to_string().contains("its node is unreachable") && !error.may_have_run(),
+        "{error}"
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -411,7 +411,7 @@ async fn unencodable_state_fails_its_message_and_keeps_the_last_state() {
     let _host = entities.persist_in(&Store::in_memory()).start().unwrap();
     assert_eq!(add(&node, 1, 12).await, 12);
     let error = node.entity("s", "1").ask::<u64, u64>(&1, WAIT).await.unwrap_err().to_string();
-    assert!(error.contains("its state cannot be kept"), "{error}");
+    assert!(error.contains("failed to persist the state"), "{error}");
     assert_eq!(add(&node, 1, 2).await, 14);
     expect_one(&explained(&node).await, Code::EntityStateFailed, "s");
     sleep(Duration::from_secs(61)).await;
