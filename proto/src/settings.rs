@@ -677,11 +677,13 @@ fn out_of_range(
     Err(SettingsError { knob: &messages[index][..name.len()] })
 }
 
-/// The text of each refusal so far, once. An error finds its own by the address of its `knob`,
-/// which is the beginning of it: programs may match [`SettingsError`] with this one field, so it
-/// can have no other.
+/// The interned messages of all errors so far.
+///
+/// Applications may match on the single field of [`SettingsError`], so the struct cannot gain a
+/// message field. Instead, `knob` is a prefix slice of the interned message, and the error finds
+/// its message by comparing pointers.
 static ERROR_MESSAGES: Mutex<Vec<&str>> = Mutex::new(Vec::new());
-/// The most items of a stream: room for them is made at the start.
+/// The maximum capacity of a stream. The whole capacity is allocated at startup.
 const MAX_STREAM_CAPACITY: usize = 1 << 20;
 const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;

@@ -5,9 +5,9 @@
 //!
 //! ```text
 //!   data centre A               data centre B
-//!   oldest 5  ── heartbeats ──▶ oldest 5           and the same the other way
+//!   oldest 5  ── heartbeats ──▶ oldest 5           and likewise from B to A
 //!       │
-//!       └─ rows of the reachability table: whom each cannot reach, and, beside that, whom it hears
+//!       └─ rows in the reachability table: the unreachable members, and those that still reply
 //! ```
 //!
 //! A report about another data centre is only informational: it does not block convergence, and
@@ -33,7 +33,8 @@ pub(super) fn monitors<'a>(
     oldest(gossip, centre, None).into_iter()
 }
 
-/// Returns the `MONITORS_PER_CENTRE` oldest members of a data centre, skipping members with the status `excluded`.
+/// Returns the `MONITORS_PER_CENTRE` oldest members of a data centre, skipping members with the
+/// status `excluded`.
 fn oldest<'a>(
     gossip: &'a Gossip,
     centre: &Label,
@@ -62,8 +63,8 @@ pub type LostCentres = BTreeMap<Label, BTreeSet<UniqueAddress>>;
 /// count. The threshold excludes members that are not yet `Up`, and nodes of the first release,
 /// which do not monitor other data centres.
 ///
-/// A data centre in `previous` stays unreachable until one of its observers withdraws the report. New
-/// members have had no time to detect the failure, so their silence is no evidence of recovery.
+/// A data centre in `previous` stays unreachable until one of its observers withdraws the report.
+/// New members have had no time to detect the failure, so their silence is no evidence of recovery.
 #[must_use]
 pub fn unreachable(view: &Perspective<'_>, previous: &LostCentres) -> LostCentres {
     let mut lost = LostCentres::new();

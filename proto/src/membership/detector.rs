@@ -1,10 +1,10 @@
-//! Failure detectors, which suspect peers that fall silent: [`FailureDetector`], and its two kinds
-//! [`PhiAccrual`] and [`Deadline`].
+//! Failure detectors: the [`FailureDetector`] trait and its implementations, [`PhiAccrual`] and
+//! [`Deadline`].
 //!
-//! A detector watches one incarnation of one peer. It is told when heartbeats arrive and says, for
-//! any later time, whether the silence since then is still ordinary. It has no clock, sends nothing
-//! and accuses nobody: that is for [`Heartbeats`](super::heartbeat::Heartbeats), which owns one
-//! detector per peer it monitors.
+//! A detector monitors a single incarnation of a peer. The caller records the arrival times of
+//! heartbeats, and can then ask whether the peer counts as available at a given time. A detector
+//! reads no clock, sends nothing and reports nothing. [`Heartbeats`](super::heartbeat::Heartbeats)
+//! owns a detector for each monitored peer, and sends the heartbeats and reports the results.
 //!
 //! ```text
 //! silence since the last sign of life
@@ -12,22 +12,23 @@
 //!     available: phi grows slowly        phi < threshold    │ phi ≥ threshold: unavailable
 //! ```
 //!
-//! Phi is the negative decimal logarithm of the chance that a heartbeat comes later still, the past
-//! intervals being normally distributed (Hayashibara et al., "The φ accrual failure detector",
-//! 2004). At phi 8 one silence in 10⁸ is suspected wrongly, as far as the past tells about the
-//! future; the acceptable pause is for what it does not tell.
+//! Phi is the negative base-10 logarithm of the probability that the next heartbeat arrives even
+//! later, assuming normally distributed intervals (Hayashibara et al., "The φ accrual failure
+//! detector", 2004). At a threshold of 8, the probability of a false positive is 1 in 10⁸, provided
+//! that future intervals resemble past intervals. The acceptable pause allows for delays that the
+//! history does not predict.
 //!
-//! Any traffic of a peer ends a silence, but only heartbeats have a rhythm: intervals are taken
-//! between heartbeats.
+//! Any traffic from the peer resets the silence, but only heartbeats arrive regularly, so only the
+//! intervals between heartbeats are sampled.
 
 use std::collections::VecDeque;
 use std::fmt;
 use std::num::NonZeroUsize;
 use std::time::{Duration, Instant};
 
-/// A judge of the silence of one peer.
+/// A failure detector for a single peer.
 ///
-/// Times may come in any order: one that lies before the latest known changes nothing.
+/// Timestamps may be recorded in any order. A timestamp before the latest known one has no effect.
 ///
 /// ```
 /// use std::time::{Duration, Instant};
@@ -40,24 +41,25 @@ use std::time::{Duration, Instant};
 /// assert!(!detector.is_available(start + Duration::from_secs(4)));
 /// ```
 pub trait FailureDetector: fmt::Debug + Send {
-    /// Makes a detector with the same settings and no history, for another peer.
+    /// Creates a detector with the same settings and no history, for another peer.
     fn fresh(&self) -> Box<dyn FailureDetector>;
 
-    /// Notes a heartbeat at `now`; the first one begins the monitoring.
+    /// Records a heartbeat at `now`. The first heartbeat starts the monitoring.
     fn heartbeat(&mut self, now: Instant);
 
-    /// Notes another sign of life at `now`: it ends a silence and tells nothing about the rhythm of
-    /// heartbeats.
+    /// Records other traffic at `now`. Traffic resets the silence, but does not affect the estimate
+    /// of the heartbeat interval.
     fn traffic(&mut self, now: Instant);
 
-    /// Returns whether a heartbeat was ever noted; without one every silence is ordinary.
+    /// Returns whether a heartbeat has been recorded. Until then, the peer always counts as
+    /// available.
     fn is_monitoring(&self) -> bool;
 
-    /// Returns whether the silence until `now` is ordinary.
+    /// Returns whether the peer counts as available at `now`.
     fn is_available(&self, now: Instant) -> bool;
 
-    /// Measures the silence until `now`: 0 is none, and from 1 on the peer is unavailable. Never
-    /// NaN, may be infinite.
+    /// Returns the suspicion level at `now`, where 0 means no suspicion and 1 or more means
+    /// unavailable. The result may be infinite, but is never NaN.
     fn suspicion(&self, now: Instant) -> f64;
 }
 
@@ -105,17 +107,19 @@ impl Default for PhiSettings {
 }
 
 impl PhiSettings {
-    /// Returns the silence after which a peer with an even rhythm is unavailable: 4.523 s by
-    /// default.
+    /// Returns the silence after which a peer with regular heartbeats becomes unavailable: 4.523 s
+    /// by default.
     ///
-    /// From a crash to the accusation up to one heartbeat interval passes before that silence
-    /// begins to count, and up to one interval more until it is looked at.
+    /// The silence is measured from the peer's last sign of life, and is evaluated once per round.
+    /// The time from a crash to the unreachability report can therefore differ by up to a heartbeat
+    /// interval in either direction.
     #[must_use]
     pub fn detection_time(&self) -> Duration {
         self.detection_time_at(self.min_deviation)
     }
 
-    /// Returns the same for a peer that was heard once and never again: 5.306 s by default.
+    /// Returns the detection time for a peer that fell silent after its first heartbeat: 5.306 s by
+    /// default.
     #[must_use]
     pub fn first_detection_time(&self) -> Duration {
         self.detection_time_at(self.min_deviation.max(self.first_estimate / 4))
@@ -137,23 +141,23 @@ impl PhiSettings {
     }
 }
 
-/// The phi accrual failure detector: suspects a peer by how unlikely its silence is, given the
-/// intervals between its past heartbeats.
+/// The phi accrual failure detector, which suspects a peer according to how improbable its silence
+/// is, given the past heartbeat intervals.
 ///
-/// The default for members: it adapts to slow and uneven links, where a [`Deadline`] has to be set
-/// by hand.
+/// This is the default detector. It adapts to slow and irregular links, whereas a [`Deadline`] must
+/// be tuned manually.
 #[derive(Debug, Clone)]
 pub struct PhiAccrual {
     settings: PhiSettings,
     history: History,
-    /// The last heartbeat: intervals are measured from it.
+    /// The time of the last heartbeat, from which the next interval is measured.
     last_heartbeat: Option<Instant>,
-    /// The last sign of life of any kind: the silence is measured from it.
+    /// The time of the last heartbeat or other traffic, from which the silence is measured.
     last_activity: Option<Instant>,
 }
 
 impl PhiAccrual {
-    /// Makes a detector without a history.
+    /// Creates a detector with no history.
     #[must_use]
     pub fn new(settings: PhiSettings) -> Self {
         let settings = settings.clamped();
@@ -161,8 +165,8 @@ impl PhiAccrual {
         Self { settings, history, last_heartbeat: None, last_activity: None }
     }
 
-    /// Returns phi of the silence until `now`: 0 before the first heartbeat, infinite when it is
-    /// past all measure.
+    /// Returns phi at `now`. The result is 0 before the first heartbeat, and infinite once the
+    /// probability underflows.
     #[must_use]
     pub fn phi(&self, now: Instant) -> f64 {
         self.last_activity.map_or(0.0, |last_activity| self.phi_since(last_activity, now))
@@ -175,8 +179,8 @@ impl PhiAccrual {
         phi(silence, expected, deviation)
     }
 
-    /// Remembers the interval that ends `now`, unless it was an outage: that must not make the next
-    /// one look ordinary.
+    /// Records the interval that ends at `now`, unless the interval was an outage. Sampling an
+    /// outage would make the next outage look normal.
     fn record_interval(&mut self, last: Instant, now: Instant) {
         if self.phi_since(last, now) < self.settings.threshold {
             self.history.push(now.saturating_duration_since(last));
@@ -216,9 +220,9 @@ impl FailureDetector for PhiAccrual {
     }
 }
 
-/// The detector with a fixed time-out: suspects a peer that long after its last sign of life.
+/// A failure detector with a fixed timeout, measured from the peer's last sign of life.
 ///
-/// For heartbeats too rare to have a rhythm, and for tests.
+/// This detector suits tests, and heartbeats that are too rare for a statistical estimate.
 #[derive(Debug, Clone)]
 pub struct Deadline {
     limit: Duration,
@@ -226,8 +230,7 @@ pub struct Deadline {
 }
 
 impl Deadline {
-    /// Makes a detector that allows a silence of less than one heartbeat interval plus the
-    /// acceptable pause.
+    /// Creates a detector whose timeout is the heartbeat interval plus the acceptable pause.
     #[must_use]
     pub fn new(interval: Duration, acceptable_pause: Duration) -> Self {
         let limit = interval.saturating_add(acceptable_pause).max(MIN_DURATION);
@@ -266,8 +269,8 @@ impl FailureDetector for Deadline {
     }
 }
 
-/// The latest intervals with their sums, in whole microseconds so that the sums stay exact for
-/// ever.
+/// A sliding window of heartbeat intervals, with running sums. Samples are whole microseconds, so
+/// the sums accumulate no rounding error.
 #[derive(Debug, Clone)]
 struct History {
     max_samples: usize,
@@ -282,7 +285,8 @@ impl History {
         Self { max_samples, samples: VecDeque::new(), sum: 0, sum_of_squares: 0 }
     }
 
-    /// Starts with two intervals whose mean is `estimate` and whose deviation is a quarter of it.
+    /// Adds two initial samples with a mean of `estimate` and a standard deviation of a quarter of
+    /// `estimate`.
     fn seed(&mut self, estimate: Duration) {
         self.push(estimate - estimate / 4);
         self.push(estimate + estimate / 4);
@@ -300,14 +304,14 @@ impl History {
         self.sum_of_squares += u128::from(sample) * u128::from(sample);
     }
 
-    /// Returns the mean in milliseconds, 0 without samples.
+    /// Returns the mean in milliseconds, or 0 if there are no samples.
     fn mean(&self) -> f64 {
         self.sum as f64 / self.count() as f64 / MICROS_PER_MILLI
     }
 
-    /// Returns the standard deviation of the whole population in milliseconds, 0 without samples.
+    /// Returns the population standard deviation in milliseconds, or 0 if there are no samples.
     fn deviation(&self) -> f64 {
-        // Subtracted as integers: as floats, two close large numbers would leave noise.
+        // Subtract as integers, because floats would lose precision to catastrophic cancellation.
         let scaled = self.count() * self.sum_of_squares - self.sum * self.sum;
         (scaled as f64).sqrt() / self.count() as f64 / MICROS_PER_MILLI
     }
@@ -317,18 +321,19 @@ impl History {
     }
 }
 
-/// Returns phi of a silence: the normal distribution's tail by a logistic approximation good to 1
-/// in 7 000.
+/// Computes phi with a logistic approximation of the normal distribution's tail. The error of the
+/// approximation is about 1 in 7,000.
 fn phi(silence: f64, expected: f64, deviation: f64) -> f64 {
     let y = (silence - expected) / deviation;
     let e = (-y * slope(y)).exp();
-    // Two forms of one value, each exact where the other has lost its digits. The chance is never
-    // above 1.
+    // The two forms are mathematically equal, and each is numerically stable where the other is
+    // not. The probability never exceeds 1.
     let probability = if y > 0.0 { e / (1.0 + e) } else { 1.0 - 1.0 / (1.0 + e) };
     (-probability.log10()).max(0.0)
 }
 
-/// Returns how many deviations above the expected a silence is when its phi is `threshold`.
+/// Returns by how many standard deviations a silence must exceed the expected interval for phi to
+/// reach `threshold`.
 fn deviations_at_threshold(threshold: f64) -> f64 {
     let target = (10f64.powf(clamp_threshold(threshold)) - 1.0).ln();
     let mut low = 0.0;
@@ -340,7 +345,7 @@ fn deviations_at_threshold(threshold: f64) -> f64 {
     high
 }
 
-/// Brings a threshold into its range; NaN becomes the least.
+/// Clamps a threshold to its range. NaN becomes the minimum.
 fn clamp_threshold(threshold: f64) -> f64 {
     if threshold.is_nan() {
         return MIN_THRESHOLD;
@@ -356,17 +361,18 @@ fn millis(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1_000.0
 }
 
-/// Least threshold: below it every late heartbeat would be an accusation.
+/// The minimum threshold. With a lower value, every late heartbeat would mark the peer unreachable.
 const MIN_THRESHOLD: f64 = 1.0;
-/// Greatest threshold, well below the phi at which floats end.
+/// The maximum threshold, well below the phi at which the probability underflows.
 const MAX_THRESHOLD: f64 = 100.0;
-/// Least time reckoned with, which keeps divisors away from zero.
+/// The minimum duration used in calculations, which prevents division by zero.
 const MIN_DURATION: Duration = Duration::from_millis(1);
-/// Longest time reckoned with; with `MAX_SAMPLES` it keeps the exact sums within 128 bits.
+/// The maximum duration used in calculations. Together with `MAX_SAMPLES`, the limit keeps the sums
+/// within 128 bits.
 const MAX_DURATION: Duration = Duration::from_secs(24 * 60 * 60);
 const MAX_SAMPLES: NonZeroUsize = NonZeroUsize::MIN.saturating_add(999_999);
 const MICROS_PER_MILLI: f64 = 1_000.0;
-/// Halvings after which the floats between two bounds are used up.
+/// The number of bisection steps, which is enough to exhaust the precision of an `f64`.
 const BISECTION_STEPS: u32 = 64;
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
-//! Cluster discovery results: [`DiscoveryResponses`] records the responses and cluster summaries (cards) that
-//! a joining node has received.
+//! Cluster discovery results: [`DiscoveryResponses`] records the responses and cluster summaries
+//! that a joining node has received.
 //!
 //! A node that reaches only some members would be downed again, or would cause other members to be
-//! downed. The node therefore joins a cluster only after all contacts named in the cluster's card
-//! have answered. Nodes of the first release send no card, and so name no contacts.
+//! downed. The node therefore joins a cluster only after all contacts named in the cluster's
+//! summary have answered. Nodes of the first release send no summary, and so name no contacts.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -24,7 +24,7 @@ pub(super) struct DiscoveryResponses {
     ttl: Duration,
     answers: LiteMap<Address, (Instant, Answer)>,
     summaries: LiteMap<ClusterId, KnownSummary>,
-    /// Clusters that have offered admission without sending a card.
+    /// Clusters that have offered admission without sending a summary.
     without_summary: BTreeSet<ClusterId>,
 }
 
@@ -41,13 +41,13 @@ pub(super) enum Answer {
     Rejoining(ClusterId),
 }
 
-/// A cluster's card, with the times at which the cluster was last heard from.
+/// A cluster's summary, with the times at which the cluster was last heard from.
 #[derive(Debug, Clone)]
 struct KnownSummary {
     summary: ClusterSummary,
-    /// When a card of the cluster was last received from any node.
+    /// When a summary of the cluster was last received from any node.
     received_at: Instant,
-    /// When `summary` was last replaced. A relayed card normally updates only `received_at`.
+    /// When `summary` was last replaced. A relayed summary normally updates only `received_at`.
     updated_at: Instant,
     /// When a member of the cluster last answered.
     answered_at: Option<Instant>,
@@ -62,18 +62,18 @@ impl DiscoveryResponses {
         Self { own_address, ttl, answers, summaries, without_summary }
     }
 
-    /// Returns whether a member of `cluster` should be asked again, because its card may have been
-    /// lost.
+    /// Returns whether a member of `cluster` should be asked again, because its summary may have
+    /// been lost.
     ///
     /// Returns `true` at most once per cluster, because a member of the first release never sends a
-    /// card.
+    /// summary.
     pub(super) fn should_request_summary(&mut self, cluster: ClusterId) -> bool {
         let may_be_lost =
             !self.summaries.contains_key(&cluster) && self.without_summary.len() < MAX_SUMMARIES;
         may_be_lost && self.without_summary.insert(cluster)
     }
 
-    /// Returns the contacts named in all known cards, excluding this node.
+    /// Returns the contacts named in all known summaries, excluding this node.
     pub(super) fn contacts(&self) -> impl Iterator<Item = &Address> {
         let contacts = self.summaries.values().flat_map(|known| &known.summary.contacts);
         contacts.filter(|address| **address != self.own_address)
@@ -91,7 +91,7 @@ impl DiscoveryResponses {
         }
     }
 
-    /// Records a card that was sent by a member of the cluster, or relayed by another node.
+    /// Records a summary that was sent by a member of the cluster, or relayed by another node.
     pub(super) fn handle_summary_from(
         &mut self,
         now: Instant,
@@ -104,8 +104,8 @@ impl DiscoveryResponses {
             summary.contacts.contains(from) && !self.unjoined(now).any(|address| address == from);
         let is_from_member = is_live_contact || self.is_member(now, from, cluster);
         match self.summaries.get_mut(&cluster) {
-            // A relayed card may be older than the known card, and only shows that the cluster
-            // exists.
+            // A relayed summary may be older than the known summary, and only shows that the
+            // cluster exists.
             Some(known) if !is_from_member && now < known.received_at + self.ttl => {
                 known.received_at = now
             }
@@ -116,7 +116,7 @@ impl DiscoveryResponses {
         }
     }
 
-    /// Stores a cluster's card.
+    /// Stores a cluster's summary.
     pub(super) fn handle_summary(&mut self, now: Instant, mut summary: ClusterSummary) {
         // Every contact is dialled, so limit the number that a malicious peer can name.
         summary.contacts.truncate(MAX_CONTACTS);
@@ -130,11 +130,11 @@ impl DiscoveryResponses {
         }
     }
 
-    /// Returns whether a card describes the smaller of two sides that have removed each other, and
-    /// that still share a cluster id.
+    /// Returns whether a summary describes the smaller of two sides that have removed each other,
+    /// and that still share a cluster id.
     ///
-    /// A known card that has only been confirmed by relays does not count, because its side may be
-    /// gone.
+    /// A known summary that has only been confirmed by relays does not count, because its side may
+    /// be gone.
     fn is_smaller_side(&self, now: Instant, summary: &ClusterSummary) -> bool {
         let known = self.summaries.get(&summary.cluster);
         let known =
@@ -151,7 +151,7 @@ impl DiscoveryResponses {
             Answer::Member(node, cluster) => Some((at, node, *cluster)),
             Answer::Refusing | Answer::Unjoined | Answer::Rejoining(_) => None,
         });
-        // The cluster's card may have just expired.
+        // The cluster's summary may have just expired.
         let is_known = |cluster: &ClusterId| {
             self.summaries.contains_key(cluster) || self.without_summary.contains(cluster)
         };
@@ -175,10 +175,10 @@ impl DiscoveryResponses {
         set_of(self.summaries.keys().flat_map(|cluster| self.unreached_contacts_of(now, *cluster)))
     }
 
-    /// Returns the card of a cluster whose member has recently answered this node.
+    /// Returns the summary of a cluster whose member has recently answered this node.
     ///
-    /// Cards known only through relays are excluded. Otherwise two nodes could relay a card to each
-    /// other forever.
+    /// Summaries known only through relays are excluded. Otherwise two nodes could relay a summary
+    /// to each other forever.
     pub(super) fn reachable_summary(&self, now: Instant) -> Option<&ClusterSummary> {
         let is_reached =
             |known: &&KnownSummary| known.answered_at.is_some_and(|at| now < at + self.ttl);
@@ -205,7 +205,7 @@ impl DiscoveryResponses {
             .filter(|remaining| !remaining.is_zero())
     }
 
-    /// Returns whether a card was received within the last `within`.
+    /// Returns whether a summary was received within the last `within`.
     pub(super) fn has_heard_of_cluster(&self, now: Instant, within: Duration) -> bool {
         self.summaries.values().any(|known| now < known.received_at + within)
     }
@@ -244,7 +244,7 @@ impl DiscoveryResponses {
         self.without_summary = std::mem::take(&mut newer.without_summary);
     }
 
-    /// Discards all answers, but keeps the cards.
+    /// Discards all answers, but keeps the summaries.
     pub(super) fn clear_answers(&mut self) {
         self.answers.clear();
     }
@@ -257,7 +257,8 @@ impl DiscoveryResponses {
         self.contacts_of(cluster).filter(move |address| !self.is_reached(now, address, cluster))
     }
 
-    /// Returns whether the cluster's card names `node` as a contact, or names no contacts at all.
+    /// Returns whether the cluster's summary names `node` as a contact, or names no contacts at
+    /// all.
     fn is_contact(&self, node: &UniqueAddress, cluster: ClusterId) -> bool {
         let mut contacts = self.contacts_of(cluster).peekable();
         contacts.peek().is_none() || contacts.any(|address| address == node.address())

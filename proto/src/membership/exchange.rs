@@ -6,10 +6,10 @@
 //!
 //! ```text
 //!   a round:   A                              B
-//!              |--- Status(clock, digest) --->|   decide: Nothing, Status or the full state
+//!              |--- Status(clock, digest) --->|   B replies with nothing, a Status or its state
 //!              |<-- Status or Envelope -------|
-//!              |--- Envelope(full state) ---->|   receive: same, older, newer or concurrent
-//!              |<-- Envelope -----------------|   only if A can learn from it
+//!              |--- Envelope(full state) ---->|   B compares: same, older, newer or concurrent
+//!              |<-- Envelope -----------------|   only if B has information that A lacks
 //! ```
 //!
 //! # Trust model

@@ -1,38 +1,44 @@
-//! Heartbeats: whom this node monitors, and which of them have fallen silent.
+//! Heartbeat monitoring: [`Heartbeats`] sends heartbeats to the monitored peers and detects which
+//! peers have become unreachable.
 //!
-//! A machine without IO and clock. It keeps one [`FailureDetector`] for each peer it monitors. Its
-//! findings go to this node only, which writes them into the reachability table.
+//! The state machine performs no I/O and reads no clock. It keeps a [`FailureDetector`] for each
+//! monitored peer. Its findings are local; the membership machine writes them into the reachability
+//! table.
 //!
 //! ```text
-//!  handle_members ─▶ ┌────────────┐ ─▶ poll_signal:  Beat to a monitored peer, Answer to a peer that asked
-//!  handle_timeout ─▶ │ Heartbeats │ ─▶ poll_finding: Unreachable, Reachable, Starved
-//!  handle_beat    ─▶ │            │ ─▶ poll_timeout: when the next round is due
-//!  handle_answer  ─▶ └────────────┘
-//!  handle_traffic ─▶
+//!  handle_members ─▶ ┌────────────┐ ─▶ poll_signal:  Beat or Answer to send
+//!  handle_timeout ─▶ │            │ ─▶ poll_finding: Unreachable, Reachable or Starved
+//!  handle_beat    ─▶ │ Heartbeats │ ─▶ poll_timeout: time of the next round
+//!  handle_answer  ─▶ │            │
+//!  handle_traffic ─▶ └────────────┘
 //!
-//!  this node              peer            one round each interval
-//!     │ ── Beat{sequence} ──▶ │
-//!     │ ◀─ Answer{sequence} ─ │           feeds the detector; so does other traffic, if the round has begun
+//!  this node                 peer
+//!     │ ── Beat{sequence} ──▶ │   one round per interval
+//!     │ ◀─ Answer{sequence} ─ │   feeds the detector; other traffic also counts as a sign of life
 //! ```
 //!
-//! # Who monitors whom
-//! All members stand on a ring (consistent hashing), in an order that every node computes alike.
-//! Each monitors the next ones clockwise until enough reachable ones are found; see
-//! [`monitored_by`]. A peer that leaves that set is forgotten if it is available, and else kept
-//! until it answers or is removed, because only its accuser can take an accusation back.
+//! # Choice of monitored peers
 //!
-//! Members of other data centres are on no ring: [`Elsewhere`] names those that this node monitors
-//! beside it.
+//! The members form a consistent hash ring, in an order that is the same on every node. Each member
+//! monitors its successors on the ring until enough of them are reachable; see [`monitored_by`]. A
+//! peer that is no longer assigned to this node is dropped if it is available. Otherwise the peer
+//! stays monitored until it replies or is removed, because only the observer can withdraw an
+//! unreachability report.
 //!
-//! Of many silent peers only twice as many as are to be reachable get a heartbeat in one round,
-//! each in its turn.
+//! Members of other data centres are not on the ring. [`Elsewhere`] lists the remote members that
+//! this node monitors in addition.
 //!
-//! # A stalled process accuses nobody
-//! A round that comes late says that this process, not its peers, was silent. So silence is
-//! measured by a clock that stands still while a round is overdue: a peer has as many rounds to
-//! answer on an overloaded machine as on an idle one. After a round that is later than twice the
-//! interval no peer is accused until one full round has passed: heartbeats sent, an interval to
-//! answer, and the next round on time.
+//! Each round sends heartbeats to at most twice [`HeartbeatSettings::monitored`] unreachable peers.
+//! If there are more, the rounds rotate through them.
+//!
+//! # Process pauses
+//!
+//! A late round shows that the local process was delayed, and is no evidence against its peers.
+//! Silence is therefore measured on a clock that stops while a round is overdue, so a peer gets the
+//! same number of rounds to reply on an overloaded machine as on an idle machine. If more than
+//! twice the interval passes between two rounds, no peer is reported as unreachable until a full
+//! round has completed: heartbeats are sent, the peers get an interval to reply, and the next round
+//! starts on time.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
@@ -75,36 +81,37 @@ impl Default for HeartbeatSettings {
     }
 }
 
-/// A heartbeat or an answer to be sent, on the control lane.
+/// A heartbeat or a heartbeat reply to send on the control lane.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Signal {
-    /// Ask `to` for a sign of life.
+    /// A heartbeat request.
     Beat {
         /// The monitored peer.
         to: UniqueAddress,
-        /// Number that the answer has to carry; it grows with each round.
+        /// The round number, which the reply must echo.
         sequence: u64,
     },
-    /// Answer the heartbeat of `to`.
+    /// A reply to a heartbeat from `to`.
     Answer {
         /// The peer that monitors this node.
         to: UniqueAddress,
-        /// The number its heartbeat carried.
+        /// The sequence number of the heartbeat being answered.
         sequence: u64,
     },
 }
 
-/// A finding of this node about a peer or itself.
+/// A result of failure detection, concerning a peer or the local process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Finding {
     /// The peer has been silent for too long.
     Unreachable(UniqueAddress),
-    /// The peer that was accused is heard again, or is no longer for this node to judge.
+    /// A peer that was reported as unreachable has responded again, or is no longer monitored by
+    /// this node.
     Reachable(UniqueAddress),
-    /// This process was held up; what it believed before is stale, and it accuses nobody for one
-    /// round.
+    /// A process pause was detected. Earlier observations are stale, and no peer is reported as
+    /// unreachable for one round.
     Starved {
-        /// Time since the round before, more than twice the interval.
+        /// The time since the previous round, which is more than twice the interval.
         silent_for: Duration,
     },
 }
@@ -112,27 +119,29 @@ pub enum Finding {
 /// The members of other data centres.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Elsewhere {
-    /// All of them: one that was accused is monitored until it answers or is none any more.
+    /// All members of other data centres. An unreachable member stays monitored until it replies or
+    /// is removed from this set.
     pub members: BTreeSet<UniqueAddress>,
-    /// Those that this node is to monitor.
+    /// The members that are assigned to this node for monitoring.
     pub monitored: BTreeSet<UniqueAddress>,
 }
 
-/// The monitor of the members that the ring assigns to this node, and of some elsewhere.
+/// The heartbeat monitor for the members that the ring assigns to this node, and for selected
+/// members of other data centres.
 ///
-/// Bounded by the members: one detector per monitored peer, one waiting signal and one waiting
-/// finding per peer.
+/// Memory use is bounded by the cluster size: each peer has at most one detector, one pending
+/// heartbeat, one pending reply and one pending finding.
 #[derive(Debug)]
 pub struct Heartbeats {
     self_node: UniqueAddress,
     settings: HeartbeatSettings,
-    /// What each peer's detector is made from.
+    /// The prototype from which each peer's detector is created.
     detector: Box<dyn FailureDetector>,
     ring: Ring,
     peers: LiteMap<UniqueAddress, MonitoredPeer>,
-    /// Number of the latest round.
+    /// The sequence number of the latest round.
     sequence: u64,
-    /// When the latest round was; none before the first and while there is nobody to monitor.
+    /// The time of the latest round. `None` before the first round, and while no peer is monitored.
     last_round: Option<Instant>,
     clock: MonitorClock,
     next_round: Option<Instant>,
@@ -140,12 +149,12 @@ pub struct Heartbeats {
     pending_replies: LiteMap<UniqueAddress, u64>,
     findings: LiteMap<UniqueAddress, Availability>,
     pending_pause: Option<Duration>,
-    /// The first round after this process has last stood still.
+    /// The first round after the latest process pause, or 0 if there has been no pause.
     resume_round: u64,
 }
 
 impl Heartbeats {
-    /// Makes a machine for the node `self_node`; each peer gets a fresh copy of `detector`.
+    /// Creates the monitor for `self_node`. Each peer gets a fresh copy of `detector`.
     #[must_use]
     pub fn new(
         self_node: UniqueAddress,
@@ -171,8 +180,8 @@ impl Heartbeats {
         }
     }
 
-    /// Takes the present members, and which of them anybody says are unreachable, and monitors
-    /// those assigned by them.
+    /// Updates the set of monitored peers from the current members. `unreachable` contains the
+    /// members that any observer reports as unreachable.
     pub fn handle_members(
         &mut self,
         now: Instant,
@@ -182,7 +191,8 @@ impl Heartbeats {
         self.handle_data_centres(now, members, unreachable, Elsewhere::default());
     }
 
-    /// Does the same in a cluster of several data centres: `members` are those of the own one.
+    /// Like [`handle_members`](Self::handle_members), for a cluster with several data centres.
+    /// `members` contains only the members of the local data centre.
     pub fn handle_data_centres(
         &mut self,
         now: Instant,
@@ -203,7 +213,7 @@ impl Heartbeats {
         self.schedule(now);
     }
 
-    /// Holds a round if it is due: judges each peer, then sends it a heartbeat.
+    /// Runs a round if one is due: evaluates each peer's detector, then sends the heartbeats.
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.next_round.is_none_or(|due| now < due) {
             return;
@@ -221,10 +231,10 @@ impl Heartbeats {
         self.next_round = now.checked_add(self.settings.interval);
     }
 
-    /// Answers the heartbeat of `from`, which is traffic too.
+    /// Queues a reply to a heartbeat from `from`. The heartbeat also counts as traffic.
     pub fn handle_beat(&mut self, now: Instant, from: &UniqueAddress, sequence: u64) {
         self.handle_traffic(now, from);
-        // A peer beyond the bound is answered in one of its next rounds.
+        // At the limit, the reply is dropped, and a later heartbeat of the peer gets a reply.
         if self.pending_replies.len() < MAX_PENDING_REPLIES
             || self.pending_replies.contains_key(from)
         {
@@ -232,9 +242,10 @@ impl Heartbeats {
         }
     }
 
-    /// Notes the answer of `from`; one that answers nothing outstanding is only traffic.
+    /// Records a heartbeat reply from `from`. A reply that matches no outstanding heartbeat counts
+    /// only as traffic.
     pub fn handle_answer(&mut self, now: Instant, from: &UniqueAddress, sequence: u64) {
-        // An answer from before a standstill may have waited all that time.
+        // A reply to a round before a process pause may have been queued throughout the pause.
         let is_fresh = sequence >= self.resume_round && self.lateness(now).is_none();
         let next_round = self.next_round.filter(|_| is_fresh);
         let now = self.monitor_time(now);
@@ -251,13 +262,13 @@ impl Heartbeats {
         if !peer.is_assigned {
             self.forget(from);
         } else if peer.reported == Availability::Silent {
-            // The whole cluster waits for it to be taken back, so not for the next round.
+            // The report blocks convergence, so withdraw it without waiting for the next round.
             peer.reported = Availability::Available;
             self.findings.insert(from.clone(), Availability::Available);
         }
     }
 
-    /// Notes that anything at all came from `from`.
+    /// Records traffic of any kind from `from`.
     pub fn handle_traffic(&mut self, now: Instant, from: &UniqueAddress) {
         let now = self.monitor_time(now);
         if let Some(peer) = self.peers.get_mut(from) {
@@ -266,8 +277,9 @@ impl Heartbeats {
         }
     }
 
-    /// Returns for how long peers that are silent by now were still heard while they answered no
-    /// more. They may have missed this node that much sooner than it has missed them.
+    /// Returns the longest time for which a now unreachable peer kept sending traffic after it had
+    /// stopped replying to heartbeats. Such a peer may have detected the partition this much
+    /// earlier than this node did.
     #[must_use]
     pub(super) fn detection_lag(&self) -> Duration {
         let mut rounds = 0;
@@ -276,12 +288,12 @@ impl Heartbeats {
                 rounds = rounds.max(peer.outstanding);
             }
         }
-        // One heartbeat may always be under way.
+        // One heartbeat may be in flight even on a healthy link.
         self.settings.interval.saturating_mul(rounds.saturating_sub(1).try_into().unwrap_or(0))
     }
 
-    /// Takes the next heartbeat or answer to send; a newer one to the same peer replaces one that
-    /// waits.
+    /// Returns the next heartbeat or reply to send. Only the latest heartbeat and the latest reply
+    /// are kept for each peer.
     pub fn poll_signal(&mut self) -> Option<Signal> {
         if let Some((to, sequence)) = pop_first(&mut self.pending_replies) {
             return Some(Signal::Answer { to, sequence });
@@ -289,7 +301,7 @@ impl Heartbeats {
         pop_first(&mut self.pending_beats).map(|(to, sequence)| Signal::Beat { to, sequence })
     }
 
-    /// Takes the next finding; a newer one about the same peer replaces one that waits.
+    /// Returns the next finding. Only the latest finding is kept for each peer.
     pub fn poll_finding(&mut self) -> Option<Finding> {
         if let Some(silent_for) = self.pending_pause.take() {
             return Some(Finding::Starved { silent_for });
@@ -300,43 +312,45 @@ impl Heartbeats {
         })
     }
 
-    /// Returns the number of the latest round.
+    /// Returns the sequence number of the latest round.
     pub(crate) fn round(&self) -> u64 {
         self.sequence
     }
 
-    /// Returns whether a peer has answered that round, or a later one, if it is monitored.
+    /// Returns whether `peer` has replied to `round` or a later round, or `None` if the peer is not
+    /// monitored.
     pub(crate) fn has_replied(&self, peer: &UniqueAddress, round: u64) -> Option<bool> {
         let peer = self.peers.get(peer)?;
         Some(peer.has_replied && peer.replied >= round)
     }
 
-    /// Returns whether this process has ever stood still.
+    /// Returns whether a process pause has ever been detected.
     pub(crate) fn was_paused(&self) -> bool {
         self.resume_round > 0
     }
 
-    /// Returns since when a monitored peer may have missed this node, if it has not answered since
-    /// this process has last stood still. Its detector knows nothing of that time.
+    /// Returns the time since which a monitored peer may have received nothing from this node, if
+    /// the peer has not replied since the latest process pause. The peer's detector does not count
+    /// the pause as silence.
     pub(crate) fn missed_since_pause(&self, peer: &UniqueAddress) -> Option<Instant> {
         let peer = self.peers.get(peer)?;
         (peer.replied < self.resume_round).then_some(peer.missed_since)
     }
 
-    /// Returns when the next round is due; none while there is nobody to monitor.
+    /// Returns when the next round is due, or `None` while no peer is monitored.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         self.next_round
     }
 
-    /// Returns the peers that heartbeats are sent to, each with the suspicion its detector holds at
-    /// `now`.
+    /// Returns the monitored peers, each with its suspicion level at `now`.
     pub fn suspicions(&self, now: Instant) -> impl Iterator<Item = (&UniqueAddress, f64)> {
         let now = self.monitor_time(now);
         self.peers.iter().map(move |(address, peer)| (address, peer.detector.suspicion(now)))
     }
 
-    /// Returns the peers that this node itself hears: they answer, and not too long ago.
+    /// Returns the peers that have replied to this node's heartbeats and are still considered
+    /// available.
     pub fn heard(&self, now: Instant) -> impl Iterator<Item = &UniqueAddress> {
         let now = self.monitor_time(now);
         let is_heard =
@@ -347,7 +361,7 @@ impl Heartbeats {
     fn forget_removed(&mut self, is_member: impl Fn(&UniqueAddress) -> bool) {
         self.peers.retain(|peer, _| is_member(peer));
         self.pending_beats.retain(|peer, _| is_member(peer));
-        // The table drops the rows about a removed member by itself.
+        // The reachability table drops the rows of removed members without a finding.
         self.findings.retain(|peer, _| is_member(peer));
     }
 
@@ -365,7 +379,7 @@ impl Heartbeats {
         }
     }
 
-    /// Stops monitoring a peer, and takes back what was said about it.
+    /// Stops monitoring a peer, and withdraws any unreachability report about the peer.
     fn forget(&mut self, address: &UniqueAddress) {
         self.pending_beats.remove(address);
         let Some(peer) = self.peers.remove(address) else { return };
@@ -374,7 +388,7 @@ impl Heartbeats {
         }
     }
 
-    /// Starts the rounds when there is somebody to monitor, and ends them when there is nobody.
+    /// Starts the rounds when there is a peer to monitor, and stops them when there is none.
     fn schedule(&mut self, now: Instant) {
         if self.peers.is_empty() {
             self.last_round = None;
@@ -384,8 +398,8 @@ impl Heartbeats {
         }
     }
 
-    /// Returns the time since the round before if it is so long that nothing may be concluded from
-    /// silence.
+    /// Returns the time since the previous round if it exceeds twice the interval. Such a gap
+    /// indicates a process pause, after which the silence of peers proves nothing.
     pub(crate) fn lateness(&self, now: Instant) -> Option<Duration> {
         let silent_for = now.saturating_duration_since(self.last_round?);
         Some(silent_for).filter(|silent| *silent > self.settings.interval.saturating_mul(2))
@@ -406,9 +420,11 @@ impl Heartbeats {
         }
     }
 
-    /// Sends a heartbeat to each peer that is heard, and to some of the silent ones, each in its
-    /// turn. On an overloaded machine everybody may find everybody else silent, and asking all of
-    /// them would keep it overloaded.
+    /// Sends a heartbeat to every available peer, and to a rotating subset of the unreachable
+    /// peers.
+    ///
+    /// On an overloaded machine, all nodes may consider each other unreachable, and sending
+    /// heartbeats to all of them would prolong the overload.
     fn send_beats(&mut self, now: Instant) {
         let now = self.monitor_time(now);
         self.sequence = self.sequence.saturating_add(1);
@@ -434,8 +450,8 @@ fn pop_first<T>(pending: &mut LiteMap<UniqueAddress, T>) -> Option<(UniqueAddres
     pending.remove(&peer).map(|value| (peer, value))
 }
 
-/// The time in which this process has kept its rounds: it goes on for an interval after each, and
-/// then stands still until the next one.
+/// A clock that excludes process pauses. The clock advances for one interval after each round, and
+/// then stops until the next round.
 #[derive(Debug, Default)]
 struct MonitorClock {
     last_round: Option<RoundTime>,
@@ -453,7 +469,7 @@ impl MonitorClock {
         self.last_round = Some(RoundTime { real_time: now, clock_time: self.at(now, interval) });
     }
 
-    /// Returns the time by this clock.
+    /// Converts the real time `now` to this clock's time.
     fn at(&self, now: Instant, interval: Duration) -> Instant {
         let Some(RoundTime { real_time, clock_time }) = self.last_round else { return now };
         let elapsed = now.saturating_duration_since(real_time).min(interval);
@@ -466,24 +482,26 @@ impl MonitorClock {
 #[derive(Debug)]
 struct MonitoredPeer {
     detector: Box<dyn FailureDetector>,
-    /// Whether the ring assigns it; if not, it is kept until it answers.
+    /// Whether the peer is assigned to this node. An unassigned peer is kept until it replies.
     is_assigned: bool,
-    /// The last finding about it.
+    /// The availability last reported for the peer.
     reported: Availability,
-    /// The latest heartbeat sent and the latest answered; what lies between may still be answered.
+    /// The sequence number of the latest heartbeat sent.
     sent: u64,
+    /// The sequence number of the latest heartbeat answered. Later heartbeats are outstanding.
     replied: u64,
-    /// How many lay between when it was last heard.
+    /// The number of unanswered heartbeats when traffic from the peer last arrived.
     outstanding: u64,
-    /// Whether it has answered at all.
+    /// Whether the peer has replied to any heartbeat.
     has_replied: bool,
-    /// When the round after its last answer was due, or when monitoring began, by the real time.
+    /// The real time at which the round after the peer's latest reply was due, or at which
+    /// monitoring began.
     missed_since: Instant,
     /// When the first heartbeat was sent.
     first_sent: Option<Instant>,
 }
 
-/// What this node finds about a peer.
+/// A peer's availability according to this node's detector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Availability {
     Available,
@@ -491,8 +509,8 @@ enum Availability {
 }
 
 impl MonitoredPeer {
-    /// Begins after `sequence`, so that answers to an earlier time of monitoring count as traffic
-    /// only.
+    /// Starts monitoring after round `sequence`, so that replies from an earlier period of
+    /// monitoring count only as traffic.
     fn new(detector: Box<dyn FailureDetector>, sequence: u64, now: Instant) -> Self {
         Self {
             detector,
@@ -511,7 +529,8 @@ impl MonitoredPeer {
         if self.detector.is_available(now) { Availability::Available } else { Availability::Silent }
     }
 
-    /// Returns whether `sequence` answers an outstanding heartbeat; each is answered once.
+    /// Records a reply, and returns whether `sequence` matches an outstanding heartbeat. A
+    /// duplicate reply does not match.
     fn record_reply(&mut self, sequence: u64) -> bool {
         let is_new = sequence > self.replied && sequence <= self.sent;
         if is_new {
@@ -521,9 +540,10 @@ impl MonitoredPeer {
         is_new
     }
 
-    /// Notes that a heartbeat is sent. A peer that has let the first answer wait too long counts as
-    /// heard now: its detector begins to watch, and a peer that never answers is found like one
-    /// that no longer does.
+    /// Records a sent heartbeat.
+    ///
+    /// If the peer's first reply is overdue, a synthetic heartbeat starts the detector. A peer that
+    /// never replies is thus detected in the same way as a peer that stops replying.
     fn record_beat(&mut self, now: Instant, sequence: u64, first_reply_timeout: Duration) {
         self.sent = sequence;
         let first_sent = *self.first_sent.get_or_insert(now);
@@ -535,10 +555,10 @@ impl MonitoredPeer {
     }
 }
 
-/// Least time between two rounds: shorter ones would only make load.
+/// The minimum interval between rounds. Shorter intervals would only add load.
 const MIN_INTERVAL: Duration = Duration::from_millis(1);
-/// Answers that may wait at the same time: more peers than any cluster's ring lets monitor one
-/// node.
+/// The maximum number of pending replies. The limit exceeds the number of peers that monitor a
+/// single node in any cluster.
 const MAX_PENDING_REPLIES: usize = 1_024;
 
 #[cfg(test)]

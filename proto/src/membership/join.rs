@@ -6,14 +6,12 @@
 //! `Welcome`.
 //!
 //! ```text
-//!            ┌────── of another, or too late ──────┐
-//!            ▼                                     │
 //!  Idle ─▶ Asking ──── the first Ack ────────▶ Requested ──── Welcome ─▶ Idle
 //!            │    ▲                                │ │
-//!            │    └── Nack, or retry_after is over ┘ └─ Join each ask_interval
+//!            │    └── Nack, or retry_after expires ┘ └─ sends Join every ask_interval
 //!            │
-//!            └─ the first seed only, and all others say Nack,
-//!               or seed_timeout is over and no Ack ever came ─▶ Form
+//!            └─ first seed only: all other seeds reply with Nack,
+//!               or seed_timeout expires without any Ack ─▶ Form
 //! ```
 //!
 //! Only the first seed in the list may form a cluster, so all nodes must list the same seed first.
@@ -23,7 +21,7 @@
 //! clusters could never merge. No silence is long enough in this case, and the other seeds must
 //! also have matching settings.
 //!
-//! A former member knows more than its seeds, and follows separate rules ([`Returning`]).
+//! A former member knows more than its seeds, and follows separate rules ([`RejoinState`]).
 //!
 //! A manual join command only adds addresses to contact ([`SeedList`]), and does not bypass the
 //! requirement to reach the cluster's members. A command that lists this node first is a *formation

@@ -1,15 +1,17 @@
-//! The leader of a data centre, and the plan of what it is to do.
+//! Leader selection and leader actions: determines the leader of a data centre, and plans the
+//! leader's changes to the membership.
 //!
-//! Pure functions. There is no election: whoever knows the same state finds the same leader. On two
-//! sides of a break there are two, which is why a leader decides on convergence only, with one
-//! exception: Joining members may become WeaklyUp without.
+//! Selection and planning are pure functions. There is no election, because all nodes with the same
+//! state compute the same leader. Each side of a partition has its own leader, so a leader acts
+//! only on convergence. The only exception is that `Joining` members may become `WeaklyUp` without
+//! convergence.
 //!
 //! ```text
-//!   each second, on the leader
+//!   on the leader, every second by default
 //!        │
-//!        ├─ converged ───▶ plan(): remove, Joining/WeaklyUp ▶ Up, Leaving ▶ Exiting
+//!        ├─ converged ─────────────▶ plan(): remove, Joining/WeaklyUp ▶ Up, Leaving ▶ Exiting
 //!        │
-//!        └─ not for 7 s ─▶ plan_without_convergence(): Joining ▶ WeaklyUp
+//!        └─ not converged for 7 s ─▶ plan_without_convergence(): Joining ▶ WeaklyUp
 //! ```
 
 use std::cmp::Reverse;
@@ -35,13 +37,14 @@ pub struct Minimum {
 }
 
 impl Minimum {
-    /// Returns whether a state has enough members.
+    /// Returns whether the cluster state has enough members.
     #[must_use]
     pub fn is_met(&self, gossip: &Gossip) -> bool {
         self.shortfall(gossip).is_none()
     }
 
-    /// Says how many members a state has, and how many it needs, if they are too few.
+    /// Describes the first unmet requirement with the actual and required counts, or returns `None`
+    /// if there are enough members.
     pub(super) fn shortfall(&self, gossip: &Gossip) -> Option<String> {
         let living = || gossip.members().filter(|member| !member.status().is_ending());
         for (role, required) in &self.of_role {
@@ -56,30 +59,33 @@ impl Minimum {
     }
 }
 
-/// The list of what the leader is to do, all in one change.
+/// The leader's actions, which are applied together as a single state change.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Plan {
-    /// Members to remove, with the status they have: Down after a crash, Exiting after a farewell.
+    /// The members to remove, with their current status: `Down` after downing, or `Exiting` after a
+    /// graceful leave.
     pub remove: Vec<(UniqueAddress, MemberStatus)>,
-    /// Members to move to Up, with their places in the order of age.
+    /// The members to move to `Up`, with the up numbers that define their age order.
     pub promote: Vec<(UniqueAddress, UpNumber)>,
-    /// Members to move to Exiting; the leader itself may be one of them.
+    /// The members to move to `Exiting`, which may include the leader.
     pub exit: Vec<UniqueAddress>,
-    /// Members to move to WeaklyUp.
+    /// The members to move to `WeaklyUp`.
     pub weakly_up: Vec<UniqueAddress>,
 }
 
 impl Plan {
-    /// Returns whether there is nothing to do.
+    /// Returns whether the plan contains no actions.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// Carries the plan out; the caller stamps the result if the plan was not empty.
+    /// Applies the plan to `gossip`. Unless the plan is empty, the caller must then
+    /// [`stamp`](Gossip::stamp) the state.
     ///
     /// # Errors
-    /// [`ChangeError`] if the plan was made for another state; part of it may have been done.
+    /// Returns [`ChangeError`] if the plan was computed from a different state. The plan may then
+    /// have been applied in part.
     pub fn apply(&self, gossip: &mut Gossip, now: RemovalTime) -> Result<(), ChangeError> {
         for (node, _) in &self.remove {
             gossip.remove(node, now)?;
@@ -97,19 +103,23 @@ impl Plan {
     }
 }
 
-/// Returns the leader of the own data centre.
+/// Returns the leader of the local data centre.
 ///
-/// It is the first by address of the Up and Leaving members that are within reach; if there is
-/// none, of the WeaklyUp, then the Joining, then the Exiting ones. This node is always within its
-/// own reach. Nobody leads where all are Down, and what Down members say of others does not count:
-/// otherwise each could be the only one within its own reach, while all are converged.
+/// The leader is the reachable `Up` or `Leaving` member with the lowest address. If there is no
+/// such member, the `WeaklyUp`, `Joining` and `Exiting` members are considered, in this order. A
+/// node always considers itself reachable. There is no leader if all members are `Down`.
+///
+/// Reports by `Down` members are ignored. Otherwise, every node could consider itself the only
+/// reachable member, and thus the leader, in a converged cluster.
 #[must_use]
 pub fn leader<'a>(view: &Perspective<'a>) -> Option<&'a UniqueAddress> {
     select_leader(view, |_| true)
 }
 
-/// Returns the member that decides about those that cannot be reached: the leader, but for members
-/// that were asked to leave before they came Up. They may know too little of the others.
+/// Returns the member that makes downing decisions.
+///
+/// The rule is the same as for [`leader`], but prefers members that have been `Up`. A member that
+/// was asked to leave before becoming `Up` may know too little about the other members.
 #[must_use]
 pub fn decider<'a>(view: &Perspective<'a>) -> Option<&'a UniqueAddress> {
     let has_been_up =
@@ -117,20 +127,21 @@ pub fn decider<'a>(view: &Perspective<'a>) -> Option<&'a UniqueAddress> {
     select_leader(view, has_been_up).or_else(|| leader(view))
 }
 
-/// Returns the leader among the members that have a role, by the rule for [`leader`].
+/// Returns the leader among the members with `role`, using the same rule as [`leader`].
 #[must_use]
 pub fn role_leader<'a>(view: &Perspective<'a>, role: &str) -> Option<&'a UniqueAddress> {
     select_leader(view, |member| member.profile().has_role(role))
 }
 
-/// Works out what the leader of a converged data centre is to do.
+/// Plans the actions of the leader of a converged data centre.
 ///
-/// 1. Remove: who is Down or Exiting and cannot be reached; who is Exiting and has confirmed that
-///    its tasks are done; who is Down in another data centre. Who is Exiting there is left to its
-///    own leader, if a full member stays there.
-/// 2. Move Joining and WeaklyUp members to Up if there are enough members, numbered in the order
-///    of addresses from one above the greatest number in the cluster.
-/// 3. Move Leaving members to Exiting.
+/// 1. Remove the unreachable `Down` and `Exiting` members, the `Exiting` members that have
+///    confirmed their handoff, and the `Down` members of other data centres. An unreachable
+///    `Exiting` member of another data centre is left to its own leader, as long as that data
+///    centre has an `Up` or `Leaving` member.
+/// 2. If the minimum size is met, move the `Joining` and `WeaklyUp` members to `Up`. Up numbers are
+///    assigned in address order, continuing from the highest number in the cluster.
+/// 3. Move the `Leaving` members to `Exiting`.
 #[must_use]
 pub fn plan(view: &Perspective<'_>, minimum: &Minimum) -> Plan {
     let promote = if minimum.is_met(view.gossip) { promotions(view) } else { Vec::new() };
@@ -143,8 +154,8 @@ pub fn plan(view: &Perspective<'_>, minimum: &Minimum) -> Plan {
     }
 }
 
-/// Works out what the leader is to do when there has been no convergence for some time: move the
-/// Joining members within reach to WeaklyUp, if there are enough members.
+/// Plans the leader's actions after a prolonged lack of convergence: if the minimum size is met,
+/// the reachable `Joining` members move to `WeaklyUp`.
 #[must_use]
 pub fn plan_without_convergence(view: &Perspective<'_>, minimum: &Minimum) -> Plan {
     let mut plan = Plan::default();
@@ -171,7 +182,8 @@ fn select_leader<'a>(
     ranked.min().map(|(_, node)| node)
 }
 
-/// Returns how fit a member is to lead, by its status; None if it is not at all.
+/// Returns the priority of a member's status in leader selection, or `None` if the member cannot
+/// lead. The highest priority wins.
 fn leader_priority(member: &Member) -> Option<u8> {
     match member.status() {
         MemberStatus::Up | MemberStatus::Leaving => Some(3),
@@ -205,7 +217,8 @@ fn removals(view: &Perspective<'_>) -> Vec<(UniqueAddress, MemberStatus)> {
 }
 
 fn promotions(view: &Perspective<'_>) -> Vec<(UniqueAddress, UpNumber)> {
-    // Of all data centres: else the first member of a new one would pass for the oldest.
+    // Consider all data centres, or the first member of a new data centre would appear to be the
+    // oldest member.
     let youngest = view.gossip.members().filter_map(Member::up_number).max();
     let mut next = youngest.map_or(UpNumber::FIRST, UpNumber::next);
     let entering = view.neighbours().filter(|member| member.status().is_entering());
@@ -236,7 +249,7 @@ mod tests {
 
     const NOW: RemovalTime = RemovalTime::since_1970(Duration::from_secs(1));
 
-    /// Looks at a state as node `local` in the data centre `default`.
+    /// Calls `inspect` with the perspective of node `local` in the data centre `default`.
     fn with_view<T>(
         state: &Gossip,
         local: u16,

@@ -18,12 +18,12 @@
 //! ```text
 //!                    leader, not converged        leader, converged
 //!             ┌──────────▶ WeaklyUp ─────┐
-//!   Join      │                          ▼          asked        leader        leader
+//!   Join      │                          ▼   leave        leader      leader
 //!  ──────▶ Joining ────────────────────▶ Up ──────▶ Leaving ──▶ Exiting ──▶ (tombstone)
 //!             │                                       ▲                          ▲
-//!             └── or WeaklyUp, asked to leave ────────┘                          │
-//!                                                                 leader, and unreachable
-//!   any of these ── the downing strategy ─────────────────────────────────▶ Down ┘
+//!             └── leave (also from WeaklyUp) ─────────┘                          │
+//!                                                                  leader, if unreachable
+//!   any status ──── the downing strategy ─────────────────────────────────▶ Down ┘
 //! ```
 //!
 //! **Joining.** A node contacts its seeds, which are current or prospective members. Only the first

@@ -1,15 +1,15 @@
 //! Verification of non-members: [`NonMembers`] tracks the nodes that are not in this node's member
 //! list.
 //!
-//! A stranger that claims to be a member, of this cluster or another, must prove the claim by
-//! answering a challenge. Only the node running at the stranger's address receives the challenge,
+//! A non-member that claims to be a member, of this cluster or another, must prove the claim by
+//! answering a challenge. Only the node running at the sender's address receives the challenge,
 //! and only a member of the claimed cluster can answer:
 //!
 //! ```text
-//!   stranger                                    this node
-//!      |--- Card, Offer, … of cluster B -------->|  waits
+//!   non-member                                  this node
+//!      |--- Card, Offer, … of cluster B -------->|  buffers the PDU
 //!      |<-- Heartbeat of cluster B, number n ----|
-//!      |--- HeartbeatReply n ------------------->|  is taken, and so is what follows
+//!      |--- HeartbeatReply n ------------------->|  accepts the buffered PDU and later PDUs
 //! ```
 //!
 //! Members of every version answer a heartbeat for their cluster from any sender. The exception is
@@ -53,7 +53,7 @@ struct Claim {
 impl NonMembers {
     /// Buffers `pdu` until its sender has proved to be a member of `cluster`.
     ///
-    /// Returns whether to send the challenge `challenge`. Returns `false` while an earlier challenge
+    /// Returns whether to send `challenge`. Returns `false` while an earlier challenge
     /// has not timed out, or if too many claims are pending.
     pub(super) fn handle_claim(
         &mut self,

@@ -21,29 +21,29 @@ use crate::codec::{Bincode, Codec, CodecFault};
 /// A message of the membership protocol.
 ///
 /// ```text
-///   joining    node                                  seed
-///              |--- InitJoin ------------------------>|  may I?
-///              |<-- InitJoinAck, or InitJoinNack -----|  the first Ack wins
-///              |--- Join ---------------------------->|  adds it as Joining
-///              |<-- Welcome --------------------------|  the state, in which it is
+///   joining    node                               seed
+///              |--- InitJoin --------------------->|  asks for admission
+///              |<-- InitJoinAck or InitJoinNack ---|  the node joins through the first Ack
+///              |--- Join ------------------------->|  the seed adds the node as Joining
+///              |<-- Welcome -----------------------|  the state, including the new member
 ///
-///   gossip     A                                      B
-///              |--- Status or Gossip ---------------->|  each second to one member
-///              |<-- Status or Gossip -----------------|  if one can learn from the other
+///   gossip     A                                   B
+///              |--- Status or Gossip ------------->|  to one member per round
+///              |<-- Status or Gossip --------------|  if either node lacks information
 ///
-///   liveness   |--- Heartbeat ----------------------->|
-///              |<-- HeartbeatReply -------------------|
+///   liveness   |--- Heartbeat -------------------->|
+///              |<-- HeartbeatReply ----------------|
 ///
-///   leaving    node that waits for its Welcome        seed
-///              |--- Leave --------------------------->|  downs it
-///              exiting node                           next leaders
-///              |--- ExitingConfirmed ---------------->|  its tasks are done: remove it
+///   leaving    node awaiting its Welcome          seed
+///              |--- Leave ------------------------>|  the seed downs the node
+///              exiting node                       next leaders
+///              |--- ExitingConfirmed ------------->|  handoff done; the node may be removed
 ///
-///   reuniting  speaker of the smaller cluster         speaker of the larger one
-///              |<-- Card -----------------------------|  or a member of its own says whom to ask
-///              |--- Offer --------------------------->|
-///              |<-- Promise --------------------------|  the larger one stays for a while
-///              |=== Move ======> members of the smaller one, which join the larger one
+///   merging    speaker of the smaller cluster     speaker of the larger cluster
+///              |<-- Card --------------------------|  may also be forwarded by a local member
+///              |--- Offer ------------------------>|
+///              |<-- Promise -----------------------|  the larger cluster will not dissolve soon
+///              |=== Move ===> members of the smaller cluster, which join the larger cluster
 /// ```
 ///
 /// Legacy nodes, which run the first version of the protocol, understand only the variants up to

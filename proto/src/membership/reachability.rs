@@ -8,11 +8,12 @@
 //!                 missed heartbeats
 //!   Reachable ───────────────────────▶ Unreachable
 //!       │     ◀───────────────────────      │
-//!       │          heartbeat again          │
+//!       │          heartbeats resume        │
 //!       └──────────────┬────────────────────┘
-//!                      ▼ quarantined, or another incarnation came
+//!                      ▼ quarantined, or replaced by a new incarnation
 //!                  Terminated      final for this incarnation
 //! ```
+//!
 //! An observer that can reach every subject keeps no rows, only its version.
 
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! Rejoining: [`Returning`] is the state of a node whose membership has ended and that remembers
+//! Rejoining: [`RejoinState`] is the state of a node whose membership has ended and that remembers
 //! the former members.
 //!
 //! The node queries its seeds and the former members. The node joins a cluster only if the contacts
@@ -9,7 +9,7 @@
 //! downing decision. A silent node may be in a cluster, so silent nodes get a grace period from the
 //! moment when the group becomes sufficient: the network may have healed just then. Even a node
 //! outside any cluster can show that a cluster exists, because a node that reaches a member
-//! forwards the summary (`ClusterSummary`) of the member's cluster.
+//! forwards the summary of the member's cluster.
 //!
 //! The following nodes do not count toward the group:
 //!
@@ -100,8 +100,8 @@ impl RejoinState {
         let is_same_cluster = |cluster: &ClusterId| {
             [self.cluster, ClusterId::REMEMBERED_EXCLUDES_ASKER].contains(cluster)
         };
-        // A node that was removed earlier does not count this node, and would let its turn pass
-        // unused.
+        // A node that was removed earlier does not count this node, and would not use its time slot
+        // for forming the cluster.
         let takes_precedence = |address: &Address| {
             *address < self.self_address && (self.is_remembered || self.former.contains(address))
         };

@@ -11,8 +11,8 @@ use std::num::NonZeroUsize;
 use crate::address::UniqueAddress;
 use crate::hash::fnv1a;
 
-/// Returns the members that `observer` monitors: its successors on the ring, until `count` reachable
-/// members are found.
+/// Returns the members that `observer` monitors: its successors on the ring, until `count`
+/// reachable members are found.
 ///
 /// Unreachable members along the way are included too, while fewer than `count` members have been
 /// selected in total, so that their recovery is detected. If there are at most `count` other
@@ -27,8 +27,8 @@ use crate::hash::fnv1a;
 /// let node = |port: u16| format!("tcp://Chat@10.0.0.1:{port}#0123456789abcdef").parse();
 /// let members = (1..=50).map(node).collect::<Result<BTreeSet<UniqueAddress>, _>>()?;
 /// let nine = NonZeroUsize::MIN.saturating_add(8);
-/// for own in &members {
-///     assert_eq!(monitored_by(own, &members, &BTreeSet::new(), nine).len(), 9);
+/// for observer in &members {
+///     assert_eq!(monitored_by(observer, &members, &BTreeSet::new(), nine).len(), 9);
 /// }
 /// # Ok::<(), tellwire::address::AddressError>(())
 /// ```

@@ -169,11 +169,11 @@ impl ClusterSettings {
     /// Checks every setting against its range.
     ///
     /// # Errors
-    /// [`ClusterSettingsError`] names the first that is out of range.
+    /// [`ClusterSettingsError`] names the first setting that is out of range.
     pub fn check(&self) -> Result<(), ClusterSettingsError> {
         let interval_range = MIN_INTERVAL..=MAX_INTERVAL;
         let pause = match &self.detector {
-            // Brought into its range by the detector.
+            // The phi accrual detector clamps its own settings, so any valid value will do.
             DetectorSettings::Phi(_) => MIN_ACCEPTABLE_PAUSE,
             DetectorSettings::Deadline { acceptable_pause } => *acceptable_pause,
         };
@@ -205,8 +205,10 @@ impl ClusterSettings {
         Ok(())
     }
 
-    /// Returns the settings that all members must have alike, with those of the downing strategy:
-    /// as texts for nodes of the first version, and as values for all others.
+    /// Returns the settings that must match on all members, including the downing strategy.
+    ///
+    /// The result contains a string per setting for nodes of the first version, and individual
+    /// values for later versions.
     #[must_use]
     #[doc(hidden)]
     pub fn shared(&self, strategy: &dyn DowningStrategy) -> SharedSettings {
@@ -297,7 +299,8 @@ impl Default for DetectorSettings {
 }
 
 impl DetectorSettings {
-    /// Writes the settings as nodes of the first version do, which compare this text.
+    /// Formats the settings exactly as the first version does, because nodes of that version
+    /// compare this string.
     fn legacy_text(&self) -> String {
         match self {
             Self::Phi(phi) => format!(
@@ -315,7 +318,7 @@ impl DetectorSettings {
         }
     }
 
-    /// Returns what decides when a member counts as unreachable.
+    /// Returns the individual values that determine when a member becomes unreachable.
     fn shared_values(&self) -> Vec<(&'static str, String)> {
         match self {
             Self::Phi(phi) => vec![
@@ -331,7 +334,7 @@ impl DetectorSettings {
         }
     }
 
-    /// Makes a detector for heartbeats at this interval.
+    /// Creates a failure detector for the given heartbeat interval.
     #[must_use]
     #[doc(hidden)]
     pub fn detector(&self, interval: Duration) -> Box<dyn FailureDetector> {
@@ -343,7 +346,7 @@ impl DetectorSettings {
         }
     }
 
-    /// Returns the silence after which a member with an even rhythm is unreachable.
+    /// Returns the silence after which a member with regular heartbeats is considered unreachable.
     #[must_use]
     pub fn detection_time(&self, interval: Duration) -> Duration {
         match self {
@@ -389,34 +392,34 @@ impl Default for JoinSettings {
     }
 }
 
-/// Why settings are refused: the caller's fault.
+/// An invalid value in [`ClusterSettings`].
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClusterSettingsError {
-    /// A time outside of its range.
+    /// A duration is outside its allowed range.
     #[error("{knob} is {value:?}; expected a value from {least:?} to {most:?}")]
     OutOfRange {
         /// The name of the setting.
         knob: &'static str,
-        /// What it is.
+        /// The configured value.
         value: Duration,
-        /// The least it may be.
+        /// The minimum allowed value.
         least: Duration,
-        /// The most it may be.
+        /// The maximum allowed value.
         most: Duration,
     },
-    /// A queue in which not even one round has room.
+    /// `max_queued` is too small for a single round of heartbeats and gossip.
     #[error("max_queued is {length}; expected at least {MIN_QUEUED}")]
     QueueTooShort {
-        /// PDUs that could wait.
+        /// The configured value of `max_queued`.
         length: usize,
     },
 }
 
 debug_in_words!(ClusterSettingsError);
 
-/// Writes a time in its largest unit, with the fraction that is left: `1.5s`. Nodes of the first
-/// version compare such texts, so this may never change.
+/// Formats a duration in the largest unit that fits, up to seconds, such as `1.5s`. Nodes of the
+/// first version compare these strings, so the format must never change.
 fn format_duration(duration: Duration) -> String {
     let nanos = duration.as_nanos();
     let units = [(1_000_000_000, "s"), (1_000_000, "ms"), (1_000, "µs")];
@@ -429,8 +432,8 @@ fn format_duration(duration: Duration) -> String {
     }
 }
 
-/// Makes a label of any text: what no label may have becomes a dash, and what is too long ends in
-/// its hash.
+/// Converts arbitrary text to a label. Each run of invalid characters between words becomes a dash.
+/// A result that is empty or too long is truncated as needed and ends in a hash of the text.
 fn label(text: &str) -> Label {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"._+-".contains(c));
     let mut sanitized = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-");
@@ -444,19 +447,19 @@ fn label(text: &str) -> Label {
         .unwrap_or_else(|_| unreachable!("the sanitized label contains only allowed characters"))
 }
 
-/// Least time between rounds: shorter ones would only make load.
+/// The minimum interval between rounds. Shorter intervals would only add load.
 const MIN_INTERVAL: Duration = Duration::from_millis(10);
-/// Longest time between rounds: longer ones are a mistake.
+/// The maximum interval between rounds. A longer interval is almost certainly a mistake.
 const MAX_INTERVAL: Duration = Duration::from_secs(60 * 60);
-/// Least pause of a detector with a fixed time-out.
+/// The minimum `acceptable_pause` of the deadline detector.
 const MIN_ACCEPTABLE_PAUSE: Duration = Duration::from_millis(1);
-/// Least age of tombstones, which must outlive what is still under way.
+/// The minimum retention of tombstones, which must outlive the messages still in flight.
 const MIN_TOMBSTONE_AGE: Duration = Duration::from_secs(60);
-/// Longest age of tombstones: longer ones only make every state larger.
+/// The maximum retention of tombstones. A longer retention would only enlarge the cluster state.
 const MAX_TOMBSTONE_AGE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
-/// Room for one round of heartbeats and gossip.
+/// The minimum capacity of the send queue: enough for one round of heartbeats and gossip.
 const MIN_QUEUED: usize = 64;
-/// Bytes in a label.
+/// The maximum length of a label, in bytes.
 const MAX_LABEL_BYTES: usize = 64;
 
 #[cfg(test)]

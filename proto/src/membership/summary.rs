@@ -1,9 +1,9 @@
-//! Cluster summary: a [`ClusterSummary`] describes a cluster to other nodes, and determines which of two
-//! merging clusters dissolves.
+//! Cluster summary: a [`ClusterSummary`] describes a cluster to other nodes, and determines which
+//! of two merging clusters dissolves.
 //!
 //! Two clusters of the same system merge when they meet. The cluster with fewer members dissolves,
 //! or the younger cluster on a tie, and its nodes join the other cluster. Both sides compare the
-//! same two cards, and so reach the same result. To guard against changes in the meantime, the
+//! same two summaries, and so reach the same result. To guard against changes in the meantime, the
 //! dissolving cluster makes an offer that the other cluster must accept (see
 //! `machine/cluster_merge.rs`).
 
@@ -77,7 +77,7 @@ impl ClusterSummary {
     }
 }
 
-/// The maximum number of contacts in a card, equal to the default number of members that each
+/// The maximum number of contacts in a summary, equal to the default number of members that each
 /// member monitors.
 pub(super) const MAX_CONTACTS: usize = 9;
 

@@ -6,14 +6,14 @@
 //! survives, based on the state that both sides had before the partition.
 //!
 //! ```text
-//!            some reachability or membership change
-//!            ┌──────────────────────────────────────┐
-//!            ▼                                      │
-//!  calm ─▶ waiting ──── stable long enough ───▶ DowningStrategy::decide ─▶ Verdict
-//!            │                                      (the leader only)
-//!            ├──── never stable for too long ─────▶ who was calm stays, if the strategy keeps
-//!            │                                      it; else each node goes (every node)
-//!  any ──────┴──── quarantined by a member ───────▶ DownSelf              (that node, at once)
+//!                reachability or membership change
+//!                ┌────────────────────────────┐
+//!                ▼                            │
+//!  healthy ─▶ waiting ────────────────────────┘
+//!                ├── stable long enough ──────▶ DowningStrategy::decide ─▶ Verdict (leader only)
+//!                └── unstable for too long ───▶ unaffected members survive if the strategy keeps
+//!                                               them; all others down themselves (every node)
+//!  any state ─────── quarantined by a member ─▶ DownSelf (the quarantined node, immediately)
 //! ```
 //!
 //! | Strategy | Surviving side | Use case |
@@ -69,7 +69,8 @@ use crate::address::UniqueAddress;
 /// ```
 /// use tellwire::membership::downing::{Decision, DowningStrategy, View};
 ///
-/// /// Trusts the failure detector, also when half of the cluster seems gone: for tests, never for data.
+/// /// Always trusts the failure detector. A partition causes a split brain, so use this strategy
+/// /// only in tests.
 /// #[derive(Debug)]
 /// struct Timeout;
 ///

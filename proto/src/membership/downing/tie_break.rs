@@ -2,8 +2,8 @@
 //! configured, the half that acquires the lease survives.
 //!
 //! ```text
-//! the same halves for half of the wait ─▶ the side of the oldest asks ─┬─ it has the lease: it stays
-//!                  for most of the wait ─▶ the other side asks ────────┴─ it has not: it goes
+//! stable for 1/2 of the wait ─▶ the half with the oldest requests ─┬─ acquired: the half survives
+//! stable for 3/4 of the wait ─▶ the other half requests ───────────┴─ refused: the half is downed
 //! ```
 //!
 //! No decision is made until the lease request has been answered. A strategy depends only on its
@@ -89,7 +89,7 @@ impl Halves {
         Some(Self { names, side, has_oldest: view.has_oldest(None), members })
     }
 
-    /// Returns when to request the lease, given the time of the `last_change` change and the `wait` before
+    /// Returns when to request the lease, given the time of the last change and the `wait` before
     /// the decision. The half with the oldest member asks first.
     pub(super) fn request_at(&self, last_change: Instant, wait: Duration) -> Instant {
         last_change + if self.has_oldest { wait / 2 } else { wait * 3 / 4 }

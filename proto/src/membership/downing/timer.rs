@@ -1,8 +1,9 @@
-//! The wait until what a node sees is stable, after which the strategy decides: [`Downing`].
+//! Downing timer: [`Downing`] waits until a node's view is stable, and then runs the downing
+//! strategy.
 //!
-//! A machine without clock. Both sides of a partition wait as long, because the wait follows from
-//! the number of all members, and by then every node of a side has learnt what the others of its
-//! side cannot reach.
+//! The state machine reads no clock. Both sides of a partition wait equally long, because the wait
+//! depends on the total number of members. By the end of the wait, every node has received the
+//! unreachability reports of the other nodes on its side.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -54,7 +55,7 @@ pub enum StableAfter {
 }
 
 impl StableAfter {
-    /// Returns the wait in a cluster of so many members.
+    /// Returns the wait for a cluster with the given number of members.
     #[must_use]
     pub fn for_members(self, members: usize) -> Duration {
         match self {
@@ -86,27 +87,28 @@ pub enum Unstable {
     Wait,
 }
 
-/// The members to be marked as Down, and why.
+/// A downing decision, with its cause and the members to mark as `Down`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
 pub struct Verdict {
-    /// What was decided.
+    /// The decision.
     pub decision: Decision,
-    /// What led to it.
+    /// The condition that triggered the decision.
     pub cause: Cause,
-    /// The members it means, never none: others in address order, the own node last.
+    /// The members to down: other members in address order, followed by the local node if it is
+    /// included. Never empty in a verdict from [`Downing::poll_decision`].
     pub nodes: Vec<UniqueAddress>,
 }
 
-/// The reason of a decision.
+/// The condition that triggers a downing decision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Cause {
-    /// What was unreachable stayed so for the whole wait.
+    /// The same members stayed unreachable for the whole wait.
     Stable,
     /// Reachability kept changing for too long.
     Unstable,
-    /// A member will never talk to this node again.
+    /// A member has quarantined this node, and refuses all further contact.
     Quarantined,
 }
 
@@ -120,9 +122,10 @@ impl fmt::Display for Cause {
     }
 }
 
-/// The machine that watches a node's view and says when to down whom.
+/// The state machine that tracks a node's view and determines when to down which members.
 ///
-/// Give it each new [`View`], poll it afterwards and when [`Downing::poll_timeout`] has come.
+/// Pass in each new [`View`]. Call [`poll_decision`](Self::poll_decision) after each view, and at
+/// the time returned by [`poll_timeout`](Self::poll_timeout).
 #[derive(Debug)]
 pub struct Downing {
     strategy: Box<dyn DowningStrategy>,
@@ -130,11 +133,12 @@ pub struct Downing {
     view: Option<View>,
     changes: ChangeTimes,
     is_quarantined: bool,
-    /// Since when this node is on a side that goes, whatever has changed meanwhile.
+    /// The time since which this node has continuously been on a losing side, regardless of other
+    /// changes.
     losing_since: Option<Instant>,
-    /// The halves in the present view, if a lease is to say which goes on.
+    /// The lease request for the current view, if a lease must break a tie.
     halves: Option<Halves>,
-    /// What it has said last, and when.
+    /// The answer to the latest lease request.
     lease_result: Option<LeaseResult>,
 }
 
@@ -147,24 +151,25 @@ struct LeaseResult {
     answered_at: Instant,
 }
 
-/// Says that nobody knows yet which of two halves has the lease.
+/// Indicates that the lease request for the current tie has not been answered yet.
 struct LeasePending;
 
-/// The times of the changes that a decision waits for.
+/// The times of the view changes that delay a decision.
 #[derive(Debug, Clone, Default)]
 struct ChangeTimes {
-    /// The latest change that a decision has to wait for.
+    /// The time of the latest change that restarted the wait.
     last_change: Option<Instant>,
-    /// The time from which it counts how long reachability has been changing.
+    /// The start of the instability timer.
     unstable_since: Option<Instant>,
-    /// A member came back while others were missing, so that `unstable_since` stays where it is.
+    /// Whether a member has recovered while others were still unreachable. Further losses then no
+    /// longer reset `unstable_since`.
     is_flapping: bool,
-    /// The members that somebody could not reach at some time since all was well.
+    /// The members that have been reported as unreachable since the cluster was last healthy.
     affected: BTreeSet<UniqueAddress>,
 }
 
 impl Downing {
-    /// Makes a machine that has seen nothing yet.
+    /// Creates a state machine that has no view yet.
     #[must_use]
     pub fn new(strategy: Box<dyn DowningStrategy>, settings: DowningSettings) -> Self {
         Self {
@@ -179,32 +184,35 @@ impl Downing {
         }
     }
 
-    /// Gives the strategy away, for the next membership of this node; this one is over.
+    /// Takes the strategy for use in this node's next membership. The state machine must not make
+    /// further decisions.
     pub(crate) fn take_strategy(&mut self) -> Box<dyn DowningStrategy> {
         std::mem::replace(&mut self.strategy, Box::new(DownAll))
     }
 
-    /// Returns the latest view, if there is anything to decide in it.
+    /// Returns the latest view if it needs a decision.
     pub(crate) fn pending_view(&self) -> Option<&View> {
         self.view.as_ref().filter(|view| view.awaits_decision())
     }
 
-    /// Returns what the strategy says of a view.
+    /// Returns the strategy's decision for `view`.
     pub(crate) fn decide(&self, view: &View) -> Decision {
         self.strategy.decide(&self.without_tie_win(view))
     }
 
-    /// Where a lease decides between equal sides, no side wins without it.
+    /// Returns a copy of `view` in which this side loses a tie if a lease is configured, because
+    /// only the lease can then win a tie.
     fn without_tie_win(&self, view: &View) -> View {
         if self.strategy.has_lease() { view.with_tie(false) } else { view.clone() }
     }
 
-    /// Returns whether the node has a lease, which decides what members cannot know.
+    /// Returns whether a lease is configured to settle the cases that members cannot decide from
+    /// their own views.
     pub(crate) fn has_lease(&self) -> bool {
         self.strategy.has_lease()
     }
 
-    /// Returns the halves about which a lease is to be asked, and from when on.
+    /// Returns the unanswered lease request, if any, and the time at which to send the request.
     pub(crate) fn poll_lease_request(&self) -> Option<(Instant, &Halves)> {
         let halves = self.halves.as_ref()?;
         let view = self.view.as_ref()?;
@@ -214,7 +222,7 @@ impl Downing {
         (!is_answered).then_some((request_at, halves))
     }
 
-    /// Takes what the lease says: whether this side goes on.
+    /// Records the answer to a lease request. `is_won` is whether this side has acquired the lease.
     pub(crate) fn handle_lease_result(&mut self, now: Instant, halves: Halves, is_won: bool) {
         self.lease_result = Some(LeaseResult { request: halves, is_won, answered_at: now });
         if let Some(view) = self.view.clone() {
@@ -222,7 +230,8 @@ impl Downing {
         }
     }
 
-    /// Returns a lease that this side has got, and needs no more since all are there again.
+    /// Returns the request of a lease that this side holds and should release, because the
+    /// partition has healed.
     pub(crate) fn poll_lease_release(&mut self) -> Option<Halves> {
         let view = self.view.as_ref()?;
         let is_healed = self.lease_result.as_ref()?.request.is_healed_in(view);
@@ -232,7 +241,8 @@ impl Downing {
             .map(|result| result.request)
     }
 
-    /// Returns whether a lease has yet to say which of two halves goes on, or when it has.
+    /// Returns when the lease request for the current tie was answered, or `None` if there is no
+    /// tie. Fails with [`LeasePending`] if the request is still unanswered.
     fn lease_answered_at(&self) -> Result<Option<Instant>, LeasePending> {
         match (&self.halves, &self.lease_result) {
             (None, _) => Ok(None),
@@ -243,8 +253,8 @@ impl Downing {
         }
     }
 
-    /// Takes what the node sees; the wait begins anew if reachability changed, or a member came Up,
-    /// Exiting or Down.
+    /// Updates the node's view. The wait restarts if reachability has changed, or if a member has
+    /// become `Up`, `Exiting` or `Down`.
     pub fn handle_view(&mut self, now: Instant, view: View) {
         self.changes = std::mem::take(&mut self.changes).updated(now, self.view.as_ref(), &view);
         let has_lease = self.strategy.has_lease();
@@ -259,9 +269,12 @@ impl Downing {
         self.losing_since = self.losing_since.or(Some(now)).filter(|_| is_losing);
     }
 
-    /// Returns from when on the other side may have declared this node dead, if it is to go. That
-    /// side may see fewer changes, and then decides before this one; nor need it know of those that
-    /// have joined here, and make the wait longer.
+    /// Returns the earliest time at which the other side may have downed this node, if this node is
+    /// on a losing side.
+    ///
+    /// The other side may see fewer changes, and therefore decide earlier than this side. The other
+    /// side may also be unaware of nodes that have joined this side, so such nodes do not extend
+    /// the wait.
     #[must_use]
     pub fn gives_way_at(&self) -> Option<Instant> {
         let members = self.view.as_ref()?.members().iter();
@@ -269,24 +282,25 @@ impl Downing {
         self.losing_since?.checked_add(self.settings.stable_after.for_members(known))
     }
 
-    /// Notes that `by` has quarantined this node: if it is a member, this node goes at once.
+    /// Records that `by` has quarantined this node. If `by` is a member, this node downs itself
+    /// immediately.
     ///
-    /// Nodes that are no members, such as one that was restarted or never belonged here, are
+    /// A quarantine by a non-member, such as a restarted node or a node of another cluster, is
     /// ignored.
     pub fn handle_quarantined(&mut self, by: &UniqueAddress) {
         let is_member = self.view.as_ref().is_some_and(|view| view.status(by).is_some());
         self.is_quarantined |= is_member;
     }
 
-    /// Notes that this process was held up: what it saw before is stale, so the wait begins anew.
+    /// Records a process pause. Earlier observations are stale, so the wait restarts.
     pub fn handle_stall(&mut self, now: Instant) {
         self.changes = ChangeTimes { last_change: Some(now), ..ChangeTimes::default() };
     }
 
-    /// Takes the verdict that is due at `now`; afterwards the wait begins anew.
+    /// Returns the verdict that is due at `now`, if any, and then restarts the wait.
     ///
-    /// One that is overdue by a whole wait is not given: nobody has looked for so long that the
-    /// process was held up.
+    /// A verdict that is overdue by a whole wait is discarded, because such a delay indicates a
+    /// process pause.
     pub fn poll_decision(&mut self, now: Instant) -> Option<Verdict> {
         let cause = self.due_cause(now)?;
         let verdict = self.verdict(cause, &self.changes, self.view.as_ref()?);
@@ -295,8 +309,11 @@ impl Downing {
         Some(verdict).filter(|verdict| !verdict.nodes.is_empty())
     }
 
-    /// Returns whether nodes that are in no cluster are a quorum of these members, with those that
-    /// were declared dead, and more than half without them. Then the others are no quorum.
+    /// Returns whether the `unjoined` nodes, which are in no cluster, form a quorum of the `former`
+    /// members, so that the other former members cannot have a quorum.
+    ///
+    /// The nodes must reach the strategy's minimum, for which downed members count too. The nodes
+    /// must also be a strict majority of the counted members, which exclude downed members.
     pub(crate) fn has_quorum_returned(&self, former: &View, unjoined: &BTreeSet<Address>) -> bool {
         let role = self.strategy.counted_role();
         let (min_members, _) = self.strategy.counted_between();
@@ -317,11 +334,13 @@ impl Downing {
         min_members > 0 && returned >= min_members && margin > 0
     }
 
-    /// Says why the strategy, as it is set, can keep no side of these members, if so.
+    /// Describes why the strategy, as configured, cannot safely keep a side of this cluster.
+    /// Returns `None` if the configuration fits the cluster.
     pub(crate) fn describe_misconfiguration(&self, view: &View) -> Option<String> {
         let role = self.strategy.counted_role();
         let (min_members, max_members) = self.strategy.counted_between();
-        // Who comes or goes changes the count, and who is lost already is weighed by the decision.
+        // Require a spare member only in a steady state. Members in transition will change the
+        // count, and the pending decision accounts for members that are already unreachable.
         let are_all_counted = view.counted(None).count() == view.members().len();
         let spare = usize::from(are_all_counted && !view.awaits_decision());
         match (view.counted(role).count(), role) {
@@ -346,7 +365,7 @@ impl Downing {
         }
     }
 
-    /// Says what was just decided, and from what.
+    /// Describes a verdict and the facts on which the verdict is based.
     pub(crate) fn describe_verdict(&self, verdict: &Verdict) -> Option<String> {
         let view = self.view.as_ref()?;
         let role = self.strategy.counted_role();
@@ -362,7 +381,8 @@ impl Downing {
         let Verdict { decision, cause, nodes } = verdict;
         let oldest = if view.has_oldest(role) { "with" } else { "without" };
         let strategy = self.strategy.identity();
-        // These end all only where this side would stay, were it sure of that.
+        // Such a strategy downs all members only if this side would survive but cannot be sure that
+        // the other side agrees.
         let keeps_one_side = self.strategy.keeps_one_side();
         let caveat =
             if keeps_one_side && *decision == Decision::DownAll { UNCONFIRMED_CAVEAT } else { "" };
@@ -385,7 +405,7 @@ impl Downing {
         ))
     }
 
-    /// Returns when to poll again if nothing changes; none while there is nothing to wait for.
+    /// Returns when to poll again if nothing changes, or `None` if no timer is running.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let view = self.view.as_ref().filter(|view| view.awaits_decision())?;
@@ -398,17 +418,17 @@ impl Downing {
         }
     }
 
-    /// Returns what will be decided if nothing changes: when, what, and why; none while there is
-    /// nothing to wait for.
+    /// Returns the time and verdict of the next decision if nothing changes, or `None` if no
+    /// decision is needed.
     ///
-    /// For the decision after the wait it does not matter here whether this node or another is to
-    /// take it.
+    /// The forecast includes the decision after a stable wait even if another node is responsible
+    /// for that decision.
     #[must_use]
     pub fn forecast(&self) -> Option<(Instant, Verdict)> {
         self.forecast_of(&self.changes, self.view.as_ref()?)
     }
 
-    /// Returns the same as [`forecast`](Self::forecast) would after taking this view.
+    /// Returns what [`forecast`](Self::forecast) would return after receiving `view` at `now`.
     #[must_use]
     pub fn forecast_with(&self, now: Instant, view: &View) -> Option<(Instant, Verdict)> {
         self.forecast_of(&self.changes.clone().updated(now, self.view.as_ref(), view), view)
@@ -422,8 +442,11 @@ impl Downing {
         Some((at, self.verdict(cause, changes, view)))
     }
 
-    /// A decision may have counted on a member that was just changing sides, and never heard of it.
-    /// So until all have, this side stays only if it is enough against those who have lost it, too.
+    /// Computes the verdict, allowing for an earlier decision that some members may have missed.
+    ///
+    /// The earlier decision may have counted a member that was just changing sides and never
+    /// learned of the result. Until all members have seen that decision, this side survives only if
+    /// it also wins with the previously downed members counted as unreachable.
     fn verdict(&self, cause: Cause, changes: &ChangeTimes, view: &View) -> Verdict {
         let verdict = self.verdict_of_live_members(cause, changes, view);
         if verdict.decision != Decision::DownUnreachable || view.unconfirmed().is_empty() {
@@ -466,8 +489,10 @@ impl Downing {
         Verdict { decision, cause, nodes: decision.nodes(&*self.strategy, view) }
     }
 
-    /// Lets those stay that were never in trouble, if the strategy would keep them without the
-    /// others. Otherwise this node goes, and says nothing of others.
+    /// Computes the verdict after prolonged instability.
+    ///
+    /// The members that stayed reachable throughout survive if the strategy would keep them without
+    /// the others. If this node is not among such survivors, it downs only itself.
     fn unstable_verdict(&self, changes: &ChangeTimes, view: &View) -> Verdict {
         let partitioned = self.without_tie_win(&view.partitioned_from(&changes.affected));
         let survives = !changes.affected.contains(view.own())
@@ -475,7 +500,8 @@ impl Downing {
         let decision = if survives { Decision::DownUnreachable } else { Decision::DownSelf };
         let mut nodes = decision.nodes(&*self.strategy, &partitioned);
         if survives && !view.may_act() {
-            // One that has not come Up leaves it to the others.
+            // This node's status does not allow downing others, so leave the downing to other
+            // members.
             nodes.clear();
         }
         Verdict { decision, cause: Cause::Unstable, nodes }
@@ -491,9 +517,10 @@ impl Downing {
             self.handle_stall(now);
             return None;
         }
-        // The other nodes of this side have not waited for the leader to come back to it.
+        // The other nodes on this side act at the instability deadline, so a leader that polls late
+        // must apply the same rule.
         let is_unstable = self.unstable_at(&self.changes, view).is_some_and(|at| at <= now);
-        // Halves have waited for the lease alone.
+        // In a tie, the delay was caused by the lease request and not by instability.
         if is_unstable && self.halves.is_none() {
             return Some(Cause::Unstable);
         }
@@ -502,7 +529,7 @@ impl Downing {
 
     fn stable_at(&self, changes: &ChangeTimes, view: &View) -> Option<Instant> {
         let wait = self.wait(view);
-        // A change of members makes a new version, which takes a moment to be marked by all.
+        // A membership change creates a new version, and all members need time to mark it as seen.
         let grace = if view.awaits_marks() { wait / 2 } else { Duration::ZERO };
         changes.last_change?.checked_add(wait + grace)
     }
@@ -523,14 +550,15 @@ impl Downing {
 }
 
 impl ChangeTimes {
-    /// Notes what changes at `now` from one view to the next.
+    /// Records the change from the view `old` to the view `new` at `now`.
     fn updated(mut self, now: Instant, old: Option<&View>, new: &View) -> Self {
         let change = ViewChange::between(old, new);
         if change != ViewChange::None {
             self.last_change = Some(now);
         }
         match change {
-            // Each loss has its own wait, and probation keeps ever new members from being lost.
+            // Each loss restarts the timer. Probation prevents an endless series of new members
+            // from joining and failing.
             ViewChange::Loss if !self.is_flapping => self.unstable_since = Some(now),
             ViewChange::Return => {
                 self.unstable_since.get_or_insert(now);
@@ -541,7 +569,7 @@ impl ChangeTimes {
             }
             ViewChange::Membership | ViewChange::None => {}
         }
-        // What one says alone is settled by the leader, and no reason for all to go.
+        // The leader resolves a lone observer's reports, which do not count as instability.
         if !new.awaits_decision() || new.contested().is_empty() {
             (self.unstable_since, self.is_flapping) = (None, false);
             self.affected.clear();
@@ -551,16 +579,16 @@ impl ChangeTimes {
     }
 }
 
-/// What has changed from one view to the next, as far as a decision waits for it.
+/// The kind of change between two views, as far as the change affects the downing timers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ViewChange {
     None,
     Membership,
-    /// One observer more or less stands alone with what it says.
+    /// The set of lone observers has changed, or an observer has become unreachable.
     LoneReport,
-    /// More members are missing.
+    /// More members are unreachable or lost.
     Loss,
-    /// A member is back, whatever else has changed.
+    /// A member is reachable again. Takes precedence over any simultaneous change.
     Return,
 }
 
@@ -568,7 +596,7 @@ impl ViewChange {
     fn between(old: Option<&View>, new: &View) -> Self {
         let before = old.map_or_else(BTreeSet::new, View::contested);
         let after = new.contested();
-        // One that is removed or downed has not come back.
+        // A member that was removed or downed has not recovered.
         let is_alive = |node: &&UniqueAddress| {
             new.status(node).is_some_and(|status| status != ViewStatus::Down)
         };
@@ -583,7 +611,8 @@ impl ViewChange {
         if !after.is_subset(&before) || before.difference(&after).any(is_alive) {
             return Self::LoneReport;
         }
-        // It may go for that, though one alone says so: a cut may have moved, and put it behind.
+        // An observer that has become unreachable may be downed, even on a single report: the
+        // partition may have shifted and left the observer on the other side.
         if old.is_some_and(|old| new.has_lost_observer_since(old)) {
             return Self::LoneReport;
         }
@@ -596,8 +625,8 @@ impl ViewChange {
     }
 }
 
-/// Returns whether a member that counted is Down before anybody has missed it, as when it is
-/// started again at once. It is lost like one that crashes, and no sign of unrest.
+/// Returns whether a counted member has become `Down` without being reported as unreachable, for
+/// example after an immediate restart. Such a loss is treated like a crash, and not as instability.
 fn has_undetected_loss(old: &View, new: &View) -> bool {
     for member in old.members() {
         let is_down = new.status(&member.address) == Some(ViewStatus::Down);
@@ -611,21 +640,22 @@ fn has_undetected_loss(old: &View, new: &View) -> bool {
     false
 }
 
-/// The scaled wait of a cluster of 100.
+/// The scaled wait for a cluster of 100 members.
 const SCALED_AT_100: Duration = Duration::from_secs(20);
-/// Twice the members, so that the smallest clusters wait for more than one detection.
+/// Twice the reference size of 100. Doubling the size makes the wait of the smallest clusters
+/// longer than the failure detection time.
 const ROUNDS_AT_100: f64 = 200.0;
-/// Beyond this many members the scaled wait grows no more.
+/// The cluster size beyond which the scaled wait stops growing.
 const MAX_SCALED_MEMBERS: usize = 100_000;
-/// Shorter waits would be decided before gossip has gone round once.
+/// The minimum fixed wait. A shorter wait would end before a single gossip round.
 const MIN_WAIT: Duration = Duration::from_secs(1);
-/// A wait beyond a day is a mistake, and times stay far from overflow.
+/// The maximum fixed wait. A longer wait is a mistake, and the limit prevents overflow.
 const MAX_WAIT: Duration = Duration::from_secs(24 * 60 * 60);
-/// What the time for instability goes beyond the wait, at least.
+/// The minimum time by which the instability timeout exceeds the wait.
 const MIN_UNSTABLE_MARGIN: Duration = Duration::from_secs(4);
-/// Why a node goes at the end of an unrest.
+/// Explains why a node downs itself after prolonged instability.
 const UNSTABLE_CAVEAT: &str = ", and they are too few or do not include this node";
-/// Why a side goes that has what its strategy asks for.
+/// Explains why a side is downed although it meets the strategy's condition.
 const UNCONFIRMED_CAVEAT: &str = ", but members became Up or left just before the partition, and \
      the other side may survive if it missed that change";
 

@@ -1,10 +1,11 @@
 //! Minimum vertex cover: [`minimum_cover`] finds the fewest members to down so that the remaining
 //! members are fully connected.
 //!
-//! A *hole* is a broken link: a pair of members in which at least one cannot reach the other. At
-//! least one end of each hole must be downed, so the result is a minimum vertex cover of the graph
-//! of holes. An exact search can take exponential time, so the search has a step limit, after which
-//! a greedy algorithm picks the members with the most holes.
+//! The members are the vertices of a graph, and each broken link is an edge. A link is broken if at
+//! least one of its two members cannot reach the other. At least one end of each edge must be
+//! downed, so the result is a minimum vertex cover. An exact search can take exponential time, so
+//! the search has a step limit, after which a greedy algorithm picks the members with the most
+//! edges.
 //!
 //! The search is deterministic, because it counts steps instead of time and uses no randomness.
 //! Every node computes the same result from the same input.
@@ -20,7 +21,7 @@ pub(super) type Rows = [(usize, usize)];
 ///
 /// An observer is always chosen if it is the only member to report a subject, and the subject
 /// reports no member. Such an observer cannot receive or is lying, and must not survive in place of
-/// its subject. This rule never enlarges the cover, because the subject has no other hole.
+/// its subject. This rule never enlarges the cover, because the subject has no other edge.
 pub(super) fn minimum_cover(rows: &Rows) -> Vec<usize> {
     let mut chosen = lone_observers(rows);
     let mut graph = Graph::default();
@@ -84,7 +85,7 @@ impl Search {
     }
 
     /// Covers a connected component by branching: the cover contains either the member with the
-    /// most holes, or all of that member's neighbours.
+    /// most edges, or all of that member's neighbours.
     fn cover_component(&mut self, component: Graph, max_size: usize) -> Option<MemberSet> {
         let (member, neighbours) = max_degree_member(&component)?;
         let count: usize = component.values().map(MemberSet::len).sum();
@@ -120,7 +121,7 @@ impl Search {
     }
 }
 
-/// Builds a cover by repeatedly picking the member with the most holes.
+/// Builds a cover by repeatedly picking the member with the most edges.
 fn greedy(mut graph: Graph) -> MemberSet {
     let mut chosen = MemberSet::new();
     while let Some((member, _)) = max_degree_member(&graph) {
@@ -130,7 +131,7 @@ fn greedy(mut graph: Graph) -> MemberSet {
     chosen
 }
 
-/// Returns the member with the most holes, and its neighbours. On a tie, returns the member with
+/// Returns the member with the most edges, and its neighbours. On a tie, returns the member with
 /// the lowest priority.
 fn max_degree_member(graph: &Graph) -> Option<(usize, &MemberSet)> {
     graph
@@ -139,7 +140,7 @@ fn max_degree_member(graph: &Graph) -> Option<(usize, &MemberSet)> {
         .map(|(member, neighbours)| (*member, neighbours))
 }
 
-/// Removes a member from the graph, along with neighbours that have no other hole.
+/// Removes a member from the graph, along with neighbours that have no other edge.
 fn remove(graph: &mut Graph, member: usize) {
     for (neighbour, ()) in graph.remove(&member).unwrap_or_default() {
         if let Some(neighbours) = graph.get_mut(&neighbour) {
@@ -168,7 +169,7 @@ fn connected_components(mut graph: Graph) -> Vec<Graph> {
     components
 }
 
-/// The step limit of a search, which corresponds to tens of milliseconds at worst. 40 random holes
+/// The step limit of a search, which corresponds to tens of milliseconds at worst. 40 random edges
 /// among 50 members need far fewer steps.
 const MAX_STEPS: u32 = 20_000;
 /// The size of the largest component that is searched exactly. Each member may add a level of

@@ -135,8 +135,8 @@ enum TieRule {
 }
 
 impl View {
-    /// Creates the view of the node `local` from the leader, the members, the unreachability reports,
-    /// and the members that have seen the current gossip.
+    /// Creates the view of the node `local` from the leader, the members, the unreachability
+    /// reports, and the members that have seen the current gossip.
     ///
     /// Reports are ignored if their observer or subject is `Down` or not a member, because the
     /// links of such a node are no longer relevant.

@@ -18,7 +18,7 @@
 //!
 //! All PDUs from clients are refused. A client cannot be dialled, and therefore cannot be a member.
 //!
-//! [`NonMembers`]: crate::membership::strangers::NonMembers
+//! [`NonMembers`]: crate::membership::non_members::NonMembers
 
 use std::time::Instant;
 

@@ -2,10 +2,11 @@
 //! negotiates through a single member, its *speaker*.
 //!
 //! ```text
-//!   any member of A            speaker of A               speaker of B, the larger one
-//!        |-- has met B: Card(B) -->|-- Offer(A) ----------------->|  B will not give itself up
-//!        |                         |<-- Promise ------------------|  for PROMISE
-//!        |<======== Move(into B) ==|  each begins anew and joins B
+//!   any member of A            speaker of A          speaker of the larger cluster B
+//!        |-- Card(B) ------------->|                     |  the member has discovered B
+//!        |                         |-- Offer(A) -------->|
+//!        |                         |<-- Promise ---------|  B will not dissolve for PROMISE_TTL
+//!        |<======== Move(into B) ==|                     |  all members of A rejoin in B
 //! ```
 //!
 //! A speaker that has offered to dissolve its cluster makes no promise until the offer is answered
@@ -474,8 +475,8 @@ const LEGACY_REPLY_THRESHOLD: u8 = 4;
 const TWIN_REJOIN_DELAY: Duration = Duration::from_secs(4);
 /// The delay used instead of `TWIN_REJOIN_DELAY` while the other side may be the smaller side.
 const TWIN_UNKNOWN_SIZE_DELAY: Duration = Duration::from_secs(30);
-/// The delay used instead of `TWIN_REJOIN_DELAY` while the other side has not converged. Its latest state
-/// may simply not have arrived yet.
+/// The delay used instead of `TWIN_REJOIN_DELAY` while the other side has not converged. Its latest
+/// state may simply not have arrived yet.
 const TWIN_UNSETTLED_DELAY: Duration = Duration::from_secs(10);
 /// How long an offer stays valid.
 const OFFER_TTL: Duration = Duration::from_secs(3);

@@ -7,9 +7,9 @@
 //! it is unknown, after which the states merge as usual:
 //!
 //! ```text
-//!   member of north                          member of south, started behind the cut
+//!   member of north                          member of south, started during the partition
 //!      |<-- Status ----------------------------|
-//!      |--- InitJoinAck: who are you? -------->|
+//!      |--- InitJoinAck (sender unknown) ----->|
 //!      |<-- Join ------------------------------|
 //!      |<== gossip ===========================>|
 //! ```

@@ -24,8 +24,8 @@ pub(super) struct ReportedState {
     pub(super) unreachable: BTreeSet<UniqueAddress>,
     /// The data centres that are unreachable from the local data centre.
     pub(super) unreachable_centres: LostCentres,
-    /// The members of `unreachable_centres` whose observers have all gone, and from which this node has
-    /// not heard since.
+    /// The members of `unreachable_centres` whose observers have all gone, and from which this node
+    /// has not heard since.
     pub(super) silent_members: Vec<UniqueAddress>,
     leader: Option<UniqueAddress>,
     /// The members that any observer reports as unreachable, including observers that are `Down`.

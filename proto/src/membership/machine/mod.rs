@@ -5,39 +5,45 @@
 //! outgoing PDUs and events until the `poll` methods return `None`, and for the next timeout.
 //!
 //! ```text
-//!            handle_join             Welcome, or it forms a cluster         own status Exiting
-//!   Idle ───────────────▶ Joining ─────────────────────────▶ Member ──────────────────────▶ Exiting
-//!                                     own status Down, or ─────┴── removed by the others       │ handle_exit_done
-//!                                                              ▼                               ▼
-//!                                          Stopped(Downed | Removed | Merged)            Stopped(Left)
-//!                                                              │ handle_renewal, as another incarnation
-//!                                                              ▼
-//!                                                           Joining
+//!         handle_join           Welcome, or formation           status Exiting
+//!   Idle ────────────▶ Joining ──────────────────────▶ Member ────────────────▶ Exiting
+//!                                                        │                         │
+//!                             downed, removed or merged  │       handle_exit_done  │
+//!                                                        ▼                         ▼
+//!                                       Stopped(Downed | Removed | Merged)   Stopped(Left)
+//!                                                        │
+//!                                                        │  handle_renewal, as a new incarnation
+//!                                                        ▼
+//!                                                     Joining
 //! ```
 //!
 //! | Module | Responsibility |
 //! |---|---|
+//! | `join_commands` | Seeds and join commands |
 //! | `joining` | Joining a cluster and admitting other nodes |
-//! | `gossiping` | Spreading the cluster state |
-//! | `watching` | Turning missed heartbeats into reachability reports |
-//! | `leading` | Leader actions |
+//! | `probation` | Delaying the admission of nodes in a crash loop |
+//! | `gossip` | Spreading the cluster state |
+//! | `failure_detection` | Turning missed heartbeats into reachability reports |
+//! | `leader_actions` | Promoting and removing members, and processing leave requests |
 //! | `downing` | Downing members |
-//! | `overruling` | The consequences of manual downing |
+//! | `bootstrap` | Downing while the cluster waits for its minimum size |
+//! | `manual_down` | The consequences of manual downing |
+//! | `data_centres` | Partitions between data centres |
 //! | `termination` | Ending this node's membership |
-//! | `renewing` | Rejoining as a new incarnation |
-//! | `reuniting` | Merging two clusters |
-//! | `islands` | Tracking other clusters |
+//! | `rejoin` | Rejoining as a new incarnation |
+//! | `cluster_merge` | Merging two clusters |
+//! | `other_clusters` | Tracking other clusters |
 //! | `events` | Deriving events for subscribers |
-//! | `outsiders` | Tracking missing and refused nodes |
+//! | `non_member_diagnostics` | Tracking missing and refused nodes |
 //! | `peer_discovery` | Tracking peers that only exchange messages with this node |
 //! | `reporting` | Snapshots and explanations |
-//! | `trust` | Deciding which senders are accepted |
+//! | `authorization` | Deciding which senders are accepted |
 //! | `interface` | Input and output types |
 //!
 //! # Invariants
 //!
 //! 1. A PDU is accepted only from the peer named as its sender, and only if the peer is allowed to
-//!    send such a PDU (see `trust`).
+//!    send such a PDU (see `authorization`).
 //! 2. Each change of the state increments the vector clock once. `settle` then derives all
 //!    consequences of the change.
 //! 3. The machine draws no conclusion from silence until the pending input has been processed and a
@@ -209,8 +215,8 @@ pub struct Membership {
     /// A few replies are not enough either, because other members may have been paused at the same
     /// time.
     pause_check_round: Option<u64>,
-    /// The members found to be replaced by a new incarnation while the replies to `pause_check_round` may
-    /// still be in flight. Downing them is deferred.
+    /// The members found to be replaced by a new incarnation while the replies to
+    /// `pause_check_round` may still be in flight. Downing them is deferred.
     replaced: Vec<UniqueAddress>,
     /// The former members that have shut down gracefully since this node's membership ended.
     departed: Vec<Address>,
@@ -503,7 +509,7 @@ impl Membership {
         Ok(())
     }
 
-    /// Dispatches a PDU that has passed the sender checks in `trust`.
+    /// Dispatches a PDU that has passed the sender checks in `authorization`.
     fn process_as_member(&mut self, now: Instant, pdu: MembershipPdu) {
         match pdu {
             MembershipPdu::InitJoin { from, cluster, settings } => {
@@ -546,7 +552,8 @@ impl Membership {
     fn settle(&mut self, now: Instant) {
         self.run_join_steps(now);
         self.stop_if_exit_is_seen(now);
-        // A reply from a member in `silent_members` does not change the gossip, so always check again.
+        // A reply from a member in `silent_members` does not change the gossip, so always check
+        // again.
         self.is_changed |= !self.reported.silent_members.is_empty();
         while std::mem::take(&mut self.is_changed) {
             self.snapshot = OnceLock::new();

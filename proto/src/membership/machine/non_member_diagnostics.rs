@@ -146,8 +146,8 @@ impl Membership {
     /// Returns the addresses of recently removed members.
     ///
     /// A member that left gracefully may be restarted outside its cluster, for example with itself
-    /// as the only seed. After `REMOVED_PROBE_PERIOD`, the member is assumed to be permanently gone and is no
-    /// longer dialled.
+    /// as the only seed. After `REMOVED_PROBE_PERIOD`, the member is assumed to be permanently gone
+    /// and is no longer dialled.
     pub(super) fn recently_removed(&self, now: Instant) -> impl Iterator<Item = &Address> {
         let since = self.removal_time(now).minus(REMOVED_PROBE_PERIOD);
         let recent = self.gossip.tombstones().filter(move |(_, removed)| *removed >= since);

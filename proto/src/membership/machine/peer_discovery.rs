@@ -7,9 +7,9 @@
 //! replies:
 //!
 //! ```text
-//!   member of A                              acquaintance
+//!   member of A                               peer
 //!      |--- Heartbeat of cluster A ----------->|
-//!      |<-- InitJoinAck of cluster B, Full ----|  if it is a member of B
+//!      |<-- InitJoinAck of cluster B, Full ----|  if the peer is a member of B
 //! ```
 //!
 //! The discovery is only reported to operators and does not trigger a merge, because clusters that

@@ -342,10 +342,10 @@ impl Membership {
         // Track the absent members even if another node forms the cluster, because the other node
         // may be gone before the wait ends.
         self.track_absent_members(since, &group.nodes);
-        // A turn covers the time needed to be sure about silent nodes, and allows for the other
-        // nodes starting later.
-        let turn = self.settings.join.ask_interval.saturating_mul(2 * REPLY_TTL_ROUNDS);
-        self.formation_delay = turn.saturating_mul(group.rank).saturating_add(group.grace_period);
+        // Each node gets a time slot for forming the cluster, in order of rank. A slot covers the
+        // time needed to be sure about silent nodes, and allows for the other nodes starting later.
+        let slot = self.settings.join.ask_interval.saturating_mul(2 * REPLY_TTL_ROUNDS);
+        self.formation_delay = slot.saturating_mul(group.rank).saturating_add(group.grace_period);
         if now.saturating_duration_since(since) >= self.formation_delay {
             let basis = |former_cluster| FormationBasis { former_cluster, group: group.nodes };
             self.formation_basis = self.joiner.former_cluster().map(basis);

@@ -256,8 +256,8 @@ impl Membership {
 
 /// The number of members that immediately receive the state when this node exits or is downed.
 const EXIT_GOSSIP_FANOUT: usize = 5;
-/// The number of members notified by `leave_before_up`. The number is higher because some of them may not
-/// know this node.
+/// The number of members notified by `leave_before_up`. The number is higher because some of them
+/// may not know this node.
 const EARLY_LEAVE_FANOUT: usize = 16;
 /// The maximum number of gossip rounds that an exiting node waits for another member to see its
 /// status.

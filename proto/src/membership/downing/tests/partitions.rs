@@ -205,8 +205,8 @@ enum Link {
     OneWay,
 }
 
-/// Returns the `living` members that survive when `local` applies `KeepMajority`. All living members
-/// have seen the same gossip.
+/// Returns the `living` members that survive when `local` applies `KeepMajority`. All living
+/// members have seen the same gossip.
 fn mesh_survivors(
     local: usize,
     size: usize,

@@ -30,8 +30,8 @@ pub(super) enum Table<'a> {
     Shared(SharedTable<'a>),
 }
 
-/// The reachability table shared by the connected members. `connected` contains the members that have
-/// marked the current gossip as seen.
+/// The reachability table shared by the connected members. `connected` contains the members that
+/// have marked the current gossip as seen.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct SharedTable<'a> {
     pub(super) connected: BTreeSet<&'a UniqueAddress>,
