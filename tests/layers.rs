@@ -13,9 +13,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-#[path = "floors/manual.rs"]
+#[path = "layers/manual.rs"]
 mod manual;
-#[path = "floors/settings_reference.rs"]
+#[path = "layers/settings_reference.rs"]
 mod settings_reference;
 
 use std::collections::BTreeMap;
