@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use crate::figures;
+use crate::measure;
 
 /// The delivery counters of a run.
 ///
@@ -86,7 +86,7 @@ impl Arrivals {
             [&self.next, &self.previous, &self.first, &self.last, &self.arrived_by_last];
         counts.into_iter().chain(positions).for_each(|count| count.store(0, Relaxed));
         self.expected.store(expected, Relaxed);
-        self.cpu.store(figures::cpu(), Relaxed);
+        self.cpu.store(measure::cpu(), Relaxed);
     }
 
     /// Waits until all notes have arrived or a timeout expires, and returns the results.
@@ -123,7 +123,7 @@ impl Arrivals {
             duplicates,
             timed: self.arrived_by_last.load(Relaxed).saturating_sub(1),
             nanos: self.last.load(Relaxed) - self.first.load(Relaxed),
-            cpu: figures::cpu() - self.cpu.load(Relaxed),
+            cpu: measure::cpu() - self.cpu.load(Relaxed),
         }
     }
 

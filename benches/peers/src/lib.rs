@@ -14,7 +14,7 @@
 
 mod arrivals;
 mod control;
-mod figures;
+mod measure;
 mod workload;
 
 use std::error::Error;

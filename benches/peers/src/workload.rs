@@ -9,7 +9,7 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
 use crate::control::Control;
-use crate::figures::{cpu, per_second, percentile};
+use crate::measure::{cpu, per_second, percentile};
 use crate::{Failure, Peer};
 
 /// Runs the named workload and returns its results as a line of text.

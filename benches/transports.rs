@@ -1,6 +1,6 @@
 //! Transport benchmark: a node's throughput over TCP, TLS and QUIC, and the cost of encryption.
 //!
-//! `cargo bench --features tls,quic --bench networks [-- tls|quic]`
+//! `cargo bench --features tls,quic --bench transports [-- tls|quic]`
 //!
 //! Two processes communicate over loopback. For each transport, a node sends messages to an actor.
 //! The baseline writes the same number of bytes to a raw link of the same transport, 64 KiB at a
