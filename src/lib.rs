@@ -94,19 +94,21 @@ extern crate tellwire_proto;
 /// Implements `Debug` with only the values that identify an instance: as a tuple such as
 /// `Node("tcp://…")`, or with named fields as in `Peer { address: …, .. }`.
 macro_rules! debug_by {
-    ($name:ident $(<$($of:ident),+>)?, |$it:ident| $value:expr) => {
-        impl $(<$($of),+>)? std::fmt::Debug for $name $(<$($of),+>)? {
+    ($name:ident $(<$($param:ident),+>)?, |$this:ident| $value:expr) => {
+        impl $(<$($param),+>)? std::fmt::Debug for $name $(<$($param),+>)? {
             fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                let $it = self;
+                let $this = self;
                 f.debug_tuple(stringify!($name)).field(&$value).finish()
             }
         }
     };
-    ($name:ident $(<$($of:ident),+>)?, |$it:ident| $($fact:ident: $value:expr),+) => {
-        impl $(<$($of),+>)? std::fmt::Debug for $name $(<$($of),+>)? {
+    ($name:ident $(<$($param:ident),+>)?, |$this:ident| $($field:ident: $value:expr),+) => {
+        impl $(<$($param),+>)? std::fmt::Debug for $name $(<$($param),+>)? {
             fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                let $it = self;
-                f.debug_struct(stringify!($name))$(.field(stringify!($fact), &$value))+.finish_non_exhaustive()
+                let $this = self;
+                f.debug_struct(stringify!($name))
+                    $(.field(stringify!($field), &$value))+
+                    .finish_non_exhaustive()
             }
         }
     };

@@ -38,9 +38,7 @@ struct State {
     last_query: Instant,
     /// The time of the latest query that requested payloads.
     last_payload_query: Option<Instant>,
-    /// For each caller, the time of the latest query with payloads, and the time of the latest
-    /// query of any kind.
-    callers: HashMap<String, [Option<Instant>; 2]>,
+    callers: HashMap<String, CallerActivity>,
     /// Chunked messages whose last chunk has not arrived yet.
     received: Reassembly,
     sent: Reassembly,
@@ -50,6 +48,13 @@ struct State {
     /// The latest ask that failed with an error text. A frame with a reason code follows, for peers
     /// that do not support error texts.
     last_failure_with_text: Option<u64>,
+}
+
+/// The times of a caller's latest queries.
+#[derive(Default)]
+struct CallerActivity {
+    last_query: Option<Instant>,
+    last_payload_query: Option<Instant>,
 }
 
 /// The content of a frame addressed to an actor or to the sender of an ask.
@@ -114,14 +119,17 @@ impl State {
     fn record_query(&mut self, caller: &str, has_payloads: bool, now: Instant) -> bool {
         let is_recent =
             |time: &Option<Instant>| time.is_some_and(|time| now - time <= IDLE_TIMEOUT);
-        self.callers.retain(|_, times| times.iter().any(is_recent));
+        self.callers.retain(|_, activity| {
+            is_recent(&activity.last_query) || is_recent(&activity.last_payload_query)
+        });
         if self.callers.len() >= MAX_CALLERS && !self.callers.contains_key(caller) {
             // An extra log line is better than a missing line.
             return true;
         }
-        let [with_payloads, any] = self.callers.entry(caller.to_owned()).or_default();
-        let previous = any.replace(now);
-        let previous = if has_payloads { with_payloads.replace(now) } else { previous };
+        let activity = self.callers.entry(caller.to_owned()).or_default();
+        let previous = activity.last_query.replace(now);
+        let previous =
+            if has_payloads { activity.last_payload_query.replace(now) } else { previous };
         !is_recent(&previous)
     }
 

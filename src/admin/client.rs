@@ -379,7 +379,7 @@ impl Admin {
     }
 
     async fn ask<A: DeserializeOwned>(&self, query: &Query) -> Result<A, AdminError> {
-        let response = ask_admin(&self.service, (self.target.as_ref(), None), query).await?;
+        let response = ask_admin(&self.service, self.target.as_ref(), None, query).await?;
         serde_json::from_str(&response).map_err(|error| {
             let node = node_name(&self.service);
             AdminError::Unreadable { node, why: describe_json_error(&error) }
@@ -390,7 +390,8 @@ impl Admin {
 /// Sends a request to the admin service `service`, and returns the unparsed response.
 pub(super) async fn ask_admin(
     service: &RemoteRef,
-    (target, caller): (Option<&Address>, Option<&str>),
+    target: Option<&Address>,
+    caller: Option<&str>,
     query: &Query,
 ) -> Result<String, AdminError> {
     let request = QueryRequest {

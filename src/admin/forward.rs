@@ -2,7 +2,7 @@
 //! member.
 
 use super::client::{AdminError, ask_admin};
-use super::handlers::{describe_command, log_command, log_command_failure, members};
+use super::handlers::{NODE_STOPPED, describe_command, log_command, log_command_failure, members};
 use super::history::History;
 use super::query::{Query, admin_path};
 use crate::address::Address;
@@ -23,7 +23,7 @@ pub(super) async fn forward_query(
     // The handle is not held while waiting, because a node stops only when its last handle is
     // dropped.
     let (remote_admin, local_address, is_logged) = {
-        let local = node.upgrade().ok_or("the node has stopped")?;
+        let local = node.upgrade().ok_or(NODE_STOPPED)?;
         if !members(&local).iter().any(|member| member.node().address() == target) {
             return Err(format!(
                 "{target} is not a member of this node's cluster; queries are forwarded only to \
@@ -40,7 +40,7 @@ pub(super) async fn forward_query(
         )
     };
     let answer =
-        match ask_admin(&remote_admin, (None, query.is_command().then_some(caller)), query).await {
+        match ask_admin(&remote_admin, None, query.is_command().then_some(caller), query).await {
             // The original caller is not this node, and can only retry through another member, so the
             // error is reworded for the caller.
             Err(AdminError::NotAllowed { node: name }) => {

@@ -323,29 +323,31 @@ pub(super) fn members(node: &Node) -> Vec<Member> {
 /// Returns a description of why the node is not ready.
 pub(super) fn not_ready_reason(node: &Node) -> String {
     let core = node.core();
-    match core.is_stopping() {
-        true => "the node is shutting down".to_owned(),
-        false if !node.is_open() => "the node is not open yet".to_owned(),
-        false => match node.cluster().self_member() {
-            Some(member) if node.cluster().phase() == Phase::Member => {
-                format!("the node is {} in its cluster", member.status())
-            }
-            _ if node.cluster().will_not_rejoin() => {
-                let phase = node.cluster().phase();
-                let would_rejoin = core.settings.cluster.when_downed == WhenDowned::Rejoin;
-                let reason = if would_rejoin || phase == Phase::Stopped(StopCause::Left) {
-                    "because it was told to leave"
-                } else {
-                    "as configured by `cluster.when_downed`"
-                };
-                let phase = match node.cluster().state().cluster() {
-                    Some(_) => phase.to_string(),
-                    None => "not in a cluster".to_owned(),
-                };
-                format!("the node is {phase}; {STAYS_OUT}, {reason}")
-            }
-            _ => format!("the node is {}", node.cluster().phase()),
-        },
+    if core.is_stopping() {
+        return "the node is shutting down".to_owned();
+    }
+    if !node.is_open() {
+        return "the node is not open yet".to_owned();
+    }
+    match node.cluster().self_member() {
+        Some(member) if node.cluster().phase() == Phase::Member => {
+            format!("the node is {} in its cluster", member.status())
+        }
+        _ if node.cluster().will_not_rejoin() => {
+            let phase = node.cluster().phase();
+            let would_rejoin = core.settings.cluster.when_downed == WhenDowned::Rejoin;
+            let reason = if would_rejoin || phase == Phase::Stopped(StopCause::Left) {
+                "because it was told to leave"
+            } else {
+                "as configured by `cluster.when_downed`"
+            };
+            let phase = match node.cluster().state().cluster() {
+                Some(_) => phase.to_string(),
+                None => "not in a cluster".to_owned(),
+            };
+            format!("the node is {phase}; {STAYS_OUT}, {reason}")
+        }
+        _ => format!("the node is {}", node.cluster().phase()),
     }
 }
 
@@ -447,4 +449,4 @@ const MAX_GROUPS: usize = 1_000;
 const MAX_GROUP_MEMBERS: usize = 100;
 /// The maximum length of a command in the log, in characters.
 const MAX_LOGGED_CHARS: usize = 300;
-const NODE_STOPPED: &str = "the node has stopped";
+pub(super) const NODE_STOPPED: &str = "the node has stopped";

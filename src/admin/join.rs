@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use tokio::task::JoinSet;
 
+use super::handlers::NODE_STOPPED;
 use crate::address::Address;
 use crate::membership::MemberStatus;
 use crate::membership::machine::Phase;
@@ -16,7 +17,7 @@ use crate::node::{Node, WeakNode};
 /// Tells the node to join through `seeds`, or returns a message that explains the rejection.
 pub(super) async fn join(node: &WeakNode, seeds: Vec<String>) -> Result<(), String> {
     // Never hold the node across a wait, because the node stops when its last handle is dropped.
-    let local_node = || node.upgrade().ok_or("the node has stopped");
+    let local_node = || node.upgrade().ok_or(NODE_STOPPED);
     let status = local_node()?.cluster().self_member().map(|member| member.status());
     let is_leaving = matches!(status, Some(MemberStatus::Leaving | MemberStatus::Exiting));
     if is_leaving && !local_node()?.cluster().will_not_rejoin() {

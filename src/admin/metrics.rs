@@ -63,48 +63,79 @@ struct RecentCodes(Mutex<Option<(Instant, Vec<Code>)>>);
 
 type Sampler = fn(&Source<'_>) -> Value;
 
-/// The table of metrics: the name, the help text, and the function that computes the value.
+/// The definition of a metric: its name, its help text, and the function that computes its value.
+struct Definition {
+    name: &'static str,
+    help: &'static str,
+    sample: Sampler,
+}
+
+const fn define(name: &'static str, help: &'static str, sample: Sampler) -> Definition {
+    Definition { name, help, sample }
+}
+
+/// The table of metrics.
 #[rustfmt::skip]
-const METRICS: &[(&str, &str, Sampler)] = &[
-    ("tellwire_tells_sent_total", "Tells and asks sent", |source| Counter(source.stats.tells_sent)),
-    ("tellwire_tells_received_total", "Tells and asks received", |source| Counter(source.stats.tells_received)),
-    ("tellwire_replies_sent_total", "Replies sent", |source| Counter(source.stats.replies_sent)),
-    ("tellwire_replies_received_total", "Replies received", |source| Counter(source.stats.replies_received)),
-    ("tellwire_sent_bytes_total", "Bytes written to links", |source| Counter(source.stats.bytes_sent)),
-    ("tellwire_received_bytes_total", "Bytes read from links", |source| Counter(source.stats.bytes_received)),
-    ("tellwire_dead_letters_total", "Messages that were not delivered",
+const METRICS: &[Definition] = &[
+    define("tellwire_tells_sent_total", "Tells and asks sent",
+        |source| Counter(source.stats.tells_sent)),
+    define("tellwire_tells_received_total", "Tells and asks received",
+        |source| Counter(source.stats.tells_received)),
+    define("tellwire_replies_sent_total", "Replies sent",
+        |source| Counter(source.stats.replies_sent)),
+    define("tellwire_replies_received_total", "Replies received",
+        |source| Counter(source.stats.replies_received)),
+    define("tellwire_sent_bytes_total", "Bytes written to links",
+        |source| Counter(source.stats.bytes_sent)),
+    define("tellwire_received_bytes_total", "Bytes read from links",
+        |source| Counter(source.stats.bytes_received)),
+    define("tellwire_dead_letters_total", "Messages that were not delivered",
         |source| Counters("reason", by_reason(&source.stats.dead_letters))),
-    ("tellwire_refused_by_peers_total", "Messages that peers could not deliver",
+    define("tellwire_refused_by_peers_total", "Messages that peers could not deliver",
         |source| Counters("reason", by_reason(&source.stats.refused_by_peers))),
-    ("tellwire_possibly_lost_total", "Messages that broken links may have lost",
+    define("tellwire_possibly_lost_total", "Messages that broken links may have lost",
         |source| Counter(source.stats.possibly_lost)),
-    ("tellwire_handshakes_refused_total", "Handshakes refused", |source| Counter(source.stats.handshakes_refused)),
-    ("tellwire_certificate_troubles", "Current or imminent problems with this node's certificates",
+    define("tellwire_handshakes_refused_total", "Handshakes refused",
+        |source| Counter(source.stats.handshakes_refused)),
+    define("tellwire_certificate_troubles",
+        "Current or imminent problems with this node's certificates",
         |source| Gauge(source.node.core().certificate_problems().len() as u64)),
-    ("tellwire_gossip_dropped_total", "Membership messages dropped because a queue was full", |source| Counter(source.stats.gossip_dropped)),
-    ("tellwire_round_trip_seconds", "Round trips to peers", |source| Histogram(source.stats.round_trips.clone())),
-    ("tellwire_ready", "1 if the node is ready", |source| Gauge(u64::from(is_ready(source.node)))),
-    ("tellwire_diagnostics", "Subjects with an active problem", |source| Gauges("code", source.diagnostics())),
-    ("tellwire_members", "Members of the cluster", |source| Gauges("status", source.members())),
-    ("tellwire_unreachable_members", "Members that at least one member cannot reach",
+    define("tellwire_gossip_dropped_total", "Membership messages dropped because a queue was full",
+        |source| Counter(source.stats.gossip_dropped)),
+    define("tellwire_round_trip_seconds", "Round trips to peers",
+        |source| Histogram(source.stats.round_trips.clone())),
+    define("tellwire_ready", "1 if the node is ready",
+        |source| Gauge(u64::from(is_ready(source.node)))),
+    define("tellwire_diagnostics", "Subjects with an active problem",
+        |source| Gauges("code", source.diagnostics())),
+    define("tellwire_members", "Members of the cluster",
+        |source| Gauges("status", source.members())),
+    define("tellwire_unreachable_members", "Members that at least one member cannot reach",
         |source| Gauge(source.unreachable())),
-    ("tellwire_associations", "Associations with peers", |source| Gauges("state", source.states())),
-    ("tellwire_queued_messages", "Messages queued for sending", |source| source.sum(|link| link.queued_frames)),
-    ("tellwire_queued_bytes", "Bytes queued for sending", |source| source.sum(queued_message_bytes)),
-    ("tellwire_unanswered_asks_total", "Asks that ended without a reply",
+    define("tellwire_associations", "Associations with peers",
+        |source| Gauges("state", source.states())),
+    define("tellwire_queued_messages", "Messages queued for sending",
+        |source| source.sum(|link| link.queued_frames)),
+    define("tellwire_queued_bytes", "Bytes queued for sending",
+        |source| source.sum(queued_message_bytes)),
+    define("tellwire_unanswered_asks_total", "Asks that ended without a reply",
         |source| Counters("reason", unanswered_by_reason(&source.stats.unanswered_asks))),
-    ("tellwire_silent_actors", "Actors that are not responding", |source| Names("actor", source.unresponsive_actors())),
-    ("tellwire_waiting_records", "Journal records not yet delivered to their consumers",
+    define("tellwire_silent_actors", "Actors that are not responding",
+        |source| Names("actor", source.unresponsive_actors())),
+    define("tellwire_waiting_records", "Journal records not yet delivered to their consumers",
         |source| Gauges("by", journals::pending_records(source.node))),
-    ("tellwire_entities", "Entities on this node", |source| source.by_kind(|kind| kind.here)),
-    ("tellwire_entity_shards", "Shards of entities on this node", |source| source.by_kind(|kind| kind.shards)),
-    ("tellwire_all_entity_shards", "Shards of entities on all nodes",
+    define("tellwire_entities", "Entities on this node", |source| source.by_kind(|kind| kind.here)),
+    define("tellwire_entity_shards", "Shards of entities on this node",
+        |source| source.by_kind(|kind| kind.shards)),
+    define("tellwire_all_entity_shards", "Shards of entities on all nodes",
         |source| source.by_kind(|kind| kind.all_shards)),
-    ("tellwire_moving_entity_shards", "Entity shards being handed off to another node",
+    define("tellwire_moving_entity_shards", "Entity shards being handed off to another node",
         |source| source.by_kind(|kind| kind.moving)),
-    ("tellwire_waiting_entity_tells", "Tells buffered until the owner of their entity is reachable",
+    define("tellwire_waiting_entity_tells",
+        "Tells buffered until the owner of their entity is reachable",
         |source| source.by_kind(|kind| kind.waiting)),
-    ("tellwire_waiting_asks", "Asks waiting for a reply", |source| source.sum(|link| link.waiting_asks)),
+    define("tellwire_waiting_asks", "Asks waiting for a reply",
+        |source| source.sum(|link| link.waiting_asks)),
 ];
 
 /// Returns the current metrics of a node, or `None` once the node has stopped.
@@ -114,8 +145,11 @@ pub(super) async fn collect_metrics(node: &WeakNode) -> Option<Vec<Metric>> {
     let stats = node.stats();
     let links = node.associations();
     let source = Source { node, stats, links, entities: entities::list(node), codes };
-    let metric =
-        |&(name, help, sample): &(_, _, Sampler)| Metric { name, help, value: sample(&source) };
+    let metric = |&Definition { name, help, sample }: &Definition| Metric {
+        name,
+        help,
+        value: sample(&source),
+    };
     Some(METRICS.iter().map(metric).collect())
 }
 

@@ -120,6 +120,14 @@ struct AdminMailbox {
     long_running: Arc<RequestQuota>,
 }
 
+/// A parsed request for which quota has been reserved.
+struct AdmittedRequest {
+    /// The member to which the request is forwarded, or `None` if this node executes the request.
+    target: Option<Address>,
+    request: QueryRequest,
+    permit: Permit,
+}
+
 impl Mailbox<String> for AdminMailbox {
     fn try_deliver(&self, delivery: Delivery<String>) -> Result<(), Refused<String>> {
         let (Some(asker), Some(node)) = (delivery.envelope.reply, self.node.upgrade()) else {
@@ -127,8 +135,8 @@ impl Mailbox<String> for AdminMailbox {
             return Ok(());
         };
         match self.admit(&delivery.message, &node.address(), &asker.describe_caller()) {
-            Ok((request, permit)) => {
-                node.core().tasks.spawn(handle_request(self.node.clone(), request, asker, permit))
+            Ok(admitted) => {
+                node.core().tasks.spawn(handle_request(self.node.clone(), admitted, asker))
             }
             Err(error) => asker.fail_with(error),
         }
@@ -143,7 +151,7 @@ impl AdminMailbox {
         json: &str,
         self_address: &Address,
         caller: &str,
-    ) -> Result<((Option<Address>, QueryRequest), Permit), String> {
+    ) -> Result<AdmittedRequest, String> {
         let (target, request) = QueryRequest::parse(json, self_address)?;
         let quota =
             if request.question.is_long_poll() { &self.long_running } else { &self.immediate };
@@ -153,17 +161,13 @@ impl AdminMailbox {
         let permit = quota
             .try_acquire(caller, count)
             .ok_or("too many pending admin requests; try again later");
-        Ok(((target, request), permit?))
+        Ok(AdmittedRequest { target, request, permit: permit? })
     }
 }
 
 /// Executes or forwards a request, sends the response, and then releases the request's quota.
-async fn handle_request(
-    node: WeakNode,
-    (target, request): (Option<Address>, QueryRequest),
-    asker: ReplyTo,
-    permit: Permit,
-) {
+async fn handle_request(node: WeakNode, admitted: AdmittedRequest, asker: ReplyTo) {
+    let AdmittedRequest { target, request, permit } = admitted;
     let caller = request.describe_caller(asker.describe_caller());
     let query = request.question;
     let is_leave = matches!(query, Query::Leave);

@@ -1,7 +1,7 @@
 //! Stub for [`journals`](super::journals) in builds without the `store` feature. Reports no
 //! journals.
 
-use super::report::{AsideReport, StoreReport};
+use super::report::{ParkedReport, StoreReport};
 use crate::diagnostic::Diagnostic;
 use crate::node::Node;
 
@@ -15,10 +15,10 @@ pub(super) fn stores(_: &Node) -> Vec<StoreReport> {
 
 #[cfg(any(feature = "metrics", feature = "page"))]
 pub(super) fn pending_records(_: &Node) -> Vec<(String, u64)> {
-    ["follow", "share", "sync"].map(|by| (by.to_owned(), 0)).into()
+    ["follow", "share", "sync"].map(|consumer| (consumer.to_owned(), 0)).into()
 }
 
-pub(super) async fn parked(_: &Node) -> Result<Vec<AsideReport>, String> {
+pub(super) async fn parked(_: &Node) -> Result<Vec<ParkedReport>, String> {
     Ok(Vec::new())
 }
 

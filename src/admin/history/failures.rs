@@ -81,7 +81,7 @@ impl RecentFailures {
                 let others = node
                     .map(|node| self.coexisting_members(&node, last_contact))
                     .unwrap_or_default();
-                self.record_downing((member, unconfirmed_in), last_contact, others);
+                self.record_downing(member, unconfirmed_in, last_contact, others);
             }
             // This includes a downed node that appears in another cluster than the cluster that
             // downed it. The failure is resolved immediately, because the node may have left
@@ -137,7 +137,8 @@ impl RecentFailures {
 
     fn record_downing(
         &self,
-        (member, unconfirmed_in): (&Member, Option<ClusterId>),
+        member: &Member,
+        unconfirmed_in: Option<ClusterId>,
         last_contact: Option<Instant>,
         mut others: HashSet<Address>,
     ) {

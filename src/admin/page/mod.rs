@@ -32,7 +32,7 @@ use tokio::time::timeout;
 
 use self::live::{StreamSlots, live};
 use self::overview::OverviewCache;
-use super::handlers::{is_ready, not_ready_reason};
+use super::handlers::{NODE_STOPPED, is_ready, not_ready_reason};
 use super::metrics::{collect_metrics, prometheus};
 use crate::logging::Throttle;
 use crate::membership::Phase;
@@ -251,7 +251,7 @@ fn is_allowed_host(host: &str) -> bool {
 
 async fn ready(State(overviews): State<Arc<OverviewCache>>) -> (StatusCode, String) {
     let unready = |reason: &str| (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"));
-    let Some(node) = overviews.node.upgrade() else { return unready("the node has stopped") };
+    let Some(node) = overviews.node.upgrade() else { return unready(NODE_STOPPED) };
     if !is_ready(&node) {
         // This response is public, so the response must not reveal seeds or their errors.
         let is_joining = node.cluster().phase() == Phase::Joining && !node.core().is_stopping();

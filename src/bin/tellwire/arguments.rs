@@ -15,7 +15,7 @@ use tellwire::event::Reason;
 #[command(version, after_help = EXIT_CODES)]
 pub(crate) struct Arguments {
     #[command(flatten)]
-    pub(crate) place: ConnectOptions,
+    pub(crate) options: ConnectOptions,
     /// Print JSON: a single document, or a document per line with --follow
     #[arg(long, global = true)]
     pub(crate) json: bool,

@@ -48,7 +48,8 @@ impl AsRef<Diagnostic> for Finding {
 pub(crate) async fn explain(
     connection: &Connection,
     nodes: &[String],
-    (full, expect): (bool, Option<usize>),
+    full: bool,
+    expect: Option<usize>,
     as_json: bool,
 ) -> Result<(), CliError> {
     let first = connection.admin.node().await?;

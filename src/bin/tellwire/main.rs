@@ -43,7 +43,7 @@ async fn main() -> ExitCode {
 }
 
 async fn run(arguments: Arguments) -> Result<(), CliError> {
-    let Arguments { place: options, json, command } = arguments;
+    let Arguments { options, json, command } = arguments;
     // Subcommands that need no node run before connecting, and a recording file is read before
     // connecting too.
     let recording = match &command {

@@ -24,7 +24,7 @@ pub(crate) async fn run(
     match command {
         Command::Members => members(&admin.node().await?, as_json),
         Command::Explain { nodes, full, expect } => {
-            explain(connection, &nodes, (full, expect), as_json).await
+            explain(connection, &nodes, full, expect, as_json).await
         }
         Command::Associations { member } => {
             associations(&select_admin(connection, member).await?, as_json).await
@@ -266,7 +266,8 @@ async fn print_history(
         if !follow {
             return Ok(());
         }
-        latest = with_retry(async || fetch(Some(latest.last), POLL_WAIT).await).await?.0;
+        let (next, _) = with_retry(async || fetch(Some(latest.last), POLL_WAIT).await).await?;
+        latest = next;
     }
 }
 

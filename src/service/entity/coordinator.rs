@@ -37,10 +37,12 @@ pub(super) fn register_singleton(
     node: &Node,
     kinds: &Arc<KindRegistry>,
     kind: &Arc<Kind>,
-    (selector, takes_over_after): (Selector, Option<Duration>),
+    selector: Selector,
+    takes_over_after: Option<Duration>,
 ) -> Result<Singleton, SingletonError> {
-    let (kinds, kind, name) =
-        (Arc::clone(kinds), Arc::clone(kind), format!("{INTERNAL_SINGLETON_PREFIX}{}", kind.name));
+    let kinds = Arc::clone(kinds);
+    let kind = Arc::clone(kind);
+    let name = format!("{INTERNAL_SINGLETON_PREFIX}{}", kind.name);
     let centre = selector.data_centre.clone();
     let start = move |node: &Node, run: Run| {
         let stopped = CancellationToken::new();
@@ -56,7 +58,7 @@ pub(super) fn register_singleton(
                 None => coordinator,
             };
             let coordinating =
-                coordinate(core, (kinds, Arc::clone(&kind)), (run.number, centre), coordinator);
+                coordinate(core, kinds, Arc::clone(&kind), run.number, centre, coordinator);
             stopped.run_until_cancelled(coordinating).await;
             kind.missing.lock().clear();
         });
@@ -67,8 +69,10 @@ pub(super) fn register_singleton(
 
 async fn coordinate(
     core: Arc<Core>,
-    (kinds, kind): (Arc<KindRegistry>, Arc<Kind>),
-    (run, centre): (u64, Option<String>),
+    kinds: Arc<KindRegistry>,
+    kind: Arc<Kind>,
+    run: u64,
+    centre: Option<String>,
     mut coordinator: Coordinator,
 ) {
     let mut answers = JoinSet::new();

@@ -36,7 +36,7 @@ impl Kind {
         };
         // A kind ends with its last host, as a cluster ends with its last member. That loss does
         // not make the shutdown incomplete.
-        self.report_lost_states(core, (runtime.volatile_state_count(), reason), has_other_hosts);
+        self.report_lost_states(core, runtime.volatile_state_count(), reason, has_other_hosts);
     }
 
     /// Logs the number of lost states, if any. With `marks_incomplete`, a loss also marks the shutdown
@@ -44,7 +44,8 @@ impl Kind {
     pub(super) fn report_lost_states(
         &self,
         core: &Core,
-        (states, reason): (usize, &str),
+        states: usize,
+        reason: &str,
         marks_incomplete: bool,
     ) {
         if states > 0 {
@@ -183,10 +184,11 @@ impl Kind {
                 list(&missing)
             )));
         }
-        let is_host = |member: &&Member| match *member.node() == local {
-            // A joining node may not know about the other hosts yet.
-            true => self.runtime().is_some() && member.status() != MemberStatus::Joining,
-            false => {
+        let is_host = |member: &&Member| {
+            if *member.node() == local {
+                // A joining node may not know about the other hosts yet.
+                self.runtime().is_some() && member.status() != MemberStatus::Joining
+            } else {
                 self.routes.read().duty(member.node()) == Duty::Host
                     && !state.unreachable().contains(member.node())
             }

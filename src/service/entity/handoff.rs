@@ -99,7 +99,7 @@ impl Kind {
             HostStep::End(shards) => hosting.end(shards),
             HostStep::Hold { to, shards } => {
                 let tell = |member: &UniqueAddress| {
-                    self.tell(core, (SERVICE_PATH, member), Body::Hold(shards.clone()))
+                    self.tell(core, SERVICE_PATH, member, Body::Hold(shards.clone()))
                 };
                 // A member whose release does not support entities cannot have sent messages to
                 // these shards.
@@ -164,7 +164,8 @@ impl Kind {
     pub(super) fn tell(
         &self,
         core: &Arc<Core>,
-        (path, member): (&str, &UniqueAddress),
+        path: &str,
+        member: &UniqueAddress,
         body: Body,
     ) -> Result<(), TellError> {
         let to = RemoteRef::to_service(core, path, member.address()).ok_or(TellError::Stopped)?;
@@ -301,7 +302,8 @@ fn split_into_parts(states: Vec<StateEntry>) -> Vec<Vec<StateEntry>> {
             parts.push(Vec::new());
             bytes = 0;
         }
-        bytes += state.0.len() + state.1.len() + state.2.0.len();
+        let (key, wire_name, Bytes(payload)) = &state;
+        bytes += key.len() + wire_name.len() + payload.len();
         if let Some(part) = parts.last_mut() {
             part.push(state);
         }

@@ -7,8 +7,14 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// An idle entity: its shard, its key, and the time at which the entity became idle.
-pub(super) type IdleEntry = (u16, Arc<str>, Instant);
+/// An entity in the list of idle entities.
+#[derive(Debug)]
+pub(super) struct IdleEntry {
+    pub(super) shard: u16,
+    pub(super) key: Arc<str>,
+    /// The time at which the entity became idle.
+    pub(super) since: Instant,
+}
 
 /// The passivation limits, and the list of idle entities.
 ///
@@ -57,7 +63,7 @@ impl IdleTracker {
 
     pub(super) fn push_idle(&self, shard: u16, key: &Arc<str>, since: Instant) {
         if self.is_bounded() {
-            self.entries.lock().push_back((shard, Arc::clone(key), since));
+            self.entries.lock().push_back(IdleEntry { shard, key: Arc::clone(key), since });
         }
     }
 
@@ -65,8 +71,8 @@ impl IdleTracker {
     pub(super) fn pop_expired(&self, now: Instant) -> Option<IdleEntry> {
         let timeout = self.timeout?;
         let mut entries = self.entries.lock();
-        let (.., since) = entries.front()?;
-        (now.saturating_duration_since(*since) >= timeout).then(|| entries.pop_front())?
+        let since = entries.front()?.since;
+        (now.saturating_duration_since(since) >= timeout).then(|| entries.pop_front())?
     }
 
     /// Removes and returns the oldest entry if the entity limit is exceeded.

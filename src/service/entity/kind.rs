@@ -79,9 +79,8 @@ pub(super) struct Hosting {
     pub(super) hosted: Option<Hosted>,
     /// The coordinator commands that will be answered when their shards have moved.
     commands: Vec<PendingCommand>,
-    /// The partially received transfers. A member runs several transfers concurrently, so the key
-    /// is the sender plus the first shard and its epoch.
-    incoming: HashMap<(Address, Option<(u16, u64)>), IncomingTransfer>,
+    /// The partially received transfers.
+    incoming: HashMap<TransferId, IncomingTransfer>,
     /// The shards that are being transferred, with their next epochs. A shard that was taken back
     /// may be handed off again before its first transfer has ended.
     pub(super) outgoing: HashSet<(u16, u64)>,
@@ -116,9 +115,20 @@ pub(super) struct Hosted {
 }
 
 struct PendingCommand {
-    from: (UniqueAddress, u64),
+    from: UniqueAddress,
+    /// The run number of the coordinator singleton.
+    run: u64,
     command: Order,
     asker: ReplyTo,
+}
+
+/// Identifies an incoming transfer. A member runs several transfers concurrently, so the sender
+/// alone is not enough.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct TransferId {
+    sender: Address,
+    /// The first shard of the transfer, with its epoch.
+    first_shard: Option<(u16, u64)>,
 }
 
 #[derive(Default)]
@@ -167,7 +177,8 @@ impl Kind {
     pub(super) fn host(
         self: &Arc<Self>,
         core: &Arc<Core>,
-        (offer, has_file): (Offer, bool),
+        offer: Offer,
+        has_file: bool,
         runtime: Arc<dyn RuntimeControl>,
         tasks: DropGuard,
     ) -> bool {
@@ -308,7 +319,7 @@ impl Kind {
             let has_shards = !hosting.machine.stays().is_empty() && !hosting.is_closed;
             let states = if has_shards { hosted.runtime.volatile_state_count() } else { 0 };
             let reason = "this node is no longer a member, or may have been downed";
-            self.report_lost_states(core, (states, reason), hosted.is_leaving);
+            self.report_lost_states(core, states, reason, hosted.is_leaving);
         }
         let overtaken = hosting.hosted.as_ref().map(|hosted| hosted.runtime.take_overtaken());
         let overtaken = overtaken.unwrap_or_default();
@@ -348,7 +359,7 @@ impl Kind {
 
     fn announce<F: KindProperty>(&self, core: &Arc<Core>, property: &F) {
         // A failed write is retried at the next poll.
-        drop(self.states.write(core, (&self.state, F::KEY), property.content(), None));
+        drop(self.states.write(core, &self.state, F::KEY, property.content(), None));
     }
 
     /// Calls `act` on the state machine, and executes the resulting steps.
@@ -386,14 +397,17 @@ impl Kind {
     pub(super) fn handle_command(
         self: &Arc<Self>,
         core: &Arc<Core>,
-        from: (UniqueAddress, u64),
+        from: UniqueAddress,
+        run: u64,
         command: Order,
         asker: ReplyTo,
     ) {
         let hosting = &mut *self.hosting.lock();
         // The coordinator repeats a slow command. The repetition replaces the pending command.
-        hosting.commands.retain(|pending| pending.from != from || pending.command != command);
-        hosting.commands.push(PendingCommand { from, command, asker });
+        hosting.commands.retain(|pending| {
+            pending.from != from || pending.run != run || pending.command != command
+        });
+        hosting.commands.push(PendingCommand { from, run, command, asker });
         self.act_on(core, hosting, |_, _, _| {});
     }
 
@@ -406,7 +420,10 @@ impl Kind {
     ) -> Option<EntityAnswer> {
         let mut hosting = self.hosting.lock();
         let runtime = Arc::clone(&hosting.hosted.as_ref()?.runtime);
-        let transfer_id = (from.address().clone(), cargo.shards.first().copied());
+        let transfer_id = TransferId {
+            sender: from.address().clone(),
+            first_shard: cargo.shards.first().copied(),
+        };
         let incoming = hosting.incoming.entry(transfer_id.clone()).or_default();
         if cargo.part == 0 {
             *incoming = IncomingTransfer::default();
@@ -478,7 +495,7 @@ impl Kind {
             if now.saturating_duration_since(since) < ORPHAN_RETENTION {
                 orphans.insert(entry_id, since);
             } else {
-                drop(self.states.write(core, (&self.state, &entry_id.0), Content::TOMBSTONE, None));
+                drop(self.states.write(core, &self.state, &entry.key, Content::TOMBSTONE, None));
             }
         }
     }
@@ -496,8 +513,7 @@ impl Kind {
             return;
         }
         let content = status.as_ref().map_or(Content::TOMBSTONE, HostStatus::content);
-        let entry_id = (&*self.state, core.address().as_str());
-        match self.states.write(core, entry_id, content, None) {
+        match self.states.write(core, &self.state, core.address().as_str(), content, None) {
             Ok(_) => hosting.published = status,
             Err(error) => {
                 tracing::debug!(kind = %self.name, %error, "failed to publish host status")
@@ -574,8 +590,8 @@ impl Hosting {
 
     /// Answers the coordinator commands that have completed.
     fn answer_commands(&mut self, steps: &mut Vec<HostStep>) {
-        for PendingCommand { from, command, asker } in std::mem::take(&mut self.commands) {
-            match self.machine.ordered(now(), (&from.0, from.1), &command, steps) {
+        for PendingCommand { from, run, command, asker } in std::mem::take(&mut self.commands) {
+            match self.machine.ordered(now(), (&from, run), &command, steps) {
                 Some(mut answer) => {
                     if let (EntityAnswer::Has(holdings), Some(hosted)) = (&mut answer, &self.hosted)
                     {
@@ -583,7 +599,7 @@ impl Hosting {
                     }
                     asker.reply_from_service(&answer);
                 }
-                None => self.commands.push(PendingCommand { from, command, asker }),
+                None => self.commands.push(PendingCommand { from, run, command, asker }),
             }
         }
     }

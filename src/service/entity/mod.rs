@@ -47,10 +47,11 @@ use self::factory::EntityFactory;
 use self::idle::IdleTracker;
 use self::inbox::Inbox;
 use self::kind::Kind;
-#[cfg(feature = "store")]
 use self::persistence::EntityStore;
 pub use self::reference::EntityRef;
-use self::runtime::{EntityRuntime, Message, QueueLimits, QueuedTell, RuntimeControl, Wrap};
+use self::runtime::{
+    EntityRuntime, Message, QueueLimits, QueuedTell, RuntimeConfig, RuntimeControl, Wrap,
+};
 use self::service::{KindRegistry, StoreCheck};
 use crate::codec::RemoteMessage;
 use crate::entity::Offer;
@@ -119,6 +120,23 @@ struct InboxTarget<T, A> {
     core: Arc<Core>,
     kind: Arc<Kind>,
     runtime: Arc<EntityRuntime<T, A>>,
+}
+
+/// Where a host keeps the entities of a kind: in memory, and optionally in a store.
+struct Storage {
+    store: Option<EntityStore>,
+    /// The ID of the store, or 0 without a store.
+    store_id: u128,
+    /// Whether the store is a file that only this node has.
+    has_file: bool,
+    /// The passivation limits, whose defaults depend on the store.
+    idle: IdleTracker,
+}
+
+impl Storage {
+    fn in_memory(idle: IdleTracker) -> Self {
+        Self { store: None, store_id: 0, has_file: false, idle }
+    }
 }
 
 /// The error returned when an entity kind cannot be started on this node. Nothing was started.
@@ -462,7 +480,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
             None
         };
         let coordinator =
-            coordinator::register_singleton(&node, &kinds, &kind, (selector, takes_over_after));
+            coordinator::register_singleton(&node, &kinds, &kind, selector, takes_over_after);
         let coordinator = coordinator.map_err(|error| match error {
             SingletonError::Taken { .. } => EntitiesError::Taken { kind: kind.name.to_string() },
             _ => EntitiesError::Stopped,
@@ -488,7 +506,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         #[cfg(feature = "store")]
         let lease = self.store.as_ref().filter(|store| store.is_shared()).map(Store::leases);
         #[cfg(feature = "store")]
-        let (entity_store, store_info, idle) = match self.store {
+        let storage = match self.store {
             Some(store) => {
                 // Register the store, so that its errors are reported as problems of this node.
                 DeliveryRegistry::of(&core).add_store(&store);
@@ -499,18 +517,30 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
                 } else {
                     self.idle
                 };
-                let id = (store.id(), !store.is_shared());
-                let has_states = !store.is_shared() && store.has_local_states(&name);
+                let store_id = store.id();
+                let has_file = !store.is_shared();
+                let has_states = has_file && store.has_local_states(&name);
                 kind.has_used_file.store(has_states, std::sync::atomic::Ordering::Relaxed);
-                (Some(EntityStore::new(Arc::clone(&kind.name), store)), id, idle)
+                let store = Some(EntityStore::new(Arc::clone(&kind.name), store));
+                Storage { store, store_id, has_file, idle }
             }
-            None => (None, (0, false), self.idle),
+            None => Storage::in_memory(self.idle),
         };
         #[cfg(not(feature = "store"))]
-        let (entity_store, store_info, idle) = (None, (0, false), self.idle);
-        let definition = (self.factory, entity_store, self.shards);
-        let shared = (&core, Arc::clone(&kinds.membership), Arc::clone(&kinds.queued_bytes));
-        let runtime = EntityRuntime::new(shared, (name, full_path), definition, (limits, idle));
+        let storage = Storage::in_memory(self.idle);
+        let Storage { store, store_id, has_file, idle } = storage;
+        let config = RuntimeConfig {
+            kind: name,
+            path: full_path,
+            factory: self.factory,
+            store,
+            shard_count: self.shards,
+            limits,
+            idle,
+        };
+        let membership = Arc::clone(&kinds.membership);
+        let runtime =
+            EntityRuntime::new(&core, membership, Arc::clone(&kinds.queued_bytes), config);
         #[cfg(feature = "store")]
         if self.is_remembered {
             runtime.remember();
@@ -530,8 +560,8 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         runtime.registered.get_or_init(|| registration);
         let runtime: Arc<dyn RuntimeControl> = runtime;
         let stopped = core.tasks.interrupted.child_token();
-        let offer = Offer { of: self.shards, store: store_info.0 };
-        kind.host(&core, (offer, store_info.1), Arc::clone(&runtime), stopped.clone().drop_guard());
+        let offer = Offer { of: self.shards, store: store_id };
+        kind.host(&core, offer, has_file, Arc::clone(&runtime), stopped.clone().drop_guard());
         #[cfg(feature = "store")]
         if let Some(lease) = lease {
             let monitor = standby::Monitor {

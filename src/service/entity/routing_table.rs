@@ -423,7 +423,7 @@ mod tests {
     fn host_status_keeps_released_format_unless_shards_are_overtaken() {
         let status =
             HostStatus::new(7, Offer { of: 16, store: 3 }, false).with_shards([(2, 9)].into_iter());
-        let Content::Value { by: wire_name, bytes } = status.content() else {
+        let Content::Value { wire_name, bytes } = status.content() else {
             panic!("the status has no value")
         };
         let released: (u64, u16, u128, bool, Shards) = Bincode::decode(&bytes).unwrap();

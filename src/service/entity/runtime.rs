@@ -97,6 +97,19 @@ pub(super) struct EntityRuntime<T, A> {
 
 type ShardSlot<T, A> = Mutex<Option<Shard<T, A>>>;
 
+/// The configuration of an [`EntityRuntime`].
+pub(super) struct RuntimeConfig<A> {
+    pub(super) kind: Arc<str>,
+    /// The path of the kind on this node.
+    pub(super) path: ActorPath,
+    pub(super) factory: EntityFactory<A>,
+    /// The store of a persistent kind.
+    pub(super) store: Option<EntityStore>,
+    pub(super) shard_count: u16,
+    pub(super) limits: QueueLimits,
+    pub(super) idle: IdleTracker,
+}
+
 /// The limits on queued messages.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct QueueLimits {
@@ -122,11 +135,12 @@ pub(super) enum Admission {
 
 impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
     pub(super) fn new(
-        (core, membership, queued_bytes): (&Arc<Core>, Arc<MembershipGuard>, Arc<AtomicUsize>),
-        (kind, path): (Arc<str>, ActorPath),
-        (factory, store, shard_count): (EntityFactory<A>, Option<EntityStore>, u16),
-        (limits, idle): (QueueLimits, IdleTracker),
+        core: &Arc<Core>,
+        membership: Arc<MembershipGuard>,
+        queued_bytes: Arc<AtomicUsize>,
+        config: RuntimeConfig<A>,
     ) -> Arc<Self> {
+        let RuntimeConfig { kind, path, factory, store, shard_count, limits, idle } = config;
         Arc::new_cyclic(|this| Self {
             this: Weak::clone(this),
             core: Arc::downgrade(core),

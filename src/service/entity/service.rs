@@ -189,7 +189,7 @@ impl KindRegistry {
         let Some((from, kind)) = node.zip(self.kind(core, &kind)) else { return };
         match (body, asker) {
             (Body::Order { run, order: command }, Some(asker)) => {
-                kind.handle_command(core, (from, run), command, asker);
+                kind.handle_command(core, from, run, command, asker);
             }
             (Body::Cargo(cargo), Some(asker)) => {
                 if let Some(answer) = kind.receive(core, &from, cargo) {
@@ -200,7 +200,7 @@ impl KindRegistry {
                 kind.routes.write().hold(from.address(), &shards);
                 // Send the marker to the kind's path, so that the marker is ordered behind all
                 // earlier messages to the entities.
-                drop(kind.tell(core, (&kind.path, &from), Body::Last(shards)));
+                drop(kind.tell(core, &kind.path, &from, Body::Last(shards)));
             }
             (Body::Last(shards), _) => {
                 kind.act(core, |host, now, steps| host.last(now, &from, &shards, steps));

@@ -40,7 +40,8 @@ impl Watchlist {
     /// watched.
     fn add(
         &mut self,
-        (watched, unreachable_after): (&TargetName, Option<Duration>),
+        watched: &TargetName,
+        unreachable_after: Option<Duration>,
         cancel: &CancellationToken,
     ) -> bool {
         let is_new = !self.0.contains_key(watched);
@@ -80,7 +81,7 @@ impl EntityWatches for Arc<KindRegistry> {
         };
         let runtime = self.kind(core, &entity.kind).and_then(|kind| kind.runtime());
         let runtime = runtime.ok_or(WatchError::Stopped)?;
-        start_watch(core, &runtime, (&entity.key, watcher.path().local()), watch)
+        start_watch(core, &runtime, &entity.key, watcher.path().local(), watch)
     }
 
     fn unwatch_for(&self, watcher: &Context, watch: Watch) {
@@ -110,13 +111,11 @@ impl KindRegistry {
         let (watched, unreachable_after) = watch.target_name();
         let cancel = CancellationToken::new();
         let actor = watcher.registration();
-        if !self
-            .actor_watches
-            .lock()
-            .entry(actor)
-            .or_default()
-            .add((&watched, unreachable_after), &cancel)
-        {
+        if !self.actor_watches.lock().entry(actor).or_default().add(
+            &watched,
+            unreachable_after,
+            &cancel,
+        ) {
             return;
         }
         let kinds = Arc::downgrade(self);
@@ -130,7 +129,7 @@ impl KindRegistry {
                 let mut lists = kinds.actor_watches.lock();
                 lists.get_mut(&actor).into_iter().for_each(|list| list.remove(&watched));
             }
-            deliver_terminated(&core, (path.local(), actor), &terminated);
+            deliver_terminated(&core, path.local(), actor, &terminated);
         });
     }
 
@@ -146,14 +145,15 @@ impl KindRegistry {
 fn start_watch(
     core: &Arc<Core>,
     runtime: &Arc<dyn RuntimeControl>,
-    (key, path): (&Arc<str>, &str),
+    key: &Arc<str>,
+    path: &str,
     watch: Watch,
 ) -> Result<(), WatchError> {
     let (watched, unreachable_after) = watch.target_name();
     let cancel = CancellationToken::new();
     let mut is_new = false;
     runtime
-        .with_watchlist(key, &mut |list| is_new = list.add((&watched, unreachable_after), &cancel));
+        .with_watchlist(key, &mut |list| is_new = list.add(&watched, unreachable_after, &cancel));
     if !is_new {
         return Ok(());
     }
@@ -194,7 +194,7 @@ pub(super) fn resume(
         for (key, targets) in arrived {
             for (watched, unreachable_after) in targets {
                 let started = restore_watch(core, &watched, unreachable_after)
-                    .map(|watch| start_watch(core, &runtime, (&key, &path), watch));
+                    .map(|watch| start_watch(core, &runtime, &key, &path, watch));
                 if let Some(Err(error)) = started {
                     tracing::warn!(path, ?watched, %error, "failed to resume a watch after the watching entity moved");
                 }

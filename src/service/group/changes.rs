@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tokio_util::sync::ReusableBoxFuture;
 
 use super::Group;
+use super::topic::Incarnation;
 use crate::path::ActorPath;
 
 /// A change in the members of a group.
@@ -26,7 +27,7 @@ pub enum GroupChange {
 /// current member.
 pub struct GroupChanges {
     group: Group,
-    known: BTreeSet<(ActorPath, u64, u64)>,
+    known: BTreeSet<(ActorPath, Incarnation)>,
     pending: VecDeque<GroupChange>,
     changed: ReusableBoxFuture<'static, watch::Receiver<()>>,
     stopped: ReusableBoxFuture<'static, ()>,
@@ -67,10 +68,11 @@ impl GroupChanges {
             let changes = ready!(self.changed.poll(cx));
             self.changed.set(changed(changes));
             let members = &self.group.view().members;
-            let current: BTreeSet<_> = members.iter().map(|member| member.incarnation()).collect();
-            let left = self.known.difference(&current).map(|(path, ..)| path.clone());
+            let current: BTreeSet<_> =
+                members.iter().map(|member| (member.path.clone(), member.incarnation)).collect();
+            let left = self.known.difference(&current).map(|(path, _)| path.clone());
             self.pending.extend(left.map(GroupChange::Left));
-            let joined = current.difference(&self.known).map(|(path, ..)| path.clone());
+            let joined = current.difference(&self.known).map(|(path, _)| path.clone());
             self.pending.extend(joined.map(GroupChange::Joined));
             self.known = current;
         }

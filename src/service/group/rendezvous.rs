@@ -26,6 +26,16 @@ pub(super) struct KeyMap {
     cache: Box<[[AtomicU64; BUCKET_SIZE]]>,
 }
 
+/// The hash of a key, split for a lookup in the cache.
+struct SplitKey {
+    /// The index of the key's bucket, taken from the lower bits.
+    bucket: usize,
+    /// The upper bits, which identify the key within its bucket.
+    upper: u64,
+    /// The mask of the lower bits.
+    mask: u64,
+}
+
 impl KeyMap {
     /// Creates the mapping from the hashes of the members, in member order.
     pub(super) fn new(members: impl Iterator<Item = u64>) -> Self {
@@ -39,7 +49,7 @@ impl KeyMap {
     pub(super) fn owner(&self, key: u64) -> Option<usize> {
         self.cached_owner(key).or_else(|| {
             let owner = self.compute_owner(key)?;
-            let (bucket, upper, _) = self.split_key(key);
+            let SplitKey { bucket, upper, .. } = self.split_key(key);
             let mut word = upper | (owner as u64 + 1);
             for entry in self.cache.get(bucket)? {
                 word = entry.swap(word, Ordering::Relaxed);
@@ -50,10 +60,10 @@ impl KeyMap {
 
     /// Returns the owner of a key if the key is cached.
     fn cached_owner(&self, key: u64) -> Option<usize> {
-        let (bucket, upper, lower) = self.split_key(key);
+        let SplitKey { bucket, upper, mask } = self.split_key(key);
         let mut words = self.cache.get(bucket)?.iter().map(|entry| entry.load(Ordering::Relaxed));
-        let word = words.find(|word| word & !lower == upper && word & lower != 0)?;
-        usize::try_from((word & lower) - 1).ok()
+        let word = words.find(|word| word & !mask == upper && word & mask != 0)?;
+        usize::try_from((word & mask) - 1).ok()
     }
 
     /// Scans all members for the highest weight.
@@ -62,12 +72,12 @@ impl KeyMap {
         Some(members.max_by_key(|(_, member)| spread(**member ^ key))?.0)
     }
 
-    /// Returns the key's bucket index, the key's upper bits, and the mask of the lower bits.
-    fn split_key(&self, key: u64) -> (usize, u64, u64) {
+    fn split_key(&self, key: u64) -> SplitKey {
         // `spread` is a bijection, so distinct keys stay distinct.
         let key = spread(key);
-        let lower = self.cache.len() as u64 - 1;
-        (usize::try_from(key & lower).unwrap_or_default(), key & !lower, lower)
+        let mask = self.cache.len() as u64 - 1;
+        let bucket = usize::try_from(key & mask).unwrap_or_default();
+        SplitKey { bucket, upper: key & !mask, mask }
     }
 }
 

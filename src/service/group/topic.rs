@@ -41,13 +41,21 @@ pub(super) struct Topic {
 #[derive(Debug)]
 pub(super) struct GroupMember {
     pub(super) path: ActorPath,
-    /// The UID of the member's node, and the actor's registration number on that node.
-    incarnation: (Uid, u64),
+    pub(super) incarnation: Incarnation,
     /// The member's input to rendezvous hashing.
     hash: u64,
     actor: OnceLock<RemoteRef>,
     /// The number of pending asks from this node.
     asks: AtomicUsize,
+}
+
+/// Distinguishes a restarted actor from its predecessor at the same path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Incarnation {
+    /// The UID of the actor's node.
+    pub(super) uid: Uid,
+    /// The actor's registration number on that node.
+    pub(super) registration: u64,
 }
 
 /// A snapshot of the members that a handle sees, valid for one value of the change counter.
@@ -116,9 +124,9 @@ impl Topic {
 
     /// Returns a `GroupMember` for each path and incarnation in `present`. Known members are
     /// reused, so they keep their state.
-    pub(super) fn members(&self, present: Vec<(ActorPath, (Uid, u64))>) -> Vec<Arc<GroupMember>> {
+    pub(super) fn members(&self, present: Vec<(ActorPath, Incarnation)>) -> Vec<Arc<GroupMember>> {
         let known = &mut *self.members.lock();
-        let mut member = |(path, incarnation): (ActorPath, (Uid, u64))| {
+        let mut member = |(path, incarnation): (ActorPath, Incarnation)| {
             let same = known.get(&path).filter(|member| member.incarnation == incarnation);
             same.cloned().unwrap_or_else(|| {
                 let member = Arc::new(GroupMember::new(path.clone(), incarnation));
@@ -135,13 +143,7 @@ impl Topic {
 }
 
 impl GroupMember {
-    /// Returns the path, the node's UID and the registration number, which together distinguish a
-    /// restarted actor from its predecessor.
-    pub(super) fn incarnation(&self) -> (ActorPath, u64, u64) {
-        (self.path.clone(), self.incarnation.0.get(), self.incarnation.1)
-    }
-
-    fn new(path: ActorPath, incarnation: (Uid, u64)) -> Self {
+    fn new(path: ActorPath, incarnation: Incarnation) -> Self {
         let hash = spread(fnv1a(path.to_string().bytes()));
         Self { path, incarnation, hash, actor: OnceLock::new(), asks: AtomicUsize::new(0) }
     }
@@ -248,10 +250,14 @@ const MAX_CANDIDATES: usize = 8;
 mod tests {
     use super::*;
 
+    fn incarnation(uid: u64, registration: u64) -> Incarnation {
+        Incarnation { uid: Uid::new(uid), registration }
+    }
+
     fn view(count: u16) -> View {
         let topic = Topic::new("t");
         let path = |port| format!("tcp://Test@127.0.0.1:{port}/user/a").parse().unwrap();
-        let members = (1..=count).map(|port| (path(port), (Uid::new(port.into()), 1)));
+        let members = (1..=count).map(|port| (path(port), incarnation(port.into(), 1)));
         View::new(1, topic.members(members.collect()), false)
     }
 
@@ -310,14 +316,14 @@ mod tests {
     fn restarted_member_gets_new_state_and_stale_members_are_evicted() {
         let topic = Topic::new("t");
         let path: ActorPath = "tcp://Test@127.0.0.1:1/user/a".parse().unwrap();
-        let first = topic.members(vec![(path.clone(), (Uid::new(1), 1))]);
+        let first = topic.members(vec![(path.clone(), incarnation(1, 1))]);
         let _guard = first[0].track_ask();
-        let again = topic.members(vec![(path.clone(), (Uid::new(1), 1))]);
+        let again = topic.members(vec![(path.clone(), incarnation(1, 1))]);
         assert!(Arc::ptr_eq(&first[0], &again[0]));
-        assert_eq!(topic.members(vec![(path, (Uid::new(1), 2))])[0].load(), 0);
+        assert_eq!(topic.members(vec![(path, incarnation(1, 2))])[0].load(), 0);
         for number in 0..1_000 {
             let path = format!("tcp://Test@127.0.0.1:1/user/{number}").parse().unwrap();
-            drop(topic.members(vec![(path, (Uid::new(1), 1))]));
+            drop(topic.members(vec![(path, incarnation(1, 1))]));
         }
         assert!(topic.members.lock().len() < 50);
     }

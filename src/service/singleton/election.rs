@@ -107,9 +107,19 @@ pub(super) struct Candidate {
 #[derive(Debug, Clone, Default)]
 pub(super) struct RunNumbers {
     highest: u64,
-    /// The claimant and the number of the last granted claim, and the highest number before that
-    /// claim. A claimant whose answer was lost repeats the claim, and must get the same answer.
-    granted: Option<(Age, u64, u64)>,
+    /// The last granted claim. A claimant whose answer was lost repeats the claim, and must get the
+    /// same answer.
+    granted: Option<Grant>,
+}
+
+/// A claim that this node has granted.
+#[derive(Debug, Clone)]
+struct Grant {
+    claimant: Age,
+    /// The claimed run number.
+    number: u64,
+    /// The highest run number known before the claim.
+    highest_before: u64,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -212,7 +222,8 @@ impl Candidate {
     pub(super) fn on_answer(
         &mut self,
         now: Instant,
-        (from, round): (&UniqueAddress, u64),
+        from: &UniqueAddress,
+        round: u64,
         answer: Answer,
         actions: &mut Vec<Action>,
     ) {
@@ -281,7 +292,7 @@ impl Candidate {
         }
         self.phase = Phase::Idle;
         let granted = self.numbers.granted.as_ref();
-        Answer::Free { number: granted.map_or(self.numbers.highest, |(.., before)| *before) }
+        Answer::Free { number: granted.map_or(self.numbers.highest, |grant| grant.highest_before) }
     }
 
     /// Returns the known run numbers, for use by a later candidate on this node.
@@ -317,13 +328,16 @@ impl RunNumbers {
 
     /// Grants a claim, and returns the highest run number known before the claim.
     fn grant(&mut self, claim: &Claim) -> u64 {
-        let before = match &self.granted {
-            Some((age, number, before)) if (age, *number) == (&claim.age, claim.number) => *before,
+        let highest_before = match &self.granted {
+            Some(grant) if grant.claimant == claim.age && grant.number == claim.number => {
+                grant.highest_before
+            }
             _ => self.highest,
         };
-        self.granted = Some((claim.age.clone(), claim.number, before));
+        self.granted =
+            Some(Grant { claimant: claim.age.clone(), number: claim.number, highest_before });
         self.highest = self.highest.max(claim.number);
-        before
+        highest_before
     }
 }
 

@@ -227,7 +227,8 @@ impl SingletonBuilder {
         }
         let stop = CancellationToken::new();
         let (sender, current_run) = watch::channel(None);
-        let (node, core) = (node.downgrade(), std::sync::Arc::clone(node.core()));
+        let core = std::sync::Arc::clone(node.core());
+        let node = node.downgrade();
         let config = SingletonConfig {
             node,
             name,

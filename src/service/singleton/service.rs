@@ -293,7 +293,7 @@ impl Task {
                 Some(incoming) = claims.recv() => self.on_claim(incoming, &mut actions),
                 Some(Ok((from, round, answer))) = self.answers.join_next() => {
                     if let Some(answer) = answer {
-                        self.candidate.on_answer(now(), (&from, round), answer, &mut actions);
+                        self.candidate.on_answer(now(), &from, round, answer, &mut actions);
                     }
                 }
                 changed = view.changed(), if has_cluster => has_cluster = changed.is_ok(),
@@ -546,12 +546,13 @@ impl Task {
     /// another cluster.
     fn record_run_number(&self, number: u64) {
         let states: Option<Arc<StateService>> = self.core.slots.get();
-        let entry_id = (RUN_NUMBERS_STATE, &*self.config.name);
-        let empty_value = Content::Value { by: String::new(), bytes: Vec::new() };
-        let result =
-            states.map(|states| states.write(&self.core, entry_id, empty_value, Some(number)));
+        let name = &*self.config.name;
+        let empty_value = Content::Value { wire_name: String::new(), bytes: Vec::new() };
+        let result = states.map(|states| {
+            states.write(&self.core, RUN_NUMBERS_STATE, name, empty_value, Some(number))
+        });
         if let Some(Err(error)) = result {
-            tracing::debug!(singleton = entry_id.1, number, %error, "failed to record the run number");
+            tracing::debug!(singleton = name, number, %error, "failed to record the run number");
         }
     }
 }

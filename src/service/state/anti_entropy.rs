@@ -6,9 +6,9 @@
 //!
 //! ```text
 //! one member                      another one
-//!     │ ── Sum ───────────────────────▶ │   each round; the end of it if both are the same
-//!     │ ◀───────────────────── Sums ─── │   of each part
-//!     │ ── Have, of unlike parts ─────▶ │
+//!     │ ── Checksum ───────────────────────▶ │   each round; the end of it if both are the same
+//!     │ ◀───────────────────── BucketChecksums ─── │   of each part
+//!     │ ── Hashes, of unlike parts ─────▶ │
 //!     │ ◀── Missing, Want ───────────── │
 //!     │ ── Missing ───────────────────▶ │
 //! ```
@@ -73,11 +73,12 @@ impl Replicator {
     pub(super) fn write(
         &mut self,
         now: Moment,
-        state_key: (&str, &str),
+        state: &str,
+        key: &str,
         content: Content,
         version: Option<u64>,
     ) -> Result<Arc<Entry>, StateError> {
-        let entry = self.table.write(now, state_key, content, version)?;
+        let entry = self.table.write(now, state, key, content, version)?;
         // Beyond this limit, anti-entropy is cheaper than pushing.
         if self.unpushed.len() < MAX_UNPUSHED {
             self.unpushed.push(Arc::clone(&entry));
@@ -92,14 +93,14 @@ impl Replicator {
         let mut entries = Vec::new();
         for entry in self.unpushed.drain(..) {
             if bytes + entry.size() > MAX_PUSH_BYTES && !entries.is_empty() {
-                pushes.push(StatePdu::News(std::mem::take(&mut entries)));
+                pushes.push(StatePdu::Push(std::mem::take(&mut entries)));
                 bytes = 0;
             }
             bytes += entry.size();
             entries.push(SharedEntry(entry));
         }
         if !entries.is_empty() {
-            pushes.push(StatePdu::News(entries));
+            pushes.push(StatePdu::Push(entries));
         }
         pushes
     }
@@ -108,7 +109,8 @@ impl Replicator {
     /// Returns `None` while `is_busy` holds.
     pub(super) fn start_comparison(&mut self, now: Moment) -> Option<StatePdu> {
         self.table.expire_tombstones(now);
-        (!self.is_busy(now)).then(|| StatePdu::Sum { sum: self.table.checksum(), forgotten: 0 })
+        (!self.is_busy(now))
+            .then(|| StatePdu::Checksum { checksum: self.table.checksum(), forgotten: 0 })
     }
 
     /// Handles a message from a member, and appends the outcomes to `steps`.
@@ -120,27 +122,30 @@ impl Replicator {
         steps: &mut Vec<Step>,
     ) {
         match pdu {
-            StatePdu::News(entries) => _ = self.merge(now, entries, steps),
-            StatePdu::Sum { sum: checksum, forgotten: _ } => {
+            StatePdu::Push(entries) => _ = self.merge(now, entries, steps),
+            StatePdu::Checksum { checksum, forgotten: _ } => {
                 self.compare_checksum(now, checksum, steps)
             }
-            StatePdu::Sums(checksums) if checksums.len() == BUCKETS => {
+            StatePdu::BucketChecksums(checksums) if checksums.len() == BUCKETS => {
                 self.send_differing_hashes(now, &checksums, steps)
             }
-            StatePdu::Sums(_) => {}
-            StatePdu::Have(buckets) => self.compare_hashes(from, buckets, steps),
+            StatePdu::BucketChecksums(_) => {}
+            StatePdu::Hashes(buckets) => self.compare_hashes(from, buckets, steps),
             StatePdu::Want(hashes) => self.queue_entries(from, hashes, steps),
-            StatePdu::Missing { entries, is_all } => {
-                self.merge_missing(now, entries, is_all, steps)
+            StatePdu::Missing { entries, is_last } => {
+                self.merge_missing(now, entries, is_last, steps)
             }
             StatePdu::Store(entry) => {
                 let all_accepted = self.merge(now, vec![entry], steps);
-                steps.push(Step::Reply(SyncStatus { is_there: all_accepted, is_here: false }));
+                steps.push(Step::Reply(SyncStatus {
+                    remote_has_all: all_accepted,
+                    local_has_all: false,
+                }));
             }
         }
     }
 
-    /// Returns `Have` messages that list the whole local table. The replies show whether a member
+    /// Returns `Hashes` messages that list the whole local table. The replies show whether a member
     /// lacks any of these entries or has additional entries.
     pub(super) fn inventory(&self) -> Vec<StatePdu> {
         // Comparing with `u64::MAX` selects every bucket. A bucket that has this sum by chance is
@@ -158,7 +163,7 @@ impl Replicator {
             return None;
         }
         let entries = self.table.batch(hashes).into_iter().map(SharedEntry).collect();
-        Some(StatePdu::Missing { entries, is_all: hashes.is_empty() })
+        Some(StatePdu::Missing { entries, is_last: hashes.is_empty() })
     }
 
     /// Discards the entries queued for a member to which sending is impossible.
@@ -172,9 +177,11 @@ impl Replicator {
         // Expire tombstones first, as the sender did before computing its checksum.
         self.table.expire_tombstones(now);
         let is_same = self.table.checksum() == checksum;
-        steps.push(Step::Reply(SyncStatus { is_there: is_same, is_here: is_same }));
+        steps.push(Step::Reply(SyncStatus { remote_has_all: is_same, local_has_all: is_same }));
         if !is_same && !self.is_busy(now) {
-            steps.push(Step::Tell(StatePdu::Sums(self.table.bucket_checksums().to_vec())));
+            steps.push(Step::Tell(StatePdu::BucketChecksums(
+                self.table.bucket_checksums().to_vec(),
+            )));
         }
     }
 
@@ -192,8 +199,8 @@ impl Replicator {
         }
         let Difference { missing_locally, missing_remotely } = difference;
         steps.push(Step::Reply(SyncStatus {
-            is_there: missing_locally.is_empty(),
-            is_here: missing_remotely.is_empty(),
+            remote_has_all: missing_locally.is_empty(),
+            local_has_all: missing_remotely.is_empty(),
         }));
         if !missing_locally.is_empty() {
             steps.push(Step::Tell(StatePdu::Want(missing_locally)));
@@ -261,7 +268,7 @@ impl Replicator {
             }
         }
         if !corrections.is_empty() {
-            steps.push(Step::Tell(StatePdu::News(corrections)));
+            steps.push(Step::Tell(StatePdu::Push(corrections)));
         }
         let all_accepted = rejection.is_none();
         steps.extend(rejection.map(Step::Rejected));
@@ -275,7 +282,7 @@ impl Replicator {
     }
 }
 
-/// Splits the buckets into `Have` messages of bounded size.
+/// Splits the buckets into `Hashes` messages of bounded size.
 fn split_hashes(differing: Vec<(u8, Vec<u64>)>, messages: &mut Vec<StatePdu>) {
     let mut buckets = Vec::new();
     let mut hash_count = 0;
@@ -284,11 +291,11 @@ fn split_hashes(differing: Vec<(u8, Vec<u64>)>, messages: &mut Vec<StatePdu>) {
         buckets.push(bucket);
         if hash_count >= MAX_HASHES {
             hash_count = 0;
-            messages.push(StatePdu::Have(std::mem::take(&mut buckets)));
+            messages.push(StatePdu::Hashes(std::mem::take(&mut buckets)));
         }
     }
     if !buckets.is_empty() {
-        messages.push(StatePdu::Have(buckets));
+        messages.push(StatePdu::Hashes(buckets));
     }
 }
 
@@ -303,10 +310,10 @@ pub(super) fn sample<T>(members: &mut Vec<T>, push_to: PushTo, rng: &mut fastran
 
 /// The maximum number of entries waiting to be pushed. Further writes spread through anti-entropy.
 const MAX_UNPUSHED: usize = 65_536;
-/// The maximum total size of the entries in a `News` message, in bytes. A larger entry is sent
+/// The maximum total size of the entries in a `Push` message, in bytes. A larger entry is sent
 /// alone.
 pub(super) const MAX_PUSH_BYTES: usize = 64 * 1024;
-/// The number of hashes after which no further bucket is added to a `Have` message.
+/// The number of hashes after which no further bucket is added to a `Hashes` message.
 const MAX_HASHES: usize = 8_192;
 /// The time without progress after which a comparison is abandoned and another may start.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(5);
@@ -337,14 +344,15 @@ mod tests {
         let mut replicator = Replicator::new(StateSettings::default());
         let mut steps = Vec::new();
         let now = Moment { instant: Instant::now(), since_1970: Duration::from_secs(9_000_000) };
-        let tombstone = replicator.write(now, ("s", "k"), Content::TOMBSTONE, None).unwrap();
+        let tombstone = replicator.write(now, "s", "k", Content::TOMBSTONE, None).unwrap();
         let member = "mem://Test@a:1".parse().unwrap();
         // A member that runs an early release sends such a value if its clock is ahead.
-        let checksum = StatePdu::Sum { sum: replicator.table().checksum(), forgotten: u64::MAX };
+        let checksum =
+            StatePdu::Checksum { checksum: replicator.table().checksum(), forgotten: u64::MAX };
         replicator.handle(now, &member, checksum, &mut steps);
-        assert_eq!(steps, [Step::Reply(SyncStatus { is_there: true, is_here: true })]);
+        assert_eq!(steps, [Step::Reply(SyncStatus { remote_has_all: true, local_has_all: true })]);
         assert_eq!(replicator.table().get("s", "k"), Some(&tombstone));
         let pdu = replicator.start_comparison(now);
-        assert!(matches!(pdu, Some(StatePdu::Sum { forgotten: 0, .. })), "{pdu:?}");
+        assert!(matches!(pdu, Some(StatePdu::Checksum { forgotten: 0, .. })), "{pdu:?}");
     }
 }

@@ -16,8 +16,8 @@ use super::pdu::{Content, Entry};
 #[derive(Debug, Default)]
 pub(super) struct ExpiredTombstones {
     tombstones: HashMap<u64, Tombstone>,
-    /// The expiry time, key hash and version of each tombstone, oldest first.
-    order: VecDeque<(Instant, u64, u64)>,
+    /// The expiries, oldest first.
+    order: VecDeque<Expiry>,
     hasher: RandomState,
 }
 
@@ -31,6 +31,14 @@ struct Tombstone {
     removes_up_to: u64,
 }
 
+/// The expiry of one tombstone.
+#[derive(Debug)]
+struct Expiry {
+    at: Instant,
+    key_hash: u64,
+    version: u64,
+}
+
 impl ExpiredTombstones {
     /// Records a tombstone that is no longer replicated. A version above `latest` is assumed to
     /// come from a clock that was far ahead.
@@ -39,7 +47,7 @@ impl ExpiredTombstones {
         let version = tombstone.version;
         let removes_up_to = if version <= latest { version } else { 0 };
         self.tombstones.insert(key_hash, Tombstone { version, removes_up_to });
-        self.order.push_back((now, key_hash, version));
+        self.order.push_back(Expiry { at: now, key_hash, version });
         if self.order.len() > MAX_TOMBSTONES {
             self.remove_oldest();
         }
@@ -48,13 +56,13 @@ impl ExpiredTombstones {
     /// Drops the records that are older than `RETENTION`.
     pub(super) fn prune(&mut self, now: Instant) {
         let is_old = |at: Instant| now.saturating_duration_since(at) >= RETENTION;
-        while self.order.front().is_some_and(|(at, ..)| is_old(*at)) {
+        while self.order.front().is_some_and(|expiry| is_old(expiry.at)) {
             self.remove_oldest();
         }
     }
 
     fn remove_oldest(&mut self) {
-        let Some((_, key_hash, version)) = self.order.pop_front() else { return };
+        let Some(Expiry { key_hash, version, .. }) = self.order.pop_front() else { return };
         // A later tombstone for the same key may have replaced this record.
         if self.tombstones.get(&key_hash).is_some_and(|tombstone| tombstone.version == version) {
             self.tombstones.remove(&key_hash);

@@ -1,9 +1,9 @@
 //! Shared state: an eventually consistent key-value map, replicated to every member of a cluster.
 //!
 //! ```text
-//! set("tea", …) ─▶ own table ─▶ News ─▶ up to 32 members at once, or the root of their number
+//! set("tea", …) ─▶ own table ─▶ Push ─▶ up to 32 members at once, or the root of their number
 //!                      ▲
-//!                      └─ each second: Sum ─▶ one member; what differs goes both ways
+//!                      └─ each second: Checksum ─▶ one member; what differs goes both ways
 //! ```
 //!
 //! The last write wins. Writes are ordered by versions, which either come from a clock that never
@@ -294,7 +294,7 @@ impl<V: RemoteMessage> State<V> {
             return Err(StateError::Reserved);
         }
         let states = self.states().ok_or(StateError::Stopped)?;
-        let entry = states.write(&self.core, (&self.name, key), content, version)?;
+        let entry = states.write(&self.core, &self.name, key, content, version)?;
         Ok(Write::new(Arc::clone(&self.core), entry))
     }
 
@@ -310,7 +310,7 @@ impl<V: RemoteMessage> State<V> {
                 (V::Codec::NAME, V::MANIFEST)
             }
         };
-        Ok(Content::Value { by: format!("{codec}:{manifest}"), bytes })
+        Ok(Content::Value { wire_name: format!("{codec}:{manifest}"), bytes })
     }
 
     /// Returns the first format that no linked peer refuses, if the type has several formats.
@@ -327,7 +327,7 @@ impl<V: RemoteMessage> State<V> {
 
     fn decode(&self, entry: &Entry) -> Result<Option<V>, Unreadable> {
         match &entry.content {
-            Content::Value { by: wire_name, bytes } => {
+            Content::Value { wire_name, bytes } => {
                 let decoded =
                     decode_reply(self.core.registry.find(wire_name), wire_name, bytes).map(Some);
                 let state = &entry.state;
@@ -373,7 +373,7 @@ impl Write {
     pub async fn reached(&self, members: Members, wait: Duration) -> Result<Reached, NotReached> {
         let states: Option<Arc<StateService>> = self.core.slots.get();
         match states {
-            Some(states) => states.wait_for_acks(&self.core, &self.entry, (members, wait)).await,
+            Some(states) => states.wait_for_acks(&self.core, &self.entry, members, wait).await,
             None => Err(NotReached { has: Vec::new(), lacks: Vec::new(), needed: 1 }),
         }
     }

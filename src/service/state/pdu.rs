@@ -20,9 +20,9 @@ pub(crate) struct Entry {
 /// version.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Content {
-    /// An encoded message, with its wire name (`codec:manifest`) in `by`. A node stores and
+    /// An encoded message, with its wire name (`codec:manifest`). A node stores and
     /// replicates values even if the node cannot decode them.
-    Value { by: String, bytes: Vec<u8> },
+    Value { wire_name: String, bytes: Vec<u8> },
     /// A tombstone. `at` is the time of the removal in seconds since the Unix epoch, which members
     /// running early releases use to expire the tombstone.
     ///
@@ -44,7 +44,7 @@ impl Content {
         let mut bytes = Vec::new();
         // Services store only numbers, strings and sequences, for which encoding cannot fail.
         drop(Bincode::encode(value, &mut bytes));
-        Self::Value { by: wire_name.to_owned(), bytes }
+        Self::Value { wire_name: wire_name.to_owned(), bytes }
     }
 
     /// Decodes the value of a service. Returns `None` for a removal, another wire name or
@@ -54,7 +54,9 @@ impl Content {
         wire_name: &str,
     ) -> Option<T> {
         match self {
-            Self::Value { by: name, bytes } if name == wire_name => Bincode::decode(bytes).ok(),
+            Self::Value { wire_name: name, bytes } if name == wire_name => {
+                Bincode::decode(bytes).ok()
+            }
             _ => None,
         }
     }
@@ -70,23 +72,23 @@ impl Content {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum StatePdu {
     /// New entries, pushed as soon as they are written.
-    News(Vec<SharedEntry>),
+    Push(Vec<SharedEntry>),
     /// The checksum of the sender's table, which starts a comparison. If sent as an ask, the reply
     /// is [`SyncStatus`].
     ///
     /// Early releases set `forgotten` to the Unix time, in seconds, up to which they have expired
     /// tombstones, and expire their own tombstones up to any time that they receive. Current
     /// releases therefore send 0 and ignore the field.
-    Sum { sum: u64, forgotten: u64 },
-    /// The checksum of each bucket, sent in response to a `Sum` that differs.
-    Sums(Vec<u64>),
+    Checksum { checksum: u64, forgotten: u64 },
+    /// The checksum of each bucket, sent in response to a `Checksum` that differs.
+    BucketChecksums(Vec<u64>),
     /// The entry hashes of the buckets whose checksums differ. If sent as an ask, the reply is
     /// [`SyncStatus`].
-    Have(Vec<(u8, Vec<u64>)>),
+    Hashes(Vec<(u8, Vec<u64>)>),
     /// A request for the entries with these hashes, which the sender lacks.
     Want(Vec<u64>),
-    /// Entries that the receiver lacks. `is_all` marks the last batch.
-    Missing { entries: Vec<SharedEntry>, is_all: bool },
+    /// Entries that the receiver lacks. `is_last` marks the last batch.
+    Missing { entries: Vec<SharedEntry>, is_last: bool },
     /// A request to store an entry. The reply is [`SyncStatus`].
     Store(SharedEntry),
 }
@@ -95,9 +97,9 @@ pub(super) enum StatePdu {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SyncStatus {
     /// Whether the replying member has all of the entries in question, or later versions of them.
-    pub(super) is_there: bool,
+    pub(super) remote_has_all: bool,
     /// Whether the asking member has all of the replying member's entries.
-    pub(super) is_here: bool,
+    pub(super) local_has_all: bool,
 }
 
 /// A reference-counted entry, which can be put into a message without copying.
@@ -141,17 +143,17 @@ mod tests {
             let key = "k".to_owned();
             SharedEntry(Arc::new(Entry { state, key, version: 7, content }))
         };
-        let value = || Content::Value { by: "b:m".to_owned(), bytes: vec![1, 2] };
+        let value = || Content::Value { wire_name: "b:m".to_owned(), bytes: vec![1, 2] };
         let cases: [(StatePdu, &[u8]); 7] = [
             (
-                StatePdu::News(vec![entry(value())]),
+                StatePdu::Push(vec![entry(value())]),
                 b"\x00\x01\x01s\x01k\x07\x00\x03b:m\x02\x01\x02",
             ),
-            (StatePdu::Sum { sum: 5, forgotten: 6 }, b"\x01\x05\x06"),
-            (StatePdu::Sums(vec![1, 2]), b"\x02\x02\x01\x02"),
-            (StatePdu::Have(vec![(9, vec![1])]), b"\x03\x01\x09\x01\x01"),
+            (StatePdu::Checksum { checksum: 5, forgotten: 6 }, b"\x01\x05\x06"),
+            (StatePdu::BucketChecksums(vec![1, 2]), b"\x02\x02\x01\x02"),
+            (StatePdu::Hashes(vec![(9, vec![1])]), b"\x03\x01\x09\x01\x01"),
             (StatePdu::Want(vec![3]), b"\x04\x01\x03"),
-            (StatePdu::Missing { entries: vec![], is_all: true }, b"\x05\x00\x01"),
+            (StatePdu::Missing { entries: vec![], is_last: true }, b"\x05\x00\x01"),
             (StatePdu::Store(entry(Content::Removed { at: 4 })), b"\x06\x01s\x01k\x07\x01\x04"),
         ];
         for (pdu, expected) in cases {
@@ -160,7 +162,7 @@ mod tests {
             assert_eq!(bytes, expected, "{pdu:?}");
         }
         let mut bytes = Vec::new();
-        encode(&SyncStatus { is_there: true, is_here: false }, &mut bytes).unwrap();
+        encode(&SyncStatus { remote_has_all: true, local_has_all: false }, &mut bytes).unwrap();
         assert_eq!(bytes, [1, 0]);
     }
 }

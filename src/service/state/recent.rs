@@ -31,7 +31,7 @@ impl RecentWrites {
     /// size limit.
     pub(super) fn record(&mut self, now: Instant, pushes: &[StatePdu]) {
         for pdu in pushes {
-            let StatePdu::News(entries) = pdu else { continue };
+            let StatePdu::Push(entries) = pdu else { continue };
             self.bytes += entries.iter().map(|entry| entry.0.size()).sum::<usize>();
             self.entries.extend(entries.iter().map(|entry| (now, Arc::clone(&entry.0))));
         }
@@ -77,7 +77,7 @@ impl RecentWrites {
         let is_current = |entry: &&Arc<Entry>| table.get(&entry.state, &entry.key) == Some(*entry);
         let entries = self.entries.iter().map(|(_, entry)| entry).filter(is_current);
         let entries: Vec<_> = entries.cloned().map(SharedEntry).collect();
-        (!entries.is_empty()).then_some(StatePdu::News(entries))
+        (!entries.is_empty()).then_some(StatePdu::Push(entries))
     }
 }
 

@@ -90,7 +90,8 @@ impl StateService {
     pub(crate) fn write(
         &self,
         core: &Arc<Core>,
-        state_key: (&str, &str),
+        state: &str,
+        key: &str,
         content: Content,
         version: Option<u64>,
     ) -> Result<Arc<Entry>, StateError> {
@@ -98,7 +99,7 @@ impl StateService {
             return Err(StateError::Stopped);
         }
         let mut replicator = self.replicator.lock();
-        let entry = replicator.write(self.clock.moment(), state_key, content, version)?;
+        let entry = replicator.write(self.clock.moment(), state, key, content, version)?;
         self.notify_local(&entry);
         drop(replicator);
         self.written.notify_one();
@@ -130,7 +131,8 @@ impl StateService {
         &self,
         core: &Arc<Core>,
         entry: &Arc<Entry>,
-        (wanted, wait): (Members, Duration),
+        wanted: Members,
+        wait: Duration,
     ) -> Result<Reached, NotReached> {
         let start = now();
         let mut acknowledged = HashSet::from([core.local()]);
@@ -157,7 +159,7 @@ impl StateService {
             // Ask in rounds, so that the wait does not include members that have been removed
             // meanwhile.
             let new_acks =
-                store_on(core, entry, unconfirmed, (missing, remaining.min(ASK_TIMEOUT))).await;
+                store_on(core, entry, unconfirmed, missing, remaining.min(ASK_TIMEOUT)).await;
             if new_acks.len() < missing {
                 sleep(RETRY_DELAY.min(remaining)).await;
             }
@@ -179,7 +181,7 @@ impl StateService {
             let others = self.choose_targets(core, PushTo::Members(2));
             let (Some(first), Some(second)) = (others.first(), others.last()) else { return };
             let compare =
-                |member| self.sync_with(core, member, ASK_TIMEOUT, |status| status.is_here);
+                |member| self.sync_with(core, member, ASK_TIMEOUT, |status| status.local_has_all);
             // The first member may be stalled without being marked unreachable yet, so try a second
             // member after a delay.
             let fallback = async {
@@ -232,7 +234,9 @@ impl StateService {
                     return;
                 }
                 for target in targets {
-                    if self.sync_with(&core, &target, first_timeout, |status| status.is_there).await
+                    if self
+                        .sync_with(&core, &target, first_timeout, |status| status.remote_has_all)
+                        .await
                     {
                         return;
                     }
@@ -262,8 +266,10 @@ impl StateService {
         let Some(service) = RemoteRef::to_service(core, SERVICE_PATH, member.address()) else {
             return false;
         };
-        let checksum =
-            StatePdu::Sum { sum: self.replicator.lock().table().checksum(), forgotten: 0 };
+        let checksum = StatePdu::Checksum {
+            checksum: self.replicator.lock().table().checksum(),
+            forgotten: 0,
+        };
         match service.ask::<_, SyncStatus>(&checksum, first_timeout).await {
             Ok(status) if is_done(&status) => return true,
             Ok(_) => {}
@@ -453,7 +459,8 @@ async fn store_on(
     core: &Arc<Core>,
     entry: &Arc<Entry>,
     members: Vec<UniqueAddress>,
-    (wanted, wait): (usize, Duration),
+    wanted: usize,
+    wait: Duration,
 ) -> Vec<UniqueAddress> {
     let mut asks = JoinSet::new();
     let mut acknowledged = Vec::new();
@@ -462,7 +469,7 @@ async fn store_on(
         let store = StatePdu::Store(SharedEntry(Arc::clone(entry)));
         let ask = async move {
             let status = to?.ask::<_, SyncStatus>(&store, wait).await;
-            status.is_ok_and(|status| status.is_there).then_some(member)
+            status.is_ok_and(|status| status.remote_has_all).then_some(member)
         };
         asks.spawn_on(ask, &core.tasks.runtime);
     }

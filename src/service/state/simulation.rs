@@ -109,8 +109,8 @@ impl Spread {
         key: &str,
         value: &[u8],
     ) -> Result<(), StateError> {
-        let content = Content::Value { by: "sim:bytes".to_owned(), bytes: value.to_vec() };
-        self.put(member, (state, key), content)
+        let content = Content::Value { wire_name: "sim:bytes".to_owned(), bytes: value.to_vec() };
+        self.put(member, state, key, content)
     }
 
     /// Removes a key on the given member.
@@ -118,17 +118,18 @@ impl Spread {
     /// # Errors
     /// Returns [`StateError`] in the same cases as a removal on a real node.
     pub fn remove(&mut self, member: usize, state: &str, key: &str) -> Result<(), StateError> {
-        self.put(member, (state, key), Content::TOMBSTONE)
+        self.put(member, state, key, Content::TOMBSTONE)
     }
 
     fn put(
         &mut self,
         member: usize,
-        state_key: (&str, &str),
+        state: &str,
+        key: &str,
         value: Content,
     ) -> Result<(), StateError> {
         let now = self.moment(member);
-        self.members[member].replicator.write(now, state_key, value, None)?;
+        self.members[member].replicator.write(now, state, key, value, None)?;
         let pushes = self.members[member].replicator.take_pushes();
         let to = self.choose(member, self.settings.push_to);
         for (to, pdu) in to.iter().flat_map(|to| pushes.iter().map(move |pdu| (*to, pdu))) {
@@ -156,7 +157,7 @@ impl Spread {
             let pdu = StatePdu::Store(pdu::SharedEntry(entry.clone()));
             self.members[*other].replicator.handle(now, &from, pdu, &mut steps);
             let is_stored =
-                |step: &Step| matches!(step, Step::Reply(SyncStatus { is_there: true, .. }));
+                |step: &Step| matches!(step, Step::Reply(SyncStatus { remote_has_all: true, .. }));
             count += usize::from(steps.iter().any(is_stored));
         }
         count

@@ -90,7 +90,8 @@ impl Table {
     pub(super) fn write(
         &mut self,
         now: Moment,
-        (state, key): (&str, &str),
+        state: &str,
+        key: &str,
         content: Content,
         version: Option<u64>,
     ) -> Result<Arc<Entry>, StateError> {
@@ -303,7 +304,7 @@ impl Entry {
     fn hash(&self) -> u64 {
         let texts = [self.state.as_bytes(), &[0], self.key.as_bytes(), &[0]];
         let (wire_name, bytes, at) = match &self.content {
-            Content::Value { by: wire_name, bytes } => (wire_name.as_str(), bytes.as_slice(), 0),
+            Content::Value { wire_name, bytes } => (wire_name.as_str(), bytes.as_slice(), 0),
             Content::Removed { at } => ("", &[][..], *at),
         };
         let numbers = [self.version, at].map(u64::to_le_bytes).into_iter().flatten();
@@ -326,7 +327,7 @@ impl Entry {
 impl Content {
     fn size(&self) -> usize {
         match self {
-            Self::Value { by: wire_name, bytes } => wire_name.len() + bytes.len(),
+            Self::Value { wire_name, bytes } => wire_name.len() + bytes.len(),
             Self::Removed { .. } => 0,
         }
     }
@@ -375,7 +376,7 @@ mod tests {
     const DAY: u64 = 24 * HOUR;
 
     fn value(text: &str) -> Content {
-        Content::Value { by: "a:b".to_owned(), bytes: text.as_bytes().to_vec() }
+        Content::Value { wire_name: "a:b".to_owned(), bytes: text.as_bytes().to_vec() }
     }
 
     /// Returns the moment `ms` milliseconds after the Unix epoch, with the monotonic clock advanced
@@ -391,7 +392,7 @@ mod tests {
     }
 
     fn write(table: &mut Table, now: u64, key: &str, content: Content) -> Arc<Entry> {
-        table.write(at(now), ("s", key), content, None).unwrap()
+        table.write(at(now), "s", key, content, None).unwrap()
     }
 
     /// Merges an entry into `to`, and merges any correction back into `from`. Returns whether the
@@ -462,7 +463,7 @@ mod tests {
         // The clock of `one` is an hour ahead, and the second entry has a version in the far
         // future.
         let ahead = write(&mut one, 3_600_000, "a", value("ahead"));
-        let far = one.write(at(0), ("s", "b"), value("far"), Some(u64::MAX - 5)).unwrap();
+        let far = one.write(at(0), "s", "b", value("far"), Some(u64::MAX - 5)).unwrap();
         assert!(transfer(ahead, &mut one, &mut other) && transfer(far, &mut one, &mut other));
         let overwrites =
             [write(&mut other, 7, "a", value("b")), write(&mut other, 7, "b", value("c"))];
@@ -475,7 +476,7 @@ mod tests {
         for _ in 0..4 {
             write(&mut other, 7, "b", value("c"));
         }
-        let last = other.write(at(7), ("s", "b"), value("c"), None);
+        let last = other.write(at(7), "s", "b", value("c"), None);
         assert_eq!(last, Err(StateError::Outdated { version: u64::MAX }));
     }
 
@@ -484,7 +485,7 @@ mod tests {
         let mut one = table();
         let mut other = table();
         let write_at = |table: &mut Table, version, text| {
-            table.write(at(0), ("s", "k"), value(text), Some(version)).map(|entry| entry.version)
+            table.write(at(0), "s", "k", value(text), Some(version)).map(|entry| entry.version)
         };
         assert_eq!(write_at(&mut one, 0, "a"), Err(StateError::Outdated { version: 0 }));
         assert!(one.by_hash.is_empty());
@@ -562,7 +563,7 @@ mod tests {
         }
         write(&mut table, 9, "d", value("v"));
         write(&mut table, 9, "e", value("v"));
-        let mut put = |key, text: &str| table.write(at(9), ("s", key), value(text), None).map(drop);
+        let mut put = |key, text: &str| table.write(at(9), "s", key, value(text), None).map(drop);
         let full = StateError::Full { setting: "state.max_entries", limit: 2 };
         assert_eq!(put("f", "v"), Err(full));
         assert_eq!(put("e", "another"), Ok(()));
@@ -571,7 +572,7 @@ mod tests {
         let mut limits = StateSettings::default();
         limits.max_bytes = 20;
         let mut table = Table::new(limits);
-        let mut put = |key, text: &str| table.write(at(9), ("s", key), value(text), None).map(drop);
+        let mut put = |key, text: &str| table.write(at(9), "s", key, value(text), None).map(drop);
         assert_eq!(put("a", "0123456789"), Ok(()));
         let full = StateError::Full { setting: "state.max_bytes", limit: 20 };
         assert_eq!(put("b", "0123456789"), Err(full));

@@ -363,7 +363,7 @@ mod tests {
                 format!("watch {registration:?}")
             }
             Step::Tell { pdu, .. } => format!("{pdu:?}"),
-            Step::Dial(_) => "call".to_owned(),
+            Step::Dial(_) => "dial".to_owned(),
             Step::Notify(_, Terminated { cause, .. }) => format!("{cause:?}"),
         }
     }
@@ -371,12 +371,12 @@ mod tests {
     #[test]
     fn watch_is_resent_on_each_link_with_known_registration() {
         let mut fixture = Fixture::new();
-        assert_eq!(fixture.advance(0), ["call"]);
+        assert_eq!(fixture.advance(0), ["dial"]);
         assert_eq!(fixture.link_up(1, 7), ["watch None"]);
         assert!(fixture.advance(100).is_empty());
         let address = fixture.peer.address.clone();
         fixture.outgoing.confirm(&address, 1, 33);
-        assert_eq!(fixture.link_down(), ["call"]);
+        assert_eq!(fixture.link_down(), ["dial"]);
         assert_eq!(fixture.link_up(2, 7), ["watch Some(33)"]);
         let mut steps = Vec::new();
         let elsewhere = "mem://Test@else:1".parse().unwrap();
@@ -393,8 +393,8 @@ mod tests {
     fn watch_on_unreachable_node_ends_by_timeout_or_member_removal() {
         let mut fixture = Fixture::new();
         fixture.link_up(1, 7);
-        assert_eq!(fixture.link_down(), ["call"]);
-        assert_eq!(fixture.advance(9), ["call"]);
+        assert_eq!(fixture.link_down(), ["dial"]);
+        assert_eq!(fixture.advance(9), ["dial"]);
         assert_eq!(fixture.advance(1), ["Unreachable"]);
 
         let mut fixture = Fixture::new();
@@ -414,18 +414,18 @@ mod tests {
         fixture.link_up(1, 7);
         fixture.link_down();
         fixture.outgoing.reset_timeouts();
-        assert_eq!(fixture.advance(10), ["call"]);
+        assert_eq!(fixture.advance(10), ["dial"]);
         fixture.link_up(2, 7);
         fixture.outgoing.confirm(&fixture.peer.address, 1, 33);
         fixture.advance(10);
-        assert_eq!(fixture.link_down(), ["call"]);
+        assert_eq!(fixture.link_down(), ["dial"]);
         assert_eq!(fixture.advance(10), ["Unreachable"]);
 
         let mut fixture = Fixture::new();
         fixture.link_up(1, 7);
         fixture.peer.is_member = true;
         fixture.link_down();
-        assert_eq!(fixture.advance(1_000), ["call"]);
+        assert_eq!(fixture.advance(1_000), ["dial"]);
         let node = UniqueAddress::new(fixture.peer.address.clone(), Uid::new(7));
         fixture.outgoing.mark_gone(&node, Cause::NodeLeft);
         fixture.outgoing.mark_gone(&node, Cause::NodeDowned);

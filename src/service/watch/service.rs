@@ -196,7 +196,7 @@ impl WatchService {
         match pdu {
             WatchPdu::Watch { number, path, registration } => {
                 self.ensure_started(&core);
-                match self.add_incoming(&core, from, (number, &path, registration)) {
+                match self.add_incoming(&core, from, number, &path, registration) {
                     Ok(registration) => {
                         let service =
                             SERVICE_PATH.parse().and_then(|path: ActorPath| path.at(node));
@@ -228,7 +228,9 @@ impl WatchService {
         &self,
         core: &Core,
         from: &ActorPath,
-        (number, path, expected): (u64, &str, Option<u64>),
+        number: u64,
+        path: &str,
+        expected: Option<u64>,
     ) -> Result<u64, Cause> {
         let node = from.address().ok_or(Cause::Unknown)?;
         // Lock before the lookup, so that the termination of a registration found here is handled
@@ -279,14 +281,15 @@ impl WatchService {
     /// Starts the monitor task, unless the task is already running.
     fn ensure_started(self: &Arc<Self>, core: &Core) {
         if !self.is_started.swap(true, Ordering::AcqRel) {
-            let streams = (core.observers.events(), self.cluster.subscribe());
+            let events = core.observers.events();
+            let updates = self.cluster.subscribe();
             let guard = MonitorGuard(Arc::clone(self));
-            core.tasks.spawn(async move { guard.0.monitor(streams).await });
+            core.tasks.spawn(async move { guard.0.monitor(events, updates).await });
         }
     }
 
     /// Monitors links and cluster membership until the node stops.
-    async fn monitor(self: &Arc<Self>, (mut events, mut updates): (EventStream, ClusterUpdates)) {
+    async fn monitor(self: &Arc<Self>, mut events: EventStream, mut updates: ClusterUpdates) {
         let mut tick = interval(TICK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut has_cluster = true;
@@ -433,7 +436,7 @@ impl WatchService {
                     drop(sender.send(terminated));
                 }
                 Step::Notify(Watcher::Actor { path, registration }, terminated) => {
-                    deliver_terminated(core, (&path, registration), &terminated);
+                    deliver_terminated(core, &path, registration, &terminated);
                 }
             }
         }
@@ -475,17 +478,20 @@ fn may_watch(core: &Core, registered: &RegistrationState, node: &Address) -> boo
 
 /// Returns the cause to report for a local actor that terminates now.
 fn termination_cause(core: &Core, has_panicked: bool) -> Cause {
-    match core.directory.is_closing() || core.tasks.closing.is_cancelled() {
-        _ if has_panicked => Cause::Panicked,
-        true => Cause::NodeLeft,
-        false => Cause::Stopped,
+    if has_panicked {
+        Cause::Panicked
+    } else if core.directory.is_closing() || core.tasks.closing.is_cancelled() {
+        Cause::NodeLeft
+    } else {
+        Cause::Stopped
     }
 }
 
 /// Delivers `Terminated` to a local watcher, if the watcher is still registered.
 pub(in crate::service) fn deliver_terminated(
     core: &Arc<Core>,
-    (path, registration): (&str, u64),
+    path: &str,
+    registration: u64,
     terminated: &Terminated,
 ) {
     let current = core.directory.registered(path);

@@ -24,7 +24,7 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
     }
 
     /// Passivates an entity, unless the entity has handled a message since being listed as idle.
-    fn passivate(&self, (shard, key, listed_at): IdleEntry) {
+    fn passivate(&self, IdleEntry { shard, key, since: listed_at }: IdleEntry) {
         let mut guard = self.lock_shard(shard);
         let Some(local) = guard.as_mut() else { return };
         let Some(row) = local.rows.get_mut(&key) else { return };

@@ -20,14 +20,17 @@ async fn queued_messages_are_limited_per_entity_and_per_node() {
     let stuck = async |(): &mut (), _: u64, _: &mut Context| std::future::pending::<()>().await;
     let factory = EntityFactory::<Stateful<(), _>>::stateful((), stuck);
     let membership = Arc::new(MembershipGuard::new(Duration::from_secs(60)));
-    let kind = ("k".into(), node.path("/entity/k").unwrap());
     let limits = QueueLimits { messages: 3, bytes: 100, total_bytes: 150 };
-    let runtime = EntityRuntime::new(
-        (node.core(), membership, Arc::default()),
-        (kind.0, kind.1),
-        (factory, None, 16),
-        (limits, IdleTracker::default()),
-    );
+    let config = RuntimeConfig {
+        kind: "k".into(),
+        path: node.path("/entity/k").unwrap(),
+        factory,
+        store: None,
+        shard_count: 16,
+        limits,
+        idle: IdleTracker::default(),
+    };
+    let runtime = EntityRuntime::new(node.core(), membership, Arc::default(), config);
     let a = shard_of("a", 16);
     let b = shard_of("b", 16);
     assert_eq!(runtime.admission(a, "a", 1), Admission::NotOwner);

@@ -19,6 +19,25 @@ pub(super) struct GroupEntry {
     pub(super) registration: Option<u64>,
 }
 
+/// The position of a group membership entry in the shared state table.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct EntryId {
+    /// The name of the shared state that stores the group.
+    pub(super) state: String,
+    /// The full path of the actor, or the address of a standby node.
+    pub(super) key: String,
+}
+
+impl EntryId {
+    pub(super) fn in_group(name: &str, key: String) -> Self {
+        Self { state: state_of(name), key }
+    }
+
+    pub(super) fn of(entry: &Entry) -> Self {
+        Self { state: entry.state.clone(), key: entry.key.clone() }
+    }
+}
+
 impl GroupEntry {
     /// Decodes a group entry. The returned path is `None` if the entry describes a standby node
     /// instead of an actor.
@@ -55,7 +74,8 @@ mod tests {
     #[test]
     fn group_entry_wire_format_is_stable() {
         let entry = |key: &str, bytes: &[u8]| {
-            let content = Content::Value { by: GROUP_ENTRY.to_owned(), bytes: bytes.to_vec() };
+            let content =
+                Content::Value { wire_name: GROUP_ENTRY.to_owned(), bytes: bytes.to_vec() };
             Entry { state: "\0group/a".to_owned(), key: key.to_owned(), version: 1, content }
         };
         let path = "tcp://Test@127.0.0.1:1/user/a";

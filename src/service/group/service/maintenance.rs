@@ -8,16 +8,16 @@ use std::time::{Duration, Instant};
 
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::entry::{GroupEntry, PREFIX, is_about};
+use super::entry::{EntryId, GroupEntry, PREFIX, is_about};
 use super::{Groups, LiveNode, LiveNodes, MAX_DIRTY};
 use crate::address::UniqueAddress;
 use crate::membership::{MemberStatus, Phase};
 use crate::node::clock::now;
 use crate::node::core::Core;
 
-/// Orphaned entries, whose nodes are not members. Maps the state, key and version of each entry to
+/// Orphaned entries, whose nodes are not members. Maps the ID and version of each entry to
 /// the time at which this node first found the entry orphaned.
-type OrphanedEntries = HashMap<(String, String, u64), Instant>;
+type OrphanedEntries = HashMap<(EntryId, u64), Instant>;
 
 impl Groups {
     /// Starts the maintenance task, unless the task is already running.
@@ -137,7 +137,7 @@ impl Groups {
             // entries.
             let entries = self.states.entries_with_prefix(PREFIX).into_iter();
             let local_entries = entries.filter(|entry| is_about(core.address(), entry));
-            dirty.extend(local_entries.map(|entry| (entry.state.clone(), entry.key.clone())));
+            dirty.extend(local_entries.map(|entry| EntryId::of(&entry)));
         }
         let mut local = self.local.lock();
         let uid = core.local().uid();
@@ -149,7 +149,7 @@ impl Groups {
         }
         for entry_id in entry_ids {
             let expected = local.joined.get(&entry_id).copied();
-            let stored = self.states.get(&entry_id.0, &entry_id.1);
+            let stored = self.states.get(&entry_id.state, &entry_id.key);
             let actual = stored.and_then(|entry| GroupEntry::read(&entry)).map(|(_, value)| value);
             if expected != actual {
                 drop(self.write(core, &entry_id, expected));
@@ -176,10 +176,10 @@ impl Groups {
                 continue;
             }
             // The entry of a joining node may arrive before the gossip about the node.
-            let orphan_id = (entry.state.clone(), entry.key.clone(), entry.version);
+            let orphan_id = (EntryId::of(&entry), entry.version);
             let since = previous.get(&orphan_id).copied().unwrap_or(now);
             if now.saturating_duration_since(since) >= ORPHAN_GRACE_PERIOD {
-                drop(self.write(core, &(orphan_id.0, orphan_id.1), None));
+                drop(self.write(core, &EntryId::of(&entry), None));
             } else {
                 orphans.insert(orphan_id, since);
             }

@@ -16,9 +16,9 @@ use std::sync::{Arc, Weak};
 use parking_lot::{Mutex, RwLock};
 use tokio::time::timeout;
 
-use self::entry::{GROUP_ENTRY, GroupEntry, PREFIX, is_about, state_of};
+use self::entry::{EntryId, GROUP_ENTRY, GroupEntry, PREFIX, is_about, state_of};
 use super::GroupError;
-use super::topic::{Selector, Topic, View};
+use super::topic::{Incarnation, Selector, Topic, View};
 use crate::address::{Address, Uid};
 use crate::membership::profile::Profile;
 use crate::node::cluster::Cluster;
@@ -43,18 +43,16 @@ pub(crate) struct Groups {
     /// The round-robin counters, by group name and selector.
     round_robins: Mutex<HashMap<String, Arc<AtomicUsize>>>,
     live_nodes: RwLock<Arc<LiveNodes>>,
-    /// The state names and keys of changed entries with this node's address, regardless of which
-    /// node wrote the change.
-    dirty: Mutex<HashSet<(String, String)>>,
+    /// The changed entries with this node's address, regardless of which node wrote the change.
+    dirty: Mutex<HashSet<EntryId>>,
     is_polling: AtomicBool,
 }
 
 /// The group memberships of this node.
 #[derive(Debug, Default)]
 struct LocalEntries {
-    /// The entries, by the group's state name and the entry's key.
-    joined: HashMap<(String, String), GroupEntry>,
-    by_registration: HashMap<u64, HashSet<(String, String)>>,
+    joined: HashMap<EntryId, GroupEntry>,
+    by_registration: HashMap<u64, HashSet<EntryId>>,
     /// The node UID that the entries carry.
     uid: Option<Uid>,
 }
@@ -193,7 +191,8 @@ impl Groups {
             if node.uid.get() != value.uid || !selector.includes(&node.profile) {
                 continue;
             }
-            let incarnation = (node.uid, value.registration.unwrap_or(0));
+            let incarnation =
+                Incarnation { uid: node.uid, registration: value.registration.unwrap_or(0) };
             match path {
                 None => has_standby |= !node.has_left,
                 Some(_) if !node.knows_local_node => {}
@@ -229,7 +228,7 @@ impl Groups {
         let registration =
             live_registration().ok_or_else(|| GroupError::NotRegistered { path: path.clone() })?;
         let full_path = path.at(core.address())?;
-        let write = self.put(&core, (name, full_path.to_string()), Some(registration))?;
+        let write = self.put(&core, name, full_path.to_string(), Some(registration))?;
         if live_registration() != Some(registration) {
             self.registration_ended(registration);
             return Err(GroupError::NotRegistered { path });
@@ -258,13 +257,14 @@ impl Groups {
     fn put(
         &self,
         core: &Arc<Core>,
-        (name, key): (&str, String),
+        name: &str,
+        key: String,
         registration: Option<u64>,
     ) -> Result<Write, GroupError> {
         if name.is_empty() || name.len() > MAX_NAME_BYTES {
             return Err(GroupError::Name { length: name.len() });
         }
-        let entry_id = (state_of(name), key);
+        let entry_id = EntryId::in_group(name, key);
         let uid = core.local().uid();
         let value = GroupEntry { uid: uid.get(), registration };
         let mut local = self.local.lock();
@@ -282,10 +282,10 @@ impl Groups {
     pub(crate) fn leave(&self, name: &str, path: &ActorPath) -> Option<Write> {
         let core = self.core.upgrade()?;
         let full_path = path.at(core.address()).ok()?;
-        self.remove_entry(&core, &(state_of(name), full_path.to_string()))
+        self.remove_entry(&core, &EntryId::in_group(name, full_path.to_string()))
     }
 
-    fn remove_entry(&self, core: &Arc<Core>, entry_id: &(String, String)) -> Option<Write> {
+    fn remove_entry(&self, core: &Arc<Core>, entry_id: &EntryId) -> Option<Write> {
         let mut local = self.local.lock();
         local.remove(entry_id)?;
         self.write(core, entry_id, None).ok()
@@ -298,7 +298,7 @@ impl Groups {
         for entry_id in local.by_registration.remove(&registration).into_iter().flatten() {
             local.joined.remove(&entry_id);
             if let Err(error) = self.write(&core, &entry_id, None) {
-                tracing::debug!(group = entry_id.0, %error, "failed to remove a terminated actor from its group");
+                tracing::debug!(group = entry_id.state, %error, "failed to remove a terminated actor from its group");
             }
         }
     }
@@ -306,12 +306,12 @@ impl Groups {
     fn write(
         &self,
         core: &Arc<Core>,
-        (state, key): &(String, String),
+        entry_id: &EntryId,
         value: Option<GroupEntry>,
     ) -> Result<Write, GroupError> {
         let content =
             value.map_or(Content::TOMBSTONE, |value| Content::encode(GROUP_ENTRY, &value));
-        let entry = self.states.write(core, (state, key), content, None)?;
+        let entry = self.states.write(core, &entry_id.state, &entry_id.key, content, None)?;
         Ok(Write::new(Arc::clone(core), entry))
     }
 
@@ -325,14 +325,14 @@ impl Groups {
         if is_about(core.address(), entry) {
             let mut dirty = self.dirty.lock();
             if dirty.len() < MAX_DIRTY {
-                dirty.insert((entry.state.clone(), entry.key.clone()));
+                dirty.insert(EntryId::of(entry));
             }
         }
     }
 }
 
 impl LocalEntries {
-    fn remove(&mut self, entry_id: &(String, String)) -> Option<GroupEntry> {
+    fn remove(&mut self, entry_id: &EntryId) -> Option<GroupEntry> {
         let value = self.joined.remove(entry_id)?;
         if let Some(registration) = value.registration {
             if let Some(entry_ids) = self.by_registration.get_mut(&registration) {

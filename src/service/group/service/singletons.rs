@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::{sleep, sleep_until};
 
 use super::Groups;
-use super::entry::{GroupEntry, state_of};
+use super::entry::{EntryId, GroupEntry, state_of};
 use crate::address::{Uid, UniqueAddress};
 use crate::event::Reason;
 use crate::membership::{MemberStatus, Phase};
@@ -36,10 +36,10 @@ impl Groups {
     /// node, the entry marks the node as unable to run the singleton.
     pub(crate) fn announce_standby(&self, core: &Arc<Core>, name: &str, selector: &Selector) {
         let registration = (!selector.includes(self.cluster.profile())).then_some(0);
-        let entry_id = (state_of(name), core.address().to_string());
+        let entry_id = EntryId::in_group(name, core.address().to_string());
         let is_announced = self.local.lock().joined.contains_key(&entry_id);
         if !is_announced {
-            if let Err(error) = self.put(core, (name, entry_id.1), registration) {
+            if let Err(error) = self.put(core, name, entry_id.key, registration) {
                 tracing::debug!(singleton = name, %error, "failed to announce this node as a standby");
             }
         }
@@ -47,7 +47,7 @@ impl Groups {
 
     /// Withdraws this node's standby entry for the singleton `name`.
     pub(crate) fn withdraw_standby(&self, core: &Arc<Core>, name: &str) {
-        self.remove_entry(core, &(state_of(name), core.address().to_string()));
+        self.remove_entry(core, &EntryId::in_group(name, core.address().to_string()));
     }
 
     /// Announces that the singleton `name` is draining its mailbox on this node and accepts no new

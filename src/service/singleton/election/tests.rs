@@ -270,8 +270,8 @@ impl World {
                     }
                 }
                 Message::Answer { round, answer } => {
-                    let from = (&node_address(from), round);
-                    self.nodes[to].candidate.on_answer(now, from, answer, &mut actions);
+                    let from = node_address(from);
+                    self.nodes[to].candidate.on_answer(now, &from, round, answer, &mut actions);
                 }
             }
             self.execute(to, actions);
@@ -386,15 +386,15 @@ fn claim_from_older_node_invalidates_received_grants() {
     let free = Answer::Free { number: 0 };
     younger.update(now, 9, facts.clone(), &mut actions);
     younger.update(now, 9, facts.clone(), &mut actions);
-    younger.on_answer(now, (&node_address(1), 1), free, &mut actions);
+    younger.on_answer(now, &node_address(1), 1, free, &mut actions);
     // An older node has just registered a factory. Its run number is lower because its clock is
     // behind.
     let claim = Claim { name: String::new(), number: 5, age: age(1) };
     assert_eq!(younger.on_claim(now, &claim, &mut actions), Verdict::Now(free));
-    younger.on_answer(now, (&node_address(2), 1), free, &mut actions);
+    younger.on_answer(now, &node_address(2), 1, free, &mut actions);
     younger.update(now + CLAIM_RETRY_DELAY, 9, facts, &mut actions);
     for late in [1, 2] {
-        younger.on_answer(now, (&node_address(late), 1), free, &mut actions);
+        younger.on_answer(now, &node_address(late), 1, free, &mut actions);
     }
     let rounds = actions.iter().map(|action| match action {
         Action::SendClaims { round, .. } => *round,
@@ -403,7 +403,7 @@ fn claim_from_older_node_invalidates_received_grants() {
     let rounds: Vec<_> = rounds.collect();
     assert_eq!(rounds, [1, 2]);
     for member in [1, 2] {
-        younger.on_answer(now, (&node_address(member), 2), free, &mut actions);
+        younger.on_answer(now, &node_address(member), 2, free, &mut actions);
     }
     assert_eq!(actions.last(), Some(&Action::Start { number: 9 }));
 }
@@ -479,7 +479,7 @@ fn claim_restarts_when_member_is_removed_without_answering() {
         ..ClusterFacts::default()
     };
     candidate.update(now, 1, facts(&[0, 1]), &mut actions);
-    candidate.on_answer(now, (&node_address(1), 1), Answer::Free { number: 0 }, &mut actions);
+    candidate.on_answer(now, &node_address(1), 1, Answer::Free { number: 0 }, &mut actions);
     actions.clear();
     (0..2).for_each(|_| candidate.update(now, 1, facts(&[1]), &mut actions));
     assert_eq!(
