@@ -1,12 +1,12 @@
 //! Stored formats: the wire name of stored data, followed by the schema hashes of its writer.
 //!
 //! ```text
-//! bincode:bank.v1.Account                                   no hash: never refused
+//! bincode:bank.v1.Account                                   no hash, so never rejected
 //! bincode:bank.v1.Account 0000000000001111                  a type with a hash
-//! bincode:<name of the Vec> bincode:bank.v1.Account 0000…   a `Vec`, `Option` or `Result` of such
+//! bincode:<name of the Vec> bincode:bank.v1.Account 0000…   a Vec, Option or Result of that type
 //! ```
 //!
-//! Words are separated by spaces, and a hash belongs to the wire name before it. A hash describes
+//! Fields are separated by spaces, and a hash belongs to the wire name before it. A hash describes
 //! one value, never a type or a journal as a whole, so a wrong program can mark only what it wrote.
 //!
 //! Stores keep the hashes apart from the wire name, where earlier releases do not read them.
@@ -66,7 +66,8 @@ pub(crate) fn decode<M: RemoteMessage>(
 }
 
 /// Fails if this program has a different hash for a type named in `stored`. The program's hashes
-/// come from the format `own`, whose types need not be registered, and otherwise from the registry.
+/// come from the format `local_format`, whose types need not be registered, and otherwise from the
+/// registry.
 pub(crate) fn check(
     registry: &CodecRegistry,
     local_format: &str,

@@ -1,11 +1,11 @@
 //! Leases: distributed locks with an expiry time, held in a backend that all nodes can reach.
 //!
 //! ```text
-//! take ─▶ Yours ── renewed every 5 s ──▶ … ── no renewal for 10 s, or others have it ─▶ lost
-//!   └──▶ Others ─▶ asked again each second
+//! take ─▶ Yours ─▶ renewed every 5 s ── no renewal for 10 s, or another holder ─▶ lost
+//!   └───▶ Others ─▶ retried every second
 //! ```
 //!
-//! A lease settles questions that membership alone cannot: which half of an evenly split cluster
+//! A lease decides what membership alone cannot: which half of an evenly split cluster
 //! survives, and whether another cluster is running the same work. During a long outage of the
 //! backend, all work that depends on a lease stops.
 //!
@@ -153,8 +153,8 @@ impl Holder {
         self.try_acquire_until(Instant::now() + REQUEST_TIMEOUT).await
     }
 
-    /// Makes a first attempt to acquire the lease. The timeout is longer than for `try_acquire`, because
-    /// the attempt may have to connect to the backend.
+    /// Makes a first attempt to acquire the lease. The timeout is longer than for `try_acquire`,
+    /// because the attempt may have to connect to the backend.
     pub(crate) async fn try_acquire_first(&self) -> Result<Option<Held>, LeaseError> {
         self.try_acquire_until(Instant::now() + 5 * REQUEST_TIMEOUT).await
     }
@@ -169,8 +169,8 @@ impl Holder {
         })
     }
 
-    /// Waits until the lease is acquired. Calls `on_failure` after each failed attempt, with the error,
-    /// or with `None` if another holder has the lease.
+    /// Waits until the lease is acquired. Calls `on_failure` after each failed attempt, with the
+    /// error, or with `None` if another holder has the lease.
     #[cfg(feature = "store")]
     pub(crate) async fn acquire(&self, mut on_failure: impl FnMut(Option<LeaseError>)) -> Held {
         loop {

@@ -1,7 +1,7 @@
 //! Message capture: records the traffic of an association for as long as a client keeps polling.
 //!
 //! ```text
-//!   link ── frames ─▶ Tap ─▶ Recorder ── messages ─▶ Record ◀── questions
+//!   link ── frames ─▶ Tap ─▶ Recorder ── messages ─▶ EntryBuffer ◀── queries
 //! ```
 
 use std::collections::{HashMap, VecDeque};
@@ -106,7 +106,7 @@ impl Recorders {
         }
         let is_new = state.record_query(caller, has_payloads, now);
         drop(state);
-        // The tap is opened on every query, because the node may have evicted an idle peer and
+        // The tap is attached on every query, because the node may have evicted an idle peer and
         // created the peer again.
         peer.tap.attach(Arc::clone(&recorder) as _);
         Ok((recorder, is_new))

@@ -41,8 +41,8 @@ pub(super) async fn forward_query(
     };
     let answer =
         match ask_admin(&remote_admin, None, query.is_command().then_some(caller), query).await {
-            // The original caller is not this node, and can only retry through another member, so the
-            // error is reworded for the caller.
+            // The original caller is not this node, and can only retry through another member, so
+            // the error is reworded for the caller.
             Err(AdminError::NotAllowed { node: name }) => {
                 Err(match former_member_reason(node, target).await {
                     Some(reason) => format!("{name} {reason}"),

@@ -62,7 +62,7 @@ pub(super) async fn handle_query(
 pub(super) fn log_command_failure(is_logged: bool, caller: &str, error: &str) {
     if is_logged {
         // Do not repeat the command, so that a search of the log finds each command exactly once.
-        tracing::info!(caller, why = truncate(error), "admin command was refused or failed");
+        tracing::info!(caller, error = truncate(error), "admin command was refused or failed");
     }
 }
 

@@ -121,7 +121,8 @@ impl History {
 
     fn record_event(&self, event: &NodeEvent) {
         let is_repeat = match event {
-            // Refusals also arrive as a typed `HandshakeFailure`, which `record_handshake_failure` records.
+            // Refusals also arrive as a typed `HandshakeFailure`, which `record_handshake_failure`
+            // records.
             NodeEvent::HandshakeRefused { .. } => true,
             NodeEvent::GaveUp { peer, .. } if !peer.is_nowhere() => {
                 self.repeat_throttle.admit_once(("gave up", peer)).is_none()

@@ -6,9 +6,11 @@
 //! dashboard and applications all use the service through [`Admin`].
 //!
 //! ```text
-//!   tellwire members ──▶ /system/admin ──▶ /system/admin of another member, if that one is meant
-//!   browser ─▶ the page of a node ────────────┘
+//! tellwire members ─▶ /system/admin ── forwarded query ─▶ /system/admin of another member
+//!                                                               ▲
+//! browser ─▶ a node's dashboard ────────────────────────────────┘
 //! ```
+//!
 //! Requests and responses are JSON in messages of type `String`, so that nodes of different
 //! versions can exchange the fields that both versions know.
 
@@ -96,7 +98,8 @@ impl NodeBuilder {
     /// # async fn start() -> Result<(), Box<dyn std::error::Error>> {
     /// use tellwire::{Node, node::Peers};
     ///
-    /// let shop = Node::builder("Shop").listen("tcp://127.0.0.1:2551").admin(Peers::Trusted).start().await?;
+    /// let builder = Node::builder("Shop").listen("tcp://127.0.0.1:2551");
+    /// let shop = builder.admin(Peers::Trusted).start().await?;
     /// # Ok(()) }
     /// ```
     pub fn admin(self, from: Peers) -> Self {

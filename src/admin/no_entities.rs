@@ -9,5 +9,5 @@ pub(super) fn list(_: &Node) -> Vec<EntitiesReport> {
 }
 
 pub(super) fn location(_: &Node, _: &str, _: &str) -> Result<Option<String>, String> {
-    Err("it knows no entities: it is built without the feature `entities`".to_owned())
+    Err("entities are unavailable: the node was built without the `entities` feature".to_owned())
 }

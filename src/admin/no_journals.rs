@@ -27,5 +27,5 @@ pub(super) async fn retry(_: &Node, _: &str, _: Option<u64>) -> Result<u64, Stri
 }
 
 pub(super) async fn forget(_: &Node, _: &str, _: &str) -> Result<(), String> {
-    Err("it has no journals: it is built without the feature `store`".to_owned())
+    Err("journals are unavailable: the node was built without the `store` feature".to_owned())
 }

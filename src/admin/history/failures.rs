@@ -36,8 +36,8 @@ pub(in crate::admin) struct RecentFailures {
 
 #[derive(Clone, PartialEq)]
 enum Failure {
-    /// A member was downed. `last_contact` is the time of the last contact with the member. `others` holds
-    /// the other nodes on the member's host, which do not count as its replacement.
+    /// A member was downed. `last_contact` is the time of the last contact with the member.
+    /// `others` holds the other nodes on the member's host, which do not count as its replacement.
     Downed {
         member: Member,
         last_contact: Option<Instant>,
@@ -101,16 +101,16 @@ impl RecentFailures {
     /// Returns the members that already ran alongside a downed member, and so cannot be its
     /// replacement.
     ///
-    /// A member that joined after the last contact (`last_contact`) may be the replacement. If this node
-    /// never had contact with the downed member, any member may be.
+    /// A member that joined after the last contact (`last_contact`) may be the replacement. If this
+    /// node never had contact with the downed member, any member may be.
     fn coexisting_members(&self, node: &Node, last_contact: Option<Instant>) -> HashSet<Address> {
         let members = node.cluster().members();
         let addresses = members.iter().map(|member| member.node().address());
         addresses.filter(|address| self.had_joined_by(address, last_contact)).cloned().collect()
     }
 
-    /// Returns whether a member had already joined at `last_contact`, the time of the last contact with a
-    /// downed member.
+    /// Returns whether a member had already joined at `last_contact`, the time of the last contact
+    /// with a downed member.
     fn had_joined_by(&self, member: &Address, last_contact: Option<Instant>) -> bool {
         let joined_at = self.joined_at.lock();
         last_contact.is_some_and(|last_contact| {

@@ -204,7 +204,7 @@ async fn query_member<A: DeserializeOwned>(
     member: &Address,
     query: Query,
 ) -> Result<A, String> {
-    let answer = forward_query(node, member, &query, "the page").await?;
+    let answer = forward_query(node, member, &query, "the dashboard").await?;
     serde_json::from_str(&answer).map_err(|error| describe_json_error(&error))
 }
 

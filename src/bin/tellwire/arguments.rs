@@ -45,7 +45,8 @@ pub(crate) struct ConnectOptions {
     #[arg(long, global = true, env = "TELLWIRE_CERT", hide_env_values = true, value_name = "FILE")]
     pub(crate) cert: Option<PathBuf>,
     /// Private key of the client certificate
-    // Whoever gives the key itself would have it printed as an unknown option.
+    // Hyphen values are allowed, because a PEM key that is passed instead of a path would otherwise
+    // be printed in the error about an unknown option.
     #[arg(
         long,
         global = true,
@@ -110,7 +111,7 @@ pub(crate) enum Command {
         /// The entity kind
         kind: String,
         /// The entity key
-        // `--key` has that name already.
+        // The field cannot be named `key`, because the global option `--key` uses that name.
         #[arg(value_name = "KEY")]
         entity: String,
     },
@@ -220,7 +221,8 @@ pub(crate) enum Command {
 }
 
 impl ConnectOptions {
-    /// Returns what helps if no node answers a command, and this is why.
+    /// Returns a hint to append to the error when no node answers. `cause` is the diagnostic code
+    /// of the failure, if known.
     pub(crate) fn hint(&self, command: &Command, cause: Option<Code>) -> &'static str {
         if self.ca.is_none() && cause == Some(Code::TlsMismatch) {
             "; to connect over TLS, pass --ca and usually --cert and --key, or set TELLWIRE_CA, \
@@ -236,7 +238,8 @@ impl ConnectOptions {
 }
 
 impl Arguments {
-    /// Reads the command line, or ends the program. A variable that is empty counts as not set.
+    /// Parses the command line, or exits the process. An empty environment variable counts as
+    /// unset.
     pub(crate) fn parse_or_exit() -> Self {
         let value = |argument: &Arg| argument.get_env().and_then(std::env::var_os);
         let without_empty = |argument: Arg| match value(&argument) {
@@ -249,7 +252,8 @@ impl Arguments {
 }
 
 impl MessageArgs {
-    /// Returns advice for a message to an entity that has failed for a reason, or with a text.
+    /// Returns a hint to append to the error when a message to an entity fails with the given
+    /// reason or error text.
     pub(crate) fn hint(&self, reason: Option<Reason>, text: &str) -> &'static str {
         let local = split_address(&self.path).map_or(&*self.path, |(_, local)| local);
         match self.entity {
@@ -264,18 +268,20 @@ impl MessageArgs {
 }
 
 impl Command {
-    /// Returns the address that the path of an actor names, which is then the node to talk to.
+    /// Returns the node address in the recipient's path, if any. The command then connects to that
+    /// node instead of `--node`.
     pub(crate) fn address(&self) -> Option<String> {
         let (Self::Tell(args) | Self::Ask(args)) = self else { return None };
         Some(split_address(&args.path)?.0.to_owned())
     }
 }
 
-/// Splits the address of a node from the path of an actor there.
+/// Splits a full actor path into the node address and the local path. Returns `None` if the path
+/// has no address.
 pub(crate) fn split_address(path: &str) -> Option<(&str, &str)> {
     let scheme = path.find("://").map_or(0, |index| index + 3);
     let end = scheme + path[scheme..].find('/')?;
-    // Without a port it is no address, but a path without its first slash.
+    // A prefix without a port is not an address, but a local path that lacks its leading slash.
     path[scheme..end].contains(':').then(|| path.split_at(end))
 }
 
@@ -285,7 +291,7 @@ fn parse_seconds(text: &str) -> Result<Duration, String> {
     Duration::try_from_secs_f64(seconds).map_err(|error| error.to_string())
 }
 
-/// Where a node of this machine answers, if nothing else is said.
+/// The default for `--node`: a node on this machine.
 const DEFAULT_NODE: &str = "127.0.0.1:2551";
 const EXIT_CODES: &str = "\
 Exit codes:

@@ -163,8 +163,8 @@ impl Connection {
     }
 }
 
-/// Runs a query, and retries failures for up to `RETRY_TIMEOUT`. Returns the response, and whether a
-/// retry was needed.
+/// Runs a query, and retries failures for up to `RETRY_TIMEOUT`. Returns the response, and whether
+/// a retry was needed.
 ///
 /// A node may be rejoining its cluster, and thus briefly unavailable, just when the interesting
 /// events occur.

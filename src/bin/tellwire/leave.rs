@@ -64,7 +64,8 @@ async fn confirm_absence(admin: &Admin, member: &str) -> Option<String> {
     is_gone.then(|| report.address().to_string())
 }
 
-/// Prints the reason why a member has not left after `EXPECTED_LEAVE_TIME`, and again whenever the reason changes.
+/// Prints the reason why a member has not left after `EXPECTED_LEAVE_TIME`, and again whenever the
+/// reason changes.
 async fn report_progress(admin: &Admin, leaver: &Admin, member: &str) -> Infallible {
     sleep(EXPECTED_LEAVE_TIME).await;
     notice(&format!("waiting for {member} to leave; Ctrl-C does not cancel the command"));

@@ -197,7 +197,7 @@ async fn associations(admin: &Admin, as_json: bool) -> Result<(), CliError> {
 
 /// Returns the last failure of an association, with a prefix if the link has since recovered.
 fn last_failure(link: &tellwire::admin::LinkReport) -> String {
-    let prefix = if link.state == "up" { "over: " } else { "" };
+    let prefix = if link.state == "up" { "resolved:  " } else { "" };
     link.last_failure.as_ref().map_or_else(String::new, |error| format!("{prefix}{error}"))
 }
 
@@ -209,7 +209,7 @@ async fn groups(admin: &Admin, as_json: bool) -> Result<(), CliError> {
     let row = |group: &tellwire::admin::GroupReport| {
         vec![group.name.clone(), group.size.to_string(), group.members.join(" ")]
     };
-    table(&["GROUP", ">MEMBERS", "WHO"], &groups.iter().map(row).collect::<Vec<_>>())
+    table(&["GROUP", ">MEMBERS", "ACTORS"], &groups.iter().map(row).collect::<Vec<_>>())
 }
 
 async fn entities(admin: &Admin, as_json: bool) -> Result<(), CliError> {
@@ -222,7 +222,7 @@ async fn entities(admin: &Admin, as_json: bool) -> Result<(), CliError> {
             [report.here, report.shards, report.all_shards, report.moving, report.waiting];
         [report.kind.clone()].into_iter().chain(numbers.map(|number| number.to_string())).collect()
     };
-    let headings = ["KIND", ">HERE", ">SHARDS", ">OF", ">MOVING AWAY", ">WAITING"];
+    let headings = ["KIND", ">ENTITIES", ">SHARDS", ">TOTAL SHARDS", ">HANDING OFF", ">WAITING"];
     table(&headings, &entities.iter().map(row).collect::<Vec<_>>())
 }
 
@@ -243,7 +243,10 @@ async fn list_parked(admin: &Admin, as_json: bool) -> Result<(), CliError> {
         let ParkedReport { journal, follower, number, why: error, .. } = record;
         vec![journal.clone(), number.to_string(), follower.clone(), error.clone()]
     };
-    table(&["JOURNAL", ">RECORD", "FOLLOWER", "WHY"], &records.iter().map(row).collect::<Vec<_>>())
+    table(
+        &["JOURNAL", ">RECORD", "FOLLOWER", "ERROR"],
+        &records.iter().map(row).collect::<Vec<_>>(),
+    )
 }
 
 /// Prints the entries in a node's history. With `follow`, keeps printing new entries.
@@ -288,6 +291,6 @@ mod tests {
             let link = serde_json::json!({ "state": state, "last_failure": "refused" });
             last_failure(&serde_json::from_value(link).unwrap())
         };
-        assert_eq!(["up", "backoff"].map(describe), ["over: refused", "refused"]);
+        assert_eq!(["up", "backoff"].map(describe), ["resolved:  refused", "refused"]);
     }
 }

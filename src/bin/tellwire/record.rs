@@ -101,7 +101,7 @@ impl Recorder<'_> {
         let peer = self.peer_address.to_string();
         let link = links.into_iter().find(|link| link.peer == peer);
         let link = link.map(|link| (link.state, link.last_failure));
-        let (state, error) = link.unwrap_or_else(|| ("forgotten".to_owned(), None));
+        let (state, error) = link.unwrap_or_else(|| ("removed".to_owned(), None));
         if state != self.state {
             let error = error.filter(|_| state != "up");
             let detail = error.map_or_else(String::new, |error| format!(": {error}"));

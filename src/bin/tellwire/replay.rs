@@ -38,7 +38,7 @@ struct Script<'a> {
 }
 
 /// Sends the recorded messages to the same paths on the connected node, in their original order
-/// and, unless `manner.fast` is set, with their original timing.
+/// and, unless `options.fast` is set, with their original timing.
 pub(crate) async fn replay(
     connection: &Connection,
     recording: &RecordingFile,
@@ -108,7 +108,8 @@ async fn send_all(
 }
 
 impl<'a> Script<'a> {
-    /// Selects the messages in the direction `direction`, and the replies in the opposite direction.
+    /// Selects the messages in the direction `direction`, and the replies in the opposite
+    /// direction.
     fn from_recording(
         recording: &'a RecordingFile,
         direction: Direction,

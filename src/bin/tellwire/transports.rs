@@ -63,8 +63,8 @@ impl Transports {
         }
     }
 
-    /// Adds the transports to a client's builder. The scheme `target_scheme` comes first, so that the client's
-    /// own address has the same scheme as the target node.
+    /// Adds the transports to a client's builder. The scheme `target_scheme` comes first, so that
+    /// the client's own address has the same scheme as the target node.
     pub(crate) fn configure(&self, mut builder: NodeBuilder, target_scheme: &str) -> NodeBuilder {
         let (first, others): (Vec<_>, Vec<_>) =
             SCHEMES.into_iter().partition(|name| *name == target_scheme);
@@ -75,8 +75,8 @@ impl Transports {
         builder.allow_plaintext()
     }
 
-    /// Returns the advertised address of the node that answers at `address`, and routes later dials of
-    /// the advertised address to `address`.
+    /// Returns the advertised address of the node that answers at `address`, and routes later dials
+    /// of the advertised address to `address`.
     pub(crate) async fn discover(
         &self,
         node: &Node,
@@ -98,8 +98,8 @@ impl Transports {
         Ok(advertised)
     }
 
-    /// Returns the advertised address of the node at `address`. A node reports its advertised address
-    /// when it is dialled by another address.
+    /// Returns the advertised address of the node at `address`. A node reports its advertised
+    /// address when it is dialled by another address.
     async fn advertised_address(
         &self,
         node: &Node,

@@ -39,8 +39,8 @@ impl Kind {
         self.report_lost_states(core, runtime.volatile_state_count(), reason, has_other_hosts);
     }
 
-    /// Logs the number of lost states, if any. With `marks_incomplete`, a loss also marks the shutdown
-    /// report as incomplete.
+    /// Logs the number of lost states, if any. With `marks_incomplete`, a loss also marks the
+    /// shutdown report as incomplete.
     pub(super) fn report_lost_states(
         &self,
         core: &Core,
@@ -49,7 +49,12 @@ impl Kind {
         marks_incomplete: bool,
     ) {
         if states > 0 {
-            tracing::warn!(kind = %self.name, states, reason, "discarding in-memory entity states on this node");
+            tracing::warn!(
+                kind = %self.name,
+                states,
+                reason,
+                "discarding in-memory entity states on this node"
+            );
             if marks_incomplete {
                 hooks::mark_handover_incomplete(core);
             }

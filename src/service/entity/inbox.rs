@@ -182,7 +182,7 @@ mod tests {
             );
             let unchecked = client.resolve(host.path("/entity/k")).unwrap().with_key(key.into());
             let message = unchecked.ask::<u64, u64>(&1, wait).await.unwrap_err().to_string();
-            assert!(message.contains("may have 1 to 512"), "{message}");
+            assert!(message.contains("expected 1 to 512"), "{message}");
         }
     }
 }

@@ -246,8 +246,9 @@ impl Kind {
         !hosting.machine.stays().is_empty()
     }
 
-    /// Returns whether local shards remain that another host can take over. Until `discovery_deadline`, also
-    /// returns `true` if local entities remain, because a new host may still become known.
+    /// Returns whether local shards remain that another host can take over. Until
+    /// `discovery_deadline`, also returns `true` if local entities remain, because a new host may
+    /// still become known.
     pub(super) fn has_shards_to_hand_off(&self, core: &Core, discovery_deadline: Instant) -> bool {
         let has_entities = || self.runtime().is_some_and(|runtime| runtime.entity_count() > 0);
         let has_successors = || self.routes.read().successors(core.address()).next().is_some();

@@ -2,13 +2,14 @@
 //! time.
 //!
 //! ```text
-//!  EntityRef ── key ─▶ shard ─▶ its home, from this node's own table ─▶ /entity/KIND there ─▶ the entity
-//!                                  ▲
-//!  coordinator (a singleton) ── orders ─▶ hosts ── what each has, in the shared states
+//! EntityRef ── key ─▶ shard ─▶ local routing table ─▶ /entity/KIND on the owner ─▶ entity
+//!                                            ▲
+//!                                            │ shard lists, published in shared state
+//! coordinator (a singleton) ── commands ─▶ hosts
 //! ```
 //!
 //! The keys of a kind are divided into *shards*. The members that run entities of the kind are its
-//! *hosts*, and each shard is owned by one host, the shard's *home*. The two state machines in
+//! *hosts*, and each shard is owned by one host at a time. The two state machines in
 //! `tellwire_proto::entity` assign the shards and define the handoff protocol. This module drives
 //! the state machines and runs the entities.
 
@@ -158,8 +159,8 @@ pub enum EntitiesError {
         /// The requested shard count.
         shards: u16,
     },
-    /// `remembered` or `takes_over_after` was used without [`persist_in`](EntitiesBuilder::persist_in).
-    /// Both options require a store.
+    /// `remembered` or `takes_over_after` was used without
+    /// [`persist_in`](EntitiesBuilder::persist_in). Both options require a store.
     #[error(
         "entity kind `{kind}` has no store, which `remembered` and `takes_over_after` require; \
          call `persist_in` as well"

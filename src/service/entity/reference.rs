@@ -102,7 +102,7 @@ impl EntityRef {
             if let Some(owner) = self.location() {
                 return Some(owner);
             }
-            // `Kind::look` signals a change whenever a shard gets an owner.
+            // `Kind::poll` signals a change whenever a shard gets an owner.
             self.core.tasks.closing.run_until_cancelled(changes.changed()).await?.ok()?;
         }
         None
@@ -137,7 +137,12 @@ impl EntityRef {
         let located = path.ok().and_then(|path| Some(self.core.locate(path.at(host).ok()?)));
         let located = located.transpose().unwrap_or_else(|error| {
             if let Some(held_back) = self.core.log.admit_once(format!("via {host} {error}")) {
-                tracing::warn!(%host, %error, held_back, "cannot route entity messages via this host");
+                tracing::warn!(
+                    %host,
+                    %error,
+                    held_back,
+                    "cannot route entity messages via this host"
+                );
             }
             None
         });
@@ -155,8 +160,8 @@ impl EntityRef {
     ///
     /// # Errors
     ///
-    /// Returns `RouteError` if the key is invalid, the kind has no host, or the message could not be
-    /// queued. Nothing was sent.
+    /// Returns `RouteError` if the key is invalid, the kind has no host, or the message could not
+    /// be queued. Nothing was sent.
     pub fn tell<M: RemoteMessage>(&self, message: &M) -> Result<(), RouteError> {
         self.tell_message(message)
     }

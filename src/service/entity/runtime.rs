@@ -207,8 +207,8 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
         }
     }
 
-    /// Queues a message that has passed the [capacity check](Self::room), and starts the entity's
-    /// task if necessary.
+    /// Queues a message that has passed the [capacity check](Self::admission), and starts the
+    /// entity's task if necessary.
     pub(super) fn push(&self, shard: u16, key: &Arc<str>, queued: Queued<T>) {
         self.push_to(self.lock_shard(shard), shard, key, queued);
     }

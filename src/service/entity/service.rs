@@ -216,8 +216,8 @@ impl KindRegistry {
     /// Starts the task that polls the cluster, unless the task is already running.
     fn start_polling(self: &Arc<Self>, core: &Arc<Core>) {
         if !self.is_polling.swap(true, Ordering::AcqRel) {
-            // The gap since the last beat is not a pause: no task was beating, and this node had no
-            // shards that other members could have taken over.
+            // The gap since the last confirmation is not a pause: no task was polling, and this
+            // node had no shards that other members could have taken over.
             self.membership.confirm();
             self.states.ensure_started(core);
             core.tasks.spawn(Arc::clone(self).run());
@@ -265,7 +265,10 @@ impl KindRegistry {
             return self.membership.confirm();
         }
         if self.membership.should_log_pause() {
-            tracing::warn!(code = %Code::NodePaused, "process pause detected; entities are suspended until membership is confirmed");
+            tracing::warn!(
+                code = %Code::NodePaused,
+                "process pause detected; entities are suspended until membership is confirmed"
+            );
         }
         // Do not ask after a long loss of contact, because members on the same side of a partition
         // would confirm the membership.

@@ -88,8 +88,8 @@ impl Monitor {
             }
             renew_at = Instant::now() + CHECK_INTERVAL;
             let holder = format!("cluster {cluster}");
-            // Without an answer, keep the current tenure. The data stays safe even if the lease
-            // expires.
+            // Without an answer, keep the current lease status. The data stays safe even if the
+            // lease expires.
             let Ok(Ok(outcome)) =
                 timeout(CHECK_TIMEOUT, self.lease.take(&name, &holder, LEASE_DURATION)).await
             else {

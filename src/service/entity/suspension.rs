@@ -23,23 +23,23 @@ use crate::service::pause::PauseDetector;
 /// Tracks whether the membership of this node is confirmed, so that its entities may run.
 #[derive(Debug)]
 pub(super) struct MembershipGuard {
-    /// The longest gap between two beats during which this node cannot have been downed.
+    /// The longest gap between two confirmations during which this node cannot have been downed.
     tolerance: Duration,
-    /// Measures the time since the last beat. `None` after [`suspend`](Self::stop).
+    /// Measures the time since the last confirmation. `None` after [`suspend`](Self::suspend).
     detector: Mutex<Option<PauseDetector>>,
     confirmed: Notify,
     is_pause_logged: AtomicBool,
 }
 
 impl MembershipGuard {
-    /// Creates a pulse for which a gap of `margin` or more is a pause.
+    /// Creates a guard for which a gap of `margin` or more is a pause.
     pub(super) fn new(margin: Duration) -> Self {
         let tolerance = margin.saturating_sub(Duration::from_nanos(1));
         let detector = Mutex::new(Some(PauseDetector::start()));
         Self { tolerance, detector, confirmed: Notify::new(), is_pause_logged: false.into() }
     }
 
-    /// Returns whether the last beat is recent enough for entities to run.
+    /// Returns whether the last confirmation is recent enough for entities to run.
     pub(super) fn is_confirmed(&self) -> bool {
         let detector = *self.detector.lock();
         detector.is_some_and(|detector| detector.peek(self.tolerance).is_none())
@@ -52,12 +52,12 @@ impl MembershipGuard {
         self.confirmed.notify_waiters();
     }
 
-    /// Suspends the entities until the next beat.
+    /// Suspends the entities until the next confirmation.
     pub(super) fn suspend(&self) {
         *self.detector.lock() = None;
     }
 
-    /// Returns `true` on the first call after a beat, so that each pause is logged once.
+    /// Returns `true` on the first call after a confirmation, so that each pause is logged once.
     pub(super) fn should_log_pause(&self) -> bool {
         !self.is_pause_logged.swap(true, Ordering::Relaxed)
     }

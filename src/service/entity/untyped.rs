@@ -13,8 +13,8 @@ impl EntityRef {
     ///
     /// # Errors
     ///
-    /// Returns `RouteError` if the key is invalid, the kind has no host, or the message could not be
-    /// queued. Nothing was sent.
+    /// Returns `RouteError` if the key is invalid, the kind has no host, or the message could not
+    /// be queued. Nothing was sent.
     pub fn tell_encoded(&self, wire_name: &str, payload: &[u8]) -> Result<(), RouteError> {
         self.tell_message(&Untyped { wire_name, payload })
     }

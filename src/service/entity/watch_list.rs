@@ -36,8 +36,8 @@ pub(super) type Targets = Vec<(TargetName, Option<Duration>)>;
 pub(super) type ActorWatchlists = Mutex<HashMap<u64, Watchlist>>;
 
 impl Watchlist {
-    /// Adds a watch that lasts until `cancel` is cancelled. Returns `false` if the target is already
-    /// watched.
+    /// Adds a watch that lasts until `cancel` is cancelled. Returns `false` if the target is
+    /// already watched.
     fn add(
         &mut self,
         watched: &TargetName,
@@ -196,7 +196,12 @@ pub(super) fn resume(
                 let started = restore_watch(core, &watched, unreachable_after)
                     .map(|watch| start_watch(core, &runtime, &key, &path, watch));
                 if let Some(Err(error)) = started {
-                    tracing::warn!(path, ?watched, %error, "failed to resume a watch after the watching entity moved");
+                    tracing::warn!(
+                        path,
+                        ?watched,
+                        %error,
+                        "failed to resume a watch after the watching entity moved"
+                    );
                 }
             }
         }

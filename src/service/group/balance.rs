@@ -1,8 +1,8 @@
 //! Load balancing: chooses the group member for a message that any member can handle.
 //!
 //! ```text
-//! tell: the next one, or the least busy ─ full ─▶ each other one ─ all full ─▶ held back at the first
-//! ask:  the next one, or the least busy ─ has surely not begun ─▶ another one, each of them once
+//! tell: next or least busy member ── full ─▶ other candidates ── all full ─▶ queued for the first
+//! ask:  next or least busy member ── certainly not processed ─▶ other members, once each
 //! ```
 //!
 //! A singleton may temporarily have no running instance. Tells are then buffered until the
@@ -269,8 +269,8 @@ impl<'a> Candidates<'a> {
     }
 }
 
-/// Returns whether the ask may be retried at another member after this error. `is_idempotent` means that
-/// the message is idempotent.
+/// Returns whether the ask may be retried at another member after this error. An ask that may have
+/// been processed is retried only if `is_idempotent` is set.
 fn may_retry(error: &AskError, is_idempotent: bool) -> bool {
     if may_have_started(error) {
         return is_idempotent;

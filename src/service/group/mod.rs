@@ -1,9 +1,9 @@
 //! Groups: sets of actors on any nodes, which every cluster member can address by a common name.
 //!
 //! ```text
-//!  join("/user/worker") ─▶ the shared table ─▶ each member's own list ─▶ tell_any, tell_by, tell_all
-//!                               ▲
-//!        gone with its actor ───┴─── ignored with its node
+//! join("/user/worker") ─▶ shared state table ─▶ local member list ─▶ tell_any, tell_by, tell_all
+//!                                 ▲                     ▲
+//!              removed when the actor terminates    ignored when its node is downed or removed
 //! ```
 //!
 //! Each group membership is an entry in the replicated table that also holds the [shared
@@ -368,8 +368,8 @@ impl Group {
     ///
     /// # Errors
     ///
-    /// Returns [`BroadcastError`] if the message could not be queued for some members. The error lists
-    /// those members.
+    /// Returns [`BroadcastError`] if the message could not be queued for some members. The error
+    /// lists those members.
     pub fn tell_all_encoded(
         &self,
         wire_name: &str,
@@ -414,8 +414,8 @@ impl Group {
     ///
     /// # Errors
     ///
-    /// Returns [`BroadcastError`] if the message could not be queued for some members. The error lists
-    /// those members.
+    /// Returns [`BroadcastError`] if the message could not be queued for some members. The error
+    /// lists those members.
     pub fn tell_all<M: RemoteMessage>(&self, message: &M) -> Result<usize, BroadcastError> {
         self.broadcast(message)
     }

@@ -207,7 +207,8 @@ impl View {
         Some(best.1)
     }
 
-    /// Returns the indices of up to `MAX_CANDIDATES` members, starting at `first` and wrapping around.
+    /// Returns the indices of up to `MAX_CANDIDATES` members, starting at `first` and wrapping
+    /// around.
     pub(super) fn candidates(&self, first: usize) -> impl Iterator<Item = usize> + use<> {
         let count = self.members.len();
         (first..first + count.min(MAX_CANDIDATES)).map(move |index| index % count.max(1))

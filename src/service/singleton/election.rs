@@ -7,10 +7,11 @@
 //! doing so.
 //!
 //! ```text
-//!          is the oldest        all others: free
-//!   Idle ───────────────▶ Claiming ───────────▶ Running ──▶ Ending ──▶ Idle
-//!    ▲                        │                            an older one claims it,
-//!    └── another one has it ──┘                            or this node is out
+//!          oldest standby        all answers Free          older claimant, or
+//!                                                          membership lost
+//!   Idle ───────────────▶ Claiming ───────────▶ Running ─────────────────▶ Stopping ─▶ Idle
+//!    ▲                        │
+//!    └── an answer is Taken ──┘
 //! ```
 //!
 //! Two nodes cannot run the singleton at once. A node that answers "free" discards all answers that
@@ -138,8 +139,8 @@ impl Candidate {
         Self { phase: Phase::Idle, facts, round: 0, numbers, backoff_until: None, margin }
     }
 
-    /// Advances the state machine with the current view of the cluster. `wall_clock_ms` is the wall-clock
-    /// time in milliseconds since the Unix epoch.
+    /// Advances the state machine with the current view of the cluster. `wall_clock_ms` is the
+    /// wall-clock time in milliseconds since the Unix epoch.
     pub(super) fn update(
         &mut self,
         now: Instant,

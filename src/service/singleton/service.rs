@@ -350,7 +350,8 @@ impl Task {
     /// one long pause since the previous call, or shorter ones during which the members did not
     /// answer. Logs a warning if the pause ends a run.
     ///
-    /// The task must call this after every wait. `expected_wait` is the longest time that it meant to wait.
+    /// The task must call this after every wait. `expected_wait` is the longest time that it meant
+    /// to wait.
     fn was_paused(&mut self, expected_wait: Duration) -> bool {
         let cluster = &self.singletons.cluster;
         // A node that is alone cannot be downed.
@@ -361,7 +362,7 @@ impl Task {
             tracing::warn!(
                 singleton = self.config.name,
                 ?pause,
-                "{PROCESS_PAUSED}; stopping the singleton on this node"
+                "process pause detected; stopping the singleton on this node"
             );
         }
         pause.is_some()
@@ -438,7 +439,12 @@ impl Task {
         IncomingClaim { claim, from, reply_to }: IncomingClaim,
         actions: &mut Vec<Action>,
     ) {
-        tracing::debug!(singleton = claim.name, %from, number = claim.number, "claimed");
+        tracing::debug!(
+            singleton = claim.name,
+            %from,
+            number = claim.number,
+            "received a singleton claim"
+        );
         match self.candidate.on_claim(now(), &claim, actions) {
             Verdict::Now(answer) => reply_to.reply_from_service(&answer),
             Verdict::WhenStopped => drop(self.waiting_claimants.insert(from, reply_to)),
@@ -466,7 +472,11 @@ impl Task {
             (LeaseEvent::Lost, _) => {
                 let singleton = &self.config.name;
                 let reason = "the lease could not be renewed";
-                tracing::warn!(code = %Code::SingletonLeaseFailed, singleton, "{reason}; stopping the singleton on this node");
+                tracing::warn!(
+                    code = %Code::SingletonLeaseFailed,
+                    singleton,
+                    "the lease could not be renewed; stopping the singleton on this node"
+                );
                 self.fail(Code::SingletonLeaseFailed, reason);
                 // Stop immediately, because another node may acquire the lease in 5 s.
                 self.execute(Action::Stop { immediate: true, reason }).await;

@@ -5,12 +5,12 @@
 //! the returned messages, so a thousand members can be simulated.
 //!
 //! ```text
-//! one member                      another one
-//!     │ ── Checksum ───────────────────────▶ │   each round; the end of it if both are the same
-//!     │ ◀───────────────────── BucketChecksums ─── │   of each part
-//!     │ ── Hashes, of unlike parts ─────▶ │
-//!     │ ◀── Missing, Want ───────────── │
-//!     │ ── Missing ───────────────────▶ │
+//! initiator                 other member
+//!     │ ── Checksum ─────────────▶ │   every round; equal checksums end the comparison
+//!     │ ◀─ BucketChecksums ─────── │   one checksum per bucket
+//!     │ ── Hashes ───────────────▶ │   the entry hashes of the differing buckets
+//!     │ ◀─ Missing, Want ───────── │   entries that the initiator lacks, and a request for others
+//!     │ ── Missing ──────────────▶ │   the requested entries
 //! ```
 
 use std::collections::HashMap;
@@ -69,7 +69,8 @@ impl Replicator {
         &self.table
     }
 
-    /// Writes an entry to the local table, and queues the entry for [`take_pushes`](Self::news).
+    /// Writes an entry to the local table, and queues the entry for
+    /// [`take_pushes`](Self::take_pushes).
     pub(super) fn write(
         &mut self,
         now: Moment,

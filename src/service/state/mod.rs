@@ -1,9 +1,9 @@
 //! Shared state: an eventually consistent key-value map, replicated to every member of a cluster.
 //!
 //! ```text
-//! set("tea", …) ─▶ own table ─▶ Push ─▶ up to 32 members at once, or the root of their number
-//!                      ▲
-//!                      └─ each second: Checksum ─▶ one member; what differs goes both ways
+//! set("tea", …) ─▶ local table ── Push ─▶ up to max(32, √n) of the n other members, immediately
+//!                       ▲
+//!                       └─ every second: Checksum ─▶ one member, to exchange differing entries
 //! ```
 //!
 //! The last write wins. Writes are ordered by versions, which either come from a clock that never
@@ -363,7 +363,7 @@ impl Write {
     ///
     /// # async fn raise(prices: tellwire::service::state::State<u32>) -> Result<(), Box<dyn std::error::Error>> {
     /// let reached = prices.set("tea", &270)?.reached(Members::Majority, Duration::from_secs(2)).await?;
-    /// println!("{} members have it after {:?}", reached.members.len(), reached.took);
+    /// println!("{} members acknowledged after {:?}", reached.members.len(), reached.took);
     /// # Ok(()) }
     /// ```
     ///

@@ -3,7 +3,7 @@
 //! A write is pushed only to the members that the writer knows, and is accepted only by members
 //! that know the writer. While nodes are joining, either condition can fail for a member that has
 //! only just compared its table. The next comparison may be seconds away, and until then the member
-//! cannot find a new group member or an entity's home.
+//! cannot find a new group member or an entity's host.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;

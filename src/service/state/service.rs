@@ -198,8 +198,8 @@ impl StateService {
         }
     }
 
-    /// Like [`wait_for_sync`](Self::wait_for_sync), but also waits while the members that this node could
-    /// learn from are unreachable.
+    /// Like [`wait_for_sync`](Self::wait_for_sync), but also waits while the members that this node
+    /// could learn from are unreachable.
     pub(crate) async fn wait_for_full_sync(&self, core: &Arc<Core>) {
         let mut view = self.cluster.view();
         loop {
@@ -254,8 +254,8 @@ impl StateService {
 
     /// Compares the whole table with a member's table until the replies satisfy `is_done`.
     ///
-    /// Returns `false` if an ask fails or times out. The timeout is `first_timeout` for the first ask
-    /// and `ASK_TIMEOUT` for later asks.
+    /// Returns `false` if an ask fails or times out. The timeout is `first_timeout` for the first
+    /// ask and `ASK_TIMEOUT` for later asks.
     async fn sync_with(
         &self,
         core: &Arc<Core>,
@@ -313,7 +313,12 @@ impl StateService {
                 Step::New(_) => {}
                 Step::Rejected(error) => {
                     if let Some(held_back) = core.log.admit_once(format!("state {from}")) {
-                        tracing::warn!(node = %from, %error, held_back, "rejected a shared state entry from another member");
+                        tracing::warn!(
+                            node = %from,
+                            %error,
+                            held_back,
+                            "rejected a shared state entry from another member"
+                        );
                     }
                 }
                 Step::Tell(pdu) => tell(&core, from, &pdu),
@@ -501,8 +506,8 @@ pub(super) const SERVICE_PATH: &str = "/system/state";
 /// The number of members that a leaving node tries per round when handing over its entries. Rounds
 /// repeat until a member confirms.
 const HANDOVER_TARGETS: usize = 3;
-/// The divisor of the handover time that gives the first timeout for each member. If all `HANDOVER_TARGETS`
-/// members time out, half of the time remains.
+/// The divisor of the handover time that gives the first timeout for each member. If all
+/// `HANDOVER_TARGETS` members time out, half of the time remains.
 const FIRST_TIMEOUT_DIVISOR: u32 = 6;
 /// The timeout for a single ask to a member. The timeout is short because the member may be removed
 /// during the wait.

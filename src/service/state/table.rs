@@ -3,9 +3,9 @@
 //! The table performs no I/O and reads no clock; the caller passes in the time.
 //!
 //! Each entry has a hash, and a checksum is a sum of such hashes. Two nodes first compare the
-//! checksums of their whole tables, then the checksums of [`BUCKETS`] buckets, and finally the entry
-//! hashes in the buckets that differ. Comparing identical tables therefore costs a single number,
-//! and finding a missed write costs a few kilobytes.
+//! checksums of their whole tables, then the checksums of [`BUCKETS`] buckets, and finally the
+//! entry hashes in the buckets that differ. Comparing identical tables therefore costs a single
+//! number, and finding a missed write costs a few kilobytes.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -48,8 +48,8 @@ pub(super) enum Merged {
     Expired(Entry),
 }
 
-/// The hashes of the entries that the remote table lacks (`missing_remotely`) and that the local table lacks
-/// (`missing_locally`).
+/// The hashes of the entries that the remote table lacks (`missing_remotely`) and that the local
+/// table lacks (`missing_locally`).
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Difference {
     pub(super) missing_remotely: Vec<u64>,
@@ -352,8 +352,8 @@ fn bucket_of(hash: u64) -> usize {
 /// The number of buckets that are compared separately. This number is part of the wire protocol.
 pub(super) const BUCKETS: usize = 256;
 const BUCKET_SHIFT: u32 = 56;
-/// How far a version may be ahead of the local clock and still advance `latest_version`. The limit prevents
-/// a node whose clock is wrong by years from advancing the versions of all other nodes.
+/// How far a version may be ahead of the local clock and still advance `latest_version`. The limit
+/// prevents a node whose clock is wrong by years from advancing the versions of all other nodes.
 const MAX_CLOCK_LEAD: Duration = Duration::from_secs(24 * 60 * 60);
 /// How far the version of a tombstone may be ahead of the local clock for the tombstone to keep
 /// suppressing values after expiry.

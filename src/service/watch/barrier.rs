@@ -6,10 +6,10 @@
 //! for that path.
 //!
 //! ```text
-//! actor's node                                  other node
-//!      │ ── Watch 7, where nobody is ───────────► │
-//!      │ ◄── all that it holds back for the actor │
-//!      │ ◄── Ended 7: there is no such actor ──── │  to the actor's path, so behind that
+//! actor's node                         other node
+//!      │ ── Watch 7, an unused path ───────► │
+//!      │ ◄─ messages queued for the actor ── │
+//!      │ ◄─ Ended 7, cause Unknown ───────── │  to the actor's path, so after those messages
 //! ```
 
 use std::sync::Arc;

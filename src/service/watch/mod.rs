@@ -1,12 +1,12 @@
 //! Death watch: notifies watchers when an actor terminates, on the same node or on another node.
 //!
 //! ```text
-//! watcher's node                                watched actor's node
-//!      │ ── Watch 7 /user/cart ─────────────────► │  to /system/watch, on each new link again
-//!      │ ◄──────────── Watching 7, the 12th here ─│
-//!      │                     ⋮                    │  the actor ends
-//!      │ ◄── its last message to the watcher ──── │
-//!      │ ◄── Ended 7 ──────────────────────────── │  to the watcher's path, so behind that
+//! watcher's node                watched actor's node
+//!      │ ── Watch 7, /user/cart ─────────► │  to /system/watch, repeated on each new link
+//!      │ ◄─ Watching 7, registration 12 ── │
+//!      │                 ⋮                 │  the actor terminates
+//!      │ ◄─ the actor's last message ───── │
+//!      │ ◄─ Ended 7 ────────────────────── │  to the watcher's path, so after that message
 //! ```
 //!
 //! The watched node drops all watches when the link closes, and the watching node resends its
@@ -197,8 +197,8 @@ impl RemoteRef {
     ///
     /// ```no_run
     /// # async fn wait(cart: tellwire::RemoteRef) -> Result<(), Box<dyn std::error::Error>> {
-    /// let end = cart.watch().await?;
-    /// println!("{} has ended: {}", end.path, end.cause);
+    /// let terminated = cart.watch().await?;
+    /// println!("{} terminated: {}", terminated.path, terminated.cause);
     /// # Ok(()) }
     /// ```
     ///

@@ -87,7 +87,11 @@ impl Kind {
         match (std::mem::replace(&mut hosted.readiness.lease_status, lease_status), lease_status) {
             (before, _) if before == lease_status => return,
             (_, LeaseStatus::HeldByOther) => {
-                tracing::warn!(code = %Code::EntityStoreConflict, kind = %self.name, "another cluster runs these entities on the same database; waiting until it stops");
+                tracing::warn!(
+                    code = %Code::EntityStoreConflict,
+                    kind = %self.name,
+                    "another cluster runs these entities on the same database; waiting until it stops"
+                );
             }
             (LeaseStatus::HeldByOther, _) => {
                 tracing::info!(kind = %self.name, "the other cluster has released these entities");
@@ -108,7 +112,11 @@ impl Kind {
         // Running turns are waiting for the database, and would delay the handoff for 30 s.
         hosted.runtime.set_urgent(is_cut_off);
         if is_cut_off {
-            tracing::warn!(code = %Code::EntityStoreUnreachable, kind = %self.name, "store is unreachable from this host only; handing off its shards");
+            tracing::warn!(
+                code = %Code::EntityStoreUnreachable,
+                kind = %self.name,
+                "store is unreachable from this host only; handing off its shards"
+            );
         } else {
             tracing::info!(kind = %self.name, "store is reachable again; this host accepts shards");
         }

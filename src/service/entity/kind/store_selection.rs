@@ -63,7 +63,11 @@ impl Kind {
         if had_file {
             tracing::warn!(%code, %kind, "not hosting entities: this node {FILE_REPLACED}");
         } else {
-            tracing::warn!(%code, %kind, "the entity states in this node's file store {FILE_UNUSED}");
+            tracing::warn!(
+                %code,
+                %kind,
+                "the entity states in this node's file store {FILE_UNUSED}"
+            );
         }
     }
 

@@ -402,7 +402,13 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
                 local.cancel_turns(&core.tasks.interrupted);
                 if let Some(held_back) = core.log.admit() {
                     let turns = local.gate.running();
-                    tracing::warn!(kind = %self.kind, shard, turns, held_back, "cancelling running entity handlers to hand off their shard");
+                    tracing::warn!(
+                        kind = %self.kind,
+                        shard,
+                        turns,
+                        held_back,
+                        "cancelling running entity handlers to hand off their shard"
+                    );
                 }
             }
             // Asks are not transferred. Their callers retry at the next owner.

@@ -5,7 +5,7 @@
 //! so that one long handler does not block the other entities.
 //!
 //! ```text
-//!                 ┌─ time is up ─▶ Yielding ─ the slow turns have ended ─┐
+//!                 ┌─ timeout ────▶ Yielding ─ the slow turns have ended ─┐
 //!                 │                                                      │
 //!  Open ──▶ Pausing ◀────────────────────────────────────────────────────┘
 //!                 └─ no turn runs ─▶ Paused ─▶ Closing or Draining ─▶ Closed

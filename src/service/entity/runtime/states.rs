@@ -110,7 +110,12 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         };
         if let Err(error) = &result {
             if let Some(held_back) = self.core.log.admit_once((&self.runtime.kind, error)) {
-                tracing::warn!(entity = ?self.entity, error, held_back, "failed to persist entity state");
+                tracing::warn!(
+                    entity = ?self.entity,
+                    error,
+                    held_back,
+                    "failed to persist entity state"
+                );
             }
         }
         let is_committed = result.is_ok();

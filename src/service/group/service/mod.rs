@@ -298,7 +298,11 @@ impl Groups {
         for entry_id in local.by_registration.remove(&registration).into_iter().flatten() {
             local.joined.remove(&entry_id);
             if let Err(error) = self.write(&core, &entry_id, None) {
-                tracing::debug!(group = entry_id.state, %error, "failed to remove a terminated actor from its group");
+                tracing::debug!(
+                    group = entry_id.state,
+                    %error,
+                    "failed to remove a terminated actor from its group"
+                );
             }
         }
     }

@@ -40,7 +40,11 @@ impl Groups {
         let is_announced = self.local.lock().joined.contains_key(&entry_id);
         if !is_announced {
             if let Err(error) = self.put(core, name, entry_id.key, registration) {
-                tracing::debug!(singleton = name, %error, "failed to announce this node as a standby");
+                tracing::debug!(
+                    singleton = name,
+                    %error,
+                    "failed to announce this node as a standby"
+                );
             }
         }
     }
@@ -186,5 +190,6 @@ const HANDOVER_PREFIX: &str = "\0handed-over/";
 const NOT_IN_CLUSTER: &str = "is unreachable: this node is not in a cluster";
 /// How often a broken link to the singleton is checked while tells are pending.
 const LINK_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The delay before retrying a member that has no capacity, and the poll interval of `wait_until_flushed`.
+/// The delay before retrying a member that has no capacity, and the poll interval of
+/// `wait_until_flushed`.
 const RETRY_DELAY: Duration = Duration::from_millis(5);

@@ -22,8 +22,8 @@ use crate::service::watch::FlushBarrier;
 impl Task {
     /// Starts a run of the singleton. `number` is the run number agreed among the members.
     ///
-    /// `reported_number` is the number passed to the factory. It equals `number`, unless the singleton has a
-    /// lease, which supplies its own number.
+    /// `reported_number` is the number passed to the factory. It equals `number`, unless the
+    /// singleton has a lease, which supplies its own number.
     pub(super) fn start_run(&mut self, number: u64, reported_number: u64) {
         // Take the token first, so that a concurrent leave of this node also waits for this run.
         let run = self.singletons.runs.token();
@@ -95,8 +95,8 @@ impl Task {
 
     /// Stops the local run and waits for the actor to terminate.
     ///
-    /// The actor first processes its pending messages, unless `immediately` is set or `forced_stop_reason`
-    /// cuts the drain short.
+    /// The actor first processes its pending messages, unless `immediately` is set or
+    /// `forced_stop_reason` cuts the drain short.
     pub(super) async fn stop_run(&mut self, immediately: bool, reason: &str) {
         let Some(actor) = self.actor.take() else { return };
         self.starting = None;
@@ -124,8 +124,8 @@ impl Task {
         tracing::info!(singleton = self.config.name, reason, "singleton stopped on this node");
     }
 
-    /// Waits for an unregistered actor to terminate, and interrupts the actor if `forced_stop_reason`
-    /// requires an immediate stop.
+    /// Waits for an unregistered actor to terminate, and interrupts the actor if
+    /// `forced_stop_reason` requires an immediate stop.
     ///
     /// Returns the reason for the interruption, whether the interruption happened before or during
     /// this call.
@@ -148,16 +148,20 @@ impl Task {
             let waited = now().saturating_duration_since(start);
             if waited > warn_after {
                 warn_after = warnings.next_delay();
-                let consequence = if self.may_run() {
-                    "cannot start on another node"
+                let singleton = &self.config.name;
+                if self.may_run() {
+                    tracing::warn!(
+                        singleton,
+                        ?waited,
+                        "singleton has not stopped yet and cannot start on another node"
+                    );
                 } else {
-                    "may run on two nodes at once"
-                };
-                tracing::warn!(
-                    singleton = self.config.name,
-                    ?waited,
-                    "singleton has not stopped yet and {consequence}"
-                );
+                    tracing::warn!(
+                        singleton,
+                        ?waited,
+                        "singleton has not stopped yet and may run on two nodes at once"
+                    );
+                }
             }
         }
     }
@@ -229,7 +233,11 @@ impl Task {
                 self.record_failure(error);
             } else if is_early {
                 let code = Code::SingletonStoppedEarly;
-                tracing::warn!(%code, singleton = self.config.name, "{STOPPED_EARLY}; retrying in 1 s");
+                tracing::warn!(
+                    %code,
+                    singleton = self.config.name,
+                    "{STOPPED_EARLY}; retrying in 1 s"
+                );
                 self.failure = Some(self.problem(code, STOPPED_EARLY));
             }
         }
