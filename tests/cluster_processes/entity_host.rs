@@ -6,8 +6,12 @@ use tellwire::Node;
 use tellwire::node::Context;
 use tellwire::service::entity::Entities;
 
-/// The member's entity host, if enabled by the environment, and the last shard list printed.
-pub(super) struct EntityHost(Option<Entities>, String);
+/// The member's entity host.
+pub(super) struct EntityHost {
+    /// `None` unless the environment enables entities.
+    entities: Option<Entities>,
+    last_printed: String,
+}
 
 impl EntityHost {
     pub(super) fn start(node: &Node) -> Self {
@@ -15,17 +19,17 @@ impl EntityHost {
         let is_enabled = env::var(super::ENTITIES).is_ok();
         let entities =
             is_enabled.then(|| node.entities_with("k", 0_u64, add).shards(16).start().unwrap());
-        Self(entities, String::new())
+        Self { entities, last_printed: String::new() }
     }
 
     /// Prints the number and IDs of the member's shards, if the shards have changed.
     #[expect(clippy::print_stdout, reason = "the parent process reads this output")]
     pub(super) fn print_shards(&mut self) {
-        let Some(shards) = self.0.as_ref().map(Entities::shards) else { return };
+        let Some(shards) = self.entities.as_ref().map(Entities::shards) else { return };
         let summary = format!("{} shards {shards:?}", shards.len());
-        if summary != self.1 {
+        if summary != self.last_printed {
             println!("has {summary}");
-            self.1 = summary;
+            self.last_printed = summary;
         }
     }
 }

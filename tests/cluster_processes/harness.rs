@@ -117,7 +117,7 @@ async fn waiting_for_silent_process_times_out() {
 
 #[tokio::test]
 async fn commands_arrive_in_order_and_fail_after_kill() {
-    let echo = Process::this_test("harness::says_its_orders", "echo").env("ORDERS", "1");
+    let echo = Process::this_test("harness::echo_commands_main", "echo").env("ECHO_COMMANDS", "1");
     let mut echo = echo.start().unwrap();
     for command in ["first", "second ü"] {
         echo.say(command).await.unwrap();
@@ -132,8 +132,8 @@ async fn commands_arrive_in_order_and_fail_after_kill() {
 #[tokio::test]
 #[ignore = "entry point of a child process, not a test"]
 #[expect(clippy::print_stdout, reason = "the test above waits for this line")]
-async fn says_its_orders() {
-    if std::env::var_os("ORDERS").is_none() {
+async fn echo_commands_main() {
+    if std::env::var_os("ECHO_COMMANDS").is_none() {
         return;
     }
     let mut commands = processes::orders();
@@ -169,7 +169,7 @@ async fn output_is_bounded() {
 async fn dropped_process_is_killed() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let controller = Controller::start(["ada"]).await.unwrap();
-    let orphan = Process::this_test("harness::holds_a_link", "ada")
+    let orphan = Process::this_test("harness::hold_connection_main", "ada")
         .controller(&controller)
         .env("HOLD", listener.local_addr().unwrap().to_string())
         .start()
@@ -183,7 +183,7 @@ async fn dropped_process_is_killed() {
 /// The entry point of the child process for the test above.
 #[tokio::test]
 #[ignore = "entry point of a child process, not a test"]
-async fn holds_a_link() {
+async fn hold_connection_main() {
     let Ok(address) = std::env::var("HOLD") else { return };
     let _link = TcpStream::connect(address).await.unwrap();
     std::future::pending::<()>().await;
@@ -194,7 +194,7 @@ async fn process_exits_when_parent_dies() {
     let controller = Controller::start(["ada"]).await.unwrap();
     // The intermediate parent is killed, and its child then reads end-of-file on stdin.
     let test = std::env::current_exe().unwrap();
-    let script = "cat | \"$0\" harness::waits_for_its_parent --exact --nocapture --include-ignored";
+    let script = "cat | \"$0\" harness::wait_for_parent_main --exact --nocapture --include-ignored";
     let mut parent = Process::program("sh", "parent")
         .args(["-c", script])
         .arg(test)
@@ -212,7 +212,7 @@ async fn process_exits_when_parent_dies() {
 /// The entry point of the child process for the test above.
 #[tokio::test]
 #[ignore = "entry point of a child process, not a test"]
-async fn waits_for_its_parent() {
+async fn wait_for_parent_main() {
     processes::end_with_parent();
     let Some(_participant) = processes::participant().await.unwrap() else { return };
     std::future::pending::<()>().await;

@@ -89,7 +89,8 @@ async fn start(detours: Detours) -> Node {
     settings.cluster.when_downed = WhenDowned::ShutDown;
     if let Ok(wait) = env_var(BACKOFF).parse() {
         let wait = Duration::from_millis(wait);
-        (settings.association.backoff_min, settings.association.backoff_max) = (wait, wait);
+        settings.association.backoff_min = wait;
+        settings.association.backoff_max = wait;
         settings.association.give_up_after = 2 * wait;
     }
     if let Ok(wait) = env_var(STABLE_AFTER).parse() {
@@ -108,7 +109,8 @@ async fn start(detours: Detours) -> Node {
 fn fast_settings() -> ClusterSettings {
     let ms = Duration::from_millis;
     let mut settings = ClusterSettings::local();
-    (settings.gossip_interval, settings.leader_interval) = (ms(100), ms(100));
+    settings.gossip_interval = ms(100);
+    settings.leader_interval = ms(100);
     settings.join.seed_timeout = ms(1_000);
     settings.join.probe_interval = ms(500);
     settings.downing.stable_after = StableAfter::Fixed(ms(1_500));
@@ -193,7 +195,7 @@ fn format_member(member: &Member) -> String {
 fn name(member: &Member) -> String {
     let mut roles = member.profile().roles();
     let name = roles.find_map(|role| role.as_str().strip_prefix(NAME_ROLE_PREFIX));
-    name.unwrap_or("nobody").to_owned()
+    name.unwrap_or("unnamed").to_owned()
 }
 
 /// The prefix of the role that carries a member's name.
@@ -213,10 +215,10 @@ pub(crate) const ROLES: &str = "MEMBER_ROLES";
 pub(crate) const SYSTEM: &str = "MEMBER_SYSTEM";
 /// The environment variable that selects the timing: `default` for the default settings, and any
 /// other value for short intervals.
-pub(crate) const TIMING: &str = "MEMBER_PACE";
+pub(crate) const TIMING: &str = "MEMBER_TIMING";
 /// The environment variable with the backoff between dials of an unresponsive peer, in
 /// milliseconds.
-pub(crate) const BACKOFF: &str = "MEMBER_BACK_OFF";
+pub(crate) const BACKOFF: &str = "MEMBER_BACKOFF";
 /// The environment variable with `downing.stable_after`, in milliseconds.
 pub(crate) const STABLE_AFTER: &str = "MEMBER_STABLE_AFTER";
 /// The environment variable that makes the member host entities.

@@ -54,7 +54,7 @@ async fn node_size_settings_work_or_are_rejected_at_boundaries() {
         }),
     ];
     for row in rows {
-        check(&Net::Tcp, row, [0, MAX], (Settings::local(), NodeBuilder::settings)).await;
+        check(&Net::Tcp, row, [0, MAX], Settings::local(), NodeBuilder::settings).await;
     }
 }
 
@@ -103,7 +103,7 @@ async fn node_duration_settings_work_or_are_rejected_at_boundaries() {
         }),
     ];
     for row in rows {
-        check(&Net::Tcp, row, [ZERO, FOREVER], (Settings::local(), NodeBuilder::settings)).await;
+        check(&Net::Tcp, row, [ZERO, FOREVER], Settings::local(), NodeBuilder::settings).await;
     }
 }
 
@@ -116,7 +116,7 @@ async fn cluster_size_settings_work_or_are_rejected_at_boundaries() {
         ("cluster.max_bytes", 64 * KIB, MAX, "65536..", |s, v| s.cluster.max_bytes = v),
     ];
     for row in rows {
-        check(&net, row, [0, MAX], (Settings::local(), NodeBuilder::settings)).await;
+        check(&net, row, [0, MAX], Settings::local(), NodeBuilder::settings).await;
     }
     let rows: [Row<ClusterSettings, usize>; 4] = [
         ("max_queued", 64, MAX, "at least 64", |s, v| s.max_queued = v),
@@ -125,8 +125,8 @@ async fn cluster_size_settings_work_or_are_rejected_at_boundaries() {
         ("detector.max_samples", 0, MAX, "", |s, v| phi(s).max_samples = at_least_one(v)),
     ];
     for row in rows {
-        let settings = (ClusterSettings::local(), NodeBuilder::cluster_settings as Apply<_>);
-        check(&net, row, [0, MAX], settings).await;
+        let settings = ClusterSettings::local();
+        check(&net, row, [0, MAX], settings, NodeBuilder::cluster_settings).await;
     }
 }
 
@@ -144,7 +144,7 @@ async fn cluster_duration_settings_work_or_are_rejected_at_boundaries() {
         }),
     ];
     for row in rows {
-        check(&net, row, [ZERO, FOREVER], (Settings::local(), NodeBuilder::settings)).await;
+        check(&net, row, [ZERO, FOREVER], Settings::local(), NodeBuilder::settings).await;
     }
     let interval_range = "10ms to 3600s";
     let rows: [Row<ClusterSettings, Duration>; 15] = [
@@ -171,8 +171,8 @@ async fn cluster_duration_settings_work_or_are_rejected_at_boundaries() {
         }),
     ];
     for row in rows {
-        let settings = (ClusterSettings::local(), NodeBuilder::cluster_settings as Apply<_>);
-        check(&net, row, [ZERO, FOREVER], settings).await;
+        let settings = ClusterSettings::local();
+        check(&net, row, [ZERO, FOREVER], settings, NodeBuilder::cluster_settings).await;
     }
 }
 
@@ -182,10 +182,12 @@ type Apply<S> = fn(NodeBuilder, S) -> NodeBuilder;
 /// Tests a setting at its allowed minimum and maximum, and at the limits of its type.
 async fn check<S: Clone, T: Copy + PartialOrd + Debug>(
     net: &Net,
-    (name, min, max, allowed, set): Row<S, T>,
+    row: Row<S, T>,
     type_limits: [T; 2],
-    (settings, apply): (S, Apply<S>),
+    settings: S,
+    apply: Apply<S>,
 ) {
+    let (name, min, max, allowed, set) = row;
     for value in [type_limits[0], min, max, type_limits[1]] {
         // Shown only when the test fails.
         eprintln!("{name}: {value:?}");

@@ -21,11 +21,11 @@ async fn lone_node() -> Node {
 async fn queries_and_commands_are_forwarded_only_to_members() {
     let shop = Shop::start(2, |_, builder| builder.cluster_settings(manual_downing())).await;
     shop.when_up(2).await;
-    let stranger = lone_node().await;
+    let non_member = lone_node().await;
     let operator = client().await;
     let admin = Admin::new(&operator, &shop.nodes[0].address()).unwrap();
-    let forwarded = admin.of(&stranger.address());
-    let answers = [forwarded.ping().await.map(drop), forwarded.join([stranger.address()]).await];
+    let forwarded = admin.of(&non_member.address());
+    let answers = [forwarded.ping().await.map(drop), forwarded.join([non_member.address()]).await];
     for answer in answers {
         let refused = answer.unwrap_err();
         assert!(matches!(refused, AdminError::Refused { .. }), "{refused}");
@@ -33,10 +33,10 @@ async fn queries_and_commands_are_forwarded_only_to_members() {
     }
     let links = shop.nodes[0].associations();
     assert!(
-        !links.iter().any(|link| link.address == stranger.address()),
+        !links.iter().any(|link| link.address == non_member.address()),
         "the non-member was dialled"
     );
-    assert!(stranger.cluster().members().is_empty());
+    assert!(non_member.cluster().members().is_empty());
 
     // Queries are forwarded to members, including unreachable members.
     let member = admin.of(&shop.nodes[1].address());

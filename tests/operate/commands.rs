@@ -119,10 +119,8 @@ async fn recording_is_logged_once_per_operator_and_payload_mode() {
     for operator in operators {
         let issuer = operator.address().to_string();
         let logged = logged_commands(&log, &format!("caller=\"{issuer}"));
-        assert!(
-            matches!(&logged[..], [kinds, all] if kinds.contains("kind and size") && !all.contains("kind")),
-            "{logged:?}"
-        );
+        let [kinds, all] = &logged[..] else { panic!("{logged:?}") };
+        assert!(kinds.contains("kind and size") && !all.contains("kind"), "{logged:?}");
     }
 }
 

@@ -173,7 +173,8 @@ async fn recording_omits_payloads_unless_requested() {
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_actor_receives_every_replayed_message() {
     let mut settings = Settings::local();
-    (settings.inbound.mailbox_capacity, settings.inbound.max_window) = (64, 0);
+    settings.inbound.mailbox_capacity = 64;
+    settings.inbound.max_window = 0;
     let slow = Node::builder("Shop").listen("tcp://127.0.0.1:0").settings(settings);
     let slow = slow.start().await.unwrap();
     let seen = Arc::new(AtomicU64::new(0));
@@ -210,7 +211,8 @@ async fn version_1_recording_is_readable() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replay_sends_entity_messages_to_recorded_key() {
-    let ((recorded, peer, _), target) = (linked().await, node(0).await);
+    let (recorded, peer, _) = linked().await;
+    let target = node(0).await;
     let measure = async |_: AddItem, cx: &mut Context| {
         let lines = cx.entity().unwrap().key.len();
         cx.reply(&Added { lines }).unwrap();

@@ -270,7 +270,8 @@ async fn renewed_certificate_is_not_blamed_for_later_crash() {
     let missing = second.address();
     Admin::new(&first, &missing).unwrap().ping().await.unwrap_err();
     let admin = Admin::new(&first, &first.address()).unwrap();
-    let is_expired = |all: &[Diagnostic]| matches!(all, [only] if only.cause == Some(Code::TlsCertificateExpired));
+    let cause = Some(Code::TlsCertificateExpired);
+    let is_expired = |all: &[Diagnostic]| matches!(all, [only] if only.cause == cause);
     wait_for(&admin, is_expired).await;
 
     write_certificate(folder.path(), &authority, 30);

@@ -37,13 +37,14 @@ async fn child_in_cluster() {
 /// A child program that has either no seeds or only unreachable seeds.
 #[tokio::test(flavor = "multi_thread")]
 async fn child_without_cluster() {
-    let Ok(seeds) = std::env::var("SHOP_IN_VAIN") else { return };
+    let Ok(seeds) = std::env::var("SHOP_UNREACHABLE_SEEDS") else { return };
     let has_seeds = !seeds.is_empty();
     let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").seeds([seeds]);
     let node = builder.start().await.unwrap();
     // `run_until_signal` is polled first, so the parent may send the signal after reading the line.
     let (report, ()) = tokio::join!(biased; node.run_until_signal(Duration::from_secs(20)), async {
-        until("the node to contact its seeds", || !has_seeds || !node.associations().is_empty()).await;
+        let has_dialled = || !has_seeds || !node.associations().is_empty();
+        until("the node to contact its seeds", has_dialled).await;
         eprintln!("{READY}");
     });
     assert!(report.is_whole(), "{report}");
@@ -138,7 +139,7 @@ async fn program_without_cluster_shuts_down_cleanly() {
         format!("tcp://{}", silent.local_addr().unwrap()),
     ];
     for (seeds, signal) in seeds.iter().flat_map(|seeds| [(seeds, "-TERM"), (seeds, "-INT")]) {
-        let variables = [("SHOP_IN_VAIN", seeds.clone())];
+        let variables = [("SHOP_UNREACHABLE_SEEDS", seeds.clone())];
         let (mut program, mut stderr) = start_child("child_without_cluster", variables).await;
         send_signal(&program, signal).await;
         let status = within("the program to exit", program.wait()).await.unwrap();

@@ -298,9 +298,8 @@ async fn invalid_controller_reply_is_distinguished_from_outage() {
         let (_stream, joined) = tokio::join!(server, Participant::join(address, "a"));
         joined.unwrap_err()
     };
-    assert!(
-        matches!(with_timeout(join_error("hello\n")).await, BarrierError::Malformed { line } if line == "hello")
-    );
+    let error = with_timeout(join_error("hello\n")).await;
+    assert!(matches!(error, BarrierError::Malformed { line } if line == "hello"));
     assert!(matches!(
         with_timeout(join_error("1 stored\n")).await,
         BarrierError::Unexpected { .. }

@@ -13,25 +13,31 @@ use tokio::time::sleep;
 const SETTLE_TIME: Duration = Duration::from_secs(90);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// A clock fault, the affected nodes, and whether the clocks are corrected afterwards.
-type Fault = (fn(&TestClock), &'static [usize], bool);
+/// A step of the wall clock on some nodes.
+struct Fault {
+    step: fn(&TestClock),
+    /// The affected nodes.
+    skewed: &'static [usize],
+    /// Whether the clocks are corrected afterwards.
+    is_corrected: bool,
+}
 
 #[tokio::test(start_paused = true)]
 async fn removals_reach_all_nodes_despite_clock_skew() {
     let ahead = |clock: &TestClock| clock.step_ahead(3_650 * DAY);
     let behind = |clock: &TestClock| clock.step_back(3 * DAY);
-    let faults: [Fault; 4] = [
-        (ahead, &[0], true),
-        (ahead, &[0], false),
-        (behind, &[0], false),
-        (ahead, &[0, 1, 2], true),
+    let faults = [
+        Fault { step: ahead, skewed: &[0], is_corrected: true },
+        Fault { step: ahead, skewed: &[0], is_corrected: false },
+        Fault { step: behind, skewed: &[0], is_corrected: false },
+        Fault { step: ahead, skewed: &[0, 1, 2], is_corrected: true },
     ];
-    for (fault, skewed, is_corrected) in faults {
+    for Fault { step, skewed, is_corrected } in faults {
         let network = Network::builder(3).seed(7).seeds([0, 1]).start().await.unwrap();
         network.members().all_up(3).await;
         let clocks: Vec<_> = (0..3).map(|node| network.clock(node).unwrap()).collect();
         let correct_time = clocks[0].time();
-        skewed.iter().for_each(|node| fault(clocks[*node]));
+        skewed.iter().for_each(|node| step(clocks[*node]));
         sleep(SETTLE_TIME).await;
         if is_corrected {
             clocks.iter().for_each(|clock| clock.set(correct_time + SETTLE_TIME));

@@ -158,7 +158,8 @@ async fn queues_fill_to_their_bound_and_no_further() {
     let network = Network::builder(2)
         .each(|_, builder| {
             let mut settings = Settings::local();
-            (settings.outbox.max_bytes, settings.outbox.max_frames) = (2_048, 1_000);
+            settings.outbox.max_bytes = 2_048;
+            settings.outbox.max_frames = 1_000;
             builder.settings(settings)
         })
         .start()

@@ -117,13 +117,13 @@ async fn expectation_about_non_member_fails_immediately() {
     let network = cluster(2).await;
     network.members().all_up(2).await;
     let address: Address = "mem://Test@elsewhere:1".parse().unwrap();
-    let stranger = UniqueAddress::new(address, Uid::new(7));
+    let non_member = UniqueAddress::new(address, Uid::new(7));
     let start = Instant::now();
     for expectation in [0, 1, 2] {
         let message = fails(network.members(), async |members| match expectation {
-            0 => members.removed(&stranger).await,
-            1 => members.unreachable(&stranger).await,
-            _ => members.reachable(&stranger).await,
+            0 => members.removed(&non_member).await,
+            1 => members.unreachable(&non_member).await,
+            _ => members.reachable(&non_member).await,
         });
         assert!(message.await.contains("has ever seen the node as a member"));
     }

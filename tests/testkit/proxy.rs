@@ -70,7 +70,8 @@ async fn stalled_writer_eventually_gets_backpressure() {
 async fn latency_bandwidth_and_drip_delay_delivery() {
     let (proxy, _target, mut near, mut far) = linked().await;
     let mut flow = Flow::default();
-    (flow.latency, flow.jitter) = (Duration::from_millis(60), Duration::from_millis(5));
+    flow.latency = Duration::from_millis(60);
+    flow.jitter = Duration::from_millis(5);
     proxy.handle().set_flow(Direction::ToTarget, flow);
     assert!(transfer_time(&mut near, &mut far, 10).await >= Duration::from_millis(60));
 

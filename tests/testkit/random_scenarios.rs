@@ -353,6 +353,13 @@ struct Epochs {
     violation: Option<(String, usize)>,
 }
 
+/// A command that tells a node to leave or to shut down.
+struct Departure {
+    is_shutdown: bool,
+    /// The task that runs the command.
+    task: JoinHandle<()>,
+}
+
 /// A scenario: a cluster and the history of the actions applied to the cluster.
 struct Scenario {
     rng: Rng,
@@ -371,9 +378,8 @@ struct Scenario {
     kinds: &'static [&'static str],
     hosts: BTreeMap<(usize, &'static str), Entities>,
     epochs: Arc<Mutex<Epochs>>,
-    /// The nodes that were told to leave or to shut down since their last start. Each entry has a
-    /// flag that is true for a shutdown, and the task that runs the command.
-    departures: BTreeMap<usize, (bool, JoinHandle<()>)>,
+    /// The nodes that were told to leave or to shut down since their last start.
+    departures: BTreeMap<usize, Departure>,
     /// Upper bounds for the delay between two commands, in milliseconds. Each delay uses a randomly
     /// chosen bound.
     max_delays_ms: &'static [u64],
@@ -400,7 +406,8 @@ impl Scenario {
         let mut header =
             format!("TELLWIRE_SEED={seed}: {size} nodes in {centres}, lease: {is_leased}");
         if has_random_settings {
-            (settings, strategy) = (random_settings(&mut rng, size), rng.u8(0..7));
+            settings = random_settings(&mut rng, size);
+            strategy = rng.u8(0..7);
             let chosen = (&settings.minimum.members, settings.weakly_up_after, &settings.downing);
             header = format!("{header}, strategy {strategy}, {chosen:?}");
         }
@@ -626,7 +633,7 @@ impl Scenario {
                 drop(node.cluster().leave().await)
             }
         };
-        self.departures.insert(number, (is_shutdown, tokio::spawn(command)));
+        self.departures.insert(number, Departure { is_shutdown, task: tokio::spawn(command) });
     }
 
     /// Restarts a random node that has crashed or was told to leave, or any node if there is no
@@ -642,7 +649,7 @@ impl Scenario {
     /// Restarts the nodes that have finished leaving or shutting down, as a process supervisor
     /// would.
     async fn restart_departed_nodes(&mut self) {
-        let gone = self.departures.iter().filter(|(_, (_, command))| command.is_finished());
+        let gone = self.departures.iter().filter(|(_, departure)| departure.task.is_finished());
         for node in Vec::from_iter(gone.map(|(node, _)| *node)) {
             self.restart(node).await;
         }
@@ -681,13 +688,10 @@ impl Scenario {
     async fn heal_and_verify(&mut self) {
         self.network.recover();
         sleep(LONG).await;
-        for (number, (is_shutdown, command)) in &self.departures {
+        for (number, Departure { is_shutdown, task }) in &self.departures {
             let phase = self.network.node(*number).ok().map(|node| node.cluster().phase());
             let is_out = *is_shutdown || matches!(phase, None | Some(Phase::Stopped(_)));
-            self.require(
-                command.is_finished() && is_out,
-                &("the node has not left", number, phase),
-            );
+            self.require(task.is_finished() && is_out, &("the node has not left", number, phase));
         }
         let staying = self.staying();
         if self.centres > 1 {
@@ -775,7 +779,7 @@ impl Scenario {
     /// Checks that the nodes that have left know no members of remote groups, and make no further
     /// refused handshakes.
     async fn assert_departed_nodes_are_quiet(&self) {
-        let departed = self.departures.iter().filter(|(_, (is_shutdown, _))| !is_shutdown);
+        let departed = self.departures.iter().filter(|(_, departure)| !departure.is_shutdown);
         let departed =
             Vec::from_iter(departed.filter_map(|(node, _)| self.network.node(*node).ok()));
         let refused = || departed.iter().map(|node| node.stats().handshakes_refused).sum::<u64>();

@@ -139,7 +139,10 @@ async fn stalled_peer_delays_only_its_own_asks_to_entities() {
     let _host = nodes[0].entities_with("docs", 0_u64, count_and_serve).shards(16).start().unwrap();
     let ask = |node: usize, key: String, size: u64| {
         let entity = nodes[node].entity("docs", &key);
-        async move { entity.ask::<u64, String>(&size, WAIT).await.map(|reply| reply[..3].to_owned()) }
+        async move {
+            let reply = entity.ask::<u64, String>(&size, WAIT).await;
+            reply.map(|reply| reply[..3].to_owned())
+        }
     };
     for (node, key) in (0..100).map(|key| (1, key.to_string())).chain([(2, "0".to_owned())]) {
         ask(node, key, 0).await.unwrap();

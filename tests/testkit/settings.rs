@@ -213,7 +213,8 @@ async fn join_refusal_is_cleared_when_the_refusing_cluster_ends() {
 async fn joining_members_give_up_when_last_full_member_is_lost() {
     let configure = |_, node: NodeBuilder| {
         let mut settings = ClusterSettings::default();
-        (settings.minimum.members, settings.downing.unstable) = (3, Unstable::Wait);
+        settings.minimum.members = 3;
+        settings.downing.unstable = Unstable::Wait;
         node.cluster_settings(settings)
     };
     let network = start(3, configure).await;

@@ -265,7 +265,8 @@ async fn stopping_singleton_handles_tells_buffered_by_stalled_sender() {
     const TELLS: u64 = 1_000;
     let small = |_, node: NodeBuilder| {
         let mut settings = Settings::lan();
-        (settings.inbound.mailbox_capacity, settings.inbound.max_window) = (4, 4);
+        settings.inbound.mailbox_capacity = 4;
+        settings.inbound.max_window = 4;
         node.preset(Preset::Lan).settings(settings)
     };
     let network = Network::builder(2).seed(1).seeds([0]).each(small).start().await.unwrap();
@@ -528,12 +529,26 @@ async fn exiting_node_is_reported_only_once_it_is_isolated() {
 
 #[tokio::test(start_paused = true)]
 async fn busy_singleton_stops_before_successor_starts() {
-    // Each case has the job durations in seconds, whether the singleton's node leaves, the delay in
-    // seconds before the node is isolated, and the expected number of completed jobs.
-    let mut cases = vec![(&[10, 1, 1][..], true, None, 3), (&[10, 600, 1], true, None, 1)];
-    cases.push((&[600, 1], false, Some(0), 0));
-    cases.extend((0..6).map(|seconds| (&[600, 1][..], true, Some(seconds), 0)));
-    for (jobs, leaves, cut, expected) in cases {
+    struct Case {
+        /// The durations of the jobs, in seconds.
+        jobs: &'static [u64],
+        /// Whether the singleton's node leaves.
+        leaves: bool,
+        /// The delay in seconds before the node is isolated.
+        cut: Option<u64>,
+        /// The expected number of completed jobs.
+        expected: u64,
+    }
+
+    let mut cases = vec![
+        Case { jobs: &[10, 1, 1], leaves: true, cut: None, expected: 3 },
+        Case { jobs: &[10, 600, 1], leaves: true, cut: None, expected: 1 },
+        Case { jobs: &[600, 1], leaves: false, cut: Some(0), expected: 0 },
+    ];
+    for seconds in 0..6 {
+        cases.push(Case { jobs: &[600, 1], leaves: true, cut: Some(seconds), expected: 0 });
+    }
+    for Case { jobs, leaves, cut, expected } in cases {
         let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
         let network = Network::builder(3).seed(1).seeds([0]).each(lan).start().await.unwrap();
         network.members().all_up(3).await;

@@ -141,7 +141,10 @@ fn remote_crash_is_reported_and_handled_by_its_data_centre() {
         cluster.crash(remote.nodes[index]);
         wait_agreed(cluster, secs(90))?;
         let port = remote.nodes[index];
-        let is_lost = |event: &ClusterEvent| matches!(event, ClusterEvent::Unreachable(member) if member.node().address().port() == port);
+        let is_lost = |event: &ClusterEvent| match event {
+            ClusterEvent::Unreachable(member) => member.node().address().port() == port,
+            _ => false,
+        };
         cluster.require("the crash was reported", has_emitted(cluster, local.nodes[0], is_lost))?;
         require_no_centre_events(cluster, &running(cluster))
     });
@@ -210,7 +213,7 @@ fn wait_reported_unreachable(
     observers: &DataCentre,
     lost: &DataCentre,
 ) -> TestResult {
-    let expected = format_event(("lost", lost.name));
+    let expected = format_event("lost", lost.name);
     let is_known = |cluster: &SimCluster, node: u16| {
         let state = cluster.membership(node).map(|membership| membership.state());
         let is_in_state = state.is_some_and(|state| {
@@ -233,7 +236,8 @@ fn require_centre_events(
     node: u16,
     expected: &[(&str, &str)],
 ) -> TestResult {
-    let expected: Vec<_> = expected.iter().copied().map(format_event).collect();
+    let expected: Vec<_> =
+        expected.iter().map(|(change, centre)| format_event(change, centre)).collect();
     let actual = centre_events(cluster, node);
     let description = format!("node {node} emits {expected:?} (got {actual:?})");
     cluster.require(&description, actual == expected)
@@ -242,14 +246,14 @@ fn require_centre_events(
 /// Returns the data centre reachability events that a node has emitted.
 fn centre_events(cluster: &SimCluster, node: u16) -> Vec<String> {
     let describe = |event: &ClusterEvent| match event {
-        ClusterEvent::DataCentreUnreachable(name) => Some(format_event(("lost", name.as_str()))),
-        ClusterEvent::DataCentreReachable(name) => Some(format_event(("found", name.as_str()))),
+        ClusterEvent::DataCentreUnreachable(name) => Some(format_event("lost", name.as_str())),
+        ClusterEvent::DataCentreReachable(name) => Some(format_event("found", name.as_str())),
         _ => None,
     };
     cluster.events(node).filter_map(describe).collect()
 }
 
-fn format_event((change, centre): (&str, &str)) -> String {
+fn format_event(change: &str, centre: &str) -> String {
     format!("{change} {centre}")
 }
 

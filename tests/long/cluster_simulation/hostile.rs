@@ -101,7 +101,8 @@ fn statuses_that_go_backwards_are_corrected() {
         state.stamp(&attacker, OwnMark::Give);
         let mut form = GossipForm::from(&state);
         for member in &mut form.members {
-            (member.status, member.up_number) = (MemberStatus::Joining, None);
+            member.status = MemberStatus::Joining;
+            member.up_number = None;
         }
         for node in 1..=3 {
             inject_form(cluster, &attacker, node, form.clone());

@@ -111,7 +111,10 @@ fn joiner_is_weakly_up_while_member_is_unreachable() {
         cluster.run_until("the joiner is WeaklyUp for all", secs(60), is_weakly_up)?;
         cluster.resume(paused);
         wait_agreed(cluster, secs(60))?;
-        let is_joiner_up = |event: &ClusterEvent| matches!(event, ClusterEvent::Up(member) if member.node().address().port() == 5);
+        let is_joiner_up = |event: &ClusterEvent| match event {
+            ClusterEvent::Up(member) => member.node().address().port() == 5,
+            _ => false,
+        };
         cluster.require("the joiner became Up", has_emitted(cluster, 5, is_joiner_up))
     });
 }

@@ -112,7 +112,7 @@ pub(crate) const SEEDS: &str = "HOSTS_SEEDS";
 /// The environment variable with the node's data centre, if any.
 pub(crate) const DATA_CENTRE: &str = "HOSTS_DATA_CENTRE";
 /// The environment variable with the address of the node that the operator process queries.
-pub(crate) const ADMIN_TARGET: &str = "HOSTS_ASKED";
+pub(crate) const ADMIN_TARGET: &str = "HOSTS_ADMIN_TARGET";
 /// The prefix of the output line that reports whether the node accepts queries.
 pub(crate) const ALLOWED_PREFIX: &str = "allowed: ";
 /// The interval for polling and retries.

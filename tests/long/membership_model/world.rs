@@ -74,14 +74,21 @@ struct NodeState {
     confirmed: BTreeSet<UniqueAddress>,
 }
 
+/// A gossip message in flight.
+#[derive(Debug, Clone, PartialEq)]
+struct InFlightGossip {
+    from: UniqueAddress,
+    to: UniqueAddress,
+    /// The sender's state at the time of sending.
+    gossip: Arc<Gossip>,
+}
+
 /// The complete state of the model.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct World {
     bounds: Bounds,
     nodes: [NodeState; 3],
-    /// The messages in flight: the sender, the receiver, and the sender's state at the time of
-    /// sending.
-    in_flight: Vec<(UniqueAddress, UniqueAddress, Arc<Gossip>)>,
+    in_flight: Vec<InFlightGossip>,
     /// Whether a node that left gracefully was downed by a node that had not seen the `Exiting`
     /// status.
     leaver_was_downed: bool,
@@ -119,9 +126,10 @@ impl World {
         }
         for position in 0..self.in_flight.len() {
             // Messages with the same sender and receiver arrive in order.
-            let is_first = !self.in_flight[..position].iter().any(|(from, to, _)| {
-                (from, to) == (&self.in_flight[position].0, &self.in_flight[position].1)
-            });
+            let message = &self.in_flight[position];
+            let is_first = !self.in_flight[..position]
+                .iter()
+                .any(|earlier| earlier.from == message.from && earlier.to == message.to);
             steps.extend(is_first.then_some(Step::Deliver(position)));
             steps.extend(is_first.then_some(Step::Lose(position)));
         }
@@ -175,8 +183,8 @@ impl World {
             }
             let may_send =
                 self.in_flight.len() < self.bounds.max_in_flight && self.is_member(other);
-            let is_duplicate = |(from, to, state): &(_, _, Arc<Gossip>)| {
-                *from == address && *to == node && state.as_ref() == gossip
+            let is_duplicate = |message: &InFlightGossip| {
+                message.from == address && message.to == node && message.gossip.as_ref() == gossip
             };
             if may_send && !self.in_flight.iter().any(is_duplicate) {
                 steps.push(Step::Send(index, other));
@@ -265,12 +273,14 @@ impl World {
     fn send(&mut self, index: usize, to: usize) {
         let gossip = self.nodes[index].gossip.clone().unwrap();
         if self.in_flight.len() < self.bounds.max_in_flight {
-            self.in_flight.push((self.unique_address(index), self.unique_address(to), gossip));
+            let from = self.unique_address(index);
+            let to = self.unique_address(to);
+            self.in_flight.push(InFlightGossip { from, to, gossip });
         }
     }
 
     fn deliver(&mut self, position: usize) {
-        let (from, to, gossip) = self.in_flight.remove(position);
+        let InFlightGossip { from, to, gossip } = self.in_flight.remove(position);
         let index = usize::from(to.address().port()) - 1;
         let Some(local) =
             self.nodes[index].gossip.clone().filter(|_| self.unique_address(index) == to)
@@ -434,7 +444,7 @@ impl Hash for World {
             (incarnation, has_stopped, has_left, confirmed).hash(state);
             node_state.gossip.as_deref().map(|gossip| hash(gossip, state)).is_some().hash(state);
         }
-        for (from, to, gossip) in &self.in_flight {
+        for InFlightGossip { from, to, gossip } in &self.in_flight {
             (from, to).hash(state);
             hash(gossip, state);
         }

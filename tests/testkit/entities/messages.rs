@@ -355,7 +355,8 @@ async fn entities_that_ask_each_other_do_not_block_handoff() {
 }
 
 thread_local! {
-    static NODE: std::cell::RefCell<Option<tellwire::Node>> = const { std::cell::RefCell::new(None) };
+    static NODE: std::cell::RefCell<Option<tellwire::Node>> =
+        const { std::cell::RefCell::new(None) };
 }
 
 #[tokio::test(start_paused = true)]
@@ -372,7 +373,6 @@ async fn tells_to_crashed_owner_are_buffered_up_to_limit_until_failover() {
     let accepted = (0..100_000).take_while(|_| entity.tell(&1_u64).is_ok()).count();
     assert_eq!(accepted, 65_536, "`max_held_frames`");
     assert_eq!(entity.ask::<u64, u64>(&0, 20 * WAIT).await, Ok(65_536));
-    let _ = (add, host);
 }
 
 #[tokio::test(start_paused = true)]

@@ -42,22 +42,29 @@ const WAIT: Duration = Duration::from_secs(5);
 /// and the epoch of an entity must never decrease.
 #[derive(Debug, Default)]
 struct OwnershipChecker {
-    /// For each key, the latest epoch and whether a turn is in progress.
-    epochs: Mutex<HashMap<String, (u64, bool)>>,
+    latest_turns: Mutex<HashMap<String, Turn>>,
+}
+
+/// One run of an entity's handler.
+#[derive(Debug, Default)]
+struct Turn {
+    epoch: u64,
+    is_running: bool,
 }
 
 impl OwnershipChecker {
     fn begin_turn(&self, key: &str, epoch: u64) {
-        let before = self.epochs.lock().unwrap().insert(key.to_owned(), (epoch, true));
-        let (last, is_running) = before.unwrap_or_default();
+        let turn = Turn { epoch, is_running: true };
+        let before = self.latest_turns.lock().unwrap().insert(key.to_owned(), turn);
+        let Turn { epoch: last, is_running } = before.unwrap_or_default();
         assert!(!is_running, "`{key}` is running twice, in epochs {last} and {epoch}");
         assert!(last <= epoch, "`{key}` is in epoch {epoch} after epoch {last}");
     }
 
     fn end_turn(&self, key: &str) {
         // `reset_checker` may have cleared the map during the turn.
-        if let Some(entry) = self.epochs.lock().unwrap().get_mut(key) {
-            entry.1 = false;
+        if let Some(turn) = self.latest_turns.lock().unwrap().get_mut(key) {
+            turn.is_running = false;
         }
     }
 }
@@ -88,7 +95,7 @@ thread_local! {
 
 /// Clears `OwnershipChecker`, for example before the test uses another cluster.
 fn reset_checker() {
-    CHECKER.with(|checker| checker.epochs.lock().unwrap().clear());
+    CHECKER.with(|checker| checker.latest_turns.lock().unwrap().clear());
 }
 
 fn host(node: &Node) -> Entities {

@@ -394,8 +394,8 @@ fn serialize_unless_13<S: serde::Serializer>(sum: &u64, serializer: S) -> Result
 }
 
 tellwire::remote_messages! {
-    table FUSSY, codec = tellwire::codec::Bincode;
-    "kept.v1.Fussy" => UnencodableAt13,
+    table UNENCODABLE, codec = tellwire::codec::Bincode;
+    "persistence.v1.UnencodableAt13" => UnencodableAt13,
 }
 
 #[tokio::test(start_paused = true)]

@@ -16,26 +16,26 @@ use super::{WAIT, settle, start};
 #[derive(Debug, Serialize, Deserialize)]
 enum WatcherMessage {
     /// Watches the actor at this path.
-    Actor(String),
+    WatchActor(String),
     /// Watches the guide with this key.
-    Guide(String),
+    WatchEntity(String),
     /// Stops watching the actor at this path.
-    Leave(String),
+    Unwatch(String),
     Stop,
     /// As a tell, records a word. As an ask, only returns the words and terminations recorded so
     /// far.
-    Say(String),
-    End(Terminated),
+    Record(String),
+    Terminated(Terminated),
 }
 
 tellwire::remote_messages! {
-    table GUIDES, codec = tellwire::codec::Bincode;
-    "entities.v1.Heard" => WatcherMessage,
+    table WATCHERS, codec = tellwire::codec::Bincode;
+    "entities.v1.WatcherMessage" => WatcherMessage,
 }
 
 impl From<Terminated> for WatcherMessage {
     fn from(terminated: Terminated) -> Self {
-        Self::End(terminated)
+        Self::Terminated(terminated)
     }
 }
 
@@ -46,13 +46,13 @@ fn describe(terminated: &Terminated) -> String {
 
 async fn record_and_watch(entries: &mut Vec<String>, message: WatcherMessage, cx: &mut Context) {
     match message {
-        WatcherMessage::Actor(path) => cx.watch(&cx.resolve(path).unwrap()).unwrap(),
-        WatcherMessage::Guide(key) => cx.watch(&cx.resolve_entity("g", &key)).unwrap(),
-        WatcherMessage::Leave(path) => cx.unwatch(&cx.resolve(path).unwrap()),
+        WatcherMessage::WatchActor(path) => cx.watch(&cx.resolve(path).unwrap()).unwrap(),
+        WatcherMessage::WatchEntity(key) => cx.watch(&cx.resolve_entity("g", &key)).unwrap(),
+        WatcherMessage::Unwatch(path) => cx.unwatch(&cx.resolve(path).unwrap()),
         WatcherMessage::Stop => cx.stop(),
-        WatcherMessage::Say(word) if !cx.is_ask() => entries.push(word),
-        WatcherMessage::Say(_) => {}
-        WatcherMessage::End(terminated) => entries.push(describe(&terminated)),
+        WatcherMessage::Record(word) if !cx.is_ask() => entries.push(word),
+        WatcherMessage::Record(_) => {}
+        WatcherMessage::Terminated(terminated) => entries.push(describe(&terminated)),
     }
     if cx.is_ask() {
         cx.reply(entries).unwrap();
@@ -71,7 +71,7 @@ async fn ask(node: &Node, key: &str, message: WatcherMessage) -> Vec<String> {
 /// Waits until a guide has recorded at least one entry, and returns the entries.
 async fn wait_for_entries(node: &Node, key: &str) -> Vec<String> {
     for _ in 0..6000 {
-        let entries = ask(node, key, WatcherMessage::Say(String::new())).await;
+        let entries = ask(node, key, WatcherMessage::Record(String::new())).await;
         if !entries.is_empty() {
             return entries;
         }
@@ -93,20 +93,20 @@ async fn entity_is_notified_of_termination_once_after_last_message() {
         let talk = async |(): &mut (), key: String, cx: &mut Context| {
             let watcher = cx.resolve_entity("g", &key);
             for word in 0..100 {
-                watcher.send(&WatcherMessage::Say(word.to_string())).await.unwrap();
+                watcher.send(&WatcherMessage::Record(word.to_string())).await.unwrap();
             }
             cx.stop();
         };
         let talker = node.spawn_with("/user/talker", (), talk).unwrap().path().clone();
         for _ in 0..2 {
-            ask(&nodes[1], &key, WatcherMessage::Actor(talker.to_string())).await;
+            ask(&nodes[1], &key, WatcherMessage::WatchActor(talker.to_string())).await;
         }
         node.resolve(talker).unwrap().tell(&key).unwrap();
-        while ask(&nodes[1], &key, WatcherMessage::Say(String::new())).await.len() < 101 {
+        while ask(&nodes[1], &key, WatcherMessage::Record(String::new())).await.len() < 101 {
             sleep(Duration::from_millis(10)).await;
         }
         sleep(Duration::from_secs(5)).await;
-        let entries = ask(&nodes[1], &key, WatcherMessage::Say(String::new())).await;
+        let entries = ask(&nodes[1], &key, WatcherMessage::Record(String::new())).await;
         assert_eq!((entries.len(), &*entries[100]), (101, "/user/talker: Stopped"), "{entries:?}");
     }
 }
@@ -121,9 +121,9 @@ async fn entity_keeps_its_watches_after_handoff() {
     let other = nodes[2].spawn_with("/user/b", (), idle).unwrap();
     for key in 0..50 {
         let key = key.to_string();
-        ask(&nodes[2], &key, WatcherMessage::Actor(other.path().to_string())).await;
-        ask(&nodes[2], &key, WatcherMessage::Actor(actor.path().to_string())).await;
-        ask(&nodes[2], &key, WatcherMessage::Leave(other.path().to_string())).await;
+        ask(&nodes[2], &key, WatcherMessage::WatchActor(other.path().to_string())).await;
+        ask(&nodes[2], &key, WatcherMessage::WatchActor(actor.path().to_string())).await;
+        ask(&nodes[2], &key, WatcherMessage::Unwatch(other.path().to_string())).await;
     }
     let second = host(&nodes[1]);
     first.stop(WAIT).await;
@@ -147,15 +147,15 @@ async fn entities_and_actors_are_notified_when_watched_entity_stops() {
     let (network, _hosts) = start(2).await;
     let nodes = network.nodes();
     let _host = host(&nodes[0]);
-    ask(&nodes[1], "ada", WatcherMessage::Say(String::new())).await;
-    ask(&nodes[1], "bob", WatcherMessage::Guide("ada".to_owned())).await;
+    ask(&nodes[1], "ada", WatcherMessage::Record(String::new())).await;
+    ask(&nodes[1], "bob", WatcherMessage::WatchEntity("ada".to_owned())).await;
     let watch = async |message: WatcherMessage, cx: &mut Context| match message {
-        WatcherMessage::Guide(key) => {
+        WatcherMessage::WatchEntity(key) => {
             for _ in 0..2 {
                 cx.watch(&cx.resolve_entity("g", &key)).unwrap();
             }
         }
-        WatcherMessage::End(terminated) => {
+        WatcherMessage::Terminated(terminated) => {
             NOTIFICATIONS.lock().unwrap().push(describe(&terminated))
         }
         _ => {}
@@ -163,8 +163,8 @@ async fn entities_and_actors_are_notified_when_watched_entity_stops() {
     let watcher = nodes[1].actor::<WatcherMessage, _>("/user/watcher", watch);
     let watcher = watcher.accept::<WatcherMessage>().accept::<Terminated>().spawn().unwrap();
     let watcher = nodes[1].resolve(watcher.path()).unwrap();
-    watcher.tell(&WatcherMessage::Guide("ada".to_owned())).unwrap();
-    watcher.tell(&WatcherMessage::Guide("nobody".to_owned())).unwrap();
+    watcher.tell(&WatcherMessage::WatchEntity("ada".to_owned())).unwrap();
+    watcher.tell(&WatcherMessage::WatchEntity("nobody".to_owned())).unwrap();
     sleep(Duration::from_secs(50)).await;
     assert_eq!(*NOTIFICATIONS.lock().unwrap(), ["/entity/g nobody: Unknown"]);
     ask(&nodes[1], "ada", WatcherMessage::Stop).await;
@@ -209,11 +209,11 @@ async fn passivation_of_persistent_entity_does_not_notify_watchers() {
         .shards(16)
         .persist_in(&store);
     let host = builder.accept::<Terminated>().start().unwrap();
-    ask(&node, "bob", WatcherMessage::Guide("ada".to_owned())).await;
-    ask(&node, "ada", WatcherMessage::Say(String::new())).await;
+    ask(&node, "bob", WatcherMessage::WatchEntity("ada".to_owned())).await;
+    ask(&node, "ada", WatcherMessage::Record(String::new())).await;
     sleep(Duration::from_secs(300)).await;
     assert_eq!(host.here(), 0);
-    assert_eq!(ask(&node, "bob", WatcherMessage::Say(String::new())).await, [""; 0]);
+    assert_eq!(ask(&node, "bob", WatcherMessage::Record(String::new())).await, [""; 0]);
     ask(&node, "ada", WatcherMessage::Stop).await;
     assert_eq!(wait_for_entries(&node, "bob").await, ["/entity/g ada: Stopped"]);
 }
@@ -232,7 +232,7 @@ async fn passivated_persistent_watcher_is_still_notified() {
         .persist_in(&store);
     let host = builder.accept::<Terminated>().start().unwrap();
     let actor = node.spawn_with("/user/a", (), idle).unwrap();
-    ask(&node, "ada", WatcherMessage::Actor(actor.path().to_string())).await;
+    ask(&node, "ada", WatcherMessage::WatchActor(actor.path().to_string())).await;
     sleep(Duration::from_secs(200)).await;
     assert_eq!(host.here(), 0);
     actor.stop();
