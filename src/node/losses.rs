@@ -36,7 +36,7 @@ impl Losses {
             if !self.is_service_message(&undelivered) {
                 count += 1;
                 let unnoticed = u64::from(!undelivered.is_ask());
-                self.record_unsent(reason, (1, unnoticed), || {
+                self.record_unsent(reason, 1, unnoticed, || {
                     dead_letter_for(reason, peer, undelivered, detail)
                 });
             }
@@ -74,7 +74,7 @@ impl Losses {
     fn discard_one(&self, peer: &Peer, undelivered: Undelivered<'_>, reason: Reason, detail: &str) {
         if !self.is_service_message(&undelivered) {
             let unnoticed = u64::from(!undelivered.is_ask());
-            self.record_unsent(reason, (1, unnoticed), || {
+            self.record_unsent(reason, 1, unnoticed, || {
                 dead_letter_for(reason, peer, undelivered, detail)
             });
         }
@@ -126,7 +126,7 @@ impl Losses {
     /// Records frames that may be lost because a link broke.
     pub(crate) fn lost(&self, peer: &Peer, reason: Reason, count: u64) {
         let unnoticed = count.saturating_sub(peer.outbox.take_handled_losses());
-        self.record_unsent(reason, (count, unnoticed), || {
+        self.record_unsent(reason, count, unnoticed, || {
             let mut letter = DeadLetter::new(reason);
             letter.peer = Some(peer.address.clone());
             letter.count = count;
@@ -150,7 +150,8 @@ impl Losses {
     fn record_unsent(
         &self,
         reason: Reason,
-        (count, unnoticed): (u64, u64),
+        count: u64,
+        unnoticed: u64,
         letter: impl FnOnce() -> DeadLetter,
     ) {
         Counters::add(&self.observers.counters.unsent, unnoticed);

@@ -324,20 +324,20 @@ impl RemoteRef {
         &self,
         sender: &str,
         message: &M,
-        asker: ReplyTo,
+        reply_to: ReplyTo,
     ) -> Result<(), AskError> {
-        self.relay_with(asker, |ask| self.offer(Some(sender), message, Some(ask), false))
+        self.relay_with(reply_to, |ask| self.offer(Some(sender), message, Some(ask), false))
     }
 
-    /// Opens an ask on behalf of `asker`, and calls `offer` to send it.
+    /// Opens an ask on behalf of `reply_to`, and calls `offer` to send it.
     fn relay_with(
         &self,
-        asker: ReplyTo,
+        reply_to: ReplyTo,
         offer: impl FnOnce(AskHeader<'_>) -> Result<(), SendFailure>,
     ) -> Result<(), AskError> {
-        let wait = asker.wait().unwrap_or(DEFAULT_RELAY_TIMEOUT).min(MAX_RELAY_TIMEOUT);
-        let formats = asker.formats();
-        let open = self.open_ask(asker.into_completion(wait), wait)?;
+        let wait = reply_to.wait().unwrap_or(DEFAULT_RELAY_TIMEOUT).min(MAX_RELAY_TIMEOUT);
+        let formats = reply_to.formats();
+        let open = self.open_ask(reply_to.into_completion(wait), wait)?;
         let ask = AskHeader { formats: formats.as_deref(), ..open.header(wait) };
         offer(ask).map_err(TellError::from)?;
         std::mem::forget(open);
@@ -421,7 +421,8 @@ impl RemoteRef {
             let name = chosen.wire_name();
             let offered = self.offer_encoded(
                 sender,
-                (name, const { may_be_service_manifest(M::MANIFEST) }),
+                name,
+                const { may_be_service_manifest(M::MANIFEST) },
                 scratch,
                 ask,
                 ask.is_none(),
@@ -467,7 +468,8 @@ impl RemoteRef {
             };
             match self.offer_encoded(
                 self.sender.as_deref(),
-                (wire_name, const { may_be_service_manifest(M::MANIFEST) }),
+                wire_name,
+                const { may_be_service_manifest(M::MANIFEST) },
                 &bytes,
                 ask,
                 can_wait,
@@ -500,7 +502,8 @@ impl RemoteRef {
             encode_within(message, &chosen, self.peer.max_message(), scratch)?;
             self.offer_encoded(
                 sender,
-                (chosen.wire_name(), const { may_be_service_manifest(M::MANIFEST) }),
+                chosen.wire_name(),
+                const { may_be_service_manifest(M::MANIFEST) },
                 scratch,
                 ask,
                 can_wait,
@@ -519,13 +522,14 @@ impl RemoteRef {
         can_wait: bool,
     ) -> Result<(), SendFailure> {
         let forms = encode_forms(message, self.peer.max_message())?;
-        self.offer_forms(sender, (M::MANIFEST, &forms), ask, can_wait)
+        self.offer_forms(sender, M::MANIFEST, &forms, ask, can_wait)
     }
 
     fn offer_forms(
         &self,
         sender: Option<&str>,
-        (manifest, forms): (&'static str, &[(Form, Vec<u8>)]),
+        manifest: &'static str,
+        forms: &[(Form, Vec<u8>)],
         ask: Option<AskHeader<'_>>,
         can_wait: bool,
     ) -> Result<(), SendFailure> {
@@ -553,7 +557,8 @@ impl RemoteRef {
     fn offer_encoded(
         &self,
         sender: Option<&str>,
-        (manifest, may_be_service): (WireName, bool),
+        manifest: WireName,
+        may_be_service: bool,
         payload: &[u8],
         ask: Option<AskHeader<'_>>,
         can_wait: bool,
@@ -615,7 +620,8 @@ impl RemoteRef {
     pub(super) fn offer_untyped(
         &self,
         sender: Option<&str>,
-        (name, payload): (WireName, &[u8]),
+        name: WireName,
+        payload: &[u8],
         ask: Option<AskHeader<'_>>,
         can_wait: bool,
     ) -> Result<(), SendFailure> {
@@ -623,7 +629,7 @@ impl RemoteRef {
         if payload.len() > limit {
             return Err(SendFailure::other(TellError::TooLarge { size: payload.len(), limit }));
         }
-        self.offer_encoded(sender, (name, false), payload, ask, can_wait)
+        self.offer_encoded(sender, name, false, payload, ask, can_wait)
     }
 }
 

@@ -75,11 +75,13 @@ impl Node {
 
 /// Writes a line to the log, or to standard error if the program has no `tracing` subscriber.
 fn log_or_eprint(message: &str, is_clean: bool) {
-    match tracing::dispatcher::has_been_set() {
-        true if is_clean => tracing::info!("{message}"),
-        true => tracing::warn!("{message}"),
+    if !tracing::dispatcher::has_been_set() {
         // The program must be able to exit even if standard error is closed.
-        false => drop(writeln!(io::stderr(), "{message}")),
+        drop(writeln!(io::stderr(), "{message}"));
+    } else if is_clean {
+        tracing::info!("{message}");
+    } else {
+        tracing::warn!("{message}");
     }
 }
 

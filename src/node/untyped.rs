@@ -53,7 +53,7 @@ impl RemoteRef {
         if_ready: bool,
     ) -> Result<(), TellError> {
         let name = resolve_name(self.peer(), wire_name)?;
-        Ok(self.offer_untyped(sender, (name, payload), None, if_ready)?)
+        Ok(self.offer_untyped(sender, name, payload, None, if_ready)?)
     }
 
     /// Sends an already encoded message, waiting for capacity in the outbox. A slow actor makes
@@ -141,7 +141,7 @@ impl RemoteRef {
         let mut can_wait = ask.is_none();
         loop {
             let capacity = self.capacity_available();
-            match self.offer_untyped(self.sender(), (name, payload), ask, can_wait) {
+            match self.offer_untyped(self.sender(), name, payload, ask, can_wait) {
                 Err(SendFailure::Full) => capacity.await,
                 offered => return offered,
             }

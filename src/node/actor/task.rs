@@ -150,10 +150,13 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
                 is_open = self.inbox.refill() => is_open,
             }
         });
-        match refilled.await {
-            (_, false) => Refill::Ended,
-            (true, true) => Refill::Waited,
-            (false, true) => Refill::Ready,
+        let (has_waited, is_open) = refilled.await;
+        if !is_open {
+            Refill::Ended
+        } else if has_waited {
+            Refill::Waited
+        } else {
+            Refill::Ready
         }
     }
 

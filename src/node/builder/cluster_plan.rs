@@ -79,7 +79,8 @@ impl ClusterPlan {
         local: &UniqueAddress,
         schemes: Vec<&'static str>,
         settings: &Settings,
-        (started_at, seed): (Moment, u64),
+        started_at: Moment,
+        seed: u64,
     ) -> Result<Prepared, StartError> {
         let rules = SeedRules { own_address: local.address().clone(), schemes };
         let known = self.known_nodes(&rules)?;
@@ -131,14 +132,14 @@ impl ClusterPlan {
             _ if may_get_seeds => machine.handle_await_seeds(now()),
             _ => {}
         }
-        let (cluster, ends) = Cluster::new(&machine, profile, rules, settings);
+        let (cluster, channels) = Cluster::new(&machine, profile, rules, settings);
         if let Some(sink) = self.sink {
             return Ok(Prepared { cluster, sink, tasks: None, members_file: None });
         }
         let sink = cluster.sink();
-        let seeker =
-            cluster.discovery_parts(known.given, (known.file, known.file_seeds), source, join);
-        let tasks = Some((gossiper::GossiperParts { machine, ends, founding }, seeker));
+        let discovery =
+            cluster.discovery_parts(known.given, known.file, known.file_seeds, source, join);
+        let tasks = Some((gossiper::GossiperParts { machine, channels, founding }, discovery));
         Ok(Prepared { cluster, sink, tasks, members_file: known.members_file })
     }
 
@@ -208,15 +209,13 @@ fn members_file_use(
     if members.iter().all(|member| member == address) {
         return MembersFileUse::Ignore;
     }
-    match has_moved && !seeds.is_empty() {
-        false => MembersFileUse::Rejoin,
-        true if members.iter().any(|member| member.host() == address.host()) => {
-            MembersFileUse::AlsoContact
-        }
-        true => {
-            tracing::info!(%address, "members file was written on another host and is ignored");
-            MembersFileUse::Ignore
-        }
+    if !has_moved || seeds.is_empty() {
+        MembersFileUse::Rejoin
+    } else if members.iter().any(|member| member.host() == address.host()) {
+        MembersFileUse::AlsoContact
+    } else {
+        tracing::info!(%address, "members file was written on another host and is ignored");
+        MembersFileUse::Ignore
     }
 }
 

@@ -557,9 +557,10 @@ impl NodeBuilder {
             registry: registry.fingerprint(),
         };
         let schemes = transports.keys().copied().collect();
-        let start = (self.clock.moment(), self.entropy.next_u64());
+        let started_at = self.clock.moment();
+        let seed = self.entropy.next_u64();
         let Prepared { cluster, sink: gossip, tasks: membership, members_file } =
-            self.cluster.prepare(&identity.local, schemes, &self.settings, start)?;
+            self.cluster.prepare(&identity.local, schemes, &self.settings, started_at, seed)?;
         let bound: Vec<_> = listeners.iter().map(|listener| listener.endpoint().clone()).collect();
         let listens = bound.first().map(tracing::field::display);
         tracing::info!(local = %identity.local, listens, codecs = registry.len(), "node started");

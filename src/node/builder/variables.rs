@@ -3,7 +3,7 @@
 use std::env;
 use std::ffi::{OsStr, OsString};
 
-use serde::de::value::{Error as Fault, MapAccessDeserializer, MapDeserializer};
+use serde::de::value::{Error as ValueError, MapAccessDeserializer, MapDeserializer};
 use serde::de::{Deserializer, IntoDeserializer, Visitor};
 use serde::{Deserialize, forward_to_deserialize_any};
 
@@ -400,7 +400,7 @@ fn variable_name(path: &str) -> String {
     path.replace('.', "_").to_ascii_uppercase()
 }
 
-impl<'de, 'a: 'de> IntoDeserializer<'de, Fault> for Tree<'a> {
+impl<'de, 'a: 'de> IntoDeserializer<'de, ValueError> for Tree<'a> {
     type Deserializer = Self;
 
     fn into_deserializer(self) -> Self {
@@ -421,7 +421,7 @@ fn split_variant<'a>(text: &'a str, choices: &[&str]) -> Option<(&'a str, &'a st
 /// Generates deserializer methods that parse a string as the requested type.
 macro_rules! parse {
     ($($method:ident $visit:ident),*) => {$(
-        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ValueError> {
             match &self {
                 Self::Leaf(text) => match text.parse() {
                     Ok(value) => visitor.$visit(value),
@@ -434,9 +434,9 @@ macro_rules! parse {
 }
 
 impl<'de, 'a: 'de> Deserializer<'de> for Tree<'a> {
-    type Error = Fault;
+    type Error = ValueError;
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Fault> {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ValueError> {
         match self {
             Self::Leaf(text) => visitor.visit_borrowed_str(text),
             Self::Branch(name, tree) => {
@@ -450,7 +450,7 @@ impl<'de, 'a: 'de> Deserializer<'de> for Tree<'a> {
         name: &'static str,
         variants: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Fault> {
+    ) -> Result<V::Value, ValueError> {
         match self {
             Self::Leaf(text) => match split_variant(text, variants) {
                 Some((variant, value)) => {

@@ -44,7 +44,8 @@ impl PendingJoiners {
         &mut self,
         core: &Arc<Core>,
         from: &UniqueAddress,
-        (pdu, size): (MembershipPdu, usize),
+        pdu: MembershipPdu,
+        size: usize,
     ) -> Option<MembershipPdu> {
         // A client needs no check, because the membership ignores clients.
         if !grants_membership(&pdu) || from.address().is_nowhere() || core.is_address_verified(from)
@@ -118,8 +119,9 @@ pub(crate) fn join_advice(core: &Core, progress: Option<&JoinProgress>) -> Optio
     let is_encrypted =
         |address: &Address| core.privacy(address.scheme()) == Some(Privacy::Encrypted);
     if is_encrypted(own_address) {
-        let checks = "admits this node only after connecting to it at";
-        return Some(format!("{member} {checks} {own_address}; {ADVICE}"));
+        return Some(format!(
+            "{member} admits this node only after connecting to it at {own_address}; {ADVICE}"
+        ));
     }
     is_encrypted(member).then(|| {
         format!(

@@ -120,15 +120,19 @@ impl SeedDiscovery {
                     None => return,
                 },
                 Some(lookup) = self.lookups.join_next() => match lookup {
-                    Ok(LookupResult::Addresses(name, addresses)) => self.handle_addresses(name, addresses),
+                    Ok(LookupResult::Addresses(name, addresses)) => {
+                        self.handle_addresses(name, addresses);
+                    }
                     Ok(LookupResult::File(result)) => {
                         self.is_reading_file = false;
-                        self.store_seeds(result, Code::SeedFileFailed, |parts| &mut parts.file_seeds);
+                        let code = Code::SeedFileFailed;
+                        self.store_seeds(result, code, |parts| &mut parts.file_seeds);
                     }
                     Ok(LookupResult::Source(result)) => {
                         self.is_querying_source = false;
                         self.report_empty_source(result.as_ref().is_ok_and(Vec::is_empty));
-                        self.store_seeds(result, Code::SeedLookupFailed, |parts| &mut parts.source_seeds);
+                        let code = Code::SeedLookupFailed;
+                        self.store_seeds(result, code, |parts| &mut parts.source_seeds);
                     }
                     Err(error) => log_error(&error, "seed lookup task failed"),
                 },

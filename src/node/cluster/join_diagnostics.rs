@@ -120,13 +120,13 @@ fn no_answer(message: &str) -> LinkError {
 /// Returns why this node has no link to a node that should be a member. An active handshake refusal
 /// takes precedence, because it is more informative than the error of the last dial.
 pub(crate) fn link_error(core: &Core, node: &Address) -> Option<LinkError> {
-    let (state, is_outsider, last_error) = core.peers.view(node, |peer| {
+    let (state, is_client_only, last_error) = core.peers.view(node, |peer| {
         let view = peer.view();
         (view.state, view.is_client_only(), view.last_error.clone())
     })?;
     if state == AssociationState::Up {
         let message = "a peer with a client-only certificate claims this address";
-        return is_outsider.then(|| LinkError::new(LinkErrorKind::Authentication, message));
+        return is_client_only.then(|| LinkError::new(LinkErrorKind::Authentication, message));
     }
     let mut refusals = core.diagnostics().handshakes().into_iter().map(|(_, failure)| failure);
     let refusal = refusals.find(|failure| failure.named_peer() == Some(node));

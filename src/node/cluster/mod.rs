@@ -301,7 +301,8 @@ impl Cluster {
     pub(crate) fn discovery_parts(
         &self,
         given_seeds: Vec<Address>,
-        (file, file_seeds): (Option<SeedsFile>, Vec<Address>),
+        file: Option<SeedsFile>,
+        file_seeds: Vec<Address>,
         source: Option<SeedsSource>,
         settings: JoinSettings,
     ) -> DiscoveryParts {
@@ -594,8 +595,11 @@ impl Cluster {
     /// This method is cancel safe.
     pub async fn explain(&self) -> Result<Explanation, NoMembership> {
         let mut explanation = self.ask(|done| ClusterCommand::Explain { done }).await?;
-        if matches!(&explanation.joining, Some(JoinProgress::Asking { seeds, .. }) if seeds.is_empty())
-        {
+        let has_no_seeds = matches!(
+            &explanation.joining,
+            Some(JoinProgress::Asking { seeds, .. }) if seeds.is_empty()
+        );
+        if has_no_seeds {
             let source = self.shared.empty_source.borrow().clone();
             if let Some(source) = source {
                 let message = format!("no seeds found in {source}");

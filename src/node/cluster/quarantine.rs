@@ -20,16 +20,23 @@ use crate::membership::member::MemberStatus;
 #[derive(Debug)]
 pub(crate) struct PendingQuarantines {
     grace: Duration,
-    /// The due time, the incarnation, and the deadline beyond which the grace period is not
-    /// extended.
-    due: BinaryHeap<Reverse<(Instant, UniqueAddress, Instant)>>,
+    scheduled: BinaryHeap<Reverse<ScheduledQuarantine>>,
+}
+
+/// The pending quarantine of an incarnation. The derived order compares `due` first.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct ScheduledQuarantine {
+    due: Instant,
+    node: UniqueAddress,
+    /// The time beyond which the grace period is not extended.
+    deadline: Instant,
 }
 
 impl PendingQuarantines {
     /// Creates an empty schedule. `grace` is the time from a member's graceful departure to its
     /// quarantine.
     pub(crate) fn new(grace: Duration) -> Self {
-        Self { grace, due: BinaryHeap::new() }
+        Self { grace, scheduled: BinaryHeap::new() }
     }
 
     /// Schedules the quarantine of a removed member. `previous` is the member's status before the
@@ -41,14 +48,18 @@ impl PendingQuarantines {
         previous: MemberStatus,
     ) {
         let grace = if previous == MemberStatus::Down { Duration::ZERO } else { self.grace };
-        self.due.push(Reverse((now + grace, node.clone(), now + grace * MAX_GRACE_PERIODS)));
+        self.scheduled.push(Reverse(ScheduledQuarantine {
+            due: now + grace,
+            node: node.clone(),
+            deadline: now + grace * MAX_GRACE_PERIODS,
+        }));
     }
 
     /// Schedules the quarantine of a removed node that has a link to this node, unless the
     /// quarantine is already scheduled. The node gets the grace period, because it may have left
     /// gracefully.
     pub(crate) fn handle_connected(&mut self, now: Instant, node: &UniqueAddress) {
-        if !self.due.iter().any(|Reverse((_, scheduled, _))| scheduled == node) {
+        if !self.scheduled.iter().any(|Reverse(quarantine)| quarantine.node == *node) {
             self.handle_removed(now, node, MemberStatus::Exiting);
         }
     }
@@ -61,18 +72,19 @@ impl PendingQuarantines {
         is_awaited: impl Fn(&UniqueAddress) -> bool,
     ) -> Option<UniqueAddress> {
         while self.poll_timeout().is_some_and(|due| due <= now) {
-            let Reverse((_, node, deadline)) = self.due.pop()?;
+            let Reverse(ScheduledQuarantine { node, deadline, .. }) = self.scheduled.pop()?;
             if now >= deadline || !is_awaited(&node) {
                 return Some(node);
             }
-            self.due.push(Reverse((now + self.grace, node, deadline)));
+            let due = now + self.grace;
+            self.scheduled.push(Reverse(ScheduledQuarantine { due, node, deadline }));
         }
         None
     }
 
     /// Returns the time at which the next quarantine is due.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        self.due.peek().map(|Reverse((due, ..))| *due)
+        self.scheduled.peek().map(|Reverse(quarantine)| quarantine.due)
     }
 }
 

@@ -174,7 +174,7 @@ mod tests {
             aliases: address_list(&["localhost"]),
         };
         assert_eq!(seeds.resolved(), resolved);
-        assert!(!seeds.record_answer(&address("stranger"), address("evil")));
+        assert!(!seeds.record_answer(&address("unknown"), address("evil")));
         assert!(
             !seeds.record_answer(&address("a"), address("evil")),
             "an advertised address does not become a seed address"

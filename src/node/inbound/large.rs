@@ -27,7 +27,8 @@ impl Dispatcher {
     /// Dispatches a frame that was reassembled from chunks.
     pub(super) fn dispatch_reassembled(
         &mut self,
-        (kind, body): (FrameKind, Vec<u8>),
+        kind: FrameKind,
+        body: Vec<u8>,
     ) -> Result<Option<Pause>, FrameFault> {
         let raw = RawFrame { kind, body: &body };
         match ClusterFrame::parse(raw)? {
@@ -100,7 +101,7 @@ impl Tells {
         if self.core.sink.is_some() {
             return Ok(None);
         }
-        let key = (target, manifest);
+        let key = RouteKey { target, manifest };
         self.deliver(from);
         if !self.routes.contains(key) && self.resolve_route(from, key)?.is_err() {
             return Ok(None);
@@ -118,7 +119,7 @@ impl Tells {
 
     /// Puts a tell into the backlog, and schedules its decoding on another thread.
     fn defer(&mut self, from: &LinkPeer, key: RouteKey, encoded: EncodedFrame, envelope: Envelope) {
-        let account = AccountId::of(TextRef::Id(key.0));
+        let account = AccountId::of(TextRef::Id(key.target));
         let size = encoded.payload().len();
         let Some((registered, pending, decoding)) = self.routes.defer(key, encoded, envelope)
         else {

@@ -119,12 +119,8 @@ impl LinkPeer {
     }
 
     /// Adds the target and the wire name to a rejected message that arrived with dictionary ids.
-    pub(super) fn rejected_tell(
-        &self,
-        (target, manifest): RouteKey,
-        rejected: Rejected,
-    ) -> RejectedTell {
+    pub(super) fn rejected_tell(&self, key: RouteKey, rejected: Rejected) -> RejectedTell {
         let text = |id| self.dictionary.get(id).unwrap_or_default().to_owned();
-        RejectedTell { target: text(target), wire_name: text(manifest), rejected }
+        RejectedTell { target: text(key.target), wire_name: text(key.manifest), rejected }
     }
 }

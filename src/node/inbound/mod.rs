@@ -23,6 +23,7 @@ use parking_lot::MutexGuard;
 use self::completed_asks::CompletedAsks;
 use self::link_peer::LinkPeer;
 use self::reassembly::Reassembly;
+use self::routes::RouteKey;
 use self::tells::Tells;
 use crate::association::LinkId;
 use crate::association::control::{ControlPdu, Rest};
@@ -58,7 +59,7 @@ pub(crate) struct Dispatcher {
     /// Whether the peer has sent its `Activate` on this link.
     has_peer_activated: bool,
     /// The time of the last report that the peer is excluded from the cluster.
-    outsider_reported_at: Option<Instant>,
+    client_only_reported_at: Option<Instant>,
     tells: Tells,
     completed: CompletedAsks,
     listing: ListAssembler,
@@ -122,7 +123,7 @@ impl Dispatcher {
             from: LinkPeer::new(peer, link, node, names),
             is_active: false,
             has_peer_activated: false,
-            outsider_reported_at: None,
+            client_only_reported_at: None,
             completed: CompletedAsks::default(),
             listing: ListAssembler::new(),
             reassembly: Reassembly::new(max_frame),
@@ -151,7 +152,9 @@ impl Dispatcher {
         #[cfg(feature = "admin")]
         let is_tapped = peer.tap.is_attached();
         #[cfg(not(feature = "admin"))]
-        let (is_tapped, _) = (false, peer);
+        let is_tapped = false;
+        #[cfg(not(feature = "admin"))]
+        let _ = peer;
         let may_batch = self.is_active && self.core.sink.is_none() && !is_tapped;
         while self.counts.replies < MAX_REPLIES_PER_TURN {
             if may_batch {
@@ -210,7 +213,8 @@ impl Dispatcher {
     fn dispatch_frame(&mut self, raw: RawFrame<'_>) -> Result<Option<Pause>, FrameFault> {
         if raw.kind == FrameKind::TELL && self.is_active && self.core.sink.is_none() {
             if let Some((target, manifest, payload)) = TellHeader::parse_plain(raw.body) {
-                self.tells.push(&self.from, (target, manifest), payload, Envelope::default())?;
+                let key = RouteKey { target, manifest };
+                self.tells.push(&self.from, key, payload, Envelope::default())?;
                 self.counts.tells += 1;
                 return Ok(None);
             }
@@ -338,7 +342,7 @@ impl Dispatcher {
     fn handle_gossip(&mut self, pdu: &[u8]) {
         Counters::add(&self.core.observers.counters.gossip_in, 1);
         if self.from.peer.view().is_client_only() {
-            return self.report_outsider(pdu);
+            return self.report_client_only(pdu);
         }
         if let Some(from) = &self.from.node {
             let outcome = catch_unwind(AssertUnwindSafe(|| self.core.gossip.receive(from, pdu)));
@@ -350,7 +354,7 @@ impl Dispatcher {
     }
 
     /// Reports why the peer cannot become a member, and repeats the report before it expires.
-    fn report_outsider(&mut self, pdu: &[u8]) {
+    fn report_client_only(&mut self, pdu: &[u8]) {
         let Some(from) = self.from.node.as_ref().filter(|from| !from.address().is_nowhere()) else {
             return;
         };
@@ -358,10 +362,10 @@ impl Dispatcher {
         // Members probe the addresses of lost members, so an answer that merely denies membership
         // is not an attempt to join.
         let is_due = self
-            .outsider_reported_at
-            .is_none_or(|reported_at| now >= reported_at + OUTSIDER_REPORT_INTERVAL);
+            .client_only_reported_at
+            .is_none_or(|reported_at| now >= reported_at + CLIENT_ONLY_REPORT_INTERVAL);
         if is_due && !says_no_member(pdu) {
-            self.outsider_reported_at = Some(now);
+            self.client_only_reported_at = Some(now);
             let reason = "the peer asks to join, but presented a client-only certificate; a member's \
                  certificate must allow both serverAuth and clientAuth";
             let mut error = LinkError::new(LinkErrorKind::PeerCertificate, reason);
@@ -400,7 +404,7 @@ impl Dispatcher {
         bytes: &[u8],
     ) -> Result<Option<Pause>, FrameFault> {
         match self.reassembly.add(header, bytes)? {
-            Some(frame) => self.dispatch_reassembled(frame),
+            Some((kind, body)) => self.dispatch_reassembled(kind, body),
             None => Ok(None),
         }
     }
@@ -430,7 +434,7 @@ impl Dispatcher {
 const MAX_REPLIES_PER_TURN: u64 = 40;
 /// The interval at which the report that a peer cannot be a member is repeated. A handshake failure
 /// expires after a minute.
-const OUTSIDER_REPORT_INTERVAL: Duration = Duration::from_secs(30);
+const CLIENT_ONLY_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// The maximum number of tells added to a batch between two checks of whether the batch is full.
 const MAX_TELL_RUN: usize = 1024;
 /// The maximum size, in bytes, of a frame's overhead besides the payload: header, strings and

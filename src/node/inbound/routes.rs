@@ -15,7 +15,11 @@ use crate::node::mailbox::route::{AuthorizedRoute, Leftover, Route};
 use crate::wire::{PlainTells, TextId};
 
 /// The key of a route: the dictionary ids of the target and the manifest.
-pub(crate) type RouteKey = (TextId, TextId);
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RouteKey {
+    pub(crate) target: TextId,
+    pub(crate) manifest: TextId,
+}
 
 /// The resolved routes of one link.
 pub(crate) struct Routes {
@@ -68,7 +72,8 @@ impl Routes {
     }
 
     /// Adds a route, replacing any route with the same key. All batches must be empty.
-    pub(crate) fn insert(&mut self, (target, manifest): RouteKey, grant: AuthorizedRoute) {
+    pub(crate) fn insert(&mut self, key: RouteKey, grant: AuthorizedRoute) {
+        let RouteKey { target, manifest } = key;
         let AuthorizedRoute { route, is_restricted } = grant;
         if self.len >= MAX_ROUTES {
             // Clearing the cache is safe, because each route is resolved again on its next message.
@@ -124,7 +129,7 @@ impl Routes {
     /// Counts a run of plain tells and adds the run to the batch of its route. Returns `false` if
     /// the run cannot be added as a whole; the caller must then push each tell separately.
     pub(crate) fn push_tells(&mut self, tells: &PlainTells<'_>) -> bool {
-        let key = (tells.target, tells.manifest);
+        let key = RouteKey { target: tells.target, manifest: tells.manifest };
         let Ok(resolved) = ready_route(&mut self.by_target, self.sender, key) else { return false };
         if !resolved.route.push_tells(tells) {
             return false;
@@ -162,9 +167,10 @@ impl Routes {
     /// Returns the messages and bytes since the last flush, by target.
     pub(crate) fn counts(&self) -> impl Iterator<Item = (TextId, Amount)> {
         let resolved = |key: &RouteKey| {
-            self.by_target.get(key.0.index())?.iter().find(|route| route.manifest == key.1)
+            let routes = self.by_target.get(key.target.index())?;
+            routes.iter().find(|route| route.manifest == key.manifest)
         };
-        self.filled.iter().filter_map(move |key| Some((key.0, resolved(key)?.uncharged)))
+        self.filled.iter().filter_map(move |key| Some((key.target, resolved(key)?.uncharged)))
     }
 
     /// Delivers every batch and resets the counts. Returns the number of messages that the
@@ -220,8 +226,9 @@ enum RouteUnavailable {
 fn ready_route(
     by_target: &mut [Vec<ResolvedRoute>],
     sender: MessageOrigin,
-    (target, manifest): RouteKey,
+    key: RouteKey,
 ) -> Result<&mut ResolvedRoute, RouteUnavailable> {
+    let RouteKey { target, manifest } = key;
     let routes = by_target.get_mut(target.index()).ok_or(RouteUnavailable::NoRoute)?;
     let index = routes.iter().position(|resolved| resolved.manifest == manifest);
     let index = index.ok_or(RouteUnavailable::NoRoute)?;
@@ -230,17 +237,17 @@ fn ready_route(
     let resolved = routes.get_mut(index).ok_or(RouteUnavailable::NoRoute)?;
     // An ended registration takes precedence over pending batches, because the caller flushes the
     // batches anyway before resolving the route.
-    match resolved.registered.is_open_to(sender) {
-        false => Err(RouteUnavailable::NoRoute),
-        true if has_other_type => Err(RouteUnavailable::OtherTypePending),
-        true => Ok(resolved),
+    if !resolved.registered.is_open_to(sender) {
+        Err(RouteUnavailable::NoRoute)
+    } else if has_other_type {
+        Err(RouteUnavailable::OtherTypePending)
+    } else {
+        Ok(resolved)
     }
 }
 
-fn find(
-    by_target: &mut [Vec<ResolvedRoute>],
-    (target, manifest): RouteKey,
-) -> Option<&mut ResolvedRoute> {
+fn find(by_target: &mut [Vec<ResolvedRoute>], key: RouteKey) -> Option<&mut ResolvedRoute> {
+    let RouteKey { target, manifest } = key;
     by_target.get_mut(target.index())?.iter_mut().find(|resolved| resolved.manifest == manifest)
 }
 
@@ -294,11 +301,11 @@ mod tests {
         }
     }
 
-    fn id(number: u16) -> TextId {
-        TextId::new(number).unwrap()
+    fn key(target: u16, manifest: u16) -> RouteKey {
+        RouteKey { target: TextId::new(target).unwrap(), manifest: TextId::new(manifest).unwrap() }
     }
 
-    fn insert(routes: &mut Routes, key: (u16, u16), name: &'static str, seen: &Seen) {
+    fn insert(routes: &mut Routes, key: RouteKey, name: &'static str, seen: &Seen) {
         let seen = Arc::clone(seen);
         let directory = Directory::default();
         let path = "/user/a".parse().unwrap();
@@ -308,12 +315,12 @@ mod tests {
         }
         let route = Box::new(RecordingRoute { name, batch: Vec::new(), seen, registered });
         let grant = AuthorizedRoute { route, is_restricted: name == "limited" };
-        routes.insert((id(key.0), id(key.1)), grant);
+        routes.insert(key, grant);
     }
 
     /// Pushes a one-byte message, and returns the name of the outcome.
-    fn push(routes: &mut Routes, key: (u16, u16), byte: u8) -> &'static str {
-        match routes.push((id(key.0), id(key.1)), &[byte], Envelope::default()) {
+    fn push(routes: &mut Routes, key: RouteKey, byte: u8) -> &'static str {
+        match routes.push(key, &[byte], Envelope::default()) {
             Ok(()) => "pushed",
             Err(PushError::Flush(_)) => "flush",
             Err(PushError::Resolve(_)) => "resolve",
@@ -325,10 +332,10 @@ mod tests {
     fn batches_are_flushed_in_order_of_first_message() {
         let mut routes = Routes::new(MessageOrigin::Peer);
         let seen = Seen::default();
-        insert(&mut routes, (1, 9), "first", &seen);
-        insert(&mut routes, (1000, 9), "second", &seen);
+        insert(&mut routes, key(1, 9), "first", &seen);
+        insert(&mut routes, key(1000, 9), "second", &seen);
         for (target, byte) in [(1000, 1), (1, 2), (1000, 3)] {
-            assert_eq!(push(&mut routes, (target, 9), byte), "pushed");
+            assert_eq!(push(&mut routes, key(target, 9), byte), "pushed");
         }
         let counts: Vec<_> =
             routes.counts().map(|(id, uncharged)| (id.get(), uncharged.messages)).collect();
@@ -343,35 +350,35 @@ mod tests {
     fn other_type_for_same_actor_requires_flush() {
         let mut routes = Routes::new(MessageOrigin::Peer);
         let seen = Seen::default();
-        insert(&mut routes, (1, 8), "one type", &seen);
-        insert(&mut routes, (1, 9), "other type", &seen);
-        insert(&mut routes, (2, 8), "other actor", &seen);
-        assert_eq!(push(&mut routes, (1, 8), 1), "pushed");
-        assert_eq!(push(&mut routes, (1, 8), 2), "pushed");
-        assert_eq!(push(&mut routes, (2, 8), 3), "pushed");
-        assert_eq!(push(&mut routes, (1, 9), 4), "flush");
+        insert(&mut routes, key(1, 8), "one type", &seen);
+        insert(&mut routes, key(1, 9), "other type", &seen);
+        insert(&mut routes, key(2, 8), "other actor", &seen);
+        assert_eq!(push(&mut routes, key(1, 8), 1), "pushed");
+        assert_eq!(push(&mut routes, key(1, 8), 2), "pushed");
+        assert_eq!(push(&mut routes, key(2, 8), 3), "pushed");
+        assert_eq!(push(&mut routes, key(1, 9), 4), "flush");
         routes.flush(|_, _, _| unreachable!());
-        assert_eq!(push(&mut routes, (1, 9), 4), "pushed");
+        assert_eq!(push(&mut routes, key(1, 9), 4), "pushed");
     }
 
     #[test]
     fn route_is_resolved_again_after_registration_ends() {
         let mut routes = Routes::new(MessageOrigin::Peer);
         let seen = Seen::default();
-        assert_eq!(push(&mut routes, (3, 4), 5), "resolve");
-        insert(&mut routes, (3, 4), "ended", &seen);
-        assert_eq!(push(&mut routes, (3, 4), 5), "resolve");
-        insert(&mut routes, (3, 5), "other type", &seen);
-        assert_eq!(push(&mut routes, (3, 5), 6), "pushed");
+        assert_eq!(push(&mut routes, key(3, 4), 5), "resolve");
+        insert(&mut routes, key(3, 4), "ended", &seen);
+        assert_eq!(push(&mut routes, key(3, 4), 5), "resolve");
+        insert(&mut routes, key(3, 5), "other type", &seen);
+        assert_eq!(push(&mut routes, key(3, 5), 6), "pushed");
         assert_eq!(
-            push(&mut routes, (3, 4), 5),
+            push(&mut routes, key(3, 4), 5),
             "resolve",
             "an ended route needs more than a flush"
         );
         routes.flush(|_, _, _| unreachable!());
         seen.lock().clear();
-        insert(&mut routes, (3, 4), "new", &seen);
-        assert_eq!(push(&mut routes, (3, 4), 5), "pushed");
+        insert(&mut routes, key(3, 4), "new", &seen);
+        assert_eq!(push(&mut routes, key(3, 4), 5), "pushed");
         assert_eq!(routes.flush(|_, _, _| unreachable!()), 1);
         assert_eq!(*seen.lock(), [("new", 5)]);
     }
@@ -380,14 +387,14 @@ mod tests {
     fn only_restricted_routes_are_evicted() {
         let mut routes = Routes::new(MessageOrigin::Peer);
         let seen = Seen::default();
-        insert(&mut routes, (1, 8), "open", &seen);
+        insert(&mut routes, key(1, 8), "open", &seen);
         assert!(!routes.has_restricted());
-        insert(&mut routes, (1, 9), "limited", &seen);
+        insert(&mut routes, key(1, 9), "limited", &seen);
         assert!(routes.has_restricted());
         routes.evict_restricted();
         assert!(!routes.has_restricted());
         assert_eq!(
-            (push(&mut routes, (1, 8), 1), push(&mut routes, (1, 9), 1)),
+            (push(&mut routes, key(1, 8), 1), push(&mut routes, key(1, 9), 1)),
             ("pushed", "resolve")
         );
         assert_eq!(routes.len, 1);

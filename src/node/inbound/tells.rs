@@ -64,7 +64,7 @@ impl Tells {
         let envelope = from.envelope(header)?;
         match (header.target, header.manifest) {
             (TextRef::Id(target), TextRef::Id(manifest)) if self.core.sink.is_none() => {
-                self.push(from, (target, manifest), payload, envelope)
+                self.push(from, RouteKey { target, manifest }, payload, envelope)
             }
             _ => self.deliver_by_name(from, header, payload, envelope),
         }
@@ -100,7 +100,7 @@ impl Tells {
             }
             return Ok(());
         }
-        let key = (tells.target, tells.manifest);
+        let key = RouteKey { target: tells.target, manifest: tells.manifest };
         tells.payloads().try_for_each(|payload| self.push(from, key, payload, Envelope::default()))
     }
 
@@ -148,8 +148,8 @@ impl Tells {
     }
 
     /// Charges a tell that no route has counted.
-    fn count_rejected(&mut self, (target, _): RouteKey, payload: &[u8]) {
-        let account = AccountId::of(TextRef::Id(target));
+    fn count_rejected(&mut self, key: RouteKey, payload: &[u8]) {
+        let account = AccountId::of(TextRef::Id(key.target));
         self.charges.charge(account, Amount::one(payload.len() as u64));
     }
 
@@ -160,8 +160,8 @@ impl Tells {
         from: &LinkPeer,
         key: RouteKey,
     ) -> Result<Result<(), DeliverError>, FrameFault> {
-        let target = from.dictionary.get(key.0)?;
-        let wire_name = from.dictionary.get(key.1)?;
+        let target = from.dictionary.get(key.target)?;
+        let wire_name = from.dictionary.get(key.manifest)?;
         if let Err(mismatch) = from.check_schema(wire_name) {
             return Ok(Err(mismatch));
         }
@@ -216,7 +216,7 @@ impl Tells {
                 Leftover::Rejected(rejected) => Err(rejected),
                 Leftover::Backlogged(pending) => charges.push_to_backlog(
                     core,
-                    AccountId::of(TextRef::Id(key.0)),
+                    AccountId::of(TextRef::Id(key.target)),
                     registered,
                     pending,
                 ),

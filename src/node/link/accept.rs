@@ -40,8 +40,9 @@ use crate::wire::FrameDecoder;
 pub(crate) fn handshake_slots(core: &Core) -> Arc<ConnectionSlots> {
     let inbound = &core.settings.inbound;
     let observe = &core.settings.observe;
-    let limit = cap_to_fd_limit((inbound.max_handshakes, "inbound.max_handshakes"));
-    ConnectionSlots::new("handshakes", limit.0, limit.1, observe.log_lines_per_second)
+    let (capacity, limit_name) =
+        cap_to_fd_limit((inbound.max_handshakes, "inbound.max_handshakes"));
+    ConnectionSlots::new("handshakes", capacity, limit_name, observe.log_lines_per_second)
 }
 
 /// Accepts links until the node starts closing.
@@ -120,7 +121,7 @@ async fn handshake(core: Arc<Core>, mut link: Link, slot: ConnectionSlot) {
                 if !matches!(conflict, IdentityConflict::UidTaken) && has_hung_up(&mut reader) {
                     return;
                 }
-                return refuse_identity(&core, &mut writer, (&hello, &remote), conflict).await;
+                return refuse_identity(&core, &mut writer, &hello, &remote, conflict).await;
             }
             if secret_check == SecretProof::Mismatch {
                 warn_secret_mismatch(&core, &hello, &remote);
@@ -151,7 +152,7 @@ async fn handshake(core: Arc<Core>, mut link: Link, slot: ConnectionSlot) {
                 );
                 return send_refusal(&core, &mut writer, refusal).await;
             }
-            refuse(&core, &mut writer, (&hello, &remote), refusal).await;
+            refuse(&core, &mut writer, &hello, &remote, refusal).await;
         }
         Err(HelloError::Silent) => {
             tracing::trace!(remote, "connection closed before the handshake started")
@@ -183,8 +184,7 @@ async fn read_and_verify_hello(
     let (versions, hello) = read_hello(reader, decoder).await?;
     let checked = match check_hello(core, &hello, names) {
         Ok(()) => {
-            let exchanged =
-                proof::exchange(core, (versions, &hello), reader, writer, decoder).await;
+            let exchanged = proof::exchange(core, versions, &hello, reader, writer, decoder).await;
             // A dialler that only checks this node's identity disconnects after the challenge,
             // which is not an error.
             exchanged

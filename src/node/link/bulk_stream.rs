@@ -148,7 +148,8 @@ impl BulkReader {
                     let bytes = read?;
                     self.missing -= bytes;
                     if self.missing == 0 {
-                        self.complete = Some(FrameDecoder::of(std::mem::take(&mut self.incomplete)));
+                        let frames = std::mem::take(&mut self.incomplete);
+                        self.complete = Some(FrameDecoder::of(frames));
                     }
                     return Ok(bytes);
                 }
@@ -174,7 +175,8 @@ impl BulkReader {
 /// the first stream.
 pub(super) async fn write(
     context: &LinkContext,
-    (first, bulk): (&mut LinkWriter, &mut LinkWriter),
+    first: &mut LinkWriter,
+    bulk: &mut LinkWriter,
     frames: &[u8],
 ) -> std::io::Result<()> {
     let mut control = Vec::new();

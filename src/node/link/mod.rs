@@ -152,7 +152,7 @@ impl LinkHandle {
             is_dialled,
         };
         let writing = writer::write(context.clone(), (writer, bulk_writer), has_written);
-        let read_half = ReadHalf::new((reader, bulk_reader), decoder, handshake);
+        let read_half = ReadHalf::new(reader, bulk_reader, decoder, handshake);
         let reading = reader::read(context.clone(), read_half);
         let watching = async move {
             tokio::join!(

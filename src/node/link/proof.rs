@@ -21,7 +21,8 @@ use crate::wire::{FrameDecoder, HelloPrefix};
 /// and sends this node's own proof.
 pub(super) async fn exchange(
     core: &Core,
-    (versions, hello): (HelloPrefix, &Hello),
+    versions: HelloPrefix,
+    hello: &Hello,
     reader: &mut LinkReader,
     writer: &mut LinkWriter,
     decoder: &mut FrameDecoder,

@@ -61,7 +61,8 @@ struct PartialFrame {
 
 impl ReadHalf {
     pub(super) fn new(
-        (reader, bulk): (LinkReader, Option<LinkReader>),
+        reader: LinkReader,
+        bulk: Option<LinkReader>,
         decoder: FrameDecoder,
         handshake: Option<ConnectionSlot>,
     ) -> Self {
@@ -268,7 +269,7 @@ mod tests {
             decoder.filled(count);
             frame.drain(..count);
         }
-        let mut read_half = ReadHalf::new((Box::new(tokio::io::empty()), None), decoder, None);
+        let mut read_half = ReadHalf::new(Box::new(tokio::io::empty()), None, decoder, None);
         read_half.shrink();
         assert!(
             read_half.decoder.capacity() > MAX_RETAINED_BYTES,

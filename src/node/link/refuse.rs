@@ -23,7 +23,8 @@ use crate::transport::{LinkError, LinkErrorKind};
 pub(super) async fn refuse(
     core: &Core,
     writer: &mut LinkWriter,
-    (hello, remote): (&Hello, &str),
+    hello: &Hello,
+    remote: &str,
     refusal: Refusal,
 ) {
     let is_probe = match &refusal {
@@ -58,13 +59,14 @@ pub(super) async fn refuse(
 pub(super) async fn refuse_identity(
     core: &Core,
     writer: &mut LinkWriter,
-    from: (&Hello, &str),
+    hello: &Hello,
+    remote: &str,
     conflict: IdentityConflict,
 ) {
     if matches!(conflict, IdentityConflict::UidTaken | IdentityConflict::AddressTaken) {
-        return refuse(core, writer, from, conflict.refusal()).await;
+        return refuse(core, writer, hello, remote, conflict.refusal()).await;
     }
-    report_address_conflict(core, from.0, from.1, &conflict);
+    report_address_conflict(core, hello, remote, &conflict);
     send_refusal(core, writer, conflict.refusal()).await;
 }
 

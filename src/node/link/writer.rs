@@ -162,7 +162,7 @@ impl<'a> Writer<'a> {
                 write_frames(context, writer, pack(context, ordinary, compressed)).await?;
                 if !large.is_empty() {
                     let large = pack(context, large, compressed);
-                    bulk_stream::write(context, (writer, bulk), large).await?;
+                    bulk_stream::write(context, writer, bulk, large).await?;
                     count_written(context, large);
                 }
             }

@@ -17,14 +17,15 @@ impl<M, T, F: Fn(M) -> T + Clone + Send + Sync + 'static> Convert<M, T> for F {}
 #[inline]
 pub(super) fn decode_delivery<M, T>(
     codec: &'static CodecEntry,
-    (from_bytes, convert): (Decode<M>, &impl Convert<M, T>),
+    from_bytes: Decode<M>,
+    convert: &impl Convert<M, T>,
     payload: &[u8],
     mut envelope: Envelope,
     consume: impl FnOnce(Delivery<T>),
 ) -> Result<(), Rejected> {
     envelope.bytes = payload.len();
     let envelope_slot = &mut envelope;
-    let result = decode(codec, (from_bytes, convert), payload, |message| {
+    let result = decode(codec, from_bytes, convert, payload, |message| {
         consume(Delivery::new(message, std::mem::take(envelope_slot)));
     });
     result.map_err(|error| Rejected::new(*error, envelope))
@@ -37,7 +38,8 @@ pub(super) fn decode_delivery<M, T>(
 #[inline]
 pub(super) fn decode<M, T, R>(
     codec: &'static CodecEntry,
-    (from_bytes, convert): (impl Fn(&[u8]) -> Result<M, Box<CodecFault>>, &impl Convert<M, T>),
+    from_bytes: impl Fn(&[u8]) -> Result<M, Box<CodecFault>>,
+    convert: &impl Convert<M, T>,
     payload: &[u8],
     consume: impl FnOnce(T) -> R,
 ) -> Result<R, Box<DeliverError>> {

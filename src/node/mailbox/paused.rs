@@ -73,7 +73,7 @@ impl<T> Paused<T> {
         source.origin.observers().counters.held_bytes.fetch_add(cost, Ordering::Relaxed);
         match queue {
             Some(queue) => queue.messages.push_back((delivery, cost)),
-            None => self.queues.push_back(PeerQueue::new(peer, source, (delivery, cost))),
+            None => self.queues.push_back(PeerQueue::new(peer, source, delivery, cost)),
         }
         None
     }
@@ -108,11 +108,11 @@ impl<T> Paused<T> {
 }
 
 impl<T> PeerQueue<T> {
-    fn new(peer: Arc<Peer>, source: Arc<TellSource>, first: (Delivery<T>, u64)) -> Self {
+    fn new(peer: Arc<Peer>, source: Arc<TellSource>, first: Delivery<T>, cost: u64) -> Self {
         if let Some(backlog) = source.registered.backlog() {
             peer.recv_window().withhold(backlog.budget());
         }
-        Self { peer, source, messages: VecDeque::from([first]) }
+        Self { peer, source, messages: VecDeque::from([(first, cost)]) }
     }
 
     fn front(&self) -> Option<&Envelope> {

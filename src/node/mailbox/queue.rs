@@ -43,9 +43,14 @@ pub(crate) struct MessageQueue<T> {
 /// A sequence of consecutive messages that are stored in the same way.
 enum Run<T> {
     Decoded(Delivery<T>),
-    /// Encoded messages that share a decoder: the decoder, the number of messages, and whether a
-    /// message has already been popped from the run.
-    Encoded(Arc<LazyDecoder<T>>, usize, bool),
+    /// Encoded messages that share a decoder.
+    Encoded {
+        decoder: Arc<LazyDecoder<T>>,
+        /// The number of messages in the run.
+        count: usize,
+        /// Whether a message has already been popped from the run.
+        is_started: bool,
+    },
 }
 
 /// The decoder for a route's messages, invoked when the actor takes a message from the queue.
@@ -135,8 +140,14 @@ impl<T> MessageQueue<T> {
         self.messages += messages;
         self.bytes = self.bytes.saturating_add(bytes);
         match self.runs.back_mut() {
-            Some(Run::Encoded(last, count, _)) if Arc::ptr_eq(last, decoder) => *count += messages,
-            _ => self.runs.push_back(Run::Encoded(Arc::clone(decoder), messages, false)),
+            Some(Run::Encoded { decoder: last, count, .. }) if Arc::ptr_eq(last, decoder) => {
+                *count += messages
+            }
+            _ => self.runs.push_back(Run::Encoded {
+                decoder: Arc::clone(decoder),
+                count: messages,
+                is_started: false,
+            }),
         }
     }
 
@@ -177,7 +188,7 @@ impl<T> MessageQueue<T> {
     #[inline]
     pub(crate) fn pop(&mut self, message: &mut Option<T>) -> Option<Envelope> {
         let envelope = match self.runs.front_mut()? {
-            Run::Encoded(decoder, count, is_started) if *count > 1 => {
+            Run::Encoded { decoder, count, is_started } if *count > 1 => {
                 (*count, *is_started) = (*count - 1, true);
                 let range = next_payload(&self.encoded, &mut self.read_offset);
                 let payload = self.encoded.get(range).unwrap_or_default();
@@ -185,7 +196,7 @@ impl<T> MessageQueue<T> {
                 self.bytes -= payload.len();
                 return Some(decoder.decode_message(payload, message));
             }
-            Run::Encoded(..) | Run::Decoded(_) => match self.take_first()? {
+            Run::Encoded { .. } | Run::Decoded(_) => match self.take_first()? {
                 Popped::Decoded(delivery) => {
                     self.last_source = None;
                     *message = Some(delivery.message);
@@ -205,7 +216,7 @@ impl<T> MessageQueue<T> {
     /// form. A decoded message carries its route in its envelope.
     pub(crate) fn source_of_last(&self) -> Option<&Arc<TellSource>> {
         match self.runs.front() {
-            Some(Run::Encoded(decoder, _, true)) => Some(&decoder.source),
+            Some(Run::Encoded { decoder, is_started: true, .. }) => Some(&decoder.source),
             _ => self.last_source.as_ref(),
         }
     }
@@ -214,7 +225,7 @@ impl<T> MessageQueue<T> {
     pub(crate) fn take_source_of_last(&mut self) -> Option<Arc<TellSource>> {
         let last = self.last_source.take();
         match self.runs.front_mut() {
-            Some(Run::Encoded(decoder, _, is_started)) if *is_started => {
+            Some(Run::Encoded { decoder, is_started, .. }) if *is_started => {
                 *is_started = false;
                 Some(Arc::clone(&decoder.source))
             }
@@ -257,9 +268,13 @@ impl<T> MessageQueue<T> {
                 self.bytes = self.bytes.saturating_sub(delivery.envelope.bytes);
                 Popped::Decoded(delivery)
             }
-            Run::Encoded(decoder, count, is_started) => {
+            Run::Encoded { decoder, count, is_started } => {
                 if count > 1 {
-                    let rest = Run::Encoded(Arc::clone(&decoder), count - 1, is_started);
+                    let rest = Run::Encoded {
+                        decoder: Arc::clone(&decoder),
+                        count: count - 1,
+                        is_started,
+                    };
                     self.runs.push_front(rest);
                 }
                 let range = next_payload(&self.encoded, &mut self.read_offset);
@@ -305,7 +320,7 @@ fn decode_into<M: RemoteMessage, T>(
     convert: impl Convert<M, T>,
 ) -> Box<DecodeInto<T>> {
     Box::new(move |payload, message| {
-        decode(codec, (&from_bytes, &convert), payload, |decoded| *message = Some(decoded))
+        decode(codec, &from_bytes, &convert, payload, |decoded| *message = Some(decoded))
     })
 }
 

@@ -253,17 +253,17 @@ impl Outbox {
         self.wake_now(self.inner.lock());
     }
 
-    /// Sets the maximum message size to `set_max_message_size` bytes. Removes larger queued messages and passes
+    /// Sets the maximum message size to `max_bytes`. Removes larger queued messages and passes
     /// them to `on_undelivered`.
     pub(crate) fn set_max_message_size(
         &self,
-        set_max_message_size: usize,
+        max_bytes: usize,
         on_undelivered: impl FnMut(Undelivered<'_>),
     ) {
         let mut inner = self.inner.lock();
-        inner.max_message_bytes = Some(set_max_message_size);
-        let removed = inner.bulk.remove_larger_than(set_max_message_size);
-        let held = inner.remove_held_larger_than(set_max_message_size);
+        inner.max_message_bytes = Some(max_bytes);
+        let removed = inner.bulk.remove_larger_than(max_bytes);
+        let held = inner.remove_held_larger_than(max_bytes);
         if removed.is_empty() && held.is_empty() {
             return;
         }

@@ -56,11 +56,11 @@ impl Undecided {
     ///
     /// If all forms are too large, returns the fallback form, which the caller then rejects as too
     /// large.
-    pub(super) fn retain_within(mut self, retain_within: usize) -> HeldItem {
-        if self.all_exceed(retain_within) {
+    pub(super) fn retain_within(mut self, limit: usize) -> HeldItem {
+        if self.all_exceed(limit) {
             return self.decide(|_| false);
         }
-        self.0.retain(|framed| framed.payload <= retain_within);
+        self.0.retain(|framed| framed.payload <= limit);
         HeldItem::Undecided(self)
     }
 

@@ -72,6 +72,15 @@ enum Choice {
     },
 }
 
+/// The reason why a peer does not accept an encoding.
+#[derive(Debug, Clone, Copy)]
+enum Rejection {
+    /// The peer does not list the name.
+    Unlisted,
+    /// The peer lists the name with a different schema hash.
+    SchemaMismatch { here: u64, there: u64 },
+}
+
 /// Reassembles the list of a peer's accepted encodings from its parts. Each link carries the list
 /// at most once.
 #[derive(Debug)]
@@ -217,8 +226,9 @@ impl Negotiation {
     /// Returns whether the peer is known to accept a message in the given form.
     pub(crate) fn accepts(&self, Form { name, schema, parts_accepted, .. }: &Form) -> bool {
         let known = self.known.read();
-        let name = (name.codec, name.manifest);
-        let accepts = |known: &KnownRegistry| known.accepts(name, *schema, *parts_accepted).is_ok();
+        let accepts = |known: &KnownRegistry| {
+            known.accepts(name.codec, name.manifest, *schema, *parts_accepted).is_ok()
+        };
         self.has_same_registry.load(Ordering::Acquire) || known.as_ref().is_some_and(accepts)
     }
 
@@ -310,13 +320,13 @@ impl KnownRegistry {
         let mut refusal = Choice::Unknown;
         for (form, encoding) in (0..=u8::MAX).zip(encodings::<M>()) {
             let manifest = encoding.manifest();
-            let name = (encoding.codec(), manifest);
-            match self.accepts(name, encoding.schema(), encoding.are_taken()) {
+            match self.accepts(encoding.codec(), manifest, encoding.schema(), encoding.are_taken())
+            {
                 Ok(()) => return Choice::Send(form),
-                Err(Some((here, there))) => {
+                Err(Rejection::SchemaMismatch { here, there }) => {
                     refusal = Choice::SchemaMismatch { manifest, here, there }
                 }
-                Err(None) => {}
+                Err(Rejection::Unlisted) => {}
             }
         }
         match refusal {
@@ -331,15 +341,13 @@ impl KnownRegistry {
 
     /// Checks that the peer accepts an encoding, either by name or, for a composite, by accepting
     /// all parts.
-    ///
-    /// If the peer lists the name with a different schema, the error contains the local and the
-    /// remote schema hash.
     fn accepts(
         &self,
-        (codec, manifest): (&str, &str),
+        codec: &str,
+        manifest: &str,
         schema: Option<u64>,
         parts_accepted: Option<AreTaken>,
-    ) -> Result<(), Option<(u64, u64)>> {
+    ) -> Result<(), Rejection> {
         let accepts_all = |parts_accepted: AreTaken| {
             self.supports_composites()
                 && parts_accepted(&|codec, name, schema| {
@@ -347,7 +355,7 @@ impl KnownRegistry {
                 })
         };
         match self.check_listed(codec, manifest, schema) {
-            Err(None) if parts_accepted.is_some_and(accepts_all) => Ok(()),
+            Err(Rejection::Unlisted) if parts_accepted.is_some_and(accepts_all) => Ok(()),
             listed => listed,
         }
     }
@@ -357,14 +365,18 @@ impl KnownRegistry {
         codec: &str,
         manifest: &str,
         schema: Option<u64>,
-    ) -> Result<(), Option<(u64, u64)>> {
+    ) -> Result<(), Rejection> {
         let listed = self.accepted.find(codec, manifest);
-        let remote_schema = listed.or_else(|| self.accepted.find(codec, ANYTHING)).ok_or(None)?;
+        let remote_schema =
+            listed.or_else(|| self.accepted.find(codec, ANYTHING)).ok_or(Rejection::Unlisted)?;
         // Compare both the type's own schema hash and the hash that the registry has for the name.
         let type_mismatch = schema.zip(remote_schema).filter(|(here, there)| here != there);
         let registry_mismatch =
             || self.mismatch(codec, manifest).map(|mismatch| (mismatch.here, mismatch.there));
-        type_mismatch.or_else(registry_mismatch).map_or(Ok(()), |schemas| Err(Some(schemas)))
+        match type_mismatch.or_else(registry_mismatch) {
+            Some((here, there)) => Err(Rejection::SchemaMismatch { here, there }),
+            None => Ok(()),
+        }
     }
 
     /// Returns whether the peer runs a release that supports composite messages.

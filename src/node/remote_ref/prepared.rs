@@ -73,9 +73,9 @@ impl Prepared {
         }
     }
 
-    /// Sends the message as an ask. The reply or a refusal goes to `asker`.
-    pub(crate) fn relay(self, asker: ReplyTo) {
-        if self.to.relay_with(asker, |ask| self.offer(Some(ask))).is_err() {
+    /// Sends the message as an ask. The reply or a refusal goes to `reply_to`.
+    pub(crate) fn relay(self, reply_to: ReplyTo) {
+        if self.to.relay_with(reply_to, |ask| self.offer(Some(ask))).is_err() {
             tracing::debug!(to = %self.to, manifest = self.manifest, "failed to forward ask");
         }
     }
@@ -85,12 +85,10 @@ impl Prepared {
         let sender = Some(self.sender.as_str());
         match &self.body {
             Body::Decided(EncodedMessage { wire_name, bytes }) => {
-                let name = (*wire_name, may_be_service_manifest(self.manifest));
-                self.to.offer_encoded(sender, name, bytes, ask, false)
+                let may_be_service = may_be_service_manifest(self.manifest);
+                self.to.offer_encoded(sender, *wire_name, may_be_service, bytes, ask, false)
             }
-            Body::Undecided(forms) => {
-                self.to.offer_forms(sender, (self.manifest, forms), ask, false)
-            }
+            Body::Undecided(forms) => self.to.offer_forms(sender, self.manifest, forms, ask, false),
         }
     }
 }

@@ -13,9 +13,9 @@ use crate::node::cluster::ClusterCommand;
 use crate::node::cluster::leaving::PendingWork;
 
 impl Gossiper {
-    pub(super) fn handle_command(&mut self, handle_command: ClusterCommand) {
+    pub(super) fn handle_command(&mut self, command: ClusterCommand) {
         // The caller may have stopped waiting, so a failure to send the result is ignored.
-        match handle_command {
+        match command {
             // Dropping `done` tells the caller that the node has stopped.
             ClusterCommand::Join { done, .. } if self.is_stopping_unjoined() => drop(done),
             ClusterCommand::Join { seeds, is_one_time, done } => {
@@ -71,8 +71,8 @@ impl Gossiper {
             self.machine.handle_join_by_order(now(), seeds)?;
         }
         self.founding = Founding::Never;
-        self.one_cluster.reset_command_timeout();
-        self.ends.view.send_modify(|view| view.refused = None);
+        self.formation_guard.reset_command_timeout();
+        self.channels.view.send_modify(|view| view.refused = None);
         Ok(())
     }
 

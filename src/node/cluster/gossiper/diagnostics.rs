@@ -30,7 +30,7 @@ impl Gossiper {
 
         core.check_certificates();
         core.diagnostics().active().into_iter().for_each(|problem| explanation.report(problem));
-        let blocked = self.one_cluster.blocked_reason(&self.machine);
+        let blocked = self.formation_guard.blocked_reason(&self.machine);
         if let Some(JoinProgress::Asking { forms_in, .. }) = &mut explanation.joining {
             forms_in.take_if(|_| blocked.is_some());
         }
@@ -101,7 +101,7 @@ impl Gossiper {
         }
         let progress = self.machine.explain(now()).joining;
         let hopeless = all_seeds_incompatible(&self.core, progress.as_ref());
-        self.ends.view.send_if_modified(|view| {
+        self.channels.view.send_if_modified(|view| {
             let is_new = hopeless != view.incompatible_seed;
             view.incompatible_seed = hopeless;
             is_new

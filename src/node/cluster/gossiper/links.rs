@@ -24,7 +24,7 @@ impl Gossiper {
                 self.handle_refused_handshake()
             }
             Observed::Item(NodeEvent::AssociationUp { peer }) => {
-                self.redial.handle_link_up(&self.core, &self.ends.view.borrow().state, &peer);
+                self.redial.handle_link_up(&self.core, &self.channels.view.borrow().state, &peer);
                 if !peer.address().is_nowhere() {
                     self.clear_resolved_handshakes();
                 }
@@ -46,7 +46,7 @@ impl Gossiper {
         });
         if let Some(node) = gone.flatten() {
             self.machine.handle_goodbye(now(), &node);
-        } else if self.stays_out && self.ends.view.borrow().may_still_be_listed {
+        } else if self.stays_out && self.channels.view.borrow().may_still_be_listed {
             // A member closes the link after removing this node, and reports the removal on the
             // next link, so the member is dialled again.
             if let Some(peer) = self.core.peers.get(address).filter(|_| !address.is_nowhere()) {

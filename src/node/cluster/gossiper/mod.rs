@@ -41,7 +41,7 @@ use crate::settings::WhenDowned;
 pub(crate) struct Gossiper {
     core: Arc<Core>,
     machine: Membership,
-    ends: TaskChannels,
+    channels: TaskChannels,
     /// The node's events, which report incarnations that have ended.
     events: EventStream,
     founding: Founding,
@@ -51,14 +51,14 @@ pub(crate) struct Gossiper {
     quarantines: PendingQuarantines,
     /// The time of the last traffic from each peer, as of the latest report to the state machine.
     last_traffic: HashMap<Address, Instant>,
-    lost: RecentlyRemoved,
+    recently_removed: RecentlyRemoved,
     redial: Redial,
-    search: ReportSchedule,
-    newcomers: PendingJoiners,
-    one_way: DialBackCheck,
+    report_schedule: ReportSchedule,
+    pending_joiners: PendingJoiners,
+    dial_back: DialBackCheck,
     pending_work: PendingWork,
     tie_breaker: TieBreaker,
-    one_cluster: FormationGuard,
+    formation_guard: FormationGuard,
     /// Whether this node was asked to leave or is shutting down, and so must not rejoin.
     stays_out: bool,
     /// Whether only this node's own configuration prevents the node from forming a cluster; see
@@ -74,7 +74,7 @@ pub(crate) struct Gossiper {
 /// The inputs for creating a `Gossiper`.
 pub(crate) struct GossiperParts {
     pub(crate) machine: Membership,
-    pub(crate) ends: TaskChannels,
+    pub(crate) channels: TaskChannels,
     pub(crate) founding: Founding,
 }
 
@@ -89,28 +89,28 @@ pub(crate) enum Founding {
 
 impl Gossiper {
     pub(crate) fn new(core: Arc<Core>, parts: GossiperParts) -> Self {
-        let GossiperParts { machine, ends, founding } = parts;
+        let GossiperParts { machine, channels, founding } = parts;
         let events = core.observers.events();
         let quarantines = PendingQuarantines::new(core.settings.cluster.quarantine_left_after);
         let tie_breaker = TieBreaker::new(&core);
-        let one_cluster = FormationGuard::new(&core, &machine);
+        let formation_guard = FormationGuard::new(&core, &machine);
         Self {
             core,
             machine,
-            ends,
+            channels,
             events,
             founding,
             introduced_by: None,
             quarantines,
             last_traffic: HashMap::new(),
-            lost: RecentlyRemoved::default(),
+            recently_removed: RecentlyRemoved::default(),
             redial: Redial::default(),
-            search: ReportSchedule::default(),
-            newcomers: PendingJoiners::default(),
-            one_way: DialBackCheck::default(),
+            report_schedule: ReportSchedule::default(),
+            pending_joiners: PendingJoiners::default(),
+            dial_back: DialBackCheck::default(),
             pending_work: PendingWork::None,
             tie_breaker,
-            one_cluster,
+            formation_guard,
             stays_out: false,
             is_misconfigured: false,
             is_end_confirmed: false,
@@ -121,15 +121,15 @@ impl Gossiper {
     /// Runs the event loop, which handles inputs and timers, sends messages, and publishes changes.
     pub(crate) async fn run(mut self) {
         let core = Arc::clone(&self.core);
-        let inbox = Arc::clone(&self.ends.inbox);
+        let inbox = Arc::clone(&self.channels.inbox);
         let phase = self.machine.phase();
         let detection_time = self.machine.detection_time();
         tracing::info!(local = %self.machine.own(), ?phase, ?detection_time, "membership started");
         loop {
             self.flush_output();
             self.tie_breaker.poll(&core, &mut self.machine);
-            self.one_cluster.poll(&core, &mut self.machine);
-            self.one_way.poll(&core, &self.machine);
+            self.formation_guard.poll(&core, &mut self.machine);
+            self.dial_back.poll(&core, &self.machine);
             let deadline = self.next_deadline();
             // The select is biased. Shutdown comes first. The end of an incarnation must be handled
             // before gossip from the next incarnation. Commands are rare. The timer comes last,
@@ -138,19 +138,23 @@ impl Gossiper {
             tokio::select! { biased;
                 () = core.tasks.cancel.cancelled() => break,
                 Some(event) = self.events.next() => self.handle_node_event(event),
-                Some(command) = self.ends.commands.recv() => self.handle_command(command),
+                Some(command) = self.channels.commands.recv() => self.handle_command(command),
                 () = self.pending_work.done() => {}
-                (node, pdus) = self.newcomers.next_verified(&core) => {
+                (node, pdus) = self.pending_joiners.next_verified(&core) => {
                     let now = self.wake();
                     pdus.into_iter().for_each(|pdu| self.machine.handle_pdu(now, &node, pdu));
                 }
-                answer = self.tie_breaker.next_result(&core) => answer.into_iter().for_each(|(halves, is_won)| {
-                    self.machine.handle_halves(now(), halves, is_won);
-                }),
-                may_form = self.one_cluster.next_result(&core) => may_form.into_iter().for_each(|id| {
-                    self.machine.handle_may_form(now(), id);
-                }),
-                () = self.one_way.finish_dial(&core) => {}
+                answer = self.tie_breaker.next_result(&core) => {
+                    answer.into_iter().for_each(|(halves, is_won)| {
+                        self.machine.handle_halves(now(), halves, is_won);
+                    });
+                }
+                may_form = self.formation_guard.next_result(&core) => {
+                    may_form.into_iter().for_each(|id| {
+                        self.machine.handle_may_form(now(), id);
+                    });
+                }
+                () = self.dial_back.finish_dial(&core) => {}
                 () = inbox.arrived() => self.read_inbox(),
                 () = sleep_until(deadline) => {}
             }
@@ -174,8 +178,8 @@ impl Gossiper {
             self.quarantines.poll_timeout(),
             self.rejoin_at(),
             self.tie_breaker.poll_timeout(&self.machine),
-            self.one_cluster.poll_timeout(&self.machine),
-            self.one_way.poll_timeout(),
+            self.formation_guard.poll_timeout(&self.machine),
+            self.dial_back.poll_timeout(),
         ];
         timers.into_iter().flatten().min()
     }
@@ -223,7 +227,7 @@ impl Gossiper {
     /// Processes up to `MAX_PDUS_PER_BATCH` PDUs from the inbox.
     fn read_inbox(&mut self) {
         for _ in 0..MAX_PDUS_PER_BATCH {
-            let Some((from, bytes)) = self.ends.inbox.pop() else { return };
+            let Some((from, bytes)) = self.channels.inbox.pop() else { return };
             match pdu::decode(&bytes) {
                 Ok(pdu) => {
                     self.handle_init_join(&from, &pdu);
@@ -231,7 +235,7 @@ impl Gossiper {
                     let pdu = if is_member {
                         Some(pdu)
                     } else {
-                        self.newcomers.receive(&self.core, &from, (pdu, bytes.len()))
+                        self.pending_joiners.receive(&self.core, &from, pdu, bytes.len())
                     };
                     if let Some(pdu) = pdu {
                         self.handle_pdu(&from, pdu);
@@ -303,7 +307,7 @@ impl Gossiper {
         let now = self.wake();
         // The warning comes first, because a join attempt that is about to time out is more
         // informative than the next attempt.
-        if self.search.is_due(now, self.machine.phase() == Phase::Joining) {
+        if self.report_schedule.is_due(now, self.machine.phase() == Phase::Joining) {
             let explanation = self.explain().to_string().replace('\n', "; ");
             let code = Code::NodeNotJoined;
             tracing::warn!(%code, %explanation, "this node has not found its cluster yet");

@@ -29,7 +29,7 @@ impl Gossiper {
         }
         if self.machine.poll_futile_order()
             && self
-                .ends
+                .channels
                 .given_seeds
                 .send_if_modified(|list| !std::mem::take(&mut list.told).is_empty())
         {
@@ -45,7 +45,7 @@ impl Gossiper {
             matches!(event, Joined(_) | WeaklyUp(_) | Up(_) | Removed { .. })
         };
         if events.iter().any(is_change) {
-            self.one_way.update_members(&self.core, &self.machine);
+            self.dial_back.update_members(&self.core, &self.machine);
             self.clear_resolved_handshakes();
         }
         for event in events {
@@ -66,7 +66,7 @@ impl Gossiper {
             MembershipPdu::Heartbeat(beat) if !beat.is_proof() => {
                 self.redial.handle_heartbeat(
                     &self.core,
-                    &self.ends.view.borrow().state,
+                    &self.channels.view.borrow().state,
                     beat.sequence,
                 );
             }
@@ -95,7 +95,7 @@ impl Gossiper {
     fn publish(&mut self, events: &[ClusterEvent]) {
         for event in events {
             if let Some(member) = downed_member(event) {
-                self.lost.record(member.node());
+                self.recently_removed.record(member.node());
             }
             if let ClusterEvent::Downed(member) | ClusterEvent::Removed { member, .. } = event {
                 if let Some(peer) = self.core.peers.get(member.node().address()) {
@@ -104,8 +104,10 @@ impl Gossiper {
             }
         }
         let state = self.machine.state();
-        let lost =
-            self.lost.latest_within(&self.core, &state, self.machine.detection_time()).cloned();
+        let lost = self
+            .recently_removed
+            .latest_within(&self.core, &state, self.machine.detection_time())
+            .cloned();
         let membership = OwnMembership {
             phase: self.machine.phase(),
             state,
@@ -117,9 +119,9 @@ impl Gossiper {
             was_removed_first: self.is_end_confirmed,
         };
         let summary = EventSummary::new(events, self.machine.own());
-        let generation = &self.ends.generation;
-        let first = self.ends.view.borrow().last_sequence + 1;
-        self.ends.view.send_if_modified(|view| {
+        let generation = &self.channels.generation;
+        let first = self.channels.view.borrow().last_sequence + 1;
+        self.channels.view.send_if_modified(|view| {
             if membership.phase != view.phase || membership.state.members() != view.state.members()
             {
                 // The view is locked here, so a reader that sees the new generation waits for the
@@ -136,7 +138,7 @@ impl Gossiper {
                 _ => log_event(event, self.machine.gossip()),
             }
             // A send fails only if there are no subscribers.
-            drop(self.ends.events.send((number, event.clone())));
+            drop(self.channels.events.send((number, event.clone())));
         }
     }
 
@@ -160,7 +162,7 @@ impl Gossiper {
         let is_evicted = matches!(cause, StopCause::Downed | StopCause::Removed);
         if is_evicted && self.core.settings.cluster.when_downed == WhenDowned::ShutDown {
             tracing::error!(%cause, "this node was downed or removed by the cluster; shutting down");
-            shutdown::begin(&self.core, self.ends.view.borrow().has_left());
+            shutdown::begin(&self.core, self.channels.view.borrow().has_left());
         }
     }
 }

@@ -85,7 +85,7 @@ impl<M: RemoteMessage, T: Send + 'static, F: Convert<M, T>> Route for EncodedRou
         }
         let envelope = self.attach_source(envelope);
         let TypedRoute { codec, decode, convert, .. } = &self.typed;
-        decode_delivery(codec, (*decode, convert), payload, envelope, |delivery| {
+        decode_delivery(codec, *decode, convert, payload, envelope, |delivery| {
             self.batch.push(delivery)
         })
     }

@@ -232,7 +232,7 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> Route for TypedRoute<M, T,
     fn push(&mut self, payload: &[u8], mut envelope: Envelope) -> Result<(), Rejected> {
         let batch = &mut self.batch;
         envelope.source.clone_from(&self.source);
-        decode_delivery(self.codec, (self.decode, &self.convert), payload, envelope, |delivery| {
+        decode_delivery(self.codec, self.decode, &self.convert, payload, envelope, |delivery| {
             batch.push_back(delivery);
         })
     }
@@ -249,7 +249,7 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> Route for TypedRoute<M, T,
         let source = self.source.clone().or(envelope.source);
         let envelope = Envelope { source, ..envelope };
         let decode = move |payload: &[u8]| {
-            decode(codec, (decoder, &convert), payload, |message| message).map_err(|error| *error)
+            decode(codec, decoder, &convert, payload, |message| message).map_err(|error| *error)
         };
         deferred::defer(codec, mailbox, encoded, envelope, decode)
     }
