@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import sys
 from typing import Final
 
@@ -94,11 +93,8 @@ class NoHost(TellError, AskError):
 def make(name: str, text: str, reason: str, may_have_run: bool, formats: list[str]) -> Error:
     """Create the exception for a Rust error. The extension calls this function by name."""
     if name == "StartError":
-        text = _RUST_TLS_HINT.sub("pass `tls=Tls(certificate, key, authorities)`", text)
-        text = text.replace("call `allow_plaintext`", "pass `allow_plaintext=True`")
-        text = text.replace(
-            "call `advertise`", "set `advertise` to an endpoint that peers can reach"
-        )
+        for rust_hint, python_hint in _HINTS.items():
+            text = text.replace(rust_hint, python_hint)
     error = _CLASSES[name](text)
     if isinstance(error, AskError) and reason:
         error.reason, error.may_have_run = reason, may_have_run
@@ -107,8 +103,16 @@ def make(name: str, text: str, reason: str, may_have_run: bool, formats: list[st
     return error
 
 
-_RUST_TLS_HINT = re.compile(r"call `transport\(Tls::new\(identity\)\)`, of the feature `tls`")
-"""Matches a hint about the Rust API, which `make` replaces with the Python equivalent."""
+_HINTS: Final[dict[str, str]] = {
+    "call `transport(Tls::new(identity))`, which requires the `tls` feature": (
+        "pass `tls=Tls(certificate, key, authorities)`"
+    ),
+    "call `allow_plaintext`": "pass `allow_plaintext=True`",
+    "call `advertise` with a reachable address": (
+        "set `advertise` to an endpoint that peers can reach"
+    ),
+}
+"""The hints about the Rust API in startup errors, and their Python equivalents."""
 _CLASSES: Final[dict[str, type[Error]]] = {
     cls.__name__: cls
     for cls in (

@@ -339,9 +339,9 @@ def test_returned_exception_fails_the_ask() -> None:
     async def test(a: tellwire.Node, b: tellwire.Node) -> None:
         @a.actor("/user/no")
         async def no(text: Text) -> Exception:
-            return ValueError("not so")
+            return ValueError("invalid text")
 
-        with pytest.raises(tellwire.ActorFailed, match="ValueError: not so"):
+        with pytest.raises(tellwire.ActorFailed, match="ValueError: invalid text"):
             await remote_ref(a, b, "/user/no").ask(Text("x"))
 
     run(test)

@@ -14,4 +14,5 @@ def test_worker_holding_the_gil_stays_reachable(programs: Programs) -> None:
     teller.line("tells/s")
     watcher.process.kill()
     watcher.wait()
-    assert not [line for line in watcher.seen if "reach" in line or "down" in line], watcher.seen
+    for symptom in ("reach", "down", "declared dead"):
+        assert not [line for line in watcher.seen if symptom in line], watcher.seen

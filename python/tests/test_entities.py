@@ -30,9 +30,10 @@ def test_members_and_clients_reach_entities_on_any_host(programs: Programs) -> N
                 letters.tell(Text("stop"))
                 cause = (await ended).cause
             assert cause == "stopped"
-            with pytest.raises(tellwire.NoHost, match="no member runs entities of the kind `none`"):
+            no_host = "no known member hosts entities of the kind `none`"
+            with pytest.raises(tellwire.NoHost, match=no_host):
                 node.entity("none", "key").tell(Text("x"))
-            with pytest.raises(ValueError, match="the key of the entity has 0 bytes"):
+            with pytest.raises(ValueError, match="invalid entity key: 0 bytes long"):
                 await node.entity("letters", "").ask(Text("x"))
             with pytest.raises(tellwire.AskError, match="not accepted by the actor"):
                 await letters.ask(Script("x"), timeout=20)

@@ -20,10 +20,10 @@ def test_nearest_example_finds_the_most_similar_text(programs: Programs, tmp_pat
     except OSError as error:
         pytest.skip(f"cannot download the model: {error}")
     texts = [
-        f"On most days the {animal} {deed} in the {place}."
+        f"On most days the {animal} {action} in the {place}."
         for animal in ANIMALS
         for place in PLACES
-        for deed in ACTIONS
+        for action in ACTIONS
     ]
     texts.insert(123, TRAIN)
     file, seed = tmp_path / "texts", f"tcp://127.0.0.1:{free_ports(1)}"

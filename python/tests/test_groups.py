@@ -28,7 +28,7 @@ def test_rust_and_python_ask_each_other_through_groups(programs: Programs) -> No
             by_key = group.member_for("key")
             assert by_key is not None and by_key.path == f"{seed}/user/echo"
             assert await anext(group.changes()) == (True, f"{seed}/user/echo")
-            with pytest.raises(tellwire.EmptyGroup, match="nobody is in the group `none`"):
+            with pytest.raises(tellwire.EmptyGroup, match="the group `none` has no members"):
                 await node.group("none").ask_any(Text("x"))
             with pytest.raises(tellwire.EmptyGroup):
                 node.group("echoes").role("db").tell_any(Text("x"))

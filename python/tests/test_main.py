@@ -70,7 +70,7 @@ def test_configuration_errors_name_the_remedy(tmp_path: Path) -> None:
         return str(raised.value)
 
     assert "set `listen`" in start_error(seeds=["tcp://10.0.0.1:2551"])
-    assert "`outbox.max_bytes` is one" in start_error(settings={"outbox.max_byte": 1})
+    assert "the closest match is `outbox.max_bytes`" in start_error(settings={"outbox.max_byte": 1})
     assert "pass `allow_plaintext=True`" in start_error(
         listen="tcp://0.0.0.0:0", advertise="tcp://a:1"
     )

@@ -80,13 +80,14 @@ def test_rust_replies_decode_to_python_values(rust: str, body: str, value: objec
 @pytest.mark.parametrize(
     ("path", "message", "error", "expected"),
     [
-        ("echo", Text("fail"), tellwire.ActorFailed, "as you wished"),
-        ("echo", Text("silent"), tellwire.AskError, "the ask has failed: no reply"),
+        ("echo", Text("fail"), tellwire.ActorFailed, "requested failure"),
+        ("echo", Text("silent"), tellwire.AskError, "the ask failed: no reply"),
         (
             "echo",
             Text("secret"),
             tellwire.ActorFailed,
-            "the asker does not accept the reply `embed.v1.Secret`, which travels as bincode only",
+            "the caller does not accept the reply `embed.v1.Secret`, which is available only as "
+            "bincode",
         ),
         (
             "echo",
@@ -94,7 +95,7 @@ def test_rust_replies_decode_to_python_values(rust: str, body: str, value: objec
             tellwire.UnexpectedReply,
             "a `Result`, `Option` or `Vec` reply cannot be decoded in Python",
         ),
-        ("nobody", Text("x"), tellwire.AskError, "the ask has failed: "),
+        ("nobody", Text("x"), tellwire.AskError, "the ask failed: "),
     ],
 )
 def test_failed_ask_raises_a_descriptive_error(
@@ -119,7 +120,7 @@ def test_error_for_unsupported_message_names_the_manifest(rust: str) -> None:
                 tellwire.AskError, match=r"^the peer does not accept `embed.v1.Nope`"
             ):
                 await node.resolve(f"{rust}/user/echo").ask(Nope("x"), timeout=20)
-            expected = "^the peer takes `embed.v1.Secret` as bincode, not as "
+            expected = "^the peer accepts `embed.v1.Secret` as bincode, not as "
             with pytest.raises(tellwire.AskError, match=expected):
                 await node.resolve(f"{rust}/user/secret").ask(Secret(1), timeout=20)
             with pytest.raises(tellwire.TellError, match=expected):
@@ -134,9 +135,9 @@ def test_rust_caller_gets_errors_for_messages_python_rejects(programs: Programs)
     worker = programs.python("worker.py")
     wrong = programs.rust("wrong", f"{worker.line('tcp://')}/user/embed")
     assert wrong.line("right") == "right: true"
-    expected = "the peer takes `embed.v1.Secret` as json, messagepack, not as bincode: "
+    expected = "the peer accepts `embed.v1.Secret` as json, messagepack, not as bincode: "
     assert expected in wrong.line("format")
-    assert wrong.line("fields") == "fields: the ask has failed: undecodable payload"
+    assert wrong.line("fields") == "fields: the ask failed: undecodable payload"
 
 
 @pytest.mark.parametrize("kind", [datetime.datetime, uuid.UUID, set[str], dict[int, str], object])

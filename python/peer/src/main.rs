@@ -156,7 +156,7 @@ async fn serve(seeds: &[&str]) -> Result<(), Error> {
     node.spawn_with("/user/count", 0, count)?;
     node.spawn("/user/echo", async |text: Text, cx: &mut Context| match text.body.as_str() {
         "fail" => {
-            cx.fail("as you wished");
+            cx.fail("requested failure");
             Ok(())
         }
         "silent" => Ok(()),
