@@ -116,7 +116,7 @@ async fn run_session(node: &Node, name: &str) -> Result<(), Failure> {
                 }
                 // tellwire has verified that the sender's path belongs to the node that sent the
                 // line.
-                let Some(sender) = envelope.sender.filter(|sender| **sender != me) else { continue };
+                let Some(sender) = envelope.sender.filter(|path| **path != me) else { continue };
                 println!("{}: {}", sender.name(), terminal::printable(&text));
             }
             Some(change) = changes.next() => match change {
@@ -125,7 +125,7 @@ async fn run_session(node: &Node, name: &str) -> Result<(), Failure> {
                 _ => {}
             },
             text = typed.recv() => match text {
-                Some(text) => broadcast(node, (&room, &me), &Line(text)).await,
+                Some(text) => broadcast(node, &room, &me, &Line(text)).await,
                 None => break,
             },
             _ = tokio::signal::ctrl_c() => break,
@@ -141,7 +141,7 @@ async fn run_session(node: &Node, name: &str) -> Result<(), Failure> {
 }
 
 /// Broadcasts a line. If a member's queue is full, waits up to `TIMEOUT` for capacity.
-async fn broadcast(node: &Node, (room, me): (&Group, &ActorPath), line: &Line) {
+async fn broadcast(node: &Node, room: &Group, me: &ActorPath, line: &Line) {
     let Err(missed) = room.tell_all(line) else { return };
     for (path, _) in missed.refused {
         let Ok(member) = node.resolve(&path) else { continue };

@@ -126,7 +126,8 @@ async fn clinic(name: &str, hub: &str, directory: &Path) -> Result<(), Failure> 
     let mut bytes = 0;
     while visits.last()? < VISITS * NAMES.len() as u64 {
         let report = visits.sync(&hub).max_bytes(64 * 1024).await?;
-        (syncs, bytes) = (syncs + 1, bytes + report.bytes_sent + report.bytes_received);
+        syncs += 1;
+        bytes += report.bytes_sent + report.bytes_received;
         if !report.is_exhausted {
             sleep(Duration::from_millis(10)).await;
         }
@@ -153,7 +154,8 @@ async fn digest(visits: &Journal<Visit>) -> Result<String, Failure> {
     while let Some(record) = records.next().await? {
         let mut hasher = DefaultHasher::new();
         record.message.hash(&mut hasher);
-        (count, sum) = (count + 1, sum.wrapping_add(hasher.finish()));
+        count += 1;
+        sum = sum.wrapping_add(hasher.finish());
     }
     Ok(format!("{count} visits with digest {sum:016x}"))
 }

@@ -6,9 +6,9 @@
 //! ```
 //!
 //! ```text
-//!   players                                  worlds (a process each)
+//!   players                                  hosts (a process each)
 //!      │ ── Find, to a hero by name ────────▶ │   adds the gold to the hero's purse
-//!      │ ◀───────────────────────── Purse ──── │
+//!      │ ◀───────────────────────── Purse ─── │
 //!      │ ── all finds again ────────────────▶ │   if the purse was lost in the crash
 //! ```
 //!
@@ -59,12 +59,22 @@ tellwire::remote_messages! {
     "heroes.v1.Purse" => Purse,
 }
 
+/// A hero's result at the end of the game.
+struct Score {
+    /// The total gold found.
+    found: u64,
+    /// The gold in the hero's purse.
+    held: u64,
+    /// The number of times that the hero lost its state.
+    state_losses: usize,
+}
+
 #[tokio::main]
 async fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let outcome = match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [] => run_game().await,
-        ["--world-of", game] => run_host(game).await,
+        ["--host-for", game] => run_host(game).await,
         _ => Err(Failure::usage("usage: entities")),
     };
     outcome.map_or_else(|failure| failure.report("entities"), |()| ExitCode::SUCCESS)
@@ -104,8 +114,10 @@ async fn run_game() -> Result<(), Failure> {
     let mut held = 0;
     let mut state_losses = 0;
     while let Some(player) = players.join_next().await {
-        let (gold, purse, losses) = player??;
-        (found, held, state_losses) = (found + gold, held + purse.gold, state_losses + losses);
+        let score = player??;
+        found += score.found;
+        held += score.held;
+        state_losses += score.state_losses;
     }
     println!("{state_losses} heroes lost their state, and their finds were sent again");
     println!("the heroes found {found} pieces of gold and hold {held}");
@@ -121,11 +133,10 @@ async fn wait_for_hosts(processes: usize, heroes: &[EntityRef]) {
     }
 }
 
-/// Sends finds to a hero until the game is over, and keeps a copy for resending. Returns the total
-/// gold found, the hero's final purse, and the number of times that the hero lost its state.
-async fn play(hero: EntityRef, game_over: Arc<AtomicBool>) -> Result<(u64, Purse, usize), Failure> {
+/// Sends finds to a hero until the game is over, and keeps a copy for resending.
+async fn play(hero: EntityRef, game_over: Arc<AtomicBool>) -> Result<Score, Failure> {
     let mut found = Vec::new();
-    let mut losses = 0;
+    let mut state_losses = 0;
     loop {
         let is_last = game_over.load(Ordering::Relaxed);
         found.push(fastrand::u64(1..=100));
@@ -136,11 +147,11 @@ async fn play(hero: EntityRef, game_over: Arc<AtomicBool>) -> Result<(u64, Purse
             if purse.finds == found.len() {
                 break purse;
             }
-            losses += usize::from(purse.finds == 0);
+            state_losses += usize::from(purse.finds == 0);
             number = purse.finds + 1;
         };
         if is_last {
-            return Ok((found.iter().sum(), purse, losses));
+            return Ok(Score { found: found.iter().sum(), held: purse.gold, state_losses });
         }
         sleep(Duration::from_millis(fastrand::u64(..1_000))).await;
     }
@@ -149,7 +160,7 @@ async fn play(hero: EntityRef, game_over: Arc<AtomicBool>) -> Result<(u64, Purse
 /// Starts a host process, which exits together with this process.
 fn spawn_host(node: &Node) -> Result<Child, Failure> {
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(["--world-of", &node.address().to_string()]).stdin(Stdio::piped());
+    command.args(["--host-for", &node.address().to_string()]).stdin(Stdio::piped());
     Ok(command.kill_on_drop(true).spawn()?)
 }
 

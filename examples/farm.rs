@@ -9,7 +9,7 @@
 //!   farmer                                     workers (a process each)
 //!      │ ◀────────────── join the group `farm` ── │
 //!      │ ── Range, to the least busy worker ────▶ │   counts the primes in the range
-//!      │ ◀───────────────────────────── Counted ─ │
+//!      │ ◀─────────────────────────── JobResult ─ │
 //!      │ ── a dead worker's ranges, again ──────▶ │   to another worker
 //! ```
 //!
@@ -54,7 +54,14 @@ struct JobResult {
 tellwire::remote_messages! {
     table FARM, codec = Bincode;
     "farm.v1.Range" => Range,
-    "farm.v1.Counted" => JobResult,
+    "farm.v1.JobResult" => JobResult,
+}
+
+/// The work done by a single worker.
+#[derive(Default)]
+struct Totals {
+    jobs: u64,
+    primes: u64,
 }
 
 #[tokio::main]
@@ -89,18 +96,19 @@ async fn farm() -> Result<(), Failure> {
     group.when_members(workers.len()).await?;
     workers[0].kill().await?;
 
-    let mut by_worker: BTreeMap<u32, (u64, u64)> = BTreeMap::new();
+    let mut by_worker: BTreeMap<u32, Totals> = BTreeMap::new();
     while let Some(results) = submitters.join_next().await {
         for JobResult { primes, worker } in results?? {
-            let (jobs, sum) = by_worker.entry(worker).or_default();
-            (*jobs, *sum) = (*jobs + 1, *sum + primes);
+            let totals = by_worker.entry(worker).or_default();
+            totals.jobs += 1;
+            totals.primes += primes;
         }
     }
-    for (worker, (jobs, primes)) in &by_worker {
+    for (worker, Totals { jobs, primes }) in &by_worker {
         println!("process {worker} did {jobs} jobs and found {primes} prime numbers");
     }
-    let (jobs, primes) =
-        by_worker.values().fold((0, 0), |sum, counts| (sum.0 + counts.0, sum.1 + counts.1));
+    let jobs: u64 = by_worker.values().map(|totals| totals.jobs).sum();
+    let primes: u64 = by_worker.values().map(|totals| totals.primes).sum();
     println!("all {jobs} jobs are done: {primes} prime numbers below {}", JOBS * RANGE_LENGTH);
     node.shutdown(TIMEOUT).await;
     Ok(())

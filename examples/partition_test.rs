@@ -33,7 +33,7 @@ struct Total(u64);
 
 tellwire::remote_messages! {
     table COUNTER, codec = Bincode;
-    "counter.v1.Said" => Message,
+    "counter.v1.Message" => Message,
     "counter.v1.Total" => Total,
 }
 

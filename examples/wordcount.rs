@@ -10,7 +10,7 @@
 //!       │ ◀────────── Joined { counter: ActorPath } ───── │   tell
 //!       │ ─────────── CountWords { lines } ─────────────▶ │   ask, in bincode, four at a time
 //!       │ ◀────────── WordCounts { counts } ───────────── │   reply, in JSON
-//!       │ ─────────── ReportFigures ────────────────────▶ │   ask, at the end
+//!       │ ─────────── ReportStats ──────────────────────▶ │   ask, at the end
 //! ```
 //!
 //! The program prints the most frequent words and statistics for each node, and checks the result

@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use crate::event_log::{Direction, MessageKind};
-use crate::logs::{Logs, ProcessLog};
+use crate::logs::{DeadLetterTotals, Logs, ProcessLog};
 
 /// The totals of a run, with a description of each guarantee violation.
 #[derive(Debug, Default)]
@@ -79,8 +79,8 @@ struct Sender<'a> {
 
 impl Verdict {
     fn count(&mut self, log: &ProcessLog) {
-        for ((.., reason), count) in &log.dead_letters {
-            *self.dead_letters.entry(reason.clone()).or_default() += count;
+        for (class, count) in &log.dead_letters {
+            *self.dead_letters.entry(class.reason.clone()).or_default() += count;
         }
         for (reason, count) in &log.refused {
             *self.refused.entry(reason.clone()).or_default() += count;
@@ -147,11 +147,11 @@ impl Verdict {
                     self.violations.push(format!("{name}: ask {id} arrived at node {to} twice"));
                 }
             }
-            for (id, (_, outcome)) in log.asks.iter().filter(|(_, (target, _))| *target == to) {
+            for (id, ask) in log.asks.iter().filter(|(_, ask)| ask.to == to) {
                 self.check_ask(
                     name,
                     *id,
-                    outcome.as_deref(),
+                    ask.outcome.as_deref(),
                     received_ids.contains(id),
                     log.closed.is_some(),
                 );
@@ -190,13 +190,13 @@ impl Verdict {
                 .push(format!("{} to {to}: the final tell could not be queued", sender.name));
         }
         let mailbox_full =
-            sender.log.dead_letters.iter().filter(|((.., reason), _)| reason == "MailboxFull");
+            sender.log.dead_letters.iter().filter(|(class, _)| class.reason == "MailboxFull");
         let refused: u64 = mailbox_full.map(|(_, count)| count).sum();
         if refused > 0 {
             self.violations
                 .push(format!("{}: full mailboxes refused {refused} tells", sender.name));
         }
-        if let Some((streamed, counted)) = sender.log.closed {
+        if let Some(DeadLetterTotals { streamed, counted }) = sender.log.closed {
             if streamed != counted {
                 let name = &sender.name;
                 self.violations.push(format!(
@@ -226,7 +226,9 @@ impl TellStream {
                 } else {
                     &mut self.unexplained
                 }) += gap;
-                (self.arrived, self.last_seq, is_first) = (self.arrived + 1, *seq, false);
+                self.arrived += 1;
+                self.last_seq = *seq;
+                is_first = false;
             }
             was_killed = receiver.closed.is_none() || (was_killed && is_first);
         }
@@ -271,22 +273,22 @@ mod tests {
     }
 
     const CLOSED: &str = "closed 0 0";
-    const THREE_TELLS: &str = "born 7, told 1 1, told 1 2, told 1 3";
+    const THREE_TELLS: &str = "started 7, sent 1 1, sent 1 2, sent 1 3";
 
     #[test]
     fn in_order_delivery_passes() {
-        let received = ["got 0 7 1, got 0 7 2, got 0 7 3, closed 0 0"];
+        let received = ["received 0 7 1, received 0 7 2, received 0 7 3, closed 0 0"];
         assert_eq!(violations(&format!("{THREE_TELLS}, {CLOSED}"), &received), [""; 0]);
-        assert_eq!(violations(THREE_TELLS, &["got 0 7 2"]), [""; 0]);
+        assert_eq!(violations(THREE_TELLS, &["received 0 7 2"]), [""; 0]);
     }
 
     #[test]
     fn reordering_and_duplicates_are_detected_in_killed_processes() {
         for received in [
-            &["got 0 7 2, got 0 7 1"][..],
-            &["got 0 7 2, got 0 7 2"],
-            &["got 0 7 2", "got 0 7 2, closed 0 0"],
-            &["got 0 7 4"],
+            &["received 0 7 2, received 0 7 1"][..],
+            &["received 0 7 2, received 0 7 2"],
+            &["received 0 7 2", "received 0 7 2, closed 0 0"],
+            &["received 0 7 4"],
         ] {
             assert_eq!(violations(THREE_TELLS, received).len(), 1, "{received:?}");
         }
@@ -295,38 +297,43 @@ mod tests {
     #[test]
     fn missing_tell_requires_dead_letter_unless_receiver_was_killed() {
         let sender = format!("{THREE_TELLS}, {CLOSED}");
-        for received in ["got 0 7 1, got 0 7 3, closed 0 0", "got 0 7 1, got 0 7 2, closed 0 0"] {
+        for received in [
+            "received 0 7 1, received 0 7 3, closed 0 0",
+            "received 0 7 1, received 0 7 2, closed 0 0",
+        ] {
             assert_eq!(violations(&sender, &[received]).len(), 1, "{received}");
-            let letter = format!("{THREE_TELLS}, letter 1 Out Unknown LinkLost 1, {CLOSED}");
+            let letter = format!("{THREE_TELLS}, dead-letter 1 Out Unknown LinkLost 1, {CLOSED}");
             assert_eq!(violations(&letter, &[received]), [""; 0]);
-            let ask = format!("{THREE_TELLS}, letter 1 Out Ask Unreachable 1, {CLOSED}");
+            let ask = format!("{THREE_TELLS}, dead-letter 1 Out Ask Unreachable 1, {CLOSED}");
             assert_eq!(violations(&ask, &[received]).len(), 1, "{received}");
         }
-        assert_eq!(violations(&sender, &["got 0 7 1", "got 0 7 3, closed 0 0"]), [""; 0]);
-        assert_eq!(violations(&sender, &["got 0 7 1", "closed 0 0"]), [""; 0]);
-        assert_eq!(violations(&sender, &["got 0 7 1, got 0 7 3"]).len(), 1);
+        assert_eq!(violations(&sender, &["received 0 7 1", "received 0 7 3, closed 0 0"]), [""; 0]);
+        assert_eq!(violations(&sender, &["received 0 7 1", "closed 0 0"]), [""; 0]);
+        assert_eq!(violations(&sender, &["received 0 7 1, received 0 7 3"]).len(), 1);
         assert_eq!(
-            violations(&sender, &["got 0 9 1", "got 0 7 1, got 0 7 3, closed 0 0"]).len(),
+            violations(&sender, &["received 0 9 1", "received 0 7 1, received 0 7 3, closed 0 0"])
+                .len(),
             1
         );
-        assert_eq!(violations(&sender, &["got 0 7 1, closed 0 0", "got 0 7 3"]).len(), 1);
+        assert_eq!(violations(&sender, &["received 0 7 1, closed 0 0", "received 0 7 3"]).len(), 1);
     }
 
     #[test]
     fn arrival_of_tell_reported_as_unsent_is_violation() {
-        let received = ["got 0 7 1, got 0 7 2, got 0 7 3, closed 0 0"];
+        let received = ["received 0 7 1, received 0 7 2, received 0 7 3, closed 0 0"];
         for (reason, expected) in [("Unreachable", 1), ("LinkLost", 0)] {
-            let sender = format!("{THREE_TELLS}, letter 1 Out Tell {reason} 1, {CLOSED}");
+            let sender = format!("{THREE_TELLS}, dead-letter 1 Out Tell {reason} 1, {CLOSED}");
             assert_eq!(violations(&sender, &received).len(), expected);
         }
     }
 
     #[test]
     fn refused_tell_releases_its_sequence_number() {
-        let sender = "born 7, told 1 1, refused 1 1 Full, told 1 1, closed 0 0";
-        assert_eq!(violations(sender, &["got 0 7 1, closed 0 0"]), [""; 0]);
+        let sender = "started 7, sent 1 1, refused 1 1 Full, sent 1 1, closed 0 0";
+        assert_eq!(violations(sender, &["received 0 7 1, closed 0 0"]), [""; 0]);
         assert_eq!(
-            violations("born 7, told 1 1, refused 1 1 Full, closed 0 0", &["got 0 7 1"]).len(),
+            violations("started 7, sent 1 1, refused 1 1 Full, closed 0 0", &["received 0 7 1"])
+                .len(),
             1
         );
     }
@@ -334,11 +341,11 @@ mod tests {
     #[test]
     fn ask_must_complete_with_outcome_matching_its_arrival() {
         let count_violations = |outcome: &str, receiver_log: &str| {
-            let sender = format!("born 7, asked 1 5, ended 5 {outcome}, {CLOSED}");
+            let sender = format!("started 7, asked 1 5, completed 5 {outcome}, {CLOSED}");
             violations(&sender, &[&format!("{receiver_log}, {CLOSED}")]).len()
         };
-        let arrived = "question 0 7 5";
-        let not_arrived = "question 0 9 5";
+        let arrived = "ask-received 0 7 5";
+        let not_arrived = "ask-received 0 9 5";
         assert_eq!(
             [
                 count_violations("reply", arrived),
@@ -369,31 +376,33 @@ mod tests {
             ],
             [1; 3]
         );
-        assert_eq!(count_violations("reply", "question 0 7 5, question 0 7 5"), 1);
-        assert_eq!(violations("born 7, asked 1 5, closed 0 0", &[CLOSED]).len(), 1);
-        assert_eq!(violations("born 7, asked 1 5", &[CLOSED]), [""; 0]);
+        assert_eq!(count_violations("reply", "ask-received 0 7 5, ask-received 0 7 5"), 1);
+        assert_eq!(violations("started 7, asked 1 5, closed 0 0", &[CLOSED]).len(), 1);
+        assert_eq!(violations("started 7, asked 1 5", &[CLOSED]), [""; 0]);
     }
 
     #[test]
     fn dead_letter_count_must_match_stream() {
-        assert_eq!(violations("born 7, closed 3 4", &[CLOSED]).len(), 1);
+        assert_eq!(violations("started 7, closed 3 4", &[CLOSED]).len(), 1);
     }
 
     #[test]
     fn mailbox_full_dead_letter_is_violation() {
-        let receiver = format!("got 0 7 1, got 0 7 3, letter 0 In Tell MailboxFull 1, {CLOSED}");
+        let receiver = format!(
+            "received 0 7 1, received 0 7 3, dead-letter 0 In Tell MailboxFull 1, {CLOSED}"
+        );
         assert_eq!(violations(&format!("{THREE_TELLS}, {CLOSED}"), &[&receiver]).len(), 1);
     }
 
     #[test]
     fn final_tell_and_ask_must_succeed() {
         let count_violations = |last: &str| {
-            violations(&format!("born 7, asked 1 5, {last}, {CLOSED}"), &[CLOSED]).len()
+            violations(&format!("started 7, asked 1 5, {last}, {CLOSED}"), &[CLOSED]).len()
         };
         assert_eq!(
-            [count_violations("ended 5 timeout"), count_violations("ended 5 last:timeout")],
+            [count_violations("completed 5 timeout"), count_violations("completed 5 last:timeout")],
             [0, 1]
         );
-        assert_eq!(count_violations("ended 5 timeout, stuck 1"), 1);
+        assert_eq!(count_violations("completed 5 timeout, stuck 1"), 1);
     }
 }

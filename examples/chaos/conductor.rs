@@ -103,7 +103,7 @@ impl Conductor {
     }
 
     fn record_violation(&mut self, text: String) {
-        self.log(format!("BROKEN: {text}"));
+        self.log(format!("VIOLATION: {text}"));
         self.observations.violations.push(text);
     }
 
@@ -232,7 +232,8 @@ impl Conductor {
                 has_no_members.then(|| no_members_since.unwrap_or_else(Instant::now));
             if no_members_since.is_some_and(|start: Instant| start.elapsed() >= NEW_CLUSTER_DELAY) {
                 self.form_new_cluster().await?;
-                (since, no_members_since) = (Instant::now(), None);
+                since = Instant::now();
+                no_members_since = None;
             }
             if since.elapsed() > RECOVERY_TIMEOUT {
                 self.record_violation(format!(

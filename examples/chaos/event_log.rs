@@ -99,18 +99,18 @@ pub(crate) fn elapsed_since(started: Duration) -> Duration {
 impl fmt::Display for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Started { uid } => write!(f, "born {uid}"),
-            Self::TellSent { to, seq } => write!(f, "told {to} {seq}"),
+            Self::Started { uid } => write!(f, "started {uid}"),
+            Self::TellSent { to, seq } => write!(f, "sent {to} {seq}"),
             Self::TellRefused { to, seq, reason } => write!(f, "refused {to} {seq} {reason}"),
-            Self::TellReceived { from, uid, seq } => write!(f, "got {from} {uid} {seq}"),
+            Self::TellReceived { from, uid, seq } => write!(f, "received {from} {uid} {seq}"),
             Self::DeadLetter { peer, direction, kind, reason, count } => {
-                write!(f, "letter {peer} {direction:?} {kind:?} {reason} {count}")
+                write!(f, "dead-letter {peer} {direction:?} {kind:?} {reason} {count}")
             }
             Self::AskSent { to, id } => write!(f, "asked {to} {id}"),
-            Self::AskCompleted { id, outcome } => write!(f, "ended {id} {outcome}"),
-            Self::AskReceived { from, uid, id } => write!(f, "question {from} {uid} {id}"),
+            Self::AskCompleted { id, outcome } => write!(f, "completed {id} {outcome}"),
+            Self::AskReceived { from, uid, id } => write!(f, "ask-received {from} {uid} {id}"),
             Self::Stuck { to } => write!(f, "stuck {to}"),
-            Self::Comment(text) => write!(f, "remark {text}"),
+            Self::Comment(text) => write!(f, "comment {text}"),
             Self::Closed { streamed, counted } => write!(f, "closed {streamed} {counted}"),
         }
     }
@@ -122,26 +122,26 @@ impl FromStr for Entry {
 
     fn from_str(line: &str) -> Result<Self, ParseError> {
         let (_, line) = line.split_once(' ').ok_or(ParseError)?;
-        if let Some(text) = line.strip_prefix("remark ") {
+        if let Some(text) = line.strip_prefix("comment ") {
             return Ok(Self::Comment(text.to_owned()));
         }
         let mut words = line.split(' ');
         let verb = words.next();
         let words = &mut words;
         let entry = match verb {
-            Some("born") => Self::Started { uid: parse_next(words)? },
-            Some("told") => Self::TellSent { to: parse_next(words)?, seq: parse_next(words)? },
+            Some("started") => Self::Started { uid: parse_next(words)? },
+            Some("sent") => Self::TellSent { to: parse_next(words)?, seq: parse_next(words)? },
             Some("refused") => Self::TellRefused {
                 to: parse_next(words)?,
                 seq: parse_next(words)?,
                 reason: parse_next(words)?,
             },
-            Some("got") => Self::TellReceived {
+            Some("received") => Self::TellReceived {
                 from: parse_next(words)?,
                 uid: parse_next(words)?,
                 seq: parse_next(words)?,
             },
-            Some("letter") => Self::DeadLetter {
+            Some("dead-letter") => Self::DeadLetter {
                 peer: parse_next(words)?,
                 direction: parse_next(words)?,
                 kind: parse_next(words)?,
@@ -149,10 +149,10 @@ impl FromStr for Entry {
                 count: parse_next(words)?,
             },
             Some("asked") => Self::AskSent { to: parse_next(words)?, id: parse_next(words)? },
-            Some("ended") => {
+            Some("completed") => {
                 Self::AskCompleted { id: parse_next(words)?, outcome: parse_next(words)? }
             }
-            Some("question") => Self::AskReceived {
+            Some("ask-received") => Self::AskReceived {
                 from: parse_next(words)?,
                 uid: parse_next(words)?,
                 id: parse_next(words)?,

@@ -99,7 +99,8 @@ impl Fleet {
         network.mesh().set_target(index, (Ipv4Addr::LOCALHOST, u16::try_from(port)?).into());
         let monitored = self.monitor.register(format!("{index}.{}", slot.generation), pid);
         slot.process = Some(Running { process, uid, monitored, started: Instant::now() });
-        (slot.generation, slot.start_at) = (slot.generation + 1, None);
+        slot.generation += 1;
+        slot.start_at = None;
         Ok(())
     }
 
@@ -211,7 +212,7 @@ impl Fleet {
     pub(crate) async fn in_flight(&self) -> Option<usize> {
         let mut sum = 0;
         for index in 0..self.nodes() {
-            let count = self.controller.get(&format!("left.{index}"), Duration::ZERO).await?;
+            let count = self.controller.get(&format!("in-flight.{index}"), Duration::ZERO).await?;
             sum += count.parse::<usize>().ok()?;
         }
         Some(sum)

@@ -16,7 +16,7 @@ pub(crate) enum Encrypted {
 /// Writes a self-signed certificate and its key to the run's directory. The certificate's file name
 /// identifies the transport.
 #[cfg(feature = "tls")]
-pub(crate) fn make(directory: &Path, transport: Encrypted) -> Result<(), Failure> {
+pub(crate) fn write_certificate(directory: &Path, transport: Encrypted) -> Result<(), Failure> {
     let rcgen::CertifiedKey { cert, signing_key } =
         rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
     std::fs::write(directory.join(transport.certificate_file()), cert.pem())?;
@@ -25,7 +25,7 @@ pub(crate) fn make(directory: &Path, transport: Encrypted) -> Result<(), Failure
 }
 
 #[cfg(not(feature = "tls"))]
-pub(crate) fn make(_: &Path, _: Encrypted) -> Result<(), Failure> {
+pub(crate) fn write_certificate(_: &Path, _: Encrypted) -> Result<(), Failure> {
     Err(Failure::usage("`--transport` requires `--features tls,quic`"))
 }
 

@@ -25,6 +25,12 @@ struct Sample {
     descriptors: u64,
 }
 
+/// The median resource usage of a process during a time window.
+struct Usage {
+    kib: i64,
+    descriptors: i64,
+}
+
 /// Resource usage statistics. Growth covers only the processes that ran for at least `MIN_AGE`.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Growth {
@@ -71,17 +77,17 @@ impl ResourceMonitor {
             let late = |sample: &Sample| sample.age + (BASELINE_END - BASELINE_START) >= last.age;
             let before = median(samples, early);
             let after = median(samples, late);
-            let kib = after.0 - before.0;
-            let descriptors = after.1 - before.1;
+            let kib = after.kib - before.kib;
+            let descriptors = after.descriptors - before.descriptors;
             growth.checked += 1;
             growth.max_age = growth.max_age.max(last.age);
             growth.kib = growth.kib.max(kib);
             growth.descriptors = growth.descriptors.max(descriptors);
-            if kib > before.0 / 3 + TOLERANCE_KIB || descriptors > TOLERANCE_DESCRIPTORS {
+            if kib > before.kib / 3 + TOLERANCE_KIB || descriptors > TOLERANCE_DESCRIPTORS {
                 leaks.push(format!(
                     "process {name} may be leaking: in {:?} it went from {} to {} KiB and from {} \
                      to {} descriptors",
-                    last.age, before.0, after.0, before.1, after.1
+                    last.age, before.kib, after.kib, before.descriptors, after.descriptors
                 ));
             }
         }
@@ -89,14 +95,15 @@ impl ResourceMonitor {
     }
 }
 
-fn median(samples: &[Sample], filter: impl Fn(&Sample) -> bool) -> (i64, i64) {
+fn median(samples: &[Sample], filter: impl Fn(&Sample) -> bool) -> Usage {
     let selected: Vec<&Sample> = samples.iter().filter(|sample| filter(sample)).collect();
     let middle = |mut values: Vec<u64>| {
         values.sort_unstable();
         values.get(values.len() / 2).map_or(0, |value| i64::try_from(*value).unwrap_or(i64::MAX))
     };
     let kib = middle(selected.iter().map(|sample| sample.kib).collect());
-    (kib, middle(selected.iter().map(|sample| sample.descriptors).collect()))
+    let descriptors = middle(selected.iter().map(|sample| sample.descriptors).collect());
+    Usage { kib, descriptors }
 }
 
 fn resident_kib(pid: u64) -> Option<u64> {

@@ -1,4 +1,4 @@
-//! Log parsing: reads the logs (`Journal` files) of all processes, grouped by node and process.
+//! Log parsing: reads the event logs of all processes, grouped by node and process.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs;
@@ -20,16 +20,43 @@ pub(crate) struct ProcessLog {
     pub(crate) refused: BTreeMap<String, u64>,
     /// The sequence numbers of received tells in arrival order, by the sender's incarnation UID.
     pub(crate) received: HashMap<u64, Vec<u64>>,
-    pub(crate) dead_letters: BTreeMap<(usize, Direction, MessageKind, String), u64>,
-    /// The asks sent, by ID: the target node, and the outcome if the ask has completed.
-    pub(crate) asks: BTreeMap<u64, (usize, Option<String>)>,
+    /// The number of dead letters of each class.
+    pub(crate) dead_letters: BTreeMap<DeadLetterClass, u64>,
+    /// The asks sent, by ID.
+    pub(crate) asks: BTreeMap<u64, SentAsk>,
     /// The IDs of received asks, by the asker's incarnation UID.
     pub(crate) received_asks: HashMap<u64, Vec<u64>>,
     /// The nodes to which the final tell could not be sent.
     pub(crate) stuck: Vec<usize>,
-    /// The number of dead letters observed on the stream, and the number in the node's statistics.
-    /// `None` if the process was killed.
-    pub(crate) closed: Option<(u64, u64)>,
+    /// The dead letter totals at shutdown, or `None` if the process was killed.
+    pub(crate) closed: Option<DeadLetterTotals>,
+}
+
+/// The properties by which dead letters are counted.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct DeadLetterClass {
+    peer: usize,
+    direction: Direction,
+    kind: MessageKind,
+    pub(crate) reason: String,
+}
+
+/// An ask that the process has sent.
+#[derive(Debug)]
+pub(crate) struct SentAsk {
+    /// The target node.
+    pub(crate) to: usize,
+    /// The outcome, or `None` if the ask has not completed.
+    pub(crate) outcome: Option<String>,
+}
+
+/// The number of dead letters of a process, according to two sources.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct DeadLetterTotals {
+    /// The number observed on the stream.
+    pub(crate) streamed: u64,
+    /// The number in the node's statistics.
+    pub(crate) counted: u64,
 }
 
 /// Reads the logs of all `nodes` from `directory`.
@@ -78,14 +105,15 @@ impl ProcessLog {
             }
             Entry::TellReceived { uid, seq, .. } => self.received.entry(uid).or_default().push(seq),
             Entry::DeadLetter { peer, direction, kind, reason, count } => {
-                *self.dead_letters.entry((peer, direction, kind, reason)).or_default() += count;
+                let class = DeadLetterClass { peer, direction, kind, reason };
+                *self.dead_letters.entry(class).or_default() += count;
             }
             Entry::AskSent { to, id } => {
-                self.asks.insert(id, (to, None));
+                self.asks.insert(id, SentAsk { to, outcome: None });
             }
             Entry::AskCompleted { id, outcome } => {
-                if let Some((_, result)) = self.asks.get_mut(&id) {
-                    *result = Some(outcome);
+                if let Some(ask) = self.asks.get_mut(&id) {
+                    ask.outcome = Some(outcome);
                 }
             }
             Entry::AskReceived { uid, id, .. } => {
@@ -93,7 +121,9 @@ impl ProcessLog {
             }
             Entry::Stuck { to } => self.stuck.push(to),
             Entry::Comment(_) => {}
-            Entry::Closed { streamed, counted } => self.closed = Some((streamed, counted)),
+            Entry::Closed { streamed, counted } => {
+                self.closed = Some(DeadLetterTotals { streamed, counted });
+            }
         }
     }
 
@@ -104,10 +134,9 @@ impl ProcessLog {
         direction: Direction,
         filter: impl Fn(MessageKind, &str) -> bool,
     ) -> u64 {
-        let with_peer = self.dead_letters.iter().filter(|((peer, letter_direction, ..), _)| {
-            (*peer, *letter_direction) == (node, direction)
+        let matching = self.dead_letters.iter().filter(|(class, _)| {
+            class.peer == node && class.direction == direction && filter(class.kind, &class.reason)
         });
-        let matching = with_peer.filter(|((_, _, kind, reason), _)| filter(*kind, reason));
         matching.map(|(_, count)| count).sum()
     }
 }

@@ -10,7 +10,7 @@
 //!       │ each node's view                  ▼
 //!   node-0 ═══ proxy ═══ node-1 ═══ proxy ═══ node-2 …    all tell and ask each other
 //!       │                   │                   │
-//!       └── logs: tells sent and received, dead letters, ask results ──▶ verdict
+//!       └── logs: tells sent and received, dead letters, ask results ──▶ checker
 //! ```
 //!
 //! The exit code is 0 if every guarantee held. Otherwise the exit code is 1, and the output shows
@@ -121,7 +121,7 @@ async fn run(options: &Options) -> Result<ExitCode, Failure> {
     let directory = create_log_directory(seed)?;
     println!("seed {seed}, {nodes} nodes, logs in {}", directory.display());
     if let Some(transport) = options.transport {
-        identity::make(&directory, transport)?;
+        identity::write_certificate(&directory, transport)?;
     }
     let use_udp = options.transport == Some(Encrypted::Quic);
     let network = NetworkFaults::new(nodes, use_udp).await?;

@@ -73,7 +73,7 @@ pub(crate) async fn run(config: MemberConfig) -> Result<ExitCode, Failure> {
     tokio::spawn(generator.run());
     let mut reporter = Reporter { index: config.index, addresses, node: node.clone(), handle };
     let exit_reason = reporter.run(&log).await?;
-    log.comment(format_args!("ends: {exit_reason:?}"));
+    log.comment(format_args!("exiting: {exit_reason:?}"));
     if exit_reason == ExitReason::Finished {
         // Close the log first. All nodes are shutting down, so later dead letters do not count as
         // losses.
@@ -177,16 +177,19 @@ impl Reporter {
                 },
                 _ = ticks.tick() => {
                     let view = self.view();
-                    if view != last_view && ignore_timeout(controller.put(&self.key("view"), &view).await)?.is_some() {
-                        log.comment(&view);
-                        last_view = view;
+                    if view != last_view {
+                        let result = controller.put(&self.key("view"), &view).await;
+                        if ignore_timeout(result)?.is_some() {
+                            log.comment(&view);
+                            last_view = view;
+                        }
                     }
-                    let stage = ignore_timeout(controller.get("stage", Duration::ZERO).await)?.flatten();
-                    match stage.as_deref() {
+                    let stage = ignore_timeout(controller.get("stage", Duration::ZERO).await)?;
+                    match stage.flatten().as_deref() {
                         Some("drain") => {
                             self.handle.stop();
-                            let in_flight = self.in_flight().to_string();
-                            ignore_timeout(controller.put(&self.key("left"), &in_flight).await)?;
+                            let count = self.in_flight().to_string();
+                            ignore_timeout(controller.put(&self.key("in-flight"), &count).await)?;
                         }
                         Some("finish") => return Ok(ExitReason::Finished),
                         _ => {}
@@ -236,8 +239,8 @@ impl Reporter {
         view
     }
 
-    /// Waits up to `SHUTDOWN_TIMEOUT` for the pending asks of a stopped node to complete and be logged. The
-    /// checker reports any ask that never completes.
+    /// Waits up to `SHUTDOWN_TIMEOUT` for the pending asks of a stopped node to complete and be
+    /// logged. The checker reports any ask that never completes.
     async fn wait_for_asks(&self) {
         let completed = async {
             while self.handle.pending_asks() > 0 {
@@ -268,7 +271,7 @@ fn ignore_timeout<T>(result: Result<T, BarrierError>) -> Result<Option<T>, Failu
     }
 }
 
-/// Returns the index of `node` in `addresses`, or `all.len()` for an unknown address.
+/// Returns the index of `node` in `addresses`, or `addresses.len()` for an unknown address.
 fn index_of(addresses: &[Address], node: &Address) -> usize {
     addresses.iter().position(|address| address == node).unwrap_or(addresses.len())
 }

@@ -64,19 +64,20 @@ impl NetworkFaults {
     }
 
     fn apply(&mut self) {
-        for route in (0..self.nodes).flat_map(|from| (0..self.nodes).map(move |to| (from, to))) {
-            let wanted = self.rules(route);
-            let (from, to) = route;
-            let applied = self.applied.entry(route).or_default();
-            if *applied != wanted {
-                wanted.apply_to(self.mesh.way(from, to));
-                *applied = wanted;
+        for from in 0..self.nodes {
+            for to in 0..self.nodes {
+                let wanted = self.rules(from, to);
+                let applied = self.applied.entry((from, to)).or_default();
+                if *applied != wanted {
+                    wanted.apply_to(self.mesh.way(from, to));
+                    *applied = wanted;
+                }
             }
         }
     }
 
     /// Computes the rules for the links that node `from` dials to node `to`.
-    fn rules(&self, (from, to): (usize, usize)) -> Rules {
+    fn rules(&self, from: usize, to: usize) -> Rules {
         let mut rules = Rules::default();
         for kind in self.active.values() {
             rules.is_stalled[0] |= is_blocked(kind, from, to);

@@ -39,8 +39,8 @@ tellwire::remote_messages! {
     /// The messages of the workload.
     pub(crate) table CHAOS, codec = tellwire::codec::Bincode;
     "chaos.v1.Note" => Note,
-    "chaos.v1.Question" => Request,
-    "chaos.v1.Answer" => Response,
+    "chaos.v1.Request" => Request,
+    "chaos.v1.Response" => Response,
 }
 
 /// The generator of a node's tells and asks.
@@ -120,7 +120,8 @@ impl Actor<Request> for LoggingActor {
 }
 
 impl Workload {
-    /// Creates the workload of node `self_index`. `addresses` contains the addresses of all nodes, by index.
+    /// Creates the workload of node `self_index`. `addresses` contains the addresses of all nodes,
+    /// by index.
     pub(crate) fn new(
         node: &Node,
         self_index: usize,
@@ -278,7 +279,7 @@ fn error_name(error: &TellError) -> &'static str {
 }
 
 pub(crate) const TELL_PATH: &str = "/user/notes";
-pub(crate) const ASK_PATH: &str = "/user/questions";
+pub(crate) const ASK_PATH: &str = "/user/requests";
 const TICK: Duration = Duration::from_millis(200);
 /// With five to nine nodes, the cluster sends 100 to 180 tells per second. Bursts double the rate.
 const TELLS_PER_TICK: usize = 4;

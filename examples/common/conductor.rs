@@ -16,14 +16,28 @@ use crate::failure::Failure;
 pub(crate) struct Conductor {
     started: Instant,
     members: BTreeMap<String, MemberProcess>,
-    /// The channel for the members' output. Each item is a member's name and a line, or `None` at
-    /// the end of the output.
-    lines: (mpsc::Sender<OutputLine>, mpsc::Receiver<OutputLine>),
-    /// The events since the last command, as pairs of member name and event name.
-    events: Vec<(String, String)>,
+    output_sender: mpsc::Sender<OutputLine>,
+    /// The output of all members.
+    output: mpsc::Receiver<OutputLine>,
+    /// The events since the last command.
+    events: Vec<Event>,
 }
 
-type OutputLine = (String, Option<String>);
+/// A line printed by a member.
+struct OutputLine {
+    /// The member's name.
+    name: String,
+    /// The text, or `None` at the end of the output.
+    line: Option<String>,
+}
+
+/// A reported membership event.
+struct Event {
+    /// The name of the affected member.
+    member: String,
+    /// The kind of the event, such as `Up`.
+    kind: String,
+}
 
 struct MemberProcess {
     child: Child,
@@ -38,8 +52,8 @@ impl Default for Conductor {
     fn default() -> Self {
         let started = Instant::now();
         let members = BTreeMap::new();
-        let lines = mpsc::channel(64);
-        Self { started, members, lines, events: Vec::new() }
+        let (output_sender, output) = mpsc::channel(64);
+        Self { started, members, output_sender, output, events: Vec::new() }
     }
 }
 
@@ -50,7 +64,7 @@ impl Conductor {
         command.args(["--member", name, "--listen", endpoint]).kill_on_drop(true);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         if let Some(stdout) = child.stdout.take() {
-            tokio::spawn(forward_output(name.to_owned(), stdout, self.lines.0.clone()));
+            tokio::spawn(forward_output(name.to_owned(), stdout, self.output_sender.clone()));
         }
         let stdin = child.stdin.take();
         let member = MemberProcess { child, stdin, address: None, table: String::new() };
@@ -141,7 +155,7 @@ impl Conductor {
     }
 
     fn was_reported(&self, name: &str, event: &str) -> bool {
-        self.events.iter().any(|(member, reported)| member == name && reported == event)
+        self.events.iter().any(|reported| reported.member == name && reported.kind == event)
     }
 
     async fn send_command(&mut self, name: &str, line: &str) -> Result<(), Failure> {
@@ -170,7 +184,7 @@ impl Conductor {
 
     /// Reads and handles the next output line of any member. This method is cancel safe.
     async fn read_line(&mut self) -> Result<(), Failure> {
-        let Some((name, line)) = self.lines.1.recv().await else { return Ok(()) };
+        let Some(OutputLine { name, line }) = self.output.recv().await else { return Ok(()) };
         let Some(member) = self.members.get_mut(&name) else { return Ok(()) };
         let line = match line {
             Some(line) => line,
@@ -180,8 +194,8 @@ impl Conductor {
         match line.split_once(' ').unwrap_or((&line, "")) {
             ("at", address) => member.address = Some(address.parse()?),
             ("event", event) => {
-                let parts = event.split_once(' ').unwrap_or((event, ""));
-                self.events.push((parts.0.to_owned(), parts.1.to_owned()));
+                let (subject, kind) = event.split_once(' ').unwrap_or((event, ""));
+                self.events.push(Event { member: subject.to_owned(), kind: kind.to_owned() });
             }
             ("table", table) => {
                 let mut rows: Vec<&str> = table.split(' ').collect();
@@ -202,7 +216,7 @@ async fn forward_output(name: String, stdout: ChildStdout, output: mpsc::Sender<
     let mut lines = BufReader::new(stdout).lines();
     while let Ok(line) = lines.next_line().await {
         let is_last = line.is_none();
-        if output.send((name.clone(), line)).await.is_err() || is_last {
+        if output.send(OutputLine { name: name.clone(), line }).await.is_err() || is_last {
             return;
         }
     }

@@ -105,7 +105,9 @@ impl<'a> Job<'a> {
                     Err(error) if error.is_cancelled() => {}
                     Err(error) => return Err(error.into()),
                 },
-                Some(Observed::Item(event)) = self.events.next() => self.handle_event(&event).await?,
+                Some(Observed::Item(event)) = self.events.next() => {
+                    self.handle_event(&event).await?;
+                }
             }
             self.progress.show(self.merged);
         }

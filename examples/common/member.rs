@@ -13,7 +13,7 @@ use crate::terminal;
 
 /// Runs a node until stdin closes or the node has left the cluster.
 pub(crate) async fn run(name: &str, endpoint: &str) -> Result<(), Failure> {
-    let node = Node::builder("Stage").listen(endpoint).preset(Preset::Local).roles([name]);
+    let node = Node::builder("Demo").listen(endpoint).preset(Preset::Local).roles([name]);
     // A standalone node waits for the `join` command, and does not form a cluster when another node
     // names it as a seed.
     let node = node.standalone().start().await?;
@@ -82,7 +82,7 @@ fn describe(event: &ClusterEvent) -> Option<(&Member, &'static str)> {
 
 /// Returns a member's name, which is stored as its only role.
 fn name(member: &Member) -> &str {
-    member.profile().roles().next().map_or("nobody", |role| role.as_str())
+    member.profile().roles().next().map_or("unnamed", |role| role.as_str())
 }
 
 /// The shutdown timeout, which includes leaving the cluster.

@@ -38,7 +38,7 @@ pub(crate) fn table(nodes: &[(String, Option<NodeStats>)]) -> String {
     for (name, stats) in nodes {
         lines += &match stats {
             Some(stats) => row(name, &stats.cells()),
-            None => format!("{name:<12} gone\n"),
+            None => format!("{name:<12} failed\n"),
         };
     }
     lines

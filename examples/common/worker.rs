@@ -41,14 +41,14 @@ tellwire::remote_messages! {
     table REQUESTS, codec = Bincode;
     "wordcount.v1.Joined" => Joined,
     "wordcount.v1.CountWords" => CountWords,
-    "wordcount.v1.ReportFigures" => ReportStats,
+    "wordcount.v1.ReportStats" => ReportStats,
 }
 
 tellwire::remote_messages! {
     /// The replies, in a readable format.
     table REPLIES, codec = Json;
     "wordcount.v1.WordCounts" => WordCounts,
-    "wordcount.v1.Figures" => NodeStats,
+    "wordcount.v1.NodeStats" => NodeStats,
 }
 
 /// Starts the node of this process. A worker passes the coordinator's address as `seed`.

@@ -27,7 +27,7 @@ pub(crate) async fn run(options: &Options) -> Result<ExitCode, BoxError> {
             }
         }
     }
-    node.spawn::<Query, _>("/user/desk", counter)?;
+    node.spawn::<Query, _>("/user/query", counter)?;
     println!("{}", node.address());
     match options.get::<String>("until", "interrupt")?.as_str() {
         "stdin-ends" => drop(tokio::io::stdin().read_to_end(&mut Vec::new()).await?),

@@ -13,7 +13,7 @@ pub(crate) async fn run(options: &Options) -> Result<ExitCode, BoxError> {
     let node = Node::builder("Load").listen(listen).allow_plaintext().start().await?;
     let address: String = options.get("to", "tcp://Load@127.0.0.1:2552")?;
     let plan = Plan::new(options, &node, &address)?;
-    let query_actor = node.resolve(format!("{address}/user/desk"))?;
+    let query_actor = node.resolve(format!("{address}/user/query"))?;
     let before: Report = query_actor.ask(&Query { is_new: true }, TIMEOUT).await?;
     let cpu_before = cpu_time();
     let started = Instant::now();

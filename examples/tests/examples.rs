@@ -51,7 +51,7 @@ fn tls_accepts_trusted_peers_and_explains_rejection() {
     let [before, after] = [bob, dan].map(|names| names.split_once("ada-").unwrap().1);
     assert_ne!(before, after, "{output:?}");
     let mallory = starts_with("mallory: ").unwrap();
-    assert!(mallory.contains("does not know the authority"), "{output:?}");
+    assert!(mallory.contains("does not trust the CA"), "{output:?}");
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn wordcount_is_exact_when_worker_is_killed() {
     assert_eq!(output.code, Some(0), "{output:?}");
     assert_eq!(output.stdout[..expected.len()], expected);
     assert_eq!(output.stdout.last().map(String::as_str), Some(CHECKED));
-    assert!(output.stdout.iter().any(|line| line.ends_with("gone")), "{output:?}");
+    assert!(output.stdout.iter().any(|line| line.ends_with(" failed")), "{output:?}");
     assert!(output.stderr.iter().any(|line| line.contains("killing worker")), "{output:?}");
 }
 
