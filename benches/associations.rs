@@ -1,6 +1,6 @@
 //! Association benchmark: the cost of many idle associations, and fairness among busy peers.
 //!
-//! `cargo bench --bench associations [-- PEERS_ROLE]`
+//! `cargo bench --bench associations [-- PEERS]`
 //!
 //! A second process runs the peers. Each peer is a separate node with default settings, connected
 //! over loopback TCP.

@@ -60,7 +60,7 @@ tellwire::remote_messages! {
     "bench.v1.Load" => Load,
     "bench.v1.Note" => Note,
     "bench.v1.Count" => Count,
-    "bench.v1.Counted" => Counts,
+    "bench.v1.Counts" => Counts,
 }
 
 #[tokio::main]
@@ -329,7 +329,7 @@ fn check_limits(label: &str, trips: [Vec<f64>; 3]) -> bool {
         "{label} ratio to idle p50 {:.1} p99 {:.1}; limit p50 {p50:.0} us, p99 {p99:.0} us: {}",
         busy.p50 / idle.p50,
         busy.p99 / idle.p99,
-        if within_limits { "held" } else { "missed" },
+        if within_limits { "ok" } else { "exceeded" },
     );
     within_limits
 }
@@ -388,12 +388,12 @@ const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 const MEBIBYTES: u64 = 256;
 const IDLE_TIME: Duration = Duration::from_secs(1);
-/// The number of rounds (`ROUNDS`), and the duration of each phase other than the transfer (`PHASE_TIME`).
 const ROUNDS: u32 = 8;
+/// The duration of each phase other than the transfer.
 const PHASE_TIME: Duration = Duration::from_millis(300);
-/// The latency limits: a factor over the baseline (`MAX_FACTOR`), and a p99 in microseconds that is
-/// always acceptable (`P99_FLOOR_MICROS`).
+/// The latency limit, as a factor over the baseline.
 const MAX_FACTOR: f64 = 5.0;
+/// A p99 latency that is always acceptable, in microseconds.
 const P99_FLOOR_MICROS: f64 = 2000.0;
 const PING_INTERVAL: Duration = Duration::from_micros(200);
 const TIMEOUT: Duration = Duration::from_secs(60);

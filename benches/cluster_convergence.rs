@@ -1,7 +1,7 @@
 //! Cluster convergence benchmark: time in simulated seconds, and traffic in bytes per node per
 //! second.
 //!
-//! `cargo bench --features testkit --bench cluster_convergence [-- SIZE ... | run_lossy_hour]`
+//! `cargo bench --features testkit --bench cluster_convergence [-- SIZE ... | hour]`
 //!
 //! The results are independent of the machine; only the running time varies. A run takes about half
 //! a minute for 100 members, and several minutes for 1,000.
@@ -29,7 +29,7 @@ fn main() -> Result<(), Failure> {
     };
     println!(
         "{:>7} {:<16} {:>9} {:>12} {:>12}",
-        "members", "what", "seconds", "bytes/node/s", "heartbeats"
+        "members", "phase", "seconds", "bytes/node/s", "heartbeats"
     );
     sizes.into_iter().try_for_each(run_scenario)
 }
@@ -53,8 +53,8 @@ fn run_scenario(nodes: u16) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Runs the cluster until `is_done` returns true or `PHASE_TIMEOUT` expires, then prints the elapsed
-/// time and the traffic.
+/// Runs the cluster until `is_done` returns true or `PHASE_TIMEOUT` expires, then prints the
+/// elapsed time and the traffic.
 fn measure(
     cluster: &mut SimCluster,
     nodes: u16,

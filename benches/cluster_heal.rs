@@ -49,7 +49,7 @@ async fn main() {
     );
     println!(
         "{:>7} {:<7} {:>8} {:>8} {:>8} {:>8}",
-        "members", "cut", "median", "least", "most", "bar"
+        "members", "cut", "median", "min", "max", "limit"
     );
     let mut within_limits = true;
     for (members, cut, times, limit) in [
@@ -98,7 +98,7 @@ async fn measure_heals(
     times
 }
 
-/// Prints the results of a scenario, and returns whether the median is within the limit `limit`.
+/// Prints the results of a scenario, and returns whether the median is within `limit`.
 fn report(members: usize, cut: Cut, mut times: Vec<Duration>, limit: Duration) -> bool {
     times.sort();
     let median = times[times.len() / 2];

@@ -7,7 +7,8 @@
 //! most 1.15.
 //!
 //! This program measures the overhead in time. `benches/guard` measures the overhead in
-//! instructions, by running this program under callgrind with `--decode FORMAT guarded|bare DURATION_UNITS`.
+//! instructions, by running this program under callgrind with
+//! `--decode FORMAT guarded|bare TIMES`.
 //!
 //! Each time is the median of many rounds. Every round runs all formats, so that a slowdown of the
 //! machine affects them equally.

@@ -18,7 +18,7 @@ use tellwire::membership::profile::Profile;
 use tellwire::{Address, Uid, UniqueAddress};
 
 fn main() {
-    println!("{:>7} {:<28} {:>12}", "members", "what", "microseconds");
+    println!("{:>7} {:<28} {:>12}", "members", "operation", "microseconds");
     for members in [10, 100, 1_000] {
         let left = state(members, 1);
         let right = state(members, 2);

@@ -1,8 +1,8 @@
 //! Ask latency benchmark, compared with a plain TCP echo.
 //!
-//! `cargo bench --bench tell_latency [-- ASKS] [-- WHAT]`
+//! `cargo bench --bench tell_latency [-- ASKS] [-- IMPLEMENTATION]`
 //!
-//! For profiling, set `WHAT` to `bare`, `tasks` or `node` to run only the named implementation.
+//! For profiling, pass `bare`, `tasks` or `node` to run only that implementation.
 //! `calls` uses `perf` to count the system calls per ask.
 //!
 //! Two processes with default settings exchange 100 bytes in each direction over loopback TCP, in

@@ -123,7 +123,7 @@ pub(crate) fn resident_bytes() -> u64 {
     statm.split_whitespace().nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0) * 4096
 }
 
-/// Times an operation in batches (turns), and records the result of each batch.
+/// Times an operation in batches, and records the result of each batch.
 ///
 /// A batch is long enough for the clock's resolution, but short enough to be rarely preempted. With
 /// batches as long as a scheduler time slice, background load could consistently affect the same

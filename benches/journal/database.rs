@@ -161,9 +161,9 @@ async fn concurrent_transactions(server: &Postgres, transactions: u64) -> Result
 }
 
 /// The baseline's table, modeled on the store's table of records.
-const CREATE_BASELINE_TABLE: &str = "CREATE TABLE bare (journal integer, number bigint, time bigint NOT NULL, \
-    upto bigint NOT NULL, written bigint NOT NULL, format smallint NOT NULL, \
+const CREATE_BASELINE_TABLE: &str = "CREATE TABLE bare (journal integer, number bigint, \
+    time bigint NOT NULL, upto bigint NOT NULL, written bigint NOT NULL, format smallint NOT NULL, \
     message bytea NOT NULL, PRIMARY KEY (journal, number)); \
     ALTER TABLE bare ALTER message SET STORAGE EXTERNAL";
 const INSERT: &str = "INSERT INTO bare SELECT 1, $1 + place, place, place, place, 1, message \
-    FROM unnest($2) WITH ORDINALITY it (message, place)";
+    FROM unnest($2) WITH ORDINALITY input (message, place)";

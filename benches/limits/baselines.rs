@@ -1,4 +1,4 @@
-//! The senders of the baseline rungs. Each rung does more of a node's work than the previous rung.
+//! The senders of the baselines. Each baseline does more of a node's work than the previous one.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,7 +17,7 @@ pub(crate) struct Note {
     pub(crate) text: String,
 }
 
-/// Rung 1: writes prebuilt frames.
+/// The `Ready` baseline: writes prebuilt frames.
 pub(crate) async fn ready(address: &str, workload: Workload) -> Result<f64, BoxError> {
     let mut stream = connect(address, COUNT, workload).await?;
     let frame = frame(workload)?;
@@ -32,7 +32,7 @@ pub(crate) async fn ready(address: &str, workload: Workload) -> Result<f64, BoxE
     Ok(1.0)
 }
 
-/// Rung 2: appends frames to a shared buffer.
+/// The `Shared` baseline: appends frames to a shared buffer.
 pub(crate) async fn shared(address: &str, workload: Workload) -> Result<f64, BoxError> {
     let frame = frame(workload)?;
     send_buffered(address, COUNT, workload, move |_, out| {
@@ -42,7 +42,7 @@ pub(crate) async fn shared(address: &str, workload: Workload) -> Result<f64, Box
     .await
 }
 
-/// Rung 3: encodes messages into the shared buffer.
+/// The `Decoded` baseline: encodes messages into the shared buffer.
 pub(crate) async fn decoded(address: &str, workload: Workload) -> Result<f64, BoxError> {
     // Subtract bincode's length prefix, so that the encoded message has the requested size.
     let prefix = if workload.size > 250 { 3 } else { 1 };
@@ -184,8 +184,8 @@ impl FairnessTracker {
         Self { per_sender, sent, ratio: Mutex::new(None) }
     }
 
-    /// Records a sender's progress. Only every `YIELD_INTERVAL`th count and the final count are stored, to
-    /// keep the overhead negligible.
+    /// Records a sender's progress. Only every `YIELD_INTERVAL`th count and the final count are
+    /// stored, to keep the overhead negligible.
     pub(crate) fn record(&self, pair: u16, sent: u64) {
         if sent % YIELD_INTERVAL == 0 || sent == self.per_sender {
             if let Some(count) = self.sent.get(usize::from(pair)) {
@@ -212,7 +212,7 @@ impl FairnessTracker {
     }
 }
 
-/// Connects to the receiver, and sends the receiver's mode (`mode`) and the number of pairs.
+/// Connects to the receiver, and sends the receiver's `mode` and the number of pairs.
 async fn connect(address: &str, mode: u8, workload: Workload) -> Result<TcpStream, BoxError> {
     let mut stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;

@@ -1,24 +1,24 @@
 //! Throughput limits benchmark: the message rates of increasingly realistic baselines on this
 //! machine, compared with the rate of a node.
 //!
-//! `cargo bench --bench limits [-- SHAPE] [-- MESSAGES] [-- RUNG]`
+//! `cargo bench --bench limits [-- WORKLOAD] [-- MESSAGES] [-- IMPLEMENTATION]`
 //!
-//! `SHAPE` selects the workload: `one`, `fan`, `kib` or `chunk`. `RUNG` selects the implementation:
-//! `Ready`, `Shared`, `Decoded` or `Node`. Select a single rung for profiling.
+//! The workloads are `one`, `fan`, `kib` and `chunk`. The implementations are `Ready`, `Shared`,
+//! `Decoded` and `Node`; select a single implementation for profiling.
 //!
 //! Two processes communicate over loopback TCP. The nodes use default settings and deliver to an
-//! actor with a mailbox. The first three rungs are baselines without tellwire, each doing more of a
-//! node's work:
+//! actor with a mailbox. The first three implementations are baselines without tellwire, each doing
+//! more of a node's work:
 //!
-//! | Rung | Sender | Receiver |
+//! | Implementation | Sender | Receiver |
 //! |---|---|---|
-//! | 1 (`Ready`) | Writes prebuilt frames, 64 KiB at a time | Counts the frames without copying |
-//! | 2 (`Shared`) | Appends each frame to a shared buffer, which a writer task swaps out | Same as 1 |
-//! | 3 (`Decoded`) | Encodes path ID, manifest ID and bincode payload into the shared buffer | Decodes, and passes a batch per read to bounded mailboxes, whose tasks count |
+//! | `Ready` | Writes prebuilt frames, 64 KiB at a time | Counts the frames without copying |
+//! | `Shared` | Appends each frame to a shared buffer, which a writer task swaps out | Same as `Ready` |
+//! | `Decoded` | Encodes path ID, manifest ID and bincode payload into the shared buffer | Decodes, and passes a batch per read to bounded mailboxes, whose tasks count |
 //! | `Node` | `RemoteRef::send` | An actor started with `spawn` |
 //!
-//! The rungs are interleaved, so that background load affects all of them, and their medians are
-//! compared. CPU time includes all threads of both processes.
+//! The implementations are interleaved, so that background load affects all of them, and their
+//! medians are compared. CPU time includes all threads of both processes.
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
@@ -44,7 +44,7 @@ pub(crate) struct Workload {
     messages: u64,
 }
 
-/// The measurements of a single run of a rung.
+/// The measurements of a single run of an implementation.
 struct Run {
     elapsed: Duration,
     sender_cpu: Duration,
@@ -139,7 +139,8 @@ fn print(workload: Workload, runs: &[(Implementation, Vec<Run>)]) {
         let rate = rate(runs);
         let bytes = u32::try_from(size).unwrap_or(u32::MAX);
         println!(
-            "{:<8} {rate:>15.0} {:>6.2}  {sender:>12.0} / {receiver:<8.0} {fairness:>12.2} {:>10.2}",
+            "{:<8} {rate:>15.0} {:>6.2}  {sender:>12.0} / {receiver:<8.0} {fairness:>12.2} \
+                 {:>10.2}",
             format!("{implementation:?}"),
             rate * f64::from(bytes) / 1e9,
             node / rate,

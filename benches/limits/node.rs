@@ -1,4 +1,4 @@
-//! The `Node` rung: real nodes with default settings, used through the public API.
+//! The `Node` implementation: real nodes with default settings, used through the public API.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
