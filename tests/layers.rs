@@ -246,8 +246,8 @@ fn library() -> Vec<(String, PathBuf, String)> {
     [files_in("proto/src"), files_in("src")].concat()
 }
 
-/// Returns the top-level module, the path and the code of each source file under `directory`. The code
-/// excludes tests and comments.
+/// Returns the top-level module, the path and the code of each source file under `directory`. The
+/// code excludes tests and comments.
 fn files_in(directory: &str) -> Vec<(String, PathBuf, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join(directory);
     let mut files = Vec::new();
