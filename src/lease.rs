@@ -21,15 +21,38 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 /// A backend for leases: named locks with an expiry time, held in a store that all nodes can reach.
 ///
+/// A lease has at most one holder at a time, and expires unless the holder renews it by calling
+/// [`take`](Self::take) again. Pass a backend to [`NodeBuilder::lease`](crate::NodeBuilder::lease)
+/// to resolve even cluster splits and to run
+/// [leased](crate::service::singleton::SingletonBuilder::leased) singletons. `Store::leases`
+/// provides a backend for PostgreSQL.
+///
+/// An implementation must check and grant a lease atomically, and must keep the fencing token
+/// unchanged when a holder renews its lease.
+///
+/// # Examples
+///
 /// ```
 /// use std::time::Duration;
 /// use tellwire::lease::{Lease, LeaseError, Taken};
 ///
-/// async fn is_mine(lease: &dyn Lease) -> Result<bool, LeaseError> {
+/// async fn try_acquire(lease: &dyn Lease) -> Result<bool, LeaseError> {
 ///     let taken = lease.take("backups", "web-1", Duration::from_secs(15)).await?;
 ///     Ok(matches!(taken, Taken::Yours { .. }))
 /// }
 /// ```
+///
+/// # Failure behavior
+///
+/// After an error, the holder of the lease is unknown. A node acquires the lease of a singleton for
+/// 15 s and renews it every 5 s. The node treats that lease as lost after 10 s without a successful
+/// renewal, or as soon as a renewal reports another holder or another fencing token.
+///
+/// # Cancel safety
+///
+/// The node may drop the future of a call, for example after a timeout. An implementation must
+/// remain usable afterwards. As after an error, a cancelled request may or may not have taken
+/// effect.
 #[async_trait]
 pub trait Lease: fmt::Debug + Send + Sync + 'static {
     /// Acquires the lease `name` for `holder`, for the duration `time`.

@@ -22,17 +22,36 @@ use crate::transport::LinkError;
 /// A client for a node's admin service, which reports on the node and its cluster and accepts
 /// operator commands.
 ///
+/// The queried node must have enabled the service with [`NodeBuilder::admin`]. Requests are sent
+/// over the local node's association with that node. Use [`of`](Self::of) to reach other members
+/// through the same node.
+///
+/// # Examples
+///
 /// ```standalone_crate
 /// use tellwire::admin::Admin;
 /// use tellwire::{Node, node::Peers};
 ///
 /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// let shop = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted).start().await?;
-/// let me = Node::builder("Shop").client().start().await?;
-/// let report = Admin::new(&me, &shop.address())?.node().await?;
+/// let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0");
+/// let shop = builder.admin(Peers::Trusted).start().await?;
+/// let client = Node::builder("Shop").client().start().await?;
+/// let report = Admin::new(&client, &shop.address())?.node().await?;
 /// assert!(report.is_ready && report.problems.is_empty());
 /// # Ok(()) }
 /// ```
+///
+/// # Failure behavior
+///
+/// A request times out after 6 s. Forwarded requests, long polls, [`join`](Self::join) and
+/// [`leave`](Self::leave) get additional time. Failed requests are not retried. A query can safely
+/// be repeated, but a command that fails with [`AdminError::Unknown`] may have run.
+///
+/// # Cancel safety
+///
+/// The query methods are cancel safe. Dropping the future of a command, such as
+/// [`leave`](Self::leave) or [`down`](Self::down), does not withdraw the command, which the node
+/// may still execute.
 #[derive(Debug, Clone)]
 pub struct Admin {
     service: RemoteRef,

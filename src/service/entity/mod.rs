@@ -78,7 +78,38 @@ tokio::task_local! {
     static HANDLING: Entity;
 }
 
-/// A handle to an entity kind that was started on this node.
+/// A handle to an entity kind (a set of sharded actors) that was started on this node.
+///
+/// [`EntitiesBuilder::start`] returns the handle, which reports the local entities and shards and
+/// can stop hosting the kind. To send to an entity, use [`Node::entity`]. The handle is cheap to
+/// clone, and dropping it does not stop the entities.
+///
+/// # Examples
+///
+/// ```standalone_crate
+/// # use std::time::Duration;
+/// # use tellwire::{Node, node::Context};
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").start().await?;
+/// # node.cluster().join([node.address()]).await?;
+/// let add = async |total: &mut u64, cents: u64, cx: &mut Context| {
+///     *total += cents;
+///     cx.reply(total)
+/// };
+/// let carts = node.entities_with("cart", 0_u64, add).start()?;
+/// let _: u64 = node.entity("cart", "ada").ask(&250_u64, Duration::from_secs(5)).await?;
+/// assert_eq!(carts.here(), 1);
+///
+/// carts.stop(Duration::from_secs(1)).await;
+/// # Ok(()) }
+/// ```
+///
+/// # Failure behavior
+///
+/// When this node leaves its cluster or [`stop`](Self::stop) is called, the local shards are handed
+/// off to other hosts. The states of entities created with [`Node::entities_with`] move with their
+/// shards. A state that is not persistent is lost if this node crashes or is downed, if no other
+/// host exists, or if the handoff does not finish in time.
 #[derive(Clone)]
 pub struct Entities {
     node: crate::node::WeakNode,
@@ -96,6 +127,31 @@ pub struct Entities {
 /// By default, an entity starts with its first message, stays in memory until its shard moves, and
 /// loses its state if its node crashes. Use `persist_in` to persist the state, and
 /// [`idle_after`](Self::idle_after) or [`at_most`](Self::at_most) to passivate idle entities.
+///
+/// # Examples
+///
+/// ```standalone_crate
+/// # use std::time::Duration;
+/// # use tellwire::{Node, node::Context};
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").start().await?;
+/// # node.cluster().join([node.address()]).await?;
+/// let add = async |total: &mut u64, cents: u64, cx: &mut Context| {
+///     *total += cents;
+///     cx.reply(total)
+/// };
+/// node.entities_with("cart", 0_u64, add)
+///     .shards(256)
+///     .idle_after(Duration::from_secs(30 * 60))
+///     .start()?;
+/// # Ok(()) }
+/// ```
+///
+/// # Failure behavior
+///
+/// The options are not validated until [`start`](Self::start), which returns an [`EntitiesError`]
+/// if they are invalid. A node whose shard count or store differs from those of the other hosts
+/// starts successfully, but hosts no entities, and reports the mismatch as a diagnostic.
 #[must_use = "the entities do not run until `start` is called"]
 pub struct EntitiesBuilder<T, A> {
     node: Node,
@@ -596,6 +652,11 @@ impl Entities {
     ///
     /// Entities that remain after the timeout are stopped. The number of lost states is logged, and
     /// the report of a later shutdown is marked as incomplete.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is not cancel safe. If the future is dropped after its first poll, the handoff
+    /// continues, but the kind may stay registered on this node, which prevents starting it again.
     pub async fn stop(self, wait: Duration) {
         let Some(node) = self.node.upgrade() else { return };
         let core = node.core();

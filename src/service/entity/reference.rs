@@ -29,6 +29,39 @@ use crate::wire::TEXT_LIMIT;
 /// References are cheap to clone and never become stale, because the entity's location is looked up
 /// for each message. Tells from one node to one key arrive in order and at most once, even while
 /// the entity moves.
+///
+/// [`Node::entity`](crate::Node::entity) creates a reference. The entity starts with its first
+/// message.
+///
+/// # Examples
+///
+/// ```standalone_crate
+/// # use std::time::Duration;
+/// # use tellwire::{Node, node::Context};
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").start().await?;
+/// # node.cluster().join([node.address()]).await?;
+/// let add = async |total: &mut u64, cents: u64, cx: &mut Context| {
+///     *total += cents;
+///     cx.reply(total)
+/// };
+/// node.entities_with("cart", 0_u64, add).start()?;
+///
+/// let cart = node.entity("cart", "ada");
+/// let _: u64 = cart.ask(&250_u64, Duration::from_secs(5)).await?;
+/// let total: u64 = cart.ask(&100_u64, Duration::from_secs(5)).await?;
+/// assert_eq!(total, 350);
+/// # Ok(()) }
+/// ```
+///
+/// # Failure behavior
+///
+/// While the entity is moving or its node is unreachable, tells are buffered on this node up to a
+/// limit, and asks wait until their timeout. If the kind has no host, [`tell`](Self::tell) fails,
+/// [`send`](Self::send) waits for a host, and [`ask`](Self::ask) waits until its timeout.
+///
+/// Messages that a node has not yet processed are lost if that node crashes. After a failed ask,
+/// [`RouteAskError::may_have_run`] tells whether the entity may have processed the message.
 pub struct EntityRef {
     core: Arc<Core>,
     kind: Option<Arc<Kind>>,
@@ -227,7 +260,8 @@ impl EntityRef {
     ///
     /// # Cancel safety
     ///
-    /// This method is cancel safe in the same way as [`RemoteRef::ask`].
+    /// This method is cancel safe. Dropping the future releases the pending ask and stops any
+    /// retries, but the entity may still process the message.
     ///
     /// # Errors
     ///

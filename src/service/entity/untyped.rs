@@ -23,7 +23,7 @@ impl EntityRef {
     ///
     /// # Cancel safety
     ///
-    /// This method is cancel safe.
+    /// This method is cancel safe. If the future is dropped before it completes, nothing is sent.
     ///
     /// # Errors
     ///
@@ -35,6 +35,11 @@ impl EntityRef {
 
     /// Like [`ask`](Self::ask), but sends an already encoded message. The reply is returned
     /// undecoded, as by [`RemoteRef::ask_encoded`](crate::RemoteRef::ask_encoded).
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. Dropping the future releases the pending ask and stops any
+    /// retries, but the entity may still process the message.
     ///
     /// # Errors
     ///

@@ -44,7 +44,12 @@ pub type NotAllTold = BroadcastError;
 /// A handle to a named group of actors on any nodes of the cluster.
 ///
 /// A message can go to any one member (load balancing), to the member that owns a key, or to all
-/// members (broadcast).
+/// members (broadcast). [`Node::group`] creates a handle, and clones refer to the same group.
+///
+/// Each node routes by its own copy of the member list, which is eventually consistent. A tell is
+/// delivered at most once, and messages that go to different members are not ordered.
+///
+/// # Examples
 ///
 /// ```standalone_crate
 /// # use std::time::Duration;
@@ -58,6 +63,17 @@ pub type NotAllTold = BroadcastError;
 /// assert_eq!(small, 100);
 /// # Ok(()) }
 /// ```
+///
+/// # Failure behavior
+///
+/// An actor leaves the group when it terminates, or when its node is downed or removed. Members on
+/// leaving or unreachable nodes are skipped while other members exist. A tell that was already
+/// queued for a member is not sent to another member if the first member fails.
+///
+/// A tell to one member of an empty group fails with [`RouteError::Empty`], whereas
+/// [`tell_all`](Self::tell_all) returns `Ok(0)`. The group of a [singleton](super::singleton) is an
+/// exception: while a node is on standby, tells to one member are buffered and asks wait for the
+/// singleton to start.
 pub struct Group {
     core: Arc<Core>,
     groups: Option<Arc<Groups>>,
@@ -290,7 +306,7 @@ impl Group {
     ///
     /// # Cancel safety
     ///
-    /// This method is cancel safe.
+    /// This method is cancel safe. If the future is dropped before it completes, nothing is sent.
     ///
     /// # Errors
     ///
@@ -308,7 +324,8 @@ impl Group {
     ///
     /// # Cancel safety
     ///
-    /// This method is cancel safe in the same way as [`RemoteRef::ask`].
+    /// This method is cancel safe. Dropping the future releases the pending ask and stops any
+    /// retries, but a member may still process the message.
     ///
     /// # Errors
     ///
@@ -336,7 +353,7 @@ impl Group {
     ///
     /// # Cancel safety
     ///
-    /// This method is cancel safe.
+    /// This method is cancel safe. If the future is dropped before it completes, nothing is sent.
     ///
     /// # Errors
     ///
@@ -351,6 +368,11 @@ impl Group {
 
     /// Like [`ask_any`](Self::ask_any), but sends an already encoded message. The reply is returned
     /// undecoded, as by [`RemoteRef::ask_encoded`].
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. Dropping the future releases the pending ask and stops any
+    /// retries, but a member may still process the message.
     ///
     /// # Errors
     ///

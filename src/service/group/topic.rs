@@ -18,7 +18,12 @@ use crate::node::{RemoteRef, ResolveError};
 use crate::path::ActorPath;
 use crate::service::routing::pending::PendingQueue;
 
-/// The local state of a group, kept while the group is in use on this node.
+/// The local routing state of a group, shared by all [`Group`](super::Group) handles with the same
+/// name and kept while the group is in use on this node.
+///
+/// A topic only caches the members, whose source is the shared state table. The group service calls
+/// [`invalidate`](Self::invalidate) when the group's entries or the cluster membership change, and
+/// the next lookup rebuilds the [`View`].
 #[derive(Debug)]
 pub(super) struct Topic {
     pub(super) name: Box<str>,

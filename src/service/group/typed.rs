@@ -30,7 +30,8 @@ impl Group {
     ///
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let node = Node::builder("Photos").listen("tcp://127.0.0.1:0").start().await?;
-    /// # node.spawn("/user/worker", async |size: u32, cx: &mut Context| cx.reply(&format!("{size} px")))?;
+    /// # let worker = async |size: u32, cx: &mut Context| cx.reply(&format!("{size} px"));
+    /// # node.spawn("/user/worker", worker)?;
     /// # node.group("thumbnailers").join("/user/worker")?;
     /// let workers = node.group("thumbnailers").typed::<Worker>();
     /// let small = workers.ask_any(&100, Duration::from_secs(1)).await?;
@@ -65,6 +66,10 @@ impl<A> TypedGroup<A> {
 
     /// Sends a message to one member, waiting for capacity if necessary.
     ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped before it completes, nothing is sent.
+    ///
     /// # Errors
     ///
     /// Returns the same errors as [`Group::send_any`].
@@ -76,6 +81,11 @@ impl<A> TypedGroup<A> {
     }
 
     /// Sends a message to one member and waits for the reply, with the timeout `wait`.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. Dropping the future releases the pending ask and stops any
+    /// retries, but a member may still process the message.
     ///
     /// # Errors
     ///

@@ -22,7 +22,40 @@ use crate::node::{Actor, LocalActor, Node, Peers, RegisterError};
 use crate::path::{ActorPath, PathError};
 use crate::service::group::topic::Selector;
 
-/// A handle to a singleton for which this node is on standby.
+/// A handle to a cluster singleton, an actor that runs on one member at a time, for which this node
+/// is on standby.
+///
+/// [`SingletonBuilder::start`] returns the handle, which reports whether the singleton runs on this
+/// node and can take the node off standby. Dropping the handle does not stop the singleton. To send
+/// to the singleton, use the [group](Node::group) with the same name.
+///
+/// # Examples
+///
+/// ```standalone_crate
+/// # use std::time::Duration;
+/// # use tellwire::{Node, node::Context};
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").start().await?;
+/// # node.cluster().join([node.address()]).await?;
+/// let doubler = |_run| async |number: u64, cx: &mut Context| cx.reply(&(2 * number));
+/// let singleton = node.singleton::<u64, _>("doubler", doubler).start()?;
+///
+/// let reply: u64 = node.group("doubler").ask_any(&21_u64, Duration::from_secs(5)).await?;
+/// assert_eq!(reply, 42);
+///
+/// singleton.stop();
+/// # Ok(()) }
+/// ```
+///
+/// # Failure behavior
+///
+/// Each run starts with a new actor from the factory, so the actor's state does not survive a
+/// restart or a move. If the actor stops, panics or fails to start, a new run starts after one
+/// second. If its node crashes, the singleton restarts on the oldest remaining standby node once
+/// the crashed node has been downed and a safety margin has passed.
+///
+/// A process that was paused may briefly continue an old run after a new run has started elsewhere.
+/// Use [`Run::number`] as a fencing token to protect external stores against that case.
 #[derive(Debug, Clone)]
 pub struct Singleton {
     stop: CancellationToken,
@@ -118,7 +151,8 @@ impl Node {
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").start().await?;
     /// # node.cluster().join([node.address()]).await?;
-    /// let billing = |_run| async |cents: u64, cx: &mut Context| cx.reply(&format!("bill: {cents}"));
+    /// let billing =
+    ///     |_run| async |cents: u64, cx: &mut Context| cx.reply(&format!("bill: {cents}"));
     /// node.singleton::<u64, _>("billing", billing).start()?;
     /// let bill: String = node.group("billing").ask_any(&250_u64, Duration::from_secs(5)).await?;
     /// assert_eq!(bill, "bill: 250");

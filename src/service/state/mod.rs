@@ -45,12 +45,19 @@ use crate::node::{Node, Observed, Peers};
 
 /// A named key-value map with values of type `V`, replicated to every member of the cluster.
 ///
-/// Reads are local. Writes replicate in the background, and the last write wins.
+/// [`Node::state`] creates a handle, and clones refer to the same state. Reads are local and never
+/// wait, so a read may miss a recent write of another member. Writes replicate in the background,
+/// and the last write to a key wins. There are no transactions across keys.
+///
+/// # Examples
 ///
 /// ```standalone_crate
 /// # use tellwire::Node;
-/// # #[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)] struct Price { cents: u32 }
-/// # tellwire::remote_messages! { table T, codec = tellwire::codec::Bincode; "shop.v1.Price" => Price }
+/// # #[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+/// # struct Price { cents: u32 }
+/// # tellwire::remote_messages! {
+/// #     table T, codec = tellwire::codec::Bincode; "shop.v1.Price" => Price
+/// # }
 /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").start().await?;
 /// let prices = node.state::<Price>("prices");
@@ -58,6 +65,16 @@ use crate::node::{Node, Observed, Peers};
 /// assert_eq!(prices.get("tea")?, Some(Price { cents: 250 }));
 /// # Ok(()) }
 /// ```
+///
+/// # Failure behavior
+///
+/// The state is held in memory only, and is lost when all members have stopped. A write is also
+/// lost if its node crashes before another member has received the write. Use [`Write::reached`] to
+/// wait for acknowledgments.
+///
+/// During a network partition, both sides continue to accept reads and writes. When the members
+/// reconnect, the write with the higher version wins for each key, and the other write is discarded
+/// without an error.
 pub struct State<V> {
     core: Arc<Core>,
     name: Arc<str>,
@@ -253,6 +270,8 @@ impl<V: RemoteMessage> State<V> {
     /// Returns immediately if there is no other member, and keeps waiting while all other members
     /// are unreachable.
     ///
+    /// # Cancel safety
+    ///
     /// This method is cancel safe.
     pub async fn when_ready(&self) {
         if let Some(states) = self.states() {
@@ -359,13 +378,19 @@ impl Write {
     ///
     /// ```no_run
     /// # use std::time::Duration;
-    /// use tellwire::service::state::Members;
+    /// use tellwire::service::state::{Members, State};
     ///
-    /// # async fn raise(prices: tellwire::service::state::State<u32>) -> Result<(), Box<dyn std::error::Error>> {
-    /// let reached = prices.set("tea", &270)?.reached(Members::Majority, Duration::from_secs(2)).await?;
+    /// # async fn raise(prices: State<u32>) -> Result<(), Box<dyn std::error::Error>> {
+    /// let write = prices.set("tea", &270)?;
+    /// let reached = write.reached(Members::Majority, Duration::from_secs(2)).await?;
     /// println!("{} members acknowledged after {:?}", reached.members.len(), reached.took);
     /// # Ok(()) }
     /// ```
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. Dropping the future only ends the wait: the write is not undone,
+    /// and continues to replicate.
     ///
     /// # Errors
     /// Returns [`NotReached`] if too few members acknowledge the write within `wait`. The error
@@ -405,7 +430,10 @@ impl<V: RemoteMessage> Changes<V> {
     /// A subscriber that falls behind receives the number of missed changes. This number includes
     /// changes to other states.
     ///
-    /// This method is cancel safe.
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped before it completes, no change is
+    /// consumed.
     pub async fn next(&mut self) -> Option<Observed<Change<V>>> {
         poll_fn(|cx| self.poll_change(cx)).await
     }
