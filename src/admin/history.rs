@@ -87,7 +87,9 @@ impl History {
                 // time are counted as missed.
                 tokio::select! { biased;
                     update = cluster.next(), if has_cluster => match update {
-                        Some(ClusterUpdate::Event(event)) => self.record_cluster_event(&event, &weak),
+                        Some(ClusterUpdate::Event(event)) => {
+                            self.record_cluster_event(&event, &weak)
+                        }
                         Some(ClusterUpdate::Snapshot { state, missed }) => {
                             self.events.skip(missed);
                             self.failures.resolve(state.members());
@@ -106,7 +108,9 @@ impl History {
                         }
                     }
                     letter = letters.next() => match letter {
-                        Some(Observed::Item(letter)) => self.add(&self.dead_letters, dead_letter_entry(&letter)),
+                        Some(Observed::Item(letter)) => {
+                            self.add(&self.dead_letters, dead_letter_entry(&letter))
+                        }
                         Some(Observed::Missed(missed)) => self.dead_letters.skip(missed),
                         None => return,
                     },

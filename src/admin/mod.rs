@@ -179,12 +179,22 @@ async fn handle_request(node: WeakNode, admitted: AdmittedRequest, asker: ReplyT
         // request.
         Some(member) => tokio::select! { biased;
             result = forward_query(&node, &member, &query, &caller) => result,
-            () = wait_for_shutdown(&node), if query.is_long_poll() => if is_leave { Err(FORWARDER_SHUTTING_DOWN.to_owned()) } else { return asker.fail(Reason::NodeStopped); },
+            () = wait_for_shutdown(&node), if query.is_long_poll() => {
+                if !is_leave {
+                    return asker.fail(Reason::NodeStopped);
+                }
+                Err(FORWARDER_SHUTTING_DOWN.to_owned())
+            }
         },
         None if query.is_long_poll() => tokio::select! { biased;
             result = handle_query(&node, query, &caller) => result,
             () = wait_for_caller_gone(&asker) => return,
-            () = wait_for_shutdown(&node) => if is_leave { Ok(serde_json::json!(LEAVING_BY_SHUTDOWN).to_string()) } else { return asker.fail(Reason::NodeStopped); },
+            () = wait_for_shutdown(&node) => {
+                if !is_leave {
+                    return asker.fail(Reason::NodeStopped);
+                }
+                Ok(serde_json::json!(LEAVING_BY_SHUTDOWN).to_string())
+            }
         },
         None => handle_query(&node, query, &caller).await,
     };
@@ -219,11 +229,13 @@ async fn wait_for_caller_gone(asker: &ReplyTo) {
 }
 
 /// The response to a `Leave` command that was overtaken by a shutdown.
-const LEAVING_BY_SHUTDOWN: &str = "this node is shutting down and leaves the cluster as part of the shutdown; see its log for \
-     the outcome";
+const LEAVING_BY_SHUTDOWN: &str = "\
+    this node is shutting down and leaves the cluster as part of the shutdown; see its log for \
+    the outcome";
 /// The error for a forwarded `Leave` command if the forwarding node shuts down first.
-const FORWARDER_SHUTTING_DOWN: &str = "the node that forwarded the command is shutting down and cannot report the outcome; run \
-     `tellwire members` on another node to check";
+const FORWARDER_SHUTTING_DOWN: &str = "\
+    the node that forwarded the command is shutting down and cannot report the outcome; run \
+    `tellwire members` on another node to check";
 /// The maximum number of concurrent requests. The limit applies separately to immediate and
 /// long-running requests.
 const MAX_CONCURRENT_REQUESTS: usize = 1_024;

@@ -397,8 +397,9 @@ fn is_live_at(member: &Member, node: &Address) -> bool {
 const PROCESS_RUNNING: &str =
     "the process is running; run `explain` on it to see why it has not rejoined";
 /// The detail for a downed member that has not been dialled since its link was closed.
-const PROCESS_MAY_BE_RUNNING: &str = "no contact since; if the process is running, run `explain` on it to see why it has not \
-     rejoined";
+const PROCESS_MAY_BE_RUNNING: &str = "\
+    no contact since; if the process is running, run `explain` on it to see why it has not \
+    rejoined";
 /// The maximum number of retained failures.
 const MAX_FAILURES: usize = 32;
 /// How long an unresolved failure is reported. The period is long enough for an on-call operator to

@@ -61,7 +61,13 @@ pub(crate) struct ConnectOptions {
     #[arg(long, global = true, env = "TELLWIRE_ALLOW", value_name = "NAMES")]
     pub(crate) allow: Option<String>,
     /// Timeout for the reply to `ask`, in seconds
-    #[arg(long, global = true, default_value = "5", value_parser = parse_seconds, value_name = "SECONDS")]
+    #[arg(
+        long,
+        global = true,
+        default_value = "5",
+        value_parser = parse_seconds,
+        value_name = "SECONDS"
+    )]
     pub(crate) wait: Duration,
 }
 

@@ -71,10 +71,11 @@ pub(crate) async fn join(
     }
 }
 
-const FIRST_SEED_NOTICE: &str = "unless a member is willing to admit it, the node forms a new cluster within seconds, even \
-     alongside a cluster that refuses it; if a lease is configured, the node must first acquire \
-     the lease within 20 s, and logs a failure to do so; to cancel, run `tellwire join` with \
-     another node";
+const FIRST_SEED_NOTICE: &str = "\
+    unless a member is willing to admit it, the node forms a new cluster within seconds, even \
+    alongside a cluster that refuses it; if a lease is configured, the node must first acquire \
+    the lease within 20 s, and logs a failure to do so; to cancel, run `tellwire join` with \
+    another node";
 
 /// Returns whether a node formed its cluster. Other nodes may have joined immediately afterwards.
 fn is_founder(node: &NodeReport) -> bool {

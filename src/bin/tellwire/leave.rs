@@ -153,11 +153,13 @@ fn not_a_member(name: &str, report: &NodeReport) -> CliError {
 }
 
 /// The message for an `Exiting` member that is still handing off its work.
-const HANDING_OFF: &str = "the member is handing off states and entities, letting its singletons finish, and waiting \
-     until singletons on other nodes accept its messages, for at most `cluster.leave_timeout`";
+const HANDING_OFF: &str = "\
+    the member is handing off states and entities, letting its singletons finish, and waiting \
+    until singletons on other nodes accept its messages, for at most `cluster.leave_timeout`";
 /// The message for an `Exiting` member that does not answer.
-const NOT_ANSWERING: &str = "the other members have allowed the member to exit, but it does not answer; it may have left \
-     already";
+const NOT_ANSWERING: &str = "\
+    the other members have allowed the member to exit, but it does not answer; it may have left \
+    already";
 /// The time within which a member leaves if there is no obstacle.
 const EXPECTED_LEAVE_TIME: Duration = Duration::from_secs(3);
 /// The polling interval while waiting for the member to leave.

@@ -32,8 +32,8 @@ impl QueryFailure {
     pub(crate) fn from_direct_query(admin: &Admin, error: &AdminError) -> Self {
         let node = admin.address();
         if error.kind() == AdminErrorKind::NotAllowed {
-            let reason = "its `.admin(…)` setting allows queries neither from this command nor from \
-                 members, unless the connected node is no longer a member";
+            let reason = "its `.admin(…)` setting allows queries neither from this command nor \
+                 from members, unless the connected node is no longer a member";
             return Self::Closed(query_refused(&node, reason));
         }
         let Some(link) = admin.link_error() else {

@@ -233,10 +233,12 @@ impl Kind {
 }
 
 /// Describes the states in a local file when the cluster uses a different store.
-pub(super) const FILE_UNUSED: &str = "are not used, because the entities were started with another store; to use the file again, \
-     stop all nodes and configure it as the only store for this kind";
+pub(super) const FILE_UNUSED: &str = "\
+    are not used, because the entities were started with another store; to use the file again, \
+    stop all nodes and configure it as the only store for this kind";
 const UNASSIGNED: &str = "shards are unassigned";
 
 /// Describes a node that has restarted with a store other than the file that the cluster uses.
-pub(super) const FILE_REPLACED: &str = "has restarted without the file that holds the entity states; restart it with that file, or \
-     stop all members to start with empty states";
+pub(super) const FILE_REPLACED: &str = "\
+    has restarted without the file that holds the entity states; restart it with that file, or \
+    stop all members to start with empty states";

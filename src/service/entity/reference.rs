@@ -302,7 +302,11 @@ impl EntityRef {
             let answer = tokio::select! { biased;
                 answer = message.ask(&route, remaining) => answer,
                 // The entity has a new owner, and the old owner will never fail the ask.
-                () = self.moved_from(&route) => Err(if route.was_unreachable_for(started_at.elapsed()) { AskError::Failed(Reason::Unreachable) } else { AskError::Failed(Reason::LinkLost) }),
+                () = self.moved_from(&route) => {
+                    let is_unreached = route.was_unreachable_for(started_at.elapsed());
+                    let reason = if is_unreached { Reason::Unreachable } else { Reason::LinkLost };
+                    Err(AskError::Failed(reason))
+                }
             };
             match answer {
                 Ok(reply) => return Ok(reply),

@@ -128,7 +128,12 @@ pub enum GroupError {
 /// The error returned when a broadcast could not be queued for some members. The message was queued
 /// for all other members.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[error("broadcast failed for {} of {} members: {}", refused.len(), told + refused.len(), first_failure(refused))]
+#[error(
+    "broadcast failed for {} of {} members: {}",
+    refused.len(),
+    told + refused.len(),
+    first_failure(refused)
+)]
 #[non_exhaustive]
 pub struct BroadcastError {
     /// The number of members for which the message was queued.

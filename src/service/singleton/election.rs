@@ -363,10 +363,12 @@ impl RemoteMessage for Answer {
 }
 
 /// The reason for stopping a run whose number is not the highest.
-const SUPERSEDED: &str = "a later run may have taken place elsewhere, for example in another cluster that this one has \
-     met";
-pub(super) const MEMBERSHIP_LOST: &str = "other members may continue without this node: it is out of its cluster, or its membership is \
-     uncertain";
+const SUPERSEDED: &str = "\
+    a later run may have taken place elsewhere, for example in another cluster that this one has \
+    met";
+pub(super) const MEMBERSHIP_LOST: &str = "\
+    other members may continue without this node: it is out of its cluster, or its membership is \
+    uncertain";
 /// The delay before a claim is resent to members that have not answered, or is repeated after a
 /// refusal.
 const CLAIM_RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -167,8 +167,9 @@ fn request_failed_message(error: &LeaseError) -> String {
     format!("failed to request the singleton's lease: {error}")
 }
 
-const LEASE_UNAVAILABLE: &str = "the lease of the previous run has not expired yet, another cluster holds the lease, or the \
-     database was started within the last 15 s";
+const LEASE_UNAVAILABLE: &str = "\
+    the lease of the previous run has not expired yet, another cluster holds the lease, or the \
+    database was started within the last 15 s";
 /// The minimum time for which a node leaves the singleton to others after a lease failure.
 const BACKOFF: Duration = Duration::from_secs(10);
 /// The delay between attempts to reach the lease backend again.

@@ -287,7 +287,9 @@ impl Task {
             };
             tokio::select! {
                 () = self.config.stop.cancelled() => break,
-                event = SingletonLease::next_event(&mut self.lease) => self.on_lease_event(event).await,
+                event = SingletonLease::next_event(&mut self.lease) => {
+                    self.on_lease_event(event).await
+                }
                 () = stopped => self.stopped(),
                 number = started => self.started(number),
                 Some(incoming) = claims.recv() => self.on_claim(incoming, &mut actions),

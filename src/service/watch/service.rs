@@ -454,7 +454,10 @@ impl WatchService {
         let Some(node) = to.path().address().cloned() else { return };
         if !self.tables.lock().incoming.begin_pending_reply(&node, core.settings.outbox.max_watches)
         {
-            return tracing::debug!(%node, "dropped a watch reply because the peer is not reading its replies");
+            return tracing::debug!(
+                %node,
+                "dropped a watch reply because the peer is not reading its replies"
+            );
         }
         let watches = Arc::clone(self);
         core.tasks.spawn(async move {

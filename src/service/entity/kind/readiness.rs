@@ -90,7 +90,8 @@ impl Kind {
                 tracing::warn!(
                     code = %Code::EntityStoreConflict,
                     kind = %self.name,
-                    "another cluster runs these entities on the same database; waiting until it stops"
+                    "another cluster runs these entities on the same database; waiting until it \
+                     stops"
                 );
             }
             (LeaseStatus::HeldByOther, _) => {

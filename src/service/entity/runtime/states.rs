@@ -134,7 +134,9 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             sleep(COMMIT_GRACE).await;
         };
         let version = tokio::select! { biased;
-            written = self.write(base, state.as_ref()) => written.map_err(|error| describe(&error))?,
+            written = self.write(base, state.as_ref()) => {
+                written.map_err(|error| describe(&error))?
+            }
             () = cancelled => return Err(COMMIT_CANCELLED.to_owned()),
         };
         self.committed = state;

@@ -261,8 +261,9 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MIN_RUN_DURATION: Duration = Duration::from_secs(1);
 /// The message for a run shorter than `MIN_RUN_DURATION`. The message names two possible causes,
 /// because not all actor frameworks distinguish them.
-const STOPPED_EARLY: &str = "singleton stopped immediately after starting: either its startup failed or one of its first \
-     messages stopped it";
+const STOPPED_EARLY: &str = "\
+    singleton stopped immediately after starting: either its startup failed or one of its first \
+    messages stopped it";
 /// The reason reported when a run is interrupted at the deadline for leaving the cluster.
 const LEAVE_DEADLINE_PASSED: &str =
     "singleton did not finish before the deadline for leaving the cluster";
