@@ -2,13 +2,13 @@
 //! view of the cluster.
 //!
 //! ```text
-//!   at PORT                                     it listens there
-//!   sees ada=Up bob=Up?; pending; leader ada; of ID      whenever that changes: who is there, who is unreachable
-//!   told bob Unreachable                        an event of the cluster
-//!   refused REASON                              a handshake, a request to join, or an order that was not carried out
-//!   has COUNT shards SHARDS                     the entities that it runs, whenever that changes
-//!   why TEXT                                    one line of an explanation
-//!   stopped CAUSE                               the end
+//!   at PORT                 the port on which the member listens
+//!   sees VIEW               the view, on each change: ada=Up bob=Up?; pending; leader ada; of ID
+//!   told NAME EVENT         a cluster event, such as: bob Unreachable
+//!   refused REASON          a refused handshake, join request or command
+//!   has COUNT shards LIST   the member's entity shards, on each change
+//!   why TEXT                one line of the explanation
+//!   stopped CAUSE           the membership has ended
 //! ```
 #![expect(clippy::print_stdout, reason = "the parent process reads the output")]
 

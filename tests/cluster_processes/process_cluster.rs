@@ -155,8 +155,8 @@ impl ProcessCluster {
         child.view.clone()
     }
 
-    /// Waits until a member reports a view that satisfies `predicate`, however briefly, and returns the
-    /// view.
+    /// Waits until a member reports a view that satisfies `predicate`, however briefly, and returns
+    /// the view.
     pub(crate) async fn wait_for_view(
         &mut self,
         member: usize,

@@ -15,28 +15,28 @@
 //! | The first seed starts late, or restarts | `joining::cluster_forms_only_after_late_first_seed_starts`, `restarted_first_seed_joins_existing_cluster` |
 //! | A seed restarts while partitioned from the other nodes | `islands::seed_restarted_in_isolation_forms_island_that_is_reported` |
 //! | Quick restarts with different roles | `joining::quick_restarts_change_roles` |
-//! | A single crash, several crashes, or five of six nodes at once | `crashes::a_crashed_member_…`, `several_crash_…`, `when_five_of_six_crash_…` |
-//! | A second crash before downing has decided about the first | `crashes::two_crashes_however_far_apart_…` |
-//! | A partition that heals, or is resolved by downing on both sides | `partitions::a_partition_that_heals_…`, `of_two_sides_…`, `of_three_sides_…` |
-//! | Partial partitions | `partitions::of_two_nodes_that_…`, `between_two_and_two_…`, `a_partial_partition_…`, `beside_a_node_…` |
-//! | One-way link failures | `partitions::a_node_that_…` |
-//! | Lasting failures of arbitrary links, where downed nodes rejoin | `cuts` |
-//! | A partition while a node joins | `partitions::a_joining_node_on_the_smaller_side_…` |
-//! | The leader leaves, with or without a crashed member | `leaving::the_leader_leaves_…` |
+//! | A single crash, several crashes, or five of six nodes at once | `crashes::crashed_member_is_unreachable_…`, `members_crash_in_sequence_…`, `strategy_decides_whether_…` |
+//! | A second crash before downing has decided about the first | `crashes::majority_survives_two_crashes_…` |
+//! | A partition that heals, or is resolved by downing on both sides | `partitions::partition_that_heals_…`, `exactly_one_of_two_sides_…`, `only_majority_survives_…` |
+//! | Partial partitions | `partitions::single_cut_link_…`, `bridging_node_survives_…`, `partial_partition_downs_…`, `cut_link_downs_both_ends_…` |
+//! | One-way link failures | `partitions::only_node_with_…` |
+//! | Lasting failures of arbitrary links, where downed nodes rejoin | `partial_partitions` |
+//! | A partition while a node joins | `partitions::joining_node_on_minority_side_…` |
+//! | The leader leaves, with or without a crashed member | `leaving::new_leader_takes_over_…`, `leader_leaves_despite_…` |
 //! | A member leaves during a partition | `leaving::member_leaves_during_partition` |
 //! | A node joins while a member is unreachable | `joining::joiner_is_weakly_up_while_member_is_unreachable` |
 //! | New nodes start, leave and crash during a partition | `newcomers` |
-//! | Operator commands (leave, restart, join, down), with and without partitions | `orders` |
+//! | Operator commands (leave, restart, join, down), with and without partitions | `commands` |
 //! | Two clusters are commanded to join each other | `islands::two_clusters_commanded_to_join_each_other_stay_separate` |
 //! | An hour of 5 % loss, 200 ms jitter and 2 s process pauses | `clocks::no_member_is_removed_in_hour_of_loss_jitter_and_pauses` |
-//! | A data centre is lost, returns, is downed manually or leaves; two of three are separated | `centres` |
-//! | Clusters merge after a partition, or after forming separately | `reunion` |
+//! | A data centre is lost, returns, is downed manually or leaves; two of three are separated | `data_centres` |
+//! | Clusters merge after a partition, or after forming separately | `merging` |
 //! | Random faults in random order, and determinism for a given seed | `chaos` |
 //!
 //! | Invalid input | Tests |
 //! |---|---|
 //! | Gossip from a non-member, or with a spoofed sender | `hostile::gossip_from_non_member_is_ignored`, `pdu_with_spoofed_sender_is_ignored` |
-//! | Any PDU from a non-member: a client, or a node that left, was removed or never joined | `strangers` |
+//! | Any PDU from a non-member: a client, or a node that left, was removed or never joined | `non_members` |
 //! | Gossip from a previous incarnation | `hostile::gossip_from_previous_incarnation_is_ignored` |
 //! | Gossip for another cluster | `hostile::gossip_for_another_cluster_is_ignored` |
 //! | Gossip with more members than the limit | `hostile::gossip_with_too_many_members_is_refused` |
@@ -44,8 +44,8 @@
 //! | Gossip that declares the receiver dead | `hostile::tombstone_for_receiver_is_refused`; the tests with non-members cover `Down` |
 //! | A member that reports all other members as unreachable | `hostile::member_reporting_all_others_unreachable_is_downed_alone` |
 //! | Truncated, corrupted or oversized PDUs | `hostile::truncated_or_oversized_pdus_are_ignored` |
-//! | Process pauses: of one node, of all nodes, or lasting until removal | `crashes::short_pauses_…`, `a_pause_of_all_…`, `clocks::a_member_paused_…` |
-//! | A paused process resumes after all members that removed it are gone | `sleepers` |
+//! | Process pauses: of one node, of all nodes, or lasting until removal | `crashes::short_pauses_…`, `pause_of_all_nodes_…`, `clocks::member_removed_during_pause_…` |
+//! | A paused process resumes after all members that removed it are gone | `process_pauses` |
 //! | Wall clock skew; monotonic clocks jump only because of pauses | `clocks::wall_clock_skew_of_years_is_harmless` |
 
 #[path = "cluster_simulation/chaos.rs"]

@@ -1,8 +1,8 @@
 //! Multi-host cluster tests: real nodes with default settings, on a virtual network that drops real
 //! packets.
 //!
-//! Each host is a network namespace, and each test has an isolated network. See [`alone`] for the
-//! system requirements. If the requirements are not met, the tests print a notice and pass.
+//! Each host is a network namespace, and each test has an isolated network. See [`namespaces`] for
+//! the system requirements. If the requirements are not met, the tests print a notice and pass.
 #![expect(clippy::unwrap_used, reason = "a failing helper fails the test")]
 
 #[path = "hosts/driver.rs"]

@@ -73,8 +73,8 @@ impl Model for Cluster {
 /// Checks every order of the steps that `bounds` allows, and returns the number of generated
 /// states.
 ///
-/// Panics if there are fewer than `min_states` unique states, which would mean that the model misses
-/// some orders.
+/// Panics if there are fewer than `min_states` unique states, which would mean that the model
+/// misses some orders.
 fn explore(min_states: usize, bounds: Bounds) -> usize {
     let checker = Cluster(bounds).checker().threads(2).spawn_bfs().join();
     checker.assert_properties();

@@ -94,7 +94,7 @@ impl Browser {
         self.call("Runtime.evaluate", params).await["result"]["value"].clone()
     }
 
-    /// Waits until the visible text of the page contains all of `words` at the same time.
+    /// Waits until the visible text of the page contains all of `expected` at the same time.
     pub(crate) async fn wait_for_text(&self, expected: &[&str]) {
         let mut seen = String::new();
         let polling = async {
@@ -134,5 +134,5 @@ impl Pipe {
     }
 }
 
-/// The timeout of `Browser::sees`. A cluster on a single machine converges much faster.
+/// The timeout of `Browser::wait_for_text`. A cluster on a single machine converges much faster.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(40);

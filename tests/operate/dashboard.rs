@@ -223,8 +223,8 @@ async fn readiness_probe_fails_while_joining_or_shutting_down() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ready_node_has_received_shared_state() {
-    // With the `Local` preset, a busy machine makes the nodes suspect each other during the transfer,
-    // and a node without a reachable member has nothing to wait for.
+    // With the `Local` preset, a busy machine makes the nodes suspect each other during the
+    // transfer, and a node without a reachable member has nothing to wait for.
     let builder = || Node::builder("Shop").listen("tcp://127.0.0.1:0");
     let first = builder().start().await.unwrap();
     first.cluster().join([first.address()]).await.unwrap();

@@ -104,7 +104,7 @@ async fn run_scenario(seed: u64) {
     for node in &nodes {
         let explanation = node.cluster().explain().await.unwrap().to_string();
         let is_merged = node.cluster().members().len() == nodes.len();
-        assert!(is_merged, "{}\ninstead: {explanation:?}", history.join("; "));
+        assert!(is_merged, "{}\nactual: {explanation:?}", history.join("; "));
     }
 }
 

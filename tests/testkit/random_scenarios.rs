@@ -312,7 +312,7 @@ fn with_strategy(node: NodeBuilder, strategy: u8, size: usize) -> NodeBuilder {
     }
 }
 
-/// Runs the scenario for the default seeds and then for the `regression_seeds` seeds. If an environment
+/// Runs the scenario for the default seeds and then for `regression_seeds`. If an environment
 /// variable selects the seeds, runs only the selected seeds.
 fn run_scenario(config: ScenarioConfig, script: impl AsyncFn(&mut Scenario)) {
     let run_seed = |seed| {
@@ -583,7 +583,10 @@ impl Scenario {
             let (from, to) = if cuts_outgoing { (node, other) } else { (other, node) };
             self.network.cut_one_way(from, to).unwrap();
         }
-        self.history.push(format!("{node} is {}", if cuts_outgoing { "mute" } else { "deaf" }));
+        self.history.push(format!(
+            "{node} is {}",
+            if cuts_outgoing { "unable to send" } else { "unable to receive" }
+        ));
     }
 
     fn isolate_data_centre(&mut self) {
@@ -799,7 +802,7 @@ impl Scenario {
 
     #[track_caller]
     fn require(&self, condition: bool, actual: &dyn std::fmt::Debug) {
-        assert!(condition, "{}\ninstead: {actual:?}", self.history.join("; "));
+        assert!(condition, "{}\nactual: {actual:?}", self.history.join("; "));
     }
 }
 

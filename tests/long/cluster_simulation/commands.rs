@@ -292,8 +292,8 @@ impl Operators {
         Ok(Self { nodes, founders: incarnations(cluster), asked_to_leave: BTreeSet::new() })
     }
 
-    /// Issues up to two leave or restart commands, as in a rolling restart, and waits up to `max_delay_ms`
-    /// milliseconds after each.
+    /// Issues up to two leave or restart commands, as in a rolling restart, and waits up to
+    /// `max_delay_ms` milliseconds after each.
     fn leave_and_restart(&mut self, cluster: &mut SimCluster, max_delay_ms: u64) -> TestResult {
         for _ in 0..random(cluster, 0..=2) {
             let node = random(cluster, 1..=self.nodes);

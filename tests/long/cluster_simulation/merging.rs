@@ -16,8 +16,8 @@ pub(crate) fn check(name: &str, scenario: impl Fn(&mut SimCluster) -> TestResult
     check_with_seeds(name, &[], scenario);
 }
 
-/// Runs a scenario like `check`, and additionally with the random seeds in `extra_seeds`, which trigger
-/// rare cases.
+/// Runs a scenario like `check`, and additionally with the random seeds in `extra_seeds`, which
+/// trigger rare cases.
 pub(crate) fn check_with_seeds(
     name: &str,
     extra_seeds: &[u64],

@@ -1,6 +1,6 @@
-//! Long process pauses. A minority of members (the sleepers) is paused until it is removed, and
-//! every member that saw the removal is then restarted or replaced. Regardless of how the sleepers
-//! resume, they must not act as a cluster.
+//! Long process pauses. A minority of members is paused until it is removed, and every member that
+//! saw the removal is then restarted or replaced. Regardless of how the paused members resume, they
+//! must not act as a cluster.
 
 use tellwire::UniqueAddress;
 use tellwire::membership::machine::Phase;
@@ -23,7 +23,7 @@ fn members_removed_during_pause_never_act_as_cluster() {
             run_for_random(cluster, 0..=4_000)?;
             cluster.pause(*paused_node);
         }
-        // Cut the links, so that no notice of the removal is queued for the sleepers.
+        // Cut the links, so that no notice of the removal is queued for the paused members.
         let pairs =
             paused.iter().flat_map(|paused_node| active.iter().map(|other| (*paused_node, *other)));
         let pairs = Vec::from_iter(pairs);
@@ -35,7 +35,7 @@ fn members_removed_during_pause_never_act_as_cluster() {
         let before = incarnations(cluster, &active);
         cluster.rng().shuffle(&mut paused);
         for paused_node in &paused {
-            // The sleeper resumes fully connected, cut off from the nodes that were not paused, or
+            // The member resumes fully connected, cut off from the nodes that were not paused, or
             // cut off from all nodes.
             let sides = usize::from(random(cluster, 0..=2));
             for other in [&active, &paused].into_iter().take(sides).flatten() {
@@ -85,7 +85,7 @@ fn incarnations(cluster: &SimCluster, nodes: &[u16]) -> Vec<Option<UniqueAddress
 }
 
 /// Replaces each node in turn, after a crash or a graceful leave. Every replacement except the
-/// first may have a new address, which the sleepers do not know.
+/// first may have a new address, which the paused members do not know.
 fn replace(cluster: &mut SimCluster, active: &mut [u16]) -> TestResult {
     for index in 0..active.len() {
         let node = active[index];
@@ -107,8 +107,8 @@ fn replace(cluster: &mut SimCluster, active: &mut [u16]) -> TestResult {
     Ok(())
 }
 
-/// Runs the simulation for `duration_ms` milliseconds, and checks that no sleeper is a member of a cluster
-/// that contains only sleepers.
+/// Runs the simulation for `duration_ms` milliseconds, and checks that no paused node is a member
+/// of a cluster that contains only paused nodes.
 fn check_no_paused_cluster(
     cluster: &mut SimCluster,
     paused: &[u16],

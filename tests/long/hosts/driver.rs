@@ -92,8 +92,8 @@ impl Hosts {
         assert!(self.running.insert(host, running).is_none(), "host {host} already runs a node");
     }
 
-    /// Returns whether the node on `host` accepts admin queries from a program on the host `operator_host`,
-    /// which may be the same host.
+    /// Returns whether the node on `host` accepts admin queries from a program on the host
+    /// `operator_host`, which may be the same host.
     pub(crate) async fn accepts_admin(&self, host: usize, operator_host: usize) -> bool {
         let mut operator = Process::program("nsenter", format!("operator{operator_host}"))
             .arg(format!("--net=/run/netns/host{operator_host}"))
@@ -174,8 +174,8 @@ impl Hosts {
     }
 
     /// Returns how long these hosts take to form a cluster with no other members, in which all are
-    /// `Up` and reachable. The cluster must stay in this state for [`STABLE_PERIOD`]. Returns `None` if
-    /// forming takes longer than `timeout`.
+    /// `Up` and reachable. The cluster must stay in this state for [`STABLE_PERIOD`]. Returns
+    /// `None` if forming takes longer than `timeout`.
     pub(crate) async fn wait_single_cluster(
         &mut self,
         hosts: &[usize],

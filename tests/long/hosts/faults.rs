@@ -74,8 +74,8 @@ impl Step {
         }
     }
 
-    /// Applies the fault for its duration. With `FollowUp::Converge`, returns how long the hosts then
-    /// took to form a single cluster.
+    /// Applies the fault for its duration. With `FollowUp::Converge`, returns how long the hosts
+    /// then took to form a single cluster.
     pub(crate) async fn run(&self, hosts: &mut Hosts) -> Option<Duration> {
         log_action(&format!("{:?} for {:?}", self.fault, self.duration));
         self.fault.inject(hosts).await;

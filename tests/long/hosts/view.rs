@@ -9,8 +9,8 @@ use tellwire::{Node, UniqueAddress};
 ///
 /// ```text
 ///   Member 5f3a90b2c6d1e487 2#91c0 !south 1#b8a2=Up 2#91c0=Up 3#04fe=Up?
-///   phase  cluster          itself        members, those with `?` are unreachable
-///                                  data centres that are unreachable
+///   phase  cluster          node   │      members; `?` marks an unreachable member
+///                                  unreachable data centres
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct View {

@@ -249,8 +249,8 @@ impl World {
         self.violation = self.violation.take().or_else(|| self.find_regression(&before));
     }
 
-    /// Adds the node `index` to the state of the member `to`, unless the state still contains another
-    /// incarnation of the node.
+    /// Adds the node `index` to the state of the member `to`, unless the state still contains
+    /// another incarnation of the node.
     fn join(&mut self, index: usize, to: usize) {
         let node_state = &mut self.nodes[index];
         if node_state.has_stopped {

@@ -228,7 +228,7 @@ async fn idle_entities_keep_their_state_and_answer_beside_a_long_turn_at_shutdow
     busy.tell(&(60_000 * DELAY_MS)).unwrap();
     busy.tell(&7_u64).unwrap();
     sleep(Duration::from_millis(300)).await;
-    // The cancelled turn never records its end in `Books`.
+    // The cancelled turn never records its end in `OwnershipChecker`.
     reset_checker();
     let (slowest, report) =
         tokio::join!(slowest_reply(&entities, 4 * WAIT), nodes[1].shutdown(6 * WAIT));

@@ -67,7 +67,7 @@ async fn in_flight_ask_fails_as_soon_as_entity_has_new_owner() {
     let crashed_at = Instant::now();
     let (result, failed_at) = pending.await.unwrap();
     assert!(result.unwrap_err().may_have_run());
-    // The crashed turn never recorded its end in `Books`.
+    // The crashed turn never recorded its end in `OwnershipChecker`.
     reset_checker();
     let retry = entity.ask::<u64, u64>(&1, 20 * WAIT).await;
     assert_eq!(retry, Ok(1));
@@ -117,7 +117,7 @@ async fn minority_stops_entities_before_majority_restarts_them() {
         sleep(Duration::from_millis(10)).await;
     }
     assert_eq!(shard_counts(&hosts[..2]), [0, 0]);
-    // `Books` fails the test if a key runs on both sides.
+    // `OwnershipChecker` fails the test if a key runs on both sides.
     add_to(&nodes[2], 300, 1).await;
     network.recover();
     network.members().all_up(5).await;
@@ -137,7 +137,8 @@ async fn merged_clusters_run_each_entity_once() {
     let hosts: Vec<_> = nodes.iter().map(host).collect();
     settle(&hosts[..3], &[21, 21, 22]).await;
     settle(&hosts[3..], &[32, 32]).await;
-    // Each cluster runs its own instance of every key, so clear `Books` between the clusters.
+    // Each cluster runs its own instance of every key, so clear `OwnershipChecker` between the
+    // clusters.
     assert!(add_to(&nodes[3], 300, 5).await.iter().all(|sum| *sum == 5));
     reset_checker();
     assert!(add_to(&nodes[0], 300, 1).await.iter().all(|sum| *sum == 1));

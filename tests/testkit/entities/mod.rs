@@ -69,8 +69,8 @@ impl OwnershipChecker {
     }
 }
 
-/// The unit of delay in a message to `add`. The handler sleeps for `number / DELAY_MS` milliseconds,
-/// and adds `number % DELAY_MS` to the total.
+/// The unit of delay in a message to `add`. The handler sleeps for `number / DELAY_MS`
+/// milliseconds, and adds `number % DELAY_MS` to the total.
 const DELAY_MS: u64 = 1 << 32;
 
 async fn add(total: &mut u64, number: u64, cx: &mut Context) -> Result<(), String> {

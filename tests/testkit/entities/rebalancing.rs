@@ -111,7 +111,7 @@ async fn stuck_handler_blocks_neither_shutdown_nor_other_shards() {
     let started_at = Instant::now();
     nodes[2].shutdown(Duration::from_secs(4)).await;
     assert!(started_at.elapsed() < Duration::from_secs(5), "{:?}", started_at.elapsed());
-    // The cancelled turn never recorded its end in `Books`.
+    // The cancelled turn never recorded its end in `OwnershipChecker`.
     reset_checker();
     let sums = add_to(&nodes[0], 300, 0).await;
     let lost = sums.iter().filter(|sum| **sum != 1).count();

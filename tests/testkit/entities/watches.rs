@@ -12,12 +12,12 @@ use tokio::time::sleep;
 
 use super::{WAIT, settle, start};
 
-/// A message to a guide, the entity used in these tests.
+/// A message to a watcher, the entity used in these tests.
 #[derive(Debug, Serialize, Deserialize)]
 enum WatcherMessage {
     /// Watches the actor at this path.
     WatchActor(String),
-    /// Watches the guide with this key.
+    /// Watches the entity with this key.
     WatchEntity(String),
     /// Stops watching the actor at this path.
     Unwatch(String),
@@ -68,7 +68,7 @@ async fn ask(node: &Node, key: &str, message: WatcherMessage) -> Vec<String> {
     node.entity("g", key).ask(&message, 10 * WAIT).await.unwrap()
 }
 
-/// Waits until a guide has recorded at least one entry, and returns the entries.
+/// Waits until a watcher has recorded at least one entry, and returns the entries.
 async fn wait_for_entries(node: &Node, key: &str) -> Vec<String> {
     for _ in 0..6000 {
         let entries = ask(node, key, WatcherMessage::Record(String::new())).await;
@@ -89,7 +89,7 @@ async fn entity_is_notified_of_termination_once_after_last_message() {
     let _host = host(&nodes[0]);
     for (index, node) in nodes.iter().enumerate() {
         let key = index.to_string();
-        // The actor sends 100 words to the guide, and then stops.
+        // The actor sends 100 words to the watcher, and then stops.
         let talk = async |(): &mut (), key: String, cx: &mut Context| {
             let watcher = cx.resolve_entity("g", &key);
             for word in 0..100 {
