@@ -39,7 +39,16 @@ pub struct Leases {
 #[derive(Debug, Default)]
 struct Table {
     last_token: u64,
-    by_name: HashMap<String, (String, u64, Instant)>,
+    by_name: HashMap<String, Grant>,
+}
+
+/// The latest grant of a lease.
+#[derive(Debug, Clone)]
+struct Grant {
+    /// The holder's name, or an empty string after the lease was released.
+    holder: String,
+    token: u64,
+    expires_at: Instant,
 }
 
 impl Leases {
@@ -80,8 +89,8 @@ impl Leases {
     #[must_use]
     pub fn holder(&self, name: &str) -> Option<String> {
         let table = self.table.lock();
-        let (holder, _, expires_at) = table.by_name.get(name)?;
-        (*expires_at > Instant::now()).then(|| holder.clone())
+        let grant = table.by_name.get(name)?;
+        (grant.expires_at > Instant::now()).then(|| grant.holder.clone())
     }
 }
 
@@ -92,25 +101,24 @@ impl Lease for Leases {
         let now = Instant::now();
         let next = table.last_token + 1;
         let existing = table.by_name.get(name).cloned();
-        let number = match existing {
-            Some((current_holder, number, _)) if current_holder == holder => number,
-            Some((holder, _, expires_at)) if expires_at > now => {
-                return Ok(Taken::Others { holder });
+        let token = match existing {
+            Some(grant) if grant.holder == holder => grant.token,
+            Some(grant) if grant.expires_at > now => {
+                return Ok(Taken::Others { holder: grant.holder });
             }
             _ => next,
         };
-        table.last_token = table.last_token.max(number);
-        table.by_name.insert(name.to_owned(), (holder.to_owned(), number, now + time));
-        Ok(Taken::Yours { number })
+        table.last_token = table.last_token.max(token);
+        let grant = Grant { holder: holder.to_owned(), token, expires_at: now + time };
+        table.by_name.insert(name.to_owned(), grant);
+        Ok(Taken::Yours { number: token })
     }
 
     async fn give_back(&self, name: &str, holder: &str) -> Result<(), LeaseError> {
         let mut table = self.table()?;
-        if let Some((current_holder, _, expires_at)) =
-            table.by_name.get_mut(name).filter(|(owner, ..)| owner == holder)
-        {
-            current_holder.clear();
-            *expires_at = Instant::now();
+        if let Some(grant) = table.by_name.get_mut(name).filter(|grant| grant.holder == holder) {
+            grant.holder.clear();
+            grant.expires_at = Instant::now();
         }
         Ok(())
     }

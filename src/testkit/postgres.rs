@@ -38,11 +38,18 @@ pub struct Postgres {
     dir: PathBuf,
     /// The user and group IDs of the server's processes. Set if the tests run as root, because
     /// PostgreSQL refuses to run as root.
-    user: Option<(u32, u32)>,
+    user: Option<ServerUser>,
     supervisor: Mutex<Supervisor>,
     /// The port number, which is part of the socket's file name.
     port: u16,
     databases: AtomicU32,
+}
+
+/// The account under which the server's processes run.
+#[derive(Debug, Clone, Copy)]
+struct ServerUser {
+    uid: u32,
+    gid: u32,
 }
 
 /// A shell process that starts and stops the server, and runs until its standard input is closed.
@@ -79,8 +86,8 @@ impl Postgres {
         // The owner of the new directory shows whether this process runs as root.
         let is_root = fs::metadata(&dir)?.uid() == 0;
         let user = if is_root { server_user() } else { None };
-        if let Some((user, group)) = user {
-            chown(&dir, Some(user), Some(group))?;
+        if let Some(ServerUser { uid, gid }) = user {
+            chown(&dir, Some(uid), Some(gid))?;
         }
         let initialized = run(as_user(&bin_dir.join("initdb"), user).current_dir(&dir).args([
             "-D",
@@ -104,14 +111,15 @@ impl Postgres {
     fn launch(
         bin_dir: PathBuf,
         dir: &Path,
-        user: Option<(u32, u32)>,
+        user: Option<ServerUser>,
         settings: &[&str],
     ) -> io::Result<Self> {
         // Members of the role `guarded` need a password. All other users are trusted.
-        let rules = "local all +guarded scram-sha-256\nlocal all all trust\nhost all all 127.0.0.1/32 trust\n";
+        let rules = "local all +guarded scram-sha-256\nlocal all all trust\n\
+                     host all all 127.0.0.1/32 trust\n";
         fs::write(dir.join("data/pg_hba.conf"), rules)?;
         let mut supervisor = as_user(Path::new("/bin/sh"), user);
-        supervisor.current_dir(dir).args(["-c", SUPERVISOR_SCRIPT, "keeper"]);
+        supervisor.current_dir(dir).args(["-c", SUPERVISOR_SCRIPT, "supervisor"]);
         supervisor.arg(bin_dir.join("postgres")).arg(dir);
         supervisor.args(settings.iter().flat_map(|setting| ["-c", setting]));
         // Use a separate process group: Ctrl-C ends only the test, whose exit then stops the
@@ -247,20 +255,22 @@ fn find_bin_dir() -> io::Result<Option<PathBuf>> {
 
 /// Returns the user and group IDs of the `postgres` user that Debian creates, falling back to the
 /// `nobody` user.
-fn server_user() -> Option<(u32, u32)> {
+fn server_user() -> Option<ServerUser> {
     let users = fs::read_to_string("/etc/passwd").ok()?;
     let ids = |name: &str| {
         let mut fields =
             users.lines().find(|line| line.split(':').next() == Some(name))?.split(':');
-        Some((fields.nth(2)?.parse().ok()?, fields.next()?.parse().ok()?))
+        let uid = fields.nth(2)?.parse().ok()?;
+        let gid = fields.next()?.parse().ok()?;
+        Some(ServerUser { uid, gid })
     };
     ids("postgres").or_else(|| ids("nobody"))
 }
 
-fn as_user(program: &Path, user: Option<(u32, u32)>) -> Command {
+fn as_user(program: &Path, user: Option<ServerUser>) -> Command {
     let mut command = Command::new(program);
-    if let Some((user, group)) = user {
-        command.uid(user).gid(group);
+    if let Some(ServerUser { uid, gid }) = user {
+        command.uid(uid).gid(gid);
     }
     // Inherited `PG*` variables would point to the machine's own server.
     for (name, _) in env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("PG")) {
@@ -284,20 +294,21 @@ const BIN_DIR_VAR: &str = "TELLWIRE_POSTGRES";
 /// input, the script stops the server and removes its directory.
 const SUPERVISOR_SCRIPT: &str = r#"
     trap '' INT TERM HUP
-    program=$1 folder=$2
+    program=$1 dir=$2
     shift 2
-    while read -r order; do
-        case $order in
+    while read -r request; do
+        case $request in
         start)
-            "$program" -D data -k "$folder" -c listen_addresses= -c fsync=off -c max_connections=200 \
-                -c shared_buffers=32MB -c password_encryption=scram-sha-256 "$@" >>log 2>&1 </dev/null &
+            "$program" -D data -k "$dir" -c listen_addresses= -c fsync=off \
+                -c max_connections=200 -c shared_buffers=32MB \
+                -c password_encryption=scram-sha-256 "$@" >>log 2>&1 </dev/null &
             server=$! ;;
         crash) kill -KILL "$server"; wait "$server" 2>/dev/null ;;
         esac
         echo done
     done
     kill -QUIT "$server" 2>/dev/null; wait "$server" 2>/dev/null
-    cd / && rm -rf "$folder"
+    cd / && rm -rf "$dir"
 "#;
 /// The default PostgreSQL port.
 const PORT: u16 = 5_432;

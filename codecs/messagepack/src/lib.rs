@@ -70,8 +70,10 @@ impl<M: Serialize + DeserializeOwned> Codec<M> for MessagePack {
     fn decode(bytes: &[u8]) -> Result<M, CodecFault> {
         let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
         let message = guard::deserialize(&mut deserializer, bytes.len());
-        let message =
-            message.map_err(|fault| fault.at_byte(bytes.len() - count_unread::<M>(bytes).0))?;
+        let message = message.map_err(|fault| {
+            let (unread, _) = count_unread::<M>(bytes);
+            fault.at_byte(bytes.len() - unread)
+        })?;
         // The deserializer does not expose its position, so detect trailing bytes by reading
         // another value. The read fails with `InvalidMarkerRead` only at the end of the input;
         // anywhere else, the read succeeds or fails with a different error.

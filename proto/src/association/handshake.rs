@@ -157,7 +157,7 @@ impl Association {
         if !self.is_chooser() {
             return;
         }
-        let chosen = match (&pending.outgoing, &pending.incoming) {
+        let (link, terms) = match (&pending.outgoing, &pending.incoming) {
             (Some(OutgoingLink { id, phase: DialPhase::WelcomeReceived(terms), .. }), _) => {
                 (*id, *terms)
             }
@@ -166,7 +166,7 @@ impl Association {
             (None, Some(_)) => return,
         };
         let generation = self.generation().saturating_add(1);
-        self.activate(now, chosen.0, chosen.1, generation);
+        self.activate(now, link, terms, generation);
     }
 
     /// Treats a response on a pending incoming link as proof that the dialling incarnation is

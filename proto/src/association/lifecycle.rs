@@ -189,7 +189,7 @@ impl Association {
         if draining.goodbye_sent && draining.goodbye_received {
             let link = draining.link;
             self.has_drained = true;
-            self.close(link, "both sides disconnected gracefully");
+            self.close(link, GRACEFUL_CLOSE);
             self.finish_stop();
         }
     }
@@ -243,3 +243,5 @@ const HANDSHAKE_UNANSWERED: &str = "the node accepted the connection but did not
      paused, or large packets are dropped in transit (MTU)";
 /// The substitute for an unlimited wait: 30 years, which is longer than any node runs.
 const FAR_FUTURE: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
+/// The reason for closing a link after both sides have sent `Goodbye`.
+pub(super) const GRACEFUL_CLOSE: &str = "both sides disconnected gracefully";

@@ -45,36 +45,40 @@ trait Composite: RemoteMessage + Serialize + DeserializeOwned {
 }
 
 macro_rules! composite {
-    ($($of:ident $at:tt),* => $message:ty, $kind:literal, $is_failure:expr, $words:expr, $write:expr, $readable:expr) => {
-        impl<$($of),*> RemoteMessage for $message
+    (
+        $($part:ident $index:tt),* => $message:ty,
+        $kind:literal, $is_failure:expr, $error_text:expr, $write:expr, $decodable:expr
+    ) => {
+        impl<$($part),*> RemoteMessage for $message
         where
-            $($of: RemoteMessage + Serialize + DeserializeOwned),*
+            $($part: RemoteMessage + Serialize + DeserializeOwned),*
         {
             const MANIFEST: &'static str = SendableVersion::<Self, 0>::NAME;
             type Codec = Bincode;
             const ENCODINGS: &'static [&'static [Encoding<Self>]] = encodings::<Self>();
             const IS_FAILURE: fn(&Self) -> bool = $is_failure;
-            const WORDS: fn(&Self) -> Option<String> = $words;
+            const WORDS: fn(&Self) -> Option<String> = $error_text;
             const MADE: Option<MadeOf<Self>> = Some(composite_support());
             const ENTRY: fn(&str) -> Option<&'static CodecEntry> = entry::<Self>;
         }
 
-        impl<$($of),*> Composite for $message
+        impl<$($part),*> Composite for $message
         where
-            $($of: RemoteMessage + Serialize + DeserializeOwned),*
+            $($part: RemoteMessage + Serialize + DeserializeOwned),*
         {
             const PART_VERSIONS: [usize; 2] = {
-                let mut sent = [1; 2];
-                $(sent[$at] = sendable_versions::<$of>();)*
-                sent
+                let mut counts = [1; 2];
+                $(counts[$index] = sendable_versions::<$part>();)*
+                counts
             };
             const NAMES: [Name; MAX_VERSIONS] = {
                 let mut names = [[0; NAME_BYTES]; MAX_VERSIONS];
-                let mut at = 0;
-                while at < version_count(Self::PART_VERSIONS) {
-                    let versions = part_versions(at, Self::PART_VERSIONS);
-                    names[at] = composite_name($kind, &[$(manifest::<$of>(versions[$at])),*]);
-                    at += 1;
+                let mut slot = 0;
+                while slot < version_count(Self::PART_VERSIONS) {
+                    let versions = part_versions(slot, Self::PART_VERSIONS);
+                    names[slot] =
+                        composite_name($kind, &[$(manifest::<$part>(versions[$index])),*]);
+                    slot += 1;
                 }
                 names
             };
@@ -84,13 +88,13 @@ macro_rules! composite {
                 write(self, versions, out)
             }
 
-            fn parts_accepted(versions: [usize; 2], takes: Accepts<'_>) -> bool {
-                $(is_accepted::<$of>(versions[$at], takes))&&*
+            fn parts_accepted(versions: [usize; 2], accepts: Accepts<'_>) -> bool {
+                $(is_accepted::<$part>(versions[$index], accepts))&&*
             }
 
             fn decodable_versions() -> Vec<DecodableVersion<Self>> {
-                let readable: fn(&'static str) -> Vec<DecodableVersion<Self>> = $readable;
-                readable($kind)
+                let decodable: fn(&'static str) -> Vec<DecodableVersion<Self>> = $decodable;
+                decodable($kind)
             }
         }
     };
@@ -115,7 +119,13 @@ composite!(
                 let names = [&*ok.name, &*err.name];
                 let ok = ok.clone();
                 let err = err.clone();
-                DecodableVersion::new(kind, &names, move |values| if values.read()? { (err.read)(values).map(Err) } else { (ok.read)(values).map(Ok) })
+                DecodableVersion::new(kind, &names, move |values| {
+                    if values.read()? {
+                        (err.read)(values).map(Err)
+                    } else {
+                        (ok.read)(values).map(Ok)
+                    }
+                })
             };
             errors.iter().map(with).collect::<Vec<_>>()
         };
@@ -134,7 +144,9 @@ composite!(
     },
     |kind| {
         let with = |part: DecodableVersion<T>| {
-            DecodableVersion::new(kind, &[&*part.name.clone()], move |values| if values.read()? { (part.read)(values).map(Some) } else { Ok(None) })
+            DecodableVersion::new(kind, &[&*part.name.clone()], move |values| {
+                if values.read()? { (part.read)(values).map(Some) } else { Ok(None) }
+            })
         };
         decodable_part_versions::<T>().into_iter().map(with).collect()
     }
@@ -151,7 +163,9 @@ composite!(
     },
     |kind| {
         let with = |part: DecodableVersion<T>| {
-            DecodableVersion::new(kind, &[&*part.name.clone()], move |values| values.list(&*part.read))
+            DecodableVersion::new(kind, &[&*part.name.clone()], move |values| {
+                values.list(&*part.read)
+            })
         };
         decodable_part_versions::<T>().into_iter().map(with).collect()
     }
@@ -361,8 +375,8 @@ impl<M: Composite, const AT: usize> SendableVersion<M, AT> {
 }
 
 macro_rules! each_version {
-    ($what:ident: $($at:literal)*) => { [$(SendableVersion::<M, $at>::$what),*] };
-    ($what:ident) => { each_version!($what: 0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15) };
+    ($item:ident: $($index:literal)*) => { [$(SendableVersion::<M, $index>::$item),*] };
+    ($item:ident) => { each_version!($item: 0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15) };
 }
 
 struct AllVersions<M>(PhantomData<M>);
@@ -372,8 +386,8 @@ impl<M: Composite> AllVersions<M> {
     const ENCODINGS: [Encoding<M>; MAX_VERSIONS] = each_version!(ENCODING);
     const LISTS: [&'static [Encoding<M>]; MAX_VERSIONS] = {
         let mut rest: &'static [Encoding<M>] = &Self::ENCODINGS;
-        let (mut lists, mut index): ([&'static [Encoding<M>]; MAX_VERSIONS], _) =
-            ([&[]; MAX_VERSIONS], 0);
+        let mut lists: [&'static [Encoding<M>]; MAX_VERSIONS] = [&[]; MAX_VERSIONS];
+        let mut index = 0;
         while index < MAX_VERSIONS {
             (lists[index], rest) = rest.split_at(1);
             index += 1;

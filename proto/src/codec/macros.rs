@@ -167,24 +167,24 @@ macro_rules! remote_messages {
 #[doc(hidden)]
 #[macro_export]
 macro_rules! __remote_message {
-    ($want:ident $codecs:tt $schema:tt $older:tt
-        { codecs = $own:tt $(, $($rest:tt)*)? } $line:tt) => {
-        $crate::__remote_message! { $want $own $schema $older { $($($rest)*)? } $line }
+    ($output:ident $codecs:tt $schema:tt $older:tt
+        { codecs = $value:tt $(, $($rest:tt)*)? } $line:tt) => {
+        $crate::__remote_message! { $output $value $schema $older { $($($rest)*)? } $line }
     };
-    ($want:ident $codecs:tt $schema:tt $older:tt
-        { codec = $own:ty $(, $($rest:tt)*)? } $line:tt) => {
-        $crate::__remote_message! { $want [$own] $schema $older { $($($rest)*)? } $line }
+    ($output:ident $codecs:tt $schema:tt $older:tt
+        { codec = $value:ty $(, $($rest:tt)*)? } $line:tt) => {
+        $crate::__remote_message! { $output [$value] $schema $older { $($($rest)*)? } $line }
     };
-    ($want:ident $codecs:tt $schema:tt $older:tt
-        { schema = $own:expr $(, $($rest:tt)*)? } $line:tt) => {
+    ($output:ident $codecs:tt $schema:tt $older:tt
+        { schema = $value:expr $(, $($rest:tt)*)? } $line:tt) => {
         $crate::__remote_message! {
-            $want $codecs [::core::option::Option::Some($own)] $older { $($($rest)*)? } $line
+            $output $codecs [::core::option::Option::Some($value)] $older { $($($rest)*)? } $line
         }
     };
-    ($want:ident $codecs:tt $schema:tt [$($older:tt)*]
+    ($output:ident $codecs:tt $schema:tt [$($older:tt)*]
         { until understood $manifest:literal => $old:ty $(, $($rest:tt)*)? } $line:tt) => {
         $crate::__remote_message! {
-            $want $codecs $schema [$($older)* ($manifest, $old)] { $($($rest)*)? } $line
+            $output $codecs $schema [$($older)* ($manifest, $old)] { $($($rest)*)? } $line
         }
     };
     (items $codecs:tt $schema:tt $older:tt { $($unknown:tt)+ } $line:tt) => {

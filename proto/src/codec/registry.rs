@@ -94,7 +94,7 @@ impl CodecRegistry {
     pub fn require(&self, table: &'static [CodecEntry]) -> Result<(), RegistryError> {
         let mut missing = Vec::new();
         for wanted in table {
-            match self.lookup(wanted.key()) {
+            match self.find_parts(wanted.codec(), wanted.manifest()) {
                 None => missing.push(wanted),
                 Some(found) => check_duplicate(found, wanted)?,
             }
@@ -105,13 +105,16 @@ impl CodecRegistry {
     /// Looks up the entry for a wire name of the form `codec:manifest`.
     #[must_use]
     pub fn find(&self, wire_name: &str) -> Option<&'static CodecEntry> {
-        self.lookup(wire_name.split_once(':')?)
+        let (codec, manifest) = wire_name.split_once(':')?;
+        self.find_parts(codec, manifest)
     }
 
     /// Looks up the entry for a codec name and a manifest.
     #[doc(hidden)]
     pub fn find_parts(&self, codec: &str, manifest: &str) -> Option<&'static CodecEntry> {
-        self.lookup((codec, manifest))
+        let key = (codec, manifest);
+        let index = self.entries.binary_search_by(|entry| entry.key().cmp(&key)).ok()?;
+        self.entries.get(index).copied()
     }
 
     /// Decodes a message with the given wire name. The message must span all of `bytes`.
@@ -200,11 +203,6 @@ impl CodecRegistry {
         entries.dedup_by_key(|entry| entry.key());
         let fingerprint = fingerprint(&entries);
         Ok(Self { entries, fingerprint })
-    }
-
-    fn lookup(&self, key: (&str, &str)) -> Option<&'static CodecEntry> {
-        let index = self.entries.binary_search_by(|entry| entry.key().cmp(&key)).ok()?;
-        self.entries.get(index).copied()
     }
 }
 

@@ -110,14 +110,17 @@ impl SimNetwork {
         &mut self,
         rng: &mut Rng,
         now: Instant,
-        route: (u16, u16),
+        from: u16,
+        to: u16,
     ) -> impl Iterator<Item = Instant> + use<> {
-        let is_reachable = self.can_reach(route.0, route.1);
+        let is_reachable = self.can_reach(from, to);
         let is_lost = happens(rng, self.settings.loss);
         let is_duplicated = happens(rng, self.settings.duplication);
         let count = usize::from(is_reachable && !is_lost) * (1 + usize::from(is_duplicated));
-        let arrivals =
-            [self.arrival(rng, now, route, count > 0), self.arrival(rng, now, route, count > 1)];
+        let arrivals = [
+            self.arrival(rng, now, from, to, count > 0),
+            self.arrival(rng, now, from, to, count > 1),
+        ];
         arrivals.into_iter().flatten()
     }
 
@@ -125,14 +128,15 @@ impl SimNetwork {
         &mut self,
         rng: &mut Rng,
         now: Instant,
-        route: (u16, u16),
+        from: u16,
+        to: u16,
         arrives: bool,
     ) -> Option<Instant> {
         if !arrives {
             return None;
         }
         let sampled = now + self.settings.latency + random_duration(rng, self.settings.jitter);
-        let latest = self.latest.entry(route).or_insert(sampled);
+        let latest = self.latest.entry((from, to)).or_insert(sampled);
         *latest = sampled.max(*latest);
         Some(*latest)
     }
@@ -167,7 +171,7 @@ mod tests {
         let mut rng = Rng::with_seed(3);
         let start = Instant::now();
         let sent = (0..500).map(|step| start + millis(step));
-        let arrivals: Vec<_> = sent.flat_map(|now| network.send(&mut rng, now, (1, 2))).collect();
+        let arrivals: Vec<_> = sent.flat_map(|now| network.send(&mut rng, now, 1, 2)).collect();
         assert_eq!(arrivals.len(), 500);
         assert!(arrivals.is_sorted());
         assert!(
@@ -182,7 +186,7 @@ mod tests {
         let mut network = SimNetwork::new(settings);
         let mut rng = Rng::with_seed(3);
         let now = Instant::now();
-        let arrived = (0..10_000).map(|_| network.send(&mut rng, now, (1, 2)).count());
+        let arrived = (0..10_000).map(|_| network.send(&mut rng, now, 1, 2).count());
         let mut counts = [0; 3];
         arrived.for_each(|count| counts[count] += 1);
         assert!((2_300..2_700).contains(&counts[0]), "{counts:?}");

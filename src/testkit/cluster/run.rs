@@ -235,7 +235,7 @@ impl SimCluster {
             .filter(|process| *process.unique_address.address() == to);
         let Some(uid) = receiver.map(|process| process.unique_address.uid()) else { return };
         let route = (node, target);
-        for arrival in self.network.send(&mut self.rng, self.now, route) {
+        for arrival in self.network.send(&mut self.rng, self.now, node, target) {
             let in_flight =
                 PduInFlight { from: from.clone(), route, to: uid, content: content.clone() };
             self.queue.push(arrival, SimEvent::Arrival(in_flight));
@@ -285,7 +285,8 @@ impl SimCluster {
 
     /// Lets a node that is permanently out of the cluster answer a PDU.
     fn answer_retired(&mut self, in_flight: PduInFlight) {
-        let (now, (_, node)) = (self.now, in_flight.route);
+        let now = self.now;
+        let (_, node) = in_flight.route;
         let Some(pdu) = self.decode_pdu(node, in_flight.content) else { return };
         let Some(process) = self.retired.get_mut(&node) else { return };
         process.membership.handle_pdu(now, &in_flight.from, pdu);

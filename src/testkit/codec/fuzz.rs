@@ -87,8 +87,9 @@ pub(super) fn check_nesting<C: SerdeCodec>(meter: Meter) {
 
 /// Checks that a deeply nested value in an unknown field is handled safely.
 pub(super) fn check_unknown_fields<C: SerdeCodec>(meter: Meter) {
-    let inner = NestedLists::levels(4);
-    let (inner, outer) = (encoded::<C, _>(&inner), encoded::<C, _>(&More { kept: 7, more: inner }));
+    let nested = NestedLists::levels(4);
+    let inner = encoded::<C, _>(&nested);
+    let outer = encoded::<C, _>(&More { kept: 7, more: nested });
     let Some(offset) = outer.windows(inner.len()).rposition(|window| window == inner) else {
         return;
     };

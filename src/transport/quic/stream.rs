@@ -33,9 +33,9 @@ pub(super) fn link(handshake: Handshake, identity: &Identity) -> Link {
     }
     let remote = remote.to_string();
     let names = PeerNames::default();
-    let bulk_reader = oneshot::channel();
-    let bulk_writer = oneshot::channel();
-    let opening = handshake.open((bulk_reader.0, bulk_writer.0));
+    let (reader_sender, bulk_reader) = oneshot::channel();
+    let (writer_sender, bulk_writer) = oneshot::channel();
+    let opening = handshake.open(BulkSenders { reader: reader_sender, writer: writer_sender });
     let stream = Stream {
         state: State::Opening(Box::pin(opening)),
         identity: identity.clone(),
@@ -45,18 +45,21 @@ pub(super) fn link(handshake: Handshake, identity: &Identity) -> Link {
     };
     let (reader, writer) = tokio::io::split(stream);
     let link = Link::new(reader, writer, remote).with_ips(local_ip, host).with_peer_names(names);
-    link.with_bulk_stream(Half::Opening(bulk_reader.1), Half::Opening(bulk_writer.1))
+    link.with_bulk_stream(Half::Opening(bulk_reader), Half::Opening(bulk_writer))
 }
 
 /// The channels that hand the halves of the bulk stream to the link once the stream is open.
-type BulkStream = (oneshot::Sender<RecvStream>, oneshot::Sender<Writer>);
+struct BulkSenders {
+    reader: oneshot::Sender<RecvStream>,
+    writer: oneshot::Sender<Writer>,
+}
 
 impl Handshake {
     /// Completes the handshake and opens both streams.
     ///
     /// The dialer sends a byte on each stream to announce the stream, so that the acceptor can be
     /// the first to write data.
-    async fn open(self, bulk: BulkStream) -> io::Result<Open> {
+    async fn open(self, bulk: BulkSenders) -> io::Result<Open> {
         let (connection, main, bulk_stream) = match self {
             Self::Dialling(connecting) => {
                 let connection = connecting.await?;
@@ -77,9 +80,11 @@ impl Handshake {
                 (connection, main, bulk_stream)
             }
         };
+        let (main_writer, main_reader) = main;
+        let (bulk_writer, bulk_reader) = bulk_stream;
         // Sending fails if the link's bulk stream has been dropped unused.
-        drop((bulk.0.send(bulk_stream.1), bulk.1.send(Writer::new(bulk_stream.0))));
-        Ok(Open { connection, reader: main.1, writer: Writer::new(main.0) })
+        drop((bulk.reader.send(bulk_reader), bulk.writer.send(Writer::new(bulk_writer))));
+        Ok(Open { connection, reader: main_reader, writer: Writer::new(main_writer) })
     }
 }
 

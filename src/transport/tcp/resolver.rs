@@ -100,8 +100,8 @@ impl Default for Resolver {
 debug_by!(Resolver, |resolver| lookup: resolver.lookup);
 
 /// A wait for a lookup's result. If dropped early, saves the lookup for the next caller.
-struct LookupGuard<'names> {
-    resolver: &'names Resolver,
+struct LookupGuard<'a> {
+    resolver: &'a Resolver,
     lookup: Option<PendingLookup>,
 }
 

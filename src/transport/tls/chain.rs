@@ -171,16 +171,25 @@ impl Chain {
     }
 }
 
-/// Returns the sort key of a chain, lower being better.
-fn rank(chain: &[PoolEntry], now: SystemTime) -> (bool, bool, bool, usize) {
+/// The sort key of a chain, lower being better. The fields are compared in declaration order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ChainRank {
+    is_leaf_invalid: bool,
+    has_invalid_certificate: bool,
+    is_leaf_unrooted: bool,
+    /// The sum of the certificates' validity ranks.
+    validity_rank: usize,
+}
+
+fn rank(chain: &[PoolEntry], now: SystemTime) -> ChainRank {
     let ranks = chain.iter().map(|entry| entry.info.rank(now));
     let leaf = chain.first();
-    (
-        !leaf.is_some_and(|entry| entry.is_valid(now)),
-        ranks.clone().any(|rank| rank == INVALID_RANK),
-        !leaf.is_some_and(|entry| entry.is_rooted),
-        ranks.map(usize::from).sum(),
-    )
+    ChainRank {
+        is_leaf_invalid: !leaf.is_some_and(|entry| entry.is_valid(now)),
+        has_invalid_certificate: ranks.clone().any(|rank| rank == INVALID_RANK),
+        is_leaf_unrooted: !leaf.is_some_and(|entry| entry.is_rooted),
+        validity_rank: ranks.map(usize::from).sum(),
+    }
 }
 
 /// Checks that a certificate matches the private key.

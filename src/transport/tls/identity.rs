@@ -476,7 +476,10 @@ mod tests {
             matches!(&warnings("client-7.invalid")[..], [warning] if warning.contains("expires soon"))
         );
         // Cluster members must trust each other's CA.
-        let has_both = |warnings: &[String]| matches!(warnings, [one, other] if one.contains("not signed by a CA") && other.contains("expires soon"));
+        let has_both = |warnings: &[String]| {
+            let [first, second] = warnings else { return false };
+            first.contains("not signed by a CA") && second.contains("expires soon")
+        };
         assert!(has_both(&warnings("127.0.0.1")), "{:?}", warnings("127.0.0.1"));
         write(SystemTime::now() - day);
         assert!(identity.reload().unwrap_err().to_string().contains("has expired"));

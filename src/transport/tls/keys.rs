@@ -80,9 +80,7 @@ impl Keys {
         warn_about_weak_authorities(&sources.authorities.name, &signers, &provider);
         let authorities = Authorities::new(roots, &signers, Arc::clone(&provider));
         let chain = match &sources.key_pair {
-            Some(files) => {
-                Some(load_own_chain(files, (trusted.certificates, &signers), &provider)?)
-            }
+            Some(files) => Some(load_own_chain(files, trusted.certificates, &signers, &provider)?),
             None => None,
         };
         // A single file may contain the CAs and the node's own certificate, which needs no warning.
@@ -346,7 +344,8 @@ fn warn_about_weak_authorities(
 /// certificates of the CA file.
 fn load_own_chain(
     [certificate, key]: &[Contents; 2],
-    (trusted, authorities): (Vec<CertificateDer<'static>>, &[CertificateDer<'static>]),
+    trusted: Vec<CertificateDer<'static>>,
+    authorities: &[CertificateDer<'static>],
     provider: &Arc<CryptoProvider>,
 ) -> Result<Chain, IdentityError> {
     let first = Blocks::read(certificate)?;

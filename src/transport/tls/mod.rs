@@ -116,13 +116,13 @@ impl Transport for Tls {
     async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
         TransportError::check_scheme(SCHEME, to.scheme())?;
         let (stream, remote) = self.tcp.connect_to(to).await?;
-        let addresses = (local_ip(&stream), remote);
+        let local = local_ip(&stream);
         let unreachable = |source| TransportError::Unreachable { endpoint: to.endpoint(), source };
         let name = ServerName::try_from(to.host().to_owned());
         let name = name.map_err(|error| unreachable(std::io::Error::other(error)))?;
         let connector = TlsConnector::from(self.client_config().map_err(unreachable)?);
         let handshake = Handshake::Dialling(connector.connect(name, stream));
-        Ok(self.link(handshake, addresses))
+        Ok(self.link(handshake, local, remote))
     }
 
     async fn places(&self, address: &Address) -> Vec<Address> {
@@ -151,13 +151,13 @@ impl Tls {
         self.identity.keys().server_config(self.versions, self.client_auth)
     }
 
-    fn link(&self, handshake: Handshake, (ip, remote): (Option<IpAddr>, SocketAddr)) -> Link {
+    fn link(&self, handshake: Handshake, local: Option<IpAddr>, remote: SocketAddr) -> Link {
         let names = PeerNames::default();
         let is_anonymous = matches!(handshake, Handshake::Accepting { .. })
             && self.client_auth == ClientAuth::Disabled;
         let stream = Stream::new(handshake, self.identity.clone(), names.clone());
         let (reader, writer) = tokio::io::split(stream);
-        let link = Link::new(reader, writer, remote.to_string()).with_ips(ip, remote.ip());
+        let link = Link::new(reader, writer, remote.to_string()).with_ips(local, remote.ip());
         if is_anonymous { link } else { link.with_peer_names(names) }
     }
 }
@@ -176,12 +176,12 @@ impl Listener for Acceptor {
 
     async fn accept(&mut self) -> Result<Link, TransportError> {
         let (stream, remote) = self.tcp.accept_stream().await?;
-        let addresses = (local_ip(&stream), remote);
+        let local = local_ip(&stream);
         let config =
             self.tls.server_config().map_err(|source| TransportError::Accept { source })?;
         let accept = TlsAcceptor::from(config).accept(stream);
         let handshake = Handshake::Accepting { accept, has_begun: false };
-        Ok(self.tls.link(handshake, addresses))
+        Ok(self.tls.link(handshake, local, remote))
     }
 }
 

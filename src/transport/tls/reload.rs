@@ -13,7 +13,12 @@ type Outcome = Result<Sources<Contents>, IdentityError>;
 /// The background read in progress, if any. Reading on a separate thread prevents a hung disk from
 /// blocking the node.
 #[derive(Default)]
-pub(super) struct BackgroundRead(Option<(Receiver<Outcome>, Instant)>);
+pub(super) struct BackgroundRead(Option<PendingRead>);
+
+struct PendingRead {
+    result: Receiver<Outcome>,
+    started_at: Instant,
+}
 
 impl BackgroundRead {
     /// Starts a read if none is in progress, and returns the files' contents when the read has
@@ -30,13 +35,13 @@ impl BackgroundRead {
             if let Err(error) = thread.spawn(move || drop(sender.send(to_read.read()))) {
                 return Some(Err(unreadable(files, error)));
             }
-            self.0 = Some((receiver, Instant::now()));
+            self.0 = Some(PendingRead { result: receiver, started_at: Instant::now() });
         }
-        let (receiver, since) = self.0.as_ref()?;
-        let Ok(outcome) = receiver.recv_timeout(wait) else {
+        let PendingRead { result, started_at } = self.0.as_ref()?;
+        let Ok(outcome) = result.recv_timeout(wait) else {
             let error =
                 io::Error::new(io::ErrorKind::TimedOut, "timed out reading one of the files");
-            return (since.elapsed() >= READ_TIMEOUT).then(|| Err(unreadable(files, error)));
+            return (started_at.elapsed() >= READ_TIMEOUT).then(|| Err(unreadable(files, error)));
         };
         self.0 = None;
         Some(outcome)

@@ -33,11 +33,17 @@ pub(super) struct Authorities {
 /// the node, which closes the link if the peer claims an address that the certificate does not
 /// cover.
 #[derive(Debug)]
-pub(super) struct ServerVerifier(Arc<WebPkiServerVerifier>, Authorities);
+pub(super) struct ServerVerifier {
+    inner: Arc<WebPkiServerVerifier>,
+    authorities: Authorities,
+}
 
 /// The verifier that a listener applies to client certificates.
 #[derive(Debug)]
-pub(super) struct ClientVerifier(Arc<dyn ClientCertVerifier>, Authorities);
+pub(super) struct ClientVerifier {
+    inner: Arc<dyn ClientCertVerifier>,
+    authorities: Authorities,
+}
 
 impl Authorities {
     pub(super) fn new(
@@ -55,7 +61,7 @@ impl Authorities {
         let roots = Arc::clone(&self.roots);
         let provider = Arc::clone(&self.provider);
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider).build()?;
-        Ok(ServerVerifier(verifier, self.clone()))
+        Ok(ServerVerifier { inner: verifier, authorities: self.clone() })
     }
 
     /// Returns the verifier for the certificates of dialing peers.
@@ -63,7 +69,7 @@ impl Authorities {
         let roots = Arc::clone(&self.roots);
         let provider = Arc::clone(&self.provider);
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider).build()?;
-        Ok(ClientVerifier(verifier, self.clone()))
+        Ok(ClientVerifier { inner: verifier, authorities: self.clone() })
     }
 
     fn accepts_as_client(
@@ -169,19 +175,23 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         // The name is checked last, so a name error implies that all other checks passed.
-        match self.0.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
-        {
+        match self.inner.verify_server_cert(
+            end_entity,
+            intermediates,
+            server_name,
+            ocsp_response,
+            now,
+        ) {
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) => Ok(ServerCertVerified::assertion()),
             // With several paths to a CA, the error may come from a dead-end path. A chain that is
             // valid for a client can only have the wrong usage.
-            Err(_) if self.1.accepts_as_client(end_entity, intermediates, now) => {
+            Err(_) if self.authorities.accepts_as_client(end_entity, intermediates, now) => {
                 Err(CertificateError::InvalidPurpose.into())
             }
-            verified => {
-                verified.map_err(|error| self.1.refine_error(error, end_entity, intermediates))
-            }
+            verified => verified
+                .map_err(|error| self.authorities.refine_error(error, end_entity, intermediates)),
         }
     }
 
@@ -191,7 +201,7 @@ impl ServerCertVerifier for ServerVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, cert, dss).map_err(map_handshake_signature_error)
+        self.inner.verify_tls12_signature(message, cert, dss).map_err(map_handshake_signature_error)
     }
 
     fn verify_tls13_signature(
@@ -200,17 +210,17 @@ impl ServerCertVerifier for ServerVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, cert, dss).map_err(map_handshake_signature_error)
+        self.inner.verify_tls13_signature(message, cert, dss).map_err(map_handshake_signature_error)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
+        self.inner.supported_verify_schemes()
     }
 }
 
 impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.0.root_hint_subjects()
+        self.inner.root_hint_subjects()
     }
 
     fn verify_client_cert(
@@ -219,8 +229,8 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self.0.verify_client_cert(end_entity, intermediates, now);
-        verified.map_err(|error| self.1.refine_error(error, end_entity, intermediates))
+        let verified = self.inner.verify_client_cert(end_entity, intermediates, now);
+        verified.map_err(|error| self.authorities.refine_error(error, end_entity, intermediates))
     }
 
     fn verify_tls12_signature(
@@ -229,7 +239,7 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, cert, dss).map_err(map_handshake_signature_error)
+        self.inner.verify_tls12_signature(message, cert, dss).map_err(map_handshake_signature_error)
     }
 
     fn verify_tls13_signature(
@@ -238,10 +248,10 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, cert, dss).map_err(map_handshake_signature_error)
+        self.inner.verify_tls13_signature(message, cert, dss).map_err(map_handshake_signature_error)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
+        self.inner.supported_verify_schemes()
     }
 }

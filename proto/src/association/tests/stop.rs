@@ -8,13 +8,14 @@ use super::invariants::is_dial;
 use super::pair::{DialOutcome, Pair};
 use super::{ADA, BOB, address, unique};
 use crate::association::control::{ControlPdu, Refusal};
+use crate::association::lifecycle::GRACEFUL_CLOSE;
 use crate::association::{Action, AssociationState};
 use crate::event::Reason;
 
 const SECOND: Duration = Duration::from_secs(1);
 
 fn is_graceful_close(action: &Action) -> bool {
-    matches!(action, Action::Close { why: "both sides disconnected gracefully", .. })
+    matches!(action, Action::Close { why: GRACEFUL_CLOSE, .. })
 }
 
 #[test]

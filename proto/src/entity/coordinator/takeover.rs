@@ -12,9 +12,15 @@ pub(super) struct TakeoverTracker {
     /// How long a member must be unreachable before its shards are reassigned. With `None`, the
     /// coordinator waits until the member is removed.
     pub(super) timeout: Option<Duration>,
-    /// For each member, the time at which it was first seen unreachable, and whether the
-    /// coordinator has given up on the member.
-    members: BTreeMap<UniqueAddress, (Instant, bool)>,
+    members: BTreeMap<UniqueAddress, UnreachableMember>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct UnreachableMember {
+    /// The time at which the member was first seen unreachable.
+    since: Instant,
+    /// Whether the coordinator has given up on the member.
+    is_given_up: bool,
 }
 
 impl TakeoverTracker {
@@ -30,17 +36,19 @@ impl TakeoverTracker {
         let previous = std::mem::take(&mut self.members);
         let mut given_up = Vec::new();
         for (member, _) in unreachable {
-            let (since, was_given_up) = previous.get(member).copied().unwrap_or((now, false));
+            let known = previous.get(member);
+            let since = known.map_or(now, |known| known.since);
+            let was_given_up = known.is_some_and(|known| known.is_given_up);
             let is_given_up = has_majority && now >= since + timeout;
             if is_given_up && !was_given_up {
                 given_up.push(member.clone());
             }
-            self.members.insert(member.clone(), (since, is_given_up));
+            self.members.insert(member.clone(), UnreachableMember { since, is_given_up });
         }
         given_up
     }
 
     pub(super) fn is_given_up(&self, member: &UniqueAddress) -> bool {
-        self.members.get(member).is_some_and(|(_, is_given_up)| *is_given_up)
+        self.members.get(member).is_some_and(|member| member.is_given_up)
     }
 }

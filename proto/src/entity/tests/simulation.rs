@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use self::network::Message;
+use self::network::{InFlight, Message};
 use crate::address::UniqueAddress;
 use crate::entity::pdu::{Order, Shards};
 use crate::entity::{Ask, Coordinator, Duty, Host, Offer, Standing, View};
@@ -56,7 +56,7 @@ pub(super) struct Simulation {
     pub(super) log: Vec<Event>,
     pub(super) members: Vec<Member>,
     /// The messages in transit, keyed by arrival time and sequence number.
-    messages: BTreeMap<(Instant, u64), (usize, usize, Message)>,
+    messages: BTreeMap<(Instant, u64), InFlight>,
     sent: u64,
     pub(super) is_fault_free: bool,
     /// The member on which the singleton runs the coordinator. `run` is the coordinator's fencing
@@ -196,7 +196,7 @@ impl Simulation {
         let next = self.now + if self.is_fault_free { 4 * TICK } else { TICK };
         while let Some(entry) = self.messages.first_entry().filter(|entry| entry.key().0 <= next) {
             self.now = entry.key().0;
-            let (from, to, message) = entry.remove();
+            let InFlight { from, to, message } = entry.remove();
             self.deliver(from, to, message);
         }
         self.now = next;
@@ -369,12 +369,12 @@ impl Simulation {
     }
 
     fn send_commands(&mut self, member: usize, asks: Vec<Ask>) {
-        let Some((run, _)) = self.members[member].coordinator else { return };
+        let Some((token, _)) = self.members[member].coordinator else { return };
         for Ask { to, order } in asks {
             if !matches!(order, Order::Report { .. }) {
                 self.last_change = self.now;
             }
-            self.send(member, index(&to), Message::Order { run, order });
+            self.send(member, index(&to), Message::Order { token, order });
         }
     }
 

@@ -39,7 +39,8 @@ pub fn describe(cluster: &SimCluster, node: u16) -> String {
         let ends = [record.observer, record.subject].map(|end| end.address().port());
         format!("{}>{} {:?}", ends[0], ends[1], record.status)
     });
-    let (members, rows): (Vec<_>, Vec<_>) = (members.collect(), rows.collect());
+    let members: Vec<_> = members.collect();
+    let rows: Vec<_> = rows.collect();
     format!("node {node} {:?}: {members:?} {rows:?}", membership.phase())
 }
 

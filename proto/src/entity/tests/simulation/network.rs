@@ -3,18 +3,17 @@
 use std::time::Duration;
 
 use super::{Member, Simulation, index, ms, name};
-use crate::address::UniqueAddress;
 use crate::entity::HostStep;
 use crate::entity::pdu::{EntityAnswer, Order, Shards};
 
 #[derive(Debug, Clone)]
 pub(super) enum Message {
     Order {
-        run: u64,
+        token: u64,
         order: Order,
     },
     OrderAnswer {
-        run: u64,
+        token: u64,
         order: Order,
         answer: EntityAnswer,
     },
@@ -31,6 +30,13 @@ pub(super) enum Message {
     Paused(Vec<u16>),
     /// A local notification that the entities of these shards have stopped.
     Finished(Vec<u16>),
+}
+
+/// A message in transit between two members, which are identified by index.
+pub(super) struct InFlight {
+    pub(super) from: usize,
+    pub(super) to: usize,
+    pub(super) message: Message,
 }
 
 impl Simulation {
@@ -52,12 +58,11 @@ impl Simulation {
 
     fn schedule(&mut self, delay: Duration, from: usize, to: usize, message: Message) {
         self.sent += 1;
-        self.messages.insert((self.now + delay, self.sent), (from, to, message));
+        self.messages.insert((self.now + delay, self.sent), InFlight { from, to, message });
     }
 
     pub(super) fn deliver(&mut self, from: usize, to: usize, message: Message) {
         let now = self.now;
-        let sender = name(from);
         if !self.members[to].is_alive || self.members[from].side != self.members[to].side {
             return;
         }
@@ -66,7 +71,7 @@ impl Simulation {
             return;
         }
         let mut steps = Vec::new();
-        if let Some(reply) = self.receive((from, &sender), to, message, &mut steps) {
+        if let Some(reply) = self.receive(from, to, message, &mut steps) {
             self.send(to, from, reply);
         }
         self.perform_steps(to, steps);
@@ -75,19 +80,20 @@ impl Simulation {
     /// Passes a message to a member, and returns the member's reply.
     fn receive(
         &mut self,
-        (from, sender): (usize, &UniqueAddress),
+        from: usize,
         to: usize,
         message: Message,
         steps: &mut Vec<HostStep>,
     ) -> Option<Message> {
         let now = self.now;
+        let sender = &name(from);
         let member = &mut self.members[to];
         match message {
-            Message::Order { run, order } => {
-                return self.handle_command((sender, run), to, order, steps);
+            Message::Order { token, order } => {
+                return self.handle_command(from, to, token, order, steps);
             }
-            Message::OrderAnswer { run, order, answer } => {
-                self.handle_answer((from, run), to, &order, answer);
+            Message::OrderAnswer { token, order, answer } => {
+                self.handle_answer(from, to, token, &order, answer);
             }
             Message::Cargo(shards) => {
                 let answer = member.host.receive(Some(sender), &shards, steps);
@@ -112,32 +118,34 @@ impl Simulation {
 
     fn handle_command(
         &mut self,
-        (sender, run): (&UniqueAddress, u64),
+        from: usize,
         to: usize,
+        token: u64,
         order: Order,
         steps: &mut Vec<HostStep>,
     ) -> Option<Message> {
-        let answer = self.members[to].host.ordered(self.now, (sender, run), &order, steps);
+        let answer = self.members[to].host.ordered(self.now, (&name(from), token), &order, steps);
         if !matches!(answer, Some(EntityAnswer::Refused { .. })) {
-            let previous = self.accepted_tokens.insert(to, run).unwrap_or_default();
-            assert!(previous <= run, "{to} accepted coordinator token {run} after {previous}");
+            let previous = self.accepted_tokens.insert(to, token).unwrap_or_default();
+            assert!(previous <= token, "{to} accepted coordinator token {token} after {previous}");
         }
-        Some(Message::OrderAnswer { run, order, answer: answer? })
+        Some(Message::OrderAnswer { token, order, answer: answer? })
     }
 
     fn handle_answer(
         &mut self,
-        (from, run): (usize, u64),
+        from: usize,
         to: usize,
+        token: u64,
         order: &Order,
         mut answer: EntityAnswer,
     ) {
         if let EntityAnswer::Has(report) = &mut answer {
             let rng = &mut self.rng;
-            report.active = report.shards.iter().map(|entry| (entry.0, rng.u32(..3))).collect();
+            report.active = report.shards.iter().map(|(shard, _)| (*shard, rng.u32(..3))).collect();
         }
         let coordinator = self.members[to].coordinator.as_mut();
-        if let Some((_, coordinator)) = coordinator.filter(|(token, _)| *token == run) {
+        if let Some((_, coordinator)) = coordinator.filter(|(current, _)| *current == token) {
             coordinator.answered(self.now, (&name(from), order), answer);
         }
     }
