@@ -71,7 +71,7 @@ tellwire::remote_messages! {
     table TILL, codec = tellwire::codec::Bincode;
     "till.v1.Add" => Add,
     "till.v1.Count" => Count,
-    "till.v1.Rest" => Sleep,
+    "till.v1.Sleep" => Sleep,
     "till.v1.Close" => Close,
 }
 

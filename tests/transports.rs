@@ -270,7 +270,7 @@ mod unix {
             TransportError::Unreachable { source, .. } => source.to_string(),
             other => panic!("{other}"),
         };
-        assert!(error.contains("is of user 65534"), "{error}");
+        assert!(error.contains("belongs to user 65534"), "{error}");
         assert!(lines.any(|line| line == "heard 0 bytes"));
         assert!(other.wait().unwrap().success());
     }

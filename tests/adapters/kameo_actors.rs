@@ -326,7 +326,7 @@ struct Pin(u32);
 
 tellwire::remote_messages! {
     table PURSE, codec = tellwire::codec::Bincode;
-    "purse.v1.Draw" => Withdraw,
+    "purse.v1.Withdraw" => Withdraw,
     "purse.v1.Overdrawn" => Overdrawn,
     "purse.v1.Pin" => Pin,
 }

@@ -175,7 +175,7 @@ async fn termination_of_supervised_remote_actor_emits_event() {
     wait_until_watched(&remote).await;
     actor.stop();
     let reason = with_timeout(terminations.recv()).await.unwrap();
-    assert_eq!(reason, format!("{}: it has stopped", remote.path()));
+    assert_eq!(reason, format!("{}: the actor stopped", remote.path()));
 }
 
 #[tokio::test]

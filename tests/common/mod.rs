@@ -355,7 +355,7 @@ pub(crate) async fn until_accounted(sender: &Node, receiver: &Node) {
     .await;
 }
 
-/// Polls until `predicate` returns true. Use this function for conditions that have no notification.
+/// Polls until `predicate` returns true. Use this function for conditions without a notification.
 pub(crate) async fn until(description: &str, mut predicate: impl FnMut() -> bool) {
     let polling = async {
         while !predicate() {

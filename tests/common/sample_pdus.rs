@@ -49,10 +49,10 @@ impl SamplePdus {
             MembershipPdu::HeartbeatReply(beat),
             MembershipPdu::Leave { node: from() },
             MembershipPdu::ExitingConfirmed { node: from() },
-            MembershipPdu::Card { from: from(), summary: summary.clone() },
+            MembershipPdu::Card { from: from(), card: summary.clone() },
             MembershipPdu::Returning { from: from(), cluster },
-            MembershipPdu::Offer { from: from(), to: cluster, summary: summary.clone(), removed },
-            MembershipPdu::Promise { from: from(), to: cluster, summary: summary.clone() },
+            MembershipPdu::Offer { from: from(), to: cluster, card: summary.clone(), removed },
+            MembershipPdu::Promise { from: from(), to: cluster, card: summary.clone() },
             MembershipPdu::Move { from: from(), cluster, into: summary },
         ];
         requests.into_iter().chain(replies).chain(others).collect()

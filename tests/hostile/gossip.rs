@@ -44,7 +44,7 @@ async fn malformed_gossip_does_not_disrupt_cluster() {
         log.text()
     );
     assert_eq!(
-        log.text().matches("gossip that cannot be read").count(),
+        log.text().matches("cannot decode gossip").count(),
         1,
         "logged at most once per minute"
     );
@@ -114,7 +114,7 @@ async fn no_pdu_from_non_member_ends_membership() {
         let to = to.clone();
         let card = card.clone();
         let state = Gossip::default();
-        for pdu in (SamplePdus { from, to, cluster, card, state, number }).into_pdus() {
+        for pdu in (SamplePdus { from, to, cluster, summary: card, state, number }).into_pdus() {
             let mut bytes = Vec::new();
             encode(&pdu, &mut bytes).expect("a short PDU");
             non_member.send(&frame(FrameKind::GOSSIP, &bytes)).await;

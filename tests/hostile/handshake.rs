@@ -21,7 +21,10 @@ async fn silent_link_is_closed_after_handshake_timeout() {
     assert_eq!(raw.next().await, None);
     assert_eq!(target.node.stats().handshakes_refused, 1);
     let event = format!("{:?}", tokio::time::timeout(Duration::from_secs(30), events.next()).await);
-    assert!(event.contains("HandshakeRefused") && event.contains("has not said who"), "{event}");
+    assert!(
+        event.contains("HandshakeRefused") && event.contains("did not identify itself"),
+        "{event}"
+    );
 }
 
 #[tokio::test]
@@ -100,7 +103,8 @@ async fn invalid_hello_closes_link() {
     }
     let refusals = log.lines_with(Code::HandshakeRefused);
     let log = log.text();
-    assert!(log.matches("another protocol").count() == 1 && !log.contains("frame of"), "{log}");
+    assert_eq!(log.matches("does not speak the tellwire protocol").count(), 1, "{log}");
+    assert!(!log.contains("frame of"), "{log}");
     assert_eq!(refusals.len(), 3, "HTTP, TLS and the rest: {log}");
     let tls = format!("cause={} ", Code::TlsMismatch);
     assert_eq!(refusals.iter().filter(|line| line.contains(&tls)).count(), 1, "{log}");
@@ -227,7 +231,7 @@ async fn oversized_reply_to_dial_closes_link() {
     let mut listener = raw::listener().await;
     let path = format!("{}/user/x", raw::address_of(&*listener));
     let remote = target.node.resolve(path).expect("a path");
-    remote.tell(&Note { text: "dial".to_owned() }).expect("room");
+    remote.tell(&Note { text: "dial".to_owned() }).expect("the outbox has capacity");
     let mut raw = RawLink::accept(&mut *listener, &target.node, 1).await;
     raw.read_hello().await;
     raw.send(&(MAX_HANDSHAKE_FRAME_BYTES + 1).to_be_bytes()).await;
@@ -244,7 +248,7 @@ async fn invalid_reply_to_dial_closes_link_and_next_dial_succeeds() {
     let mut listener = raw::listener().await;
     let path = format!("{}/user/x", raw::address_of(&*listener));
     let remote = target.node.resolve(path).expect("a path");
-    remote.tell(&Note { text: "patience".to_owned() }).expect("room");
+    remote.tell(&Note { text: "patience".to_owned() }).expect("the outbox has capacity");
     let spoofed = raw::Welcome {
         version: 1,
         from: Unique { address: unrelated_address(), uid: 3 },

@@ -21,9 +21,8 @@ async fn uid_of_live_peer_is_refused_from_second_address() {
     impostor.send(&impostor.hello().frame()).await;
     assert_eq!(impostor.read_refusal().await, Refusal::UidTaken);
     let event = target.event(|event| matches!(event, NodeEvent::HandshakeRefused { .. })).await;
-    assert!(
-        matches!(event, NodeEvent::HandshakeRefused { why: reason, .. } if reason.contains("same uid"))
-    );
+    let NodeEvent::HandshakeRefused { why: reason, .. } = event else { panic!("{event:?}") };
+    assert!(reason.contains("same UID"), "{reason}");
     honest.send(&note("still here")).await;
     target.expect_note("still here").await;
 }
@@ -80,7 +79,7 @@ async fn dialled_node_with_uid_of_live_peer_is_refused() {
     let mut listener = raw::listener().await;
     let path = format!("{}/user/x", raw::address_of(&*listener));
     let remote = target.node.resolve(path).expect("a path");
-    remote.tell(&Note { text: "lost".to_owned() }).expect("room");
+    remote.tell(&Note { text: "lost".to_owned() }).expect("the outbox has capacity");
     let mut impostor = RawLink::accept(&mut *listener, &target.node, 7).await;
     impostor.read_hello().await;
     impostor.send(&Control::Welcome(impostor.welcome()).frame()).await;
@@ -119,7 +118,7 @@ async fn messages_queued_for_quarantined_node_become_dead_letters() {
     let remote = target.node.resolve(format!("{peer}/user/x")).expect("a path");
     let identity = Unique { address: peer, uid: 5 };
     target.node.quarantine(&unique_address(&identity)).await.expect("a peer");
-    remote.tell(&Note { text: "unwanted".to_owned() }).expect("room");
+    remote.tell(&Note { text: "unwanted".to_owned() }).expect("the outbox has capacity");
     let mut raw = RawLink::accept(&mut *listener, &target.node, 5).await;
     raw.read_hello().await;
     raw.send(&Control::Welcome(raw.welcome()).frame()).await;
@@ -134,7 +133,7 @@ async fn acknowledgement_for_previous_incarnation_is_ignored() {
     let remote = target.node.resolve(format!("{}/user/x", raw::address_of(&*listener)));
     let remote = remote.expect("a path");
     for _ in 0..3 {
-        remote.tell(&Note { text: "lost".to_owned() }).expect("room");
+        remote.tell(&Note { text: "lost".to_owned() }).expect("the outbox has capacity");
     }
     for generation in [1, 2] {
         let mut raw = RawLink::accept(&mut *listener, &target.node, 5).await;
@@ -152,7 +151,7 @@ async fn acknowledgement_for_previous_incarnation_is_ignored() {
             // Close the link and queue another tell, so that the node dials again.
             drop(raw);
             target.event(|event| matches!(event, NodeEvent::AssociationDown { .. })).await;
-            remote.tell(&Note { text: "the next".to_owned() }).expect("room");
+            remote.tell(&Note { text: "the next".to_owned() }).expect("the outbox has capacity");
         } else {
             raw.send(&Control::Standing { accounts: Vec::new(), is_last: true }.frame()).await;
             assert_eq!(raw.read_tell().await.target, "/user/x");
@@ -210,7 +209,7 @@ async fn impostor_cannot_replace_node_that_answers_at_its_address() {
     let refusal_event =
         target.event(|event| matches!(event, NodeEvent::HandshakeRefused { .. })).await;
     assert!(
-        refusal_event.to_string().contains("127.0.0.1: it advertises"),
+        refusal_event.to_string().contains("127.0.0.1: the peer advertises"),
         "the first refusal is explained too: {refusal_event}"
     );
     // Many concurrent impostors are refused as well.

@@ -77,7 +77,7 @@ async fn registry_list_over_limit_closes_link() {
     while is_open && names < 4 * MAX_NAMES {
         let mut lines = String::new();
         for number in names..names + 400 {
-            writeln!(lines, "a:v1.{number:08}").expect("room");
+            writeln!(lines, "a:v1.{number:08}").expect("writing to a string cannot fail");
         }
         names += 400;
         is_open = raw.try_send(&codecs_frame(&lines, Rest::More)).await;

@@ -144,7 +144,10 @@ async fn running_cluster_can_introduce_and_rotate_secret() {
 async fn start_fails_on_short_secret() {
     let error = Net::Tcp.builder().shared_secret("hunter2").start().await.unwrap_err();
     assert!(matches!(error, StartError::Secret { .. }));
-    assert!(error.to_string().contains("it has 7 bytes, and needs 16 or more"), "{error}");
+    assert!(
+        error.to_string().contains("too short (7 bytes); expected at least 16 bytes"),
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -162,7 +165,7 @@ async fn members_only_actor_refuses_peer_until_it_joins() {
         let refused = ask(&bob, &ada).await;
         assert_eq!(refused, Err(AskError::Failed(Reason::NotAccepted)));
         let detail = next_dead_letter(&mut letters).await.detail.unwrap();
-        assert_eq!(detail, "it takes messages of members only");
+        assert_eq!(detail, "the actor accepts messages only from members");
         bob.cluster().join([ada.address()]).await.unwrap();
         within("bob to be up", bob.cluster().when_up()).await.unwrap();
         assert_eq!(ask(&bob, &ada).await, Ok(Doubled(8)));

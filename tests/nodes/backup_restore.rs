@@ -452,7 +452,8 @@ async fn follower_with_lost_store_catches_up_and_keeps_new_store() {
             let mut run = fixture.billing.start(fixture.file("bills")).await;
             fixture.visit(&[4]).await;
             let text = log.text();
-            assert!(text.contains("tellwire forget") && !text.contains("remove"), "{text}");
+            assert!(text.contains("tellwire forget"), "{text}");
+            assert!(!text.contains("remove") && !text.contains("delete"), "{text}");
             if restarts {
                 run.bills.keep(Retention::All).await.unwrap();
                 run = fixture.restart_follower(run, None).await;

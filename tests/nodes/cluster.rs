@@ -135,9 +135,9 @@ async fn node_of_other_system_is_refused_with_reason_on_both_sides(net: Net) {
     let foreign_reason = event(&mut foreign_events, refused).await;
     let ada_reason = ada_reason.split_once("; it has called from ").unwrap().0;
     assert_eq!(
-        ada_reason.replace("this node", "it"),
+        ada_reason.replace("this node", "the peer"),
         foreign_reason,
-        "each side names the node that is meant"
+        "both sides should name the system of the refusing node"
     );
     assert!(ada_reason.contains("`Test`") || ada_reason.contains("Other"), "{ada_reason}");
     assert_eq!(ada.cluster().members(), []);

@@ -96,7 +96,12 @@ async fn discarded_last_write_before_crash_is_logged() {
             flip_bit(&crashed, "cut short");
         }
         drop(Store::open(&crashed).unwrap());
-        assert_eq!(log.text().contains("is left out"), is_altered, "{}", log.text());
+        assert_eq!(
+            log.text().contains("discarded an incomplete last write"),
+            is_altered,
+            "{}",
+            log.text()
+        );
     }
 }
 
@@ -201,7 +206,7 @@ async fn gap_in_records_is_reported_as_corruption_by_every_reader() {
                 let other = node.journal::<String>("texts", &Store::in_memory()).unwrap();
                 other.open_to(Peers::Any);
                 let refused = texts.sync(&node.address()).await.unwrap_err().to_string();
-                assert!(refused.contains("behind 49 is missing"), "{refused}");
+                assert!(refused.contains("after 49 is missing"), "{refused}");
             }
             _ => {
                 let follow = match reader {
@@ -210,7 +215,7 @@ async fn gap_in_records_is_reported_as_corruption_by_every_reader() {
                 };
                 let follower = follow.start().unwrap();
                 until(reader, || {
-                    follower.last_error().is_some_and(|error| error.contains("damaged"))
+                    follower.last_error().is_some_and(|error| error.contains("is corrupt"))
                 })
                 .await;
             }

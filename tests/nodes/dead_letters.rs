@@ -368,7 +368,7 @@ async fn blocked_sender_resumes_when_node_gives_up_on_peer() {
         let unused = net.unused_address();
         let target = bob.resolve(unused.path("/user/notes")).unwrap();
         for seq in 0..25 {
-            within("room", target.send(&note(seq))).await.unwrap();
+            within("outbox capacity", target.send(&note(seq))).await.unwrap();
         }
         until("all dead letters", || bob.stats().dead_letters_total() == 25).await;
     })

@@ -96,7 +96,7 @@ impl Gates {
 fn pass<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     let gate = u64::deserialize(deserializer)?;
     if gate == FAILING_GATE {
-        return Err(D::Error::custom("a wall"));
+        return Err(D::Error::custom("intentional decoding failure"));
     }
     if gate != OPEN_GATE {
         let mut gates = GATES.lock();

@@ -69,7 +69,7 @@ async fn ask_error_names_reply_type_that_caller_cannot_decode() {
         assert!(matches!(sent, Err(TellError::OtherFormats { .. })), "{sent:?}");
         let Err(AskError::ActorFailed(reason)) = reply else { panic!("{reply:?}") };
         assert!(
-            reason.ends_with("the reply `test.v1.Doubled`, which travels as json only"),
+            reason.ends_with("the reply `test.v1.Doubled`, which is available only as json"),
             "{reason}"
         );
         // The same error occurs when a typed actor replies to an untyped ask.
@@ -80,7 +80,7 @@ async fn ask_error_names_reply_type_that_caller_cannot_decode() {
             panic!()
         };
         assert!(
-            reason.ends_with("the reply `test.v1.Text`, which travels as bincode only"),
+            reason.ends_with("the reply `test.v1.Text`, which is available only as bincode"),
             "{reason}"
         );
     })

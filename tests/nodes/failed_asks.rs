@@ -28,7 +28,7 @@ async fn actor_failure_reason_reaches_caller_even_when_forwarded() {
         })
         .unwrap();
         let expected = AskError::ActorFailed("disk is full".to_owned());
-        assert_eq!(expected.to_string(), "the actor has failed: disk is full");
+        assert_eq!(expected.to_string(), "the actor failed: disk is full");
         for (caller, path) in [(&bob, "/user/disk"), (&bob, "/user/desk"), (&ada, "/user/disk")] {
             assert_eq!(ask_error(&resolve(caller, &ada, path)).await, expected);
         }

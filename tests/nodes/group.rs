@@ -147,7 +147,7 @@ async fn group_routes_round_robin_by_key_and_to_all() {
     news.tell_by("key", &Text("by".into())).unwrap();
     assert_eq!(news.tell_all(&Text("all".into())), Ok(1));
     for expected in ["any", "by", "all"] {
-        assert_eq!(within("news", received.recv()).await, Some(Text(expected.into())));
+        assert_eq!(within("a message", received.recv()).await, Some(Text(expected.into())));
     }
 }
 
@@ -174,7 +174,7 @@ async fn slow_member_is_skipped_and_does_not_block_group() {
     // The slow actor is sent only its initial credit of 256 messages, plus the messages that the
     // sender holds back. The fast actor receives the rest.
     for number in 0..2_000 {
-        within("room", group.send_any(&Text(number.to_string()))).await.unwrap();
+        within("outbox capacity", group.send_any(&Text(number.to_string()))).await.unwrap();
     }
     for _ in 0..1_500 {
         within("a message at the fast actor", received.recv()).await.unwrap();
@@ -212,7 +212,7 @@ async fn lost_ask_is_retried_only_with_repeat_lost_asks() {
         node.group("g").join("/user/a").unwrap();
     }
     let group = nodes[0].group("g");
-    within("both", group.when_members(2)).await.unwrap();
+    within("both members", group.when_members(2)).await.unwrap();
     let ask = |group: Group| async move { group.ask_any::<_, String>(&1_u32, LONG).await };
     let once = tokio::spawn(ask(group.clone()));
     let retried = tokio::spawn(ask(group.clone().repeat_lost_asks()));
@@ -312,7 +312,7 @@ async fn misuse_returns_specific_errors() {
     let result = group.ask_any::<_, Doubled>(&1_u32, LONG).await;
     assert_eq!(result, Err(RouteAskError::Empty { group: name, only }));
     let error = nodes[0].group("x").role("gpu").role("new").tell_any(&1_u32).unwrap_err();
-    let expected = "nobody is in the group `x` with the role `gpu` and the role `new`";
+    let expected = "the group `x` has no members with the role `gpu` and the role `new`";
     assert_eq!(error.to_string(), expected);
     // If every member refuses the ask, the error carries the reason.
     let refused = nodes[0].group("x").ask_any::<_, Doubled>(&Text(String::new()), LONG).await;

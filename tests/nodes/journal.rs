@@ -87,7 +87,7 @@ async fn remote_follower_receives_each_record_once_in_order() {
         numbers.append(&5_101).await.unwrap();
         let resumed = numbers.follow(&listener).start().unwrap();
         expect_records(&mut inbox, 5_101..=5_101).await;
-        assert!(within("it", resumed.when_confirmed(5_101)).await);
+        assert!(within("the confirmation", resumed.when_confirmed(5_101)).await);
         assert!(inbox.try_recv().is_err());
         assert_eq!((follower.last_error(), resumed.last_error()), (None, None));
     })
@@ -143,7 +143,7 @@ async fn failing_record_is_retried_then_parked() {
         assert!(within("the last confirmation", follower.when_confirmed(3)).await);
         let letter = within("a dead letter", letters.next()).await;
         let Some(Observed::Item(letter)) = letter else { panic!("{letter:?}") };
-        let detail = "record 2 was set aside after 3 tries: two is too much";
+        let detail = "record 2 was parked after 3 attempts: two is too much";
         assert_eq!((letter.reason, letter.detail.as_deref()), (Reason::NoReply, Some(detail)));
     })
     .await;
@@ -170,7 +170,7 @@ async fn next_record_waits_for_manual_confirmation() {
             assert_eq!((number, pending.lock().unwrap().len()), (expected, 0));
             record.confirm();
         }
-        assert!(within("both", follower.when_confirmed(2)).await);
+        assert!(within("all confirmations", follower.when_confirmed(2)).await);
     })
     .await;
 }
@@ -247,7 +247,7 @@ async fn transaction_is_not_repeated_after_both_nodes_crash() {
         drop(ledger);
         let (_there, entries) = fixture.ledger(positions).await;
         let (_here, follower) = fixture.write(4).await;
-        assert!(within("all", follower.when_confirmed(4)).await);
+        assert!(within("all confirmations", follower.when_confirmed(4)).await);
         let mut deliveries = Vec::new();
         while let Ok(next) = inbox.try_recv() {
             deliveries.push(next);
@@ -304,7 +304,7 @@ async fn forgotten_follower_receives_only_records_missing_from_its_store() {
     let _ledger = fixture.ledger(true).await;
     let _here = fixture.write(3).await;
     for number in 2..=3 {
-        assert_eq!(within("it", inbox.recv()).await, Some((number, Committed::Now)));
+        assert_eq!(within("a record", inbox.recv()).await, Some((number, Committed::Now)));
     }
 }
 
@@ -352,7 +352,7 @@ async fn records_are_retained_for_follower_without_confirmations() {
         numbers.keep(Retention::UntilConfirmed).await.unwrap();
         for _ in 0..3 {
             let last = numbers.append_all(&[0; 3_000]).await.unwrap();
-            assert!(within("all", follower.when_confirmed(last)).await);
+            assert!(within("all confirmations", follower.when_confirmed(last)).await);
             // Offsets are persisted once per second.
             tokio::time::sleep(Duration::from_millis(1_100)).await;
         }
@@ -404,7 +404,7 @@ async fn group_shares_records_and_takes_over_from_dead_member() {
             within("the lost record", inbox.recv()).await.map(|(_, number)| number),
             Some(lost)
         );
-        assert!(within("all", follower.when_confirmed(1_000)).await);
+        assert!(within("all confirmations", follower.when_confirmed(1_000)).await);
     })
     .await;
 }
@@ -459,7 +459,7 @@ async fn single_records_reach_healthy_member_despite_failing_members() {
         let follower = numbers.share(&workers).max_attempts(3).start().unwrap();
         for number in 1..=4 {
             numbers.append(&number).await.unwrap();
-            assert!(within("it", follower.when_confirmed(number)).await);
+            assert!(within("the confirmation", follower.when_confirmed(number)).await);
             assert_eq!(inbox.try_recv(), Ok(number));
         }
     })
@@ -523,7 +523,7 @@ async fn parked_records_survive_restart_and_are_retried_on_request() {
     };
     let (node, numbers, follower) = start().await;
     numbers.append_all(&[1, 2, 3, 4]).await.unwrap();
-    assert!(within("all", follower.when_confirmed(4)).await);
+    assert!(within("all confirmations", follower.when_confirmed(4)).await);
     assert_eq!((inbox.recv().await, inbox.recv().await), (Some(1), Some(3)));
     drop((node, numbers, follower));
 
@@ -546,7 +546,7 @@ async fn parked_records_survive_restart_and_are_retried_on_request() {
     until_async(async || numbers.parked().await.unwrap().is_empty()).await;
     assert_eq!(numbers.append(&5).await, Ok(5));
     assert_eq!(within("the next record", inbox.recv()).await, Some(5));
-    assert!(within("it", follower.when_confirmed(5)).await);
+    assert!(within("the confirmation", follower.when_confirmed(5)).await);
 }
 
 /// Polls an asynchronous condition until the condition is true.
@@ -573,7 +573,7 @@ async fn single_follower_can_retry_and_discard_parked_record() {
         numbers.append_all(&[1, 2]).await.unwrap();
         let worker = node.resolve("/user/worker").unwrap();
         let follower = numbers.follow(&worker).max_attempts(1).start().unwrap();
-        assert!(within("both", follower.when_confirmed(2)).await);
+        assert!(within("all confirmations", follower.when_confirmed(2)).await);
         expect_records(&mut inbox, 1..=2).await;
         let time = numbers.parked().await.unwrap()[0].time;
         assert_eq!(numbers.retry(follower.name(), 1..=1).await, Ok(1));
@@ -679,7 +679,7 @@ async fn group_repeats_no_record_after_graceful_shutdown() {
         }
         let (_here, numbers, follower) = start().await;
         let last = numbers.last().unwrap();
-        assert!(within("all", follower.when_confirmed(last)).await);
+        assert!(within("all confirmations", follower.when_confirmed(last)).await);
         while let Ok(number) = inbox.try_recv() {
             handled.push(number);
         }
@@ -720,7 +720,7 @@ async fn only_records_in_flight_at_shutdown_deadline_are_redelivered() {
         within("the shutdown", here.shutdown(Duration::from_secs(2))).await;
         workers.leave("/user/stuck").unwrap();
         let (_here, _numbers, follower) = start(1).await;
-        assert!(within("all", follower.when_confirmed(100)).await);
+        assert!(within("all confirmations", follower.when_confirmed(100)).await);
         assert_eq!(inbox.try_recv(), Ok(held.message));
         assert!(inbox.try_recv().is_err());
     })
@@ -846,7 +846,7 @@ async fn follower_that_blocks_later_records_is_reported_within_half_a_minute() {
     assert_eq!(follower.last_error(), None);
     numbers.append(&101).await.unwrap();
     tokio::time::sleep(Duration::from_secs(30)).await;
-    let reason = "its actor has had it for more than 10 s";
+    let reason = "the actor has been processing the record for more than 10 s";
     assert_eq!(follower.last_error(), Some(format!("record 100: {reason}")));
     tokio::time::sleep(Duration::from_secs(30)).await;
     let lines = log.lines_with(Code::JournalFollowerStalled);
@@ -926,7 +926,7 @@ async fn misuse_returns_specific_errors() {
     assert_eq!(Store::open(&path).err(), Some(StoreError::InUse { path: path.clone() }));
     let numbers = node.journal::<u64>("numbers", &store).unwrap();
     let other = node.journal::<String>("numbers", &store).err().unwrap();
-    let expected = "the journal `numbers` has messages of another type than `tellwire.v1.String`";
+    let expected = "journal `numbers` contains messages of a type other than `tellwire.v1.String`";
     assert_eq!(other.to_string(), expected);
     assert_eq!(node.journal::<u64>("", &store).err(), Some(JournalError::Name { length: 0 }));
 
@@ -966,7 +966,7 @@ async fn members_only_actor_refuses_records_from_former_member() {
         // The second record arrived in the same batch as the first, before the node left.
         first.envelope.reply.unwrap().confirm();
         until("the follower's error", || follower.last_error().is_some()).await;
-        let reason = "record 2: it takes messages of members only";
+        let reason = "record 2: the actor accepts messages only from members";
         assert_eq!((follower.last_error().as_deref(), follower.confirmed()), (Some(reason), 1));
         assert!(inbox.try_recv().is_err());
     })
@@ -990,7 +990,7 @@ async fn remote_journal_cannot_deliver_terminated() {
         terminations.append(&terminated).await.unwrap();
         let follower = terminations.follow(&here.resolve(path).unwrap()).start().unwrap();
         until("the follower's error", || follower.last_error().is_some()).await;
-        let reason = "record 1: it takes such messages of its own node only";
+        let reason = "record 1: the actor accepts this message type only from its own node";
         assert_eq!(follower.last_error().as_deref(), Some(reason));
         assert!(inbox.try_recv().is_err());
     })

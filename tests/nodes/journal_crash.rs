@@ -84,7 +84,7 @@ async fn records_after_slow_record_are_not_all_redelivered() {
         // By the time the worker receives a record, the journal knows that the previous record was
         // handled.
         last = killable.numbers.append(&1).await.unwrap();
-        within("it", killable.fast.recv()).await.unwrap();
+        within("a record", killable.fast.recv()).await.unwrap();
     }
     kill(killable);
     drop(slow_record);
@@ -93,7 +93,7 @@ async fn records_after_slow_record_are_not_all_redelivered() {
     // The slow worker may have received a record before its mailbox was closed. Drop the record, so
     // that the fast worker takes over.
     while killable.slow.recv().await.is_some() {}
-    assert!(within("all", killable.follower.when_confirmed(last)).await);
+    assert!(within("all confirmations", killable.follower.when_confirmed(last)).await);
     let mut redelivered = 0;
     while killable.fast.try_recv().is_ok() {
         redelivered += 1;

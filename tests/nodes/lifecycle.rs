@@ -132,7 +132,7 @@ async fn shutdown_flushes_100_000_queued_tells() {
             _ => None,
         })
         .await;
-        assert!(reason.contains("goodbye"), "{reason}");
+        assert!(reason.contains("disconnected gracefully"), "{reason}");
         assert_eq!(target.tell(&note(0)), Err(TellError::Stopped));
         assert_eq!(target.send(&note(0)).await, Err(TellError::Stopped));
         assert!(matches!(bob.resolve("tcp://Test@127.0.0.1:1/user/x"), Err(ResolveError::Stopped)));
@@ -478,7 +478,7 @@ async fn peer_of_other_system_is_refused_and_both_sides_report_reason() {
                 _ => None,
             });
             let reason = reason.await;
-            assert!(reason.contains("another system"), "{reason}");
+            assert!(reason.contains("system name mismatch"), "{reason}");
         }
         until_accounted(&bob, &ada).await;
     })

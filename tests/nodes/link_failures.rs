@@ -52,7 +52,9 @@ async fn port_probes_are_not_reported_as_failures() {
         assert_eq!(double.ask(&Double(4), LONG).await, Ok(Doubled(8)));
         assert_eq!(host.stats().handshakes_refused, 0);
         assert_eq!(host.cluster().explain().await.unwrap().unproven, []);
-        assert!(!log.text().contains("a link ended"), "{}", log.text());
+        let text = log.text();
+        assert!(!text.contains("connection ended before"), "{text}");
+        assert!(!text.contains("connection closed before"), "{text}");
     }
 }
 
@@ -80,12 +82,16 @@ async fn tls_client_learns_that_node_has_no_tls_transport() {
     let host_reason = refusal(&host, || {
         tokio::spawn(async move { target.ask_if_up::<_, Doubled>(&Double(4), LONG).await });
     });
-    let advice = "127.0.0.1: no transport for scheme `tls`: call `transport(Tls::new(identity))`, of the feature `tls`; it is a client";
+    let advice = "127.0.0.1: no transport for scheme `tls`: call `transport(Tls::new(identity))`, \
+                  which requires the `tls` feature; the peer is a client";
     assert_eq!(host_reason.await, advice);
     until("the link failure", || association(&client, &host.address()).last_failure.is_some())
         .await;
     let client_reason = association(&client, &host.address()).last_failure.unwrap();
-    assert!(client_reason.contains("has no transport for `tls`"), "{client_reason}");
+    assert!(
+        client_reason.contains("has no transport for the dialling node's scheme `tls`"),
+        "{client_reason}"
+    );
 }
 
 /// A transport whose listener returns the given errors from `accept` before accepting links.
@@ -178,7 +184,7 @@ async fn dial_timeout_error_lists_resolved_addresses() {
     let target = client.resolve("mem://Test@web.shop:1/user/x").unwrap();
     let result = within("the ask to fail", target.ask_if_up::<_, Doubled>(&Double(4), LONG)).await;
     let reason = result.unwrap_err().to_string();
-    assert!(reason.contains("`web.shop` leads to 10.0.0.7, 10.0.0.8"), "{reason}");
+    assert!(reason.contains("`web.shop` resolves to 10.0.0.7, 10.0.0.8"), "{reason}");
 }
 
 #[tokio::test]
@@ -195,7 +201,7 @@ async fn ask_reports_a_listener_that_accepts_and_never_answers() {
     // Simulate a proxy whose backend node is gone: the proxy closes every connection.
     std::thread::spawn(move || proxy.incoming().take(100).for_each(drop));
     let node = Net::Tcp.builder().seeds([hung_address.clone()]).start().await.unwrap();
-    for (address, expected) in [(&hung_address, "it stands still"), (&proxy_address, "")] {
+    for (address, expected) in [(&hung_address, "its process is paused"), (&proxy_address, "")] {
         let target = node.resolve(format!("{address}/user/x")).unwrap();
         let result =
             within("the ask to fail", target.ask_if_up::<_, Doubled>(&Double(4), LONG)).await;

@@ -152,7 +152,8 @@ async fn connect_errors_name_cause_and_hide_password() {
             &url,
             "CREATE ROLE guarded; CREATE ROLE clerk LOGIN PASSWORD 'secret' IN ROLE guarded; \
              CREATE ROLE guest LOGIN; \
-             CREATE ROLE strict LOGIN; ALTER ROLE strict SET default_transaction_isolation = 'serializable'",
+             CREATE ROLE strict LOGIN; \
+             ALTER ROLE strict SET default_transaction_isolation = 'serializable'",
         )
         .unwrap();
     for (user, expected) in [
@@ -189,7 +190,7 @@ async fn connect_errors_name_cause_and_hide_password() {
         .unwrap();
     let refused =
         Store::connect(&server.url("postgres", "postgres")).await.unwrap_err().to_string();
-    assert!(refused.contains("can only be read"), "{refused}");
+    assert!(refused.contains("is read-only"), "{refused}");
     server
         .run(
             &server.url("postgres", "template1"),

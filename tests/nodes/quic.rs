@@ -96,12 +96,12 @@ async fn invalid_certificate_is_refused_and_both_sides_report_reason() {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     });
     for (identity, [guest_reason, host_reason]) in [
-        (stranger, ["does not know the authority", "is signed by no authority that this node"]),
-        (recreated_ca, ["another authority of the same name", "is signed by another authority"]),
-        (theirs.identity(&["127.0.0.1"]), ["is signed by no authority", "does not know the auth"]),
+        (stranger, ["does not trust the CA", "is not signed by a CA that this node trusts"]),
+        (recreated_ca, ["a different CA with the same name", "is signed by a different CA"]),
+        (theirs.identity(&["127.0.0.1"]), ["is not signed by a CA", "does not trust the CA"]),
         (ours.identity_of(&expired), ["this node has expired: it was", "peer has expired: it was"]),
         (ours.identity_of(&early), ["this node is not valid yet: it", "peer is not valid yet: it"]),
-        (ours.identity_of(&server), ["refuses the handshake", "needs serverAuth and clientAuth"]),
+        (ours.identity_of(&server), ["rejected the handshake", "needs serverAuth and clientAuth"]),
         (ours.identity(&["10.0.0.7"]), ["names 10.0.0.7", "names 10.0.0.7"]),
     ] {
         let reasons = refusal_reasons(&node(identity).await, &host, &path).await;

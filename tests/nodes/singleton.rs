@@ -142,7 +142,7 @@ async fn singleton_runs_on_oldest_member_and_hands_over_without_loss() {
     let caller = fleet.nodes.pop().unwrap();
     let group = caller.0.group("billing");
     caller.1.stop();
-    within("it", group.when_members(1)).await.unwrap();
+    within("the singleton", group.when_members(1)).await.unwrap();
     let mut sent = 0_u32;
     while fleet.nodes.len() > 1 {
         let (leaving, _) = fleet.nodes.remove(0);
@@ -186,7 +186,7 @@ async fn slow_singleton_drains_backlog_before_node_leaves() {
     }
     let groups = [nodes[0].group("slow"), nodes[1].group("slow")];
     for group in &groups {
-        within("it", group.when_members(1)).await.unwrap();
+        within("the singleton", group.when_members(1)).await.unwrap();
     }
     for number in 0..TELLS {
         groups[0].tell_any(&number).unwrap();
@@ -245,7 +245,7 @@ async fn singleton_fails_over_and_receives_buffered_tells() {
     let address = crashed.0.address();
     let group = fleet.nodes[1].0.group("billing");
     // The node must see the singleton first, in order to notice its loss.
-    within("it", group.when_members(1)).await.unwrap();
+    within("the singleton", group.when_members(1)).await.unwrap();
     drop(crashed);
     until("the other nodes to lose the singleton", || group.members().is_empty()).await;
     for number in 0..10_u32 {
@@ -265,7 +265,7 @@ async fn singleton_handles_local_tells_before_stopping() {
     fleet.wait_for_run_on(0).await;
     let (node, billing) = &fleet.nodes[0];
     let group = node.group("billing");
-    within("it", group.when_members(1)).await.unwrap();
+    within("the singleton", group.when_members(1)).await.unwrap();
     for number in 0..100_u32 {
         group.tell_any(&number).unwrap();
     }
@@ -282,7 +282,7 @@ async fn singleton_restarts_after_panic() {
     fleet.wait_for_run_on(0).await;
     let first = fleet.nodes[0].1.runs_here().unwrap();
     let group = fleet.nodes[1].0.group("billing");
-    within("it", group.when_members(1)).await.unwrap();
+    within("the singleton", group.when_members(1)).await.unwrap();
     group.tell_any(&u32::MAX).unwrap();
     // An ask queued behind the panicking message is retried on the next run.
     assert_eq!(within("a reply", group.ask_any::<_, u32>(&7_u32, LONG)).await, Ok(7));

@@ -42,7 +42,7 @@ async fn writes_and_removals_replicate_to_all_members() {
         wait_for_value(state, "tea", Some(5)).await;
         assert_eq!(state.version("tea"), written.version());
     }
-    let Some(Observed::Item(Change { key, value, .. })) = within("news", changes.next()).await
+    let Some(Observed::Item(Change { key, value, .. })) = within("a change", changes.next()).await
     else {
         panic!("expected a change")
     };

@@ -105,7 +105,7 @@ async fn records_parked_by_earlier_versions_are_found() {
         node.group("readers").join("/user/reader").unwrap();
         let texts = node.journal::<String>("texts", &store).unwrap();
         let follower = texts.share(&node.group("readers")).max_attempts(1).start().unwrap();
-        assert!(within("both", follower.when_confirmed(2)).await);
+        assert!(within("all confirmations", follower.when_confirmed(2)).await);
         drop((node, texts, follower, store));
         drop(open(&path).await);
         fs::write(golden, lz4_flex::compress_prepend_size(&fs::read(&path).unwrap())).unwrap();
@@ -177,7 +177,7 @@ fn new_store_is_logged_once_with_its_path() {
     for path in [missing, empty] {
         for _ in 0..2 {
             drop(Store::open(&path).unwrap());
-            let line = format!("a new store begins at {}", path.display());
+            let line = format!("created a new store at {}", path.display());
             assert_eq!(log.text().matches(&line).count(), 1, "{}", log.text());
         }
     }
@@ -211,10 +211,10 @@ async fn copy_without_parked_record_is_refused() {
     let refuse = async |_: u64, _: &mut tellwire::node::Context| Err::<(), _>("no paper");
     node.spawn("/user/printer", refuse).unwrap();
     let follower = journal.follow(&node.resolve("/user/printer").unwrap()).max_attempts(1).start();
-    assert!(within("it", follower.unwrap().when_confirmed(1)).await);
+    assert!(within("the confirmation", follower.unwrap().when_confirmed(1)).await);
     fs::rename(&path, &away).unwrap();
     fs::rename(&copy, &path).unwrap();
-    wait_for_append_error(&journal, "a copy without the last writes lies in its place").await;
+    wait_for_append_error(&journal, "replaced by a copy that lacks the latest writes").await;
     fs::rename(&away, &path).unwrap();
     within("the file", async { while journal.append(&2).await.is_err() {} }).await;
     assert_eq!(journal.parked().await.unwrap().len(), 1);
@@ -241,7 +241,7 @@ async fn append_fails_after_file_is_moved_or_replaced() {
         fs::rename(&path, &away).unwrap();
         wait_for_append_error(&journal, "No such file").await;
         fs::rename(&copy, &path).unwrap();
-        wait_for_append_error(&journal, "a copy without the last writes lies in its place").await;
+        wait_for_append_error(&journal, "replaced by a copy that lacks the latest writes").await;
         // The copy is still refused after receiving more records of its own.
         fs::rename(&path, &copy).unwrap();
         wait_for_append_error(&journal, "No such file").await;
@@ -250,7 +250,7 @@ async fn append_fails_after_file_is_moved_or_replaced() {
         drop(copy_journal);
         drop(open(&copy).await);
         fs::rename(&copy, &path).unwrap();
-        wait_for_append_error(&journal, "a copy without the last writes lies in its place").await;
+        wait_for_append_error(&journal, "replaced by a copy that lacks the latest writes").await;
         fs::rename(&away, &path).unwrap();
         within("the file", async { while journal.append(&3).await.is_err() {} }).await;
 
@@ -258,7 +258,7 @@ async fn append_fails_after_file_is_moved_or_replaced() {
         let other_bytes = fs::read(&other).unwrap();
         fs::rename(&path, &away).unwrap();
         fs::rename(&other, &path).unwrap();
-        wait_for_append_error(&journal, "another store lies in its place").await;
+        wait_for_append_error(&journal, "replaced by another store").await;
         assert!(fs::read(&path).unwrap() == other_bytes);
         drop(journal);
         fs::rename(&away, &path).unwrap();
@@ -283,7 +283,7 @@ async fn append_fails_after_file_is_truncated() {
         journal.append(&1).await.unwrap();
         fs::OpenOptions::new().write(true).open(&path).unwrap().set_len(length).unwrap();
         let error = journal.append(&2).await.unwrap_err().to_string();
-        assert!(error.contains("it ends too early"), "{error}");
+        assert!(error.contains("the file is truncated"), "{error}");
     }
 }
 

@@ -401,16 +401,16 @@ async fn sync_reports_closed_journal_and_type_mismatch() {
     }
     let text = log.text();
     let initiator = here.node.address().to_string();
-    assert_eq!(text.matches("a sync was refused").count(), 1, "{text}");
+    assert_eq!(text.matches("refused a sync request").count(), 1, "{text}");
     let unknown = here.node.journal::<String>("made-up", &store).unwrap();
     unknown.sync(&peer).await.unwrap_err();
     assert_eq!(
-        log.text().matches("a sync was refused").count(),
+        log.text().matches("refused a sync request").count(),
         1,
         "the refusal should be logged only once"
     );
     assert!(
-        ["a sync was refused", "journal=\"closed\"", &initiator]
+        ["refused a sync request", "journal=\"closed\"", &initiator]
             .iter()
             .all(|part| text.contains(part)),
         "{text}"
@@ -431,7 +431,11 @@ async fn sync_reports_closed_journal_and_type_mismatch() {
     there.node.journal::<u64>("counts", &remote_store).unwrap().open_to(Peers::Any);
     there.node.journal::<u64>("counts", &remote_store).unwrap().append(&1).await.unwrap();
     here.node.journal::<String>("counts", &local_store).unwrap().sync(&peer).await.unwrap_err();
-    assert!(log.text().contains("`counts` has messages of one type here"), "{}", log.text());
+    assert!(
+        log.text().contains("`counts` has different message types on this node"),
+        "{}",
+        log.text()
+    );
 
     let misspelt = peer.to_string().replace("tcp://Test@", "tcp://Tset@").parse().unwrap();
     let refused = numbers.sync(&misspelt).await.unwrap_err().to_string();
@@ -476,11 +480,13 @@ async fn database_syncs_long_history_of_alternating_writers() {
             upto + n * octet_length(message), written + n, format, message \
             FROM tellwire.records, generate_series(1, {TURNS}) n; \
         INSERT INTO tellwire.runs SELECT journal, repeat((n % 2)::text, 32), nth, nth, 1 + n - nth \
-            FROM tellwire.parts, generate_series(1, {TURNS}) n, LATERAL (SELECT (n + 1) / 2 AS nth) it; \
+            FROM tellwire.parts, generate_series(1, {TURNS}) n, \
+            LATERAL (SELECT (n + 1) / 2 AS nth) it; \
         INSERT INTO tellwire.runs SELECT journal, id, 1, 1, 0 FROM tellwire.parts; \
         UPDATE tellwire.parts it SET last = 1, time = record.written, covered = 1 + {TURNS} \
             FROM tellwire.records record WHERE record.number = 1; \
-        INSERT INTO tellwire.parts SELECT journal, repeat(((1 + number) % 2)::text, 32), {TURNS} / 2, written \
+        INSERT INTO tellwire.parts SELECT journal, repeat(((1 + number) % 2)::text, 32), \
+            {TURNS} / 2, written \
             FROM tellwire.records WHERE number >= {TURNS}; \
         INSERT INTO tellwire.records SELECT -other, n, n, n, n, 1, '' \
             FROM generate_series(1, 1000) other, generate_series(1, 20) n; ANALYZE"
@@ -568,7 +574,7 @@ impl Simulation {
         server.url("postgres", &name)
     }
 
-    /// Returns a database name unique to this region, because other regions share the server.
+    /// Returns a database name unique to this simulation, because all simulations share the server.
     #[cfg(all(feature = "postgres", unix))]
     fn database_name(&self, name: &str) -> String {
         let folder = self.folder.path().file_name().unwrap().to_str().unwrap();
@@ -714,7 +720,8 @@ async fn both_nodes_log_records_deleted_before_sync() {
                 initiator.sync(other).await;
             }
             let text = log.text();
-            for fields in ["missed_there=3 missed_here=0", "missed_there=0 missed_here=3"] {
+            for fields in ["missed_by_peer=3 missed_locally=0", "missed_by_peer=0 missed_locally=3"]
+            {
                 assert_eq!(text.matches(fields).count(), 1, "{text}");
             }
         })
@@ -737,7 +744,7 @@ async fn deleted_last_records_of_writer_are_logged_once() {
         for _ in 0..2 {
             initiator.sync(other).await;
         }
-        let fields = if hub_initiates { "missed_here=2" } else { "missed_there=2" };
+        let fields = if hub_initiates { "missed_locally=2" } else { "missed_by_peer=2" };
         assert_eq!(log.text().matches(fields).count(), 1, "{}", log.text());
     }
 }

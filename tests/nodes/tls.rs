@@ -146,7 +146,7 @@ async fn new_links_use_reloaded_certificate_and_old_links_stay_up() {
 
     // Simulate a partial update: the certificate is new, but the key has not been written yet.
     folder.write("node.pem", &authority.issue(&["127.0.0.1", "later.shop"]).certificate);
-    assert!(identity.reload().unwrap_err().to_string().contains("belongs to no certificate"));
+    assert!(identity.reload().unwrap_err().to_string().contains("does not match any certificate"));
     let dan = node(authority.identity(&["127.0.0.1"])).await;
     assert_eq!(ask(&dan, &double).await, Ok(Doubled(8)));
     assert_eq!(association(&dan, &ada.address()).peer_names, ["127.0.0.1", "new.shop"]);
@@ -168,7 +168,7 @@ async fn expiring_or_misnamed_certificate_raises_event() {
     let soon = event(&mut events, certificate_warning).await;
     assert!(soon.contains("expires soon: it is valid from 1975-01-01T00:00:00Z until "), "{soon}");
     let misnamed = event(&mut events, certificate_warning).await;
-    assert!(misnamed.contains("names web-1.shop, and not 127.0.0.1"), "{misnamed}");
+    assert!(misnamed.contains("is valid for web-1.shop but not for 127.0.0.1"), "{misnamed}");
 }
 
 #[tokio::test]
@@ -226,7 +226,9 @@ async fn endpoints_without_client_authentication_are_logged() {
     let bob = bob.also_listen("tcp://127.0.0.1:0").start().await.unwrap();
     let tls = bob.listens_on().to_string();
     let tcp = bob.also_listens_on()[0].to_string();
-    for (endpoint, expected) in [(tls, "anonymous clients"), (tcp, "without certificates")] {
+    for (endpoint, expected) in
+        [(tls, "anonymous TLS clients"), (tcp, "without encryption or certificates")]
+    {
         let is_match = |line: &str| line.contains(&endpoint) && line.contains(expected);
         assert_eq!(log.text().lines().filter(|line| is_match(line)).count(), 1, "{}", log.text());
     }

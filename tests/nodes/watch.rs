@@ -331,7 +331,8 @@ async fn watch_fails_without_terminated_handler_or_over_limit() {
     let deaf = bob.resolve("/user/deaf").unwrap();
     let Text(error) = deaf.ask(&Text(target.path().to_string()), LONG).await.unwrap();
     record(error);
-    assert!(errors.next().await.contains("/user/deaf does not accept `Terminated`"));
+    let expected = "/user/deaf cannot watch actors because it does not accept `Terminated`";
+    assert!(errors.next().await.contains(expected));
     let _first = target.watch().into_future();
     assert_eq!(target.watch().await, Err(WatchError::TooMany { limit: 1 }));
 }
@@ -421,7 +422,7 @@ async fn terminated_from_remote_sender_is_refused() {
     let mut letters = bob.dead_letters();
     forger.tell_encoded("bincode:tellwire.v1.Terminated", &encode_terminated(&path)).unwrap();
     let refused = next_dead_letter(&mut letters).await;
-    let detail = "it takes such messages of its own node only";
+    let detail = "the actor accepts this message type only from its own node";
     assert_eq!((refused.reason, refused.detail.as_deref()), (Reason::NotAccepted, Some(detail)));
     forger.tell(&Note { from: 0, seq: 7 }).unwrap();
     assert_eq!(inbox.next().await, WatcherMessage::Note(7));

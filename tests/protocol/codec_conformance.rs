@@ -111,19 +111,19 @@ fn sparse_lists_are_bounded<C: Codec<Vec<Sparse>> + Codec<SparseMaps>>() {
 }
 
 #[test]
-#[should_panic(expected = "is it a gap, NonFinite?")]
+#[should_panic(expected = "declare `Gap::NonFinite`")]
 fn undeclared_gap_fails_conformance() {
     conforms::<Json>(&[Gap::NestedOptions, Gap::StructuredKeys]);
 }
 
 #[test]
-#[should_panic(expected = "StructuredKeys is no gap")]
+#[should_panic(expected = "`Gap::StructuredKeys` is declared but does not apply")]
 fn declared_gap_that_does_not_occur_fails_conformance() {
     conforms::<Bincode>(&[Gap::SelfDescription, Gap::StructuredKeys]);
 }
 
 #[test]
-#[should_panic(expected = "Framing is no gap")]
+#[should_panic(expected = "`Gap::Framing` is declared but does not apply")]
 fn declared_framing_gap_fails_if_framing_works() {
     message_conforms::<Bincode, _>(&["tea".to_owned()], &[Gap::Framing]);
 }
@@ -203,7 +203,7 @@ fn codec_that_wastes_memory_is_detected() {
 }
 
 #[test]
-#[should_panic(expected = "overwrote what was there")]
+#[should_panic(expected = "overwrote the existing contents")]
 fn codec_that_overwrites_buffer_is_detected() {
     conforms::<Overwriting>(&[Gap::SelfDescription]);
 }
@@ -227,7 +227,7 @@ fn codec_that_panics_is_detected() {
 }
 
 #[test]
-#[should_panic(expected = "a nest of")]
+#[should_panic(expected = "deeply nested")]
 fn codec_that_hides_depth_error_is_detected() {
     conforms::<HidesDepthError>(&[Gap::SelfDescription]);
 }

@@ -299,7 +299,7 @@ fn type_needing_self_describing_format_gets_clear_error() {
         Text(String),
     }
     let error = decode_fault::<Either>(&[1]).to_string();
-    assert!(error.contains("untagged, and this format does not say it"), "{error}");
+    assert!(error.contains("`untagged` do, and bincode is not self-describing"), "{error}");
 }
 
 /// A type whose serialization and deserialization fail or panic. The number selects the failure.
@@ -311,7 +311,7 @@ impl Serialize for Faulty {
             0 => (1_u64, Self(1)).serialize(serializer),
             1 => Err(S::Error::custom("cannot be sent")),
             2 => (1_u64, Self(3)).serialize(serializer),
-            _ => panic!("this type panics while it is encoded"),
+            _ => panic!("intentional panic while encoding"),
         }
     }
 }
@@ -319,7 +319,7 @@ impl Serialize for Faulty {
 impl<'de> Deserialize<'de> for Faulty {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         match u8::deserialize(deserializer)? {
-            0 => panic!("this type panics while it is decoded"),
+            0 => panic!("intentional panic while decoding"),
             _ => Err(D::Error::custom("never valid")),
         }
     }

@@ -59,7 +59,7 @@ impl<F: Fn(&View) -> Decision + Send> DowningStrategy for FnStrategy<F> {
 fn timeout_strategy_must_declare_both_sides_gap() {
     let timeout = FnStrategy("timeout", |_: &View| Decision::DownUnreachable);
     let failure = conformance_failure(&timeout, &[]);
-    assert!(failure.contains("both sides go on") && failure.contains("BothSides"), "{failure}");
+    assert!(failure.contains("both sides survive") && failure.contains("BothSides"), "{failure}");
     conforms(&timeout, &[], &[Gap::BothSides, Gap::UnevenNews]);
 }
 
@@ -120,13 +120,13 @@ fn panicking_strategy_is_reported_with_its_view() {
         Decision::DownAll
     });
     let failure = conformance_failure(&fragile, &[]);
-    assert!(failure.contains("panicked at node-0 of []"), "{failure}");
+    assert!(failure.contains("panicked on the view node-0 of []"), "{failure}");
 }
 
 #[test]
 fn declared_gap_that_does_not_occur_fails_conformance() {
     let failure = conformance_failure(&DownAll, &[Gap::BothSides]);
-    assert!(failure.contains("is no gap"), "{failure}");
+    assert!(failure.contains("is declared as a gap"), "{failure}");
 }
 
 /// Returns the panic message with which the conformance suite rejects a strategy.

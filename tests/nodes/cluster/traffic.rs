@@ -22,7 +22,7 @@ async fn tells_count_as_heartbeats() {
     let mut manual = ManualNode::start(&net).await;
     manual.join(&ada).await;
     let mut updates = ada.cluster().subscribe();
-    // The test no longer drives the puppet's state machine, so the puppet sends only tells.
+    // The test no longer drives the manual node's state machine, so that node sends only tells.
     let target = manual.node.resolve(ada.path("/user/ear")).unwrap();
     let sending = tokio::spawn(async move {
         loop {
@@ -109,6 +109,6 @@ impl GossipSink for ChannelGossipSink {
     }
 }
 
-/// How long the puppet sends only tells. Far longer than the failure detector needs to detect
+/// How long the manual node sends only tells. Far longer than the failure detector needs to detect
 /// silence.
 const TELLS_ONLY_PERIOD: Duration = Duration::from_secs(20);

@@ -229,8 +229,8 @@ async fn host_without_the_database_runs_no_entities_while_the_others_are_away() 
     assert_eq!(ask(TIMEOUT).await, Ok(2));
 }
 
-/// Stops the database server for `duration`, and checks that asks wait during a short outage and fail
-/// during a long outage.
+/// Stops the database server for `duration`, and checks that asks wait during a short outage and
+/// fail during a long outage.
 async fn check_outage(duration: Duration) {
     let Some(server) = Postgres::start().unwrap() else { return };
     let url = server.database().unwrap();
@@ -262,7 +262,7 @@ async fn check_outage(duration: Duration) {
         3
     } else {
         let error = active.unwrap_err().to_string();
-        assert!(error.contains("the store postgres:"), "{error}");
+        assert!(error.contains("store postgres:"), "{error}");
         2
     };
     assert_eq!((ask("active").await, ask("other").await), (Ok(next), Ok(2)));

@@ -67,7 +67,7 @@ async fn append_with_lost_response_commits_once_and_returns_number() {
             wait_for_blocked_query(&url).await;
             locked.end().await;
         };
-        let (appended, ()) = tokio::join!(within("it", journal.append(&number)), unlock);
+        let (appended, ()) = tokio::join!(within("the append", journal.append(&number)), unlock);
         assert_eq!(appended, Ok(number));
     }
     assert_eq!(read_all(&journal).await, (1..=last).collect::<Vec<_>>());
@@ -196,7 +196,8 @@ async fn follower_registers_during_concurrent_journal_creation() {
     let url = server.database().unwrap();
     let (node, journal) = numbers(&url).await;
     let wait = "SELECT pg_sleep(0.01) WHERE NOT EXISTS \
-        (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid)))";
+        (SELECT FROM pg_locks WHERE NOT granted \
+        AND pg_backend_pid() = ANY (pg_blocking_pids(pid)))";
     let create = format!(
         "DO $$ BEGIN INSERT INTO tellwire.journals (name) VALUES ('numbers'); \
          LOOP PERFORM FROM ({wait}) it; EXIT WHEN NOT FOUND; END LOOP; END $$"
@@ -259,7 +260,7 @@ async fn acknowledged_writes_survive_server_crashes() {
         writers.spawn(async move {
             let mut numbers = BTreeSet::new();
             while !should_stop.load(Ordering::Relaxed) {
-                numbers.insert(within("it", journal.append(&writer)).await.unwrap());
+                numbers.insert(within("the append", journal.append(&writer)).await.unwrap());
             }
             numbers
         });
@@ -295,7 +296,7 @@ async fn follower_receives_records_that_replace_those_lost_in_failover() {
     let actor = node.spawn_with("/user/listener", sender, forward).unwrap();
     let follower = journal.follow(&node.resolve(actor.path().clone()).unwrap()).start().unwrap();
     journal.append_all(&(1..=200).collect::<Vec<_>>()).await.unwrap();
-    assert!(within("all", follower.when_confirmed(200)).await);
+    assert!(within("all confirmations", follower.when_confirmed(200)).await);
     // Simulate a failover to a standby that lacks the latest records.
     let lose = "BEGIN; DELETE FROM tellwire.records WHERE number > 100; \
         UPDATE tellwire.confirmed SET number = 100; COMMIT";
@@ -305,7 +306,7 @@ async fn follower_receives_records_that_replace_those_lost_in_failover() {
         assert_eq!(within("a record", inbox.recv()).await, Some(expected));
     }
     // In the second failover, another node appends fewer records than were lost.
-    assert!(within("all", follower.when_confirmed(300)).await);
+    assert!(within("all confirmations", follower.when_confirmed(300)).await);
     let mut reader = journal.records(300);
     assert_eq!(reader.next().await.unwrap().unwrap().message, 1_200);
     // Once the offset is persisted, this node makes no further write that would wake its follower.
@@ -317,7 +318,7 @@ async fn follower_receives_records_that_replace_those_lost_in_failover() {
         assert_eq!(within("a record", inbox.recv()).await, Some(expected));
     }
     let lost = reader.next().await.unwrap_err().to_string();
-    assert!(lost.contains("lost record 300"), "{lost}");
+    assert!(lost.contains("record 300 was lost"), "{lost}");
 }
 
 #[tokio::test]
@@ -352,7 +353,7 @@ async fn write_times_out_after_30_seconds() {
     let sql = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()";
     assert!(server.run(&url, sql).unwrap().parse::<u32>().unwrap() < 7);
     locked.end().await;
-    assert!(within("it", journal.append(&4)).await.is_ok());
+    assert!(within("the append", journal.append(&4)).await.is_ok());
 }
 
 #[tokio::test]
@@ -383,9 +384,8 @@ async fn store_failure_is_resolved_without_a_write_once_access_is_restored() {
     );
     for (revoke, restore) in [login, login, privileges] {
         run(revoke);
-        run(
-            "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE usename = 'locked_out'",
-        );
+        run("SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity \
+             WHERE usename = 'locked_out'");
         journal.append(&1).await.unwrap_err();
         let admin = tellwire::admin::Admin::new(&node, &node.address()).unwrap();
         single(&admin.diagnostics().await.unwrap(), Code::StoreWriteFailed, &node.address());

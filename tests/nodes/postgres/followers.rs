@@ -91,7 +91,7 @@ async fn effects_happen_once_per_node_despite_repeated_crashes() {
         }
     }
     for follower in &followers {
-        assert!(within("all", follower.when_confirmed(last)).await);
+        assert!(within("all confirmations", follower.when_confirmed(last)).await);
     }
     let entries = ledgers[0].journal::<u64>("entries", &Store::connect(&url).await.unwrap());
     let mut records = entries.unwrap().records(1);
@@ -169,7 +169,7 @@ async fn transactions_lost_in_failover_are_redone_with_or_without_restart() {
         let path = format!("tcp://{}@127.0.0.1:{port}/user/ledger", here.address().system());
         let follower = journal.follow(&here.resolve(path).unwrap()).start().unwrap();
         journal.append_all(&(1..=20).collect::<Vec<_>>()).await.unwrap();
-        assert!(within("all", follower.when_confirmed(20)).await);
+        assert!(within("all confirmations", follower.when_confirmed(20)).await);
         let run = |sql: &str| server().unwrap().run(&url, sql).unwrap();
         let ledger_sessions = "FROM pg_stat_activity \
             WHERE datname = current_database() AND application_name = 'ledger'";
@@ -193,7 +193,7 @@ async fn transactions_lost_in_failover_are_redone_with_or_without_restart() {
             there = ledger(&ledger_url, port, &sender).await;
         }
         journal.append(&21).await.unwrap();
-        assert!(within("all", follower.when_confirmed(21)).await);
+        assert!(within("all confirmations", follower.when_confirmed(21)).await);
         let entries =
             there.journal::<u64>("entries", &Store::connect(&url).await.unwrap()).unwrap();
         let mut records = entries.records(1);
@@ -221,7 +221,7 @@ async fn group_receives_records_that_replace_those_lost_in_failover() {
     node.group("workers").join("/user/worker").unwrap();
     let follower = journal.share(&node.group("workers")).start().unwrap();
     journal.append_all(&(1..=20).collect::<Vec<_>>()).await.unwrap();
-    assert!(within("all", follower.when_confirmed(20)).await);
+    assert!(within("all confirmations", follower.when_confirmed(20)).await);
     let run = |sql| server().unwrap().run(&url, sql).unwrap();
     until("the offset to be persisted", || run("SELECT number FROM tellwire.confirmed") == "20")
         .await;
@@ -275,10 +275,12 @@ async fn node_with_followers_reports_a_database_outage_immediately() {
     };
     tokio::select! {
         () = reported => {}
-        appended = journal.append(&1) => panic!("the outage was not reported before the append returned {appended:?}"),
+        appended = journal.append(&1) => {
+            panic!("the outage was not reported before the append returned {appended:?}")
+        }
     }
     let error = admin.parked().await.unwrap_err().to_string();
-    assert!(error.contains("the store postgres:"), "{error}");
+    assert!(error.contains("store postgres:"), "{error}");
 }
 
 #[tokio::test]
@@ -380,7 +382,9 @@ async fn append_only_node_reports_only_the_followers_that_no_node_runs() {
         journal.follow(&writer.resolve("/user/printer").unwrap()).max_attempts(1).start().unwrap();
     // The group has no members, so records wait for this follower too.
     let _tills = journal.share(&writer.group("tills")).start().unwrap();
-    assert!(within("it", printer.when_confirmed(journal.append(&1).await.unwrap())).await);
+    assert!(
+        within("the confirmation", printer.when_confirmed(journal.append(&1).await.unwrap())).await
+    );
     printer.stop();
     assert!(!within("the follower to stop", printer.when_confirmed(2)).await);
 

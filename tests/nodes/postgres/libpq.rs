@@ -327,7 +327,7 @@ async fn connect_timeout_replaces_the_default_limit() {
     let url = format!("postgres://shop@{}/shop?connect_timeout=2", silent.local_addr().unwrap());
     let started = Instant::now();
     let error = Store::connect(&url).await.unwrap_err().to_string();
-    assert!(error.contains("within 2s"), "{error}");
+    assert!(error.contains("timed out after 2s"), "{error}");
     assert!(started.elapsed() >= Duration::from_secs(2));
 }
 

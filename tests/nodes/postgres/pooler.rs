@@ -94,7 +94,7 @@ async fn check_through_pooler() {
     let ledger = node.spawn_with("/user/ledger", state, enter).unwrap();
     let last = numbers.newest().await.unwrap();
     let follower = numbers.follow(&node.resolve(ledger.path().clone()).unwrap()).start().unwrap();
-    assert!(within("all", follower.when_confirmed(last)).await);
+    assert!(within("all confirmations", follower.when_confirmed(last)).await);
     assert_eq!(entries.newest().await, Ok(last));
     assert_eq!(inbox.recv().await, Some(Committed::Now));
 }

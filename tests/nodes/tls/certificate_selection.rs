@@ -117,13 +117,13 @@ fn warning_distinguishes_intermediate_from_node_certificate() {
     mid.0.custom_extensions.push(unknown);
     let mid_warnings = warnings(&node, &mid);
     assert!(
-        mid_warnings.contains("intermediate authority whose certificate has an ext"),
+        mid_warnings.contains("intermediate CA whose certificate has an unsupported critical"),
         "{mid_warnings}"
     );
     mid.0.custom_extensions.clear();
     node.0.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let node_warnings = warnings(&node, &mid);
-    assert!(node_warnings.contains("this node is one of an authority"), "{node_warnings}");
+    assert!(node_warnings.contains("this node is a CA certificate"), "{node_warnings}");
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn skipped_renewed_certificate_is_reported() {
     std::thread::sleep(Duration::from_secs(3));
     let warnings = concerns(&tls);
     assert!(
-        warnings.contains("is passed over: it names") && warnings.contains("expires soon"),
+        warnings.contains("is not used: it is valid for") && warnings.contains("expires soon"),
         "{warnings}"
     );
 }

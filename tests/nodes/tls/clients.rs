@@ -80,7 +80,7 @@ async fn client_certificate_that_names_the_host_cannot_join() {
         _ => None,
     });
     let reason = reason.await;
-    assert!(reason.contains("wants to be a member") && reason.contains("serverAuth"), "{reason}");
+    assert!(reason.contains("asks to join") && reason.contains("serverAuth"), "{reason}");
     assert!(ada.cluster().members().is_empty(), "a refused join request should not form a cluster");
     let problem = not_joined(&bob).await;
     assert_eq!(problem.cause, Some(Code::NodeCertificate), "{problem}");
@@ -123,7 +123,7 @@ async fn client_certificate_cannot_replace_unreachable_member() {
         NodeEvent::HandshakeRefused { uid, why: reason, .. }
             if uid == Some(laptop.unique_address().uid()) =>
         {
-            assert!(reason.contains("for clients alone"), "{reason}");
+            assert!(reason.contains("client-only certificate"), "{reason}");
             Some(false)
         }
         NodeEvent::AssociationUp { peer, .. } if peer == laptop.unique_address() => Some(true),
@@ -147,7 +147,7 @@ async fn refusal_of_client_with_other_address_names_its_source_ip() {
         _ => None,
     });
     let reason = reason.await;
-    assert!(reason.ends_with("it calls from 127.0.0.1"), "{reason}");
+    assert!(reason.ends_with("connection from 127.0.0.1"), "{reason}");
 }
 
 #[cfg(feature = "admin")]
@@ -195,7 +195,8 @@ async fn client_claiming_seed_address_does_not_block_join() {
     });
     ada.cluster().join([seed.address()]).await.unwrap();
     within("ada to be up", ada.cluster().when_up()).await.unwrap();
-    let match_reason = |reason: String| reason.contains("but is for clients alone").then_some(());
+    let match_reason =
+        |reason: String| reason.contains("but is a client-only certificate").then_some(());
     event(&mut events, |event| match event {
         NodeEvent::HandshakeRefused { why: reason, .. } => match_reason(reason),
         _ => None,
@@ -250,7 +251,7 @@ async fn is_admitted_in_place_of_stopped_member(deadline: Duration) -> bool {
     stranger.resolve(double(&ada)).unwrap().tell(&Double(4)).unwrap();
     let is_admitted = event(&mut events, |event| match event {
         NodeEvent::HandshakeRefused { why: reason, .. }
-            if reason.contains("does not answer there") =>
+            if reason.contains("does not answer at that address") =>
         {
             Some(false)
         }
@@ -421,7 +422,7 @@ async fn assert_not_admitted(ada: &Node, bob: &Node) {
     let refusal = single(&explained(ada).await, Code::HandshakeRefused, &bob.address());
     // No diagnostic code identifies this refusal or its advice, so check the text.
     assert!(refusal.message.contains("advertise"), "{refusal}");
-    let advice = format!("reached this one at {}", bob.address());
+    let advice = format!("after connecting to it at {}", bob.address());
     wait_for(bob, Code::NodeNotJoined, |problem| problem.message.contains(&advice)).await;
 }
 
@@ -549,9 +550,9 @@ async fn client_only_ca_with_the_name_of_the_root_admits_no_member() {
         _ => None,
     });
     let reason = reason.await;
-    assert!(reason.contains("for clients alone"), "{reason}");
+    assert!(reason.contains("client-only certificate"), "{reason}");
     assert!(bob.cluster().members().is_empty());
     let problem = not_joined(&bob).await;
     assert!(problem.cause.is_some_and(Code::is_authentication), "{problem:?}");
-    assert!(problem.message.contains("may not become a member"), "{problem}");
+    assert!(problem.message.contains("cannot become a member"), "{problem}");
 }

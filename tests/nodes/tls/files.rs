@@ -111,7 +111,8 @@ fn openssl_keys_load_in_all_formats() {
             "rsa -traditional -in node.key -out old.key",
         ),
         (
-            "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout node.key -out node.pem -subj /CN=a",
+            "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes \
+             -keyout node.key -out node.pem -subj /CN=a",
             "ec -in node.key -out old.key",
         ),
         (
@@ -230,17 +231,17 @@ fn unusable_file_error_names_file_and_cause() {
     });
     let half = &certificate[..certificate.len() / 2];
     for (name, contents, expected) in [
-        ("node.pem", &b""[..], "holds no certificate; it holds nothing of the kind"),
-        ("node.pem", &key, "holds no certificate; it holds a PRIVATE KEY"),
-        ("node.pem", half, "is damaged"),
-        ("node.pem", odd.certificate.as_bytes(), "has an extension that is critical"),
+        ("node.pem", &b""[..], "contains no certificate; it contains no PEM or DER data"),
+        ("node.pem", &key, "contains no certificate; it contains a PRIVATE KEY"),
+        ("node.pem", half, "is malformed"),
+        ("node.pem", odd.certificate.as_bytes(), "has an unsupported critical extension"),
         ("node.pem", &read("node.p12"), "openssl pkcs12"),
-        ("node.key", &certificate, "holds no private key; it holds a CERTIFICATE"),
+        ("node.key", &certificate, "contains no private key; it contains a CERTIFICATE"),
         ("node.key", &read("locked.key"), "is encrypted"),
         ("node.key", &read("short.key"), "RSA with 2048 to 8192 bits"),
-        ("node.key", other.key.as_bytes(), "belongs to no certificate in"),
-        ("ca.pem", &key, "holds no certificate of an authority; it holds a PRIVATE KEY"),
-        ("ca.pem", b"hello", "holds no certificate of an authority; it holds nothing of the kind"),
+        ("node.key", other.key.as_bytes(), "does not match any certificate in"),
+        ("ca.pem", &key, "contains no CA certificate; it contains a PRIVATE KEY"),
+        ("ca.pem", b"hello", "contains no CA certificate; it contains no PEM or DER data"),
     ] {
         folder.write("node.pem", &certificate);
         folder.write("node.key", &key);
@@ -272,9 +273,9 @@ fn reload_rejects_certificate_that_peers_would_refuse() {
     let client = only_for(Usage::ClientAuth);
     for (issued, expected) in [
         (&expired, "has expired"),
-        (&foreign, "is signed by no authority that this node knows"),
-        (&server, "it needs serverAuth and clientAuth"),
-        (&client, "it needs serverAuth and clientAuth"),
+        (&foreign, "is not signed by a CA that this node trusts"),
+        (&server, "a node needs serverAuth and clientAuth"),
+        (&client, "a node needs serverAuth and clientAuth"),
     ] {
         folder.write("node.pem", &issued.certificate);
         folder.write("node.key", &issued.key);
@@ -323,11 +324,11 @@ fn expired_certificate_is_not_replaced_by_unusable_one() {
         };
         for usages in insufficient {
             let issued = issue(&authority, "new.shop", usages, false);
-            assert_rejected(&issued, "it needs serverAuth and clientAuth");
+            assert_rejected(&issued, "a node needs serverAuth and clientAuth");
         }
         assert_rejected(
             &issue(&other, "new.shop", former, false),
-            "no authority that this node knows",
+            "not signed by a CA that this node trusts",
         );
         assert_rejected(&issue(&authority, "new.shop", former, true), "has expired");
         write(&issue(&authority, "new.shop", former, false));
@@ -348,7 +349,7 @@ async fn reloaded_certificate_must_name_the_node_if_the_previous_one_did() {
     let ada = node(identity.clone()).await;
     write(&["web-2.shop"]);
     let refused = identity.reload().unwrap_err().to_string();
-    assert!(refused.contains("names web-2.shop, and not 127.0.0.1"), "{refused}");
+    assert!(refused.contains("is valid for web-2.shop but not for 127.0.0.1"), "{refused}");
     assert!(!format!("{identity:?}").contains("web-2.shop"), "{identity:?}");
     let bob = node(authority.identity(&["127.0.0.1"])).await;
     assert_eq!(ask(&bob, &double(&ada)).await, Ok(Doubled(8)));
@@ -412,12 +413,12 @@ pub(crate) fn openssl_identity(authority: &str, signing: &str) -> (TempDir, Iden
     let new = format!("req -x509 -newkey {authority} -nodes -subj /CN=old");
     folder.openssl(&format!("{new} -keyout ca.key -out ca.pem"));
     folder.openssl(
-        "req -newkey rsa:2048 -nodes -subj /CN=a -addext subjectAltName=IP:127.0.0.1 -keyout node.key \
-         -out node.csr",
+        "req -newkey rsa:2048 -nodes -subj /CN=a -addext subjectAltName=IP:127.0.0.1 \
+         -keyout node.key -out node.csr",
     );
     folder.openssl(&format!(
-        "x509 -req -in node.csr -CA ca.pem -CAkey ca.key -CAcreateserial {signing} -copy_extensions copy \
-         -out node.pem"
+        "x509 -req -in node.csr -CA ca.pem -CAkey ca.key -CAcreateserial {signing} \
+         -copy_extensions copy -out node.pem"
     ));
     let identity = folder.identity().unwrap();
     (folder, identity)
@@ -465,18 +466,18 @@ async fn unacceptable_certificate_is_reported_at_startup() {
     };
     let mut nodes = Vec::new();
     for (identity, expected) in [
-        (openssl_identity("rsa:1024", "-sha256").1, "whose RSA key has fewer than 2048 bits"),
+        (openssl_identity("rsa:1024", "-sha256").1, "whose RSA key is shorter than 2048 bits"),
         (openssl_identity("rsa:2048", "-sha1").1, "is signed with SHA-1"),
         (openssl_identity("ec -pkeyopt ec_paramgen_curve:prime256v1", "-sha1").1, "with SHA-1"),
         (
             openssl_identity("ec -pkeyopt ec_paramgen_curve:secp256k1", "-sha256").1,
-            "a kind of key that nodes do not take",
+            "a CA with an unsupported key type",
         ),
         (
             with_leaf(|params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)),
-            "is one of an authority",
+            "is a CA certificate",
         ),
-        (with_intermediate(|params| params.is_ca = IsCa::ExplicitNoCa), "is none of an authority"),
+        (with_intermediate(|params| params.is_ca = IsCa::ExplicitNoCa), "is not a CA certificate"),
         (
             with_intermediate(|params| {
                 let permitted_subtrees = vec![GeneralSubtree::DnsName("elsewhere".to_owned())];
@@ -485,7 +486,7 @@ async fn unacceptable_certificate_is_reported_at_startup() {
                 params.name_constraints =
                     Some(NameConstraints { permitted_subtrees, excluded_subtrees });
             }),
-            "has a name for which its authority may not sign",
+            "has a name that the name constraints of its CA do not allow",
         ),
         (
             {
@@ -500,7 +501,7 @@ async fn unacceptable_certificate_is_reported_at_startup() {
                     &intermediate.issue_with(&[], |params| params.subject_alt_names = vec![name]),
                 )
             },
-            "has a DNS name that is none",
+            "has an invalid DNS name",
         ),
     ] {
         let node = node(identity).await;
@@ -528,7 +529,7 @@ async fn intermediate_ca_expiry_is_warned_of_and_named_in_refusals() {
         let all = issued.certificate + extra_pem + &intermediate.pem();
         Identity::from_pem(all, &issued.key, root.pem()).unwrap()
     };
-    let signed_by = "is signed by an intermediate authority whose certificate";
+    let signed_by = "is signed by an intermediate CA whose certificate";
     for (end, status) in [(now + 3 * day, "expires soon: CN=its nodes"), (now - day, "has expired")]
     {
         let ada = node(identity_below(&valid_until(end), "")).await;
@@ -596,7 +597,7 @@ async fn client_certificate_in_ca_file_is_not_trusted_as_issuer() {
     ask(&forger, &double).await.unwrap_err();
     assert_eq!(ask(&node(root.identity(&["127.0.0.1"])).await, &double).await, Ok(Doubled(8)));
     let error = identity(&root, client.pem()).unwrap_err().to_string();
-    assert!(error.contains("certificates of nodes or clients"), "{error}");
+    assert!(error.contains("node or client certificates"), "{error}");
 }
 
 #[test]
@@ -668,8 +669,8 @@ async fn certificate_without_ca_flag_and_short_key_get_distinct_refusals() {
     let node = tellwire::Node::builder("Shop").listen("tls://127.0.0.1:0").transport(tls);
     let node = node.start().await.unwrap();
     for (name, expected) in [
-        ("made", "no authority that this node knows"),
-        ("namesake", "of the same name"),
+        ("made", "not signed by a CA that this node trusts"),
+        ("namesake", "with the same name"),
         ("short", "has an RSA key"),
     ] {
         let mut events = node.events();
@@ -775,5 +776,5 @@ fn hanging_file_read_is_reported_without_blocking() {
         sender.send(tls.concerns(&address).concat()).unwrap();
     });
     let warning = receiver.recv_timeout(Duration::from_secs(30)).unwrap();
-    assert!(warning.contains("node.key") && warning.contains("does not answer"), "{warning}");
+    assert!(warning.contains("node.key") && warning.contains("timed out reading"), "{warning}");
 }

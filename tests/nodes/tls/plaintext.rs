@@ -236,7 +236,7 @@ async fn peer_with_duplicate_uid_is_not_dialled_back_in_plaintext() {
         NodeEvent::HandshakeRefused { why: reason, .. } => Some(reason),
         _ => None,
     });
-    assert!(refused.await.contains("same uid"));
+    assert!(refused.await.contains("same UID"));
     assert!(!dials.contains("tcp://till.shop:2551"));
 }
 
@@ -291,5 +291,5 @@ async fn local_peer_dialled_in_plaintext_is_not_trusted() {
     let refused = ask(&untrusted, format!("{}/user/trusted", ada.address())).await;
     assert_eq!(refused, Err(AskError::Failed(Reason::NotAccepted)));
     let letter = format!("{:?}", letters.next().await);
-    assert!(letter.contains("that it has dialled in the clear"), "{letter}");
+    assert!(letter.contains("without encryption, because any user"), "{letter}");
 }

@@ -82,9 +82,9 @@ async fn invalid_certificate_is_refused_and_both_sides_report_reason() {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     });
     for (identity, by_guest, by_host) in [
-        (stranger, "does not know the authority", "is signed by no authority that this node knows"),
-        (client, "another authority of the same name", "is signed by another authority"),
-        (recreated_ca, "another authority of the same name", "is signed by another authority"),
+        (stranger, "does not trust the CA", "is not signed by a CA that this node trusts"),
+        (client, "a different CA with the same name", "is signed by a different CA"),
+        (recreated_ca, "a different CA with the same name", "is signed by a different CA"),
         (ours.identity(&["10.0.0.7"]), "names 10.0.0.7", "names 10.0.0.7"),
         (
             ours.identity_of(&valid_between(&ours, -9, -2)),
@@ -93,10 +93,10 @@ async fn invalid_certificate_is_refused_and_both_sides_report_reason() {
         ),
         (
             ours.identity_of(&valid_between(&ours, 2, 9)),
-            "the certificate of this node is not valid yet: it will be from",
-            "is not valid yet: it will be from",
+            "the certificate of this node is not valid yet: it becomes valid at",
+            "is not valid yet: it becomes valid at",
         ),
-        (ours.identity_of(&server), "refuses the handshake", "needs serverAuth and clientAuth"),
+        (ours.identity_of(&server), "rejected the handshake", "needs serverAuth and clientAuth"),
     ] {
         let guest = node(identity).await;
         let reasons = refusal_reasons(&host, &guest, &path).await;
@@ -117,7 +117,7 @@ async fn weak_signature_is_reported_by_both_sides() {
             .transport(tellwire::transport::Quic::new(identity))
     };
     for (authority, signing, expected) in [
-        ("rsa:1024", "-sha256", "whose RSA key has fewer than 2048 bits"),
+        ("rsa:1024", "-sha256", "whose RSA key is shorter than 2048 bits"),
         ("rsa:2048", "-sha1", "is signed with SHA-1"),
     ] {
         let (folder, weak) = super::files::openssl_identity(authority, signing);
@@ -177,7 +177,7 @@ async fn peer_without_certificate_is_refused() {
         Node::builder(SYSTEM).client().transport(Tls::new(anonymous)).start().await.unwrap();
     let reasons = refusal_reasons(&host, &guest, &path).await;
     assert!(reasons.by_guest.contains("this node has none"), "{}", reasons.by_guest);
-    assert!(reasons.by_host.contains("shows no certificate"), "{}", reasons.by_host);
+    assert!(reasons.by_host.contains("presented no certificate"), "{}", reasons.by_host);
 }
 
 #[tokio::test]
@@ -188,11 +188,11 @@ async fn plaintext_and_tls_mismatch_is_reported_by_both_sides() {
     let as_tcp = Address::new("tcp", SYSTEM, "127.0.0.1", tls.address().port()).unwrap();
     let plain = refusal_reasons(&tls, &tcp, &format!("{as_tcp}/user/double")).await;
     assert!(plain.by_guest.contains("speaks TLS"), "{}", plain.by_guest);
-    assert!(plain.by_host.contains("plain text"), "{}", plain.by_host);
+    assert!(plain.by_host.contains("plaintext"), "{}", plain.by_host);
 
     let as_tls = Address::new("tls", SYSTEM, "127.0.0.1", tcp.address().port()).unwrap();
     let encrypted = refusal_reasons(&tcp, &tls, &format!("{as_tls}/user/double")).await;
-    assert!(encrypted.by_guest.contains("plain text"), "{}", encrypted.by_guest);
+    assert!(encrypted.by_guest.contains("plaintext"), "{}", encrypted.by_guest);
     assert!(encrypted.by_host.contains("speaks TLS"), "{}", encrypted.by_host);
 }
 
@@ -230,7 +230,7 @@ async fn single_aborted_handshake_is_not_reported_as_refusal() {
         () = aborting => unreachable!(),
     };
     assert!(
-        reason.contains("may speak plain text") && aborted.get() > 1,
+        reason.contains("may be using plaintext") && aborted.get() > 1,
         "{reason}, {}",
         aborted.get()
     );
