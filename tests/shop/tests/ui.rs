@@ -4,7 +4,7 @@
 //! run `TRYBUILD=overwrite cargo test --package tellwire-shop --test ui` and review the changes.
 
 #[test]
-fn wrong_registrations_do_not_compile_and_say_why() {
+fn invalid_registrations_fail_to_compile_with_expected_errors() {
     let cases = trybuild::TestCases::new();
     cases.compile_fail("tests/ui/derive_*.rs");
     cases.compile_fail("tests/ui/messages_*.rs");
