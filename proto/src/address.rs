@@ -57,8 +57,8 @@ pub use self::normalize::{tidy, with_scheme};
 /// ```
 /// use tellwire::address::Endpoint;
 ///
-/// let wanted: Endpoint = "tcp://127.0.0.1:0".parse()?;
-/// let address = wanted.with_port(2551).with_system("Chat")?;
+/// let endpoint: Endpoint = "tcp://127.0.0.1:0".parse()?;
+/// let address = endpoint.with_port(2551).with_system("Chat")?;
 /// assert_eq!(address.as_str(), "tcp://Chat@127.0.0.1:2551");
 /// # Ok::<(), tellwire::address::AddressError>(())
 /// ```
@@ -111,8 +111,34 @@ impl FromStr for Endpoint {
 
 /// The address of a node, such as `tcp://Chat@10.0.0.1:2551`.
 ///
+/// An address has the form `scheme://system@host:port`. The scheme selects the transport, and the
+/// system is the name of the node's actor system. A node that restarts at the same host and port
+/// keeps its address; a [`UniqueAddress`] identifies a single incarnation.
+///
 /// The port is never 0, because other nodes must be able to dial the address. Addresses are ordered
 /// by host, numeric port, system and scheme. Cloning is cheap.
+///
+/// # Examples
+///
+/// ```
+/// use tellwire::address::{Address, AddressError};
+///
+/// let address: Address = "tcp://Chat@Web-1.example:2551".parse()?;
+/// assert_eq!(address.system(), "Chat");
+/// assert_eq!(address.host(), "web-1.example");
+/// assert_eq!(address.port(), 2551);
+///
+/// let invalid = "tcp://Chat@web-1.example:0".parse::<Address>();
+/// assert!(matches!(invalid, Err(AddressError::PortZero(_))));
+/// # Ok::<(), AddressError>(())
+/// ```
+///
+/// # Errors
+///
+/// Parsing and deserialization fail if the text violates the [grammar](crate::address); the
+/// [`AddressError`] names the invalid part. Only the syntax is checked. Host names are not
+/// resolved, so a valid address may be unreachable, and two names of the same machine give
+/// different addresses.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Address(Arc<CanonicalText>);
 
@@ -504,10 +530,10 @@ mod tests {
 
     #[test]
     fn port_zero_is_valid_only_in_endpoints() {
-        let wanted: Endpoint = "tcp://[::]:0".parse().unwrap();
+        let endpoint: Endpoint = "tcp://[::]:0".parse().unwrap();
         assert!(matches!(wanted.with_system("Chat"), Err(AddressError::PortZero(_))));
         assert!(matches!("tcp://Chat@[::]:0".parse::<Address>(), Err(AddressError::PortZero(_))));
-        let bound = wanted.with_port(2551);
+        let bound = endpoint.with_port(2551);
         assert_eq!(bound.with_system("Chat"), Ok(address("tcp://Chat@[::]:2551")));
     }
 

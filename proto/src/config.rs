@@ -3,8 +3,8 @@
 //! Durations are written as `5s` and sizes as `16MiB`. The error for an unknown setting suggests
 //! the closest known name.
 //!
-//! The `settings_serde!` macro implements `Serialize` and `Deserialize` for a settings struct. Settings that
-//! the input omits keep their defaults. This module belongs to layer 0.
+//! The `settings_serde!` macro implements `Serialize` and `Deserialize` for a settings struct.
+//! Settings that the input omits keep their defaults. This module belongs to layer 0.
 
 use std::fmt;
 use std::marker::PhantomData;

@@ -1,6 +1,6 @@
 //! Node events and dead letters.
 //!
-//! This module contains only plain values (layer 0). `node/observers.rs` counts and publishes the
+//! This module contains only plain values (layer 0). `node/observers/` counts and publishes the
 //! events.
 
 mod one_line;

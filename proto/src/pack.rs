@@ -6,7 +6,7 @@
 //! wraps the frames of a write in `PACKED` frames.
 //!
 //! ```text
-//! PACKED body = length of the frames inside, u32 big-endian; then these as one LZ4 block
+//! PACKED body = uncompressed length (u32, big-endian), then the frames as a single LZ4 block
 //! ```
 
 use lz4_flex::block::{compress_into, decompress_into, get_maximum_output_size};

@@ -28,17 +28,28 @@ use crate::address::{Address, AddressError, Excerpt, deserialize_text};
 /// The path of an actor, either with a node address (`tcp://Chat@10.0.0.1:2551/user/echo`) or local
 /// to this node (`/user/echo`).
 ///
-/// Cloning is cheap. Local paths sort before paths with an address.
+/// A path is only a name: creating a path contacts no node, and does not check that an actor is
+/// registered there. Cloning is cheap. Local paths sort before paths with an address.
+///
+/// # Examples
 ///
 /// ```
-/// use tellwire::path::ActorPath;
+/// use tellwire::path::{ActorPath, PathError};
 ///
 /// let echo: ActorPath = "tcp://Chat@10.0.0.1:2551/user/echo".parse()?;
 /// assert_eq!(echo.local(), "/user/echo");
 /// assert_eq!(echo.child("worker-1")?.name(), "worker-1");
 /// assert_eq!(echo.without_address(), "/user/echo".parse()?);
-/// # Ok::<(), tellwire::path::PathError>(())
+///
+/// assert!(matches!("user/echo".parse::<ActorPath>(), Err(PathError::NotRooted(_))));
+/// # Ok::<(), PathError>(())
 /// ```
+///
+/// # Errors
+///
+/// Parsing returns a [`PathError`] if the text violates the [grammar](crate::path). A path has at
+/// most 512 bytes including the address, and 1 to 32 segments of at most 128 bytes each. Empty
+/// segments, `.` and `..` are rejected.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ActorPath {
     /// The node's address, or `None` for a local path.
@@ -242,7 +253,10 @@ pub enum PathError {
     #[error("path {0} has a `.` or `..` segment")]
     SegmentDots(Excerpt),
     /// A segment contains a forbidden character. There is no escaping, so choose another name.
-    #[error("path segment {segment} has the character '{}', which is not allowed", found.escape_debug())]
+    #[error(
+        "path segment {segment} has the character '{}', which is not allowed",
+        found.escape_debug()
+    )]
     SegmentCharacter {
         /// The first forbidden character.
         found: char,

@@ -6,13 +6,14 @@
 //! secret. A node announces a secret through the highest version in its `Hello`.
 //!
 //! ```text
-//! dialler                           acceptor
-//!    |--- HELLO ------------------------>|
-//!    |<-- Challenge ---------------------|   who the acceptor is, and a random number
-//!    |--- Answer ----------------------->|   another number, and a code for each secret
-//!    |<-- Proof -------------------------|   a code for the secret that both know; then the Welcome
+//! dialler               acceptor
+//!    |--- HELLO ----------->|
+//!    |<-- Challenge --------|   the acceptor's identity and nonce
+//!    |--- Answer ---------->|   the dialler's nonce, and a proof for each of its secrets
+//!    |<-- Proof ------------|   a proof for the secret that both know, followed by Welcome
 //! ```
-//! Each code is an HMAC-SHA256 over both nonces, both node identities and the versions, so a code
+//!
+//! Each proof is an HMAC-SHA256 over both nonces, both node identities and the versions, so a proof
 //! cannot be replayed later or used by another node.
 
 use std::fmt;
@@ -29,8 +30,9 @@ use crate::address::UniqueAddress;
 /// use tellwire::SharedSecret;
 ///
 /// let secret = SharedSecret::new("6f1ed002ab5595859014ebf0951522d9");
-/// // While the secret changes, the former one is good too.
-/// let both = SharedSecret::new("1d3e7d2c6ab14f51b0a0fb2ad06ad1f5").or("6f1ed002ab5595859014ebf0951522d9");
+/// // During a rotation, accept the previous secret as well.
+/// let both = SharedSecret::new("1d3e7d2c6ab14f51b0a0fb2ad06ad1f5")
+///     .or("6f1ed002ab5595859014ebf0951522d9");
 /// ```
 #[derive(Clone)]
 pub struct SharedSecret {

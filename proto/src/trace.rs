@@ -125,7 +125,10 @@ mod parent {
         pub fn make_parent_of(&self, span: &Span) {
             let parent = opentelemetry::Context::new().with_remote_span_context(self.context());
             if let Err(error) = span.set_parent(parent) {
-                tracing::trace!(%error, "failed to set the parent span; the span is not linked to the message's trace");
+                tracing::trace!(
+                    %error,
+                    "failed to set the parent span; the span is not linked to the message's trace"
+                );
             }
         }
 

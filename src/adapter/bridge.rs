@@ -5,7 +5,7 @@
 //! to senders, and turns every message that never reaches the framework actor into a dead letter.
 //!
 //! ```text
-//! link ─▶ mailbox of the node ─▶ bridge ─▶ mailbox of the framework ─▶ actor
+//! link ─▶ node's mailbox ─▶ bridge ─▶ framework's mailbox ─▶ actor
 //! ```
 
 use std::collections::HashMap;
@@ -171,8 +171,8 @@ impl InFlightLimit {
         drop(self.permits.acquire_many(all).await);
     }
 
-    /// Calls `forward` with a permit as soon as a permit is available. `forward` forwards the message,
-    /// which holds the permit, and returns whether the actor is still alive.
+    /// Calls `forward` with a permit as soon as a permit is available. `forward` forwards the
+    /// message, which holds the permit, and returns whether the actor is still alive.
     pub(super) fn with_permit(
         &self,
         forward: impl FnOnce(OwnedSemaphorePermit) -> bool + Send + 'static,

@@ -36,8 +36,8 @@ use crate::service::entity::{EntitiesBuilder, Entity};
 /// #     async fn handle(&mut self, _: AddItem, _: &mut kameo::message::Context<Self, u32>) -> u32 { 1 }
 /// # }
 /// # fn start(node: Node) -> Result<(), Box<dyn std::error::Error>> {
-/// let cart = |it: Entity| Cart::spawn(Cart { customer: it.key.to_string() });
-/// adapter::entities(cart).accept::<AddItem>().on(&node, "cart").start()?;
+/// let spawn = |entity: Entity| Cart::spawn(Cart { customer: entity.key.to_string() });
+/// adapter::entities(spawn).accept::<AddItem>().on(&node, "cart").start()?;
 /// # Ok(()) }
 /// ```
 /// Message types are accepted in the same way as in the framework's own adapter. `spawn` is called

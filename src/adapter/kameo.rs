@@ -15,7 +15,11 @@
 //! # }
 //! impl Message<AddItem> for Cart {
 //!     type Reply = Result<u32, String>;
-//!     async fn handle(&mut self, AddItem(item): AddItem, _: &mut Context<Self, Self::Reply>) -> Self::Reply {
+//!     async fn handle(
+//!         &mut self,
+//!         AddItem(item): AddItem,
+//!         _: &mut Context<Self, Self::Reply>,
+//!     ) -> Self::Reply {
 //!         self.0.push(item);
 //!         Ok(self.0.len() as u32)
 //!     }
@@ -184,8 +188,8 @@ where
     }
 }
 
-/// Enqueues an ask, and forwards the reply to `reply_target` in the background. Returns whether the actor
-/// accepted the message.
+/// Enqueues an ask, and forwards the reply to `reply_target` in the background. Returns whether the
+/// actor accepted the message.
 async fn ask<A, M>(
     target: Target<A>,
     mut message: M,
@@ -361,8 +365,8 @@ impl<A: Actor> Target<A> {
         }
     }
 
-    /// Enqueues `callback` to run in the actor after the queued messages. `callback` is dropped if the
-    /// mailbox is full.
+    /// Enqueues `callback` to run in the actor after the queued messages. `callback` is dropped if
+    /// the mailbox is full.
     fn enqueue_callback(&self, callback: impl FnOnce() + Send + 'static) {
         drop(self.actor.mailbox_sender().try_send(self.callback_signal(callback)));
     }

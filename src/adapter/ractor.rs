@@ -14,7 +14,10 @@
 //! }
 //!
 //! # async fn start(node: Node, cart: ActorRef<CartMsg>) -> Result<(), Box<dyn std::error::Error>> {
-//! adapter::ractor(&cart).accept(CartMsg::Add).answer(CartMsg::Checkout).register(&node, "/user/cart")?;
+//! adapter::ractor(&cart)
+//!     .accept(CartMsg::Add)
+//!     .answer(CartMsg::Checkout)
+//!     .register(&node, "/user/cart")?;
 //! # Ok(()) }
 //! ```
 //! ractor's mailboxes are unbounded, so the adapter enforces its own limit on messages in flight.
@@ -292,8 +295,8 @@ where
         target.send(move |permit| {
             let (port, reply) = concurrency::oneshot();
             node.tasks.spawn(async move {
-                // If the actor drops the port, dropping `reply_target` notifies the caller that there is
-                // no reply.
+                // If the actor drops the port, dropping `reply_target` notifies the caller that
+                // there is no reply.
                 if let Ok(reply) = reply.await {
                     reply_target.reply(&reply);
                 }

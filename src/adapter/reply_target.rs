@@ -36,7 +36,10 @@ impl ReplyTarget {
                 if let Some(held_back) = node.log.admit() {
                     // Avoid `Debug`, which could expose the message's contents.
                     let error = R::WORDS(reply).map(|text| tracing::field::display(OneLine(text)));
-                    tracing::warn!(%path, manifest, error, held_back, "actor returned an error for a tell");
+                    tracing::warn!(
+                        %path, manifest, error, held_back,
+                        "actor returned an error for a tell"
+                    );
                 }
             }
             Self::Log { .. } => {}

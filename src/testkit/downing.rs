@@ -9,7 +9,7 @@
 //! use tellwire::membership::downing::{Decision, DowningStrategy, View};
 //! use tellwire::testkit::downing::{Gap, conforms};
 //!
-//! /// Keeps the side of one member that must not move.
+//! /// Keeps the side of the partition that has the only member with the role `archive`.
 //! #[derive(Debug)]
 //! struct KeepArchive;
 //!
@@ -18,14 +18,16 @@
 //!         let mut archives = view.counted(Some("archive"));
 //!         match (archives.next(), archives.next()) {
 //!             _ if !view.indirectly_connected().is_empty() => Decision::DownIndirectlyConnected,
-//!             (Some(one), None) if view.is_reachable(&one.address) => Decision::DownUnreachable,
+//!             (Some(archive), None) if view.is_reachable(&archive.address) => {
+//!                 Decision::DownUnreachable
+//!             }
 //!             (Some(_), None) => Decision::DownReachable,
 //!             _ => Decision::DownAll,
 //!         }
 //!     }
 //! }
 //!
-//! // While an archive joins or leaves, the two sides may disagree on which is the only one.
+//! // While an archive joins or leaves, the two sides may disagree on the set of archives.
 //! conforms(&KeepArchive, &["archive"], &[Gap::UnevenNews]);
 //! ```
 //!
@@ -96,7 +98,7 @@ struct Candidate<'a> {
     nodes: Vec<UniqueAddress>,
 }
 
-/// A sample cluster for the strategy to decide on. Members are identified by their index (`place`).
+/// A sample cluster for the strategy to decide on. Members are identified by their index.
 #[derive(Debug, Clone)]
 struct SampleCluster {
     statuses: Vec<ViewStatus>,

@@ -23,11 +23,11 @@ use crate::lease::{Lease, LeaseError, Taken};
 /// use tellwire::testkit::Leases;
 ///
 /// let leases = Leases::new();
-/// let time = Duration::from_secs(15);
-/// assert!(matches!(leases.take("backups", "ada", time).await?, Taken::Yours { .. }));
-/// assert!(matches!(leases.take("backups", "bob", time).await?, Taken::Others { .. }));
-/// leases.set_away(true);                  // as an engine that does not answer
-/// assert!(leases.take("backups", "ada", time).await.is_err());
+/// let ttl = Duration::from_secs(15);
+/// assert!(matches!(leases.take("backups", "ada", ttl).await?, Taken::Yours { .. }));
+/// assert!(matches!(leases.take("backups", "bob", ttl).await?, Taken::Others { .. }));
+/// leases.set_away(true);                  // simulates an outage
+/// assert!(leases.take("backups", "ada", ttl).await.is_err());
 /// # Ok(()) }
 /// ```
 #[derive(Debug, Clone, Default)]

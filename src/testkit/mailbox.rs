@@ -21,8 +21,8 @@
 //!
 //! conforms(
 //!     |capacity| {
-//!         let (outbox, inbox) = mpsc::channel(capacity);
-//!         Channel(outbox, inbox)
+//!         let (sender, receiver) = mpsc::channel(capacity);
+//!         Channel(sender, receiver)
 //!     },
 //!     |number| number,
 //! );
@@ -78,7 +78,7 @@ fn delivers_once_and_in_order<M: PartialEq + Debug + 'static>(
             "messages must be received in delivery order"
         );
     }
-    assert_eq!(subject.take(), None, "once");
+    assert_eq!(subject.take(), None, "each message must be received only once");
 }
 
 fn full_mailbox_returns_message_and_recovers<M: PartialEq + Debug + 'static>(

@@ -160,8 +160,8 @@ impl Members {
     /// The predicate is evaluated after each event, and once more at the timeout.
     ///
     /// # Panics
-    /// Panics on timeout, with `description` in the message. Panics immediately if no watched node is
-    /// left.
+    /// Panics on timeout, with `description` in the message. Panics immediately if no watched node
+    /// is left.
     #[track_caller]
     pub fn until(
         &mut self,
@@ -171,7 +171,8 @@ impl Members {
         self.expect(description.to_owned(), None, move |states| states.iter().all(&predicate))
     }
 
-    /// Waits until `predicate` holds for the states of all watched nodes except `subject`. Cancel safe.
+    /// Waits until `predicate` holds for the states of all watched nodes except `subject`. Cancel
+    /// safe.
     #[track_caller]
     fn expect(
         &mut self,

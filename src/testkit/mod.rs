@@ -35,21 +35,22 @@
 //! # #[tokio::main(flavor = "current_thread", start_paused = true)]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let network = Network::builder(2).seed(7).latency(Duration::from_millis(5)).start().await?;
-//! let (shop, user) = (network.node(0)?, network.node(1)?);
+//! let shop = network.node(0)?;
+//! let user = network.node(1)?;
 //! let mut sums = Probe::<Sum>::register(&user, "/user/sums")?;
 //! shop.spawn::<Add, _>("/user/cart", Cart(0))?;
 //! let cart = user.resolve(shop.path("/user/cart")?)?;
 //!
 //! network.cut(0, 1)?;
-//! let asked: Result<Sum, _> = cart.ask(&Add(1), Duration::from_secs(2)).await;
-//! assert!(asked.is_err(), "nobody answers across a cut");
+//! let reply: Result<Sum, _> = cart.ask(&Add(1), Duration::from_secs(2)).await;
+//! assert!(reply.is_err(), "the ask times out during the partition");
 //! network.recover();
 //! let sum: Sum = cart.ask(&Add(1), Duration::from_secs(2)).await?;
 //! assert_eq!(sum, Sum(2), "an ask that timed out may have been processed");
 //!
 //! network.crash(0).await?;
-//! let asked: Result<Sum, _> = cart.ask(&Add(1), Duration::from_secs(60)).await;
-//! assert!(matches!(asked, Err(AskError::Failed(_))), "a crash is noticed, not waited for");
+//! let reply: Result<Sum, _> = cart.ask(&Add(1), Duration::from_secs(60)).await;
+//! assert!(matches!(reply, Err(AskError::Failed(_))), "the ask fails before its timeout");
 //! sums.expect_none(Duration::from_secs(60)).await;
 //! # Ok(())
 //! # }

@@ -25,10 +25,10 @@ use parking_lot::Mutex;
 /// use tellwire::testkit::Postgres;
 ///
 /// let Some(server) = Postgres::start()? else {
-///     eprintln!("there is no PostgreSQL on this machine: nothing is tested");
+///     eprintln!("skipped because PostgreSQL is not installed");
 ///     return Ok(());
 /// };
-/// let url = server.database()?;           // a new one, for `Store::connect`
+/// let url = server.database()?;           // a new database, for `Store::connect`
 /// server.run(&url, "CREATE TABLE bills (cents bigint)")?;
 /// # Ok(()) }
 /// ```

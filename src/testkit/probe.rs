@@ -161,7 +161,7 @@ impl<M: RemoteMessage + Debug> Probe<M> {
 /// use tellwire::testkit::eventually;
 ///
 /// let start = tokio::time::Instant::now();
-/// eventually("a second is over", Duration::from_secs(5), || {
+/// eventually("one second has elapsed", Duration::from_secs(5), || {
 ///     start.elapsed() >= Duration::from_secs(1)
 /// })
 /// .await;
@@ -207,8 +207,8 @@ pub fn eventually(
 /// let network = Network::pair().await?;
 /// let mut letters = DeadLetters::of(&network.node(1)?);
 /// letters.expect_none(Duration::from_secs(1)).await;
-/// let nobody = network.node(1)?.path("/user/nobody")?;
-/// network.node(0)?.resolve(nobody)?.tell(&Note)?;
+/// let missing = network.node(1)?.path("/user/missing")?;
+/// network.node(0)?.resolve(missing)?.tell(&Note)?;
 /// let letter = letters.expect(Reason::UnknownPath).await;
 /// assert_eq!(letter.count, 1);
 /// # Ok(())

@@ -21,8 +21,8 @@
 //! let mut probe = Probe::<Text>::register(&ada, "/user/probe")?;
 //! network.crash(1).await?;
 //!
-//! let claims = UniqueAddress::new(network.address(1)?, Uid::new(7));
-//! let mut raw = RawPeer::dial(&network.transport(1)?, &ada.address(), claims).await?;
+//! let identity = UniqueAddress::new(network.address(1)?, Uid::new(7));
+//! let mut raw = RawPeer::dial(&network.transport(1)?, &ada.address(), identity).await?;
 //! raw.join().await;
 //! raw.tell("/user/probe", "bincode:doc.raw.v1.Text", b"\x05hello").await;
 //! probe.expect(&Text("hello".into())).await;
@@ -70,7 +70,8 @@ pub struct RawTell {
 }
 
 impl RawPeer {
-    /// Dials a node without sending any data. `identity` is the identity that this peer will present.
+    /// Dials a node without sending any data. `identity` is the identity that this peer will
+    /// present.
     ///
     /// # Errors
     /// Returns the same errors as [`Transport::dial`].

@@ -56,9 +56,9 @@ pub async fn conforms(subject: Subject) {
     with_timeout("slow", slow_reader_applies_backpressure(subject)).await;
     with_timeout("port 0", port_zero_binds_distinct_ports(subject)).await;
     with_timeout("in use", bound_address_reports_address_in_use(subject)).await;
-    with_timeout("nobody", dial_without_listener_is_unreachable(subject)).await;
+    with_timeout("no listener", dial_without_listener_is_unreachable(subject)).await;
     with_timeout("scheme", wrong_scheme_is_rejected(subject)).await;
-    with_timeout("gone", accept_survives_immediate_disconnects(subject)).await;
+    with_timeout("disconnect", accept_survives_immediate_disconnects(subject)).await;
     with_timeout("cancel", accept_is_cancel_safe(subject)).await;
     with_timeout("rebind", dropped_listener_releases_address(subject)).await;
     with_timeout("many", supports_fifty_concurrent_links(subject)).await;

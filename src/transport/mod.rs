@@ -66,6 +66,45 @@ pub use tls::{Identity, IdentityError, Tls};
 pub use unix::UnixSockets;
 
 /// A network protocol over which nodes establish links.
+///
+/// Each transport serves a single address scheme, such as `tcp`. Applications usually pass a
+/// transport to [`NodeBuilder::transport`](crate::node::NodeBuilder::transport), and the node calls
+/// the methods. A custom transport must provide the guarantees in the [module
+/// documentation](crate::transport).
+///
+/// # Examples
+///
+/// ```
+/// use tellwire::address::Endpoint;
+/// use tellwire::transport::{InProcessNetwork, Transport, TransportError};
+/// use tokio::io::{AsyncReadExt, AsyncWriteExt};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let transport = InProcessNetwork::new();
+/// let endpoint: Endpoint = "mem://web:0".parse()?;
+/// let mut listener = transport.listen(&endpoint).await?;
+/// let address = listener.endpoint().with_system("Shop")?;
+///
+/// let (dialed, accepted) = tokio::join!(transport.dial(&address), listener.accept());
+/// let (_reader, mut writer) = dialed?.split();
+/// let (mut reader, _writer) = accepted?.split();
+/// writer.write_all(b"hello").await?;
+/// let mut received = [0; 5];
+/// reader.read_exact(&mut received).await?;
+/// assert_eq!(&received, b"hello");
+///
+/// drop(listener);
+/// assert!(matches!(transport.dial(&address).await, Err(TransportError::Unreachable { .. })));
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+///
+/// Listening and dialing fail with a [`TransportError`]; each variant states whether a retry can
+/// help. A transport does not reconnect. An established link fails with an I/O error or an end of
+/// file, or goes silent, which the node detects with pings.
 #[async_trait]
 pub trait Transport: fmt::Debug + Send + Sync + 'static {
     /// Returns the address scheme that this transport serves, such as `tcp`.
@@ -75,7 +114,7 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
     /// plaintext traffic by accident.
     fn privacy(&self) -> Privacy;
 
-    /// Binds the endpoint `endpoint` and starts queueing incoming links. Port 0 requests any free port.
+    /// Binds `endpoint` and starts queueing incoming links. Port 0 requests any free port.
     ///
     /// This method is cancel safe: dropping the future leaves no endpoint bound.
     ///
@@ -97,8 +136,8 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
     /// [`WrongScheme`](TransportError::WrongScheme) if the scheme belongs to another transport.
     async fn dial(&self, to: &Address) -> Result<Link, TransportError>;
 
-    /// Resolves the host name in `address` to its current addresses, without dialing. Returns an empty
-    /// list if resolution fails.
+    /// Resolves the host name in `address` to its current addresses, without dialing. Returns an
+    /// empty list if resolution fails.
     ///
     /// During cluster discovery, a node contacts every address of a seed, because a name can refer
     /// to many nodes. The default implementation returns the address unchanged, which is correct
@@ -209,8 +248,7 @@ impl Link {
         Self { is_local: host.to_canonical().is_loopback(), ..self }
     }
 
-    /// Records the remote IP address `remote_ip` and, if known, the local IP address `local_ip` of the
-    /// connection.
+    /// Records the remote IP address and, if known, the local IP address of the connection.
     ///
     /// Traffic to a machine's own address never leaves the machine, so the peer also counts as
     /// [local](Self::at_host) if both addresses are equal.

@@ -130,7 +130,7 @@ debug_by!(PeerNames, |names| names.list());
 impl fmt::Display for PeerNames {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.list() {
-            [] => f.write_str("nobody"),
+            [] => f.write_str("no name"),
             names => f.write_str(&names.join(", ")),
         }
     }

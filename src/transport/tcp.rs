@@ -29,7 +29,41 @@ use self::{
 use super::{Link, Listener, Privacy, Transport, TransportError, with_causes};
 use crate::address::{Address, Endpoint};
 
-/// The TCP transport.
+/// The TCP transport, for addresses with the scheme `tcp`.
+///
+/// Traffic is neither encrypted nor authenticated, so a node uses this transport only on loopback
+/// unless you call [`allow_plaintext`](crate::node::NodeBuilder::allow_plaintext). Nodes have this
+/// transport by default. To change the socket options, create the transport with
+/// [`with_settings`](Self::with_settings) and pass it to
+/// [`NodeBuilder::transport`](crate::node::NodeBuilder::transport).
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+/// use tellwire::Node;
+/// use tellwire::transport::{TcpSettings, TcpTransport};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let mut settings = TcpSettings::default();
+/// settings.connect_timeout = Duration::from_secs(1);
+/// let node = Node::builder("Shop")
+///     .listen("tcp://127.0.0.1:0")
+///     .transport(TcpTransport::with_settings(settings))
+///     .start()
+///     .await?;
+/// assert_ne!(node.address().port(), 0, "the system assigns a free port");
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+///
+/// Listening fails with [`TransportError::AddressInUse`] if the port is taken. Dialing fails with
+/// [`TransportError::Unreachable`] if no address of the host accepts the connection within
+/// [`connect_timeout`](TcpSettings::connect_timeout). Both fail with
+/// [`TransportError::Unresolvable`] if the host name cannot be resolved.
 #[derive(Debug, Clone, Default)]
 pub struct TcpTransport {
     settings: TcpSettings,
@@ -168,7 +202,10 @@ impl TcpTransport {
             // Debian maps a machine's own host name to a loopback address in `/etc/hosts`.
             let host = endpoint.host();
             let ip = bound.ip();
-            tracing::warn!(host, %ip, "listen host name resolves to a loopback address, so other machines cannot connect");
+            tracing::warn!(
+                host, %ip,
+                "listen host name resolves to a loopback address, so other machines cannot connect"
+            );
         }
         let settings = self.settings.clone();
         Ok(TcpAcceptor { endpoint: endpoint.with_port(bound.port()), listener, settings })

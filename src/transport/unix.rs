@@ -43,7 +43,7 @@ pub struct UnixSockets {
 }
 
 impl UnixSockets {
-    /// Creates a transport for nodes whose sockets are in the directory `directory`. By default, only
+    /// Creates a transport for nodes whose sockets are in `directory`. By default, only
     /// processes of the same user can connect.
     ///
     /// If the directory or any of its ancestors is world-writable, the transport rejects outgoing
@@ -87,7 +87,7 @@ impl UnixSockets {
                     if let Some(reason) =
                         (endpoint.port() != 0).then(|| describe_occupant(&path)).flatten()
                     {
-                        tracing::warn!("{reason}");
+                        tracing::warn!(%reason, "socket path is occupied");
                     }
                     last_error = error;
                 }

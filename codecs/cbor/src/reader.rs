@@ -332,8 +332,8 @@ impl<'de> VariantAccess<'de> for Variant<'_, 'de> {
 /// its own `f64` representation.
 const MAX_SAFE_INTEGER: f64 = 9_007_199_254_740_991.0;
 
-// Initial bytes of CBOR values (RFC 8949, appendix B). `OPEN_*` marks an indefinite-length value,
-// which ends with `BREAK`.
+// Initial bytes of CBOR values (RFC 8949, appendix B). `INDEFINITE_*` marks an indefinite-length
+// value, which ends with `BREAK`.
 const INTEGER: u8 = 0x00;
 const NEGATIVE_64: u8 = 0x3b;
 const INDEFINITE_BYTES: u8 = 0x5f;

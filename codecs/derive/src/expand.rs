@@ -128,8 +128,8 @@ fn set<T>(slot: &mut Option<T>, value: T, key: &ParseNestedMeta<'_>) -> Result<(
     Ok(())
 }
 
-const GENERIC_TYPE: &str = "generic types are not supported; register each concrete type with a line of \
-     `tellwire::remote_messages!` instead";
+const GENERIC_TYPE: &str = "generic types are not supported; register each concrete type \
+     with a line of `tellwire::remote_messages!` instead";
 
 const NO_MANIFEST: &str = "a remote message needs a manifest, a wire name with a version: \
                            `#[remote(manifest = \"shop.v1.AddItem\", codec = Bincode)]`";
@@ -139,5 +139,5 @@ const NO_CODEC: &str = "a remote message needs a codec: add `codec = tellwire::c
 
 const INVALID_SCHEMA: &str = "expected a hash, as in `schema = 0x1f3a`, or `schema = none`";
 
-const UNKNOWN_KEY: &str = "unknown key; expected `manifest`, `codec`, `codecs(…)`, `into`, `schema` or \
-     `until_understood(\"…\" => …)`";
+const UNKNOWN_KEY: &str = "unknown key; expected `manifest`, `codec`, `codecs(…)`, `into`, \
+     `schema` or `until_understood(\"…\" => …)`";

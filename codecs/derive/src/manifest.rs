@@ -18,8 +18,8 @@ pub(crate) fn validation_error(manifest: &str) -> Option<&'static str> {
     }
     if !manifest.contains('.') || !manifest.split('.').any(is_version) {
         return Some(
-            "a manifest needs a version segment: `.v1.` inside it, `v1.` in front or `.v1` at its end, \
-             as in `shop.v1.AddItem`",
+            "a manifest needs a version segment: `.v1.` inside it, `v1.` in front or `.v1` \
+             at its end, as in `shop.v1.AddItem`",
         );
     }
     None

@@ -41,7 +41,7 @@ fn order() -> Order {
 
 fn encoded<M: tellwire::codec::RemoteMessage>(message: &M) -> Vec<u8> {
     let mut bytes = Vec::new();
-    codec::encode(message, &mut bytes).expect("the message is encodable");
+    codec::encode(message, &mut bytes).expect("the message should encode");
     bytes
 }
 

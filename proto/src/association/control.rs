@@ -5,15 +5,15 @@
 //! by golden-byte tests, so new variants must be appended.
 //!
 //! ```text
-//! dialler                           acceptor
-//!    |--- HELLO ------------------------>|   who I am, whom I want, what I saw last
-//!    |<-- Welcome ----------------------|   or Refuse(reason), and the link closes
-//!    |--- Activate (if I am smaller) --->|   the node with the smaller address chooses the link
-//!    |<-- Activate (echo) --------------|   each carries what its sender has received so far
-//!    |<-- Codecs … ---------------------->|   if the registries differ: what each side accepts
-//!    |<== tells, asks, replies ========>|
-//!    |--- Goodbye ---------------------->|
-//!    |<-- Goodbye ----------------------|
+//! dialler                     acceptor
+//!    |--- HELLO ----------------->|   dialler's identity, dialled address, latest activation
+//!    |<-- Welcome ----------------|   or Refuse(reason), and the link closes
+//!    |--- Activate -------------->|   sent first by the node with the lower address
+//!    |<-- Activate (echo) --------|   each Activate carries its sender's receive count
+//!    |<-- Codecs ---------------->|   if the registries differ: the names that each side accepts
+//!    |<== tells, asks, replies ==>|
+//!    |--- Goodbye --------------->|
+//!    |<-- Goodbye ----------------|
 //! ```
 //!
 //! `Hello` and `Welcome` carry a checksum of the sender's identity; see `checksummed`. If the

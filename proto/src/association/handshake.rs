@@ -334,8 +334,9 @@ pub const STAYS_OUT: &str =
     "the peer is running, but is quarantined until it rejoins or is restarted";
 /// The close reason for a link to an incarnation that still answers although another incarnation
 /// has replaced it.
-const REPLACED: &str = "the node that answered has been replaced by another node at its address; if the replacement \
-     uses a duplicate address, stop the replacement and restart the original node";
+const REPLACED: &str = "the node that answered has been replaced by another node at its address; \
+     if the replacement uses a duplicate address, stop the replacement and restart the \
+     original node";
 /// The nonce of the `Ping` that asks for proof of life on a pending link. The nonces of `liveness`
 /// start at 1.
 pub const PROOF_NONCE: u64 = 0;

@@ -239,8 +239,8 @@ pub(super) fn deadline(start: Instant, wait: Duration) -> Instant {
 /// The error message for a peer that accepts a connection but does not answer the `Hello`. The
 /// small packets that open a connection may get through a path that drops the larger handshake
 /// packets.
-const HANDSHAKE_UNANSWERED: &str = "the node accepted the connection but did not answer the handshake in time: its process is \
-     paused, or large packets are dropped in transit (MTU)";
+const HANDSHAKE_UNANSWERED: &str = "the node accepted the connection but did not answer the \
+     handshake in time: its process is paused, or large packets are dropped in transit (MTU)";
 /// The substitute for an unlimited wait: 30 years, which is longer than any node runs.
 const FAR_FUTURE: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
 /// The reason for closing a link after both sides have sent `Goodbye`.

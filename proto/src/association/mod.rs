@@ -10,13 +10,13 @@
 //! itself, in any state. A `Pong` is passed to the machine only if the link is not active.
 //!
 //! ```text
-//!            demand                  dialled              Welcome/Hello + choice
+//!            demand                  dialled              Welcome/Hello + selection
 //!   Idle ───────────────▶ Dialing ───────────▶ Handshaking ───────────────────▶ Up
-//!    ▲ ▲                     │ failed               │ lost, late, refused        │ │
+//!    ▲ ▲                     │ failed               │ lost, timeout, refused     │ │
 //!    │ │ given up            ▼                      │                  link lost │ │ stop
 //!    │ └──────────────── Backoff ◀──────────────────┴────────────────────────────┘ ▼
-//!    │                      └── waited, urged ──▶ Dialing                      Draining
-//!    └────────────────────── goodbye heard, or late ◀──────────────────────────────┘
+//!    │                      └── timer, hint ──▶ Dialing                        Draining
+//!    └─────────────── Goodbye received, or timeout ◀───────────────────────────────┘
 //! ```
 //!
 //! A `Hello` from the peer moves the machine from `Idle`, `Dialing` or `Backoff` to `Handshaking`.

@@ -74,7 +74,7 @@ pub(super) struct Draining {
 pub(super) struct Up {
     pub(super) link: LinkId,
     pub(super) since: Instant,
-    /// The previous value of `away_since`, kept until the peer has confirmed this link.
+    /// The previous value of `disconnected_since`, kept until the peer has confirmed this link.
     ///
     /// A peer that has quarantined this node still dials to check for a new incarnation, and then
     /// disconnects. Such a link must not reset the `give_up_after` timer.

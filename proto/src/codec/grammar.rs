@@ -47,8 +47,8 @@ const fn manifest_error(manifest: &str) -> Option<&'static str> {
     }
     if !has_version_segment(bytes) {
         return Some(
-            "a manifest needs a version segment: `.v1.` inside it, `v1.` in front or `.v1` at its end, \
-             as in `shop.v1.AddItem`",
+            "a manifest needs a version segment: `.v1.` inside it, `v1.` in front or `.v1` \
+             at its end, as in `shop.v1.AddItem`",
         );
     }
     None

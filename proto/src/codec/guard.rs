@@ -181,8 +181,8 @@ impl Guard {
         self.finish_by(outcome, |_| None)
     }
 
-    /// Converts a format's result like `finish`, but uses the message from `describe` if `describe` returns
-    /// `Some`. Such a message must quote neither the input nor a type's error message.
+    /// Converts a format's result like `finish`, but uses the message from `describe` if `describe`
+    /// returns `Some`. Such a message must quote neither the input nor a type's error message.
     ///
     /// # Errors
     /// Returns the same errors as [`finish`](Self::finish).

@@ -31,7 +31,7 @@ use super::CodecEntry;
 /// }
 ///
 /// tellwire::remote_messages! {
-///     /// Everything a greeter understands.
+///     /// The messages that a greeter accepts.
 ///     pub table HELLO, codec = tellwire::codec::Bincode;
 ///     "hello.v1.Greet" => Greet,
 /// }

@@ -78,10 +78,41 @@ pub fn is_wire_name(text: &str) -> bool {
 /// A message type that can be sent to other nodes, with a manifest and one or more formats.
 ///
 /// Implement this trait with [`remote_messages!`](crate::remote_messages), which also registers the
-/// type.
+/// type, or with `#[derive(RemoteMessage)]` if the `derive` feature is enabled. The *manifest* is
+/// the name of the type on the wire. Nodes match types by manifest, so renaming or moving the Rust
+/// type does not change its wire name.
+///
+/// # Examples
+///
+/// ```
+/// use tellwire::codec::{self, Bincode, RemoteMessage};
+///
+/// #[derive(serde::Serialize, serde::Deserialize)]
+/// struct AddItem {
+///     sku: String,
+/// }
+///
+/// tellwire::remote_messages! {
+///     table SHOP, codec = Bincode;
+///     "doc.message.v1.AddItem" => AddItem,
+/// }
+///
+/// assert_eq!(AddItem::MANIFEST, "doc.message.v1.AddItem");
+/// let mut bytes = Vec::new();
+/// codec::encode(&AddItem { sku: "tea".into() }, &mut bytes)?;
+/// assert_eq!(bytes, b"\x03tea");
+/// # Ok::<(), tellwire::codec::CodecError>(())
+/// ```
+///
+/// # Errors
+///
+/// An invalid manifest is a compile error. Two types with the same wire name are detected when the
+/// registry is built, as [`RegistryError::Duplicate`]. If a value cannot be encoded, [`encode`]
+/// returns a [`CodecError`]. A node can decode a message only if the wire name is in the node's
+/// [`CodecRegistry`].
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` has no name on the wire",
-    note = "add a line for it to `tellwire::remote_messages!`, or derive `RemoteMessage`"
+    message = "`{Self}` is not a registered message type",
+    note = "register the type in `tellwire::remote_messages!`, or derive `RemoteMessage`"
 )]
 pub trait RemoteMessage: Sized + Send + 'static {
     /// The name of the type on the wire: 1 to 200 bytes of `[A-Za-z0-9._-]` with a version segment,
@@ -123,6 +154,40 @@ pub trait RemoteMessage: Sized + Send + 'static {
 ///
 /// The `testkit` feature provides a conformance suite, `testkit::codec`. The suite checks these
 /// requirements, and also that no small input takes more than 50 ms to decode.
+///
+/// # Examples
+///
+/// A format that sends a string as plain UTF-8:
+///
+/// ```
+/// use tellwire::codec::{Codec, CodecFault};
+///
+/// struct Utf8;
+///
+/// impl Codec<String> for Utf8 {
+///     const NAME: &'static str = "utf8";
+///
+///     fn encode(message: &String, out: &mut Vec<u8>) -> Result<(), CodecFault> {
+///         out.extend_from_slice(message.as_bytes());
+///         Ok(())
+///     }
+///
+///     fn decode(bytes: &[u8]) -> Result<String, CodecFault> {
+///         std::str::from_utf8(bytes).map(str::to_owned).map_err(CodecFault::decode)
+///     }
+/// }
+///
+/// let mut bytes = Vec::new();
+/// Utf8::encode(&"tea".to_owned(), &mut bytes)?;
+/// assert_eq!(Utf8::decode(&bytes)?, "tea");
+/// assert!(matches!(Utf8::decode(b"\xff"), Err(CodecFault::Decode(_))));
+/// # Ok::<(), CodecFault>(())
+/// ```
+///
+/// # Errors
+///
+/// Both methods report failures as a [`CodecFault`]. Faults are logged and reported to peers, so a
+/// fault must not contain message content.
 pub trait Codec<M>: 'static {
     /// The name of the format on the wire: 1 to 32 bytes of `[a-z0-9-]`.
     const NAME: &'static str;

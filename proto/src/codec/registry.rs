@@ -17,6 +17,40 @@ use super::{
 use crate::hash;
 
 /// The set of message types that a node accepts. Decodes messages by wire name.
+///
+/// A wire name is a codec name and a manifest, such as `bincode:shop.v1.AddItem`. By default, a
+/// node uses the [`linked`](Self::linked) registry, which contains every type that the program has
+/// registered. Use [`from_tables`](Self::from_tables) to accept only selected types.
+///
+/// # Examples
+///
+/// ```
+/// use tellwire::codec::{Bincode, CodecRegistry, DecodeError};
+///
+/// #[derive(serde::Serialize, serde::Deserialize)]
+/// struct AddItem {
+///     sku: String,
+/// }
+///
+/// tellwire::remote_messages! {
+///     table SHOP, codec = Bincode;
+///     "doc.registry.v1.AddItem" => AddItem,
+/// }
+///
+/// let registry = CodecRegistry::from_tables(&[SHOP])?;
+/// let item: AddItem = registry.decode("bincode:doc.registry.v1.AddItem", b"\x03tea")?;
+/// assert_eq!(item.sku, "tea");
+///
+/// let unknown = registry.decode::<AddItem>("bincode:doc.registry.v2.AddItem", b"\x03tea");
+/// assert!(matches!(unknown, Err(DecodeError::Unknown { .. })));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
+/// # Errors
+///
+/// Building a registry fails with [`RegistryError::Duplicate`] if two registrations have the same
+/// wire name. [`decode`](Self::decode) returns a [`DecodeError`] if the wire name is not
+/// registered, the bytes are invalid, or the name is registered for a different Rust type.
 #[derive(Debug, Clone)]
 pub struct CodecRegistry {
     entries: Vec<&'static CodecEntry>,
@@ -65,7 +99,8 @@ impl CodecRegistry {
     ///
     /// ```
     /// # use tellwire_proto::codec::CodecRegistry;
-    /// let registry = CodecRegistry::from_tables(&[])?.with_names([("json:shop.v1.AddItem", None)])?;
+    /// let registry = CodecRegistry::from_tables(&[])?;
+    /// let registry = registry.with_names([("json:shop.v1.AddItem", None)])?;
     /// assert!(registry.find("json:shop.v1.AddItem").is_some());
     /// # Ok::<_, tellwire_proto::codec::RegistryError>(())
     /// ```
@@ -150,8 +185,8 @@ impl CodecRegistry {
         self.entries.iter().copied()
     }
 
-    /// Returns the list of accepted names for a peer, split into parts of at most `max_bytes` bytes. The
-    /// flag is `false` if the list was truncated at its size limit.
+    /// Returns the list of accepted names for a peer, split into parts of at most `max_bytes`
+    /// bytes. The flag is `false` if the list was truncated at its size limit.
     #[doc(hidden)]
     pub fn parts(&self, max_bytes: usize) -> (Vec<String>, bool) {
         let mut parts = vec![String::new()];

@@ -11,8 +11,8 @@ use super::RemoteMessage;
 /// A handler result that can be sent as a reply: either a message, or the `Ok` type of a `Result`
 /// of two messages.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` cannot travel as a reply",
-    note = "wrap it in a struct of yours, with a line in `tellwire::remote_messages!`"
+    message = "`{Self}` cannot be sent as a reply",
+    note = "wrap the value in a struct, and register it in `tellwire::remote_messages!`"
 )]
 pub trait RemoteReply<E>: Sized {
     /// Whether the handler can return an error.

@@ -5,10 +5,16 @@
 //! shards, plans from the answers, and queries again whenever the outcome differs from the plan.
 //!
 //! ```text
-//!            ┌── a host has gone with shards, or is new; an order was refused; a second after a round ──┐
-//!            ▼                                                                                          │
-//!   Report to all members ── all have answered, or are removed ──▶ Take, for what has no home ──▶ Give, for an even count
-//!            └── a host that leaves has answered ──▶ Give, for all that it has
+//!   ┌─▶ Report to all members ── a leaving host has answered ──▶ Give all shards of that host
+//!   │      │ all members have answered or were removed
+//!   │      ▼
+//!   │   Take the shards that have no owner
+//!   │      │
+//!   │      ▼
+//!   │   Give shards to balance the hosts
+//!   │      │
+//!   └──────┘ a host that owned shards is gone, a host has joined, a command was refused,
+//!            or 1 s has passed since a rebalancing round
 //! ```
 
 mod plan;
@@ -239,7 +245,8 @@ impl Coordinator {
             Some(self.next_query_at.map_or(deadline, |scheduled| scheduled.min(deadline)));
     }
 
-    /// Emits new queries and commands, and retries any that have been unanswered for `RETRY_INTERVAL`.
+    /// Emits new queries and commands, and retries any that have been unanswered for
+    /// `RETRY_INTERVAL`.
     fn send(&mut self, now: Instant, commands: &mut Vec<Ask>) {
         let command = Order::Report { number: self.query_number };
         let missing = self.members.iter_mut().filter(|(_, state)| state.answer.is_none());

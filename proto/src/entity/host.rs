@@ -5,11 +5,11 @@
 //! reopen a shard from a failed handoff that no other host can own.
 //!
 //! ```text
-//!            Take                 Give               all told, or 10 s       entities ended
+//!            Take                 Give             confirmed, or 10 s       entities stopped
 //!   (none) ────────▶ open ──────────────▶ holding ───────────────▶ finishing ───────▶ carrying
-//!     ▲   or cargo    ▲                      │                         │ 10 s            │  │
-//!     │               └── with a higher number: its new home is gone, or refuses ────────┘  │
-//!     └─────────────────────────── the new home has it, or somebody a later stay ───────────┘
+//!     ▲  or transfer  ▲                      │                         │ 10 s            │  │
+//!     │               └── reopened with a higher epoch: new owner is gone or refuses ────┘  │
+//!     └────────────── the new owner has accepted, or any host has a higher epoch ───────────┘
 //! ```
 //!
 //! A host that [pauses first](Host::pausing_first) has an additional phase between `open` and
@@ -230,7 +230,7 @@ impl Host {
         }
     }
 
-    /// Accepts shards from their old owner once all parts of the cargo have arrived, and returns
+    /// Accepts shards from their old owner once all parts of the transfer have arrived, and returns
     /// the answer.
     ///
     /// The shards are refused if `from` is not a member. A caller that cannot decode the states
@@ -246,7 +246,7 @@ impl Host {
         let mut opened = Vec::new();
         for (shard, epoch) in shards {
             if self.highest_epoch(*shard) >= *epoch {
-                // The cargo is a duplicate, or a higher epoch has superseded it.
+                // The transfer is a duplicate, or a higher epoch has superseded it.
             } else if is_member && self.may_open(*shard, *epoch) {
                 opened.push((*shard, *epoch));
             } else {

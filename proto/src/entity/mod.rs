@@ -32,7 +32,7 @@
 //! view of the cluster ([`View`]), the current time and incoming messages, and the outputs are
 //! actions for the caller to perform. Both state machines tolerate delayed, lost and duplicated
 //! messages.
-
+//!
 //! # Epochs
 //!
 //! Epochs are derived from the wall clock. They keep increasing even if all nodes that knew the
@@ -48,7 +48,8 @@
 //! - Members report the number of active entities in each shard, because rebalancing limits how
 //!   many active shards move per round. Members also report the shards that temporarily cannot
 //!   move, because an entity did not finish in time or a state is too large.
-//! - A refusal lists its shards, because a command or a cargo may have been applied in part.
+//! - A refusal lists its shards, because a command or a state transfer may have been applied in
+//!   part.
 //! - The store learns an epoch when the shard's first entity starts, not when the shard opens.
 //!   Startup therefore needs no store access. An owner whose write is rejected informs all members,
 //!   and the coordinator leaves the shard to the other cluster for a while.

@@ -34,8 +34,8 @@ impl<F: Fn(&mut fmt::Formatter<'_>) -> fmt::Result> fmt::Display for Words<F> {
     }
 }
 
-/// Escapes `text` to a single line, and truncates the line to `max_bytes` bytes. A truncated line is
-/// followed by an ellipsis.
+/// Escapes `text` to a single line, and truncates the line to `max_bytes` bytes. A truncated line
+/// is followed by an ellipsis.
 pub fn brief(text: impl fmt::Display, max_bytes: usize) -> String {
     let mut line = String::new();
     if write_line(&mut line, text, max_bytes).is_err() {
@@ -52,8 +52,8 @@ fn write_line(out: &mut dyn Write, text: impl fmt::Display, limit: usize) -> fmt
     }
 }
 
-/// A writer that escapes its input. The writer fails after `remaining` bytes, so that formatting stops
-/// early.
+/// A writer that escapes its input. The writer fails after `remaining` bytes, so that formatting
+/// stops early.
 struct EscapingWriter<'a> {
     out: &'a mut dyn Write,
     remaining: usize,

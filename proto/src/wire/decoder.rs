@@ -11,7 +11,7 @@ use super::{DEFAULT_LIMIT, FrameError, FrameKind, PREFIX_BYTES, PlainTells};
 /// The read buffer of a link, which splits the received bytes into frames.
 ///
 /// ```text
-///  buffer: | gap, taken  | unread: part of a frame | space to read into |
+///  buffer: | consumed    | unread: part of a frame | space to read into |
 ///          0             start                     end           buffer.len()
 /// ```
 pub struct FrameDecoder {
@@ -113,8 +113,8 @@ impl FrameDecoder {
         Ok(Some(RawFrame { kind: FrameKind(*kind), body }))
     }
 
-    /// Takes the next run of plain tells with identical headers: at most `max_count` tells, each with at
-    /// most `max_payload` bytes of payload.
+    /// Takes the next run of plain tells with identical headers: at most `max_count` tells, each
+    /// with at most `max_payload` bytes of payload.
     ///
     /// Returns `None` if the next frame is not such a tell. Use [`next_frame`](Self::next_frame) to
     /// take the frame in this case.

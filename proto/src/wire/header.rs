@@ -466,8 +466,8 @@ fn checked_extensions(len: usize) -> Result<u16, FrameError> {
     u16::try_from(len).map_err(|_| FrameError::ExtensionsLength { len })
 }
 
-/// Appends a complete frame consisting of `header`, `records` and `payload`. `header` must start with
-/// a placeholder for the length prefix.
+/// Appends a complete frame consisting of `header`, `records` and `payload`. `header` must start
+/// with a placeholder for the length prefix.
 #[inline]
 fn append_frame<const FRONT: usize>(
     mut header: [u8; FRONT],

@@ -172,7 +172,7 @@
 //!
 //! ```
 //! let frame = [
-//!     &[0, 0, 0, 42][..], // the length of all that follows
+//!     &[0, 0, 0, 42][..], // the length of the rest of the frame
 //!     &[4, 0],            // kind TELL, no flags
 //!     &[0, 0, 0, 10],     // the target is a literal of 10 bytes
 //!     b"/user/echo",

@@ -25,8 +25,8 @@ impl<'a> PlainTells<'a> {
     /// The number of bytes in a frame before the payload.
     pub const FRONT: usize = PREFIX_BYTES + HEADER_BYTES;
 
-    /// Returns the run at the start of `bytes`: at most `max_count` tells, each with at most `max_payload`
-    /// bytes of payload.
+    /// Returns the run at the start of `bytes`: at most `max_count` tells, each with at most
+    /// `max_payload` bytes of payload.
     #[inline]
     pub(super) fn parse(bytes: &'a [u8], max_count: usize, max_payload: usize) -> Option<Self> {
         let header: [u8; HEADER_BYTES] = *bytes.get(PREFIX_BYTES..)?.first_chunk()?;
@@ -71,8 +71,8 @@ impl<'a> PlainTells<'a> {
         })
     }
 
-    /// Returns the byte range of the payload of the frame that starts at offset `offset`. The end of
-    /// the range is also the end of the frame.
+    /// Returns the byte range of the payload of the frame that starts at offset `offset`. The end
+    /// of the range is also the end of the frame.
     #[must_use]
     #[inline]
     pub fn payload(frames: &[u8], offset: usize) -> Range<usize> {

@@ -4,8 +4,8 @@
 //! only to linked actors.
 //!
 //! ```text
-//! run ── panics ──▶ supervisor ── starts it again, and drops its links ──▶ run ── ends ──▶ links
-//!                                        Witness, linked again ───────────────────────────┘
+//! run ── panics ──▶ supervisor ── restarts the actor, drops its links ──▶ run ── ends ──▶ links
+//!                                        observer, linked again ──────────────────────────┘
 //! ```
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,12 +20,12 @@ use tokio::time::sleep;
 
 use super::{MAX_POLLS, POLL_INTERVAL, Proxy};
 
-/// An actor reference and mailbox that are linked to the observed actor. The witness never runs, so
-/// the observed actor receives no link notification from the witness.
+/// An actor reference and mailbox that are linked to the observed actor. The observer never runs,
+/// so the observed actor receives no link notification from the observer.
 pub(super) struct TerminationObserver {
     actor_ref: ActorRef<Proxy>,
     signals: Mutex<MailboxReceiver<Proxy>>,
-    /// The number of times that the witness has been linked.
+    /// The number of times that the observer has been linked.
     links: AtomicU64,
     /// The value of `links` for the latest link to a restarted run that survived a full poll
     /// interval, or 0 if there is none.
@@ -45,7 +45,7 @@ impl TerminationObserver {
         }
     }
 
-    /// Keeps the witness linked to `actor` until the actor's mailbox closes. The mailbox persists
+    /// Keeps the observer linked to `actor` until the actor's mailbox closes. The mailbox persists
     /// across restarts.
     pub(super) async fn keep_linked<A: Actor>(&self, actor: &ActorRef<A>) {
         loop {
@@ -69,7 +69,7 @@ impl TerminationObserver {
         stable_link > 0 && stable_link == self.links.load(Ordering::Acquire)
     }
 
-    /// Returns the stop reason of the last run, or `None` if the run ended before the witness was
+    /// Returns the stop reason of the last run, or `None` if the run ended before the observer was
     /// linked.
     pub(super) async fn stop_reason(&self) -> Option<ActorStopReason> {
         for _ in 0..MAX_POLLS {
@@ -85,8 +85,8 @@ impl TerminationObserver {
         None
     }
 
-    /// Links the witness to the actor's current run, unless already linked. Every message waits for
-    /// the link, because any message may end the run.
+    /// Links the observer to the actor's current run, unless already linked. Every message waits
+    /// for the link, because any message may end the run.
     pub(super) async fn link<A: Actor>(&self, actor: &ActorRef<A>) {
         if !self.is_linked() {
             actor.link(&self.actor_ref).await;

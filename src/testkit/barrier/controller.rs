@@ -76,14 +76,15 @@ impl Default for ControllerSettings {
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let limit = Duration::from_secs(10);
 /// let controller = Controller::start(["ada", "bob"]).await?;
-/// // Usually these two are in processes of their own.
+/// // Participants usually run in separate processes.
 /// let mut ada = Participant::join(controller.address(), "ada").await?;
 /// let mut bob = Participant::join(controller.address(), "bob").await?;
 ///
 /// ada.put("port", "2551").await?;
 /// assert_eq!(bob.get("port", limit).await?.as_deref(), Some("2551"));
-/// let (at_ada, at_bob) = tokio::join!(ada.barrier("up", limit), bob.barrier("up", limit));
-/// assert_eq!(at_ada?, at_bob?);
+/// let (ada_result, bob_result) =
+///     tokio::join!(ada.barrier("up", limit), bob.barrier("up", limit));
+/// assert_eq!(ada_result?, bob_result?);
 /// # Ok(())
 /// # }
 /// ```

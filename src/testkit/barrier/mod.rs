@@ -21,21 +21,22 @@
 //!
 //! ```text
 //! request  = number " " ( "join " name
-//!                       | "barrier " label " " millis        how long to wait at most
+//!                       | "barrier " label " " millis        timeout
 //!                       | "put " key " " text
-//!                       | "get " key " " millis              how long to wait for a put
+//!                       | "get " key " " millis              timeout for a missing value
 //!                       | "leave" )
 //! reply    = number " " ( "joined"
-//!                       | "ok " label " " round " " names     who arrived
-//!                       | "timeout " label " " round " " names " " names     who arrived, who is missing
+//!                       | "ok " label " " round " " names    arrived nodes
+//!                       | "timeout " label " " round " " names " " names
+//!                                                            arrived nodes, missing nodes
 //!                       | "stored" | "value " text | "none"
 //!                       | "left"
 //!                       | "refused " text )
 //! notice   = "0 " ( "do blackhole" | "do pass" | "do exit" | "malformed " text )
 //!
-//! number   = 1 to 2^64 - 1, chosen by the node; the reply carries the same one
+//! number   = 1 to 2^64 - 1, chosen by the node; the reply repeats the number
 //! name, label, key = 1 to 64 of A-Z a-z 0-9 . _ / : -
-//! names    = name *( "," name ) | "-"         none
+//! names    = name *( "," name ) | "-"         "-" is the empty list
 //! round, millis = decimal
 //! text     = the rest of the line
 //! ```

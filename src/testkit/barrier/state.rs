@@ -3,9 +3,9 @@
 //! A barrier starts a new round once all nodes have arrived, and fails permanently on a timeout.
 //!
 //! ```text
-//!   label:  ── round 0 ──all here──► round 1 ──all here──► round 2 ...
-//!               │                      │
-//!               └── somebody's time is over ──► failed, for ever
+//!   label:  ── round 0 ── all arrived ──► round 1 ── all arrived ──► round 2 ...
+//!               │                           │
+//!               └── timeout ────────────────┴──► failed permanently
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +32,7 @@ impl fmt::Display for Arrivals {
 
 fn list(names: &BTreeSet<String>) -> String {
     if names.is_empty() {
-        return "nobody".to_owned();
+        return "none".to_owned();
     }
     names.iter().map(String::as_str).collect::<Vec<_>>().join(", ")
 }

@@ -11,7 +11,7 @@
 //!            ── run_for, run_until, settle ─────▶ │ SimCluster  │ ───▶ │ Membership │ one for each
 //!            ◀── Failure ──────────────────────── │ queue, time │ ◀─── │  machine   │ running node
 //!                                                 └─────────────┘      └────────────┘
-//!                                  after each step: every Invariant looks at the cluster
+//!                                  after each step: every Invariant is checked
 //! ```
 //!
 //! Nodes are numbered from 1, and node 7 has the address `mem://Sim@node:7`. As with real nodes,
@@ -251,8 +251,8 @@ impl SimCluster {
         self.manually_downed.contains(node)
     }
 
-    /// Calls `inspect` with a node's view of the cluster. Returns `None` if the node is not a member
-    /// in its own view.
+    /// Calls `inspect` with a node's view of the cluster. Returns `None` if the node is not a
+    /// member in its own view.
     #[doc(hidden)]
     pub fn with_perspective<R>(
         &self,

@@ -80,8 +80,8 @@ impl SimCluster {
         self.run_until(description, within, Self::agrees)
     }
 
-    /// Asserts that a condition currently holds. `description` describes the condition in the failure
-    /// report.
+    /// Asserts that a condition currently holds. `description` describes the condition in the
+    /// failure report.
     ///
     /// # Errors
     /// Returns a [`Failure`] if `condition` is false.

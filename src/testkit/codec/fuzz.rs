@@ -279,8 +279,8 @@ fn run_with_watchdog(meter: Meter, run: impl FnOnce(&Watchdog) + Send + 'static)
     }
 }
 
-/// The worker side of `run_with_watchdog`, which reports each input and then decodes the input within the
-/// time and memory limits.
+/// The worker side of `run_with_watchdog`, which reports each input and then decodes the input
+/// within the time and memory limits.
 struct Watchdog {
     progress: Sender<(&'static str, Vec<u8>)>,
     meter: Meter,
@@ -349,8 +349,8 @@ fn excerpt(bytes: &[u8]) -> &[u8] {
 /// The nesting depth that every codec must support, far below the default limit of 128.
 const SHALLOW_DEPTH: usize = 25;
 
-/// The size in bytes of a deeply nested value. Without a depth limit, formats overflow [`STACK_BYTES`] at
-/// about 10,000 levels.
+/// The size in bytes of a deeply nested value. Without a depth limit, formats overflow
+/// [`STACK_BYTES`] at about 10,000 levels.
 const DEEP_VALUE_BYTES: usize = 60_000;
 
 /// The standard library's default thread stack size, in bytes.

@@ -114,7 +114,7 @@ impl Checker {
 
 impl std::fmt::Debug for Checker {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Checker").field("found", &self.violation).finish_non_exhaustive()
+        f.debug_struct("Checker").field("violation", &self.violation).finish_non_exhaustive()
     }
 }
 

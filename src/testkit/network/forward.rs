@@ -2,7 +2,7 @@
 //! according to the link's conditions.
 //!
 //! ```text
-//!   writer ─► pipe ─► cut into frames ─► lose, corrupt, break ─► queue (due times) ─► pipe ─► reader
+//!   writer ─► pipe ─► frame splitter ─► drop, corrupt, break ─► delay queue ─► pipe ─► reader
 //! ```
 //!
 //! A cut holds back all data, including the end of the stream. This models a network that drops

@@ -58,8 +58,15 @@ pub use self::error::NetworkError;
 
 /// A simulated network of nodes, indexed from 0, and the links between them.
 ///
+/// The nodes are real [`Node`]s in the test's process, connected by in-memory links. Start a
+/// network with [`pair`](Self::pair), [`mesh`](Self::mesh) or [`builder`](Self::builder), and then
+/// inject faults such as [`cut`](Self::cut) and [`crash`](Self::crash). The [module
+/// documentation](crate::testkit::network) lists all faults.
+///
 /// The handle is cheap to clone. Dropping the last clone breaks every link, and stops every node
 /// that has no other handles.
+///
+/// # Examples
 ///
 /// ```
 /// use std::time::Duration;
@@ -75,20 +82,31 @@ pub use self::error::NetworkError;
 /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let network = Network::pair().await?;
-/// let (ada, bob) = (network.node(0)?, network.node(1)?);
-/// let (counts, mut counted) = tokio::sync::mpsc::channel::<Count>(16);
-/// let counter = bob.resolve(ada.register("/user/counter", counts)?)?;
+/// let ada = network.node(0)?;
+/// let bob = network.node(1)?;
+/// let (sender, mut receiver) = tokio::sync::mpsc::channel::<Count>(16);
+/// let counter = bob.resolve(ada.register("/user/counter", sender)?)?;
 ///
 /// network.cut(0, 1)?;
 /// counter.tell(&Count(7))?;
-/// let waited = tokio::time::timeout(Duration::from_secs(5), counted.recv()).await;
-/// assert!(waited.is_err(), "nothing passes a cut");
+/// let received = tokio::time::timeout(Duration::from_secs(5), receiver.recv()).await;
+/// assert!(received.is_err(), "no message arrives during the partition");
 ///
 /// network.recover();
-/// assert_eq!(counted.recv().await.map(|count| count.0), Some(7));
+/// assert_eq!(receiver.recv().await.map(|count| count.0), Some(7));
 /// # Ok(())
 /// # }
 /// ```
+///
+/// # Errors
+///
+/// Methods return a [`NetworkError`] if a node index is out of range, or if the operation needs a
+/// running node and the node has crashed.
+///
+/// # Panics
+///
+/// Dropping the last clone panics if an [invariant](invariants) was violated and neither
+/// [`verify`](Self::verify) nor [`settle`](Self::settle) has returned the violation.
 #[derive(Clone)]
 pub struct Network {
     inner: Arc<NetworkState>,

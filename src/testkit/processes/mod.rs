@@ -11,7 +11,7 @@
 //! use tellwire::testkit::{Controller, processes::{self, Process}};
 //!
 //! #[tokio::test]
-//! async fn three_nodes_meet() -> Result<(), Box<dyn std::error::Error>> {
+//! async fn three_nodes_reach_the_barrier() -> Result<(), Box<dyn std::error::Error>> {
 //!     let controller = Controller::start(["ada", "bob", "eve"]).await?;
 //!     let mut nodes = Vec::new();
 //!     for name in ["ada", "bob", "eve"] {
@@ -22,7 +22,7 @@
 //! }
 //!
 //! #[tokio::test]
-//! #[ignore = "is the process that the test above starts"]
+//! #[ignore = "runs as a child process of the test above"]
 //! async fn node_main() -> Result<(), Box<dyn std::error::Error>> {
 //!     processes::end_with_parent();
 //!     let Some(mut node) = processes::participant().await? else { return Ok(()) };

@@ -53,8 +53,8 @@ pub(super) async fn run(
 /// Configures the socket to send a TCP reset when dropped.
 pub(super) fn reset(stream: &TcpStream) {
     if let Err(error) = socket2::SockRef::from(stream).set_linger(Some(Duration::ZERO)) {
-        tracing::debug!(%error, "failed to set SO_LINGER; the proxied link will close gracefully instead of being \
-             reset");
+        tracing::debug!(%error, "failed to set SO_LINGER; the proxied link will close \
+             gracefully instead of being reset");
     }
 }
 

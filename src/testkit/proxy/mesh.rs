@@ -9,8 +9,8 @@ use super::{Detours, Direction, FaultProxy, ProxyHandle};
 /// one direction or both.
 ///
 /// ```text
-///   node 0 ──► way(0, 1) ──► node 1           each node listens where it likes, advertises `endpoint(n)`,
-///   node 0 ◄── way(1, 0) ◄── node 1           and dials through `detours(n)`
+///   node 0 ──► way(0, 1) ──► node 1      node n listens on any port, advertises `endpoint(n)`,
+///   node 0 ◄── way(1, 0) ◄── node 1      and dials through `detours(n)`
 /// ```
 ///
 /// All addresses are known before the first node starts. When a node restarts, the addresses stay

@@ -49,16 +49,16 @@ pub use self::mesh::{Cut, Mesh};
 /// # async fn main() -> std::io::Result<()> {
 /// let target = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
 /// let proxy = FaultProxy::to(target.local_addr()?).await?;
-/// let mut near = tokio::net::TcpStream::connect(proxy.address()).await?;
-/// let (mut far, _) = target.accept().await?;
+/// let mut client = tokio::net::TcpStream::connect(proxy.address()).await?;
+/// let (mut server, _) = target.accept().await?;
 ///
 /// proxy.handle().stall(Direction::ToTarget);
-/// near.write_all(b"hold on").await?;
-/// far.write_all(b"passes").await?;
-/// near.read_exact(&mut [0; 6]).await?;
+/// client.write_all(b"stalled").await?;
+/// server.write_all(b"passes").await?;
+/// client.read_exact(&mut [0; 6]).await?;
 ///
 /// proxy.handle().pass();
-/// far.read_exact(&mut [0; 7]).await?;
+/// server.read_exact(&mut [0; 7]).await?;
 /// # Ok(())
 /// # }
 /// ```

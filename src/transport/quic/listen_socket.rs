@@ -106,13 +106,20 @@ impl ListenSocket {
     fn admit(&self, attempt: Incoming, identity: &Identity) {
         let incoming = self.incoming.lock();
         let Some(permit) = incoming.as_ref().and_then(|queue| queue.try_reserve().ok()) else {
-            tracing::debug!(from = %attempt.remote_address(), most = BACKLOG, "QUIC accept queue is full or closed; refusing connection");
+            tracing::debug!(
+                from = %attempt.remote_address(),
+                limit = BACKLOG,
+                "QUIC accept queue is full or closed; refusing connection"
+            );
             return attempt.refuse();
         };
         let config = match config::server(identity) {
             Ok(config) => config,
             Err(error) => {
-                tracing::error!(%error, "failed to build the QUIC server configuration; refusing connection");
+                tracing::error!(
+                    %error,
+                    "failed to build the QUIC server configuration; refusing connection"
+                );
                 return attempt.refuse();
             }
         };

@@ -8,10 +8,10 @@
 //! other frames.
 //!
 //! ```text
-//!   dialler                         acceptor
-//!      │ ── handshake ──────────────► │  answered at once, whether or not the link is accepted yet
-//!      │ ── opens two streams: a byte ►│  which the links leave out
-//!      │ ◄────── bytes, both ways ──► │
+//!   dialler                       acceptor
+//!      │ ── handshake ───────────────► │  answered immediately, even before the link is accepted
+//!      │ ── opens two streams ───────► │  each starts with a byte that the link does not deliver
+//!      │ ◄── bytes, both directions ─► │
 //! ```
 //!
 //! A dial completes as soon as the peer responds, and the link's first read or write completes the
@@ -23,11 +23,11 @@
 //! use tellwire::Node;
 //! use tellwire::transport::{Identity, Quic};
 //!
-//! let id = Identity::from_pem_files("node.pem", "node.key", "ca.pem")?;
+//! let identity = Identity::from_pem_files("node.pem", "node.key", "ca.pem")?;
 //! let node = Node::builder("Shop")
 //!     .listen("quic://0.0.0.0:2551")
 //!     .advertise("quic://web-1.shop:2551")
-//!     .transport(Quic::new(id))
+//!     .transport(Quic::new(identity))
 //!     .start()
 //!     .await?;
 //! # Ok(()) }

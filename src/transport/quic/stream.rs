@@ -164,7 +164,10 @@ impl Open {
         let acknowledged = writer.stream.stopped();
         drop(writer);
         if tokio::time::timeout(LINGER, acknowledged).await.is_err() {
-            tracing::debug!(peer = %connection.remote_address(), "timed out delivering the remaining data of a closed link; data may be lost");
+            tracing::debug!(
+                peer = %connection.remote_address(),
+                "timed out delivering the remaining data of a closed link; data may be lost"
+            );
         }
     }
 }

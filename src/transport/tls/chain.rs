@@ -82,8 +82,8 @@ impl CertificatePool {
         Some(Chain { key, presented, pool: self, selected_at: now })
     }
 
-    /// Returns `leaf` followed by its issuers, excluding root certificates, which peers must already
-    /// trust.
+    /// Returns `leaf` followed by its issuers, excluding root certificates, which peers must
+    /// already trust.
     ///
     /// If several paths to a root exist, all paths are included, because a peer may trust any of
     /// the roots.

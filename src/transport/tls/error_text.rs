@@ -286,15 +286,15 @@ const SHA1: &str = "is signed with SHA-1, which is insecure: reissue it with SHA
 const SHA1_WITH_RSA: &str = "247, 13, 1, 1, 5,";
 /// The trailing bytes of OID 1.2.840.10045.4.1, as formatted by `Debug`.
 const SHA1_WITH_ECDSA: &str = "206, 61, 4, 1]";
-const WRONG_USAGE: &str = "has the wrong extended key usage: a node needs serverAuth and clientAuth, and a client needs \
-     only clientAuth (restrictions on intermediate CAs also apply)";
+const WRONG_USAGE: &str = "has the wrong extended key usage: a node needs serverAuth and \
+     clientAuth, and a client needs only clientAuth (restrictions on intermediate CAs also apply)";
 const MALFORMED: &str = "cannot be parsed";
 /// The maximum number of characters quoted from an unrecognized error.
 const MAX_EXCERPT_CHARS: usize = 100;
 const INTERRUPTED: &str =
     "the peer closed the link during the TLS handshake; it may be using plaintext";
-const PEER_TIMED_OUT: &str = "the peer timed out waiting for the TLS handshake; one of the two processes was paused, or \
-     the network may be dropping large packets (MTU)";
+const PEER_TIMED_OUT: &str = "the peer timed out waiting for the TLS handshake; one of the two \
+     processes was paused, or the network may be dropping large packets (MTU)";
 /// The time within which a peer closes a connection whose handshake the peer does not understand.
 const IMMEDIATE_CLOSE_THRESHOLD: Duration = Duration::from_secs(1);
 

@@ -93,7 +93,8 @@ impl Keys {
             tracing::warn!(
                 file,
                 subject,
-                "ignoring {LEAVES} in the CA file, because they are not CA certificates"
+                "ignoring node or client certificates in the CA file, because they are not CA \
+                 certificates"
             );
         }
         Ok(Self { chain, authorities, provider, is_client_only: OnceLock::new() })

@@ -13,11 +13,11 @@
 //! use tellwire::Node;
 //! use tellwire::transport::{Identity, Tls};
 //!
-//! let id = Identity::from_pem_files("node.pem", "node.key", "ca.pem")?;
+//! let identity = Identity::from_pem_files("node.pem", "node.key", "ca.pem")?;
 //! let node = Node::builder("Shop")
 //!     .listen("tls://0.0.0.0:2551")
 //!     .advertise("tls://web-1.shop:2551")
-//!     .transport(Tls::new(id))
+//!     .transport(Tls::new(identity))
 //!     .start()
 //!     .await?;
 //! # Ok(()) }
@@ -51,7 +51,59 @@ use crate::diagnostic::Diagnostic;
 pub use self::identity::Identity;
 pub use self::pem::IdentityError;
 
-/// The TLS transport.
+/// The TLS transport, for addresses with the scheme `tls`.
+///
+/// Links are encrypted with TLS 1.3 over TCP. By default, both sides must present a certificate
+/// that is signed by a CA of the other side's [`Identity`]. The [module
+/// documentation](crate::transport::tls) shows how to load an identity from files.
+///
+/// # Examples
+///
+/// Two nodes on the same machine, which share a certificate for `127.0.0.1`:
+///
+/// ```
+/// use tellwire::Node;
+/// use tellwire::transport::{Identity, Tls};
+///
+/// # use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+/// # tellwire::remote_messages! {
+/// #     table COUNTS, codec = tellwire::codec::Bincode;
+/// #     "doc.tls.v1.Count" => Count,
+/// # }
+/// #[derive(serde::Serialize, serde::Deserialize)]
+/// struct Count(u32);
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let mut params = CertificateParams::default();
+/// # params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+/// # params.distinguished_name.push(DnType::CommonName, "Shop CA");
+/// # let ca = CertifiedIssuer::self_signed(params, KeyPair::generate()?)?;
+/// # let key = KeyPair::generate()?;
+/// # let certificate = CertificateParams::new(["127.0.0.1".to_owned()])?.signed_by(&key, &ca)?;
+/// # let certificate_pem = certificate.pem();
+/// # let key_pem = key.serialize_pem();
+/// # let ca_pem = ca.pem();
+/// let tls = Tls::new(Identity::from_pem(certificate_pem, key_pem, ca_pem)?);
+/// let builder = || Node::builder("Shop").listen("tls://127.0.0.1:0").transport(tls.clone());
+/// let ada = builder().start().await?;
+/// let bob = builder().start().await?;
+///
+/// let (sender, mut receiver) = tokio::sync::mpsc::channel::<Count>(16);
+/// bob.resolve(ada.register("/user/counter", sender)?)?.tell(&Count(7))?;
+/// assert_eq!(receiver.recv().await.map(|count| count.0), Some(7));
+/// # Ok(())
+/// # }
+/// ```
+///
+/// # Errors
+///
+/// Listening and dialing fail in the same cases as for [`TcpTransport`]. In addition, listening
+/// with an [anonymous](Identity::anonymous) identity fails with [`TransportError::Bind`].
+///
+/// The TLS handshake runs on the link's first read or write, so an untrusted or expired certificate
+/// causes an I/O error on the link instead of a failed dial. The node refuses a peer whose
+/// certificate does not [cover](PeerNames::cover) the address that the peer claims.
 #[derive(Debug, Clone)]
 pub struct Tls {
     identity: Identity,
@@ -107,8 +159,8 @@ impl Transport for Tls {
         let tcp = self.tcp.bind_to(endpoint).await?;
         if self.client_auth == ClientAuth::Disabled {
             let endpoint = &tcp.endpoint;
-            tracing::info!(%endpoint, "anonymous TLS clients are allowed; anyone who can reach this endpoint can claim \
-                 to be a member");
+            tracing::info!(%endpoint, "anonymous TLS clients are allowed; anyone who can reach \
+                 this endpoint can claim to be a member");
         }
         Ok(Box::new(Acceptor { tcp, tls: self.clone() }))
     }

@@ -250,7 +250,7 @@ fn unlimited_timeouts_do_not_overflow() {
     assert_eq!(driver.machine.state(), AssociationState::Draining);
 }
 
-/// Returns the shell of `ADA` with a single queued frame and a link on which the `Hello` has been
+/// Returns the driver of `ADA` with a single queued frame and a link on which the `Hello` has been
 /// sent.
 pub(super) fn after_hello() -> (TestDriver, Instant, LinkId) {
     let mut driver = TestDriver::new(Settings::lan().association, unique(ADA, 1), &unique(BOB, 2));

@@ -26,7 +26,7 @@ pub(super) enum Packet {
     End,
 }
 
-/// A request from the shell to the simulated network.
+/// A request from the driver to the simulated network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Effect {
     Dial(LinkId),
@@ -176,7 +176,7 @@ impl TestDriver {
         self.run_actions()
     }
 
-    /// Gives the machine a new identity. The shell keeps the old identity until the old links are
+    /// Gives the machine a new identity. The driver keeps the old identity until the old links are
     /// closed.
     pub(super) fn rejoin(&mut self, now: Instant, local: UniqueAddress) -> Vec<Effect> {
         let identity = Identity { local, ..self.identity.clone() };

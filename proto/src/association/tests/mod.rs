@@ -1,9 +1,9 @@
 //! Tests of the association state machine: scripted scenarios for each state and event, random
 //! faults, and exhaustive model checking.
 //!
-//! `driver.rs` executes the actions of a single machine without I/O. `pair.rs` connects two machines
-//! over simulated links in virtual time. `model.rs`, which needs the `models` feature, explores
-//! every interleaving of two machines.
+//! `driver.rs` executes the actions of a single machine without I/O. `pair.rs` connects two
+//! machines over simulated links in virtual time. `model.rs`, which needs the `models` feature,
+//! explores every interleaving of two machines.
 
 mod connect;
 mod driver;

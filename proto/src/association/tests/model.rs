@@ -77,8 +77,8 @@ impl Model for PairModel {
     }
 }
 
-/// Checks every interleaving that `bounds` allows. Also requires at least `min_states` unique states,
-/// because a lower count would mean that interleavings are missing.
+/// Checks every interleaving that `bounds` allows. Also requires at least `min_states` unique
+/// states, because a lower count would mean that interleavings are missing.
 fn explore(min_states: usize, bounds: Bounds) {
     let checker = PairModel(bounds).checker().threads(2).spawn_bfs().join();
     checker.assert_properties();

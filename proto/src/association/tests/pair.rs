@@ -54,7 +54,7 @@ pub(super) enum Event {
 pub(super) struct Pair {
     pub(super) now: Instant,
     pub(super) drivers: [TestDriver; 2],
-    /// The shells of terminated incarnations.
+    /// The drivers of terminated incarnations.
     pub(super) terminated: Vec<(Side, TestDriver)>,
     pub(super) dial_outcomes: [DialOutcome; 2],
     /// The latency range for new wires and dials, in milliseconds.

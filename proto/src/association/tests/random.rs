@@ -108,7 +108,7 @@ fn quiesce(pair: &mut Pair) {
 proptest! {
     #![proptest_config(Config { cases: 2_000, failure_persistence: None, ..Config::default() })]
 
-    /// The shells and the pair check the invariants after each step; see `TestDriver::violation`.
+    /// The drivers and the pair check the invariants after each step; see `TestDriver::violation`.
     #[test]
     fn pair_recovers_from_any_faults_and_accounts_for_every_frame(
         seed in any::<u64>(),
@@ -142,7 +142,7 @@ fn assert_accounted(pair: &Pair, side: Side) {
     assert_eq!(arrived as u64, peer.received, "side {side}");
 }
 
-/// An input that a malicious peer or the shell can give to a machine at any time.
+/// An input that a malicious peer or the driver can give to a machine at any time.
 #[derive(Debug, Clone)]
 enum Input {
     Tell,

@@ -30,8 +30,8 @@ impl ErrorLocation {
         }
     }
 
-    /// Describes the expected value. `message` is the type's own error message, which is used only if
-    /// it reports a missing or duplicate field of the type.
+    /// Describes the expected value. `message` is the type's own error message, which is used only
+    /// if it reports a missing or duplicate field of the type.
     pub(super) fn describe(self, message: &str) -> String {
         let expected = self.expected.unwrap_or("another message");
         let Some((name, parts)) = self.container else {

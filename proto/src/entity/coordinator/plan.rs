@@ -232,7 +232,7 @@ impl Coordinator {
         movable
     }
 
-    /// Orders the host `from` to hand off shards, and assigns their new epochs.
+    /// Commands the host `from` to hand off shards, and assigns their new epochs.
     fn order_handoff(&mut self, now: Instant, from: &UniqueAddress, moves: Moves) {
         let mut handoffs: BTreeMap<UniqueAddress, Shards> = BTreeMap::new();
         for (shard, to) in moves {

@@ -193,8 +193,8 @@ impl Host {
         self.open(reopened, steps);
     }
 
-    /// Handles the new owner's answer to a cargo. Accepted shards are closed on this host, and
-    /// refused shards are reopened.
+    /// Handles the new owner's answer to a state transfer. Accepted shards are closed on this host,
+    /// and refused shards are reopened.
     pub fn carried(
         &mut self,
         to: &UniqueAddress,
@@ -276,8 +276,9 @@ impl Host {
         self.handoffs.iter().any(|handoff| handoff.shards.contains_key(&shard))
     }
 
-    /// Returns whether the next owner of a shard can be expected to answer the shard's cargo
-    /// shortly. Only the answer shows whether the queued messages in the cargo were accepted.
+    /// Returns whether the next owner of a shard can be expected to answer the shard's state
+    /// transfer shortly. Only the answer shows whether the queued messages in the state transfer
+    /// were accepted.
     pub(super) fn awaits_confirmation(&self, now: Instant, shard: u16) -> bool {
         self.pauses_first
             && self.handoffs.iter().any(|handoff| {
@@ -357,5 +358,5 @@ const STALL_THRESHOLD: Duration = Duration::from_millis(100);
 /// How much longer a handoff waits for the new owner's confirmation than for other members. After
 /// this time, the handoff is aborted.
 const NEW_OWNER_GRACE: Duration = Duration::from_secs(1);
-/// How long a command to take a shard back waits for the answer to the shard's cargo.
+/// How long a command to take a shard back waits for the answer to the shard's state transfer.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);

@@ -22,8 +22,8 @@ struct Cluster {
     unresponsive: BTreeSet<UniqueAddress>,
     /// The time and shard of each accepted transfer, in chronological order.
     moved: Vec<(Duration, u16)>,
-    /// The number of commands sent. `broadcasts` counts the ownership changes that a host would publish
-    /// to all members.
+    /// The number of commands sent. `broadcasts` counts the ownership changes that a host would
+    /// publish to all members.
     commands: usize,
     broadcasts: usize,
     started_at: Instant,

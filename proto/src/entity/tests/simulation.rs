@@ -59,8 +59,8 @@ pub(super) struct Simulation {
     messages: BTreeMap<(Instant, u64), InFlight>,
     sent: u64,
     pub(super) is_fault_free: bool,
-    /// The member on which the singleton runs the coordinator. `run` is the coordinator's fencing
-    /// token.
+    /// The member on which the singleton runs the coordinator. `coordinator_token` is the
+    /// coordinator's fencing token.
     pub(super) coordinator_host: Option<usize>,
     coordinator_token: u64,
     pub(super) removed_at: Option<Instant>,
@@ -390,7 +390,7 @@ impl Simulation {
         assert_eq!(counts.iter().sum::<usize>(), all.len(), "a shard has two owners: {counts:?}");
         let max = counts.iter().max().unwrap();
         let min = counts.iter().min().unwrap();
-        assert!(max - min < 2, "uneven: {counts:?}");
+        assert!(max - min < 2, "hosts are imbalanced: {counts:?}");
         let elapsed = self.now - self.last_change;
         assert!(elapsed > ms(20_000), "a shard moved {elapsed:?} ago");
     }

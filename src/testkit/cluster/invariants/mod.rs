@@ -41,26 +41,26 @@ use crate::membership::machine::Membership;
 /// use tellwire::testkit::cluster::{SimCluster, SimSettings};
 ///
 /// #[derive(Debug)]
-/// struct NeverMoreThan(usize);
+/// struct MaxMembers(usize);
 ///
-/// impl Invariant for NeverMoreThan {
+/// impl Invariant for MaxMembers {
 ///     fn name(&self) -> &'static str {
-///         "never more members than allowed"
+///         "the member count is within the limit"
 ///     }
 ///
-///     fn check(&mut self, look: &Look<'_>) -> Result<(), String> {
-///         match look.membership.gossip().member_count() {
-///             count if count > self.0 => Err(format!("there are {count}")),
+///     fn check(&mut self, context: &Look<'_>) -> Result<(), String> {
+///         match context.membership.gossip().member_count() {
+///             count if count > self.0 => Err(format!("found {count} members")),
 ///             _ => Ok(()),
 ///         }
 ///     }
 /// }
 ///
 /// let mut cluster = SimCluster::new(SimSettings::seeded(7));
-/// cluster.watch(NeverMoreThan(2));
+/// cluster.watch(MaxMembers(2));
 /// cluster.boot(1..=3, &[1]);
 /// let failure = cluster.run_for(Duration::from_secs(20)).unwrap_err();
-/// assert!(failure.to_string().contains("there are 3"));
+/// assert!(failure.to_string().contains("found 3 members"));
 /// ```
 pub trait Invariant: fmt::Debug {
     /// Returns a description of the condition, for failure reports.
@@ -80,10 +80,10 @@ pub trait Invariant: fmt::Debug {
 /// use tellwire::testkit::cluster::{SimCluster, SimSettings, invariants};
 ///
 /// let mut cluster = SimCluster::new(SimSettings::seeded(7));
-/// cluster.watch(invariants::that("nobody is alone for long", |look| {
-///     let is_alone = look.membership.gossip().member_count() == 1;
-///     let is_late = look.cluster.elapsed() > Duration::from_secs(60);
-///     if is_alone && is_late { Err(format!("{} is", look.node)) } else { Ok(()) }
+/// cluster.watch(invariants::that("no node is alone after 60 s", |context| {
+///     let is_alone = context.membership.gossip().member_count() == 1;
+///     let is_late = context.cluster.elapsed() > Duration::from_secs(60);
+///     if is_alone && is_late { Err(format!("node {} is alone", context.node)) } else { Ok(()) }
 /// }));
 /// cluster.boot(1..=3, &[1]);
 /// cluster.run_for(Duration::from_secs(90)).unwrap();

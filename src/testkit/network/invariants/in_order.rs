@@ -34,14 +34,14 @@ use crate::node::{Delivery, Mailbox, Refused, Room};
 /// let jitter = std::time::Duration::from_millis(50);
 /// let network =
 ///     Network::builder(2).seed(7).jitter(jitter).invariant(order.clone()).start().await?;
-/// let (outbox, mut inbox) = mpsc::channel::<Count>(16);
-/// let mailbox = order.around("/user/counter", outbox, |count: &Count| (count.from, count.number));
+/// let (sender, mut receiver) = mpsc::channel::<Count>(16);
+/// let mailbox = order.around("/user/counter", sender, |count: &Count| (count.from, count.number));
 /// let path = network.node(0)?.register("/user/counter", mailbox)?;
 /// let counter = network.node(1)?.resolve(path)?;
 /// for number in 0..10 {
 ///     counter.tell(&Count { from: 1, number })?;
 /// }
-/// while inbox.recv().await.is_some_and(|count| count.number < 9) {}
+/// while receiver.recv().await.is_some_and(|count| count.number < 9) {}
 /// network.verify()?;
 /// # Ok(())
 /// # }

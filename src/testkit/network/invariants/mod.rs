@@ -20,14 +20,14 @@
 //! use tellwire::testkit::network::invariants::{Invariant, Look};
 //!
 //! /// A limit on the number of steps.
-//! struct FewSteps(u32);
+//! struct StepLimit(u32);
 //!
-//! impl Invariant for FewSteps {
+//! impl Invariant for StepLimit {
 //!     fn name(&self) -> &str {
-//!         "it is over soon"
+//!         "the test takes at most 100,000 steps"
 //!     }
 //!
-//!     fn check(&mut self, _look: &Look<'_>) -> Result<(), String> {
+//!     fn check(&mut self, _context: &Look<'_>) -> Result<(), String> {
 //!         self.0 += 1;
 //!         if self.0 > 100_000 { Err(format!("{} steps", self.0)) } else { Ok(()) }
 //!     }
@@ -38,10 +38,10 @@
 //! let network = Network::builder(3)
 //!     .seed(7)
 //!     .seeds([0, 1])
-//!     .invariant(FewSteps(0))
-//!     .invariant_that("no node knows strangers", |look| {
-//!         let known = look.nodes().map(|(_, node)| node.cluster().members().len()).max();
-//!         if known > Some(3) { Err(format!("one knows {known:?}")) } else { Ok(()) }
+//!     .invariant(StepLimit(0))
+//!     .invariant_that("no node sees more than three members", |context| {
+//!         let count = context.nodes().map(|(_, node)| node.cluster().members().len()).max();
+//!         if count > Some(3) { Err(format!("a node sees {count:?} members")) } else { Ok(()) }
 //!     })
 //!     .start()
 //!     .await?;
