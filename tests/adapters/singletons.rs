@@ -195,7 +195,8 @@ async fn actix_actor_works_as_singleton() {
         let counters = counters.clone();
         let arbiter = arbiter.clone();
         let singleton = node.singleton_with("till", move |node, run| {
-            let ((sender, _), till) = (mpsc::unbounded_channel(), counters.till());
+            let (sender, _) = mpsc::unbounded_channel();
+            let till = counters.till();
             let till = actix::Actor::start_in_arbiter(&arbiter, |_| ActixTill(till, sender));
             let till = adapter::actix::<ActixTill>(&till).accept::<Sleep>().accept::<Count>();
             till.register(node, run.path)

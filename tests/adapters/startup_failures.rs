@@ -19,16 +19,18 @@ use crate::log::Log;
 use crate::singletons::Counters;
 use crate::{Add, Sleep, start, wait_until, with_timeout};
 
-/// An actor that fails to start with the error "no database". If the flag is set, the kameo actor
-/// panics instead of returning the error.
+/// An actor that fails to start with the error "no database".
 #[derive(Clone)]
-struct FailingActor(bool);
+struct FailingActor {
+    /// Whether the kameo actor panics instead of returning the error.
+    panics: bool,
+}
 
 impl kameo::Actor for FailingActor {
     type Args = Self;
     type Error = String;
 
-    async fn on_start(Self(panics): Self, _: ActorRef<Self>) -> Result<Self, String> {
+    async fn on_start(Self { panics }: Self, _: ActorRef<Self>) -> Result<Self, String> {
         tokio::time::sleep(FAILURE_DELAY).await;
         assert!(!panics, "no database");
         Err("no database".to_owned())
@@ -91,7 +93,7 @@ async fn kameo_actor_start_failure_is_logged() {
         let register = |actor: &ActorRef<FailingActor>, path: &str| {
             adapter::kameo(actor).accept::<Add>().register(&node, path)
         };
-        let actor = <FailingActor as Spawn>::spawn(FailingActor(panics));
+        let actor = <FailingActor as Spawn>::spawn(FailingActor { panics });
         register(&actor, "/user/early").unwrap();
         wait_until(|| has_line(&log, &["/user/early", "on_start", "no database"])).await;
         assert_eq!(register(&actor, "/user/late"), Err(RegisterError::Ended));
@@ -104,10 +106,11 @@ async fn failed_start_dead_letters_messages_without_using_retry_attempt() {
     let node = start().await;
     let register = |is_kameo: bool, path: &str| {
         let path = if is_kameo {
-            let actor = <FailingActor as Spawn>::spawn(FailingActor(false));
+            let actor = <FailingActor as Spawn>::spawn(FailingActor { panics: false });
             adapter::kameo(&actor).accept::<Add>().register(&node, path)
         } else {
-            let (actor, _) = ActorRuntime::spawn_instant(None, FailingActor(false), ()).unwrap();
+            let (actor, _) =
+                ActorRuntime::spawn_instant(None, FailingActor { panics: false }, ()).unwrap();
             adapter::ractor(&actor).accept(|add: Received<Add>| add).register(&node, path)
         };
         node.resolve(path.unwrap()).unwrap()
@@ -134,7 +137,7 @@ async fn kameo_singleton_start_failure_is_reported() {
     let node = start().await;
     node.cluster().join([node.address()]).await.unwrap();
     let singleton = node.singleton_with("till", |node, run| {
-        let actor = <FailingActor as Spawn>::spawn(FailingActor(false));
+        let actor = <FailingActor as Spawn>::spawn(FailingActor { panics: false });
         adapter::kameo(&actor).accept::<Add>().register(node, run.path)
     });
     singleton.start().unwrap();
@@ -155,12 +158,12 @@ async fn failing_singleton_buffers_tells_and_stays_reported_across_retries() {
     let instance_counters = counters.clone();
     let singleton = node.singleton_with("till", move |node, run| {
         if may_start.load(Ordering::SeqCst) {
-            let (till, (links, _)) =
-                (instance_counters.till(), tokio::sync::mpsc::unbounded_channel());
+            let till = instance_counters.till();
+            let (links, _) = tokio::sync::mpsc::unbounded_channel();
             let actor = <KameoTill as Spawn>::spawn(KameoTill { till, links });
             return adapter::kameo(&actor).accept::<Sleep>().register(node, run.path);
         }
-        let actor = <FailingActor as Spawn>::spawn(FailingActor(false));
+        let actor = <FailingActor as Spawn>::spawn(FailingActor { panics: false });
         adapter::kameo(&actor).accept::<Add>().register(node, run.path)
     });
     singleton.start().unwrap();
@@ -181,7 +184,8 @@ async fn ractor_singleton_that_stops_at_startup_is_reported() {
     let node = start().await;
     node.cluster().join([node.address()]).await.unwrap();
     let singleton = node.singleton_with("till", |node, run| {
-        let (actor, _) = ActorRuntime::spawn_instant(None, FailingActor(false), ()).unwrap();
+        let (actor, _) =
+            ActorRuntime::spawn_instant(None, FailingActor { panics: false }, ()).unwrap();
         adapter::ractor(&actor).accept(|add: Received<Add>| add).register(node, run.path)
     });
     singleton.start().unwrap();
@@ -194,7 +198,7 @@ async fn kameo_entity_start_failure_is_logged() {
     let log = Log::start();
     let node = start().await;
     node.cluster().join([node.address()]).await.unwrap();
-    let spawn = |_| <FailingActor as Spawn>::spawn(FailingActor(false));
+    let spawn = |_| <FailingActor as Spawn>::spawn(FailingActor { panics: false });
     let tills = adapter::entities(spawn).accept::<Add>().on(&node, "till").start().unwrap();
     wait_until(|| !tills.shards().is_empty()).await;
     node.entity("till", "ada").tell(&Add(1)).unwrap();

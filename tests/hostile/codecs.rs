@@ -39,7 +39,7 @@ async fn malformed_payload_in_any_format_yields_one_dead_letter_with_reason() {
     let mut raw = RawLink::join(&node, chooser(1)).await;
     for Format { name, good, bad } in formats() {
         let name = format!("{name}:hostile.v1.Tree");
-        for (case, bytes, expected) in bad {
+        for InvalidPayload { case, bytes, expected } in bad {
             raw.send(&raw::tell(TREE, &name, &bytes)).await;
             let Some(Observed::Item(letter)) = with_timeout(dead_letters.next()).await else {
                 panic!("{name}, {case}: no dead letter");
@@ -155,12 +155,19 @@ fn decode_error<C: Codec<M>, M>(bytes: &[u8]) -> Option<String> {
     Some(fault.to_string())
 }
 
-/// The test inputs for a format: a valid payload, and invalid payloads as tuples of a description,
-/// the bytes and the expected error text.
+/// The test inputs for a format: a valid payload and several invalid payloads.
 struct Format {
     name: &'static str,
     good: Vec<u8>,
-    bad: Vec<(&'static str, Vec<u8>, &'static str)>,
+    bad: Vec<InvalidPayload>,
+}
+
+struct InvalidPayload {
+    /// A description for failure messages.
+    case: &'static str,
+    bytes: Vec<u8>,
+    /// A fragment of the expected error message.
+    expected: &'static str,
 }
 
 fn formats() -> [Format; 6] {
@@ -191,17 +198,18 @@ fn format<C: Codec<Tree>>(long_text: &[u8], long_list: &[u8]) -> Format {
     garbled[text] = 0xff;
     let wrap = |inner| Tree { name: String::new(), inner: vec![inner] };
     let deep = encode_tree::<C>(&(0..200).fold(tree(), |inner, _| wrap(inner)));
+    let invalid = |case, bytes, expected| InvalidPayload { case, bytes, expected };
     let mut bad = vec![
-        ("a truncated message", truncated, "at byte "),
-        ("invalid text", garbled, "at byte "),
-        ("an overlong text", long_text.to_vec(), "at byte "),
-        ("an overlong list", long_list.to_vec(), "at byte "),
-        ("another type", vec![0xfe; 3], "at byte "),
-        ("deep nesting", deep, " deep"),
+        invalid("a truncated message", truncated, "at byte "),
+        invalid("invalid text", garbled, "at byte "),
+        invalid("an overlong text", long_text.to_vec(), "at byte "),
+        invalid("an overlong list", long_list.to_vec(), "at byte "),
+        invalid("another type", vec![0xfe; 3], "at byte "),
+        invalid("deep nesting", deep, " deep"),
     ];
     // A Protocol Buffers message has no end marker, so there is no error for trailing bytes.
     if C::NAME != <Protobuf as Codec<Tree>>::NAME {
-        bad.push(("trailing bytes", [&good[..], b"xy"].concat(), "2 bytes follow"));
+        bad.push(invalid("trailing bytes", [&good[..], b"xy"].concat(), "2 bytes follow"));
     }
     Format { name: C::NAME, good, bad }
 }

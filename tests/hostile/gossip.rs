@@ -99,7 +99,7 @@ async fn no_pdu_from_non_member_ends_membership() {
     let cluster = ada.cluster().state().cluster().expect("a member");
     let contacts = vec![from.address().clone()];
     let stance = Stance::Fixed;
-    let card = ClusterSummary {
+    let summary = ClusterSummary {
         cluster: ClusterId::new(1),
         speaker: from.clone(),
         size: 9,
@@ -112,9 +112,9 @@ async fn no_pdu_from_non_member_ends_membership() {
     for number in [1, u64::MAX] {
         let from = from.clone();
         let to = to.clone();
-        let card = card.clone();
+        let summary = summary.clone();
         let state = Gossip::default();
-        for pdu in (SamplePdus { from, to, cluster, summary: card, state, number }).into_pdus() {
+        for pdu in (SamplePdus { from, to, cluster, summary, state, number }).into_pdus() {
             let mut bytes = Vec::new();
             encode(&pdu, &mut bytes).expect("a short PDU");
             non_member.send(&frame(FrameKind::GOSSIP, &bytes)).await;

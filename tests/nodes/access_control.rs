@@ -136,8 +136,8 @@ async fn running_cluster_can_introduce_and_rotate_secret() {
             nodes.push(node);
         }
     }
-    let stranger = start(net.builder()).await;
-    ask(&stranger, &nodes[0]).await.unwrap_err();
+    let without_secret = start(net.builder()).await;
+    ask(&without_secret, &nodes[0]).await.unwrap_err();
 }
 
 #[tokio::test]

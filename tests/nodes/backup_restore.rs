@@ -38,6 +38,13 @@ struct Billing {
     address: Option<Address>,
 }
 
+/// The state of a running actor.
+struct BillingState {
+    billing: Billing,
+    store: Store,
+    bills: Journal<u64>,
+}
+
 /// A running instance of the actor's node.
 struct BillingNode {
     node: Node,
@@ -65,18 +72,16 @@ impl Billing {
             None => configure(Net::Tcp.builder()).start().await.unwrap(),
         };
         let bills = node.journal::<u64>("bills", &store).unwrap();
-        let state = (self.clone(), store.clone(), bills.clone());
+        let state =
+            BillingState { billing: self.clone(), store: store.clone(), bills: bills.clone() };
         node.spawn_with("/user/billing", state, bill).unwrap();
         node.open();
         BillingNode { node, store, bills }
     }
 }
 
-async fn bill(
-    (billing, store, bills): &mut (Billing, Store, Journal<u64>),
-    visit: u64,
-    cx: &mut Context,
-) -> Result<(), Failure> {
+async fn bill(state: &mut BillingState, visit: u64, cx: &mut Context) -> Result<(), Failure> {
+    let BillingState { billing, store, bills } = state;
     billing.delivered.send(visit)?;
     if visit >= billing.fails_from {
         return Err("too much".into());

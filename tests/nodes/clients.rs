@@ -25,8 +25,8 @@ async fn client_receives_replies_and_tells_over_its_own_link() {
                 cx.reply(&Doubled(2 * number))
             })
             .unwrap();
-        let (client, other) =
-            (client(&net).start().await.unwrap(), client(&net).start().await.unwrap());
+        let other = client(&net).start().await.unwrap();
+        let client = client(&net).start().await.unwrap();
         assert_ne!(client.address(), other.address());
         let double = client.resolve(server.path("/user/double").unwrap()).unwrap();
         assert_eq!(double.ask(&Double(4), LONG).await, Ok(Doubled(8)));

@@ -42,10 +42,17 @@ tellwire::remote_messages! {
     "decoding.v1.Counted" => Counted,
 }
 
-/// The gates of all tests: the set of gates that a decoder has reached, and the set of open gates.
+/// The gates of all tests.
 struct Gates {
-    state: Mutex<(HashSet<u64>, HashSet<u64>)>,
+    state: Mutex<GateState>,
     opened: Condvar,
+}
+
+#[derive(Default)]
+struct GateState {
+    /// The gates that a decoder has reached.
+    reached: HashSet<u64>,
+    open: HashSet<u64>,
 }
 
 /// A test's gate, which opens when dropped if it is still closed.
@@ -71,11 +78,11 @@ impl Gate {
     }
 
     fn is_reached(&self) -> bool {
-        GATES.lock().0.contains(&self.0)
+        GATES.lock().reached.contains(&self.0)
     }
 
     fn open(&self) {
-        GATES.lock().1.insert(self.0);
+        GATES.lock().open.insert(self.0);
         GATES.opened.notify_all();
     }
 }
@@ -87,7 +94,7 @@ impl Drop for Gate {
 }
 
 impl Gates {
-    fn lock(&self) -> MutexGuard<'_, (HashSet<u64>, HashSet<u64>)> {
+    fn lock(&self) -> MutexGuard<'_, GateState> {
         self.state.lock().unwrap()
     }
 }
@@ -100,8 +107,8 @@ fn pass<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     }
     if gate != OPEN_GATE {
         let mut gates = GATES.lock();
-        gates.0.insert(gate);
-        let is_closed = |gates: &mut (_, HashSet<u64>)| !gates.1.contains(&gate);
+        gates.reached.insert(gate);
+        let is_closed = |gates: &mut GateState| !gates.open.contains(&gate);
         // Use a timeout, so that the test fails instead of hanging if the link's own task blocks
         // here.
         drop(GATES.opened.wait_timeout_while(gates, Duration::from_secs(20), is_closed).unwrap());

@@ -190,7 +190,10 @@ async fn group_supports_encoded_tells_and_asks() {
 
 /// A mailbox that reports idleness according to a flag, and counts the calls to `is_idle`.
 #[derive(Clone, Default)]
-struct IdleProbe(Arc<(AtomicBool, AtomicU32)>);
+struct IdleProbe {
+    is_idle: Arc<AtomicBool>,
+    checks: Arc<AtomicU32>,
+}
 
 impl Mailbox<Received> for IdleProbe {
     fn try_deliver(&self, _: Delivery<Received>) -> Result<(), Refused<Received>> {
@@ -198,8 +201,8 @@ impl Mailbox<Received> for IdleProbe {
     }
 
     fn is_idle(&self) -> bool {
-        self.0.1.fetch_add(1, Ordering::SeqCst);
-        self.0.0.load(Ordering::SeqCst)
+        self.checks.fetch_add(1, Ordering::SeqCst);
+        self.is_idle.load(Ordering::SeqCst)
     }
 }
 
@@ -210,9 +213,9 @@ async fn shutdown_waits_for_busy_mailboxes() {
     let probe = IdleProbe::default();
     register_encoded(&ada, &bob, probe.clone());
     let shutdown = tokio::spawn(async move { ada.shutdown(LONG).await });
-    until("ten idle checks", || probe.0.1.load(Ordering::SeqCst) >= 10).await;
+    until("ten idle checks", || probe.checks.load(Ordering::SeqCst) >= 10).await;
     assert!(!shutdown.is_finished(), "the shutdown did not wait for the mailbox");
-    probe.0.0.store(true, Ordering::SeqCst);
+    probe.is_idle.store(true, Ordering::SeqCst);
     assert!(within("the shutdown", shutdown).await.unwrap().in_time);
 }
 

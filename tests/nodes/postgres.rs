@@ -84,12 +84,12 @@ async fn concurrent_appends_on_two_nodes_are_gapless_and_in_commit_order() {
 /// records and checks their order.
 async fn check_concurrent_writers(url: &str, per_writer: u64) {
     const WRITERS: u64 = 8;
-    let first = numbers(url).await;
-    let second = numbers(url).await;
-    let reader = numbers(url).await;
+    let (_first_node, first) = numbers(url).await;
+    let (_second_node, second) = numbers(url).await;
+    let (_reader_node, reader) = numbers(url).await;
     let mut writers = tokio::task::JoinSet::new();
     for writer in 0..WRITERS {
-        let journal = if writer % 2 == 0 { first.1.clone() } else { second.1.clone() };
+        let journal = if writer % 2 == 0 { first.clone() } else { second.clone() };
         writers.spawn(async move {
             let mut last = 0;
             for nth in 0..per_writer {
@@ -99,7 +99,7 @@ async fn check_concurrent_writers(url: &str, per_writer: u64) {
             }
         });
     }
-    let mut records = reader.1.records(1);
+    let mut records = reader.records(1);
     let mut next = [0; 8];
     for expected in 1..=WRITERS * per_writer {
         let record = loop {
@@ -121,7 +121,7 @@ async fn check_concurrent_writers(url: &str, per_writer: u64) {
         result.unwrap();
     }
     assert_eq!(records.next().await, Ok(None));
-    assert_eq!(reader.1.newest().await, Ok(WRITERS * per_writer));
+    assert_eq!(reader.newest().await, Ok(WRITERS * per_writer));
 }
 
 #[tokio::test]

@@ -78,9 +78,9 @@ async fn invalid_certificate_is_refused_and_both_sides_report_reason() {
     let theirs = Authority::new("another shop");
     let host = node(ours.identity(&["127.0.0.1"])).await;
     let path = double(&host);
-    let stranger = theirs.issue(&["127.0.0.1"]);
-    // The stranger trusts our CA, but its certificate was issued by another CA.
-    let stranger = Identity::from_pem(&stranger.certificate, &stranger.key, ours.pem()).unwrap();
+    let untrusted = theirs.issue(&["127.0.0.1"]);
+    // This identity trusts our CA, but its certificate was issued by another CA.
+    let untrusted = Identity::from_pem(&untrusted.certificate, &untrusted.key, ours.pem()).unwrap();
     // The CA was recreated with the same name and a new key.
     let recreated_ca = Authority::new("the shop").issue(&["127.0.0.1"]);
     let recreated_ca =
@@ -96,7 +96,7 @@ async fn invalid_certificate_is_refused_and_both_sides_report_reason() {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     });
     for (identity, [guest_reason, host_reason]) in [
-        (stranger, ["does not trust the CA", "is not signed by a CA that this node trusts"]),
+        (untrusted, ["does not trust the CA", "is not signed by a CA that this node trusts"]),
         (recreated_ca, ["a different CA with the same name", "is signed by a different CA"]),
         (theirs.identity(&["127.0.0.1"]), ["is not signed by a CA", "does not trust the CA"]),
         (ours.identity_of(&expired), ["this node has expired: it was", "peer has expired: it was"]),
@@ -281,8 +281,8 @@ async fn random_datagrams_do_not_disrupt_links() {
     let path = double(&ada);
     let bob = node(authority.identity(&["127.0.0.1"])).await;
     assert_eq!(ask(&bob, &path).await, Ok(Doubled(8)));
-    let stranger = UdpSocket::bind("127.0.0.1:0").unwrap();
-    stranger.connect(("127.0.0.1", ada.address().port())).unwrap();
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    socket.connect(("127.0.0.1", ada.address().port())).unwrap();
     let mut random = fastrand::Rng::with_seed(7);
     for number in 0..10_000 {
         let bytes: Vec<u8> = std::iter::repeat_with(|| random.u8(..)).take(number % 1400).collect();
@@ -290,7 +290,7 @@ async fn random_datagrams_do_not_disrupt_links() {
         let initial = [&[0xc0 | random.u8(..0x40), 0, 0, 0, 1, 8][..], &bytes].concat();
         for datagram in [bytes, initial] {
             // Ignore send errors, because the kernel's buffer may be full.
-            drop(stranger.send(&datagram));
+            drop(socket.send(&datagram));
         }
         if number % 1000 == 0 {
             assert_eq!(ask(&bob, &path).await, Ok(Doubled(8)));

@@ -84,7 +84,13 @@ async fn singleton_can_be_restricted_to_members() {
 struct Fleet {
     tracker: Arc<RunTracker>,
     sender: mpsc::UnboundedSender<u32>,
-    nodes: Vec<(Node, Singleton)>,
+    nodes: Vec<Host>,
+}
+
+/// A node, and its handle to the singleton `billing`.
+struct Host {
+    node: Node,
+    billing: Singleton,
 }
 
 impl Fleet {
@@ -99,7 +105,7 @@ impl Fleet {
 
     async fn add(&mut self) {
         let builder = Net::Tcp.builder().cluster_settings(ClusterSettings::local());
-        let seed = self.nodes.first().map(|(node, _)| node.address());
+        let seed = self.nodes.first().map(|host| host.node.address());
         let node = builder.seeds(seed).start().await.unwrap();
         if self.nodes.is_empty() {
             node.cluster().join([node.address()]).await.unwrap();
@@ -108,7 +114,7 @@ impl Fleet {
         let tracker = Arc::clone(&self.tracker);
         let sender = self.sender.clone();
         let billing = node.singleton("billing", move |run| Billing::new(&run, &tracker, &sender));
-        self.nodes.push((node.clone(), billing.start().unwrap()));
+        self.nodes.push(Host { node: node.clone(), billing: billing.start().unwrap() });
     }
 
     /// Waits until every node sees all members as `Up` and the cluster has converged. A member that
@@ -116,7 +122,7 @@ impl Fleet {
     async fn wait_for_convergence(&self) {
         let is_up = |member: &Member| member.status() == MemberStatus::Up;
         let converging = async {
-            for cluster in self.nodes.iter().map(|(node, _)| node.cluster()) {
+            for cluster in self.nodes.iter().map(|host| host.node.cluster()) {
                 while cluster.members().iter().filter(|member| is_up(member)).count()
                     < self.nodes.len()
                     || !cluster.explain().await.unwrap().not_seen.is_empty()
@@ -130,7 +136,7 @@ impl Fleet {
 
     /// Waits until the singleton runs on the node with index `index`.
     async fn wait_for_run_on(&self, index: usize) {
-        let runs = || self.nodes[index].1.runs_here().is_some();
+        let runs = || self.nodes[index].billing.runs_here().is_some();
         until("the singleton to run on the node", runs).await;
     }
 }
@@ -140,14 +146,14 @@ async fn singleton_runs_on_oldest_member_and_hands_over_without_loss() {
     let (mut fleet, mut inbox) = Fleet::start(4).await;
     fleet.wait_for_run_on(0).await;
     let caller = fleet.nodes.pop().unwrap();
-    let group = caller.0.group("billing");
-    caller.1.stop();
+    let group = caller.node.group("billing");
+    caller.billing.stop();
     within("the singleton", group.when_members(1)).await.unwrap();
     let mut sent = 0_u32;
     while fleet.nodes.len() > 1 {
-        let (leaving, _) = fleet.nodes.remove(0);
+        let leaving = fleet.nodes.remove(0).node;
         let leaving = tokio::spawn(async move { leaving.shutdown(LONG).await });
-        while fleet.nodes[0].1.runs_here().is_none() {
+        while fleet.nodes[0].billing.runs_here().is_none() {
             group.tell_any(&sent).unwrap();
             sent += 1;
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -157,7 +163,7 @@ async fn singleton_runs_on_oldest_member_and_hands_over_without_loss() {
     for expected in 0..sent {
         assert_eq!(within("a tell", inbox.recv()).await, Some(expected));
     }
-    assert_eq!(caller.0.stats().dead_letters_total(), 0);
+    assert_eq!(caller.node.stats().dead_letters_total(), 0);
 }
 
 #[tokio::test]
@@ -242,8 +248,8 @@ async fn singleton_fails_over_and_receives_buffered_tells() {
     fleet.wait_for_run_on(0).await;
     fleet.wait_for_convergence().await;
     let crashed = fleet.nodes.remove(0);
-    let address = crashed.0.address();
-    let group = fleet.nodes[1].0.group("billing");
+    let address = crashed.node.address();
+    let group = fleet.nodes[1].node.group("billing");
     // The node must see the singleton first, in order to notice its loss.
     within("the singleton", group.when_members(1)).await.unwrap();
     drop(crashed);
@@ -263,7 +269,7 @@ async fn singleton_fails_over_and_receives_buffered_tells() {
 async fn singleton_handles_local_tells_before_stopping() {
     let (fleet, mut inbox) = Fleet::start(1).await;
     fleet.wait_for_run_on(0).await;
-    let (node, billing) = &fleet.nodes[0];
+    let Host { node, billing } = &fleet.nodes[0];
     let group = node.group("billing");
     within("the singleton", group.when_members(1)).await.unwrap();
     for number in 0..100_u32 {
@@ -280,24 +286,24 @@ async fn singleton_handles_local_tells_before_stopping() {
 async fn singleton_restarts_after_panic() {
     let (fleet, _inbox) = Fleet::start(2).await;
     fleet.wait_for_run_on(0).await;
-    let first = fleet.nodes[0].1.runs_here().unwrap();
-    let group = fleet.nodes[1].0.group("billing");
+    let first = fleet.nodes[0].billing.runs_here().unwrap();
+    let group = fleet.nodes[1].node.group("billing");
     within("the singleton", group.when_members(1)).await.unwrap();
     group.tell_any(&u32::MAX).unwrap();
     // An ask queued behind the panicking message is retried on the next run.
     assert_eq!(within("a reply", group.ask_any::<_, u32>(&7_u32, LONG)).await, Ok(7));
-    let runs_again = || fleet.nodes[0].1.runs_here().is_some_and(|number| number > first);
+    let runs_again = || fleet.nodes[0].billing.runs_here().is_some_and(|number| number > first);
     until("the next run", runs_again).await;
     // Stopping the singleton on its node moves the singleton to another node.
-    fleet.nodes[0].1.stop();
+    fleet.nodes[0].billing.stop();
     fleet.wait_for_run_on(1).await;
-    assert_eq!(fleet.nodes[0].1.runs_here(), None);
+    assert_eq!(fleet.nodes[0].billing.runs_here(), None);
 }
 
 #[tokio::test]
 async fn misuse_returns_specific_errors_and_a_missing_role_is_reported() {
     let (fleet, _inbox) = Fleet::start(1).await;
-    let node = &fleet.nodes[0].0;
+    let node = &fleet.nodes[0].node;
     let start = |name: &str| {
         node.singleton::<u32, _>(name, |_| async |_: u32, _: &mut Context| {}).start().map(drop)
     };
@@ -315,8 +321,8 @@ async fn misuse_returns_specific_errors_and_a_missing_role_is_reported() {
     assert_eq!(reports.runs_here(), None);
     let result = node.group("reports").ask_any::<_, u32>(&1_u32, Duration::from_millis(50)).await;
     assert_eq!(result, Err(RouteAskError::RunsNowhere { name: "reports".into() }));
-    node.spawn("/user/stranger", async |_: u32, _: &mut Context| {}).unwrap();
-    let joined = node.group("billing").join("/user/stranger").map(drop);
+    node.spawn("/user/outsider", async |_: u32, _: &mut Context| {}).unwrap();
+    let joined = node.group("billing").join("/user/outsider").map(drop);
     assert_eq!(joined, Err(GroupError::Singleton { name: "billing".into() }));
     node.shutdown(LONG).await;
     assert_eq!(start("late"), Err(SingletonError::Stopped));

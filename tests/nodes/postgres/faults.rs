@@ -136,20 +136,20 @@ async fn silently_disconnected_writer_does_not_block_others() {
 async fn locked_journal_does_not_block_other_journals() {
     let Some(server) = server() else { return };
     let url = server.database().unwrap();
-    let first = numbers(&url).await;
-    let second = numbers(&url).await;
-    let other = second.0.journal::<u64>("others", &Store::connect(&url).await.unwrap()).unwrap();
-    first.1.append(&1).await.unwrap();
+    let (_first_node, journal) = numbers(&url).await;
+    let (second_node, _second_journal) = numbers(&url).await;
+    let other = second_node.journal::<u64>("others", &Store::connect(&url).await.unwrap()).unwrap();
+    journal.append(&1).await.unwrap();
     other.append(&1).await.unwrap();
     let locked = lock(&url).await;
-    let blocked = tokio::spawn(async move { (first.1.append(&2).await, first) });
+    let blocked = tokio::spawn(async move { journal.append(&2).await });
     wait_for_blocked_query(&url).await;
     for number in 2..=20 {
         assert_eq!(other.append(&number).await, Ok(number));
     }
     assert!(!blocked.is_finished());
     locked.end().await;
-    assert_eq!(blocked.await.unwrap().0, Ok(2));
+    assert_eq!(blocked.await.unwrap(), Ok(2));
 }
 
 #[tokio::test]

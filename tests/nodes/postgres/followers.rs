@@ -237,17 +237,17 @@ async fn group_receives_records_that_replace_those_lost_in_failover() {
 #[tokio::test]
 async fn standby_node_tracks_offset_and_reports_no_backlog() {
     let Some(url) = database() else { return };
-    let first = numbers(&url).await;
-    let second = numbers(&url).await;
-    let actor = first.0.spawn("/user/reader", async |_: u64, _: &mut Context| {}).unwrap();
-    let follow = |(node, journal): &(Node, Journal<u64>)| {
+    let (first_node, first) = numbers(&url).await;
+    let (second_node, second) = numbers(&url).await;
+    let actor = first_node.spawn("/user/reader", async |_: u64, _: &mut Context| {}).unwrap();
+    let follow = |node: &Node, journal: &Journal<u64>| {
         journal.follow(&node.resolve(actor.path().clone()).unwrap()).start().unwrap()
     };
-    let active = follow(&first);
-    first.1.append(&1).await.unwrap();
+    let active = follow(&first_node, &first);
+    first.append(&1).await.unwrap();
     assert!(within("the first confirmation", active.when_confirmed(1)).await);
-    let standby = follow(&second);
-    second.1.append_all(&[2, 3]).await.unwrap();
+    let standby = follow(&second_node, &second);
+    second.append_all(&[2, 3]).await.unwrap();
     assert!(within("the remaining confirmations", standby.when_confirmed(3)).await);
     assert!(format!("{standby:?}").ends_with("waiting: 0 }"), "{standby:?}");
     assert_eq!(standby.last_error(), None);
@@ -286,16 +286,16 @@ async fn node_with_followers_reports_a_database_outage_immediately() {
 #[tokio::test]
 async fn fold_and_forget_work_across_nodes() {
     let Some(url) = database() else { return };
-    let first = numbers(&url).await;
-    let second = numbers(&url).await;
-    first.1.append_all(&(1..=1_000).collect::<Vec<_>>()).await.unwrap();
-    for (_, journal) in [&first, &second] {
+    let (first_node, first) = numbers(&url).await;
+    let (_second_node, second) = numbers(&url).await;
+    first.append_all(&(1..=1_000).collect::<Vec<_>>()).await.unwrap();
+    for journal in [&first, &second] {
         let mut sum = journal.fold(0_u64, |sum, record| *sum += record.message);
         assert_eq!(sum.state().await, Ok(&500_500));
     }
-    let follower = first.1.follow(&first.0.resolve("/user/absent").unwrap()).start().unwrap();
+    let follower = first.follow(&first_node.resolve("/user/absent").unwrap()).start().unwrap();
     until("the follower to start", || follower.last_error().is_some()).await;
-    assert_eq!(second.1.forget(follower.name()).await, Ok(true));
+    assert_eq!(second.forget(follower.name()).await, Ok(true));
     assert!(!within("the follower to stop", follower.when_confirmed(1)).await);
 }
 

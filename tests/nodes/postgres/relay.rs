@@ -27,13 +27,14 @@ pub(super) enum Fault {
 /// A proxy that forwards traffic between a store and its server.
 pub(super) struct Relay {
     url: String,
-    fault: Arc<Mutex<Option<Fault>>>,
     shared: Arc<Shared>,
 }
 
 /// The traffic counters and settings shared by all connections of a relay.
 #[derive(Default)]
 struct Shared {
+    /// The fault to inject into the next write call.
+    next_fault: Mutex<Option<Fault>>,
     /// The number of write calls.
     calls: AtomicUsize,
     /// The number of bytes forwarded from the server.
@@ -58,20 +59,19 @@ impl Relay {
     pub(super) async fn start(socket: PathBuf, url: &str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let fault = Arc::<Mutex<Option<Fault>>>::default();
         let shared = Arc::<Shared>::default();
-        let state = (Arc::clone(&fault), Arc::clone(&shared));
+        let state = Arc::clone(&shared);
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
-                if state.1.is_closed.load(Ordering::Relaxed) {
+                if state.is_closed.load(Ordering::Relaxed) {
                     continue;
                 }
                 let Ok(server) = UnixStream::connect(&socket).await else { continue };
-                tokio::spawn(forward(client, server, state.clone()));
+                tokio::spawn(forward(client, server, Arc::clone(&state)));
             }
         });
         let database = url.rsplit('/').next().unwrap();
-        Self { url: format!("postgres://postgres@{address}/{database}"), fault, shared }
+        Self { url: format!("postgres://postgres@{address}/{database}"), shared }
     }
 
     pub(super) fn url(&self) -> &str {
@@ -105,15 +105,11 @@ impl Relay {
     }
 
     pub(super) fn inject(&self, fault: Fault) {
-        *self.fault.lock().unwrap() = Some(fault);
+        *self.shared.next_fault.lock().unwrap() = Some(fault);
     }
 }
 
-async fn forward(
-    mut client: TcpStream,
-    mut server: UnixStream,
-    (next_fault, shared): (Arc<Mutex<Option<Fault>>>, Arc<Shared>),
-) {
+async fn forward(mut client: TcpStream, mut server: UnixStream, shared: Arc<Shared>) {
     let mut request = vec![0; 1 << 16];
     let mut response = vec![0; 1 << 16];
     let mut fault = None;
@@ -123,7 +119,7 @@ async fn forward(
                 let Ok(count @ 1..) = read else { return };
                 let request = &request[..count];
                 if request.windows(8).any(|part| part == b"write_2(") {
-                    fault = next_fault.lock().unwrap().take();
+                    fault = shared.next_fault.lock().unwrap().take();
                     shared.calls.fetch_add(1, Ordering::Relaxed);
                 }
                 if fault == Some(Fault::Delayed) {

@@ -11,19 +11,22 @@ const LONG_LIVED: [i64; 2] = [-90 * DAY_SECS, 90 * DAY_SECS];
 const EXPIRING: [i64; 2] = [-90 * DAY_SECS, DAY_SECS];
 
 /// The parameters and key pair of a certificate subject.
-struct Subject(CertificateParams, KeyPair);
+struct Subject {
+    params: CertificateParams,
+    key: KeyPair,
+}
 
 impl Subject {
     fn node() -> Self {
         let params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
-        Self(params, KeyPair::generate().unwrap())
+        Self { params, key: KeyPair::generate().unwrap() }
     }
 
     fn authority(name: &str) -> Self {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        Self(params, KeyPair::generate().unwrap())
+        Self { params, key: KeyPair::generate().unwrap() }
     }
 
     /// Returns a certificate signed by `by`. `times` gives the start and end of the validity
@@ -33,13 +36,13 @@ impl Subject {
             ago if time < 0 => (SystemTime::now() - ago).into(),
             ahead => (SystemTime::now() + ahead).into(),
         };
-        let mut params = self.0.clone();
+        let mut params = self.params.clone();
         [params.not_before, params.not_after] = times.map(from_now);
-        params.signed_by(&self.1, &Issuer::from_params(&by.0, &by.1)).unwrap().pem()
+        params.signed_by(&self.key, &Issuer::from_params(&by.params, &by.key)).unwrap().pem()
     }
 
     fn presenting(&self, certificates: &[String], root: &Self) -> Tls {
-        let key = self.1.serialize_pem();
+        let key = self.key.serialize_pem();
         let root = root.signed(root, LONG_LIVED);
         Tls::new(Identity::from_pem(certificates.concat(), key, root).unwrap())
     }
@@ -98,7 +101,7 @@ fn unusable_renewed_intermediate_does_not_clear_warning() {
     let node = Subject::node();
     let [root, mut mid] = ["root", "mid"].map(Subject::authority);
     let former = node.signed(&mid, LONG_LIVED) + &mid.signed(&root, EXPIRING);
-    mid.0.is_ca = IsCa::ExplicitNoCa;
+    mid.params.is_ca = IsCa::ExplicitNoCa;
     let warnings = concerns(&node.presenting(&[former, mid.signed(&root, LONG_LIVED)], &root));
     assert!(warnings.contains("expires soon") && warnings.contains("CA:TRUE"), "{warnings}");
 }
@@ -114,14 +117,14 @@ fn warning_distinguishes_intermediate_from_node_certificate() {
             &node.presenting(&[node.signed(mid, LONG_LIVED), mid.signed(&root, LONG_LIVED)], &root),
         )
     };
-    mid.0.custom_extensions.push(unknown);
+    mid.params.custom_extensions.push(unknown);
     let mid_warnings = warnings(&node, &mid);
     assert!(
         mid_warnings.contains("intermediate CA whose certificate has an unsupported critical"),
         "{mid_warnings}"
     );
-    mid.0.custom_extensions.clear();
-    node.0.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    mid.params.custom_extensions.clear();
+    node.params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let node_warnings = warnings(&node, &mid);
     assert!(node_warnings.contains("this node is a CA certificate"), "{node_warnings}");
 }
@@ -131,7 +134,7 @@ fn skipped_renewed_certificate_is_reported() {
     let mut node = Subject::node();
     let root = Subject::authority("root");
     let former = node.signed(&root, EXPIRING);
-    node.0 = CertificateParams::new(["elsewhere".to_owned()]).unwrap();
+    node.params = CertificateParams::new(["elsewhere".to_owned()]).unwrap();
     let tls = node.presenting(&[former, node.signed(&root, [2, 90 * DAY_SECS])], &root);
     std::thread::sleep(Duration::from_secs(3));
     let warnings = concerns(&tls);

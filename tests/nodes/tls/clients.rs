@@ -93,11 +93,11 @@ async fn client_link_does_not_resolve_a_refusal_of_its_host() {
     let other = Authority::new("another shop");
     let ada = member(&authority, &[]).await;
     let mut events = ada.events();
-    let stranger = builder(authority.identity_of(&other.issue(&["127.0.0.1"])));
-    let stranger = stranger.seeds([ada.address()]).start().await.unwrap();
+    let untrusted = builder(authority.identity_of(&other.issue(&["127.0.0.1"])));
+    let untrusted = untrusted.seeds([ada.address()]).start().await.unwrap();
     event(&mut events, |event| matches!(event, NodeEvent::HandshakeRefused { .. }).then_some(()))
         .await;
-    stranger.shutdown(Duration::ZERO).await;
+    untrusted.shutdown(Duration::ZERO).await;
     let issued = client_certificate(&authority);
     let laptop = builder(authority.identity_of(&issued)).standalone().start().await.unwrap();
     assert_eq!(ask(&laptop, &double(&ada)).await, Ok(Doubled(8)));
@@ -242,20 +242,20 @@ async fn is_admitted_in_place_of_stopped_member(deadline: Duration) -> bool {
         .transport(open);
     let ada = ada.start().await.unwrap();
     let bob = member(&authority, &[&ada]).await;
-    let stranger = authority.identity_of(&Authority::new("another").issue(&["127.0.0.1"]));
-    let stranger = builder(stranger).advertise(bob.listens_on().to_string());
-    let stranger = stranger.standalone().start().await.unwrap();
+    let untrusted = authority.identity_of(&Authority::new("another").issue(&["127.0.0.1"]));
+    let untrusted = builder(untrusted).advertise(bob.listens_on().to_string());
+    let untrusted = untrusted.standalone().start().await.unwrap();
     bob.shutdown(deadline).await;
     until("bob's removal", || deadline.is_zero() || ada.cluster().members().len() == 1).await;
     let mut events = ada.events();
-    stranger.resolve(double(&ada)).unwrap().tell(&Double(4)).unwrap();
+    untrusted.resolve(double(&ada)).unwrap().tell(&Double(4)).unwrap();
     let is_admitted = event(&mut events, |event| match event {
         NodeEvent::HandshakeRefused { why: reason, .. }
             if reason.contains("does not answer at that address") =>
         {
             Some(false)
         }
-        NodeEvent::AssociationUp { peer, .. } if peer == stranger.unique_address() => Some(true),
+        NodeEvent::AssociationUp { peer, .. } if peer == untrusted.unique_address() => Some(true),
         _ => None,
     });
     is_admitted.await

@@ -61,9 +61,9 @@ async fn invalid_certificate_is_refused_and_both_sides_report_reason() {
     let theirs = Authority::new("another shop");
     let host = node(ours.identity(&["127.0.0.1"])).await;
     let path = double(&host);
-    let stranger = theirs.issue(&["127.0.0.1"]);
-    // The stranger trusts our CA, but its certificate was issued by another CA.
-    let stranger = Identity::from_pem(&stranger.certificate, &stranger.key, ours.pem()).unwrap();
+    let untrusted = theirs.issue(&["127.0.0.1"]);
+    // This identity trusts our CA, but its certificate was issued by another CA.
+    let untrusted = Identity::from_pem(&untrusted.certificate, &untrusted.key, ours.pem()).unwrap();
     // The CA was recreated with the same name and a new key.
     let twin = Authority::new("the shop");
     let issued = twin.issue_with(&["127.0.0.1"], |params| {
@@ -82,7 +82,7 @@ async fn invalid_certificate_is_refused_and_both_sides_report_reason() {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     });
     for (identity, by_guest, by_host) in [
-        (stranger, "does not trust the CA", "is not signed by a CA that this node trusts"),
+        (untrusted, "does not trust the CA", "is not signed by a CA that this node trusts"),
         (client, "a different CA with the same name", "is signed by a different CA"),
         (recreated_ca, "a different CA with the same name", "is signed by a different CA"),
         (ours.identity(&["10.0.0.7"]), "names 10.0.0.7", "names 10.0.0.7"),
@@ -264,11 +264,12 @@ async fn tls_1_2_is_refused_unless_allowed() {
         let tls = Tls::new(authority.identity(&["127.0.0.1"])).allow_anonymous_clients();
         let tls = if is_allowed { tls.allow_tls_1_2() } else { tls };
         let host = Node::builder(SYSTEM).listen("tls://127.0.0.1:0").transport(tls);
-        let port = host.start().await.map(|host| (host.address().port(), host)).unwrap();
+        let host = host.start().await.unwrap();
+        let port = host.address().port();
         let handshake = tokio::task::spawn_blocking({
             let mut client = client(&authority);
             move || {
-                let mut stream = TcpStream::connect(("127.0.0.1", port.0)).unwrap();
+                let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
                 client.complete_io(&mut stream).is_ok()
             }
         });
