@@ -290,7 +290,8 @@ fn malformed_endpoints_fail_with_specific_errors() {
 fn malformed_addresses_fail_with_specific_errors() {
     refused! { Address,
         // The length is checked first.
-        format!("tcp://A@{}:1", "a".repeat(375)) => AddressError::TooLong { length: 385, limit: 384 },
+        format!("tcp://A@{}:1", "a".repeat(375))
+            => AddressError::TooLong { length: 385, limit: 384 },
         "\u{0}".repeat(1 << 20) => AddressError::TooLong { .. },
         // Schemes.
         "tcp:A@h:1" => AddressError::SchemeMissing(_),
@@ -374,7 +375,8 @@ fn malformed_unique_addresses_fail_with_specific_errors() {
         "tcp://A@h:1#+0000000deadbeef" => AddressError::UidInvalid(_),
         "tcp://A@h:1#000000000deadbeef" => AddressError::UidInvalid(_),
         "tcp://A@h:1#00000000deadbeef#0" => AddressError::UidInvalid(_),
-        "tcp://A@h:1#\u{e9}\u{e9}\u{e9}\u{e9}\u{e9}\u{e9}\u{e9}\u{e9}" => AddressError::UidInvalid(_),
+        "tcp://A@h:1#\u{e9}\u{e9}\u{e9}\u{e9}\u{e9}\u{e9}\u{e9}\u{e9}"
+            => AddressError::UidInvalid(_),
     }
 }
 
@@ -417,7 +419,8 @@ fn malformed_paths_fail_with_specific_errors() {
         "tcp://A@B@h:1/user" => PathError::Address(AddressError::HostInvalid(_)),
         "a/b://A@h:1/user" => PathError::Address(AddressError::SchemeInvalid(_)),
         "tcp://A/B@h:1/user" => PathError::Address(AddressError::SystemMissing(_)),
-        format!("tcp://A@{}:1/user", "a".repeat(376)) => PathError::Address(AddressError::TooLong { .. }),
+        format!("tcp://A@{}:1/user", "a".repeat(376))
+            => PathError::Address(AddressError::TooLong { .. }),
     }
 }
 

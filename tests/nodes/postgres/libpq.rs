@@ -46,7 +46,8 @@ openssl pkey -in client.key -aes128 -passout pass:hunter2 -out locked.key
 printf '[ca]\ndefault_ca=it\n[it]\ndatabase=index\ncrlnumber=number\ndefault_md=sha256\n' > ca.cnf
 : > index; echo 01 > number
 ca='openssl ca -config ca.cnf -cert root.crt -keyfile root.key'
-$ca -gencrl -crldays 30 -out empty.crl; $ca -revoke named.crt; $ca -gencrl -crldays 30 -out named.crl
+$ca -gencrl -crldays 30 -out empty.crl
+$ca -revoke named.crt; $ca -gencrl -crldays 30 -out named.crl
 cp root.crt 'the root.crt'
 mkdir -p home/.postgresql
 cp root.crt home/.postgresql; cp client.crt home/.postgresql/postgresql.crt
@@ -285,7 +286,8 @@ async fn strings_variables_and_files_are_read_as_psql_reads_them() {
         r"PAIRS user = odd password='p@ s/?#&%:\'é'",
         "hostaddr=127.0.0.1 port=PORT dbname=postgres user=secure password=hunter2 sslmode=require",
         "postgres://secure:hunter2@localhost/postgres?port=PORT",
-        "postgres:///postgres?host=SOCKETS/nowhere,localhost&port=PORT&user=secure&password=hunter2",
+        "postgres:///postgres?host=SOCKETS/nowhere,localhost&port=PORT\
+         &user=secure&password=hunter2",
         "URL?application_name=me@shop&target_session_attrs=primary&gssencmode=disable",
         "URL?client_encoding=utf8&keepalives_count=5&sslcompression=0&sslsni=0&krbsrvname=x",
         "URL?fallback_application_name=shop&options=-c%20search_path%3Dnowhere&sslcert=/nowhere",
