@@ -25,13 +25,13 @@ pub(super) async fn diagnostics(node: &Node) -> Vec<Diagnostic> {
     let statuses = registry.list().into_iter().chain(abandoned_followers(core));
     all.extend(statuses.flat_map(|status| status.diagnostics(&store_errors)));
     all.extend(slow_actors(core));
-    let parked = async {
-        for shelf in ParkedRecords::all(core) {
-            all.extend(shelf.diagnostic(core).await);
+    let report_parked = async {
+        for parked in ParkedRecords::all(core) {
+            all.extend(parked.diagnostic(core).await);
         }
     };
     // Ignore a timeout, because an unresponsive store is already reported above.
-    drop(timeout(DIAGNOSTICS_TIMEOUT, parked).await);
+    drop(timeout(DIAGNOSTICS_TIMEOUT, report_parked).await);
     all
 }
 
@@ -87,11 +87,11 @@ pub(super) fn pending_records(node: &Node) -> Vec<(String, u64)> {
 /// Returns the parked records of the followers of this node's journals.
 pub(super) async fn parked(node: &Node) -> Result<Vec<ParkedReport>, String> {
     let mut reports = Vec::new();
-    for shelf in ParkedRecords::all(node.core()) {
-        let records = await_store(node, shelf.records(node.core()), "").await?;
+    for parked in ParkedRecords::all(node.core()) {
+        let records = await_store(node, parked.records(node.core()), "").await?;
         reports.extend(records.into_iter().map(|record| ParkedReport {
-            journal: shelf.journal.to_string(),
-            follower: shelf.follower.to_string(),
+            journal: parked.journal.to_string(),
+            follower: parked.follower.to_string(),
             number: record.number,
             time_ms: record.parked_at / 1_000,
             why: record.reason,
@@ -105,9 +105,9 @@ pub(super) async fn parked(node: &Node) -> Result<Vec<ParkedReport>, String> {
 /// number of retried records.
 pub(super) async fn retry(node: &Node, journal: &str, number: Option<u64>) -> Result<u64, String> {
     let mut count = 0;
-    for shelf in ParkedRecords::all(node.core()) {
-        if *shelf.journal == *journal {
-            count += await_store(node, shelf.retry(number), MAY_STILL_APPLY).await?;
+    for parked in ParkedRecords::all(node.core()) {
+        if *parked.journal == *journal {
+            count += await_store(node, parked.retry(number), MAY_STILL_APPLY).await?;
         }
     }
     Ok(count)

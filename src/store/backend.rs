@@ -16,8 +16,9 @@ use parking_lot::MappedRwLockReadGuard;
 
 use super::health::Health;
 use super::{
-    EncodedState, ParkedEntry, PartDelta, Position, Record, RedbBackend, Snapshot, StoreError,
-    StoredRecord, Term, VersionEntry,
+    EncodedState, ParkedEntry, ParkedRun, PartDelta, Position, Progress, ReadLimit, Record,
+    RecordStamp, RedbBackend, SharedPosition, Snapshot, StoreError, StoredRecord, Term,
+    VersionEntry,
 };
 use crate::lease::Lease;
 
@@ -114,13 +115,12 @@ impl<T: JournalCache> JournalCache for Arc<T> {
 
 /// Read access to journal records, and to the snapshots of folds.
 pub(crate) trait LogStorage: JournalCache {
-    /// Reads the records after the record number `after`. `limits` limits the number of records and
-    /// their total bytes, but the first record is always returned.
+    /// Reads the records after the record number `after`, up to `limit`.
     fn read(
         &self,
         journal: &str,
         after: u64,
-        limits: (usize, usize),
+        limit: ReadLimit,
     ) -> Result<Vec<StoredRecord>, StoreError>;
     /// Returns the number of the first retained record, or 1 if there is none.
     fn first(&self, journal: &str) -> Result<u64, StoreError>;
@@ -143,16 +143,14 @@ pub(crate) trait OffsetStorage {
     fn exact_positions(&self) -> HashMap<String, u64>;
     /// Returns a counter that increases whenever a retry of parked records is requested. Cached.
     fn retry_generation(&self) -> u64;
-    /// Describes a follower's latest run of consecutive parked records: returns the last record
-    /// handled before the run and the last record of the run, or zeros if there is none.
-    fn last_parked_run(&self, journal: &str, follower: &str) -> Result<(u64, u64), StoreError>;
-    /// Returns the first parked records of one follower, or of all followers. `limits` limits the
-    /// number of records and their total bytes, but the first record is always returned.
+    /// Returns a follower's latest run of consecutive parked records, or zeros if there is none.
+    fn last_parked_run(&self, journal: &str, follower: &str) -> Result<ParkedRun, StoreError>;
+    /// Returns the first parked records of one follower, or of all followers, up to `limit`.
     fn parked(
         &self,
         journal: &str,
         follower: Option<&str>,
-        limits: (usize, usize),
+        limit: ReadLimit,
     ) -> Result<Vec<ParkedEntry>, StoreError>;
     /// Counts the parked records of a follower, up to `limit`.
     #[cfg(feature = "admin")]
@@ -174,13 +172,8 @@ pub(crate) trait OffsetStorage {
     /// Returns the lagging followers of the given journals, except for followers that another
     /// process serves. Blocks only in a shared store.
     fn lagging(&self, journals: &[Arc<str>]) -> Result<Vec<LaggingFollower>, StoreError>;
-    /// Returns the last record that a receiver has reached, and the earlier records that the
-    /// receiver still lacks.
-    fn receiver_progress(
-        &self,
-        journal: &str,
-        receiver: &str,
-    ) -> Result<(u64, Vec<u64>), StoreError>;
+    /// Returns the stored progress of a receiver, or the default if there is none.
+    fn receiver_progress(&self, journal: &str, receiver: &str) -> Result<Progress, StoreError>;
 }
 
 /// The reads needed to synchronize a journal with another store.
@@ -239,18 +232,15 @@ pub(crate) trait SharedBackend: Send + Sync {
     fn read_confirmed(&self, journal: &str, follower: &str) -> Result<Option<u64>, StoreError>;
     /// Returns the last record that survived a failover, among the records up to the number and the
     /// time in `up_to`. Returns 0 if there is no such record. A time of 0 matches every record.
-    fn last_surviving(&self, journal: &str, up_to: (u64, u64)) -> Result<u64, StoreError>;
-    /// Like [`LogStorage::read`], but returns `None` if a failover has lost the record with the
-    /// number and the time in `after`. A time of 0 matches every record.
+    fn last_surviving(&self, journal: &str, up_to: RecordStamp) -> Result<u64, StoreError>;
+    /// Like [`LogStorage::read`], but returns `None` if a failover has lost the record `after`.
+    /// A time of 0 matches every record.
     fn read_after_checked(
         &self,
         journal: &str,
-        after: (u64, u64),
-        limits: (usize, usize),
+        after: RecordStamp,
+        limit: ReadLimit,
     ) -> Result<Option<Vec<StoredRecord>>, StoreError>;
-    /// Returns the time and the number of the last record that an actor has handled under `key`.
-    ///
-    /// The second value is the number of the last record handled in any term, if that position is
-    /// exact.
-    fn position(&self, key: &str) -> Result<((u64, u64), Option<u64>), StoreError>;
+    /// Returns the position of an actor that is stored under `key`.
+    fn position(&self, key: &str) -> Result<SharedPosition, StoreError>;
 }

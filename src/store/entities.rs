@@ -65,7 +65,8 @@ impl Store {
     pub(crate) async fn begin_epoch(
         &self,
         kind: &Arc<str>,
-        (shard, epoch): (u16, u64),
+        shard: u16,
+        epoch: u64,
     ) -> Result<(), StoreError> {
         let kind = Arc::clone(kind);
         self.write(vec![WriteOp::BeginEpoch { kind, shard, epoch }]).await.map(drop)
@@ -78,7 +79,8 @@ impl Store {
     pub(crate) async fn write_entity(
         &self,
         kind: &Arc<str>,
-        (shard, epoch): (u16, u64),
+        shard: u16,
+        epoch: u64,
         key: &Arc<str>,
         base: Version,
         state: Option<EncodedState>,
@@ -93,7 +95,7 @@ impl Store {
 
     /// Returns whether this is a local store that holds states of this kind. May block on the disk.
     pub(crate) fn has_local_states(&self, kind: &str) -> bool {
-        let first = |tables: &RedbBackend| tables.keys(kind, (&(0..=u16::MAX), ""), 1).ok();
+        let first = |tables: &RedbBackend| tables.keys(kind, &(0..=u16::MAX), "", 1).ok();
         self.backend().local().and_then(first).is_some_and(|keys| !keys.is_empty())
     }
 

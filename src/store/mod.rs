@@ -41,11 +41,16 @@ pub(crate) use self::delta::{PartDelta, VersionEntry, fork_part_id, fork_start};
 pub(crate) use self::entities::{EncodedState, Version, slot_of};
 pub(crate) use self::journals::{DeliveryTask, Journals, OpenJournal, RetentionHold};
 pub(crate) use self::op::{
-    Outcome, Write, WriteOp, is_snapshot_follower, new_follower_marker, snapshot_follower,
+    FormatName, Outcome, Write, WriteOp, is_snapshot_follower, new_follower_marker,
+    snapshot_follower,
 };
-pub(crate) use self::position::{Gaps, Position, eq_ignoring_term, key_without_term, was_handled};
+pub(crate) use self::position::{
+    Gaps, Position, SharedPosition, eq_ignoring_term, key_without_term, was_handled,
+};
 pub use self::record::Retention;
-pub(crate) use self::record::{ParkedEntry, Record, Snapshot, StoredRecord, Term};
+pub(crate) use self::record::{
+    ParkedEntry, ParkedRun, Progress, ReadLimit, Record, RecordStamp, Snapshot, StoredRecord, Term,
+};
 pub(crate) use self::redb::RedbBackend;
 #[cfg(test)]
 pub(crate) use self::redb::excess_positions;

@@ -1,16 +1,12 @@
 //! Write operations of a store, and their outcomes.
 
+use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use super::Gaps;
-use super::PartDelta;
-use super::Record;
-use super::Retention;
-use super::StoreError;
-use super::{EncodedState, Version};
+use super::{EncodedState, Gaps, PartDelta, Progress, Record, Retention, StoreError, Version};
 
 /// A group of steps that is applied atomically.
 pub(crate) struct Write {
@@ -28,9 +24,8 @@ pub(crate) struct Write {
     )
 )]
 pub(crate) enum WriteOp {
-    /// Appends a message. The [format](crate::format) is given as two parts, split at its first
-    /// colon.
-    Append { journal: Arc<str>, format: (&'static str, &'static str), message: Vec<u8> },
+    /// Appends a message.
+    Append { journal: Arc<str>, format: FormatName, message: Vec<u8> },
     /// Refuses the whole write unless the next record would have this number.
     Expect { journal: Arc<str>, number: u64 },
     /// Advances a follower's offset: the follower has handled record `number` and all earlier
@@ -93,12 +88,7 @@ pub(crate) enum WriteOp {
     ///
     /// `done` is `None` if the receiver's offset alone describes the progress. `time` has the same
     /// meaning as in `Confirm`.
-    SaveProgress {
-        journal: Arc<str>,
-        receiver: Arc<str>,
-        progress: Option<(u64, Vec<u64>)>,
-        time: u64,
-    },
+    SaveProgress { journal: Arc<str>, receiver: Arc<str>, progress: Option<Progress>, time: u64 },
     /// Stores the snapshot of a fold over the records up to `number`.
     Snapshot { journal: Arc<str>, name: Arc<str>, number: u64, format: String, state: Vec<u8> },
     /// Starts the epoch `number` of an entity shard. Refused if the shard already has a later
@@ -117,6 +107,22 @@ pub(crate) enum WriteOp {
     /// Tests whether a commit succeeds. The outcome is the number of missing privileges for writing
     /// entity states.
     Probe,
+}
+
+/// The [format](crate::format) of an appended message, split at its first colon so that an append
+/// need not allocate the name.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct FormatName {
+    pub(crate) codec: &'static str,
+    /// The manifest, followed by any schema hashes.
+    pub(crate) manifest: &'static str,
+}
+
+/// Identifies a stored value for which only the latest write matters.
+#[derive(PartialEq, Eq, Hash)]
+pub(super) enum CoalescingKey {
+    Offset { journal: Arc<str>, follower: Arc<str> },
+    Position { key: Arc<str> },
 }
 
 /// The outcome of a write.
@@ -230,21 +236,28 @@ impl WriteOp {
 
     /// Returns the key under which this step can be coalesced, if only the latest step for that key
     /// matters.
-    pub(super) fn coalescing_key(&self) -> Option<(Arc<str>, Option<Arc<str>>)> {
+    pub(super) fn coalescing_key(&self) -> Option<CoalescingKey> {
         match self {
-            Self::Confirm { journal, follower, .. } => {
-                Some((Arc::clone(journal), Some(Arc::clone(follower))))
-            }
-            Self::SetPosition { key, .. } => Some((Arc::clone(key), None)),
+            Self::Confirm { journal, follower, .. } => Some(CoalescingKey::Offset {
+                journal: Arc::clone(journal),
+                follower: Arc::clone(follower),
+            }),
+            Self::SetPosition { key, .. } => Some(CoalescingKey::Position { key: Arc::clone(key) }),
             _ => None,
         }
     }
 }
 
+impl fmt::Display for FormatName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.codec, self.manifest)
+    }
+}
+
 /// Returns the [`WriteOp::SaveProgress`] marker of a new follower whose node has not yet reset its position.
 /// The marker lists only record 0, which never exists.
-pub(crate) fn new_follower_marker() -> (u64, Vec<u64>) {
-    (0, vec![0])
+pub(crate) fn new_follower_marker() -> Progress {
+    Progress { last: 0, unhandled: vec![0] }
 }
 
 /// Returns the follower name under which the fold `name` is registered.

@@ -9,13 +9,24 @@
 //! when the actor is forgotten. The parked records are then delivered again, and the gaps prevent
 //! them from counting as handled.
 
+use super::RecordStamp;
+
 /// The progress of an actor within a term.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Position {
-    /// The time and the number of the last handled record.
-    pub(crate) last: (u64, u64),
+    /// The last handled record.
+    pub(crate) last: RecordStamp,
     /// The earlier records that the actor is not known to have handled.
     pub(crate) gaps: Gaps,
+}
+
+/// The position of an actor as read from a shared store, which keeps no gaps.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SharedPosition {
+    /// The last handled record of the requested term, or [`RecordStamp::NONE`].
+    pub(crate) last: RecordStamp,
+    /// The number of the last record handled in any term, if that position is exact.
+    pub(crate) exact: Option<u64>,
 }
 
 /// Inclusive ranges of record numbers, in ascending order.
@@ -23,17 +34,17 @@ pub(crate) type Gaps = Vec<(u64, u64)>;
 
 impl Position {
     /// Creates a position without gaps.
-    pub(crate) fn at(last: (u64, u64)) -> Self {
+    pub(crate) fn at(last: RecordStamp) -> Self {
         Self { last, gaps: Gaps::new() }
     }
 
-    /// Marks a record as handled. `record` is a pair of time and number.
-    pub(crate) fn mark_handled(&mut self, record: (u64, u64)) {
-        if self.last.1.checked_add(1) == Some(record.1) {
+    /// Marks a record as handled.
+    pub(crate) fn mark_handled(&mut self, record: RecordStamp) {
+        if self.last.number.checked_add(1) == Some(record.number) {
             self.last = record;
             return;
         }
-        let before = (record.1 > 1).then(|| (1, record.1 - 1));
+        let before = (record.number > 1).then(|| (1, record.number - 1));
         self.merge(&Self { last: record, gaps: before.into_iter().collect() });
     }
 
@@ -45,7 +56,7 @@ impl Position {
         let mut ours = self.unhandled().peekable();
         let mut theirs = other.unhandled().peekable();
         while let Some((&left, &right)) = ours.peek().zip(theirs.peek()) {
-            let end = left.1.min(right.1).min(last.1.saturating_sub(1));
+            let end = left.1.min(right.1).min(last.number.saturating_sub(1));
             gaps.extend(Some((left.0.max(right.0), end)).filter(|(first, end)| first <= end));
             if left.1 < right.1 {
                 ours.next();
@@ -59,13 +70,13 @@ impl Position {
     }
 
     /// Returns whether a record has been handled.
-    pub(crate) fn contains(&self, record: (u64, u64)) -> bool {
-        was_handled(self.last, record) && !self.has_gap_at(record.1)
+    pub(crate) fn contains(&self, record: RecordStamp) -> bool {
+        was_handled(self.last, record) && !self.has_gap_at(record.number)
     }
 
     /// Returns whether the actor has skipped a record without handling the record.
-    pub(crate) fn has_skipped(&self, record: (u64, u64)) -> bool {
-        was_handled(self.last, record) && self.has_gap_at(record.1)
+    pub(crate) fn has_skipped(&self, record: RecordStamp) -> bool {
+        was_handled(self.last, record) && self.has_gap_at(record.number)
     }
 
     fn has_gap_at(&self, number: u64) -> bool {
@@ -75,20 +86,19 @@ impl Position {
 
     /// Returns all unhandled ranges: the gaps, followed by the range after the last record.
     fn unhandled(&self) -> impl Iterator<Item = (u64, u64)> {
-        let last = self.last.1;
+        let last = self.last.number;
         let before = self.gaps.iter().copied().take_while(move |gap| gap.1 < last);
         before.chain([(last.saturating_add(1), u64::MAX)])
     }
 }
 
-/// Returns whether `record` was handled, given that `last` is the last handled record. Both are
-/// pairs of time and number.
+/// Returns whether `record` was handled, given that `last` is the last handled record.
 ///
-/// Within a term, both values increase with each record. If only one value increases, the record
-/// comes from an older release without terms, and was appended after its journal was restored from
-/// a backup.
-pub(crate) fn was_handled(last: (u64, u64), record: (u64, u64)) -> bool {
-    record == last || record.0 < last.0 && record.1 < last.1
+/// Within a term, both the time and the number increase with each record. If only one value
+/// increases, the record comes from an older release without terms, and was appended after its
+/// journal was restored from a backup.
+pub(crate) fn was_handled(last: RecordStamp, record: RecordStamp) -> bool {
+    record == last || record.time < last.time && record.number < last.number
 }
 
 /// Removes the term from the key of a position, which leaves the store, the journal and the actor.
@@ -128,9 +138,13 @@ const MAX_GAPS: usize = 1_024;
 mod tests {
     use super::*;
 
+    fn stamp(time: u64, number: u64) -> RecordStamp {
+        RecordStamp { time, number }
+    }
+
     fn position_with(numbers: &[u64]) -> Position {
         let mut position = Position::default();
-        numbers.iter().for_each(|number| position.mark_handled((10 * number, *number)));
+        numbers.iter().for_each(|number| position.mark_handled(stamp(10 * number, *number)));
         position
     }
 
@@ -146,7 +160,11 @@ mod tests {
             merged.merge(&position_with(&other));
             for number in 1..21 {
                 let is_handled = one.contains(&number) || other.contains(&number);
-                assert_eq!(merged.contains((10 * number, number)), is_handled, "{one:?} {other:?}");
+                assert_eq!(
+                    merged.contains(stamp(10 * number, number)),
+                    is_handled,
+                    "{one:?} {other:?}"
+                );
             }
         }
     }
@@ -154,14 +172,14 @@ mod tests {
     #[test]
     fn reusing_record_number_drops_later_gaps() {
         let mut position = position_with(&[1, 3, 6, 9]);
-        position.mark_handled((1_000, 5));
-        assert_eq!(position, Position { last: (1_000, 5), gaps: vec![(2, 2), (4, 4)] });
+        position.mark_handled(stamp(1_000, 5));
+        assert_eq!(position, Position { last: stamp(1_000, 5), gaps: vec![(2, 2), (4, 4)] });
     }
 
     #[test]
     fn oldest_gaps_are_dropped_beyond_limit() {
         let numbers: Vec<_> = (1..=MAX_GAPS as u64 + 1).map(|half| 2 * half).collect();
         let position = position_with(&numbers);
-        assert!(position.contains((10, 1)) && position.has_skipped((30, 3)));
+        assert!(position.contains(stamp(10, 1)) && position.has_skipped(stamp(30, 3)));
     }
 }

@@ -50,6 +50,42 @@ pub(crate) struct StoredRecord {
     pub(crate) message: Vec<u8>,
 }
 
+/// Identifies a record of a journal. After a restore or a failover, another record can take the
+/// same number, and only the time distinguishes the two records.
+///
+/// Stamps are ordered by time and then by number, so `time` must remain the first field.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(crate) struct RecordStamp {
+    pub(crate) time: u64,
+    pub(crate) number: u64,
+}
+
+/// The maximum size of a read. The first record is returned even if it exceeds `bytes`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ReadLimit {
+    pub(crate) records: usize,
+    /// The total size of the messages.
+    pub(crate) bytes: usize,
+}
+
+/// The progress of a receiver that may handle records out of order.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct Progress {
+    /// The last record that the receiver has reached.
+    pub(crate) last: u64,
+    /// The records up to `last` that the receiver has not handled.
+    pub(crate) unhandled: Vec<u64>,
+}
+
+/// A run of consecutive parked records of one follower.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct ParkedRun {
+    /// The last record that the follower handled before the run.
+    pub(crate) after: u64,
+    /// The last record of the run.
+    pub(crate) last: u64,
+}
+
 /// The stored state of a fold.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Snapshot {
@@ -80,10 +116,14 @@ pub(crate) struct Term {
     pub(crate) until: Option<u64>,
 }
 
+impl RecordStamp {
+    /// The stamp that precedes the first record.
+    pub(crate) const NONE: Self = Self { time: 0, number: 0 };
+}
+
 impl Record {
-    /// Returns the time and the number of the record.
-    pub(crate) fn time_and_number(&self) -> (u64, u64) {
-        (self.time, self.number)
+    pub(crate) fn stamp(&self) -> RecordStamp {
+        RecordStamp { time: self.time, number: self.number }
     }
 
     /// Returns the approximate size in memory, in bytes.

@@ -87,11 +87,11 @@ impl EntityStore {
         base: Version,
         state: Option<&Encoded>,
     ) -> Result<Version, PersistError> {
-        let epoch = (shard, entity.number);
+        let epoch = entity.number;
         for _ in 0..2 {
             let state = state.map(|state| (state.wire_name.clone(), state.payload.clone()));
             let written =
-                self.store.write_entity(&self.kind, epoch, &entity.key, base, state).await;
+                self.store.write_entity(&self.kind, shard, epoch, &entity.key, base, state).await;
             let error = match written {
                 Ok(version) => return version.ok_or(PersistError::Stale),
                 Err(error) => error,
@@ -122,7 +122,7 @@ impl EntityStore {
     async fn claim(&self, shard: u16, epoch: u64) -> Result<(), PersistError> {
         if self.claims.lock().get(&shard) != Some(&epoch) {
             self.store
-                .begin_epoch(&self.kind, (shard, epoch))
+                .begin_epoch(&self.kind, shard, epoch)
                 .await
                 .map_err(PersistError::from_store)?;
             self.claims.lock().insert(shard, epoch);

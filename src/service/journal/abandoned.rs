@@ -73,7 +73,8 @@ impl AbandonedFollowers {
                     (
                         Arc::new(DeliveryStatus::new(
                             mode,
-                            (&store, &lagging.journal),
+                            &store,
+                            &lagging.journal,
                             &lagging.follower,
                         )),
                         now(),

@@ -95,16 +95,20 @@ struct SingleFollower {
     batch_size: usize,
     /// The number of the last record that was sent to the actor. Reset to 0 after a failure.
     last_sent: u64,
-    /// The number of the failing record, and the count of its failed attempts.
-    failed: (u64, u32),
+    /// The number of the failing record, or 0.
+    failed_record: u64,
+    /// The number of failed attempts of `failed_record`.
+    failed_attempts: u32,
     /// The number of consecutive answers which reported that the actor lacks records before the
     /// batch.
     gap_reports: u32,
     /// An answer that reported missing records, kept until the missing range is known. The actor's
     /// node repeats such a report only a few times.
     pending_gap: Option<BatchResult>,
-    /// The last record of the batch that the actor's process has crashed with, and the crash count.
-    crashes: (u64, Crashes),
+    /// The last record of the batch that the actor's process has crashed with, or 0.
+    crashed_batch_end: u64,
+    /// The crashes during the records up to `crashed_batch_end`.
+    crashes: Crashes,
     /// The value of `Source::begun` for which `reset_if_new` last completed.
     initialized_generation: Option<u64>,
     backoff: Backoff,
@@ -132,27 +136,30 @@ impl Follow {
         let actor = match target {
             Target::Actor(actor) => actor,
             Target::Group(group) => {
-                let follower = (format!("group {}", group.name()).into(), max_attempts);
-                return Source::spawn(core, (store, journal), follower, GroupScheduler::new(group));
+                let follower = format!("group {}", group.name()).into();
+                let scheduler = GroupScheduler::new(group);
+                return Source::spawn(core, store, journal, follower, max_attempts, scheduler);
             }
         };
         let node = actor.path().address().unwrap_or(core.address());
         let service =
             RemoteRef::to_service(&core, SERVICE_PATH, node).ok_or(FollowError::Stopped)?;
-        let follower = (actor.path().to_string().into(), max_attempts);
+        let follower = actor.path().to_string().into();
         let single = SingleFollower {
             actor,
             service,
             batch_size: INITIAL_BATCH_RECORDS,
             last_sent: 0,
-            failed: (0, 0),
-            crashes: (0, Crashes::default()),
+            failed_record: 0,
+            failed_attempts: 0,
+            crashed_batch_end: 0,
+            crashes: Crashes::default(),
             gap_reports: 0,
             pending_gap: None,
             initialized_generation: None,
             backoff: BACKOFF,
         };
-        Source::spawn(core, (store, journal), follower, single)
+        Source::spawn(core, store, journal, follower, max_attempts, single)
     }
 }
 
@@ -221,7 +228,8 @@ impl Scheduler for SingleFollower {
                 }
                 self.retry_parked(source, record).await;
             }
-            let is_suspect = source.confirmed() < self.crashes.0 && self.crashes.1.is_suspect();
+            let is_suspect =
+                source.confirmed() < self.crashed_batch_end && self.crashes.is_suspect();
             let read =
                 source.read(source.confirmed(), if is_suspect { 1 } else { self.batch_size }).await;
             match read.map(|records| source.truncate_to_term(records)) {
@@ -306,11 +314,8 @@ impl SingleFollower {
                 has_queried_progress = true;
                 answer.set(self.service.ask(batch, BATCH_TIMEOUT));
             }
-            source.check_stall(
-                (first, String::new),
-                ("the actor", self.service.peer()),
-                (elapsed, STALL_THRESHOLD),
-            );
+            let peer = self.service.peer();
+            source.check_stall(first, "the actor", peer, elapsed, STALL_THRESHOLD, String::new);
         }
     }
 
@@ -400,7 +405,8 @@ impl SingleFollower {
         }
         match (failure, records.iter().find(|record| record.number > through)) {
             (None, None) => {
-                self.failed = (0, 0);
+                self.failed_record = 0;
+                self.failed_attempts = 0;
                 self.batch_size = next_batch_size(self.batch_size, elapsed_ms);
             }
             (Some(failure), Some(next)) if failure.is_link_lost() => {
@@ -409,7 +415,8 @@ impl SingleFollower {
             (Some(failure), Some(next)) => self.on_failure(source, next, &failure).await,
             // The actor is still processing the rest of the batch.
             (None, Some(_)) if through > 0 => {
-                self.failed = (0, 0);
+                self.failed_record = 0;
+                self.failed_attempts = 0;
                 self.batch_size = next_batch_size(self.batch_size, elapsed_ms);
             }
             _ => {
@@ -429,7 +436,7 @@ impl SingleFollower {
         let single = &*self;
         let shared_source = &*source;
         let ask = |batch| async move { batch_result(single.ask(shared_source, &batch).await) };
-        match source.find_last_handled((self.actor.path(), answer), ask).await {
+        match source.find_last_handled(self.actor.path(), answer, ask).await {
             Ok(number) => source.rewind(answer, number).await,
             Err(reason) => {
                 self.pending_gap = Some(answer.clone());
@@ -456,11 +463,12 @@ impl SingleFollower {
         if self.service.peer().view().peer == node {
             return;
         }
-        if first.number > self.crashes.0 {
-            self.crashes = (last, Crashes::default());
+        if first.number > self.crashed_batch_end {
+            self.crashed_batch_end = last;
+            self.crashes = Crashes::default();
         }
-        self.crashes.1.increment();
-        if self.crashes.1.is_culprit() {
+        self.crashes.increment();
+        if self.crashes.is_culprit() {
             self.on_failure(source, first, &Failure::suspected_crash()).await;
         }
     }
@@ -468,10 +476,12 @@ impl SingleFollower {
     /// Backs off before the next attempt of a record, or moves past the record if it was parked.
     async fn on_failure(&mut self, source: &mut Source, record: &Record, failure: &Failure) {
         self.last_sent = 0;
-        if failure.counts_as_attempt() && self.failed.0 != record.number {
-            self.failed = (record.number, 0);
+        if failure.counts_as_attempt() && self.failed_record != record.number {
+            self.failed_record = record.number;
+            self.failed_attempts = 0;
         }
-        match source.on_failure(self.actor.path(), record, failure, &mut self.failed.1).await {
+        match source.on_failure(self.actor.path(), record, failure, &mut self.failed_attempts).await
+        {
             Verdict::Parked => {
                 self.backoff.reset();
                 source.confirm(record.number);

@@ -21,7 +21,7 @@ use super::status::DeliveryStatus;
 use crate::lease::Holder;
 use crate::membership::Phase;
 use crate::node::core::Core;
-use crate::store::{SharedBackend, Store, StoreError, WriteOp};
+use crate::store::{RecordStamp, SharedBackend, Store, StoreError, WriteOp};
 
 /// This node's candidacy for the lease of one follower.
 pub(super) struct FollowerLease {
@@ -136,8 +136,8 @@ impl FollowerLease {
 
 impl Source {
     /// Rewinds the follower to the last record that survived a failover, and returns the error to
-    /// report. `lost_record` is the number and the time of the lost record after which the read started.
-    pub(super) async fn rewind_after_failover(&mut self, lost_record: (u64, u64)) -> StoreError {
+    /// report. `lost_record` is the record after which the read started.
+    pub(super) async fn rewind_after_failover(&mut self, lost_record: RecordStamp) -> StoreError {
         let read = self.query(move |tables, journal, follower| {
             let shared = tables.shared()?;
             let last_surviving = shared.last_surviving(journal, lost_record);
@@ -163,7 +163,7 @@ impl Source {
             return error;
         }
         self.restart_after(last_surviving.min(confirmed));
-        let number = lost_record.0;
+        let number = lost_record.number;
         let last_surviving = last_surviving.min(confirmed);
         tracing::warn!(
             journal = &*self.journal,

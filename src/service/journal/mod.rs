@@ -67,7 +67,7 @@ use crate::node::{Node, NodeBuilder, Peers, RemoteRef};
 use crate::service::group::Group;
 #[doc(hidden)]
 pub use crate::store::Retention as Keep;
-use crate::store::{OpenJournal, Outcome, WriteOp};
+use crate::store::{FormatName, OpenJournal, Outcome, WriteOp};
 pub use crate::store::{Retention, Store, StoreError};
 #[cfg(feature = "entities")]
 pub(crate) use crate::store::{Version, slot_of};
@@ -347,7 +347,8 @@ impl<M: RemoteMessage> Journal<M> {
         if bytes.len() > limit {
             return Err(JournalError::TooLarge { size: bytes.len(), limit });
         }
-        let format = (M::Codec::NAME, format::manifest_with_hashes::<M>());
+        let format =
+            FormatName { codec: M::Codec::NAME, manifest: format::manifest_with_hashes::<M>() };
         Ok(WriteOp::Append { journal: Arc::clone(&self.name), format, message: bytes })
     }
 

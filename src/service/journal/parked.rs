@@ -19,7 +19,7 @@ use crate::format;
 use crate::node::core::Core;
 #[cfg(feature = "admin")]
 use crate::store::is_snapshot_follower;
-use crate::store::{Outcome, ParkedEntry, Store, StoreError, WriteOp};
+use crate::store::{Outcome, ParkedEntry, ReadLimit, Store, StoreError, WriteOp};
 
 /// A parked record: a record that is excluded from delivery to a follower after too many failed
 /// attempts.
@@ -171,14 +171,14 @@ impl ParkedRecords {
     /// The message is identical on all nodes that share the store.
     pub(crate) async fn diagnostic(&self, core: &Core) -> Option<Diagnostic> {
         let Self { store, journal, follower } = self.clone();
-        let count = move || store.backend().count_parked(&journal, &follower, READ_LIMIT.0);
+        let count = move || store.backend().count_parked(&journal, &follower, READ_LIMIT.records);
         // An unreadable store has its own diagnostic.
         let count = core.tasks.run_blocking(count).await?.ok().filter(|count| *count > 0)?;
         let Self { store, journal, follower } = self;
         let node = core.address();
         let records = match count {
             1 => "record",
-            _ if count == READ_LIMIT.0 => "or more records",
+            _ if count == READ_LIMIT.records => "or more records",
             _ => "records",
         };
         let mut message =
@@ -227,4 +227,4 @@ fn to_inclusive_range(numbers: &impl RangeBounds<u64>) -> RangeInclusive<u64> {
 }
 
 /// The maximum number of records and bytes in a single read.
-const READ_LIMIT: (usize, usize) = (1_000, 16 << 20);
+const READ_LIMIT: ReadLimit = ReadLimit { records: 1_000, bytes: 16 << 20 };

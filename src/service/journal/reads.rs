@@ -51,7 +51,7 @@ impl Store {
         match self.backend().shared() {
             Some(shared) => shared.keys(kind, slots, after, limit).await,
             None => {
-                let list = move |tables: &RedbBackend| tables.keys(&kind, (&slots, &after), limit);
+                let list = move |tables: &RedbBackend| tables.keys(&kind, &slots, &after, limit);
                 self.read_local(core, list).await
             }
         }

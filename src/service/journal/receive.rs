@@ -27,7 +27,9 @@ use crate::node::mailbox::route::Acceptor;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::peer::Peer;
 use crate::node::{ReplyTo, hooks};
-use crate::store::{Position, Store, WriteOp, eq_ignoring_term, key_without_term};
+use crate::store::{
+    Position, RecordStamp, SharedPosition, Store, WriteOp, eq_ignoring_term, key_without_term,
+};
 
 /// The per-node state of the receiving side: the subscriptions and positions of all local actors.
 pub(super) struct JournalReceiver {
@@ -97,7 +99,11 @@ impl JournalReceiver {
             let shared_key = key_with_node(&key, task_core.address());
             let reader = store.clone();
             let read = move || reader.backend().shared().map(|shared| shared.position(&shared_key));
-            let (position, exact) = match store.run_blocking(&task_core, read).await.flatten() {
+            let SharedPosition { last, exact } = match store
+                .run_blocking(&task_core, read)
+                .await
+                .flatten()
+            {
                 Some(Ok(position)) => position,
                 Some(Err(error)) => {
                     let reason = Reason::MailboxFull;
@@ -110,7 +116,7 @@ impl JournalReceiver {
             exact.into_iter().for_each(|(any_term_key, number)| {
                 receiver.stored_positions.lock().insert(any_term_key, number);
             });
-            receiver.subscriptions.lock().cache_position(&key, position);
+            receiver.subscriptions.lock().cache_position(&key, last);
             receiver.dispatch_batch(batch, &from, reply_to);
         });
     }
@@ -131,9 +137,9 @@ impl JournalReceiver {
 
     /// Notes that an actor has handled a record from a shared batch. The record may be a retried
     /// parked record, which closes a gap in the actor's position.
-    fn fill_gap(&self, subscription: &Subscription, record: (u64, u64)) {
+    fn fill_gap(&self, subscription: &Subscription, record: RecordStamp) {
         let key = subscription.key.strip_prefix(SHARED_PREFIX).unwrap_or(&subscription.key);
-        let updated = self.subscriptions.lock().fill_gap((subscription.actor, key), record);
+        let updated = self.subscriptions.lock().fill_gap(subscription.actor, key, record);
         // A shared store keeps no gaps, and a failover may have undone the rest of the position.
         let keeps_gaps = self.store.get().is_some_and(|store| store.backend().shared().is_none());
         if let Some((key, position)) = updated.filter(|_| keeps_gaps) {
@@ -143,7 +149,8 @@ impl JournalReceiver {
 
     /// Schedules a write of an actor's position. Returns `false` if positions are not persisted or
     /// the store is too busy.
-    fn save(&self, key: &Arc<str>, Position { last: (time, number), gaps }: Position) -> bool {
+    fn save(&self, key: &Arc<str>, position: Position) -> bool {
+        let Position { last: RecordStamp { time, number }, gaps } = position;
         let Some(store) = self.store.get() else { return false };
         let core = self.core.upgrade();
         let key =
@@ -205,13 +212,13 @@ impl JournalReceiver {
         let store = self.store.get().filter(|store| store.backend().shared().is_some())?;
         let id = subscription_id(core, batch).ok().filter(|_| !batch.is_shared)?;
         let is_known = self.subscriptions.lock().knows_position(&id);
-        (!is_known).then(|| (store.clone(), id.1))
+        (!is_known).then(|| (store.clone(), id.key))
     }
 
     fn dispatch_batch(self: &Arc<Self>, batch: Batch, from: &Address, reply_to: ReplyTo) {
         let Some(core) = self.core.upgrade() else { return };
         if batch.records.is_empty() {
-            let position = |id| self.subscriptions.lock().position(&id).last.1;
+            let position = |id| self.subscriptions.lock().position(&id).last.number;
             let answer = subscription_id(&core, &batch).map(position);
             return send_answer(Some((
                 reply_to,
@@ -225,7 +232,7 @@ impl JournalReceiver {
             Ok(Some((subscription, queued_bytes)))
                 if queued_bytes.load(Ordering::Relaxed) < MAX_QUEUED_BYTES =>
             {
-                subscription.accept_batch(&core, batch, (peer, queued_bytes), reply_to);
+                subscription.accept_batch(&core, batch, peer, queued_bytes, reply_to);
                 subscription.deliver_next(&core);
             }
             Ok(_) => reply_to.fail(Reason::OutboxFull),
@@ -265,8 +272,8 @@ impl JournalReceiver {
         peer: &Arc<Peer>,
         id: SubscriptionId,
     ) -> Result<Option<Arc<Subscription>>, BatchResult> {
-        let position = self.subscriptions.lock().cached_position(&id.1);
-        let next = batch.records.iter().find(|record| !position.contains(record.time_and_number()));
+        let position = self.subscriptions.lock().cached_position(&id.key);
+        let next = batch.records.iter().find(|record| !position.contains(record.stamp()));
         let first = next.or(batch.records.last()).ok_or(Failure::new(Reason::Malformed))?;
         let format = batch.formats.get(usize::from(first.format));
         let codec =
@@ -274,10 +281,16 @@ impl JournalReceiver {
         let to_failure = |error: DeliverError| Failure { reason: error.reason, why: error.detail };
         core.route(&batch.follower, codec, peer).map_err(to_failure)?;
         self.check_restored(batch, peer, &id, &position)?;
-        let may_have_lost = position.last == (0, 0) && first.number > 1 && !batch.is_shared;
-        let owner = (Arc::downgrade(self), id.clone());
-        let subscription = Subscription::new(owner, &batch.follower, batch.is_shared, position);
-        subscription.state.lock().has_new_store = may_have_lost && self.is_new_to_store(&id.1);
+        let may_have_lost =
+            position.last == RecordStamp::NONE && first.number > 1 && !batch.is_shared;
+        let subscription = Subscription::new(
+            Arc::downgrade(self),
+            id.clone(),
+            &batch.follower,
+            batch.is_shared,
+            position,
+        );
+        subscription.state.lock().has_new_store = may_have_lost && self.is_new_to_store(&id.key);
         let subscription = Arc::new(subscription);
         let mut subscriptions = self.subscriptions.lock();
         if !subscriptions.knows_peer(&peer.address) {
@@ -293,15 +306,18 @@ impl JournalReceiver {
         &self,
         batch: &Batch,
         peer: &Peer,
-        (actor, key): &SubscriptionId,
+        id: &SubscriptionId,
         position: &Position,
     ) -> Result<(), BatchResult> {
-        let next = batch.records.iter().find(|record| !position.contains(record.time_and_number()));
+        let next = batch.records.iter().find(|record| !position.contains(record.stamp()));
         let Some(next) = next.filter(|_| !batch.is_shared) else { return Ok(()) };
         let from = peer.view().peer.as_ref().map(UniqueAddress::uid);
         let subscriptions = self.subscriptions.lock();
-        let last_in = |key: &Arc<str>| subscriptions.position(&(*actor, Arc::clone(key))).last.1;
-        self.stored_positions.lock().check((from, key), next.number, last_in)
+        let last_in = |key: &Arc<str>| {
+            let id = SubscriptionId { actor: id.actor, key: Arc::clone(key) };
+            subscriptions.position(&id).last.number
+        };
+        self.stored_positions.lock().check(from, &id.key, next.number, last_in)
     }
 }
 
@@ -321,7 +337,7 @@ fn subscription_id(core: &Core, batch: &Batch) -> Result<SubscriptionId, Failure
     let actor = core.directory.registered(follower).ok_or_else(missing)?;
     let key = format!("{source:032x}\0{journal}\0{follower}");
     let key = if batch.is_shared { format!("{SHARED_PREFIX}{key}") } else { key };
-    Ok((actor.number, key.into()))
+    Ok(SubscriptionId { actor: actor.number, key: key.into() })
 }
 
 /// Returns the key under which `store` keeps a position. In a shared store, the key includes the
@@ -485,12 +501,13 @@ mod tests {
         let builder = Node::builder("Test").listen("tcp://127.0.0.1:0");
         let node = builder.positions(&Store::in_memory()).start().await.unwrap();
         let receiver: Arc<JournalReceiver> = node.core().slots.get().unwrap();
-        receiver.subscriptions.lock().cache_position(&"gone".into(), (1, 1));
+        let last = RecordStamp { time: 1, number: 1 };
+        receiver.subscriptions.lock().cache_position(&"gone".into(), last);
         let cached = || receiver.subscriptions.lock().cached_position("gone").last;
         (1..POSITIONS_PER_TRIM).for_each(|_| receiver.count_position());
-        assert_eq!(cached(), (1, 1));
+        assert_eq!(cached(), last);
         receiver.count_position();
-        assert_eq!(cached(), (0, 0));
+        assert_eq!(cached(), RecordStamp::NONE);
     }
 
     #[tokio::test]

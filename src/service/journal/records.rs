@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use super::{Journal, JournalError};
 use crate::codec::RemoteMessage;
 use crate::format;
-use crate::store::{Store, StoreError, StoredRecord};
+use crate::store::{ReadLimit, RecordStamp, Store, StoreError, StoredRecord};
 
 /// A record of a journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,7 +75,8 @@ impl<M: RemoteMessage> Records<M> {
             let time = self.time;
             let read = move || match store.backend().shared().filter(|_| time > 0) {
                 Some(shared) => {
-                    let read = shared.read_after_checked(&name, (after, time), READ_LIMIT)?;
+                    let previous = RecordStamp { time, number: after };
+                    let read = shared.read_after_checked(&name, previous, READ_LIMIT)?;
                     read.ok_or_else(|| store.backend().store_error(&lost_record_message(after)))
                 }
                 None => store.backend().read(&name, after, READ_LIMIT),
@@ -120,4 +121,4 @@ impl Formats {
 debug_by!(Records<M>, |records| after: records.after);
 
 /// The maximum number of records and bytes in a single read.
-const READ_LIMIT: (usize, usize) = (1_024, 256 << 10);
+const READ_LIMIT: ReadLimit = ReadLimit { records: 1_024, bytes: 256 << 10 };

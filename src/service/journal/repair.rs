@@ -119,14 +119,15 @@ impl StoredState {
 
     async fn write(self, state: Option<EncodedState>) -> Result<bool, StoreError> {
         let base = Version::of(&self.format, &self.bytes);
-        let written = self.store.write_entity(&self.kind, UNFENCED, &self.key, base, state).await?;
+        let written =
+            self.store.write_entity(&self.kind, UNFENCED_SHARD, 0, &self.key, base, state).await?;
         Ok(written.is_some())
     }
 }
 
 debug_by!(StoredState, |state| kind: state.kind, key: state.key, format: state.format);
 
-/// A shard that no host can own, and its epoch, which therefore never changes. A repair neither
+/// A shard that no host can own, and whose epoch is therefore always 0. A repair neither
 /// needs nor disturbs the owner's epoch. The version check alone orders the repair relative to the
 /// owner's writes.
-const UNFENCED: (u16, u64) = (u16::MAX, 0);
+const UNFENCED_SHARD: u16 = u16::MAX;

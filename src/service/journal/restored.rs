@@ -82,7 +82,8 @@ impl StoredPositions {
     /// follower.
     pub(super) fn check(
         &mut self,
-        (from, key): (Option<Uid>, &Arc<str>),
+        from: Option<Uid>,
+        key: &Arc<str>,
         next: u64,
         last_in: impl Fn(&Arc<str>) -> u64,
     ) -> Result<(), BatchResult> {
@@ -182,7 +183,8 @@ impl Source {
     /// Returns a description of the failure if a term cannot be read or a query fails.
     pub(super) async fn find_last_handled<F: Future<Output = BatchResult>>(
         &self,
-        (actor, answer): (&ActorPath, &BatchResult),
+        actor: &ActorPath,
+        answer: &BatchResult,
         ask: impl Fn(Batch) -> F,
     ) -> Result<u64, String> {
         if !answer.refers_to_another_term() {
@@ -288,7 +290,7 @@ impl Source {
         let read =
             self.query(|tables, journal, follower| tables.last_parked_run(journal, follower));
         let skipped = read.await.and_then(Result::ok);
-        skipped.is_some_and(|(from, through)| through == last && after >= from)
+        skipped.is_some_and(|run| run.last == last && after >= run.after)
     }
 }
 
@@ -323,46 +325,40 @@ mod tests {
     /// records of term 1.
     fn check(
         positions: &mut StoredPositions,
-        (from, term): (u64, u8),
+        from: u64,
+        term: u8,
         next: u64,
     ) -> Result<(), BatchResult> {
         let last_in = |term: &Arc<str>| if *term == key(1) { 5 } else { 0 };
-        positions.check((Some(Uid::new(from)), &key(term)), next, last_in)
+        positions.check(Some(Uid::new(from)), &key(term), next, last_in)
     }
 
     #[test]
     fn gap_check_passes_after_max_reports_if_journal_does_not_rewind() {
         let mut ignoring = stored_positions();
         for _ in 0..MAX_GAP_REPORTS {
-            assert_eq!(check(&mut ignoring, (1, 1), 9).unwrap_err().through, 5);
+            assert_eq!(check(&mut ignoring, 1, 1, 9).unwrap_err().through, 5);
         }
-        assert_eq!(check(&mut ignoring, (1, 1), 9), Ok(()));
+        assert_eq!(check(&mut ignoring, 1, 1, 9), Ok(()));
         let mut restarting = stored_positions();
         for incarnation in 1..10 {
             assert!(
-                check(&mut restarting, (incarnation, 1), 9).is_err(),
+                check(&mut restarting, incarnation, 1, 9).is_err(),
                 "the gap is reported to every incarnation"
             );
         }
         let mut rewinding = stored_positions();
-        assert!(check(&mut rewinding, (1, 1), 9).is_err());
-        assert_eq!(check(&mut rewinding, (1, 1), 6), Ok(()));
+        assert!(check(&mut rewinding, 1, 1, 9).is_err());
+        assert_eq!(check(&mut rewinding, 1, 1, 6), Ok(()));
+        assert_eq!(check(&mut rewinding, 1, 1, 9), Ok(()), "the missing records were redelivered");
+        assert!(check(&mut rewinding, 2, 1, 9).is_err(), "a new incarnation may use another file");
         assert_eq!(
-            check(&mut rewinding, (1, 1), 9),
-            Ok(()),
-            "the missing records were redelivered"
-        );
-        assert!(
-            check(&mut rewinding, (2, 1), 9).is_err(),
-            "a new incarnation may use another file"
-        );
-        assert_eq!(
-            check(&mut stored_positions(), (1, 2), 1),
+            check(&mut stored_positions(), 1, 2, 1),
             Ok(()),
             "no records precede the first one"
         );
         for next in [3, 6, 9] {
-            let answer = check(&mut stored_positions(), (1, 2), next).unwrap_err();
+            let answer = check(&mut stored_positions(), 1, 2, next).unwrap_err();
             assert!(answer.refers_to_another_term() && answer.reports_gap_before(next), "{next}");
             assert!((1..next).contains(&answer.through), "{next}");
         }

@@ -40,8 +40,8 @@ use crate::node::core::Core;
 use crate::node::peer::Peer;
 use crate::path::ActorPath;
 use crate::store::{
-    Backend, DeliveryTask, OpenJournal, Record, Store, StoreError, StoredRecord, Term, WriteOp,
-    new_follower_marker,
+    Backend, DeliveryTask, OpenJournal, Progress, ReadLimit, Record, RecordStamp, Store,
+    StoreError, StoredRecord, Term, WriteOp, new_follower_marker,
 };
 
 /// The delivery state that is common to single followers and worker groups.
@@ -69,9 +69,8 @@ pub(super) struct Source {
     /// The offset that was last written to the store, and the time of the write. `None` if the
     /// store does not know the follower yet.
     pub(super) saved: Option<(u64, Instant)>,
-    /// The progress of a group, which may handle records out of order: the last record that was
-    /// read, and the unhandled records up to that record.
-    progress: Option<(u64, Vec<u64>)>,
+    /// The progress of a group, which may handle records out of order.
+    progress: Option<Progress>,
     /// The time at which `done` was last written to the store. `None` if the store contains no such
     /// progress.
     progress_saved_at: Option<Instant>,
@@ -91,14 +90,21 @@ pub(super) trait Scheduler: Send + 'static {
 
 /// A guard that unregisters the follower when its task ends, so that the follower can be started
 /// again.
-struct FollowerGuard(Arc<DeliveryRegistry>, Arc<DeliveryStatus>, Store, Arc<DeliveryTask>);
+struct FollowerGuard {
+    registry: Arc<DeliveryRegistry>,
+    status: Arc<DeliveryStatus>,
+    store: Store,
+    task: Arc<DeliveryTask>,
+}
 
 impl Source {
     /// Spawns the delivery task of a follower.
     pub(super) fn spawn(
         core: Arc<Core>,
-        (store, open): (Store, Arc<OpenJournal>),
-        (follower, max_attempts): (Arc<str>, u32),
+        store: Store,
+        open: Arc<OpenJournal>,
+        follower: Arc<str>,
+        max_attempts: u32,
         scheduler: impl Scheduler,
     ) -> Result<Follower, FollowError> {
         if core.tasks.closing.is_cancelled() {
@@ -112,9 +118,10 @@ impl Source {
         let stop = task.stop.clone();
         let hold = store.journals().hold(&journal, &follower);
         let registry = DeliveryRegistry::of(&core);
-        let status = registry.add(scheduler.mode(), (&store, &journal), &follower);
-        let guard = FollowerGuard(registry, Arc::clone(&status), store.clone(), task);
-        let mut source = Self::new(core, (store, journal), (follower, max_attempts), status);
+        let status = registry.add(scheduler.mode(), &store, &journal, &follower);
+        let guard =
+            FollowerGuard { registry, status: Arc::clone(&status), store: store.clone(), task };
+        let mut source = Self::new(core, store, journal, follower, max_attempts, status);
         let confirmed = source.confirmed.subscribe();
         let handle = Follower::new(confirmed, Arc::clone(&source.status), stop.clone());
         let core = Arc::clone(&source.core);
@@ -135,8 +142,10 @@ impl Source {
     /// Creates a source that starts at the follower's stored offset.
     fn new(
         core: Arc<Core>,
-        (store, journal): (Store, Arc<str>),
-        (follower, max_attempts): (Arc<str>, u32),
+        store: Store,
+        journal: Arc<str>,
+        follower: Arc<str>,
+        max_attempts: u32,
         status: Arc<DeliveryStatus>,
     ) -> Self {
         let last = store.backend().confirmed(&journal, &follower);
@@ -257,9 +266,9 @@ impl Source {
         after: u64,
         limit: usize,
     ) -> Result<Vec<Record>, StoreError> {
-        let cursor = (after, self.timestamp_of(after));
+        let cursor = RecordStamp { time: self.timestamp_of(after), number: after };
         let read = self.query(move |tables, journal, _| -> Result<_, StoreError> {
-            let limit = (limit, MAX_BATCH_BYTES);
+            let limit = ReadLimit { records: limit, bytes: MAX_BATCH_BYTES };
             let records = match tables.shared() {
                 Some(shared) => shared.read_after_checked(journal, cursor, limit)?,
                 None => Some(tables.read(journal, after, limit)?),
@@ -396,9 +405,12 @@ impl Source {
     /// `describe_others` describes which other records or members may be hanging.
     pub(super) fn check_stall(
         &self,
-        (number, describe_others): (u64, impl FnOnce() -> String),
-        (receiver, peer): (&str, &Peer),
-        (elapsed, threshold): (Duration, Duration),
+        number: u64,
+        receiver: &str,
+        peer: &Peer,
+        elapsed: Duration,
+        threshold: Duration,
+        describe_others: impl FnOnce() -> String,
     ) {
         if is_silent(&self.core, peer) {
             return self.record_stall_with(
@@ -470,7 +482,7 @@ impl Source {
     pub(super) fn update_progress(&mut self, last: u64, unhandled: Vec<u64>) {
         self.status.set_delivered(last - unhandled.len() as u64);
         let is_ahead_of_offset = last - self.confirmed() > unhandled.len() as u64;
-        self.progress = Some((last, unhandled));
+        self.progress = Some(Progress { last, unhandled });
         if self.progress_saved_at.is_some_and(|at| at.elapsed() < SAVE_INTERVAL) {
             return;
         }
@@ -482,25 +494,24 @@ impl Source {
         }
     }
 
-    fn save_progress(&mut self, progress: Option<(u64, Vec<u64>)>) {
+    fn save_progress(&mut self, progress: Option<Progress>) {
         let journal = Arc::clone(&self.journal);
         let receiver = Arc::clone(&self.follower);
         let progress_saved_at = progress.as_ref().map(|_| Instant::now());
-        let time = progress.as_ref().map_or(0, |(last, _)| self.timestamp_of(*last));
+        let time = progress.as_ref().map_or(0, |progress| self.timestamp_of(progress.last));
         if self.store.try_write(WriteOp::SaveProgress { journal, receiver, progress, time }) {
             self.progress_saved_at = progress_saved_at;
         }
     }
 
-    /// Loads the stored progress: all records up to the returned number were handled, except for
-    /// the listed records.
-    pub(super) async fn load_progress(&mut self) -> (u64, Vec<u64>) {
+    /// Loads the stored progress.
+    pub(super) async fn load_progress(&mut self) -> Progress {
         let read = self
             .query(|tables, journal, follower| tables.receiver_progress(journal, follower))
             .await;
         // If the read fails, some records are merely redelivered.
         let progress = read.and_then(Result::ok).unwrap_or_default();
-        self.progress_saved_at = (progress.0 > 0).then(Instant::now);
+        self.progress_saved_at = (progress.last > 0).then(Instant::now);
         self.missed.exclude_handled(progress.clone());
         progress
     }
@@ -554,8 +565,8 @@ impl Source {
         let mut ops = vec![WriteOp::Confirm { journal, follower, number, time }];
         if let Some(progress) = self.progress.take() {
             let (journal, receiver) = names();
-            let time = self.timestamp_of(progress.0);
-            let progress = Some(progress).filter(|(last, _)| *last > number);
+            let time = self.timestamp_of(progress.last);
+            let progress = Some(progress).filter(|progress| progress.last > number);
             ops.push(WriteOp::SaveProgress { journal, receiver, progress, time });
         }
         // A failed write normally causes only redelivery. Retry if the store does not know the
@@ -591,18 +602,18 @@ pub(super) fn slow_receiver_message(receiver: &str, threshold: Duration) -> Stri
 
 /// Removes trailing unhandled records from a group's progress by lowering `last`, so that those
 /// records need not be listed.
-fn trim_progress((mut last, mut unhandled): (u64, Vec<u64>)) -> (u64, Vec<u64>) {
+fn trim_progress(Progress { mut last, mut unhandled }: Progress) -> Progress {
     unhandled.sort_unstable();
     while unhandled.last() == Some(&last) {
         unhandled.pop();
         last -= 1;
     }
-    (last, unhandled)
+    Progress { last, unhandled }
 }
 
 impl Drop for FollowerGuard {
     fn drop(&mut self) {
-        let Self(registry, status, store, task) = self;
+        let Self { registry, status, store, task } = self;
         registry.remove(status);
         store.journals().end_delivery(&status.journal, &status.receiver, task);
     }

@@ -154,10 +154,11 @@ impl DeliveryRegistry {
     pub(super) fn add(
         &self,
         mode: DeliveryMode,
-        source: (&Store, &Arc<str>),
+        store: &Store,
+        journal: &Arc<str>,
         receiver: &Arc<str>,
     ) -> Arc<DeliveryStatus> {
-        let status = Arc::new(DeliveryStatus::new(mode, source, receiver));
+        let status = Arc::new(DeliveryStatus::new(mode, store, journal, receiver));
         self.deliveries.lock().push(Arc::clone(&status));
         status
     }
@@ -166,7 +167,8 @@ impl DeliveryRegistry {
     /// status is kept between syncs.
     pub(super) fn sync_status(
         &self,
-        source: (&Store, &Arc<str>),
+        store: &Store,
+        journal: &Arc<str>,
         receiver: &Arc<str>,
     ) -> Arc<DeliveryStatus> {
         let mut deliveries = self.deliveries.lock();
@@ -174,8 +176,8 @@ impl DeliveryRegistry {
             .retain(|status| status.mode != DeliveryMode::Sync || status.store.upgrade().is_some());
         let is_same = |status: &&Arc<DeliveryStatus>| {
             (status.mode, &status.journal, &status.receiver)
-                == (DeliveryMode::Sync, source.1, receiver)
-                && status.store.upgrade().is_some_and(|store| store.ptr_eq(source.0))
+                == (DeliveryMode::Sync, journal, receiver)
+                && status.store.upgrade().is_some_and(|source| source.ptr_eq(store))
         };
         let known = deliveries.iter().find(is_same).cloned();
         if known.is_none()
@@ -186,7 +188,7 @@ impl DeliveryRegistry {
             oldest.into_iter().for_each(|oldest| drop(deliveries.remove(oldest)));
         }
         drop(deliveries);
-        known.unwrap_or_else(|| self.add(DeliveryMode::Sync, source, receiver))
+        known.unwrap_or_else(|| self.add(DeliveryMode::Sync, store, journal, receiver))
     }
 
     /// Unregisters a delivery that has ended, and clears its stall.
@@ -212,7 +214,8 @@ impl DeliveryMode {
 impl DeliveryStatus {
     pub(super) fn new(
         mode: DeliveryMode,
-        (store, journal): (&Store, &Arc<str>),
+        store: &Store,
+        journal: &Arc<str>,
         receiver: &Arc<str>,
     ) -> Self {
         Self {

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use super::receive::Subscription;
 use crate::address::Address;
-use crate::store::{Position, Record, eq_ignoring_term, key_without_term};
+use crate::store::{Position, Record, RecordStamp, eq_ignoring_term, key_without_term};
 
 /// The subscriptions of all actors on a node.
 #[derive(Default)]
@@ -47,8 +47,14 @@ struct PeerUsage {
     queued_bytes: Arc<AtomicUsize>,
 }
 
-/// The identifier of an entry: the actor's registration number and the position key.
-pub(super) type SubscriptionId = (u64, Arc<str>);
+/// The identifier of an entry.
+#[derive(Clone)]
+pub(super) struct SubscriptionId {
+    /// The actor's registration number.
+    pub(super) actor: u64,
+    /// The position key.
+    pub(super) key: Arc<str>,
+}
 
 /// The records that are queued for an actor. Their size is charged to the peer that sent them.
 #[derive(Default)]
@@ -84,7 +90,7 @@ impl Subscriptions {
     }
 
     /// Returns an actor's position, from its entry or else from the cache.
-    pub(super) fn position(&self, (actor, key): &SubscriptionId) -> Position {
+    pub(super) fn position(&self, SubscriptionId { actor, key }: &SubscriptionId) -> Position {
         let entry = self.by_actor.get(actor).and_then(|actor_entries| actor_entries.get(key));
         entry.map_or_else(|| self.cached_position(key), |entry| entry.subscription.position())
     }
@@ -95,8 +101,9 @@ impl Subscriptions {
     /// record's term.
     pub(super) fn fill_gap(
         &mut self,
-        (actor, key): (u64, &str),
-        record: (u64, u64),
+        actor: u64,
+        key: &str,
+        record: RecordStamp,
     ) -> Option<(Arc<str>, Position)> {
         let entries = self.by_actor.get(&actor);
         let is_same_journal = |other: &str| eq_ignoring_term(other, key);
@@ -124,17 +131,17 @@ impl Subscriptions {
     }
 
     /// Caches a position that was read from the store.
-    pub(super) fn cache_position(&mut self, key: &Arc<str>, position: (u64, u64)) {
+    pub(super) fn cache_position(&mut self, key: &Arc<str>, last: RecordStamp) {
         let cached = self.cached_positions.get_or_insert_default();
         if cached.len() >= MAX_CACHED_POSITIONS {
             // Every position can be read from the store again.
             cached.clear();
         }
-        cached.insert(Arc::clone(key), Position::at(position));
+        cached.insert(Arc::clone(key), Position::at(last));
     }
 
     /// Returns whether the actor's position is in memory.
-    pub(super) fn knows_position(&self, (actor, key): &SubscriptionId) -> bool {
+    pub(super) fn knows_position(&self, SubscriptionId { actor, key }: &SubscriptionId) -> bool {
         let is_cached =
             self.cached_positions.as_ref().is_some_and(|cached| cached.contains_key(key));
         is_cached
@@ -148,7 +155,7 @@ impl Subscriptions {
         peer: &Address,
         id: &SubscriptionId,
     ) -> Option<Arc<Subscription>> {
-        let entry = self.by_actor.get(&id.0)?.get(&id.1)?;
+        let entry = self.by_actor.get(&id.actor)?.get(&id.key)?;
         let subscription = Arc::clone(&entry.subscription);
         let has_other_owner = entry.peer != *peer;
         if has_other_owner && self.ensure_capacity(peer) {
@@ -220,7 +227,10 @@ impl Subscriptions {
 
     /// Resets an actor's positions in all terms of a journal. If the actor is still processing a
     /// record, the reset is incomplete and the record's number is returned.
-    pub(super) fn reset_position(&self, (actor, key): &SubscriptionId) -> Option<u64> {
+    pub(super) fn reset_position(
+        &self,
+        SubscriptionId { actor, key }: &SubscriptionId,
+    ) -> Option<u64> {
         let any_term_key = key_without_term(key);
         let actor_entries = self.by_actor.get(actor).into_iter().flatten();
         let journal_entries =
@@ -250,11 +260,11 @@ impl Subscriptions {
     fn insert(
         &mut self,
         peer: &Address,
-        (actor, key): SubscriptionId,
+        SubscriptionId { actor, key }: SubscriptionId,
         subscription: Arc<Subscription>,
     ) {
         let usage = self.by_peer.entry(peer.clone()).or_default();
-        usage.entries.push_back((actor, Arc::clone(&key)));
+        usage.entries.push_back(SubscriptionId { actor, key: Arc::clone(&key) });
         let entry = Entry { subscription, peer: peer.clone() };
         self.by_actor.entry(actor).or_default().insert(key, entry);
     }
@@ -269,7 +279,8 @@ impl Subscriptions {
             return true;
         }
         let Some(id) = usage.entries.pop_front() else { return true };
-        let entry = self.by_actor.get(&id.0).and_then(|actor_entries| actor_entries.get(&id.1));
+        let entry =
+            self.by_actor.get(&id.actor).and_then(|actor_entries| actor_entries.get(&id.key));
         if entry.is_some_and(|entry| entry.peer == *peer && !entry.subscription.is_idle()) {
             usage.entries.push_back(id);
             return false;
@@ -278,7 +289,7 @@ impl Subscriptions {
         true
     }
 
-    fn evict(&mut self, peer: &Address, (actor, key): &SubscriptionId) {
+    fn evict(&mut self, peer: &Address, SubscriptionId { actor, key }: &SubscriptionId) {
         let Some(actor_entries) = self.by_actor.get_mut(actor) else { return };
         if actor_entries.get(key).is_none_or(|entry| entry.peer != *peer) {
             return;
@@ -292,7 +303,8 @@ impl Subscriptions {
 
     fn cache_entry_position(&mut self, key: &Arc<str>, subscription: &Subscription) {
         let position = subscription.position();
-        let Some(cached) = self.cached_positions.as_mut().filter(|_| position.last != (0, 0))
+        let Some(cached) =
+            self.cached_positions.as_mut().filter(|_| position.last != RecordStamp::NONE)
         else {
             return;
         };
@@ -339,17 +351,19 @@ mod tests {
 
     use super::*;
 
+    const ENTRY_LAST: RecordStamp = RecordStamp { time: 7, number: 8 };
+
     fn peer(port: usize) -> Address {
         format!("mem://Test@peer:{port}").parse().unwrap()
     }
 
     fn subscription_id(actor: u64, journal: usize) -> SubscriptionId {
-        (actor, journal.to_string().into())
+        SubscriptionId { actor, key: journal.to_string().into() }
     }
 
     fn add(subscriptions: &mut Subscriptions, from: usize, id: SubscriptionId) -> bool {
-        let owner = (Weak::new(), id.clone());
-        let subscription = Subscription::new(owner, "/user/a", false, Position::at((7, 8)));
+        let position = Position::at(ENTRY_LAST);
+        let subscription = Subscription::new(Weak::new(), id.clone(), "/user/a", false, position);
         subscriptions.add(&peer(from), id, Arc::new(subscription))
     }
 
@@ -415,13 +429,14 @@ mod tests {
         let mut subscriptions = Subscriptions::default();
         assert!(add(&mut subscriptions, 1, subscription_id(1, 3)));
         subscriptions.remove_actor(1);
-        assert_eq!(subscriptions.cached_position("3").last, (0, 0));
-        subscriptions.init_cache(Positions::from([("4".into(), Position::at((5, 6)))]));
+        assert_eq!(subscriptions.cached_position("3").last, RecordStamp::NONE);
+        let stored = RecordStamp { time: 5, number: 6 };
+        subscriptions.init_cache(Positions::from([("4".into(), Position::at(stored))]));
         assert!(add(&mut subscriptions, 1, subscription_id(1, 3)));
         subscriptions.remove_actor(1);
         assert_eq!(
             (subscriptions.cached_position("3").last, subscriptions.cached_position("4").last),
-            ((7, 8), (5, 6))
+            (ENTRY_LAST, stored)
         );
     }
 }

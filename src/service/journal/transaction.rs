@@ -9,7 +9,7 @@ use super::receive::{CommitStatus, InFlightRecord};
 use super::{Journal, JournalError};
 use crate::codec::RemoteMessage;
 use crate::node::Context;
-use crate::store::{Outcome, Store, StoreError, WriteOp};
+use crate::store::{Outcome, RecordStamp, Store, StoreError, WriteOp};
 
 /// An atomic set of writes to the journals of one store.
 ///
@@ -82,8 +82,7 @@ impl Transaction {
             handling.and_then(|handling| handling.as_any().downcast::<InFlightRecord>().ok());
         let key = in_flight.as_ref().and_then(|record| record.stored_key(&self.store));
         if let Some((in_flight, key)) = in_flight.as_ref().zip(key) {
-            let time = in_flight.time;
-            let number = in_flight.number;
+            let RecordStamp { time, number } = in_flight.stamp;
             let last_committed = in_flight.last_committed();
             let gaps = in_flight.gaps();
             self.ops.push(WriteOp::SetPosition {

@@ -30,7 +30,7 @@ use crate::node::clock::sleep_until;
 use crate::node::{AskError, RemoteRef};
 use crate::path::ActorPath;
 use crate::service::group::Group;
-use crate::store::Record;
+use crate::store::{Progress, Record};
 
 /// Delivers each record to one member of a group.
 pub(super) struct GroupScheduler {
@@ -38,9 +38,8 @@ pub(super) struct GroupScheduler {
     queue: Queue,
     /// The last record that was read.
     last_read: u64,
-    /// The progress before this delivery started: all records up to a number were handled, except
-    /// for the listed records.
-    prior_progress: (u64, Vec<u64>),
+    /// The progress before this delivery started.
+    prior_progress: Progress,
     /// A parked record that is waiting to be retried by the next idle member.
     parked_retry: Option<Record>,
     /// Whether the most recent retry was of a parked record. Parked records alternate with recently
@@ -146,7 +145,7 @@ impl GroupScheduler {
             group,
             queue,
             last_read: 0,
-            prior_progress: (0, Vec::new()),
+            prior_progress: Progress::default(),
             parked_retry: None,
             last_retry_was_parked: false,
             members,
@@ -163,8 +162,8 @@ impl GroupScheduler {
     async fn reset(&mut self, source: &mut Source) {
         *self = Self::new(self.group.clone());
         (self.last_read, self.prior_progress) = (source.confirmed(), source.load_progress().await);
-        self.prior_progress.1.sort_unstable();
-        let (last_handled, unhandled) = &self.prior_progress;
+        self.prior_progress.unhandled.sort_unstable();
+        let Progress { last: last_handled, unhandled } = &self.prior_progress;
         let unhandled = unhandled.iter().filter(|number| **number > self.last_read).count() as u64;
         source.status.set_delivered(last_handled.saturating_sub(unhandled).max(self.last_read));
     }
@@ -182,7 +181,7 @@ impl GroupScheduler {
         match source.read(self.last_read, MAX_QUEUED_RECORDS).await {
             Ok(records) => {
                 self.last_read = records.last().map_or(self.last_read, |record| record.number);
-                let (last_handled, unhandled) = &self.prior_progress;
+                let Progress { last: last_handled, unhandled } = &self.prior_progress;
                 let is_unhandled = |record: &Record| {
                     record.number > *last_handled || unhandled.binary_search(&record.number).is_ok()
                 };
@@ -334,8 +333,16 @@ impl GroupScheduler {
         let node = path.address().unwrap_or(source.core.address());
         let first = member.assigned.first().map(|(record, _)| record.number);
         if let Some((first, peer)) = first.zip(source.core.peers.get(node)) {
-            let times = (member.assigned_at.elapsed(), member.stall_threshold());
-            source.check_stall((first, describe_others), (&path.to_string(), &peer), times);
+            let elapsed = member.assigned_at.elapsed();
+            let threshold = member.stall_threshold();
+            source.check_stall(
+                first,
+                &path.to_string(),
+                &peer,
+                elapsed,
+                threshold,
+                describe_others,
+            );
         }
     }
 
@@ -383,14 +390,14 @@ impl GroupScheduler {
         if let Some((failure, (record, attempts))) =
             failure.and_then(|failure| Some((failure, unhandled.next()?)))
         {
-            self.on_failure(source, (path, bit), (record, attempts), &failure).await;
+            self.on_failure(source, path, bit, record, attempts, &failure).await;
         }
         unhandled.for_each(|(record, attempts)| self.queue.add(record, attempts));
         let mut unhandled = self.unhandled_numbers();
         source.confirm(unhandled.iter().min().map_or(self.last_read, |first| first - 1));
         // Some records that were left unhandled before this delivery started may not have been read
         // again yet.
-        let (last_handled, prior_unhandled) = &self.prior_progress;
+        let Progress { last: last_handled, unhandled: prior_unhandled } = &self.prior_progress;
         unhandled.extend(prior_unhandled.iter().filter(|number| **number > self.last_read));
         source.update_progress(self.last_read.max(*last_handled), unhandled);
         // The offset advances up to the first unhandled record, so only that record can stall the
@@ -463,8 +470,10 @@ impl GroupScheduler {
     async fn on_failure(
         &mut self,
         source: &mut Source,
-        (path, bit): (&ActorPath, u64),
-        (record, mut attempts): (Record, Attempts),
+        path: &ActorPath,
+        bit: u64,
+        record: Record,
+        mut attempts: Attempts,
         failure: &Failure,
     ) {
         let reason = match source.on_failure(path, &record, failure, &mut attempts.count).await {

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use super::link::Arg;
 use super::sync::{format_part, merge_args};
 use crate::codec::Bytes;
-use crate::store::{Outcome, Record, StoreError, Write, WriteOp, slot_of};
+use crate::store::{Outcome, Progress, Record, StoreError, Write, WriteOp, slot_of};
 
 /// A queued write, and the time at which the write was queued.
 pub(super) type QueuedWrite = (Write, Instant);
@@ -101,15 +101,26 @@ struct OpParams {
     base: Option<u64>,
 }
 
-/// Converts a step into its name on the server, its journal or entity kind, its subject (such as a
-/// follower or key), and its other parameters.
-fn op_params(op: WriteOp) -> Option<(&'static str, Arc<str>, Arc<str>, OpParams)> {
+/// An operation in the form that the server expects.
+struct ServerOp {
+    /// The name of the operation in `write_2`.
+    name: &'static str,
+    /// The journal, or the kind of an entity.
+    journal: Arc<str>,
+    /// The follower, receiver, snapshot name or entity key, if any.
+    subject: Arc<str>,
+    params: OpParams,
+}
+
+/// Converts an operation for the server. Returns `None` for operations that are sent in another way
+/// or not at all.
+fn to_server_op(op: WriteOp) -> Option<ServerOp> {
     let numbered = |number: u64| OpParams { number, ..OpParams::default() };
     let range = |numbers: &RangeInclusive<u64>| OpParams {
         last: Some(*numbers.end()),
         ..numbered(*numbers.start())
     };
-    Some(match op {
+    let (name, journal, subject, params) = match op {
         WriteOp::Confirm { journal, follower, number, time } => {
             ("confirm", journal, follower, OpParams { time: Some(time), ..numbered(number) })
         }
@@ -126,8 +137,9 @@ fn op_params(op: WriteOp) -> Option<(&'static str, Arc<str>, Arc<str>, OpParams)
         WriteOp::Discard { journal, follower, numbers } => {
             ("discard", journal, follower, range(&numbers))
         }
-        WriteOp::SaveProgress { journal, receiver, progress: Some((last, missing)), time } => {
-            let missing: Vec<_> = missing.iter().map(ToString::to_string).collect();
+        WriteOp::SaveProgress { journal, receiver, progress: Some(progress), time } => {
+            let Progress { last, unhandled } = progress;
+            let missing: Vec<_> = unhandled.iter().map(ToString::to_string).collect();
             let text = Some(format!("{{{}}}", missing.join(",")));
             ("done", journal, receiver, OpParams { text, time: Some(time), ..numbered(last) })
         }
@@ -152,7 +164,8 @@ fn op_params(op: WriteOp) -> Option<(&'static str, Arc<str>, Arc<str>, OpParams)
             ("snapshot", journal, name, OpParams { text, message: Some(state), ..numbered(number) })
         }
         _ => return None,
-    })
+    };
+    Some(ServerOp { name, journal, subject, params })
 }
 
 impl OpParams {
@@ -168,7 +181,10 @@ impl OpParams {
 impl Ops {
     fn push(
         &mut self,
-        (write, op_name, journal, name): (i32, &'static str, i32, String),
+        write: i32,
+        op_name: &'static str,
+        journal: i32,
+        name: String,
         params: OpParams,
     ) {
         self.writes.push(write);
@@ -240,8 +256,8 @@ impl Batch {
 
     fn add_op(&mut self, write: i32, op: WriteOp) {
         match op {
-            WriteOp::Append { journal, format: (codec, manifest), message } => {
-                let format = format!("{codec}:{manifest}");
+            WriteOp::Append { journal, format, message } => {
+                let format = format.to_string();
                 let journal = self.journal(&journal, Some(&format));
                 let format = self.format(format);
                 self.appends.writes.push(write);
@@ -279,10 +295,10 @@ impl Batch {
         if let WriteOp::WriteEntity { kind, key, .. } = &op {
             self.entities.insert((Arc::clone(kind), Arc::clone(key)));
         }
-        // `Writer::take` has already removed the steps that `params` does not convert.
-        let Some((name, journal, subject, params)) = op_params(op) else { return };
+        // `Writer::enqueue` has already removed the operations that do not convert.
+        let Some(ServerOp { name, journal, subject, params }) = to_server_op(op) else { return };
         let journal = self.journal(&journal, None);
-        self.ops.push((write, name, journal, escape(&subject)), params);
+        self.ops.push(write, name, journal, escape(&subject), params);
     }
 
     /// Returns the 1-based index of a journal, and adds the journal to the batch if necessary.

@@ -63,7 +63,8 @@ impl Target {
             let after = [Arg::text(last.0), Arg::text(last.1)];
             let rows = link.rows(self, NEXT_ENTITY_KEYS, &after).await?;
             let column = |index: usize| rows.iter().map(|row| row.get(index)).collect::<Vec<_>>();
-            let (kinds, keys): (Vec<String>, Vec<String>) = (column(0), column(1));
+            let kinds: Vec<String> = column(0);
+            let keys: Vec<String> = column(1);
             let Some(end) = kinds.last().cloned().zip(keys.last().cloned()) else { break };
             last = end;
             let slots = keys.iter().map(|key| slot_of(&unescape(key)).into()).collect();
@@ -77,7 +78,8 @@ impl Target {
     /// settings that risk data loss.
     fn check_settings(&self, settings: &Row) -> Result<Vec<&'static str>, StoreError> {
         let text = |column: usize| settings.get::<_, &str>(column);
-        let (version, isolation): (i32, _) = (settings.get(0), text(2));
+        let version: i32 = settings.get(0);
+        let isolation = text(2);
         if version < MIN_SERVER_VERSION {
             return Err(self.error(format!(
                 "PostgreSQL {} is not supported; version 13 or later is required",
@@ -124,7 +126,8 @@ impl Target {
     pub(super) async fn register_names(
         &self,
         link: &Link,
-        (journals, formats): (&[(String, String)], &[String]),
+        journals: &[(String, String)],
+        formats: &[String],
     ) -> Result<(), Failure> {
         let (names, first_formats): (Vec<_>, Vec<_>) = journals.iter().cloned().unzip();
         let args = [Arg::texts(names), Arg::texts(first_formats), Arg::texts(formats.to_vec())];

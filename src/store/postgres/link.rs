@@ -153,7 +153,7 @@ impl Link {
         sql: &str,
         args: &[Arg],
     ) -> Result<Vec<Row>, Failure> {
-        self.rows_within(target, QUERY_TIMEOUT, (sql, args)).await
+        self.rows_within(target, QUERY_TIMEOUT, sql, args).await
     }
 
     /// Runs a query with the timeout `limit`, and cancels the query on the server if the timeout
@@ -165,9 +165,10 @@ impl Link {
         &self,
         target: &Target,
         limit: Duration,
-        call: (&str, &[Arg]),
+        sql: &str,
+        args: &[Arg],
     ) -> Result<Vec<Row>, Failure> {
-        let rows = self.commit_within(target, limit, call).await;
+        let rows = self.commit_within(target, limit, sql, args).await;
         if rows.as_ref().is_err_and(|failure| *failure == Failure::TimedOut(limit)) {
             let token = self.client.cancel_token();
             drop(timeout(CANCEL_TIMEOUT, token.cancel_query(self.tls.clone())).await);
@@ -183,7 +184,8 @@ impl Link {
         &self,
         target: &Target,
         limit: Duration,
-        (sql, args): (&str, &[Arg]),
+        sql: &str,
+        args: &[Arg],
     ) -> Result<Vec<Row>, Failure> {
         let args: Vec<_> =
             args.iter().map(|Arg(value, sql_type)| (&**value as _, sql_type.clone())).collect();

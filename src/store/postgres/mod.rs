@@ -145,7 +145,7 @@ impl Store {
         let error_target = target.clone();
         let writer = thread::Builder::new()
             .name("tellwire-store".to_owned())
-            .spawn(move || run(target, (queue, commits), weak_journals, open_sender));
+            .spawn(move || run(target, queue, commits, weak_journals, open_sender));
         let writer = writer.map_err(|error| error_target.error(error.to_string()))?;
         let thread_stopped = || Err(error_target.error("the store thread terminated unexpectedly"));
         let (backend, warnings) =
@@ -162,7 +162,8 @@ impl Store {
 /// store is closed.
 fn run(
     target: Target,
-    (writes, commits): (mpsc::Receiver<Write>, watch::Sender<u64>),
+    writes: mpsc::Receiver<Write>,
+    commits: watch::Sender<u64>,
     journals: Weak<Journals>,
     open_sender: oneshot::Sender<OpenResult>,
 ) {
@@ -187,7 +188,7 @@ fn run(
                 sleep(CLOSE_TIMEOUT).await;
             };
             tokio::select! {
-                () = Writer::new(Arc::clone(&backend), writes, (commits, link)).run() => {}
+                () = Writer::new(Arc::clone(&backend), writes, commits, link).run() => {}
                 // The remaining writes are best-effort, and their data can be reconstructed.
                 () = closed => {}
             }
@@ -258,7 +259,7 @@ impl PostgresBackend {
     ) -> Result<Vec<Row>, Failure> {
         let mut limit = QUERY_TIMEOUT;
         loop {
-            let rows = self.rows_once(limit, (sql, args)).await;
+            let rows = self.rows_once(limit, sql, args).await;
             if limit >= max_timeout
                 || !rows.as_ref().is_err_and(|failure| *failure == Failure::TimedOut(limit))
             {
@@ -267,7 +268,8 @@ impl PostgresBackend {
             let store = &self.target.name;
             tracing::warn!(
                 store,
-                "reading records timed out after {limit:?}; retrying with a longer timeout"
+                timeout = ?limit,
+                "reading records timed out; retrying with a longer timeout"
             );
             limit = (4 * limit).min(max_timeout);
         }
@@ -334,7 +336,12 @@ impl PostgresBackend {
         }
     }
 
-    async fn rows_once(&self, limit: Duration, call: (&str, &[Arg])) -> Result<Vec<Row>, Failure> {
+    async fn rows_once(
+        &self,
+        limit: Duration,
+        sql: &str,
+        args: &[Arg],
+    ) -> Result<Vec<Row>, Failure> {
         let idle = self.idle.lock().pop().filter(|link| !link.is_closed());
         let link = match idle {
             Some(link) => link,
@@ -343,7 +350,7 @@ impl PostgresBackend {
                 .await
                 .inspect_err(|failure| self.record_unavailable(failure.reason()))?,
         };
-        let rows = link.rows_within(&self.target, limit, call).await?;
+        let rows = link.rows_within(&self.target, limit, sql, args).await?;
         if link.is_owned() {
             self.idle.lock().push(link);
         }

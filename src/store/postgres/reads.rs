@@ -20,8 +20,8 @@ use crate::lease::Lease;
 use crate::store::backend::{Backend, LogStorage, OffsetStorage, SharedBackend};
 use crate::store::health::Health;
 use crate::store::{
-    EncodedState, LaggingFollower, ParkedEntry, Position, Record, Snapshot, StoreError,
-    StoredRecord, Term, blocking,
+    EncodedState, LaggingFollower, ParkedEntry, ParkedRun, Position, Progress, ReadLimit, Record,
+    RecordStamp, SharedPosition, Snapshot, StoreError, StoredRecord, Term, blocking,
 };
 
 impl PostgresBackend {
@@ -60,7 +60,7 @@ impl PostgresBackend {
         self.block_on(async move {
             let rows = tokio::time::timeout(DIAGNOSTIC_TIMEOUT, async {
                 let _permit = backend.read_permits.acquire().await;
-                backend.rows_once(QUERY_TIMEOUT, (sql, &args)).await.ok()
+                backend.rows_once(QUERY_TIMEOUT, sql, &args).await.ok()
             });
             rows.await
                 .ok()
@@ -74,11 +74,11 @@ impl PostgresBackend {
         self: &Arc<Self>,
         journal: &str,
         from: u64,
-        (records, bytes): (usize, usize),
+        limit: ReadLimit,
     ) -> Result<Vec<StoredRecord>, StoreError> {
         let name = Arg::text(escape(journal));
-        let records = records.clamp(1, MAX_READ_RECORDS);
-        let args = vec![name, Arg::number(from), Arg::count(records), Arg::count(bytes)];
+        let records = limit.records.clamp(1, MAX_READ_RECORDS);
+        let args = vec![name, Arg::number(from), Arg::count(records), Arg::count(limit.bytes)];
         let stored = |row: Row| StoredRecord {
             number: number(&row, 0),
             time: number(&row, 1),
@@ -144,9 +144,9 @@ impl LogStorage for Arc<PostgresBackend> {
         &self,
         journal: &str,
         after: u64,
-        limits: (usize, usize),
+        limit: ReadLimit,
     ) -> Result<Vec<StoredRecord>, StoreError> {
-        let mut records = self.read_from(journal, after, limits)?;
+        let mut records = self.read_from(journal, after, limit)?;
         records.retain(|record| record.number > after);
         Ok(records)
     }
@@ -198,23 +198,25 @@ impl OffsetStorage for Arc<PostgresBackend> {
         self.cache.last_retry_request()
     }
 
-    fn last_parked_run(&self, journal: &str, follower: &str) -> Result<(u64, u64), StoreError> {
+    fn last_parked_run(&self, journal: &str, follower: &str) -> Result<ParkedRun, StoreError> {
         let args = vec![Arg::text(escape(journal)), Arg::text(escape(follower))];
-        Ok(self
-            .query(LAST_PARKED_RUN, args)?
-            .first()
-            .map_or((0, 0), |row| (number(row, 0), number(row, 1))))
+        let parse_row = |row: &Row| ParkedRun { after: number(row, 0), last: number(row, 1) };
+        Ok(self.query(LAST_PARKED_RUN, args)?.first().map(parse_row).unwrap_or_default())
     }
 
     fn parked(
         &self,
         journal: &str,
         follower: Option<&str>,
-        (records, bytes): (usize, usize),
+        limit: ReadLimit,
     ) -> Result<Vec<ParkedEntry>, StoreError> {
         let follower = Arg::maybe_text(follower.map(escape).as_deref());
-        let args =
-            vec![Arg::text(escape(journal)), follower, Arg::count(records), Arg::count(bytes)];
+        let args = vec![
+            Arg::text(escape(journal)),
+            follower,
+            Arg::count(limit.records),
+            Arg::count(limit.bytes),
+        ];
         let parse_row = |row: Row| ParkedEntry {
             follower: unescape(row.get(0)),
             parked_at: number(&row, 1),
@@ -274,15 +276,12 @@ impl OffsetStorage for Arc<PostgresBackend> {
             .collect())
     }
 
-    fn receiver_progress(
-        &self,
-        journal: &str,
-        receiver: &str,
-    ) -> Result<(u64, Vec<u64>), StoreError> {
+    fn receiver_progress(&self, journal: &str, receiver: &str) -> Result<Progress, StoreError> {
         let args = vec![Arg::text(escape(journal)), Arg::text(escape(receiver))];
         let parse_row = |row: &Row| {
             let missing: Vec<i64> = row.get(1);
-            (number(row, 0), missing.into_iter().map(i64::unsigned_abs).collect())
+            let unhandled = missing.into_iter().map(i64::unsigned_abs).collect();
+            Progress { last: number(row, 0), unhandled }
         };
         Ok(self.query(RECEIVER_PROGRESS, args)?.first().map(parse_row).unwrap_or_default())
     }
@@ -339,18 +338,19 @@ impl SharedBackend for Arc<PostgresBackend> {
         Ok(self.query(READ_CONFIRMED, args)?.first().map(|row| number(row, 0)))
     }
 
-    fn last_surviving(&self, journal: &str, (up_to, time): (u64, u64)) -> Result<u64, StoreError> {
-        let args = vec![Arg::text(escape(journal)), Arg::number(up_to), Arg::number(time)];
+    fn last_surviving(&self, journal: &str, up_to: RecordStamp) -> Result<u64, StoreError> {
+        let args =
+            vec![Arg::text(escape(journal)), Arg::number(up_to.number), Arg::number(up_to.time)];
         Ok(self.query(LAST_SURVIVING, args)?.first().map_or(0, |row| number(row, 0)))
     }
 
     fn read_after_checked(
         &self,
         journal: &str,
-        (after, time): (u64, u64),
-        limits: (usize, usize),
+        RecordStamp { time, number: after }: RecordStamp,
+        limit: ReadLimit,
     ) -> Result<Option<Vec<StoredRecord>>, StoreError> {
-        let mut records = self.read_from(journal, after, limits)?;
+        let mut records = self.read_from(journal, after, limit)?;
         // Records have no gaps, and retention always keeps the last record. An empty result
         // therefore means that record `after` was lost.
         let is_same = match records.first() {
@@ -365,7 +365,7 @@ impl SharedBackend for Arc<PostgresBackend> {
         Ok(Some(records))
     }
 
-    fn position(&self, key: &str) -> Result<((u64, u64), Option<u64>), StoreError> {
+    fn position(&self, key: &str) -> Result<SharedPosition, StoreError> {
         let store = key.get(..16).unwrap_or(key);
         let rest = key.get(32..).unwrap_or_default();
         let args = vec![Arg::text(escape(key)), Arg::text(escape(store)), Arg::text(escape(rest))];
@@ -373,8 +373,9 @@ impl SharedBackend for Arc<PostgresBackend> {
         let this_term = rows.iter().find(|row| row.get::<_, bool>(0));
         let latest = rows.iter().max_by_key(|row| number(row, 1));
         let exact = latest.filter(|row| row.get::<_, Option<bool>>(3) == Some(true));
-        let this_term = this_term.map_or((0, 0), |row| (number(row, 1), number(row, 2)));
-        Ok((this_term, exact.map(|row| number(row, 2))))
+        let stamp = |row: &Row| RecordStamp { time: number(row, 1), number: number(row, 2) };
+        let last = this_term.map_or(RecordStamp::NONE, stamp);
+        Ok(SharedPosition { last, exact: exact.map(|row| number(row, 2)) })
     }
 }
 
@@ -383,9 +384,12 @@ pub(super) fn format_id(row: &Row, column: usize) -> u16 {
 }
 
 fn record(row: &Row, column: usize) -> Record {
-    let (number, time) = (number(row, column), number(row, column + 1));
-    let format = format_id(row, column + 2);
-    Record { number, time, format, message: Bytes(row.get(column + 3)) }
+    Record {
+        number: number(row, column),
+        time: number(row, column + 1),
+        format: format_id(row, column + 2),
+        message: Bytes(row.get(column + 3)),
+    }
 }
 
 /// Reverses the escaping of [`text`].

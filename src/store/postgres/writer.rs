@@ -26,6 +26,7 @@ use super::link::{Arg, Failure};
 use super::pool::Connection;
 use super::target::QUERY_TIMEOUT;
 use super::{BACKOFF, OUTAGE_TIMEOUT, PostgresBackend};
+use crate::store::op::CoalescingKey;
 use crate::store::{Outcome, StoreError, WRITE_QUEUE_CAPACITY, Write, WriteOp};
 
 /// The state of the writer task.
@@ -36,8 +37,10 @@ pub(super) struct Writer {
     commits: watch::Sender<u64>,
     waiting: VecDeque<QueuedWrite>,
     /// The expected queue length once the callers of the previous batch have submitted their next
-    /// writes, and the deadline for waiting for those writes.
-    expected: (usize, Instant),
+    /// writes.
+    expected_len: usize,
+    /// The deadline for waiting for the expected writes.
+    linger_until: Instant,
     /// Whether the write queue is still open.
     is_open: bool,
     link: Option<Connection>,
@@ -48,14 +51,15 @@ pub(super) struct Writer {
     /// The number of an abandoned call, until the server has either executed or revoked the call.
     abandoned: Option<u64>,
     /// Best-effort steps that could not be written yet, coalesced by `WriteOp::about`.
-    deferred: HashMap<(Arc<str>, Option<Arc<str>>), WriteOp>,
+    deferred: HashMap<CoalescingKey, WriteOp>,
 }
 
 impl Writer {
     pub(super) fn new(
         backend: Arc<PostgresBackend>,
         writes: mpsc::Receiver<Write>,
-        (commits, link): (watch::Sender<u64>, Connection),
+        commits: watch::Sender<u64>,
+        link: Connection,
     ) -> Self {
         let id = format!("{:016x}{:016x}", fastrand::u64(..), fastrand::u64(..));
         Self {
@@ -63,7 +67,8 @@ impl Writer {
             writes,
             commits,
             waiting: VecDeque::new(),
-            expected: (0, Instant::now()),
+            expected_len: 0,
+            linger_until: Instant::now(),
             is_open: true,
             link: Some(link),
             id,
@@ -84,9 +89,8 @@ impl Writer {
             let caller_count = batch.callers.iter().filter(|(caller, _)| caller.is_some()).count();
             let start = Instant::now();
             self.write(batch).await;
-            let deadline = Instant::now() + start.elapsed().min(MAX_LINGER);
-            self.expected =
-                ((self.waiting.len() + caller_count).min(WRITE_QUEUE_CAPACITY), deadline);
+            self.linger_until = Instant::now() + start.elapsed().min(MAX_LINGER);
+            self.expected_len = (self.waiting.len() + caller_count).min(WRITE_QUEUE_CAPACITY);
         }
     }
 
@@ -106,8 +110,8 @@ impl Writer {
         // The callers of the previous batch are likely to write again, so wait briefly for them.
         // Otherwise callers split into two groups that alternate, and each write waits for two
         // calls.
-        let (expected, deadline) = self.expected;
-        while self.waiting.len() < expected && self.is_open && Instant::now() < deadline {
+        let deadline = self.linger_until;
+        while self.waiting.len() < self.expected_len && self.is_open && Instant::now() < deadline {
             let Ok(write) = timeout_at(deadline.into(), self.writes.recv()).await else { break };
             self.enqueue(write);
         }
@@ -151,11 +155,11 @@ impl Writer {
         self.call_number += 1;
         let names = batch.journals.clone();
         let number = self.call_number;
-        let call = batch.take_statement(&self.id, number);
+        let (sql, args) = batch.take_statement(&self.id, number);
         let mut backoff = BACKOFF;
         let mut may_be_committed = false;
         loop {
-            let failure = match self.attempt(&mut batch, &call).await {
+            let failure = match self.attempt(&mut batch, sql, &args).await {
                 Ok(outcomes) => {
                     self.backend.record_write(None);
                     let (write_outcomes, lasts) = batch.assign_numbers(&outcomes);
@@ -197,7 +201,8 @@ impl Writer {
     async fn attempt(
         &mut self,
         batch: &mut Batch,
-        (sql, args): &(&str, Vec<Arg>),
+        sql: &str,
+        args: &[Arg],
     ) -> Result<Vec<i64>, Failure> {
         let link = self.ready_connection(batch).await?;
         let backend = Arc::clone(&self.backend);
@@ -207,12 +212,12 @@ impl Writer {
         let call = async move {
             let target = &backend.target;
             let send = async || -> Result<Option<Vec<i64>>, Failure> {
-                let rows = link.commit_within(target, limit, (sql, args)).await?;
+                let rows = link.commit_within(target, limit, sql, args).await?;
                 Ok(rows.first().and_then(|row| row.try_get(0).ok().flatten()))
             };
             let mut outcomes = send().await?;
             if outcomes.is_none() {
-                target.register_names(&link, (&journals, &formats)).await?;
+                target.register_names(&link, &journals, &formats).await?;
                 outcomes = send().await?;
             }
             let journal_missing = || {

@@ -28,11 +28,20 @@ use crate::store::clock::{boot_id, micros, uptime, wall_micros};
 /// sample of previous processes.
 #[derive(Default)]
 pub(super) struct WallClockBounds {
-    /// The uptime at the first sample, and the earliest and latest estimate of the boot time in
-    /// microseconds since 1970.
-    samples: Option<(Duration, u64, u64)>,
+    samples: Option<ClockSamples>,
     /// The boot time estimate persisted in the store.
     pub(super) persisted_boot_time: Option<u64>,
+}
+
+/// A summary of the clock samples so far.
+#[derive(Clone, Copy)]
+struct ClockSamples {
+    /// The uptime at the first sample.
+    first_uptime: Duration,
+    /// The earliest estimate of the boot time, in microseconds since 1970.
+    earliest: u64,
+    /// The latest estimate of the boot time, in microseconds since 1970.
+    latest: u64,
 }
 
 /// The ages of a journal's records, as observed by this process.
@@ -112,8 +121,7 @@ impl Writer {
                 .persisted_boot_time
                 .is_none_or(|persisted| boot_time + CLOCK_SKEW_TOLERANCE_MICROS < persisted)
         {
-            let first_uptime =
-                self.wall_clock.samples.map_or(uptime, |(first_uptime, ..)| first_uptime);
+            let first_uptime = self.wall_clock.samples.map_or(uptime, |known| known.first_uptime);
             samples.retain(|_, _| false)?;
             samples.insert(boot_id, (micros(first_uptime), boot_time))?;
             self.wall_clock.persisted_boot_time = Some(boot_time);
@@ -167,10 +175,13 @@ impl WallClockBounds {
     /// Merges a clock sample from a previous process, and returns the sample's boot time estimate.
     fn merge_sample(&mut self, first_uptime: u64, boot_time: u64) -> u64 {
         let first_uptime = Duration::from_micros(first_uptime);
-        let (known_uptime, earliest, latest) =
-            self.samples.unwrap_or((first_uptime, boot_time, boot_time));
-        self.samples =
-            Some((first_uptime.min(known_uptime), earliest.min(boot_time), latest.max(boot_time)));
+        let sample = ClockSamples { first_uptime, earliest: boot_time, latest: boot_time };
+        let known = self.samples.unwrap_or(sample);
+        self.samples = Some(ClockSamples {
+            first_uptime: known.first_uptime.min(first_uptime),
+            earliest: known.earliest.min(boot_time),
+            latest: known.latest.max(boot_time),
+        });
         boot_time
     }
 
@@ -181,8 +192,8 @@ impl WallClockBounds {
     /// corrected.
     fn sample(&mut self, uptime: Duration, retention: Duration) -> Option<(u64, u64)> {
         let boot_time = estimate_boot_time(uptime);
-        let (first_uptime, earliest, latest) =
-            self.samples.get_or_insert((uptime, boot_time, boot_time));
+        let sample = ClockSamples { first_uptime: uptime, earliest: boot_time, latest: boot_time };
+        let ClockSamples { first_uptime, earliest, latest } = self.samples.get_or_insert(sample);
         (*earliest, *latest) = (boot_time.min(*earliest), boot_time.max(*latest));
         let is_settled =
             uptime.saturating_sub(*first_uptime) >= retention.min(CLOCK_SYNC_GRACE_PERIOD);

@@ -10,7 +10,7 @@ use super::schema_hashes::{AnnotatedValue, SNAPSHOT_SCHEMAS};
 use super::skipped::SKIPPED;
 use super::writer::{Tail, WriteTables, Writer};
 use crate::store::clock::wall_micros;
-use crate::store::{Outcome, Position, WriteOp, snapshot_follower};
+use crate::store::{FormatName, Outcome, Position, RecordStamp, WriteOp, snapshot_follower};
 
 impl Writer {
     /// Applies all steps, or none if a precondition fails: the record was already handled, the
@@ -22,8 +22,8 @@ impl Writer {
     ) -> Result<Outcome, DbError> {
         for op in ops {
             if let WriteOp::SetPosition { key, time, number, is_first: true, .. } = op {
-                if tables.position(key)?.is_some_and(|position| position.contains((*time, *number)))
-                {
+                let record = RecordStamp { time: *time, number: *number };
+                if tables.position(key)?.is_some_and(|position| position.contains(record)) {
                     return Ok(Outcome::AlreadyHandled);
                 }
             }
@@ -57,20 +57,18 @@ impl Writer {
                 return self.merge(tables, journal, formats, deltas);
             }
             WriteOp::Park { journal, follower, record, reason, after } => {
-                self.park(tables, (journal, follower), record, reason)?;
-                let skip = |after| self.skip(tables, (journal, follower), after..=record.number);
+                self.park(tables, journal, follower, record, reason)?;
+                let skip = |after| self.skip(tables, journal, follower, after..=record.number);
                 after.map_or(Ok(()), skip)
             }
             WriteOp::Retry { journal, follower, numbers } => {
-                return self
-                    .queue_retry(tables, (journal, follower), numbers)
-                    .map(Outcome::Written);
+                return self.queue_retry(tables, journal, follower, numbers).map(Outcome::Written);
             }
             WriteOp::Discard { journal, follower, numbers } => {
-                return self.discard(tables, (journal, follower), numbers).map(Outcome::Written);
+                return self.discard(tables, journal, follower, numbers).map(Outcome::Written);
             }
             WriteOp::SaveProgress { journal, receiver, progress, .. } => {
-                self.write_acks(tables, (journal, receiver), progress.as_ref())
+                self.write_acks(tables, journal, receiver, progress.as_ref())
             }
             WriteOp::Expect { .. } | WriteOp::Probe => Ok(()),
             WriteOp::BeginEpoch { .. } | WriteOp::WriteEntity { .. } => tables.write_entity(op),
@@ -78,13 +76,14 @@ impl Writer {
                 self.confirm(tables, journal, follower, *number)
             }
             WriteOp::Rewind { journal, follower, number } => {
-                self.rewind(tables, (journal, follower), *number)
+                self.rewind(tables, journal, follower, *number)
             }
             WriteOp::Forget { journal, follower } => {
                 self.remove_follower(tables, journal, follower)
             }
             WriteOp::SetPosition { key, time, number, gaps, is_first, .. } => {
-                let update = Position { last: (*time, *number), gaps: gaps.clone() };
+                let last = RecordStamp { time: *time, number: *number };
+                let update = Position { last, gaps: gaps.clone() };
                 self.update_position(tables, key, &update, *is_first)
             }
             WriteOp::Trim => self.trim_positions(tables),
@@ -93,7 +92,7 @@ impl Writer {
                 self.split(tables, journal, *part, *after, *new)
             }
             WriteOp::Snapshot { journal, name, number, format, state } => {
-                self.write_snapshot(tables, journal, name, (*number, format, state))
+                self.write_snapshot(tables, journal, name, *number, format, state)
             }
         }?;
         Ok(Outcome::Written(0))
@@ -121,8 +120,8 @@ impl Writer {
         let Some(tail) = self.tail(tables, journal)? else { return Ok(()) };
         tables.confirmed.remove((tail.journal, follower))?;
         tables.transaction.open_table(SKIPPED)?.remove((tail.journal, follower))?;
-        self.discard(tables, (journal, follower), &(0..=u64::MAX))?;
-        self.write_acks(tables, (journal, follower), None)
+        self.discard(tables, journal, follower, &(0..=u64::MAX))?;
+        self.write_acks(tables, journal, follower, None)
     }
 
     /// Merges `update` into the stored position of a local actor.
@@ -141,7 +140,7 @@ impl Writer {
         let mut position = stored.clone().unwrap_or_default();
         position.merge(update);
         if stored.as_ref().is_none_or(|stored| stored.last != position.last) {
-            tables.handled.insert(key, position.last)?;
+            tables.handled.insert(key, (position.last.time, position.last.number))?;
             tables.update_exactness(key, in_transaction)?;
         }
         if stored.unwrap_or_default().gaps != position.gaps {
@@ -166,7 +165,9 @@ impl Writer {
         tables: &mut WriteTables<'_>,
         journal: &Arc<str>,
         name: &str,
-        (number, format, state): (u64, &str, &[u8]),
+        number: u64,
+        format: &str,
+        state: &[u8],
     ) -> Result<(), DbError> {
         let Some(tail) = self.tail(tables, journal)? else { return Ok(()) };
         let mut snapshots = tables.transaction.open_table(SNAPSHOTS)?;
@@ -181,12 +182,12 @@ impl Writer {
         &mut self,
         tables: &mut WriteTables<'_>,
         journal: &Arc<str>,
-        name: (&'static str, &'static str),
+        name: FormatName,
         message: &[u8],
     ) -> Result<u64, DbError> {
         let format = self.format_number(tables, name)?;
         let tail = self.tail_or_new(tables, journal)?;
-        Ok(self.push(tables, journal, tail, (format, None), message)?.last)
+        Ok(self.push(tables, journal, tail, format, None, message)?.last)
     }
 
     /// Appends an encoded message and returns the new tail. For a record from another store,
@@ -196,7 +197,8 @@ impl Writer {
         tables: &mut WriteTables<'_>,
         journal: &Arc<str>,
         tail: Tail,
-        (format, origin_time): (u16, Option<u64>),
+        format: u16,
+        origin_time: Option<u64>,
         message: &[u8],
     ) -> Result<Tail, DbError> {
         if tail.last == tail.initial_last {
@@ -289,19 +291,15 @@ impl Writer {
     fn format_number(
         &mut self,
         tables: &mut WriteTables<'_>,
-        name: (&'static str, &'static str),
+        name: FormatName,
     ) -> Result<u16, DbError> {
         if let Some(number) = self.formats.get(&name) {
             return Ok(*number);
         }
-        let number = tables.format_number(&wire_name(name))?;
+        let number = tables.format_number(&name.to_string())?;
         self.formats.insert(name, number);
         Ok(number)
     }
-}
-
-fn wire_name((codec, manifest): (&str, &str)) -> String {
-    format!("{codec}:{manifest}")
 }
 
 /// Logs a warning when the clock falls more than `CLOCK_SKEW_TOLERANCE_MICROS` behind the last record. `behind` is in

@@ -16,7 +16,7 @@ use super::schema::{
 };
 use super::schema_hashes::read_format;
 use crate::store::backend::{JournalCache, JournalInfo};
-use crate::store::{Position, WriteOp, snapshot_follower};
+use crate::store::{Position, RecordStamp, WriteOp, snapshot_follower};
 
 /// The cached metadata: loaded when the file is opened, and updated after each commit.
 #[derive(Debug, Default)]
@@ -53,7 +53,7 @@ impl JournalCache for RedbBackend {
 impl RedbBackend {
     /// Updates the cache with committed steps. `last` returns the number and timestamp of a
     /// journal's last record.
-    pub(super) fn update_cache(&self, ops: &[WriteOp], last: impl Fn(&str) -> Option<(u64, u64)>) {
+    pub(super) fn update_cache(&self, ops: &[WriteOp], last: impl Fn(&str) -> Option<RecordStamp>) {
         for op in ops {
             match op {
                 WriteOp::Append { journal, .. } | WriteOp::Merge { journal, .. } => {
@@ -74,7 +74,8 @@ impl RedbBackend {
                     self.cache_confirmed(journal, &snapshot_follower(name).into(), Some(*number));
                 }
                 WriteOp::SetPosition { key, time, number, gaps, is_first, .. } => {
-                    let update = Position { last: (*time, *number), gaps: gaps.clone() };
+                    let record = RecordStamp { time: *time, number: *number };
+                    let update = Position { last: record, gaps: gaps.clone() };
                     self.cache.write().update_position(key, &update, *is_first);
                 }
                 WriteOp::Retry { .. } => {
@@ -111,9 +112,10 @@ impl RedbBackend {
         }
     }
 
-    fn cache_last_record(&self, name: &Arc<str>, last: (u64, u64)) {
+    fn cache_last_record(&self, name: &Arc<str>, last: RecordStamp) {
         if let Some(journal) = self.cache.write().journals.get_mut(name) {
-            (journal.last, journal.time) = last;
+            journal.last = last.number;
+            journal.time = last.time;
             return;
         }
         let journal =
@@ -165,7 +167,8 @@ impl Metadata {
             Self { changes: changes.map_or(0, u64::from_le_bytes), ..Self::default() };
         for entry in read.open_table(JOURNALS)?.iter()? {
             let (name, value) = entry?;
-            metadata.journals.insert(name.value().into(), JournalInfo::read(read, value.value())?);
+            let (number, format) = value.value();
+            metadata.journals.insert(name.value().into(), JournalInfo::read(read, number, format)?);
         }
         for entry in read.open_table(FORMATS)?.iter()? {
             let number = entry?.0.value();
@@ -175,7 +178,9 @@ impl Metadata {
         }
         for entry in read.open_table(HANDLED)?.iter()? {
             let (key, position) = entry?;
-            metadata.positions.insert(key.value().into(), Position::at(position.value()));
+            let (time, number) = position.value();
+            let last = RecordStamp { time, number };
+            metadata.positions.insert(key.value().into(), Position::at(last));
         }
         if let Some(table) = open_optional(read, GAPS)? {
             for entry in table.iter()? {
@@ -197,15 +202,18 @@ impl Metadata {
 impl JournalInfo {
     fn find(read: &ReadTransaction, name: &str) -> Result<Option<Self>, DbError> {
         let entry = read.open_table(JOURNALS)?.get(name)?;
-        entry.map(|entry| Self::read(read, entry.value())).transpose()
+        let Some(entry) = entry else { return Ok(None) };
+        let (number, format) = entry.value();
+        Self::read(read, number, format).map(Some)
     }
 
-    fn read(read: &ReadTransaction, (number, format): (u32, &str)) -> Result<Self, DbError> {
+    fn read(read: &ReadTransaction, number: u32, format: &str) -> Result<Self, DbError> {
         let records = read.open_table(RECORDS)?;
         let mut range = records.range((number, 0)..=(number, u64::MAX))?;
         let first = range.next().transpose()?.map(|(key, _)| key.value().1);
         let last = range.next_back().transpose()?.map(|(key, _)| key.value().1);
-        let (first, last) = (first.unwrap_or(1), last.or(first).unwrap_or(0));
+        let last = last.or(first).unwrap_or(0);
+        let first = first.unwrap_or(1);
         let mut confirmed = HashMap::new();
         for entry in read.open_table(CONFIRMED)?.range((number, "")..(number + 1, ""))? {
             let (key, number) = entry?;

@@ -10,7 +10,7 @@
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 
-use redb::{AccessGuard, Database, ReadTransaction, ReadableTable, ReadableTableMetadata};
+use redb::{Database, ReadTransaction, ReadableTable, ReadableTableMetadata};
 
 use super::copy::{next_batch, write_batch};
 use super::parked::{PARKED, open_optional};
@@ -32,6 +32,23 @@ struct Compaction {
     target: RedbBackend,
     /// The last record number copied so far, by journal.
     last_copied: HashMap<u32, u64>,
+}
+
+/// The amount of data that a store retains.
+struct RetainedSize {
+    records: u64,
+    /// The total size of the records' messages and of the parked records.
+    bytes: u64,
+}
+
+/// The location of a record within its journal.
+#[derive(Clone, Copy)]
+struct RecordExtent {
+    number: u64,
+    /// The cumulative end offset, as in `RecordHeader::end`.
+    end: u64,
+    /// The size of the message in bytes.
+    size: u64,
 }
 
 impl Writer {
@@ -71,7 +88,7 @@ impl Writer {
         &mut self,
         backend: &RedbBackend,
     ) -> Result<Option<Compaction>, StoreError> {
-        let (records, bytes) =
+        let RetainedSize { records, bytes } =
             backend.with_database(|database| retained_size(&database.begin_read()?))?;
         self.compaction.next_check = self.deleted_records + (records / 2).max(MIN_DELETED_RECORDS);
         // On a full disk, compact even a small file.
@@ -114,31 +131,32 @@ impl Compaction {
     }
 }
 
-/// Returns the number of retained records, and the total size in bytes of their messages and of the
-/// parked records.
-fn retained_size(read: &ReadTransaction) -> Result<(u64, u64), DbError> {
+fn retained_size(read: &ReadTransaction) -> Result<RetainedSize, DbError> {
     let parked = open_optional(read, PARKED)?.map(|table| table.stats()).transpose()?;
     let table = read.open_table(RECORDS)?;
-    let mut totals = (0, parked.map_or(0, |stats| stats.stored_bytes()));
+    let bytes = parked.map_or(0, |stats| stats.stored_bytes());
+    let mut totals = RetainedSize { records: 0, bytes };
     for journal in read.open_table(JOURNALS)?.iter()? {
         let journal = journal?.1.value().0;
         let mut records = table.range((journal, 0)..=(journal, u64::MAX))?;
         let first = records.next().transpose()?;
         let last = records.next_back().transpose()?;
-        let Some((number, end, size)) = first.as_ref().and_then(record_extent) else { continue };
-        let (last, last_end, _) =
-            last.as_ref().and_then(record_extent).unwrap_or((number, end, size));
-        totals = (totals.0 + last + 1 - number, totals.1 + last_end - end + size);
+        let first = first.and_then(|(key, value)| record_extent(key.value().1, value.value()));
+        let Some(first) = first else { continue };
+        let last = last.and_then(|(key, value)| record_extent(key.value().1, value.value()));
+        let last = last.unwrap_or(first);
+        totals = RetainedSize {
+            records: totals.records + last.number + 1 - first.number,
+            bytes: totals.bytes + last.end - first.end + first.size,
+        };
     }
     Ok(totals)
 }
 
-/// Returns a record's number, cumulative end offset (`RecordHeader::end`) and message size in bytes.
-fn record_extent(
-    (key, value): &(AccessGuard<'_, (u32, u64)>, AccessGuard<'_, &'static [u8]>),
-) -> Option<(u64, u64, u64)> {
-    let (header, message) = RecordHeader::decode(value.value())?;
-    Some((key.value().1, header.end, message.len() as u64))
+/// Returns the extent of a stored record, or `None` if `value` is too short.
+fn record_extent(number: u64, value: &[u8]) -> Option<RecordExtent> {
+    let (header, message) = RecordHeader::decode(value)?;
+    Some(RecordExtent { number, end: header.end, size: message.len() as u64 })
 }
 
 /// The minimum number of records deleted between two checks for compaction.

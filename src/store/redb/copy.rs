@@ -45,7 +45,7 @@ pub(super) fn next_batch(
                 return Ok((records, false));
             }
             let (key, value) = record?;
-            check_contiguous(&table, (journal, previous), key.value().1)?;
+            check_contiguous(&table, journal, previous, key.value().1)?;
             previous = key.value().1;
             bytes += value.value().len();
             records.push((key.value(), value.value().to_vec()));

@@ -116,12 +116,13 @@ impl DeltaRecords<'_> {
     fn read(&mut self) -> Result<Option<(u128, RecordId, DeltaRecord)>, DbError> {
         loop {
             if let Some((cursor, records)) = &mut self.current {
-                let last = (self.view.journal, cursor.position.saturating_sub(1));
+                let journal = self.view.journal;
+                let previous = cursor.position.saturating_sub(1);
                 if let Some(record) = records.next() {
                     let (key, value) = record?;
                     let position = key.value().1;
                     let before = cursor.last_sent;
-                    check_contiguous(&self.view.records, last, position)?;
+                    check_contiguous(&self.view.records, journal, previous, position)?;
                     cursor.position = position + 1;
                     if !self.range.includes(cursor.part, cursor.run.number(position)) {
                         return Ok(None);
@@ -132,7 +133,7 @@ impl DeltaRecords<'_> {
                         cursor.advance(position, value.value())?,
                     )));
                 }
-                check_contiguous(&self.view.records, last, cursor.run.end() + 1)?;
+                check_contiguous(&self.view.records, journal, previous, cursor.run.end() + 1)?;
                 if let Some(run) = self.view.run(cursor.index, cursor.run.last + 1)? {
                     self.cursors.push(Reverse(PartCursor {
                         position: run.position,

@@ -119,7 +119,8 @@ impl RedbBackend {
     pub(crate) fn keys(
         &self,
         kind: &str,
-        (slots, after): (&RangeInclusive<u16>, &str),
+        slots: &RangeInclusive<u16>,
+        after: &str,
         limit: usize,
     ) -> Result<Vec<Arc<str>>, StoreError> {
         self.with_database(|database| {

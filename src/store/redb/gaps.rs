@@ -13,16 +13,17 @@ use redb::{ReadableTable, Table, TableDefinition};
 use super::cache::Metadata;
 use super::schema::DbError;
 use super::writer::WriteTables;
-use crate::store::{Gaps, Position};
+use crate::store::{Gaps, Position, RecordStamp};
 
 pub(super) const GAPS: TableDefinition<'_, &str, Gaps> = TableDefinition::new("gaps");
 
 impl<'a> WriteTables<'a> {
     /// Returns the position of an actor, or `None` if the actor has handled no records.
     pub(super) fn position(&mut self, key: &str) -> Result<Option<Position>, DbError> {
-        let Some(last) = self.handled.get(key)?.map(|entry| entry.value()) else { return Ok(None) };
+        let last = self.handled.get(key)?.map(|entry| entry.value());
+        let Some((time, number)) = last else { return Ok(None) };
         let gaps = self.gaps_table()?.get(key)?.map(|entry| entry.value()).unwrap_or_default();
-        Ok(Some(Position { last, gaps }))
+        Ok(Some(Position { last: RecordStamp { time, number }, gaps }))
     }
 
     pub(super) fn gaps_table(&mut self) -> Result<&mut Table<'a, &'static str, Gaps>, DbError> {

@@ -10,14 +10,14 @@ use super::schema::{
 use super::schema_hashes::{AnnotatedValue, SNAPSHOT_SCHEMAS, read_format};
 use super::terms::TERMS;
 use crate::store::backend::{JournalCache, LogStorage};
-use crate::store::{Snapshot, StoreError, StoredRecord, Term};
+use crate::store::{ReadLimit, Snapshot, StoreError, StoredRecord, Term};
 
 impl LogStorage for RedbBackend {
     fn read(
         &self,
         journal: &str,
         after: u64,
-        limits: (usize, usize),
+        limit: ReadLimit,
     ) -> Result<Vec<StoredRecord>, StoreError> {
         // Read the number before the transaction starts, so that the transaction contains the
         // record.
@@ -32,13 +32,13 @@ impl LogStorage for RedbBackend {
             for record in table.range((journal, after.saturating_add(1))..=(journal, u64::MAX))? {
                 let (key, value) = record?;
                 let (_, number) = key.value();
-                check_contiguous(&table, (journal, previous), number)?;
+                check_contiguous(&table, journal, previous, number)?;
                 previous = number;
                 let Some((header, message)) = RecordHeader::decode(value.value()) else {
                     return Err(corrupted(format!("record {number} is too short")));
                 };
                 bytes += message.len();
-                if !records.is_empty() && bytes > limits.1 {
+                if !records.is_empty() && bytes > limit.bytes {
                     return Ok(records);
                 }
                 records.push(StoredRecord {
@@ -48,7 +48,7 @@ impl LogStorage for RedbBackend {
                     format: header.format,
                     message: message.to_vec(),
                 });
-                if records.len() >= limits.0 {
+                if records.len() >= limit.records {
                     return Ok(records);
                 }
             }

@@ -150,7 +150,8 @@ impl<'a> JournalParts<'a> {
     fn replace(
         &mut self,
         index: u32,
-        (id, last): (u128, RecordId),
+        id: u128,
+        last: RecordId,
         runs: impl IntoIterator<Item = Run>,
     ) -> Result<(), DbError> {
         self.take_runs(index)?;
@@ -191,7 +192,7 @@ impl<'a> JournalParts<'a> {
 
     /// Returns the timestamp of a record in a part, or 0 if the record was deleted.
     fn time_of(&self, tables: &WriteTables<'_>, index: u32, number: u64) -> Result<u64, DbError> {
-        time_of(&self.runs, &tables.records, (self.journal, index), number)
+        time_of(&self.runs, &tables.records, self.journal, index, number)
     }
 
     /// Returns whether an incoming record for `part` already exists in a different part. Such a
@@ -295,8 +296,9 @@ impl Writer {
                 merge.diverged = true;
                 break;
             }
-            let format = (*format, Some(id.time));
-            merge.tail = self.push(tables, merge.journal, merge.tail, format, &record.message.0)?;
+            let message = &record.message.0;
+            merge.tail =
+                self.push(tables, merge.journal, merge.tail, *format, Some(id.time), message)?;
             (part.last, merge.appended) = (id, merge.appended + 1);
             run = Some(parts.extend_run(index, run, id, merge.tail.last)?);
         }
@@ -336,14 +338,14 @@ impl Writer {
         let retained = runs.iter().filter_map(|run| run.up_to(last));
         let moved = runs.iter().filter_map(|run| run.after(after));
         if index == LOCAL_PART {
-            parts.replace(new_index, (part, last), retained)?;
-            parts.replace(LOCAL_PART, (new_part, old.last), moved)?;
+            parts.replace(new_index, part, last, retained)?;
+            parts.replace(LOCAL_PART, new_part, old.last, moved)?;
         } else {
-            parts.replace(index, (part, last), retained)?;
+            parts.replace(index, part, last, retained)?;
             // The new part may already have arrived from a store that knew of the fork. Keep only a
             // single copy of the records in this case.
             if existing.last.number == 0 {
-                parts.replace(new_index, (new_part, old.last), moved)?;
+                parts.replace(new_index, new_part, old.last, moved)?;
             }
         }
         parts.save()

@@ -11,7 +11,10 @@ use super::schema::{DbError, RedbBackend, journal_number};
 use super::skipped::SKIPPED;
 use crate::codec::Bytes;
 use crate::store::backend::{JournalCache, LogStorage, OffsetStorage};
-use crate::store::{LaggingFollower, ParkedEntry, Position, Record, StoreError, key_without_term};
+use crate::store::{
+    LaggingFollower, ParkedEntry, ParkedRun, Position, Progress, ReadLimit, Record, RecordStamp,
+    StoreError, key_without_term,
+};
 
 impl OffsetStorage for RedbBackend {
     fn positions(&self) -> HashMap<Arc<str>, Position> {
@@ -21,7 +24,7 @@ impl OffsetStorage for RedbBackend {
     fn exact_positions(&self) -> HashMap<String, u64> {
         let metadata = self.cache.read();
         let mut latest = HashMap::<String, (u64, &Arc<str>, u64)>::new();
-        for (key, Position { last: (time, number), .. }) in &metadata.positions {
+        for (key, Position { last: RecordStamp { time, number }, .. }) in &metadata.positions {
             let Some(base_key) = key_without_term(key) else { continue };
             let last = latest.entry(base_key).or_insert((*time, key, *number));
             *last = (*last).max((*time, key, *number));
@@ -35,9 +38,11 @@ impl OffsetStorage for RedbBackend {
         self.retry_generation.load(Ordering::Acquire)
     }
 
-    fn last_parked_run(&self, journal: &str, follower: &str) -> Result<(u64, u64), StoreError> {
+    fn last_parked_run(&self, journal: &str, follower: &str) -> Result<ParkedRun, StoreError> {
         self.with_table(journal, SKIPPED, |journal, table| {
-            Ok(table.get((journal, follower))?.map(|entry| entry.value()).unwrap_or_default())
+            let stored = table.get((journal, follower))?.map(|entry| entry.value());
+            let (after, last) = stored.unwrap_or_default();
+            Ok(ParkedRun { after, last })
         })
     }
 
@@ -45,7 +50,7 @@ impl OffsetStorage for RedbBackend {
         &self,
         journal: &str,
         follower: Option<&str>,
-        limits: (usize, usize),
+        limit: ReadLimit,
     ) -> Result<Vec<ParkedEntry>, StoreError> {
         let parked: Vec<ParkedEntry> = self.with_table(journal, PARKED, |journal, table| {
             let mut parked = Vec::new();
@@ -53,13 +58,13 @@ impl OffsetStorage for RedbBackend {
             let first = (journal, follower.unwrap_or_default(), 0);
             for entry in table.range(first..(journal + 1, "", 0))? {
                 let (key, value) = entry?;
-                let ((_, owner, number), (parked_at, reason, format, time, message)) =
-                    (key.value(), value.value());
+                let (_, owner, number) = key.value();
+                let (parked_at, reason, format, time, message) = value.value();
                 bytes += message.len();
                 let is_other_follower = follower.is_some_and(|follower| follower != owner);
                 if is_other_follower
-                    || parked.len() >= limits.0
-                    || (!parked.is_empty() && bytes > limits.1)
+                    || parked.len() >= limit.records
+                    || (!parked.is_empty() && bytes > limit.bytes)
                 {
                     break;
                 }
@@ -136,13 +141,11 @@ impl OffsetStorage for RedbBackend {
         Ok(followers)
     }
 
-    fn receiver_progress(
-        &self,
-        journal: &str,
-        receiver: &str,
-    ) -> Result<(u64, Vec<u64>), StoreError> {
+    fn receiver_progress(&self, journal: &str, receiver: &str) -> Result<Progress, StoreError> {
         self.with_table(journal, ACKS, |journal, table| {
-            Ok(table.get((journal, receiver))?.map(|entry| entry.value()).unwrap_or_default())
+            let stored = table.get((journal, receiver))?.map(|entry| entry.value());
+            let (last, unhandled) = stored.unwrap_or_default();
+            Ok(Progress { last, unhandled })
         })
     }
 }

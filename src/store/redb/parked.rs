@@ -14,8 +14,8 @@ use redb::{
 use super::schema::DbError;
 use super::writer::{WriteTables, Writer};
 use crate::codec::Bytes;
-use crate::store::Record;
 use crate::store::clock::wall_micros;
+use crate::store::{Progress, Record};
 
 /// The key of a parked record: journal, follower and record number.
 type ParkedKey = (u32, &'static str, u64);
@@ -35,7 +35,8 @@ impl Writer {
     pub(super) fn park(
         &mut self,
         tables: &WriteTables<'_>,
-        (journal, follower): (&Arc<str>, &str),
+        journal: &Arc<str>,
+        follower: &str,
         record: &Record,
         reason: &str,
     ) -> Result<(), DbError> {
@@ -52,7 +53,8 @@ impl Writer {
     pub(super) fn queue_retry(
         &mut self,
         tables: &WriteTables<'_>,
-        (journal, follower): (&Arc<str>, &str),
+        journal: &Arc<str>,
+        follower: &str,
         numbers: &RangeInclusive<u64>,
     ) -> Result<u64, DbError> {
         let Some(tail) = self.tail(tables, journal)? else { return Ok(0) };
@@ -71,7 +73,8 @@ impl Writer {
     pub(super) fn discard(
         &mut self,
         tables: &WriteTables<'_>,
-        (journal, follower): (&Arc<str>, &str),
+        journal: &Arc<str>,
+        follower: &str,
         numbers: &RangeInclusive<u64>,
     ) -> Result<u64, DbError> {
         let Some(tail) = self.tail(tables, journal)? else { return Ok(0) };
@@ -90,14 +93,15 @@ impl Writer {
     pub(super) fn write_acks(
         &mut self,
         tables: &WriteTables<'_>,
-        (journal, receiver): (&Arc<str>, &str),
-        acks: Option<&(u64, Vec<u64>)>,
+        journal: &Arc<str>,
+        receiver: &str,
+        progress: Option<&Progress>,
     ) -> Result<(), DbError> {
         let Some(tail) = self.tail(tables, journal)? else { return Ok(()) };
         let mut table = tables.transaction.open_table(ACKS)?;
         let key = (tail.journal, receiver);
-        match acks {
-            Some(acks) => table.insert(key, acks)?,
+        match progress {
+            Some(Progress { last, unhandled }) => table.insert(key, (*last, unhandled.clone()))?,
             None => table.remove(key)?,
         };
         Ok(())

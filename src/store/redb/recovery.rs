@@ -58,6 +58,13 @@ pub(super) struct OpenFile {
     first_write_lock: RwLock<()>,
 }
 
+/// The failure of an operation on the file.
+struct AttemptError {
+    error: StoreError,
+    /// Whether a disk failure has closed the file, so that a retry reopens the file.
+    is_closed: bool,
+}
+
 /// The `Disk` of an in-memory store.
 #[derive(Debug)]
 struct MemoryDisk;
@@ -257,12 +264,14 @@ impl RedbBackend {
             let _first_write = opened.guard.begin_first_write();
             opened.guard.flush().map_err(|error| self.io_error(&error))?;
         }
-        let synced = match has_failed {
-            true if is_copy => opened.guard.replace(&*self.disk),
-            true => opened.guard.clear_unsynced(),
-            false => Ok(()),
-        };
-        synced.map_err(|error| self.io_error(&error))?;
+        if has_failed {
+            let synced = if is_copy {
+                opened.guard.replace(&*self.disk)
+            } else {
+                opened.guard.clear_unsynced()
+            };
+            synced.map_err(|error| self.io_error(&error))?;
+        }
         *self.unsynced.lock() = None;
         if self.id == 0 && (has_fallen_back.load(Ordering::Relaxed) || !is_header_intact) {
             tracing::warn!(
@@ -326,8 +335,8 @@ impl RedbBackend {
             let _first_write = opened.first_write_lock.read();
             opened.with_database(|database| read(database, &opened.guard))
         };
-        self.attempt(read).or_else(|(error, is_closed)| {
-            if is_closed { self.attempt(read).map_err(|(error, _)| error) } else { Err(error) }
+        self.attempt(read).or_else(|AttemptError { error, is_closed }| {
+            if is_closed { self.attempt(read).map_err(|failed| failed.error) } else { Err(error) }
         })
     }
 
@@ -346,14 +355,14 @@ impl RedbBackend {
             opened.guard.check_identity(&*self.disk)?;
             Ok(written)
         };
-        self.attempt(write).map_err(|(error, _)| error)
+        self.attempt(write).map_err(|failed| failed.error)
     }
 
     /// Grows the disk space reserve to `bytes`, or as far as possible, and returns the size of the
     /// reserve. The next commit may use all but `min_bytes` bytes of the reserve.
     pub(super) fn reserve_space(&self, bytes: u64, min_bytes: u64) -> Result<u64, StoreError> {
         self.attempt(|opened| Ok(opened.guard.reserve_space(bytes, min_bytes)))
-            .map_err(|(error, _)| error)
+            .map_err(|failed| failed.error)
     }
 
     /// Releases the disk space reserve.
@@ -362,26 +371,27 @@ impl RedbBackend {
             opened.guard.release_reserve();
             Ok(())
         };
-        self.attempt(release).map_err(|(error, _)| error)
+        self.attempt(release).map_err(|failed| failed.error)
     }
 
     /// Returns the length of the file in bytes.
     pub(super) fn length(&self) -> Result<u64, StoreError> {
         let length = |opened: &OpenFile| Ok(GuardedFile(Arc::clone(&opened.guard)).len()?);
-        self.attempt(length).map_err(|(error, _)| error)
+        self.attempt(length).map_err(|failed| failed.error)
     }
 
     /// Runs an operation without retrying, reopening the file first if necessary.
-    ///
-    /// The flag returned with an error is true if a disk failure has closed the file.
     fn attempt<T>(
         &self,
         operation: impl FnOnce(&OpenFile) -> Result<T, DbError>,
-    ) -> Result<T, (StoreError, bool)> {
-        self.reopen().map_err(|error| (error, false))?;
+    ) -> Result<T, AttemptError> {
+        self.reopen().map_err(|error| AttemptError { error, is_closed: false })?;
         let state = self.state.read();
         let State::Open(opened) = &*state else {
-            return Err((self.file_error("the disk has failed"), true));
+            return Err(AttemptError {
+                error: self.file_error("the disk has failed"),
+                is_closed: true,
+            });
         };
         let result = catch_unwind(AssertUnwindSafe(|| operation(opened)));
         let error = match (result, opened.guard.failure()) {
@@ -396,11 +406,11 @@ impl RedbBackend {
             // Report the corruption even if a read discovered it.
             self.health.record(Some(error.clone()));
         } else if opened.guard.failure().is_none() {
-            return Err((error, false));
+            return Err(AttemptError { error, is_closed: false });
         }
         drop(state);
         self.close(if is_damaged { State::Damaged(error.clone()) } else { State::Closed(None) });
-        Err((error, !is_damaged))
+        Err(AttemptError { error, is_closed: !is_damaged })
     }
 
     /// Reopens the file if the file is closed and the backoff has elapsed.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use redb::ReadableTable;
 
 use super::schema::{DbError, RecordHeader};
-use super::writer::{Tail, WriteTables, Writer};
+use super::writer::{RetentionCheckpoint, Tail, WriteTables, Writer};
 use crate::store::{Retention, Write, WriteOp, clock};
 
 impl Writer {
@@ -26,23 +26,24 @@ impl Writer {
         let is_due = self.next_retention_check.take_if(|check_at| *check_at <= now).is_some();
         for (journal, policy) in self.policies_to_apply(writes, now, is_due) {
             let Some(tail) = self.tail(tables, &journal)? else { continue };
-            let (last, end) = tail.retention_checked.unwrap_or((tail.last, tail.header.end));
-            let records = tail.last - last;
-            let bytes = tail.header.end - end;
-            let is_below_threshold =
-                records < RETENTION_THRESHOLD.0 && bytes < RETENTION_THRESHOLD.1;
+            let current = RetentionCheckpoint { last: tail.last, end: tail.header.end };
+            let checked = tail.retention_checked.unwrap_or(current);
+            let records = current.last - checked.last;
+            let bytes = current.end - checked.end;
+            let is_below_threshold = records < THRESHOLD_RECORDS && bytes < THRESHOLD_BYTES;
             if tail.retention_checked.is_some() && is_below_threshold && !is_due {
                 self.schedule_retention_check(now, policy.check_interval());
                 continue;
             }
             let delay = self.delete_expired(
                 tables,
-                (&journal, &tail),
+                &journal,
+                &tail,
                 policy,
-                2 * records + RETENTION_THRESHOLD.0,
+                2 * records + THRESHOLD_RECORDS,
             )?;
             delay.into_iter().for_each(|delay| self.schedule_retention_check(now, delay));
-            let tail = Tail { retention_checked: Some((tail.last, tail.header.end)), ..tail };
+            let tail = Tail { retention_checked: Some(current), ..tail };
             self.journals.insert(journal, tail);
         }
         Ok(())
@@ -83,7 +84,8 @@ impl Writer {
     fn delete_expired(
         &mut self,
         tables: &mut WriteTables<'_>,
-        (journal, tail): (&Arc<str>, &Tail),
+        journal: &Arc<str>,
+        tail: &Tail,
         policy: Retention,
         limit: u64,
     ) -> Result<Option<Duration>, DbError> {
@@ -188,15 +190,17 @@ impl Retention {
 pub(super) const RETENTION_INTERVAL: Duration = Duration::from_secs(60);
 /// The minimum delay between retention checks, for journals with a short retention period.
 const MIN_RETENTION_INTERVAL: Duration = Duration::from_millis(100);
-/// The number of appended records, or of appended bytes, that triggers an immediate retention
-/// check.
-const RETENTION_THRESHOLD: (u64, u64) = (1_024, 1 << 20);
+/// The number of appended records that triggers an immediate retention check.
+const THRESHOLD_RECORDS: u64 = 1_024;
+/// The number of appended bytes that triggers an immediate retention check.
+const THRESHOLD_BYTES: u64 = 1 << 20;
 
 #[cfg(test)]
 mod tests {
     use super::super::schema::RedbBackend;
     use super::*;
     use crate::store::backend::LogStorage;
+    use crate::store::{FormatName, ReadLimit};
 
     #[test]
     fn timed_check_deletes_expired_records_of_idle_journal() {
@@ -213,7 +217,7 @@ mod tests {
             };
             let append = || {
                 let journal = Arc::clone(&journal);
-                let format = ("bincode", "test.v1.Number");
+                let format = FormatName { codec: "bincode", manifest: "test.v1.Number" };
                 vec![WriteOp::Append { journal, format, message: vec![7] }]
             };
             write(vec![
@@ -225,7 +229,8 @@ mod tests {
             let confirm = WriteOp::Confirm { journal: confirmed, follower, number: 3, time: 0 };
             let next_check = write(vec![append(), append(), vec![confirm]]);
             let numbers = || {
-                let records = backend.read(&journal, 0, (9, 99)).unwrap();
+                let records =
+                    backend.read(&journal, 0, ReadLimit { records: 9, bytes: 99 }).unwrap();
                 records.into_iter().map(|record| record.number).collect::<Vec<_>>()
             };
             assert_eq!(numbers(), [1, 2, 3], "{policy:?}: retention must not run on every commit");
@@ -276,7 +281,7 @@ mod tests {
 
         fn append(&mut self) {
             let journal = "hour".into();
-            let format = ("bincode", "test.v1.Number");
+            let format = FormatName { codec: "bincode", manifest: "test.v1.Number" };
             self.write(vec![WriteOp::Append { journal, format, message: vec![7] }]);
             self.appended.push(self.elapsed);
         }
@@ -292,7 +297,8 @@ mod tests {
         /// Asserts that no young record was deleted, and that no old record remains except the
         /// last.
         fn check(&self) {
-            let first = self.backend.read("hour", 0, (1, 1)).unwrap()[0].number;
+            let first =
+                self.backend.read("hour", 0, ReadLimit { records: 1, bytes: 1 }).unwrap()[0].number;
             let age =
                 |number: u64| self.elapsed - self.appended[usize::try_from(number).unwrap() - 1];
             assert!(

@@ -205,7 +205,8 @@ pub(super) fn corrupted(reason: String) -> DbError {
 /// of a journal, so any other gap is corruption.
 pub(super) fn check_contiguous(
     records: &impl ReadableTable<(u32, u64), &'static [u8]>,
-    (journal, previous): (u32, u64),
+    journal: u32,
+    previous: u64,
     next: u64,
 ) -> Result<(), DbError> {
     let is_in_order = match next.checked_sub(previous) {

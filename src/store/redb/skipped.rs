@@ -25,7 +25,8 @@ impl Writer {
     pub(super) fn skip(
         &mut self,
         tables: &WriteTables<'_>,
-        (journal, follower): (&Arc<str>, &str),
+        journal: &Arc<str>,
+        follower: &str,
         numbers: RangeInclusive<u64>,
     ) -> Result<(), DbError> {
         let Some(tail) = self.tail(tables, journal)? else { return Ok(()) };
@@ -44,7 +45,8 @@ impl Writer {
     pub(super) fn rewind(
         &mut self,
         tables: &mut WriteTables<'_>,
-        (journal, follower): (&Arc<str>, &str),
+        journal: &Arc<str>,
+        follower: &str,
         number: u64,
     ) -> Result<(), DbError> {
         let Some(tail) = self.tail(tables, journal)? else { return Ok(()) };
@@ -53,6 +55,6 @@ impl Writer {
         let later = (tail.journal, number + 1)..=(tail.journal, u64::MAX);
         let next = tables.records.range(later)?.next().transpose()?;
         let next = next.map_or(u64::MAX, |(key, _)| key.value().1);
-        self.discard(tables, (journal, follower), &(next..=u64::MAX)).map(drop)
+        self.discard(tables, journal, follower, &(next..=u64::MAX)).map(drop)
     }
 }

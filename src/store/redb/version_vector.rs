@@ -49,13 +49,16 @@ pub(super) struct JournalView {
     parts: BTreeMap<u32, Part>,
     /// The trailing local records, which are not stored in `runs`.
     tail: Option<Run>,
-    runs: ReadOnlyTable<(u32, u32, u64), (u64, u64, u64)>,
+    runs: ReadOnlyTable<(u32, u32, u64), RunValue>,
     pub(super) records: ReadOnlyTable<(u32, u64), &'static [u8]>,
 }
 
+/// The stored value of a [`Run`]: its fields `first`, `position` and `time`.
+pub(super) type RunValue = (u64, u64, u64);
+
 pub(super) const PARTS: TableDefinition<'_, (u32, u32), (u128, u64, u64, u64)> =
     TableDefinition::new("parts");
-pub(super) const RUNS: TableDefinition<'_, (u32, u32, u64), (u64, u64, u64)> =
+pub(super) const RUNS: TableDefinition<'_, (u32, u32, u64), RunValue> =
     TableDefinition::new("runs");
 
 impl SyncStorage for RedbBackend {
@@ -146,7 +149,7 @@ impl JournalView {
             .filter(|tail| part == LOCAL_PART && tail.first <= number && number <= tail.last)
         {
             Some(tail) => tail.time_of(&self.records, self.journal, number),
-            None => time_of(&self.runs, &self.records, (self.journal, part), number),
+            None => time_of(&self.runs, &self.records, self.journal, part, number),
         }
     }
 }
@@ -162,7 +165,9 @@ impl Part {
 }
 
 impl Run {
-    pub(super) fn from_row(last: u64, (first, position, time): (u64, u64, u64)) -> Self {
+    /// Decodes a row of `runs`. `last` is the last element of the key.
+    pub(super) fn from_row(last: u64, value: RunValue) -> Self {
+        let (first, position, time) = value;
         Self { first, last, position, time }
     }
 
@@ -216,9 +221,10 @@ impl Run {
 
 /// Returns the timestamp of record `number` of a part, or 0 if the record was deleted.
 pub(super) fn time_of(
-    runs: &impl ReadableTable<(u32, u32, u64), (u64, u64, u64)>,
+    runs: &impl ReadableTable<(u32, u32, u64), RunValue>,
     records: &impl ReadableTable<(u32, u64), &'static [u8]>,
-    (journal, part): (u32, u32),
+    journal: u32,
+    part: u32,
     number: u64,
 ) -> Result<u64, DbError> {
     let run =

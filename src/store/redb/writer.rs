@@ -21,7 +21,10 @@ use super::schema::{
 };
 use super::watchdog::StallWatchdog;
 use crate::store::clock::now;
-use crate::store::{Journals, Outcome, Retention, StoreError, Write, WriteOp};
+use crate::store::op::CoalescingKey;
+use crate::store::{
+    FormatName, Journals, Outcome, RecordStamp, Retention, StoreError, Write, WriteOp,
+};
 
 /// The state of the writer thread, including data cached from the tables.
 #[derive(Default)]
@@ -34,7 +37,7 @@ pub(super) struct Writer {
     /// The highest journal number assigned, or 0 until this writer creates a journal. Cached to
     /// avoid a table scan for each new journal, since every entity may have a journal.
     pub(super) highest_journal: u32,
-    pub(super) formats: HashMap<(&'static str, &'static str), u16>,
+    pub(super) formats: HashMap<FormatName, u16>,
     /// The retention policies other than [`Retention::All`].
     pub(super) policies: HashMap<Arc<str>, Retention>,
     /// Whether the next commit applies all retention policies, instead of only the policies of the
@@ -55,7 +58,7 @@ pub(super) struct Writer {
     pub(super) encode_buffer: Vec<u8>,
     /// Failed background writes to retry with the next commit. Only the latest step per follower or
     /// position is kept.
-    deferred: HashMap<(Arc<str>, Option<Arc<str>>), WriteOp>,
+    deferred: HashMap<CoalescingKey, WriteOp>,
     /// The total number of records deleted.
     pub(super) deleted_records: u64,
     /// The new first record number of each journal from which the current commit deletes records.
@@ -98,9 +101,17 @@ pub(super) struct Tail {
     pub(super) jitter: u64,
     /// Whether a warning has been logged that the timestamps are ahead of the clock.
     pub(super) is_ahead: bool,
-    /// The last record's number and `RecordHeader::end` at the previous retention check, or `None` if a
-    /// check is due.
-    pub(super) retention_checked: Option<(u64, u64)>,
+    /// `None` if a retention check is due.
+    pub(super) retention_checked: Option<RetentionCheckpoint>,
+}
+
+/// The end of a journal at the previous retention check.
+#[derive(Clone, Copy)]
+pub(super) struct RetentionCheckpoint {
+    /// The number of the last record.
+    pub(super) last: u64,
+    /// The cumulative size of the messages, as in `RecordHeader::end`.
+    pub(super) end: u64,
 }
 
 /// The open tables of a write transaction.
@@ -300,7 +311,7 @@ impl Writer {
         let deleted_before = self.deleted_records;
         backend.hit_size_limit.store(false, Ordering::Relaxed);
         let written =
-            backend.write(|database| self.commit((backend, database), writes, &deferred, seals));
+            backend.write(|database| self.commit(backend, database, writes, &deferred, seals));
         let Ok(outcomes) = &written else {
             self.reset_cache();
             self.first_records.clear();
@@ -334,11 +345,14 @@ impl Writer {
         &mut self,
         backend: &RedbBackend,
         writes: impl Iterator<Item = (&'a Write, &'a Outcome)>,
-        deferred: &HashMap<(Arc<str>, Option<Arc<str>>), WriteOp>,
+        deferred: &HashMap<CoalescingKey, WriteOp>,
     ) {
         backend.cache_first_records(self.first_records.drain());
-        let last =
-            |journal: &str| self.journals.get(journal).map(|tail| (tail.last, tail.header.time));
+        let last = |journal: &str| {
+            self.journals
+                .get(journal)
+                .map(|tail| RecordStamp { time: tail.header.time, number: tail.last })
+        };
         deferred.values().for_each(|op| backend.update_cache(slice::from_ref(op), last));
         for (write, outcome) in writes {
             if !matches!(
@@ -379,9 +393,10 @@ impl Writer {
 
     fn commit(
         &mut self,
-        (backend, database): (&RedbBackend, &Database),
+        backend: &RedbBackend,
+        database: &Database,
         writes: &[Write],
-        deferred: &HashMap<(Arc<str>, Option<Arc<str>>), WriteOp>,
+        deferred: &HashMap<CoalescingKey, WriteOp>,
         seals: bool,
     ) -> Result<Vec<Outcome>, DbError> {
         let transaction = database.begin_write()?;

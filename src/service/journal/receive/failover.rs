@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::in_flight::STORE_FAILED;
 use super::{InFlightRecord, JournalReceiver, Subscription};
 use crate::node::peer::reply_to::Unhandled;
-use crate::store::{Store, StoreError, key_without_term};
+use crate::store::{RecordStamp, SharedPosition, Store, StoreError, key_without_term};
 
 impl InFlightRecord {
     /// Returns the number of the last earlier record whose transaction was committed, or 0.
@@ -31,8 +31,8 @@ impl InFlightRecord {
     ) -> Result<(), StoreError> {
         if !is_refused {
             let state = &mut *self.subscription.state.lock();
-            state.last_committed = self.number;
-            state.first_committed.get_or_insert(self.number);
+            state.last_committed = self.stamp.number;
+            state.first_committed.get_or_insert(self.stamp.number);
             return Ok(());
         }
         let last_committed = self.last_committed();
@@ -45,24 +45,18 @@ impl InFlightRecord {
             receiver.core.upgrade().zip(self.stored_key(store)).ok_or_else(stopped)?;
         let task_store = store.clone();
         let read = move || task_store.backend().shared().map(|shared| shared.position(&key));
-        let (position, exact) =
-            store.run_blocking(&core, read).await.flatten().ok_or_else(stopped)??;
-        if position.1 >= last_committed {
+        let stored = store.run_blocking(&core, read).await.flatten().ok_or_else(stopped)??;
+        if stored.last.number >= last_committed {
             return Ok(());
         }
-        receiver.revert_to_stored_position(&self.subscription, position, exact);
+        receiver.revert_to_stored_position(&self.subscription, stored);
         Err(store.backend().store_error(COMMITS_LOST))
     }
 }
 
 impl JournalReceiver {
     /// Discards the actor's in-memory position, and falls back to the position in the store.
-    fn revert_to_stored_position(
-        &self,
-        subscription: &Arc<Subscription>,
-        position: (u64, u64),
-        exact: Option<u64>,
-    ) {
+    fn revert_to_stored_position(&self, subscription: &Arc<Subscription>, stored: SharedPosition) {
         let journal = subscription.key.split('\0').nth(1);
         let actor = &subscription.follower;
         let (first, last) = {
@@ -71,11 +65,13 @@ impl JournalReceiver {
         };
         // If all transactions were lost, the actor returns to its starting position. Time 1 is a
         // lower bound for the time of any record.
-        let (position, exact) = match position {
-            (_, 0) => ((u64::from(first > 1), first - 1), Some(first - 1)),
-            _ => (position, exact),
+        let SharedPosition { last: position, exact } = if stored.last.number == 0 {
+            let start = RecordStamp { time: u64::from(first > 1), number: first - 1 };
+            SharedPosition { last: start, exact: Some(start.number) }
+        } else {
+            stored
         };
-        let last_stored = position.1;
+        let last_stored = position.number;
         let will_redeliver = self.store.get().is_some() && exact.is_some();
         tracing::warn!(journal, actor, last_stored, last, will_redeliver, "{COMMITS_LOST}");
         subscription.state.lock().has_lost_commits = true;

@@ -9,14 +9,13 @@ use parking_lot::Mutex;
 use super::{Subscription, stored_key};
 use crate::event::Reason;
 use crate::node::peer::reply_to::{CompletionCallback, Unhandled};
-use crate::store::{Gaps, Store};
+use crate::store::{Gaps, RecordStamp, Store};
 
 /// The record that an actor is processing. Takes the place of an asker, and is notified when the
 /// handler ends.
 pub(in crate::service::journal) struct InFlightRecord {
     pub(super) subscription: Arc<Subscription>,
-    pub(in crate::service::journal) time: u64,
-    pub(in crate::service::journal) number: u64,
+    pub(in crate::service::journal) stamp: RecordStamp,
     commit_status: Mutex<CommitStatus>,
 }
 
@@ -31,8 +30,8 @@ pub(in crate::service::journal) enum CommitStatus {
 }
 
 impl InFlightRecord {
-    pub(super) fn new(subscription: Arc<Subscription>, (time, number): (u64, u64)) -> Self {
-        Self { subscription, time, number, commit_status: Mutex::default() }
+    pub(super) fn new(subscription: Arc<Subscription>, stamp: RecordStamp) -> Self {
+        Self { subscription, stamp, commit_status: Mutex::default() }
     }
 
     /// Notes the result of a transaction for this record. `CommitStatus::Committed` is final.
@@ -46,7 +45,7 @@ impl InFlightRecord {
     /// Returns the ranges of earlier records that the actor is not known to have handled.
     pub(in crate::service::journal) fn gaps(&self) -> Gaps {
         let mut position = self.subscription.position();
-        position.mark_handled((self.time, self.number));
+        position.mark_handled(self.stamp);
         position.gaps
     }
 

@@ -30,7 +30,7 @@ use crate::node::peer::reply_to::{CompletionCallback, Unhandled};
 use crate::node::{Envelope, ReplyTo};
 use crate::service::journal::pdu::{Batch, BatchResult, Failure};
 use crate::service::journal::subscriptions::{QueuedRecords, SubscriptionId};
-use crate::store::{Position, Record, was_handled};
+use crate::store::{Position, Record, RecordStamp, was_handled};
 
 /// The delivery state for one journal and one local actor.
 pub(in crate::service::journal) struct Subscription {
@@ -60,8 +60,8 @@ pub(super) struct State {
     pub(super) first_committed: Option<u64>,
     /// Whether the store has lost committed transactions.
     pub(super) has_lost_commits: bool,
-    /// The time and the number of the record that the actor is processing.
-    in_flight: Option<(u64, u64)>,
+    /// The record that the actor is processing.
+    in_flight: Option<RecordStamp>,
     /// The remaining records of the batch.
     queue: QueuedRecords,
     formats: Vec<Decoder>,
@@ -96,7 +96,8 @@ struct CachedRoute {
 
 impl Subscription {
     pub(in crate::service::journal) fn new(
-        (receiver, (actor, key)): (Weak<JournalReceiver>, SubscriptionId),
+        receiver: Weak<JournalReceiver>,
+        SubscriptionId { actor, key }: SubscriptionId,
         follower: &str,
         is_shared: bool,
         position: Position,
@@ -111,7 +112,7 @@ impl Subscription {
     }
 
     /// Marks a previously skipped record as handled.
-    pub(in crate::service::journal) fn fill_gap(&self, record: (u64, u64)) {
+    pub(in crate::service::journal) fn fill_gap(&self, record: RecordStamp) {
         self.state.lock().position.mark_handled(record);
     }
 
@@ -122,7 +123,7 @@ impl Subscription {
     pub(in crate::service::journal) fn reset_position(&self) -> Option<u64> {
         let state = &mut *self.state.lock();
         state.queue = QueuedRecords::default();
-        let busy = state.in_flight.map(|(_, number)| number);
+        let busy = state.in_flight.map(|record| record.number);
         if busy.is_none() {
             (state.position, state.has_requested_confirmation) = (Position::default(), false);
         }
@@ -140,7 +141,7 @@ impl Subscription {
             .reply_to
             .as_ref()
             .filter(|(reply_to, _)| state.has_others_waiting && reply_to.is_connected())?;
-        let (_, number) = state.in_flight?;
+        let number = state.in_flight?.number;
         (now() >= *since + threshold).then_some(number)
     }
 
@@ -156,7 +157,8 @@ impl Subscription {
         &self,
         core: &Core,
         batch: Batch,
-        (peer, queued_bytes): (Arc<Peer>, Arc<AtomicUsize>),
+        peer: Arc<Peer>,
+        queued_bytes: Arc<AtomicUsize>,
         reply_to: ReplyTo,
     ) {
         // A batch cannot need more formats than it has records.
@@ -167,7 +169,7 @@ impl Subscription {
         };
         let formats = formats.map(decoder).collect();
         let state = &mut *self.state.lock();
-        if let Some((_, number)) = state.in_flight.filter(|_| self.is_shared) {
+        if let Some(RecordStamp { number, .. }) = state.in_flight.filter(|_| self.is_shared) {
             // The actor is still processing a record of an earlier batch, which may have been
             // reassigned to another member.
             let failure = Some(Failure::busy(number, batch.records.first()));
@@ -192,11 +194,11 @@ impl Subscription {
         let mut records = VecDeque::from(batch.records);
         state.is_single_record = records.len() == 1;
         let through = state.retain_unhandled(&mut records);
-        let next = records.front().map(Record::time_and_number);
+        let next = records.front().map(Record::stamp);
         let is_beyond = |in_flight: &_| next.is_some_and(|next| was_handled(*in_flight, next));
         if state.in_flight == next {
             records.pop_front();
-        } else if let Some((_, number)) = state.in_flight.filter(is_beyond) {
+        } else if let Some(RecordStamp { number, .. }) = state.in_flight.filter(is_beyond) {
             // The batch starts before the current record. Completing the current record would
             // falsely confirm the earlier records too.
             state.queue = QueuedRecords::default();
@@ -257,7 +259,7 @@ impl Subscription {
                 self.save();
                 return send_answer(answer);
             };
-            (state.in_flight, state.is_delivering) = (Some((record.time, record.number)), true);
+            (state.in_flight, state.is_delivering) = (Some(record.stamp()), true);
             let cached_route = state.cached_route.take();
             let peer = state.peer.clone();
             let codec = state.formats.get(usize::from(record.format)).cloned().unwrap_or(Ok(None));
@@ -279,12 +281,12 @@ impl Subscription {
         codec: Decoder,
         cached_route: Option<CachedRoute>,
     ) -> Option<CachedRoute> {
-        let in_flight = Arc::new(InFlightRecord::new(Arc::clone(self), record.time_and_number()));
+        let in_flight = Arc::new(InFlightRecord::new(Arc::clone(self), record.stamp()));
         let cached_route = cached_route.filter(|cached_route| {
             cached_route.format == record.format && cached_route.is_valid(core)
         });
         // A schema mismatch counts as undecodable, so that the record is parked in the end.
-        let find = || CachedRoute::find(core, &self.follower, (record.format, codec?), peer);
+        let find = || CachedRoute::find(core, &self.follower, record.format, codec?, peer);
         let mut cached_route = match cached_route.map_or_else(find, Ok) {
             Ok(cached_route) => cached_route,
             Err(error) => {
@@ -317,7 +319,7 @@ impl Subscription {
     ) {
         let Some(receiver) = self.receiver.upgrade() else { return };
         let mut state = self.state.lock();
-        if state.in_flight != Some((in_flight.time, in_flight.number)) {
+        if state.in_flight != Some(in_flight.stamp) {
             return;
         }
         state.in_flight = None;
@@ -325,7 +327,7 @@ impl Subscription {
         // error.
         let result =
             if state.has_lost_commits { Err(failover::lost_commits_failure()) } else { result };
-        let record = (in_flight.time, in_flight.number);
+        let record = in_flight.stamp;
         let may_fill_gap = result.is_ok() && self.is_shared && state.is_single_record;
         let answer = match result {
             Ok(()) => {
@@ -333,7 +335,7 @@ impl Subscription {
                     state.has_filled_gap |= state.position.has_skipped(record);
                     state.position.mark_handled(record);
                 }
-                state.through = in_flight.number;
+                state.through = record.number;
                 // Report the progress of a slow actor early. The rest of the batch stays queued,
                 // and the journal sends those records again.
                 let is_slow = state
@@ -372,7 +374,8 @@ impl Subscription {
         let mut state = self.state.lock();
         // Skip a position that a transaction has written. Otherwise, this write could restore the
         // position after a failover has undone the transaction.
-        let skip_write = state.has_lost_commits || state.position.last.1 == state.last_committed;
+        let skip_write =
+            state.has_lost_commits || state.position.last.number == state.last_committed;
         let is_due =
             state.has_filled_gap || state.saved_at.is_none_or(|at| now() >= at + SAVE_INTERVAL);
         if !self.is_shared
@@ -396,7 +399,7 @@ impl State {
     /// An answer can only confirm a prefix of the batch, so the journal sends the later records
     /// again.
     fn retain_unhandled(&self, records: &mut VecDeque<Record>) -> u64 {
-        let is_handled = |record: &Record| self.position.contains(record.time_and_number());
+        let is_handled = |record: &Record| self.position.contains(record.stamp());
         let handled = records.iter().take_while(|record| is_handled(record)).count();
         let through = records.drain(..handled).next_back().map_or(0, |record| record.number);
         records.truncate(records.iter().position(is_handled).unwrap_or(records.len()));
@@ -409,7 +412,8 @@ impl State {
     /// The batch may be left over from a stopped follower, and accepting it would mark all earlier
     /// records as handled. Only a running follower sends the batch again.
     fn needs_start_confirmation(&mut self, first: &Record) -> bool {
-        let is_new = self.position.last == (0, 0) && self.in_flight.is_none() && first.number > 1;
+        let is_new =
+            self.position.last == RecordStamp::NONE && self.in_flight.is_none() && first.number > 1;
         is_new && !std::mem::replace(&mut self.has_requested_confirmation, true)
     }
 
@@ -433,7 +437,8 @@ impl CachedRoute {
     fn find(
         core: &Core,
         follower: &str,
-        (format, codec): (u16, Option<&'static CodecEntry>),
+        format: u16,
+        codec: Option<&'static CodecEntry>,
         peer: &Arc<Peer>,
     ) -> Result<Self, DeliverError> {
         // Read the generation first, so that any later membership change is detected at the next

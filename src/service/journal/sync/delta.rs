@@ -37,8 +37,10 @@ pub(super) struct PackedDelta {
 /// Reads and encodes as many records as fit into `budget` bytes. For each part, the records start
 /// after the number in `have` and end at the number in `until`. `use_compression` enables compression.
 pub(super) fn pack(
-    (store, journal): (&Store, &str),
-    (have, until): (&HashMap<u128, u64>, &HashMap<u128, u64>),
+    store: &Store,
+    journal: &str,
+    have: &HashMap<u128, u64>,
+    until: &HashMap<u128, u64>,
     budget: u64,
     use_compression: bool,
 ) -> Result<PackedDelta, StoreError> {
@@ -240,7 +242,7 @@ fn decompress(bytes: &[u8], size: u64) -> Result<Vec<u8>, CodecFault> {
 }
 
 #[cfg(not(feature = "lz4"))]
-fn unpack(_: &[u8], _: u64) -> Result<Vec<u8>, CodecFault> {
+fn decompress(_: &[u8], _: u64) -> Result<Vec<u8>, CodecFault> {
     Err(CodecFault::decode(
         "the records are compressed, but this node was built without the `lz4` feature",
     ))

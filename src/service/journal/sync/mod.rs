@@ -146,8 +146,9 @@ impl<M: RemoteMessage> Journal<M> {
     /// ```
     pub fn sync(&self, peer: &Address) -> Syncing {
         let core = Arc::clone(&self.core);
-        let journal = (self.store.clone(), Arc::clone(&self.name));
-        let session = Session::new(core, journal, peer.clone(), CodecEntry::decodes::<M>);
+        let store = self.store.clone();
+        let journal = Arc::clone(&self.name);
+        let session = Session::new(core, store, journal, peer.clone(), CodecEntry::decodes::<M>);
         Syncing { session }
     }
 }

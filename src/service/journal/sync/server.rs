@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 use super::delta::{Delta, PackedDelta, is_foreign_format, pack};
 use super::forks::{forked_parts, split_ops};
 use super::pdu::{MissingRange, Refusal, Request, SyncAnswer, SyncPdu};
-use super::tracker::warn_of_missed;
+use super::tracker::{MissedCounts, warn_of_missed};
 use crate::address::Address;
 use crate::codec::{CodecEntry, encode};
 use crate::event::Reason;
@@ -85,7 +85,7 @@ impl SyncServer {
         let Some(journal) = journal.filter(|journal| core.is_among(&journal.peers, from)) else {
             // A peer can make up any number of names, so all unknown names share one throttle key.
             let (key, reason) = if exists { (&*pdu.journal, NOT_OPEN) } else { ("", NONE_OPEN) };
-            log_refusal(&core, key, &pdu.journal, &reply_to, (REFUSED, reason));
+            log_refusal(&core, key, &pdu.journal, &reply_to, REFUSED, reason);
             return reply(reply_to, SyncAnswer::Refused(Refusal::Closed));
         };
         let size = pdu.request.size();
@@ -100,8 +100,8 @@ impl SyncServer {
             let permit = server.permits.acquire().await;
             server.queued_bytes.fetch_sub(size, Ordering::Relaxed);
             let answer = journal.answer(&task_core, &from, pdu.request).await;
-            if let Some(description) = answer.as_ref().err().and_then(describe_refusal) {
-                log_refusal(&task_core, &journal.name, &journal.name, &reply_to, description);
+            if let Some((event, reason)) = answer.as_ref().err().and_then(describe_refusal) {
+                log_refusal(&task_core, &journal.name, &journal.name, &reply_to, event, reason);
             }
             drop(permit);
             reply(reply_to, answer.unwrap_or_else(SyncAnswer::Refused));
@@ -129,7 +129,8 @@ fn log_refusal(
     key: &str,
     journal: &str,
     reply_to: &ReplyTo,
-    (event, reason): (&str, &str),
+    event: &str,
+    reason: &str,
 ) {
     let journal = String::from_iter(journal.chars().take(MAX_NAME_BYTES));
     let peer = reply_to.describe_caller();
@@ -166,7 +167,10 @@ impl ServedJournal {
                     .read(core, move |journal| journal.pack(&missing, budget, use_compression))
                     .await?;
                 // If the parts have diverged, the rejected records are sent again and counted then.
-                let missed = (packed.missed, if has_diverged { 0 } else { missed });
+                let missed = MissedCounts {
+                    by_peer: packed.missed,
+                    locally: if has_diverged { 0 } else { missed },
+                };
                 warn_of_missed(core, &self.name, from, missed);
                 Ok(SyncAnswer::Exchanged {
                     encoded: packed.encoded,
@@ -262,7 +266,7 @@ impl ServedJournal {
     ) -> Result<PackedDelta, Refusal> {
         let after = missing.iter().map(|range| (range.part, range.after)).collect();
         let until = missing.iter().map(|range| (range.part, range.until)).collect();
-        Ok(pack((&self.store, &self.name), (&after, &until), budget, use_compression)?)
+        Ok(pack(&self.store, &self.name, &after, &until, budget, use_compression)?)
     }
 
     /// Runs `read` on a blocking thread.

@@ -12,7 +12,7 @@ use super::delta::{Delta, MAX_DELTA_BYTES, PackedDelta, count_between, is_foreig
 use super::forks::{forked_parts, split_ops};
 use super::pdu::{EncodedDelta, MissingRange, Refusal, Request, SyncAnswer, SyncPdu};
 use super::server::merge;
-use super::tracker::{SyncTracker, warn_of_missed};
+use super::tracker::{MissedCounts, SyncTracker, warn_of_missed};
 use super::{SyncError, Synced};
 use crate::address::Address;
 use crate::codec::{CodecEntry, RemoteMessage, encode};
@@ -62,7 +62,8 @@ enum RoundResult {
 impl Session {
     pub(super) fn new(
         core: Arc<Core>,
-        (store, journal): (Store, Arc<str>),
+        store: Store,
+        journal: Arc<str>,
         peer: Address,
         matches_type: fn(&CodecEntry) -> bool,
     ) -> Self {
@@ -73,8 +74,7 @@ impl Session {
 
     /// Runs the sync, and reports its result to the node's delivery status.
     pub(super) async fn run(self) -> Result<Synced, SyncError> {
-        let tracker =
-            SyncTracker::start(&self.core, (&self.store, &self.journal), &self.peer).await;
+        let tracker = SyncTracker::start(&self.core, &self.store, &self.journal, &self.peer).await;
         let result = self.exchange_all().await;
         tracker.finish(&result);
         result
@@ -231,10 +231,10 @@ impl Session {
                     return self.exhausted(needed);
                 }
                 if matches!(result, RoundResult::Complete) {
-                    self.warn_of_deleted((
-                        outgoing.deleted.max(outgoing.remaining_records()),
-                        incoming.deleted,
-                    ));
+                    self.warn_of_deleted(MissedCounts {
+                        by_peer: outgoing.deleted.max(outgoing.remaining_records()),
+                        locally: incoming.deleted,
+                    });
                 }
                 return Ok(result);
             }
@@ -258,7 +258,10 @@ impl Session {
                 // The peer did not send its next record, although the request allowed enough bytes.
                 return Err(self.error(UNEXPECTED_ANSWER));
             }
-            let missed = (if differs { 0 } else { packed.missed }, received.missed());
+            let missed = MissedCounts {
+                by_peer: if differs { 0 } else { packed.missed },
+                locally: received.missed(),
+            };
             warn_of_missed(&self.core, &self.journal, &self.peer, missed);
             outgoing.advance(packed.last_numbers, packed.next_size);
             incoming.advance(received.last_numbers(), next_size);
@@ -274,12 +277,11 @@ impl Session {
     /// Logs how many records at the ends of their parts were deleted, if the count has changed.
     /// Every sync finds the same records missing until a later record of the same writer is
     /// transferred.
-    fn warn_of_deleted(&self, deleted: (u64, u64)) {
-        let source = (&self.store, &self.journal);
+    fn warn_of_deleted(&self, deleted: MissedCounts) {
         let peer = self.peer.to_string().into();
         if DeliveryRegistry::of(&self.core)
-            .sync_status(source, &peer)
-            .update_deleted(deleted.0.saturating_add(deleted.1))
+            .sync_status(&self.store, &self.journal, &peer)
+            .update_deleted(deleted.by_peer.saturating_add(deleted.locally))
         {
             warn_of_missed(&self.core, &self.journal, &self.peer, deleted);
         }
@@ -345,8 +347,7 @@ impl Session {
         let exchange_bytes = self.exchange_bytes;
         let pack = move |store: &Store, journal: &Arc<str>| {
             let use_compression = cfg!(feature = "lz4");
-            let pack =
-                |budget| pack((store, journal), (&current, &target), budget, use_compression);
+            let pack = |budget| pack(store, journal, &current, &target, budget, use_compression);
             let packed = pack(share.min(exchange_bytes))?;
             let is_large = packed.records == 0 && (1..=limit).contains(&packed.next_size);
             if is_large { pack(packed.next_size) } else { Ok(packed) }

@@ -9,18 +9,28 @@ use crate::node::core::Core;
 use crate::service::journal::status::{
     DeliveryRegistry, DeliveryStatus, MIN_STALL_DURATION, StallKind,
 };
-use crate::store::{Store, WriteOp};
+use crate::store::{Progress, Store, WriteOp};
 
-/// Logs how many records were deleted before a sync could transfer them. `missed` contains the
-/// count for the peer, followed by the count for this node.
-pub(super) fn warn_of_missed(core: &Core, journal: &str, peer: &Address, missed: (u64, u64)) {
-    if let Some(held_back) = (missed != (0, 0)).then(|| core.log.admit()).flatten() {
-        let (missed_by_peer, missed_locally) = missed;
+/// The numbers of records that were deleted before a sync could transfer them.
+#[derive(Clone, Copy)]
+pub(super) struct MissedCounts {
+    /// The records that the peer did not receive.
+    pub(super) by_peer: u64,
+    /// The records that this node did not receive.
+    pub(super) locally: u64,
+}
+
+/// Logs how many records were deleted before a sync could transfer them, if any.
+pub(super) fn warn_of_missed(core: &Core, journal: &str, peer: &Address, missed: MissedCounts) {
+    if missed.by_peer == 0 && missed.locally == 0 {
+        return;
+    }
+    if let Some(held_back) = core.log.admit() {
         tracing::warn!(
             journal,
             %peer,
-            missed_by_peer,
-            missed_locally,
+            missed_by_peer = missed.by_peer,
+            missed_locally = missed.locally,
             held_back,
             "records were deleted before a sync could transfer them"
         );
@@ -42,12 +52,14 @@ pub(super) struct SyncTracker {
 impl SyncTracker {
     pub(super) async fn start(
         core: &Arc<Core>,
-        source: (&Store, &Arc<str>),
+        store: &Store,
+        journal: &Arc<str>,
         peer: &Address,
     ) -> Self {
-        let status = DeliveryRegistry::of(core).sync_status(source, &peer.to_string().into());
-        let store = source.0.clone();
-        let journal = Arc::clone(source.1);
+        let status =
+            DeliveryRegistry::of(core).sync_status(store, journal, &peer.to_string().into());
+        let store = store.clone();
+        let journal = Arc::clone(journal);
         let receiver = Arc::from(format!("sync {peer}"));
         let task_store = store.clone();
         let name = Arc::clone(&journal);
@@ -63,7 +75,7 @@ impl SyncTracker {
                 .store
                 .run_blocking(core, move || store.backend().receiver_progress(&journal, &receiver))
                 .await;
-            tracker.status.set_delivered(stored.and_then(Result::ok).unwrap_or_default().0);
+            tracker.status.set_delivered(stored.and_then(Result::ok).unwrap_or_default().last);
         }
         tracker
     }
@@ -80,7 +92,7 @@ impl SyncTracker {
                 status.clear_stall(|_| true);
                 let journal = self.journal;
                 let receiver = self.receiver;
-                let progress = Some((status.delivered(), Vec::new()));
+                let progress = Some(Progress { last: status.delivered(), unhandled: Vec::new() });
                 // If this write is dropped, the only effect is an overstated lag after a restart.
                 self.store.try_write(WriteOp::SaveProgress {
                     journal,

@@ -12,7 +12,7 @@ use super::schemas::{
 };
 use crate::format;
 use crate::service::journal::Store;
-use crate::store::{Version, WriteOp};
+use crate::store::{FormatName, Version, WriteOp};
 
 const STATE_FORMAT: &str = "bincode:bank.v1.Account 0000000000002222";
 
@@ -23,10 +23,7 @@ async fn fill(store: &Store) {
     total::<WRONG>(store).await.unwrap();
     // Write the state without a host, so that no epoch derived from this machine's clock is stored.
     let state = Some((STATE_FORMAT.to_owned(), vec![12]));
-    store
-        .write_entity(&"account".into(), (0, 0), &"ada".into(), Version::NONE, state)
-        .await
-        .unwrap();
+    store.write_entity(&"account".into(), 0, 0, &"ada".into(), Version::NONE, state).await.unwrap();
 }
 
 async fn check(store: &Store) {
@@ -73,7 +70,7 @@ async fn compaction_preserves_schema_hashes() {
     fill(&store).await;
     let bulk = || WriteOp::Append {
         journal: "bulk".into(),
-        format: ("raw", "bulk"),
+        format: FormatName { codec: "raw", manifest: "bulk" },
         message: vec![7; 2_000],
     };
     store.write((0..20_000).map(|_| bulk()).collect()).await.unwrap();

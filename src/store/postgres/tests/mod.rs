@@ -11,13 +11,17 @@ use crate::codec::Bytes;
 use crate::store::delta::DeltaRecord;
 use crate::store::delta::RecordId;
 use crate::store::{
-    Outcome, PartDelta, Store, StoreError, Version, VersionEntry, WriteOp, excess_positions,
-    fork_part_id,
+    FormatName, Outcome, PartDelta, RecordStamp, Store, StoreError, Version, VersionEntry, WriteOp,
+    excess_positions, fork_part_id,
 };
 use crate::testkit::Postgres;
 
 fn append(journal: &str) -> WriteOp {
-    WriteOp::Append { journal: journal.into(), format: ("bincode", "number"), message: vec![7] }
+    WriteOp::Append {
+        journal: journal.into(),
+        format: FormatName { codec: "bincode", manifest: "number" },
+        message: vec![7],
+    }
 }
 
 #[tokio::test]
@@ -31,17 +35,16 @@ async fn write_from_old_epoch_is_refused_after_new_epoch_begins() {
     for round in 1..=300 {
         let shard = 7;
         let key = Arc::from(format!("cart {round}"));
-        old.begin_epoch(&kind, (shard, 2 * round)).await.unwrap();
+        old.begin_epoch(&kind, shard, 2 * round).await.unwrap();
         let late_write = {
             let old = old.clone();
             let kind = Arc::clone(&kind);
             let key = Arc::clone(&key);
-            let shard_epoch = (shard, 2 * round);
             tokio::spawn(async move {
-                old.write_entity(&kind, shard_epoch, &key, Version::NONE, state(0)).await
+                old.write_entity(&kind, shard, 2 * round, &key, Version::NONE, state(0)).await
             })
         };
-        new.begin_epoch(&kind, (shard, 2 * round + 1)).await.unwrap();
+        new.begin_epoch(&kind, shard, 2 * round + 1).await.unwrap();
         let shared = new.backend().shared().unwrap();
         let read = async || shared.entity(Arc::clone(&kind), Arc::clone(&key)).await.unwrap();
         let stored = read().await;
@@ -55,10 +58,10 @@ async fn write_from_old_epoch_is_refused_after_new_epoch_begins() {
             refused => assert_eq!(refused, Err(StoreError::Refused { highest })),
         }
         assert_eq!(read().await, stored);
-        let refused = old.begin_epoch(&kind, (shard, 2 * round)).await;
+        let refused = old.begin_epoch(&kind, shard, 2 * round).await;
         assert_eq!(refused, Err(StoreError::Refused { highest }));
         let base = stored.map_or(Version::NONE, |(format, state)| Version::of(&format, &state));
-        new.write_entity(&kind, (shard, highest), &key, base, state(1)).await.unwrap();
+        new.write_entity(&kind, shard, highest, &key, base, state(1)).await.unwrap();
         assert_eq!(read().await, state(1));
     }
 }
@@ -72,7 +75,7 @@ async fn confirm_is_ignored_for_record_lost_in_failover() {
     let follower = Arc::<str>::from("ada");
     let append = || WriteOp::Append {
         journal: Arc::clone(&journal),
-        format: ("bincode", "number"),
+        format: FormatName { codec: "bincode", manifest: "number" },
         message: vec![7],
     };
     store.write(vec![append(), append(), append()]).await.unwrap();
@@ -127,7 +130,7 @@ async fn trim_evicts_oldest_positions_only_of_actor_over_limit() {
     assert_eq!(remaining(), (count - surplus.len()).to_string());
     let read = move || {
         let position = |key: &Arc<str>| store.backend().shared().unwrap().position(key).unwrap();
-        assert!(surplus.iter().all(|key| position(key).0 == (0, 0)));
+        assert!(surplus.iter().all(|key| position(key).last == RecordStamp::NONE));
     };
     tokio::task::spawn_blocking(read).await.unwrap();
 }
@@ -239,7 +242,7 @@ async fn upgrade_from_v1_preserves_all_data() {
     let state = shared.entity("carts".into(), "key 7".into()).await.unwrap();
     assert_eq!((state, keys.len()), (Some(("bincode:cart".to_owned(), vec![1])), 12_000));
     let journal = "numbers".into();
-    let format = ("bincode", "number");
+    let format = FormatName { codec: "bincode", manifest: "number" };
     let appended = store.write(vec![WriteOp::Append { journal, format, message: vec![8] }]).await;
     assert_eq!(appended.unwrap(), Outcome::Written(2));
     assert_eq!(

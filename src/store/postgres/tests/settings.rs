@@ -51,9 +51,9 @@ async fn writes_use_indexes_despite_stale_statistics() {
         let name = format!("name {round}");
         let kind = "carts".into();
         let key = name.as_str().into();
-        store.begin_epoch(&kind, (round, 1)).await.unwrap();
+        store.begin_epoch(&kind, round, 1).await.unwrap();
         let state = Some((String::new(), vec![1]));
-        store.write_entity(&kind, (round, 1), &key, Version::NONE, state).await.unwrap();
+        store.write_entity(&kind, round, 1, &key, Version::NONE, state).await.unwrap();
         let gaps = Vec::new();
         let position = WriteOp::SetPosition {
             key,
@@ -130,7 +130,7 @@ async fn migration_requires_owner_once_and_preserves_grants() {
     );
     assert_eq!(server.run(&app, &claim).unwrap(), "{0}");
     assert_eq!(
-        store.begin_epoch(&"carts".into(), (3, 4)).await,
+        store.begin_epoch(&"carts".into(), 3, 4).await,
         Err(StoreError::Refused { highest: 5 })
     );
 }
@@ -187,7 +187,7 @@ async fn limited_encoding_rejects_new_store_but_not_existing_one() {
     let store = Store::connect(&create("bytes", "SQL_ASCII")).await.unwrap();
     let kind = "carts".into();
     let key = "Łukasz".into();
-    store.write_entity(&kind, (0, 0), &key, Version::NONE, Some(Default::default())).await.unwrap();
+    store.write_entity(&kind, 0, 0, &key, Version::NONE, Some(Default::default())).await.unwrap();
     let keys = store.backend().shared().unwrap().keys(kind, 0..=u16::MAX, "".into(), 9).await;
     assert_eq!(keys, Ok(vec![key]));
 

@@ -118,9 +118,9 @@ async fn assert_calls_wait_for_standby(interrupt: &str) {
 
     let kind = "carts".into();
     let key = "ada".into();
-    pair.run_interrupted("claim", interrupt, store.begin_epoch(&kind, (3, 7))).await.unwrap();
+    pair.run_interrupted("claim", interrupt, store.begin_epoch(&kind, 3, 7)).await.unwrap();
     let state = Some(("bincode:cart".to_owned(), vec![9]));
-    let write = store.write_entity(&kind, (3, 7), &key, Version::NONE, state);
+    let write = store.write_entity(&kind, 3, 7, &key, Version::NONE, state);
     let version = Version::of("bincode:cart", &[9]);
     assert_eq!(pair.run_interrupted("state", interrupt, write).await, Ok(Some(version)));
 

@@ -180,23 +180,30 @@ pub(crate) fn read_with_retry(
 /// bytes to write there.
 ///
 /// Markers use the unused space after redb's header in the first page.
-pub(crate) struct Marker(u64, &'static [u8]);
+pub(crate) struct Marker {
+    offset: u64,
+    bytes: &'static [u8],
+}
 
 impl Marker {
     pub(crate) fn is_set(&self, file: &dyn StorageBackend) -> io::Result<bool> {
         Ok(file.len()? >= PAGE_SIZE as u64
-            && read_with_retry(file, self.0, self.1.len())? == self.1)
+            && read_with_retry(file, self.offset, self.bytes.len())? == self.bytes)
     }
 
     pub(crate) fn set(&self, file: &dyn StorageBackend) -> io::Result<()> {
         if file.len()? < PAGE_SIZE as u64 || read_with_retry(file, 0, 4)? != b"redb" {
             return Ok(());
         }
-        file.write(self.0, self.1).or_else(|_| file.write(self.0, self.1))
+        file.write(self.offset, self.bytes).or_else(|_| file.write(self.offset, self.bytes))
     }
 
     pub(crate) fn clear(&self, file: &dyn StorageBackend) -> io::Result<()> {
-        if self.is_set(file)? { file.write(self.0, &vec![0; self.1.len()]) } else { Ok(()) }
+        if self.is_set(file)? {
+            file.write(self.offset, &vec![0; self.bytes.len()])
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -223,10 +230,12 @@ pub(crate) fn checked_length(file: &dyn StorageBackend) -> io::Result<u64> {
     // regions. Any other difference means that another program truncated the file.
     let has_grown = trailing_pages == 0
         || pages + 1 + region_header_pages >= 2 * u128::from(actual) / page_size.max(1);
-    match header.starts_with(b"redb") && stated > actual {
-        true if needs_recovery && has_grown && stated - actual <= MAX_GROWTH_BYTES => Ok(stated),
-        true => Err(truncated(actual, stated)),
-        false => Ok(actual),
+    if !header.starts_with(b"redb") || stated <= actual {
+        Ok(actual)
+    } else if needs_recovery && has_grown && stated - actual <= MAX_GROWTH_BYTES {
+        Ok(stated)
+    } else {
+        Err(truncated(actual, stated))
     }
 }
 
@@ -302,4 +311,5 @@ const MAX_GROWTH_BYTES: u64 = 16 << 30;
 const COPY_CHUNK_BYTES: usize = 64 << 10;
 /// Marks that the first write to the file is in progress. If the marker is present on opening, the
 /// previous process died during the write.
-pub(crate) const FIRST_WRITE_MARKER: Marker = Marker(PAGE_SIZE as u64 - 16, b"is tried");
+pub(crate) const FIRST_WRITE_MARKER: Marker =
+    Marker { offset: PAGE_SIZE as u64 - 16, bytes: b"is tried" };

@@ -11,7 +11,7 @@ use crate::store::backend::{Backend, JournalCache};
 use crate::store::redb::copy::{next_batch, write_batch};
 use crate::store::redb::integrity::FileImage;
 use crate::store::redb::schema::RedbBackend;
-use crate::store::{Record, Retention, Store, StoreError, WriteOp};
+use crate::store::{ParkedRun, Record, RecordStamp, Retention, Store, StoreError, WriteOp};
 
 fn back_up(fixture: &Fixture, path: &std::path::Path) -> Result<(), StoreError> {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
@@ -78,7 +78,8 @@ fn failed_backup_reports_reason_and_leaves_no_file() {
 fn backup_contains_entity_states_and_shard_epochs() {
     let dir = tempfile::tempdir().unwrap();
     let fixture = Fixture::new(0);
-    let (kind, key): (Arc<str>, Arc<str>) = ("cart".into(), "ada".into());
+    let kind: Arc<str> = "cart".into();
+    let key: Arc<str> = "ada".into();
     let begin_epoch = |epoch| WriteOp::BeginEpoch { kind: kind.clone(), shard: 3, epoch };
     let state = Some(("bincode:a.v1.B".to_owned(), vec![7]));
     let write_state = |epoch| WriteOp::WriteEntity {
@@ -143,7 +144,10 @@ fn golden_backup_preserves_follower_positions() {
         let store = Store::open(&path).unwrap();
         let exact: Vec<_> = store.backend().exact_positions().into_iter().collect();
         assert_eq!(exact, [(format!("{:016x}\0visits\0{actor}", 0), 9)]);
-        assert_eq!(store.backend().last_parked_run("journal", actor), Ok((3, 5)));
+        assert_eq!(
+            store.backend().last_parked_run("journal", actor),
+            Ok(ParkedRun { after: 3, last: 5 })
+        );
     }
 }
 
@@ -175,7 +179,8 @@ fn golden_backup_preserves_position_gaps() {
     fs::write(&path, bytes).unwrap();
     for _ in 0..2 {
         let position = Store::open(&path).unwrap().backend().positions().remove(&key).unwrap();
-        assert_eq!((position.last, &position.gaps), ((8, 9), &gaps));
+        assert_eq!(position.last, RecordStamp { time: 8, number: 9 });
+        assert_eq!(position.gaps, gaps);
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::Fixture;
 use super::sim_disk::PAGE_SIZE;
 use crate::codec::Bytes;
-use crate::store::{Outcome, Record, Retention, StoreError, WriteOp};
+use crate::store::{Outcome, ReadLimit, Record, Retention, StoreError, WriteOp};
 
 /// Appends until the disk is full, and returns the last record number.
 fn fill(fixture: &Fixture, size: usize) -> u64 {
@@ -142,7 +142,15 @@ fn append_to_full_disk_does_not_rescan_file() {
     fill(&fixture, 20_000);
     for _ in 0..20 {
         assert!(matches!(fixture.append(20_000), Err(StoreError::Full { .. })));
-        assert_eq!(fixture.store.backend().read(&fixture.journal, 0, (1, 1)).unwrap().len(), 1);
+        assert_eq!(
+            fixture
+                .store
+                .backend()
+                .read(&fixture.journal, 0, ReadLimit { records: 1, bytes: 1 })
+                .unwrap()
+                .len(),
+            1
+        );
     }
     let read = fixture.disk.state().bytes_read - read;
     assert!(read < length / 2, "{read} of {length} bytes were read");

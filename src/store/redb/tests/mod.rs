@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use self::sim_disk::SimDisk;
 use super::schema::RedbBackend;
-use crate::store::{Outcome, Retention, Store, StoreError, WriteOp};
+use crate::store::{FormatName, Outcome, ReadLimit, Retention, Store, StoreError, WriteOp};
 
 /// A test fixture: a store with a single journal on a simulated disk.
 struct Fixture {
@@ -50,7 +50,11 @@ impl Fixture {
         let op = |message: &Vec<u8>| {
             let journal = Arc::clone(&self.journal);
             let message = message.clone();
-            WriteOp::Append { journal, format: ("codec", "message"), message }
+            WriteOp::Append {
+                journal,
+                format: FormatName { codec: "codec", manifest: "message" },
+                message,
+            }
         };
         self.write(messages.iter().map(op).collect())
     }
@@ -94,7 +98,11 @@ impl Fixture {
         let mut records = Vec::new();
         let mut after = 0;
         loop {
-            let read = self.store.backend().read(&self.journal, after, (1_024, 1 << 20))?;
+            let read = self.store.backend().read(
+                &self.journal,
+                after,
+                ReadLimit { records: 1_024, bytes: 1 << 20 },
+            )?;
             let Some(last) = read.last() else { return Ok(records) };
             after = last.number;
             records.extend(read.into_iter().map(|record| (record.number, record.message)));

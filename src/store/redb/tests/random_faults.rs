@@ -26,7 +26,7 @@ struct Scenario {
 
 #[test]
 fn acknowledged_writes_survive_random_disk_faults() {
-    Seeds::from_environment(SEEDS).run("whatever_the_disk_does", |seed| {
+    Seeds::from_environment(SEEDS).run("acknowledged_writes_survive_random_disk_faults", |seed| {
         let mut scenario = Scenario::new(seed);
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| scenario.run())) {
             eprintln!("TELLWIRE_SEED={seed}: {:#?}", scenario.log);
@@ -79,7 +79,7 @@ impl Scenario {
             12..15 => self.confirm(),
             15 => {
                 let result = self.fixture.set_retention(Retention::UntilConfirmed);
-                self.log.push(format!("keep: {result:?}"));
+                self.log.push(format!("set retention: {result:?}"));
             }
             16 | 17 => {
                 self.inject("a sync fails", |disk, after| disk.fail_sync_after = Some(after % 4))

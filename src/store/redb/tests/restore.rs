@@ -14,7 +14,7 @@ use crate::store::clock::testing::set_ahead;
 use crate::store::health::tests::Levels;
 use crate::store::redb::schema::RedbBackend;
 use crate::store::redb::writer::Writer;
-use crate::store::{Store, StoreError, Write, WriteOp};
+use crate::store::{FormatName, ReadLimit, Store, StoreError, Write, WriteOp};
 
 /// Opens a file as soon as the previous run has closed the file.
 async fn open_when_closed<T>(open: impl Fn() -> Result<T, StoreError>) -> T {
@@ -31,7 +31,7 @@ async fn append(file: &Path, seconds: i64, messages: RangeInclusive<u8>) {
     set_ahead(seconds);
     let backend = open_when_closed(|| RedbBackend::open(file)).await;
     let mut writer = Writer::default();
-    let format = ("bincode", "tellwire.v1.u64");
+    let format = FormatName { codec: "bincode", manifest: "tellwire.v1.u64" };
     let op =
         |message| WriteOp::Append { journal: "numbers".into(), format, message: vec![message] };
     let ops = messages.map(op).collect();
@@ -96,7 +96,7 @@ fn clock_set_back_at_runtime_logs_one_warning() {
         tracing::subscriber::set_default(tracing_subscriber::registry().with(levels.clone()));
     for ahead in [0, 3_600, 0, 0] {
         set_ahead(ahead);
-        let format = ("bincode", "tellwire.v1.u64");
+        let format = FormatName { codec: "bincode", manifest: "tellwire.v1.u64" };
         let ops = vec![WriteOp::Append { journal: "numbers".into(), format, message: vec![1] }];
         writer.write_all(&backend, &mut vec![Write { ops, done: None }]);
     }
@@ -111,7 +111,10 @@ async fn restarts_with_lagging_clock_keep_timestamp_drift_small() {
     for message in 2..=11 {
         append(&file, 0, message..=message).await;
     }
-    let records = RedbBackend::open(&file).unwrap().read("numbers", 0, (20, 1_000)).unwrap();
+    let records = RedbBackend::open(&file)
+        .unwrap()
+        .read("numbers", 0, ReadLimit { records: 20, bytes: 1_000 })
+        .unwrap();
     let ahead = Duration::from_micros(records[10].time - records[0].time);
     assert!(ahead <= Duration::from_secs(10), "{ahead:?}");
 }
