@@ -119,9 +119,9 @@ pub(super) async fn forget(node: &Node, journal: &str, follower: &str) -> Result
         .await
 }
 
-/// Awaits a store operation. If the operation takes longer than `STORE_ERROR_AFTER` and a store has a
-/// known error, returns the error followed by `suffix`, so that the caller learns the cause before
-/// its request times out.
+/// Awaits a store operation. If the operation takes longer than `STORE_ERROR_AFTER` and a store has
+/// a known error, returns the error followed by `suffix`, so that the caller learns the cause
+/// before its request times out.
 async fn await_store<T>(
     node: &Node,
     operation: impl Future<Output = Result<T, impl ToString>>,

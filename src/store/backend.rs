@@ -160,7 +160,8 @@ pub(crate) trait OffsetStorage {
         follower: &str,
         limit: usize,
     ) -> Result<usize, StoreError>;
-    /// Returns the next parked record whose retry was requested, except for the numbers in `except`.
+    /// Returns the next parked record whose retry was requested, except for the numbers in
+    /// `except`.
     fn next_retry(
         &self,
         journal: &str,

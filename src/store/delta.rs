@@ -66,8 +66,8 @@ pub(crate) fn fork_part_id(number: u64, time: u64) -> u128 {
     hash << 64 | u128::from(number)
 }
 
-/// Returns the record number in an ID from [`fork_part_id`]. For the ID of a store, the result is random
-/// and far above any record number.
+/// Returns the record number in an ID from [`fork_part_id`]. For the ID of a store, the result is
+/// random and far above any record number.
 pub(crate) fn fork_start(part: u128) -> u64 {
     u64::try_from(part & u128::from(u64::MAX)).unwrap_or(0)
 }

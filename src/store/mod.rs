@@ -62,10 +62,37 @@ use crate::lease::{Lease, LeaseError, Taken};
 /// A handle to the storage for journals and entity states: a file, a PostgreSQL database, or
 /// memory.
 ///
-/// A file can be open in only one process at a time.
+/// - [`Store::open`] opens a file, which can be open in only one process at a time.
+/// - `Store::connect` opens a database that many nodes can share, with the `postgres` feature.
+/// - [`Store::in_memory`] creates a store whose data is lost when the store is closed.
+///
+/// A store holds any number of journals, which are opened with
+/// [`Node::journal`](crate::Node::journal). In a file or a database, a write is durable when it is
+/// acknowledged.
 ///
 /// Cloning a `Store` is cheap. Dropping the last clone closes the store, and blocks until the store
-/// is closed.
+/// is closed. Journals and running followers hold clones.
+///
+/// # Failures
+///
+/// If the disk is full or fails, or the database is unreachable, operations return a
+/// [`StoreError`]. A failed write may still have taken effect. The handle remains usable, because
+/// the store reopens the file or reconnects by itself. The exception is a
+/// [corrupt](StoreError::Damaged) file, which must be restored from a [backup](Self::back_up).
+///
+/// # Examples
+///
+/// ```no_run
+/// # use tellwire::Node;
+/// # async fn start(node: Node) -> Result<(), Box<dyn std::error::Error>> {
+/// use tellwire::service::journal::Store;
+///
+/// let store = Store::open("clinic.db")?;
+/// let visits = node.journal::<String>("visits", &store)?;
+/// visits.append(&"ada, 9:15".to_owned()).await?;
+/// store.back_up("clinic-backup.db").await?;
+/// # Ok(()) }
+/// ```
 #[derive(Clone)]
 pub struct Store(Arc<Inner>);
 
@@ -100,7 +127,10 @@ pub enum StoreError {
         path: PathBuf,
     },
     /// The store was written by a newer version of this library.
-    #[error("{} has format version {version}, which requires a newer version of tellwire", path.display())]
+    #[error(
+        "{} has format version {version}, which requires a newer version of tellwire",
+        path.display()
+    )]
     Newer {
         /// The path of the file, or the name of the database.
         path: PathBuf,
@@ -244,7 +274,7 @@ impl Store {
         shared.map_or_else(|| Ok(self.backend().last(journal)), |shared| shared.read_last(journal))
     }
 
-    /// Applies the steps atomically, and waits until the write is durable.
+    /// Applies the operations atomically, and waits until the write is durable.
     pub(crate) async fn write(&self, ops: Vec<WriteOp>) -> Result<Outcome, StoreError> {
         #[cfg(feature = "testkit")]
         self.cross_simulated_link().await?;

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 
 use super::{EncodedState, Gaps, PartDelta, Progress, Record, Retention, StoreError, Version};
 
-/// A group of steps that is applied atomically.
+/// A group of operations that is applied atomically.
 pub(crate) struct Write {
     pub(crate) ops: Vec<WriteOp>,
     /// The channel for the outcome, or `None` for a best-effort write that no caller awaits.
@@ -31,8 +31,8 @@ pub(crate) enum WriteOp {
     /// Advances a follower's offset: the follower has handled record `number` and all earlier
     /// records.
     ///
-    /// A shared store ignores the step if the record now has a different `time`, which means that a
-    /// failover has lost the handled record. A `time` of 0 matches every record.
+    /// A shared store ignores the operation if the record now has a different `time`, which means
+    /// that a failover has lost the handled record. A `time` of 0 matches every record.
     Confirm { journal: Arc<str>, follower: Arc<str>, number: u64, time: u64 },
     /// Rewinds a follower's offset to record `number`, so that later records are delivered again.
     /// Used when the follower's work on those records was lost.
@@ -42,8 +42,8 @@ pub(crate) enum WriteOp {
     /// Stores the position of a local actor. With `is_first`, the whole write is refused if the
     /// record was already marked as handled.
     ///
-    /// A shared store also refuses the write if the stored position is before record `previous_committed`,
-    /// which means that a failover has lost earlier transactions.
+    /// A shared store also refuses the write if the stored position is before record
+    /// `previous_committed`, which means that a failover has lost earlier transactions.
     SetPosition {
         key: Arc<str>,
         time: u64,
@@ -63,7 +63,7 @@ pub(crate) enum WriteOp {
     /// Sets the retention policy of a journal.
     SetRetention { journal: Arc<str>, retention: Retention },
     /// Appends records from other stores. Each record refers to its format by an index into
-    /// `formats`. This step must be the only step of its write.
+    /// `formats`. This must be the only operation of its write.
     Merge { journal: Arc<str>, formats: Vec<String>, deltas: Vec<PartDelta> },
     /// Moves the records of `part` that follow record `after` to the part `new`. Has no effect
     /// unless `new` is the ID derived from the first of those records.
@@ -86,15 +86,15 @@ pub(crate) enum WriteOp {
     /// Stores out-of-order progress: the last record that a receiver has reached, and the earlier
     /// records that the receiver still lacks.
     ///
-    /// `done` is `None` if the receiver's offset alone describes the progress. `time` has the same
-    /// meaning as in `Confirm`.
+    /// `progress` is `None` if the receiver's offset alone describes the progress. `time` has the
+    /// same meaning as in `Confirm`.
     SaveProgress { journal: Arc<str>, receiver: Arc<str>, progress: Option<Progress>, time: u64 },
     /// Stores the snapshot of a fold over the records up to `number`.
     Snapshot { journal: Arc<str>, name: Arc<str>, number: u64, format: String, state: Vec<u8> },
-    /// Starts the epoch `number` of an entity shard. Refused if the shard already has a later
+    /// Starts a new epoch of an entity shard. Refused if the shard already has a later
     /// epoch.
     BeginEpoch { kind: Arc<str>, shard: u16, epoch: u64 },
-    /// Writes or removes the state of an entity. The whole write is refused unless `number` is the
+    /// Writes or removes the state of an entity. The whole write is refused unless `epoch` is the
     /// shard's current epoch and the stored state is at the version `base`.
     WriteEntity {
         kind: Arc<str>,
@@ -129,7 +129,7 @@ pub(super) enum CoalescingKey {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
     /// The write is durable. The value is the number of the last appended record, or 0 if no record
-    /// was appended. For steps on parked records, the value is the number of records affected.
+    /// was appended. For operations on parked records, the value is the number of records affected.
     Written(u64),
     /// Nothing was written, because the record had already been handled.
     AlreadyHandled,
@@ -182,7 +182,7 @@ impl Write {
             | WriteOp::Forget { .. }
             | WriteOp::BeginEpoch { .. }
             | WriteOp::WriteEntity { .. } => true,
-            // These steps either concern records, or store data that is written again if lost.
+            // These operations either concern records, or store data that is written again if lost.
             WriteOp::Append { .. }
             | WriteOp::Expect { .. }
             | WriteOp::Merge { .. }
@@ -218,7 +218,7 @@ impl Write {
 }
 
 impl WriteOp {
-    /// Returns the approximate payload size of this step in bytes.
+    /// Returns the approximate payload size of this operation in bytes.
     pub(super) fn size(&self) -> usize {
         match self {
             Self::Append { message, .. } => message.len(),
@@ -234,8 +234,8 @@ impl WriteOp {
         }
     }
 
-    /// Returns the key under which this step can be coalesced, if only the latest step for that key
-    /// matters.
+    /// Returns the key under which this operation can be coalesced, if only the latest operation
+    /// for that key matters.
     pub(super) fn coalescing_key(&self) -> Option<CoalescingKey> {
         match self {
             Self::Confirm { journal, follower, .. } => Some(CoalescingKey::Offset {
@@ -254,8 +254,8 @@ impl fmt::Display for FormatName {
     }
 }
 
-/// Returns the [`WriteOp::SaveProgress`] marker of a new follower whose node has not yet reset its position.
-/// The marker lists only record 0, which never exists.
+/// Returns the [`WriteOp::SaveProgress`] marker of a new follower whose node has not yet reset its
+/// position. The marker lists only record 0, which never exists.
 pub(crate) fn new_follower_marker() -> Progress {
     Progress { last: 0, unhandled: vec![0] }
 }

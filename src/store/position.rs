@@ -2,7 +2,7 @@
 //! represented as the last handled record and a list of gaps.
 //!
 //! ```text
-//! 1 2 3 ╎ 4 5 ╎ 6 7 ╎ 8 9      handled up to 7, without 4 and 5: these were set aside
+//! 1 2 3 ╎ 4 5 ╎ 6 7 ╎ 8 9      handled up to 7, except for the parked records 4 and 5
 //! ```
 //!
 //! The journal tracks its parked records, but loses that information when restored from a backup or

@@ -6,7 +6,31 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::Bytes;
 
-/// The retention policy of a journal. The last record is always kept.
+/// The retention policy of a journal, which determines when old records are deleted. Set with
+/// [`Journal::keep`](crate::service::journal::Journal::keep).
+///
+/// Records are deleted in the background, oldest first. The last record is always kept, and the
+/// remaining records keep their numbers. The policy is not persisted, so set the policy each time
+/// the store is opened.
+///
+/// # Deleted records
+///
+/// With [`For`](Self::For) and [`Bytes`](Self::Bytes), records can be deleted before they are read.
+/// A reader then continues with the oldest retained record, and a follower does the same and logs a
+/// warning. A fold that has already applied earlier records returns
+/// [`JournalError::Gone`](crate::service::journal::JournalError::Gone).
+///
+/// # Examples
+///
+/// ```no_run
+/// use std::time::Duration;
+///
+/// use tellwire::service::journal::{Journal, Retention, StoreError};
+///
+/// async fn keep_one_week(visits: &Journal<String>) -> Result<(), StoreError> {
+///     visits.keep(Retention::For(Duration::from_secs(7 * 24 * 60 * 60))).await
+/// }
+/// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Retention {

@@ -120,8 +120,8 @@ async fn find_abandoned(core: &Core, store: &Store) -> Vec<LaggingFollower> {
     followers
 }
 
-const STALL_REASON: &str = "no running node has called `follow` or `share` for this follower; if it is permanently gone, \
-     see `tellwire forget`";
+const STALL_REASON: &str = "no running node has called `follow` or `share` for this follower; if \
+     it is permanently gone, see `tellwire forget`";
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The grace period in which a program can restart or call `follow` before the follower is
 /// reported.

@@ -124,7 +124,11 @@ where
                 Ok(state) => (self.state, self.last_applied) = (state, last_applied),
                 // The journal still has its first record, so the state can be rebuilt.
                 Err(error) if first == 1 => {
-                    tracing::warn!(name = &*self.name, %error, "failed to decode the snapshot; rebuilding the state from the records");
+                    tracing::warn!(
+                        name = &*self.name,
+                        %error,
+                        "failed to decode the snapshot; rebuilding the state from the records"
+                    );
                 }
                 Err(error) => {
                     return Err(JournalError::Snapshot { name: self.name.to_string(), why: error });
@@ -164,7 +168,12 @@ where
             }
             let journal = &*self.journal.name;
             let unused = self.follower();
-            tracing::warn!(journal, unused, %error, "snapshot has another schema; rebuilding the state");
+            tracing::warn!(
+                journal,
+                unused,
+                %error,
+                "snapshot has another schema; rebuilding the state"
+            );
         }
         self.rename(name);
         Ok((snapshot, first))
@@ -216,9 +225,9 @@ where
 
     /// Returns whether a snapshot is due.
     ///
-    /// A snapshot is due once `min_bytes` bytes of records, and at least twice the size of the previous
-    /// snapshot, have been read since that snapshot. The first snapshot is also due as soon as the
-    /// fold has caught up.
+    /// A snapshot is due once `min_bytes` bytes of records, and at least twice the size of the
+    /// previous snapshot, have been read since that snapshot. The first snapshot is also due as
+    /// soon as the fold has caught up.
     fn is_snapshot_due(&self, min_bytes: u64) -> bool {
         let read = self.records.as_ref().map_or(0, Records::bytes);
         match self.last_snapshot {
@@ -248,8 +257,9 @@ where
 }
 
 impl<M, S, F> Fold<M, S, F> {
-    /// Returns the follower name under which the journal [retains](super::Retention::UntilConfirmed)
-    /// records for this fold. Pass the name to [`forget`](Journal::forget) to release the records.
+    /// Returns the follower name under which the journal
+    /// [retains](super::Retention::UntilConfirmed) records for this fold. Pass the name to
+    /// [`forget`](Journal::forget) to release the records.
     #[must_use]
     pub fn follower(&self) -> String {
         snapshot_follower(&self.name)
@@ -265,7 +275,7 @@ impl<M, S: fmt::Debug, F> fmt::Debug for Fold<M, S, F> {
     }
 }
 
-/// The record bytes between two snapshots: `SNAPSHOT_INTERVAL_BYTES` applies once the fold has caught up, and
-/// `CATCH_UP_SNAPSHOT_INTERVAL_BYTES` while the fold is catching up. Both intervals grow if the state is large.
+/// The minimum number of record bytes between two snapshots, once the fold has caught up.
 const SNAPSHOT_INTERVAL_BYTES: u64 = 64 << 10;
+/// The minimum number of record bytes between two snapshots while the fold is catching up.
 const CATCH_UP_SNAPSHOT_INTERVAL_BYTES: u64 = 64 << 20;

@@ -2,10 +2,10 @@
 //! from the confirmed offset after any failure.
 //!
 //! ```text
-//! read behind the last confirmed one ─▶ Batch ─▶ Handled ─┬─ through the last one: the next batch
-//!        ▲                                                ├─ not all: again, after a pause
-//!        │                                                ├─ it lacks some before: back to these
-//!        └────────────────────────────────────────────────┴─ the same one failed too often: set aside
+//! read after the offset ─▶ Batch ─▶ BatchResult ─┬─ all handled: send the next batch
+//!        ▲                                       ├─ a record failed: retry after a backoff
+//!        │                                       ├─ earlier records are missing: rewind
+//!        └───────────────────────────────────────┴─ no attempts left: park the record
 //! ```
 //!
 //! One batch is in flight at a time. Batches grow while the actor is fast, which amortizes the
@@ -39,7 +39,32 @@ use crate::node::{AskError, RemoteRef, TellError};
 use crate::service::group::Group;
 use crate::store::{OpenJournal, Record, Store, StoreError};
 
-/// A builder for a follower, which is either a single actor or a group of workers.
+/// A builder for a follower, which is either a single actor or a group of workers. Created by
+/// [`Journal::follow`](super::Journal::follow) or [`Journal::share`](super::Journal::share).
+///
+/// The store keeps the follower's offset under the follower's [name](Follower::name). Call
+/// [`start`](Self::start) each time the program starts, and delivery resumes from that offset.
+///
+/// # Failures
+///
+/// A record that is not handled is delivered again after a backoff, which grows from 100 ms to 10
+/// s. A failure counts as an attempt if the record may be the cause: the handler returned an error
+/// or panicked, the record is undecodable or too large, or the actor's process repeatedly crashed
+/// while processing the record. After [`max_attempts`](Self::max_attempts) attempts, the record is
+/// [parked](super::Journal::parked) and delivery continues.
+///
+/// Other failures, such as an unreachable node or a missing actor, are retried without limit.
+///
+/// # Examples
+///
+/// ```no_run
+/// # use tellwire::node::RemoteRef;
+/// # use tellwire::service::journal::{FollowError, Journal};
+/// # fn start(visits: Journal<String>, billing: RemoteRef) -> Result<(), FollowError> {
+/// let follower = visits.follow(&billing).max_attempts(10).start()?;
+/// println!("{} resumes after record {}", follower.name(), follower.confirmed());
+/// # Ok(()) }
+/// ```
 #[must_use = "a follower does nothing until `start` is called"]
 pub struct Follow {
     pub(super) core: Arc<Core>,
@@ -57,8 +82,31 @@ pub(super) enum Target {
     Group(Group),
 }
 
-/// A handle to a consumer of a journal: a single actor or a group of workers. Dropping the handle
-/// does not stop delivery.
+/// A handle to a consumer of a journal: a single actor or a group of workers. Returned by
+/// [`Follow::start`].
+///
+/// Delivery runs in a background task, and dropping the handle does not stop the task. Delivery
+/// ends when [`stop`](Self::stop) or [`Journal::forget`](super::Journal::forget) is called, or when
+/// this node stops. Clones refer to the same follower.
+///
+/// # Failures
+///
+/// A failure of the actor, the link or the store does not end delivery. The follower
+/// [retries](Follow#failures), and [`last_error`](Self::last_error) describes the current stall.
+/// The offset also advances past a parked record, so a confirmed record was either handled or
+/// parked, unless the [retention policy](super::Retention) deleted the record first.
+///
+/// # Examples
+///
+/// ```no_run
+/// # use tellwire::service::journal::{Follower, Journal, JournalError};
+/// # async fn bill(visits: Journal<String>, follower: Follower) -> Result<(), JournalError> {
+/// let number = visits.append(&"ada, 9:15".to_owned()).await?;
+/// if follower.when_confirmed(number).await {
+///     println!("{} has confirmed record {number}", follower.name());
+/// }
+/// # Ok(()) }
+/// ```
 #[derive(Clone)]
 #[doc(alias = "consumer")]
 pub struct Follower {
@@ -109,14 +157,14 @@ struct SingleFollower {
     crashed_batch_end: u64,
     /// The crashes during the records up to `crashed_batch_end`.
     crashes: Crashes,
-    /// The value of `Source::begun` for which `reset_if_new` last completed.
+    /// The value of `Source::generation` for which `reset_if_new` last completed.
     initialized_generation: Option<u64>,
     backoff: Backoff,
 }
 
 impl Follow {
     /// Sets the maximum number of attempts per record. A record that fails every attempt is
-    /// [parked](super::Journal::set_aside), and delivery continues with the next record.
+    /// [parked](super::Journal::parked), and delivery continues with the next record.
     ///
     /// The default is 370 attempts, which take about an hour, so that a database outage is noticed
     /// before records are parked. Ten attempts take about half a minute. The minimum is 1.
@@ -579,8 +627,9 @@ const LINK_LOST: &str = "the link to the follower's node was lost";
 /// The number of consecutive reports of missing records after which a report counts as a failure
 /// and causes a backoff.
 const MAX_GAP_REPORTS: u32 = 8;
-/// The number of records in the first batch (`INITIAL_BATCH_RECORDS`) and in the largest batch (`MAX_BATCH_RECORDS`).
+/// The number of records in the first batch.
 const INITIAL_BATCH_RECORDS: usize = 16;
+/// The number of records in the largest batch.
 const MAX_BATCH_RECORDS: usize = 16_384;
 /// The timeout for a batch, after which the batch is sent again.
 pub(super) const BATCH_TIMEOUT: Duration = Duration::from_secs(600);

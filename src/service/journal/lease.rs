@@ -3,8 +3,8 @@
 //! delivers.
 //!
 //! ```text
-//! node 1: has the lease ─▶ feeds ── dies
-//! node 2: asks each second ──────────┴─ up to 16 s ─▶ has the lease ─▶ goes on behind what is confirmed
+//! node 1: holds the lease ─▶ delivers ─▶ crashes
+//! node 2: tries every second ──────────────┴─ up to 16 s ─▶ holds the lease ─▶ resumes delivery
 //! ```
 
 use std::fmt::Display;
@@ -46,8 +46,8 @@ impl FollowerLease {
         Some(Self { core, store, journal, follower, holder })
     }
 
-    /// Runs `scheduler` whenever this node holds the lease, until the feed ends or the follower is
-    /// forgotten.
+    /// Runs `scheduler` whenever this node holds the lease, until the scheduler ends or the
+    /// follower is forgotten.
     pub(super) async fn run(&self, source: &mut Source, scheduler: &mut impl Scheduler) {
         loop {
             source.enter_standby(None);
@@ -125,7 +125,8 @@ impl FollowerLease {
         let journal = Arc::clone(&self.journal);
         let follower = Arc::clone(&self.follower);
         let read = move || store.backend().shared().map(|shared| read(shared, &journal, &follower));
-        // A turn exists only in a shared store, so `None` means that the node is stopping.
+        // A follower lease exists only in a shared store, so `None` means that the node is
+        // stopping.
         self.store
             .run_blocking(&self.core, read)
             .await
@@ -150,8 +151,8 @@ impl Source {
             Some(Err(error)) => return error,
             None => return self.store.backend().store_error("the store is closed"),
         };
-        // Any stored progress beyond `last_surviving` refers to lost records, whose numbers may have been
-        // reused.
+        // Any stored progress beyond `last_surviving` refers to lost records, whose numbers may
+        // have been reused.
         let names = || (Arc::clone(&self.journal), Arc::clone(&self.follower));
         let (journal, receiver) = names();
         let mut ops = vec![WriteOp::SaveProgress { journal, receiver, progress: None, time: 0 }];

@@ -2,8 +2,8 @@
 //! up.
 //!
 //! ```text
-//! no link ─▶ dialled ─┬─ linked ─▶ the records that are next by then
-//!                     └─ failed ─▶ why, for who asks what keeps the follower
+//! no link ─▶ dial ─┬─ connected ─▶ send the records that are next at that time
+//!                  └─ failed ────▶ report the error as the reason for the stall
 //! ```
 //!
 //! A batch sent to an unreachable node would be buffered, and could arrive after its follower has
@@ -37,8 +37,8 @@ pub(super) fn is_silent(core: &Core, peer: &Peer) -> bool {
 ///
 /// # Errors
 ///
-/// Returns [`AskError::Unreached`] when a dial fails, or after `DIAL_POLL_INTERVAL` if the previous dial failed
-/// and no new dial is in progress.
+/// Returns [`AskError::Unreached`] when a dial fails, or after `DIAL_POLL_INTERVAL` if the previous
+/// dial failed and no new dial is in progress.
 pub(super) async fn wait_for_link(service: &RemoteRef) -> Result<(), AskError> {
     let peer = service.peer();
     loop {
@@ -52,7 +52,9 @@ pub(super) async fn wait_for_link(service: &RemoteRef) -> Result<(), AskError> {
         tokio::select! { biased;
             () = linked => {}
             () = failed => return Err(unreached_error(peer)),
-            () = sleep(DIAL_POLL_INTERVAL) => if !is_dialing(peer) { return Err(unreached_error(peer)) },
+            () = sleep(DIAL_POLL_INTERVAL) => if !is_dialing(peer) {
+                return Err(unreached_error(peer));
+            },
         }
     }
 }

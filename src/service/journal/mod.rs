@@ -2,9 +2,9 @@
 //! node.
 //!
 //! ```text
-//! append ─▶ store ─▶ Batch ─▶ actor of another node, one record after the other
-//!             ▲                        │
-//!             └── how far it has come ◀┘
+//! append ─▶ store ─▶ Batch ─▶ actor on any node, one record at a time
+//!             ▲                 │
+//!             └─ offset ◀───────┘
 //! ```
 //!
 //! A follower receives each record at least once and in order, even across crashes. Processing is
@@ -91,11 +91,18 @@ pub type SetAside<M> = ParkedRecord<M>;
 /// after a crash, so a record may arrive again. Make handlers idempotent, or commit the effect
 /// together with the offset in a [`Transaction`].
 ///
+/// # Failures
+///
+/// If the store fails, an append returns [`JournalError::Store`], and the record may or may not
+/// have been written. Earlier records are unaffected, and the handle remains usable. A follower
+/// retries a record that its actor fails to handle, and eventually [parks](Self::parked) the
+/// record. See [`Follow`].
+///
 /// # Lifetime and schemas
 ///
-/// Cheap to clone. The journal is open in this process while a handle, reader, fold or follower of
-/// it exists, or while it is [open to syncs](Self::open_to). The node monitors only open journals:
-/// keep a handle if it should report stalled followers and parked records.
+/// Cloning a `Journal` is cheap. The journal is open in this process while a handle, reader, fold
+/// or follower of it exists, or while it is [open to syncs](Self::open_to). The node monitors only
+/// open journals: keep a handle if it should report stalled followers and parked records.
 ///
 /// Each record is stored with the [schema hash](RemoteMessage::SCHEMA) of its writer. A program
 /// with another hash for that manifest gets [`JournalError::Unreadable`] for the record, and a
@@ -257,13 +264,17 @@ impl<M: RemoteMessage> Journal<M> {
     /// Appends a message, and returns its record number once the record is durable. Concurrent
     /// appends share an fsync.
     ///
-    /// This method is not cancel safe: the record may be written even if the future is dropped.
-    ///
     /// # Errors
     ///
     /// Returns [`JournalError`] if the message cannot be encoded or is too large, if the journal
     /// has messages of another type, or if the store fails. After a store error, the record may
     /// still have been written.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is not cancel safe. If the future is dropped, the record may still be written,
+    /// so appending the message again can create a duplicate. To retry without duplicates, use
+    /// [`append_at`](Self::append_at) with the same number.
     pub async fn append(&self, message: &M) -> Result<u64, JournalError> {
         self.write(vec![self.append_op(message)?]).await
     }
@@ -274,6 +285,11 @@ impl<M: RemoteMessage> Journal<M> {
     /// # Errors
     ///
     /// Returns the same errors as [`append`](Self::append).
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is not cancel safe. If the future is dropped, either all of the records are
+    /// written or none.
     pub async fn append_all<'a>(
         &self,
         messages: impl IntoIterator<Item = &'a M>,
@@ -412,8 +428,8 @@ impl<M> Journal<M> {
     /// a minute.
     ///
     /// The policy lasts until the store is closed, so call this method at every start. The policy
-    /// outlives the handles of the journal. In PostgreSQL, closed journals are checked in turns, 16
-    /// every 10 s, so deletion takes longer if hundreds of them have a policy.
+    /// outlives the handles of the journal. In PostgreSQL, closed journals are checked round-robin,
+    /// 16 every 10 s, so deletion takes longer if hundreds of them have a policy.
     ///
     /// # Errors
     ///
@@ -424,11 +440,11 @@ impl<M> Journal<M> {
     }
 
     /// Stops the follower with the given [name](Follower::name), and deletes its offset and its
-    /// [parked records](Self::set_aside). Returns whether the journal knew the follower.
+    /// [parked records](Self::parked). Returns whether the journal knew the follower.
     ///
-    /// Records are no longer [retained](Retention::UntilConfirmed) for the follower. If the follower is
-    /// started again, it receives all records, except for those that its node's [position
-    /// store](NodeBuilder::positions) marks as handled.
+    /// Records are no longer [retained](Retention::UntilConfirmed) for the follower. If the
+    /// follower is started again, it receives all records, except for those that its node's
+    /// [position store](NodeBuilder::positions) marks as handled.
     ///
     /// # Errors
     ///

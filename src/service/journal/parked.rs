@@ -93,9 +93,10 @@ impl<M> Journal<M> {
     /// After a crash during a retry, the follower may receive the record once more.
     ///
     /// ```no_run
-    /// # async fn start(photos: tellwire::service::journal::Journal<String>) -> Result<(), Box<dyn std::error::Error>> {
+    /// # use tellwire::service::journal::Journal;
+    /// # async fn start(photos: Journal<String>) -> Result<(), Box<dyn std::error::Error>> {
     /// for record in photos.parked().await? {
-    ///     println!("{} of {}: {}", record.number, record.follower, record.why);
+    ///     println!("record {} of {} failed: {}", record.number, record.follower, record.why);
     ///     photos.retry(&record.follower, record.number..=record.number).await?;
     /// }
     /// # Ok(()) }

@@ -29,8 +29,8 @@ pub(super) struct Batch {
     ///
     /// - If the batch is not shared, the actor is new to the journal, and its node must reset the
     ///   actor's position.
-    /// - If the batch is shared, the node must [report](BatchResult::in_term) the actor's position in
-    ///   the term `source`.
+    /// - If the batch is shared, the node must [report](BatchResult::in_term) the actor's position
+    ///   in the term `source`.
     ///
     /// Older versions reject an empty batch as malformed.
     pub(super) records: Vec<Record>,
@@ -85,8 +85,8 @@ impl Failure {
 
     /// Creates a failure for a record that may be crashing the actor's process.
     pub(super) fn suspected_crash() -> Self {
-        let detail = "the actor's node terminated or was disconnected while the actor was processing the \
-             record";
+        let detail = "the actor's node terminated or was disconnected while the actor was \
+             processing the record";
         Self { reason: Reason::NoReply, why: Some(detail.to_owned()) }
     }
 

@@ -119,9 +119,9 @@ impl Queue {
 
     /// Returns whether the next assignment should be a repeated record instead of untried records.
     ///
-    /// `has_external_retry` means that a retry is waiting outside this queue. A member that `always_fails`
-    /// prefers untried records, because the member would only use up the attempts of a repeated
-    /// record.
+    /// `has_external_retry` means that a retry is waiting outside this queue. A member that
+    /// `always_fails` prefers untried records, because the member would only use up the attempts of
+    /// a repeated record.
     pub(super) fn should_repeat_next(
         &mut self,
         has_external_retry: bool,

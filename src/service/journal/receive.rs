@@ -165,8 +165,8 @@ impl JournalReceiver {
         })
     }
 
-    /// Counts a new position. After every `POSITIONS_PER_TRIM` new positions, asks the store to trim the
-    /// positions of actors that have too many.
+    /// Counts a new position. After every `POSITIONS_PER_TRIM` new positions, asks the store to
+    /// trim the positions of actors that have too many.
     fn count_position(&self) {
         let is_due =
             (self.new_positions.fetch_add(1, Ordering::Relaxed) + 1) % POSITIONS_PER_TRIM == 0;

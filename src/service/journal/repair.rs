@@ -23,7 +23,7 @@ use crate::store::{EncodedState, Store, StoreError, Version};
 /// if let Some(stored) = store.entity_state("account", "ada").await? {
 ///     println!("{}: {:02x?}", stored.wire_name(), stored.bytes());
 ///     if !stored.replace(&12_u64).await? {
-///         println!("the state has changed meanwhile");
+///         println!("the state changed since it was read");
 ///     }
 /// }
 /// # Ok(()) }

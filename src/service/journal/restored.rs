@@ -2,9 +2,10 @@
 //! the records handled since the backup, so the follower receives those records again.
 //!
 //! ```text
-//! journal: confirmed up to 9 ── records from 10 on ──▶ node of the follower: its store is exact, and knows 5
-//!          confirmed up to 5 ◀─ handled through 5, ──┘
-//!                            └─ records from 6 on ──▶ taken
+//! journal                                    follower's node
+//! offset 9 ── records from 10 ─────────────▶ exact position is 5
+//! offset 5 ◀─ handled only up to record 5 ──
+//!          ── records from 6 ──────────────▶ accepted
 //! ```
 //!
 //! If the follower has no position in the term of the batch, the journal queries each earlier term
@@ -36,8 +37,8 @@ pub(super) struct StoredPositions(HashMap<String, ExactPosition>);
 struct ExactPosition {
     /// The number of the last handled record.
     number: u64,
-    /// How often the missing records were reported to the incarnation `reported_to` of the journal's
-    /// node.
+    /// How often the missing records were reported to the incarnation `reported_to` of the
+    /// journal's node.
     report_count: u8,
     reported_to: Option<Uid>,
     /// Set once the check has passed: the incarnation that delivers the records, and the position

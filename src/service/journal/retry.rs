@@ -7,7 +7,8 @@
 //! After [`ISOLATE_AFTER`] crashes, the records of that batch are delivered one at a time, and each
 //! further crash counts as an attempt of the record that was being handled.
 //!
-//! The schedulers in `follow` and `share` decide when and to whom a record is delivered again.
+//! The schedulers in `follow` and `worker_group` decide when and to whom a record is delivered
+//! again.
 
 use super::pdu::Failure;
 use super::source::Source;

@@ -4,7 +4,7 @@
 //! A graceful shutdown waits for the records in flight and for the final write of the offset:
 //!
 //! ```text
-//! the node is about to stop ─▶ nothing new is given ─▶ what is in hand ends ─▶ written ─▶ the node goes on to stop
+//! shutdown begins ─▶ no new batches ─▶ batches in flight end ─▶ offset written ─▶ node stops
 //! ```
 
 mod parked;
@@ -61,8 +61,8 @@ pub(super) struct Source {
     timestamps: BTreeMap<u64, u64>,
     /// How often delivery has restarted from the confirmed offset.
     pub(super) generation: u64,
-    /// Whether this node does not hold the follower's [lease](FollowerLease). If so, the local state of the
-    /// follower may be stale.
+    /// Whether this node does not hold the follower's [lease](FollowerLease). If so, the local
+    /// state of the follower may be stale.
     is_standby: bool,
     confirmed: watch::Sender<u64>,
     pub(super) status: Arc<DeliveryStatus>,
@@ -71,8 +71,8 @@ pub(super) struct Source {
     pub(super) saved: Option<(u64, Instant)>,
     /// The progress of a group, which may handle records out of order.
     progress: Option<Progress>,
-    /// The time at which `done` was last written to the store. `None` if the store contains no such
-    /// progress.
+    /// The time at which `progress` was last written to the store. `None` if the store contains no
+    /// such progress.
     progress_saved_at: Option<Instant>,
     pub(super) parked_retries: ParkedRetries,
     /// Delays the node's shutdown while records are in flight, as a running actor does.
@@ -172,8 +172,8 @@ impl Source {
         }
     }
 
-    /// Runs `scheduler` until the follower is stopped or the node shuts down. Then persists the progress
-    /// and releases the lease, if any.
+    /// Runs `scheduler` until the follower is stopped or the node shuts down. Then persists the
+    /// progress and releases the lease, if any.
     async fn run(&mut self, mut scheduler: impl Scheduler, stop: CancellationToken) {
         let closing = self.core.tasks.closing.clone();
         let lease = FollowerLease::new(self);
@@ -400,9 +400,9 @@ impl Source {
     /// Reports a stall if the receiver's node is silent, or if the receiver has had the record
     /// `number` for too long.
     ///
-    /// The limit is `threshold` while other records are waiting, and `IDLE_STALL_THRESHOLD` otherwise.
-    /// A slow receiver may be healthy, so the log reports the stall later than the diagnostics do.
-    /// `describe_others` describes which other records or members may be hanging.
+    /// The limit is `threshold` while other records are waiting, and `IDLE_STALL_THRESHOLD`
+    /// otherwise. A slow receiver may be healthy, so the log reports the stall later than the
+    /// diagnostics do. `describe_others` describes which other records or members may be hanging.
     pub(super) fn check_stall(
         &self,
         number: u64,
@@ -474,8 +474,8 @@ impl Source {
         });
     }
 
-    /// Updates a group's progress. `last` is the last record that was read, and `unhandled` lists the
-    /// unhandled records.
+    /// Updates a group's progress. `last` is the last record that was read, and `unhandled` lists
+    /// the unhandled records.
     ///
     /// If records beyond the offset are handled, because an earlier record is failing or slow, the
     /// progress is persisted periodically.

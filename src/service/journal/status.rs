@@ -71,11 +71,11 @@ struct Stall {
         expect(dead_code, reason = "only read by admin diagnostics")
     )]
     last_seen: Instant,
-    /// Set once the obstacle has lasted long enough to be logged.
+    /// Set once the stall has lasted long enough to be logged.
     condition: Option<Condition>,
 }
 
-/// Distinguishes the obstacles that can end without the receiver handling a record.
+/// Distinguishes the stalls that can end without the receiver handling a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StallKind {
     /// The group has no member.
@@ -163,8 +163,8 @@ impl DeliveryRegistry {
         status
     }
 
-    /// Returns the status of the syncs with the peer `receiver`, and creates the status if necessary. The
-    /// status is kept between syncs.
+    /// Returns the status of the syncs with the peer `receiver`, and creates the status if
+    /// necessary. The status is kept between syncs.
     pub(super) fn sync_status(
         &self,
         store: &Store,
@@ -262,7 +262,7 @@ impl DeliveryStatus {
         self.store.upgrade()
     }
 
-    /// Returns whether this outflow reads from `store`.
+    /// Returns whether this delivery reads from `store`.
     #[cfg(feature = "admin")]
     pub(crate) fn reads_from(&self, store: &Store) -> bool {
         self.store().is_some_and(|source| source.ptr_eq(store))
@@ -300,7 +300,7 @@ impl DeliveryStatus {
         }
     }
 
-    /// Records that a member of the group fails with all records.
+    /// Records that a member of the group fails on every record.
     pub(super) fn record_failing_member(&self, core: &Core, member: &ActorPath, reason: &str) {
         let message = format!(
             "{member} of {} fails on every record, although other members succeed",
@@ -366,12 +366,12 @@ impl DeliveryStatus {
         });
     }
 
-    /// Removes the obstacle, if `is_past` selects its record.
+    /// Clears the stall if `is_past` selects its record.
     pub(super) fn clear_stall(&self, is_past: impl FnOnce(u64) -> bool) {
         self.end_stall_if(|stall| is_past(stall.number));
     }
 
-    /// Removes the obstacle, if it is of this kind.
+    /// Clears the stall if it is of this kind.
     pub(super) fn clear_stall_of_kind(&self, kind: StallKind) {
         self.end_stall_if(|stall| stall.kind == kind);
     }

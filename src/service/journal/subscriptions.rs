@@ -2,8 +2,8 @@
 //! create the entries, so the table is bounded.
 //!
 //! ```text
-//! a batch for an actor that takes it ─▶ entry ─▶ gone with its actor, or its peer,
-//!                                                or for a newer one of the same peer
+//! accepted batch ─▶ entry ─▶ removed with its actor or its peer,
+//!                            or evicted for a newer entry of the same peer
 //! ```
 //!
 //! After an entry is evicted, the actor may again receive records whose confirmation was lost.
@@ -198,7 +198,8 @@ impl Subscriptions {
         }
     }
 
-    /// Removes the entries of all peers without a link once their total exceeds `MAX_DISCONNECTED_ENTRIES`.
+    /// Removes the entries of all peers without a link once their total exceeds
+    /// `MAX_DISCONNECTED_ENTRIES`.
     ///
     /// A departed node remains in the peer table until its slot is needed, and may reconnect under
     /// any number of addresses.
@@ -240,8 +241,8 @@ impl Subscriptions {
         journal_entries.fold(None, |busy, (_, entry)| entry.subscription.reset_position().or(busy))
     }
 
-    /// Returns the subscriptions whose actors have spent at least `threshold` on a record while other
-    /// records wait, each with the record's number.
+    /// Returns the subscriptions whose actors have spent at least `threshold` on a record while
+    /// other records wait, each with the record's number.
     #[cfg(feature = "admin")]
     pub(super) fn slow_subscriptions(&self, threshold: Duration) -> Vec<(Arc<Subscription>, u64)> {
         let entries = self.by_actor.values().flat_map(HashMap::values);

@@ -11,10 +11,42 @@ use crate::codec::RemoteMessage;
 use crate::node::Context;
 use crate::store::{Outcome, RecordStamp, Store, StoreError, WriteOp};
 
-/// An atomic set of writes to the journals of one store.
+/// An atomic set of writes to the journals of one store. Created by [`Store::transaction`].
+///
+/// The writes are collected in memory, and the store is not locked in the meantime. Dropping the
+/// transaction without calling [`commit`](Self::commit) discards the writes.
 ///
 /// With [`handled`](Self::handled), a follower commits the effect of a record together with its
-/// position, so the effect is applied exactly once.
+/// position, so the effect is applied exactly once. This does not apply to [worker
+/// groups](Journal::share) or to [retries](Journal::retry) of parked records, which have no
+/// position.
+///
+/// # Failures
+///
+/// A transaction is never written partially. If `commit` returns an error, either all of the writes
+/// took effect or none, and the error does not always show which.
+///
+/// # Examples
+///
+/// A handler that appends one bill for each record, even if a record is delivered again:
+///
+/// ```no_run
+/// use tellwire::node::Context;
+/// use tellwire::service::journal::{Committed, Journal, JournalError, Store};
+///
+/// async fn bill(
+///     store: &Store,
+///     bills: &Journal<String>,
+///     visit: String,
+///     cx: &mut Context,
+/// ) -> Result<(), JournalError> {
+///     let transaction = store.transaction().append(bills, &format!("bill for {visit}"))?;
+///     if transaction.handled(cx).commit().await? == Committed::Before {
+///         println!("{visit} was already billed");
+///     }
+///     Ok(())
+/// }
+/// ```
 #[must_use = "nothing is written before `commit`"]
 pub struct Transaction {
     store: Store,
@@ -105,6 +137,13 @@ impl Transaction {
     /// Returns `StoreError` if the commit fails, in which case the transaction may or may not have
     /// been written. A follower should return the error from its handler. The record is then
     /// redelivered, and the next commit shows whether the first commit succeeded.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is not cancel safe. If the future is dropped, the transaction may still be
+    /// written, but never partially. A follower that drops the future, for example after a timeout,
+    /// must return an error from its handler. Otherwise, the record counts as handled even if
+    /// nothing was written.
     pub async fn commit(self) -> Result<Committed, StoreError> {
         let set_status =
             |status| self.in_flight.iter().for_each(|record| record.set_commit_status(status));

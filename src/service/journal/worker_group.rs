@@ -2,10 +2,10 @@
 //! member of a group.
 //!
 //! ```text
-//!                  ┌─▶ member: has a batch, asks for no more ─┐
-//! read ─▶ queue ───┼─▶ member: has none, gets the next ones   ├─ what is not handled waits again,
-//!            ▲     └─▶ member: rests, as it is not there      │  and a record that fails rests first
-//!            └────────────────────────────────────────────────┘
+//!                  ┌─▶ busy member: gets no further batch ───┐
+//! read ─▶ queue ───┼─▶ idle member: gets the next records    ├─ unhandled records are requeued,
+//!            ▲     └─▶ failed member: waits out its backoff  │  and a failed record backs off
+//!            └───────────────────────────────────────────────┘
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -74,8 +74,8 @@ struct Member {
     failures: u32,
     /// Whether the member's last answer rejected the record's type as unaccepted or unknown.
     rejects_type: bool,
-    /// Whether another member has handled a record since this member became unfit or began to [fail
-    /// on every record](Self::always_fails).
+    /// Whether another member has handled a record since this member began to reject the type or to
+    /// [fail on every record](Self::always_fails).
     is_overtaken: bool,
     /// The number of records on which this member failed and another member succeeded, since this
     /// member's last success.
@@ -273,8 +273,8 @@ impl GroupScheduler {
                     self.parked_retry = source.next_retry().await;
                 }
             } else if !prefer_repeated {
-                // The queue has nothing to assign. If `prefer_repeated` is set, a due record may still suit
-                // another member.
+                // The queue has nothing to assign. If `prefer_repeated` is set, a due record may
+                // still suit another member.
                 return;
             }
         }
@@ -408,8 +408,8 @@ impl GroupScheduler {
         }
     }
 
-    /// Counts a crash against each record in `assigned` if the link was lost, and returns the failure of
-    /// the first record.
+    /// Counts a crash against each record in `assigned` if the link was lost, and returns the
+    /// failure of the first record.
     ///
     /// A lost link counts as a failed attempt only if the record was already a suspect and was
     /// delivered alone.

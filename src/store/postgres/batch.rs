@@ -34,9 +34,9 @@ pub(super) struct Batch {
     expectations: Expectations,
     positions: Positions,
     ops: Ops,
-    /// The best-effort steps, which are retried later if this batch fails.
+    /// The best-effort operations, which are retried later if this batch fails.
     pub(super) best_effort: Vec<WriteOp>,
-    /// The step of a sync. If set, the batch contains nothing else.
+    /// The operation of a sync. If set, the batch contains nothing else.
     sync: Option<WriteOp>,
     /// Whether the server's result encodes the outcome of a merge.
     is_merge: bool,
@@ -88,8 +88,8 @@ struct Ops {
     bases: Vec<Option<u64>>,
 }
 
-/// The parameters of a step other than `Append`, `Expect` and `SetPosition`, which have their own
-/// arrays.
+/// The parameters of an operation other than `Append`, `Expect` and `SetPosition`, which have their
+/// own arrays.
 #[derive(Default)]
 struct OpParams {
     number: u64,
@@ -463,7 +463,7 @@ impl Batch {
 }
 
 impl WriteOp {
-    /// Returns a copy of this step, if the step can safely be retried later.
+    /// Returns a copy of this operation, if the operation can safely be retried later.
     fn clone_for_retry(&self) -> Option<Self> {
         match self {
             Self::Confirm { journal, follower, number, time } => Some(Self::Confirm {
@@ -503,12 +503,13 @@ const WRITE: &str = "SELECT tellwire.write_2($1, $2, $3, $4, $5, $6, $7, $8, $9,
 ///
 /// If a stored position is lower, the new position is passed as 0. Position 0 counts as already
 /// handled, so the whole write is refused.
-const WRITE_CHECKING_POSITIONS: &str = "SELECT tellwire.write_2($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, \
-    $12, $13, $14, h.times, h.numbers, $17, $18, $19, $20, $21, $22, $23, $24, $25, $26, $27, \
-    $28) FROM (SELECT array_agg(time * is_whole ORDER BY place) AS times, \
+const WRITE_CHECKING_POSITIONS: &str = "SELECT tellwire.write_2($1, $2, $3, $4, $5, $6, $7, $8, \
+    $9, $10, $11, $12, $13, $14, h.times, h.numbers, $17, $18, $19, $20, $21, $22, $23, $24, $25, \
+    $26, $27, $28) FROM (SELECT array_agg(time * is_whole ORDER BY place) AS times, \
     array_agg(number * is_whole ORDER BY place) AS numbers FROM (SELECT h.*, (h.behind <= \
-    coalesce((SELECT it.number FROM tellwire.handled it WHERE it.key = h.key), 0))::int AS is_whole \
-    FROM unnest($14, $15, $16, $29) WITH ORDINALITY h (key, time, number, behind, place)) h) h";
+    coalesce((SELECT it.number FROM tellwire.handled it WHERE it.key = h.key), 0))::int AS \
+    is_whole FROM unnest($14, $15, $16, $29) WITH ORDINALITY h (key, time, number, behind, place)) \
+    h) h";
 const MERGE: &str = "SELECT tellwire.merge_2($1, $2, $3, $4, $5, $6, $7, $8, $9)";
 const SPLIT: &str = "SELECT tellwire.split_2($1, $2, $3, $4)";
 /// The maximum number of writes in a batch.

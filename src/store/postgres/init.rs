@@ -151,9 +151,9 @@ pub(super) const ABOUT: &str = "SELECT name, value FROM tellwire.about";
 /// creates the tables if several nodes connect concurrently.
 const CREATE_TABLES: &str = concat!(
     "DO $make$ BEGIN PERFORM pg_advisory_xact_lock(hashtextextended('tellwire tables', 0)); \
-     IF NOT EXISTS (SELECT FROM pg_tables WHERE schemaname = 'tellwire' AND tablename = 'about') THEN \
-     IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = 'tellwire') THEN CREATE SCHEMA tellwire; \
-     END IF;\n",
+     IF NOT EXISTS (SELECT FROM pg_tables WHERE schemaname = 'tellwire' AND tablename = 'about') \
+     THEN IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = 'tellwire') THEN CREATE SCHEMA \
+     tellwire; END IF;\n",
     include_str!("tables.sql"),
     include_str!("functions.sql"),
     "\nEND IF; END $make$"
@@ -164,12 +164,13 @@ const VERSION: u32 = 2;
 const BEGIN_UPGRADE: &str = "BEGIN; \
     SELECT pg_advisory_xact_lock(hashtextextended('tellwire tables', 0)); \
     LOCK TABLE tellwire.entities IN ACCESS EXCLUSIVE MODE";
-const NEXT_ENTITY_KEYS: &str = "SELECT kind, key FROM tellwire.entities WHERE (kind, key) > ($1, $2) \
-    ORDER BY kind, key LIMIT 5000";
+const NEXT_ENTITY_KEYS: &str = "SELECT kind, key FROM tellwire.entities WHERE (kind, key) > ($1, \
+    $2) ORDER BY kind, key LIMIT 5000";
 const SET_SLOTS: &str = "UPDATE tellwire.entities it SET slot = new.slot \
     FROM unnest($1, $2, $3) new (kind, key, slot) WHERE it.kind = new.kind AND it.key = new.key";
 const FINISH_UPGRADE: &str = concat!(
-    "ALTER TABLE tellwire.entities DROP CONSTRAINT entities_pkey, ADD PRIMARY KEY (kind, slot, key);\n",
+    "ALTER TABLE tellwire.entities DROP CONSTRAINT entities_pkey, ADD PRIMARY KEY (kind, slot, \
+     key);\n",
     include_str!("functions.sql"),
     "\nUPDATE tellwire.about SET value = '2' WHERE name = 'version'; COMMIT"
 );

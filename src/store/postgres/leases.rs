@@ -148,8 +148,8 @@ impl fmt::Debug for PostgresBackend {
 
 /// Acquires a batch of leases. Rows are locked in name order, so that two nodes cannot deadlock.
 const ACQUIRE: &str = "SELECT it.place, taken.holder, taken.number FROM (SELECT * FROM \
-    unnest($1, $2, $3) WITH ORDINALITY it (name, holder, ms, place) ORDER BY name COLLATE \"C\") it \
-    LEFT JOIN LATERAL tellwire.take_2(it.name, it.holder, it.ms) taken ON true";
+    unnest($1, $2, $3) WITH ORDINALITY it (name, holder, ms, place) ORDER BY name COLLATE \"C\") \
+    it LEFT JOIN LATERAL tellwire.take_2(it.name, it.holder, it.ms) taken ON true";
 const RELEASE: &str = "SELECT tellwire.release_2($1, $2)";
 const MAX_ATTEMPTS: usize = 5;
 /// The maximum lease duration in milliseconds (a thousand years), which prevents timestamp

@@ -91,4 +91,5 @@ impl Migration {
 /// A query that returns the current role and the owner, unless the current role may migrate.
 const UNPRIVILEGED: &str = "SELECT quote_ident(current_user), proowner::regrole::text FROM pg_proc \
     WHERE oid = 'tellwire.careful_2'::regproc \
-    AND NOT (pg_has_role(proowner, 'MEMBER') AND has_schema_privilege(proowner, 'tellwire', 'CREATE'))";
+    AND NOT (pg_has_role(proowner, 'MEMBER') AND has_schema_privilege(proowner, 'tellwire', \
+    'CREATE'))";

@@ -2,9 +2,9 @@
 //! node.
 //!
 //! ```text
-//! writes ─▶ Writer ─ one call of `write_2`, which is one transaction ─▶ safe_writes.sql
-//! reads  ─▶ two connections that read ◀──────────────────────────────────┤
-//!           Watching: has anybody else written? ◀────────────────────────┘
+//! writes ─▶ Writer ─ one call of `write_2`, in one transaction ─▶ database (safe_writes.sql)
+//! reads  ─▶ two read connections ◀───────────────────────────────────┤
+//!           polling for writes by other nodes ◀──────────────────────┘
 //! ```
 //!
 //! The backend runs on a dedicated thread, like the writer of a file store.

@@ -392,7 +392,7 @@ fn record(row: &Row, column: usize) -> Record {
     }
 }
 
-/// Reverses the escaping of [`text`].
+/// Reverses the escaping of [`escape`].
 pub(super) fn unescape(text: &str) -> String {
     let mut unescaped = String::with_capacity(text.len());
     let mut rest = text.chars();
@@ -443,16 +443,16 @@ const LAST_PARKED_RUN: &str = "SELECT c.skipped_after, c.skipped_to FROM tellwir
 const PARKED: &str = "SELECT follower, at, why, number, time, format::int8, message FROM \
     (SELECT a.*, sum(octet_length(a.message)) OVER w AS bytes, row_number() OVER w AS place \
     FROM (SELECT a.* FROM tellwire.aside a JOIN tellwire.journals j ON j.id = a.journal \
-    WHERE j.name = $1 AND ($2 IS NULL OR a.follower = $2) ORDER BY a.follower, a.number LIMIT $3) a \
-    WINDOW w AS (ORDER BY a.follower, a.number)) a WHERE place = 1 OR bytes <= $4 \
+    WHERE j.name = $1 AND ($2 IS NULL OR a.follower = $2) ORDER BY a.follower, a.number LIMIT $3) \
+    a WINDOW w AS (ORDER BY a.follower, a.number)) a WHERE place = 1 OR bytes <= $4 \
     ORDER BY follower, number";
 /// Selects the lagging followers that no node serves. The node that delivers to a follower holds
 /// the lease `follow/<journal>/<follower>`.
 const LAGGING: &str = "SELECT j.name, c.follower, c.number, last.number FROM tellwire.journals j \
-    JOIN tellwire.confirmed c ON c.journal = j.id, LATERAL (SELECT r.number FROM tellwire.records r \
-    WHERE r.journal = j.id ORDER BY r.number DESC LIMIT 1) last \
-    WHERE j.name = ANY ($1) AND c.number < last.number AND NOT EXISTS (SELECT FROM tellwire.leases l \
-    WHERE l.name = 'follow/' || j.name || '/' || c.follower AND l.until > now()) LIMIT 10000";
+    JOIN tellwire.confirmed c ON c.journal = j.id, LATERAL (SELECT r.number FROM tellwire.records \
+    r WHERE r.journal = j.id ORDER BY r.number DESC LIMIT 1) last \
+    WHERE j.name = ANY ($1) AND c.number < last.number AND NOT EXISTS (SELECT FROM tellwire.leases \
+    l WHERE l.name = 'follow/' || j.name || '/' || c.follower AND l.until > now()) LIMIT 10000";
 const DIAGNOSTIC_TIMEOUT: Duration = Duration::from_secs(1);
 #[cfg(feature = "admin")]
 const COUNT_PARKED: &str = "SELECT count(*) FROM (SELECT FROM tellwire.aside a \

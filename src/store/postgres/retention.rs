@@ -152,8 +152,8 @@ impl PostgresBackend {
     }
 }
 
-/// The deletion condition for `Retention::UntilConfirmed`. All records are kept if the journal has no
-/// follower, or if a follower in `$3` is not stored yet.
+/// The deletion condition for `Retention::UntilConfirmed`. All records are kept if the journal has
+/// no follower, or if a follower in `$3` is not stored yet.
 ///
 /// Every condition mentions `$2`, so that the statement uses each of its parameters.
 const UNTIL_CONFIRMED: &str = "$2 = 0 AND r.number <= (SELECT min(c.number) FROM \
@@ -173,5 +173,6 @@ const DELETE_OLD_BATCHES: &str =
 const CHUNK_ROWS: u64 = 10_000;
 /// The interval between retention rounds.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// The minimum interval between rounds, for journals whose retention time is shorter than `INTERVAL`.
+/// The minimum interval between rounds, for journals whose retention time is shorter than
+/// `INTERVAL`.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);

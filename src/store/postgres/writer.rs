@@ -2,10 +2,9 @@
 //! (group commit).
 //!
 //! ```text
-//! Write ─▶ waiting ─▶ Batch 7 ─▶ call ─┬─ answered
-//!             ▲          ▲             ├─ the connection broke: batch 7 again, which is written once
-//!             │          └─────────────┤
-//!             └── next to come         └─ nobody waits any more: given up
+//! Write ─▶ queue ─▶ Batch 7 ─▶ call ─┬─ answered: reply to the callers
+//!                      ▲             ├─ no caller is still waiting: abandon the call
+//!                      └─────────────┴─ connection lost: resend, deduplicated by the server
 //! ```
 //!
 //! An abandoned call may still be in flight, because the operating system sends a closed
@@ -50,7 +49,8 @@ pub(super) struct Writer {
     call_number: u64,
     /// The number of an abandoned call, until the server has either executed or revoked the call.
     abandoned: Option<u64>,
-    /// Best-effort steps that could not be written yet, coalesced by `WriteOp::about`.
+    /// Best-effort operations that could not be written yet, coalesced by
+    /// `WriteOp::coalescing_key`.
     deferred: HashMap<CoalescingKey, WriteOp>,
 }
 
@@ -104,7 +104,9 @@ impl Writer {
             tokio::select! {
                 write = self.writes.recv() => self.enqueue(write),
                 () = sleep(IDLE_RETRY_INTERVAL), if !self.deferred.is_empty() => return true,
-                () = revoke_until_writable(&self.backend, &self.id, self.abandoned) => self.abandoned = None,
+                () = revoke_until_writable(&self.backend, &self.id, self.abandoned) => {
+                    self.abandoned = None;
+                }
             }
         }
         // The callers of the previous batch are likely to write again, so wait briefly for them.
@@ -122,8 +124,8 @@ impl Writer {
         true
     }
 
-    /// Queues a received write, or records that the write queue is closed. `SetRetention` and `Trim` steps
-    /// go to the retention task instead of the server.
+    /// Queues a received write, or records that the write queue is closed. `SetRetention` and
+    /// `Trim` operations go to the retention task instead of the server.
     fn enqueue(&mut self, write: Option<Write>) {
         let Some(mut write) = write else {
             self.is_open = false;
@@ -191,7 +193,7 @@ impl Writer {
     }
 
     fn defer_best_effort(&mut self, batch: Batch, is_refused: bool) {
-        // Drop the steps of a refused batch, because the server would refuse a retry too.
+        // Drop the operations of a refused batch, because the server would refuse a retry too.
         for op in batch.best_effort.into_iter().filter(|_| !is_refused && self.is_open) {
             self.deferred.extend(op.coalescing_key().map(|key| (key, op)));
         }
@@ -266,7 +268,9 @@ impl Writer {
             let next_expiry = tokio::time::Instant::now() + EXPIRY_INTERVAL;
             tokio::select! { biased;
                 output = &mut work => return output,
-                write = self.writes.recv(), if self.is_open && self.waiting.len() < WRITE_QUEUE_CAPACITY => {
+                write = self.writes.recv(),
+                    if self.is_open && self.waiting.len() < WRITE_QUEUE_CAPACITY =>
+                {
                     self.enqueue(write);
                 }
                 () = sleep_until(next_expiry) => self.expire(batch),

@@ -63,8 +63,8 @@ pub(super) const CLOCK_SAMPLES: TableDefinition<'_, u128, (u64, u64)> =
     TableDefinition::new("looks");
 
 impl Writer {
-    /// Returns the number of the first record younger than `retention`, or of the last record if all
-    /// records are older.
+    /// Returns the number of the first record younger than `retention`, or of the last record if
+    /// all records are older.
     pub(super) fn first_unexpired(
         &mut self,
         tables: &WriteTables<'_>,
@@ -187,7 +187,7 @@ impl WallClockBounds {
 
     /// Samples the clock, and returns the lower and upper bound of the current wall-clock time.
     ///
-    /// Returns `None` until `CLOCK_SYNC_GRACE_PERIOD` or the retention period `retention`, whichever is shorter, has
+    /// Returns `None` until `CLOCK_SYNC_GRACE_PERIOD` or `retention`, whichever is shorter, has
     /// passed since the first sample. The delay allows a clock that was wrong at boot to be
     /// corrected.
     fn sample(&mut self, uptime: Duration, retention: Duration) -> Option<(u64, u64)> {
@@ -202,7 +202,8 @@ impl WallClockBounds {
 }
 
 impl Ages {
-    /// Samples the last record number, and returns the highest number observed at least `retention` ago.
+    /// Samples the last record number, and returns the highest number observed at least `retention`
+    /// ago.
     fn sample(&mut self, last: u64, uptime: Duration, retention: Duration) -> u64 {
         let age = |sampled_at: Duration| uptime.saturating_sub(sampled_at);
         let is_due = |(number, sampled_at): &(u64, Duration)| {

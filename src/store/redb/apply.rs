@@ -13,7 +13,7 @@ use crate::store::clock::wall_micros;
 use crate::store::{FormatName, Outcome, Position, RecordStamp, WriteOp, snapshot_follower};
 
 impl Writer {
-    /// Applies all steps, or none if a precondition fails: the record was already handled, the
+    /// Applies all operations, or none if a precondition fails: the record was already handled, the
     /// shard epoch or entity version is stale, or the next record number is unexpected.
     pub(super) fn apply(
         &mut self,
@@ -302,16 +302,19 @@ impl Writer {
     }
 }
 
-/// Logs a warning when the clock falls more than `CLOCK_SKEW_TOLERANCE_MICROS` behind the last record. `behind` is in
-/// microseconds.
+/// Logs a warning when the clock falls more than `CLOCK_SKEW_TOLERANCE_MICROS` behind the last
+/// record. `clock_lag` is in microseconds.
 ///
 /// Returns the next value of `was_ahead`, which suppresses further warnings until the clock has
 /// caught up.
 fn warn_if_clock_behind(journal: &str, clock_lag: u64, was_ahead: bool) -> bool {
     if clock_lag > CLOCK_SKEW_TOLERANCE_MICROS && !was_ahead {
         let behind = Duration::from_micros(clock_lag);
-        tracing::warn!(%journal, ?behind, "system clock is behind the journal's last record; timestamps continue from that \
-             record");
+        tracing::warn!(
+            %journal,
+            ?behind,
+            "system clock is behind the journal's last record; timestamps continue from that record"
+        );
     }
     clock_lag > CLOCK_SKEW_TOLERANCE_MICROS || was_ahead && clock_lag > 0
 }

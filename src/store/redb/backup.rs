@@ -16,7 +16,8 @@ use crate::files::private_options;
 use crate::store::StoreError;
 
 impl RedbBackend {
-    /// Writes a backup to the new file `destination`. Aborts with an error once `is_wanted` returns false.
+    /// Writes a backup to the new file `destination`. Aborts with an error once `is_wanted` returns
+    /// false.
     pub(super) fn write_backup(
         &self,
         destination: &Path,

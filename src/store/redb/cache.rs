@@ -51,7 +51,7 @@ impl JournalCache for RedbBackend {
 }
 
 impl RedbBackend {
-    /// Updates the cache with committed steps. `last` returns the number and timestamp of a
+    /// Updates the cache with committed operations. `last` returns a
     /// journal's last record.
     pub(super) fn update_cache(&self, ops: &[WriteOp], last: impl Fn(&str) -> Option<RecordStamp>) {
         for op in ops {

@@ -4,7 +4,7 @@
 //! with the last batch, and the sibling file then replaces the current file.
 //!
 //! ```text
-//! records, some between two commits ─▶ file beside ─ all the rest at last ─▶ takes the place of the present one
+//! record batches ─▶ sibling file ─ other tables ─▶ replaces the current file
 //! ```
 
 use std::collections::HashMap;
@@ -22,8 +22,8 @@ use crate::store::StoreError;
 #[derive(Default)]
 pub(super) struct CompactionState {
     running: Option<Compaction>,
-    /// The value of `Writer::removed` at which to check again whether the file is mostly free
-    /// space.
+    /// The value of `Writer::deleted_records` at which to check again whether the file is mostly
+    /// free space.
     next_check: u64,
 }
 

@@ -3,7 +3,7 @@
 //! Records are copied in batches, and all other tables are copied with the last batch.
 //!
 //! ```text
-//! records, some at a time ─▶ copy ◀─ all the rest, with the last of them
+//! record batches ─▶ copy ◀─ other tables, with the last batch
 //! ```
 
 use std::collections::HashMap;
@@ -28,8 +28,8 @@ use crate::store::StoreError;
 /// A batch of raw records, keyed by journal and record number.
 type RecordBatch = Vec<((u32, u64), Vec<u8>)>;
 
-/// Returns the next batch of records after the numbers in `last_copied`, and whether the batch is the
-/// last.
+/// Returns the next batch of records after the numbers in `last_copied`, and whether the batch is
+/// the last.
 pub(super) fn next_batch(
     old: &ReadTransaction,
     last_copied: &HashMap<u32, u64>,

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! this journal:  A1 A2 ╎ B1 B2 ╎ A3 ╎ B3 B4
-//! it lacks:         A2 ╎       ╎ A3 ╎ B3 B4    read run by run, as they stand here
+//! missing:          A2 ╎       ╎ A3 ╎ B3 B4    read run by run, in journal order
 //! ```
 
 use std::cmp::Reverse;
@@ -159,8 +159,8 @@ impl Iterator for DeltaRecords<'_> {
 }
 
 impl PartCursor {
-    /// Advances the cursor to the record with journal number `position`, and returns the record in its
-    /// sync representation.
+    /// Advances the cursor to the record with journal number `position`, and returns the record in
+    /// its sync representation.
     fn advance(&mut self, position: u64, value: &[u8]) -> Result<DeltaRecord, DbError> {
         let Some((header, message)) = RecordHeader::decode(value) else {
             return Err(corrupted(format!("record {position} is too short")));

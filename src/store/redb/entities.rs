@@ -46,8 +46,8 @@ pub(super) fn migrate_to_slots(database: &Database) -> Result<bool, DbError> {
 }
 
 impl WriteTables<'_> {
-    /// Checks the step's epoch, which acts as a fencing token. Returns a refusal if a later epoch
-    /// has begun, or if an entity write uses an epoch that has not begun.
+    /// Checks the operation's epoch, which acts as a fencing token. Returns a refusal if a later
+    /// epoch has begun, or if an entity write uses an epoch that has not begun.
     pub(super) fn check_epoch(&self, op: &WriteOp) -> Result<Option<Outcome>, DbError> {
         let (kind, shard, epoch, must_have_begun) = match op {
             WriteOp::BeginEpoch { kind, shard, epoch } => (kind, *shard, *epoch, false),
@@ -60,7 +60,8 @@ impl WriteTables<'_> {
         Ok(is_refused.then_some(Outcome::Refused { highest }))
     }
 
-    /// Returns whether the step writes an entity whose stored state is not at the base version.
+    /// Returns whether the operation writes an entity whose stored state is not at the base
+    /// version.
     pub(super) fn is_stale(&self, op: &WriteOp) -> Result<bool, DbError> {
         let WriteOp::WriteEntity { kind, key, base, .. } = op else { return Ok(false) };
         let entities = self.transaction.open_table(ENTITIES)?;

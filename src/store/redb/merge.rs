@@ -6,7 +6,7 @@
 //! ```text
 //! store A: A1 A2 A3 B1        store B: B1 B2 A1
 //! A has {A: 3, B: 1}          B has {B: 2, A: 1}
-//! A takes B2                  B takes A2 A3
+//! A receives B2               B receives A2 A3
 //! ```
 //!
 //! If a file is copied and both copies are appended to, the copies write different records under
@@ -22,8 +22,8 @@
 //! Each store then receives the records that it lacks:
 //!
 //! ```text
-//! original: A1 A2 A3 A4 A5 F4       {A: 5, F: 4}, goes on with A6
-//! copy:     A1 A2 A3 F4 A4 A5       {A: 5, F: 4}, goes on with F5
+//! original: A1 A2 A3 A4 A5 F4       {A: 5, F: 4}, continues with A6
+//! copy:     A1 A2 A3 F4 A4 A5       {A: 5, F: 4}, continues with F5
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -351,7 +351,8 @@ impl Writer {
         parts.save()
     }
 
-    /// Removes the runs that end before `first_retained`, after retention has deleted their records.
+    /// Removes the runs that end before `first_retained`, after retention has deleted their
+    /// records.
     pub(super) fn remove_runs(
         tables: &WriteTables<'_>,
         tail: &Tail,

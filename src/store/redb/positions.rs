@@ -71,8 +71,8 @@ pub(super) mod tests {
     /// The number of positions by which [`excess_positions`] exceeds the actor's limit.
     const EXCESS: usize = 3;
 
-    /// Returns steps that write too many positions, and the keys expected to be evicted. `suffix` is
-    /// appended to each actor path.
+    /// Returns operations that write too many positions, and the keys expected to be evicted.
+    /// `suffix` is appended to each actor path.
     pub(crate) fn excess_positions(suffix: &str) -> (Vec<WriteOp>, Vec<Arc<str>>) {
         let key = |number: usize, actor: &str| -> Arc<str> {
             format!("{number:016x}{:016x}\0{number:01000}\0/user/{actor}{suffix}", 0).into()

@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 struct Unpark(Thread);
 
 /// Waits for writes, and moves up to `limit` of them into `batch`. Returns early without writes
-/// at the deadline `deadline`.
+/// at `deadline`.
 ///
 /// Returns false once the channel is closed and empty.
 pub(super) fn receive<T>(

@@ -3,9 +3,9 @@
 //! An I/O failure closes the file, and the next access reopens the file. Corruption is permanent.
 //!
 //! ```text
-//!   Closed, until somebody asks ──▶ Open ── what it reads makes no sense ──▶ Damaged, for good
-//!                       ▲             │
-//!                       └─ a failure ─┘
+//! Closed ── next access ──▶ Open ── corruption ──▶ Damaged (permanent)
+//!    ▲                        │
+//!    └───── I/O failure ──────┘
 //! ```
 //!
 //! Nothing is written to a file until the file has been identified as this store, and has proved

@@ -3,7 +3,7 @@
 //! The sibling file is either a compacted copy, or a copy made after a failed write.
 //!
 //! ```text
-//! file beside ─ written, checked, synced ─▶ has the name ─ folder synced ─▶ records may come
+//! sibling file ─ write, verify, fsync ─▶ rename ─ fsync directory ─▶ accepts writes
 //! ```
 //!
 //! The current file stays unchanged until the rename, so an interrupted move simply starts over.

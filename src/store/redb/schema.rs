@@ -10,7 +10,7 @@
 //! | `handled` | position key of a local actor | the timestamp and number of the last record handled |
 //! | `snapshots` | journal, name | the last record included in a fold's state, and the encoded state |
 //! | `parts`, `runs` | | the writer of each record: [`version_vector`](super::version_vector) |
-//! | `aside`, `asked`, `done` | | parked records and out-of-order acknowledgements: [`aside`](super::parked) |
+//! | `aside`, `asked`, `done` | | parked records and out-of-order acknowledgements: [`parked`](super::parked) |
 //! | `skipped` | | the parked records that a follower skipped last: [`skipped`](super::skipped) |
 //! | `exact` | | whether a position in `handled` is exact: [`exact`](super::exact) |
 //! | `gaps` | | the records that local actors skipped: `gaps` |
@@ -79,7 +79,7 @@ pub(super) struct RecordHeader {
 
 pub(super) const ABOUT: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("about");
 /// The key in `about` of the change counter: the number of commits with changes [other than
-/// records](crate::store::Write::is_counted).
+/// records](crate::store::Write::bumps_change_counter).
 ///
 /// Only a running store compares the counter, so earlier releases need not maintain the value.
 pub(super) const CHANGES_KEY: &str = "changes";
@@ -201,8 +201,8 @@ pub(super) fn corrupted(reason: String) -> DbError {
     redb::Error::Corrupted(reason).into()
 }
 
-/// Fails if records are missing between `previous` and `next`. Retention deletes only from the start
-/// of a journal, so any other gap is corruption.
+/// Fails if records are missing between `previous` and `next`. Retention deletes only from the
+/// start of a journal, so any other gap is corruption.
 pub(super) fn check_contiguous(
     records: &impl ReadableTable<(u32, u64), &'static [u8]>,
     journal: u32,

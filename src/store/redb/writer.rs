@@ -56,8 +56,8 @@ pub(super) struct Writer {
     seal_at: Option<Instant>,
     /// A reusable buffer for encoding a record.
     pub(super) encode_buffer: Vec<u8>,
-    /// Failed background writes to retry with the next commit. Only the latest step per follower or
-    /// position is kept.
+    /// Failed background writes to retry with the next commit. Only the latest operation per
+    /// follower or position is kept.
     deferred: HashMap<CoalescingKey, WriteOp>,
     /// The total number of records deleted.
     pub(super) deleted_records: u64,
@@ -97,7 +97,8 @@ pub(super) struct Tail {
     /// The last record number from before this process started writing.
     pub(super) initial_last: u64,
     pub(super) header: RecordHeader,
-    /// An extra offset for the next record's timestamp, in microseconds. See `MAX_TIMESTAMP_JITTER_MICROS`.
+    /// An extra offset for the next record's timestamp, in microseconds. See
+    /// `MAX_TIMESTAMP_JITTER_MICROS`.
     pub(super) jitter: u64,
     /// Whether a warning has been logged that the timestamps are ahead of the clock.
     pub(super) is_ahead: bool,

@@ -1,5 +1,5 @@
-//! The in-flight record: [`InFlightRecord`] tracks the record that an actor is processing, and whether a
-//! transaction has committed the record.
+//! The in-flight record: [`InFlightRecord`] tracks the record that an actor is processing, and
+//! whether a transaction has committed the record.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -11,8 +11,8 @@ use crate::event::Reason;
 use crate::node::peer::reply_to::{CompletionCallback, Unhandled};
 use crate::store::{Gaps, RecordStamp, Store};
 
-/// The record that an actor is processing. Takes the place of an asker, and is notified when the
-/// handler ends.
+/// The record that an actor is processing. Acts as the reply target of the message, and is notified
+/// when the handler ends.
 pub(in crate::service::journal) struct InFlightRecord {
     pub(super) subscription: Arc<Subscription>,
     pub(in crate::service::journal) stamp: RecordStamp,

@@ -2,9 +2,9 @@
 //! a time.
 //!
 //! ```text
-//! Batch ─▶ queue ─ one record ─▶ actor
-//!            ▲                     │ has returned
-//!            └──── the next one ◀──┘          after the last one, or a failure: Handled
+//! Batch ─▶ queue ─ one record ─▶ actor ─ last record, or a failure ─▶ BatchResult
+//!            ▲                     │
+//!            └─ handler returned ──┘
 //! ```
 //!
 //! The caller that reports the end of a record also delivers the next record, so no separate task
@@ -135,7 +135,7 @@ impl Subscription {
     #[cfg(feature = "admin")]
     pub(in crate::service::journal) fn slow_record(&self, threshold: Duration) -> Option<u64> {
         let state = self.state.lock();
-        // `since` applies to the current record: if another record had ended since then, the asker
+        // `since` applies to the current record: if another record had ended since then, the batch
         // would have been answered.
         let (_, since) = state
             .reply_to

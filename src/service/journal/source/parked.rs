@@ -155,7 +155,8 @@ impl Source {
         }
     }
 
-    /// Marks a parked record as no longer in flight, so that `asked` can return the record again.
+    /// Marks a parked record as no longer in flight, so that `next_retry` can return the record
+    /// again.
     pub(in crate::service::journal) fn put_back(&mut self, number: u64) {
         self.parked_retries.in_flight.retain(|other| *other != number);
         self.parked_retries.exhausted_at_request = None;

@@ -35,7 +35,8 @@ pub(super) struct PackedDelta {
 }
 
 /// Reads and encodes as many records as fit into `budget` bytes. For each part, the records start
-/// after the number in `have` and end at the number in `until`. `use_compression` enables compression.
+/// after the number in `have` and end at the number in `until`. `use_compression` enables
+/// compression.
 pub(super) fn pack(
     store: &Store,
     journal: &str,

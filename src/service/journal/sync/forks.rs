@@ -33,8 +33,8 @@ pub(super) fn forked_parts(
     Ok(forked)
 }
 
-/// Returns the steps that repeat the peer's splits locally, so that both stores assign the same
-/// records to the same parts.
+/// Returns the write operations that repeat the peer's splits locally, so that both stores assign
+/// the same records to the same parts.
 pub(super) fn split_ops(
     store: &Store,
     journal: &Arc<str>,

@@ -5,11 +5,11 @@
 //! that a store has of each part.
 //!
 //! ```text
-//! caller                                         node there
-//!   │ ── Greet: how far I have each part ─────────► │
-//!   │ ◄────────── how far it has each ───────────── │
-//!   │ ── Exchange: records it lacks ──────────────► │  stores them, and then
-//!   │ ◄────────── records that I lack ───────────── │  answers; again, until neither lacks any
+//! caller                                      serving node
+//!   │ ── Greet: version vector ───────────────► │
+//!   │ ◄── Greeted: version vector ───────────── │
+//!   │ ── Exchange: records the server lacks ──► │  stores the records before answering
+//!   │ ◄── Exchanged: records the caller lacks ─ │  repeated until neither side lacks any
 //! ```
 //!
 //! The serving node keeps no session state, so the next sync resumes wherever an interrupted sync
@@ -140,8 +140,8 @@ impl<M: RemoteMessage> Journal<M> {
     ///
     /// let visits = site.journal::<String>("visits", &Store::in_memory())?;
     /// visits.append(&"ada, 9:15".to_owned()).await?;
-    /// let done = visits.sync(&hub.address()).max_bytes(64 * 1024).await?;
-    /// assert_eq!((done.sent, done.received, done.is_exhausted), (1, 0, false));
+    /// let synced = visits.sync(&hub.address()).max_bytes(64 * 1024).await?;
+    /// assert_eq!((synced.sent, synced.received, synced.is_exhausted), (1, 0, false));
     /// # Ok(()) }
     /// ```
     pub fn sync(&self, peer: &Address) -> Syncing {

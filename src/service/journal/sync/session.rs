@@ -154,8 +154,8 @@ impl Session {
         }
     }
 
-    /// Returns the steps that repeat the peer's splits locally, and the forked parts that this side
-    /// detects.
+    /// Returns the write operations that repeat the peer's splits locally, and the forked parts
+    /// that this side detects.
     async fn compare(
         &self,
         local: &[VersionEntry],
@@ -172,8 +172,8 @@ impl Session {
 
     /// Resolves a fork by moving the branch that was written later into a new part.
     ///
-    /// The two stores are known to differ at the record `first_different`. A binary search finds the first
-    /// differing record. Records that either side has deleted count as equal.
+    /// The two stores are known to differ at the record `first_different`. A binary search finds
+    /// the first differing record. Records that either side has deleted count as equal.
     async fn split(&mut self, part: u128, mut first_different: u64) -> Result<(), SyncError> {
         let mut last = 0;
         while first_different - last > 1 {
@@ -486,8 +486,8 @@ impl Direction {
         self.missing_ranges().iter().map(count).fold(0, u64::saturating_add)
     }
 
-    /// Advances the receiver's version vector. `next_size` is the size in bytes of the next record if
-    /// that record did not fit.
+    /// Advances the receiver's version vector. `next_size` is the size in bytes of the next record
+    /// if that record did not fit.
     fn advance(&mut self, transferred: VersionVector, next_size: u64) {
         if transferred.is_empty() && next_size == 0 {
             // The sender has deleted the remaining records.

@@ -229,8 +229,8 @@ async fn upgrade_from_v1_preserves_all_data() {
     server.run(&url, &std::fs::read_to_string("tests/golden/postgres-1.sql").unwrap()).unwrap();
     let fill = "SELECT tellwire.name_1('{numbers}', '{bincode:number}', '{bincode:number}'); \
         INSERT INTO tellwire.records (journal, number, time, upto, written, format, message) \
-            SELECT it.id, 1, 1, 1, 1, format.id, '\\x07' FROM tellwire.journals it, tellwire.formats format; \
-        INSERT INTO tellwire.entities (kind, key, format, state) \
+            SELECT it.id, 1, 1, 1, 1, format.id, '\\x07' FROM tellwire.journals it, \
+        tellwire.formats format; INSERT INTO tellwire.entities (kind, key, format, state) \
             SELECT 'carts', 'key ' || n, 'bincode:cart', '\\x01' FROM generate_series(1, 12000) n";
     server.run(&url, fill).unwrap();
     // Two nodes upgrade concurrently.

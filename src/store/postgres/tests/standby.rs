@@ -148,8 +148,8 @@ async fn assert_calls_wait_for_standby(interrupt: &str) {
 
     let promoted = pair.promote(
         "SELECT (SELECT count(*) FROM tellwire.records), (SELECT number FROM tellwire.shards), \
-         (SELECT encode(state, 'hex') FROM tellwire.entities), (SELECT count(*) FROM tellwire.parts), \
-         (SELECT follower FROM tellwire.confirmed), \
+         (SELECT encode(state, 'hex') FROM tellwire.entities), (SELECT count(*) FROM \
+         tellwire.parts), (SELECT follower FROM tellwire.confirmed), \
          (SELECT string_agg(name, ',') FROM tellwire.leases WHERE holder = 'ada')",
     );
     assert_eq!(promoted, "4|7|09|3|ada|held");

@@ -100,7 +100,10 @@ impl Disk for PathBuf {
         let file = private_options().create_new(true).open(&sibling)?;
         if !copy_ownership(&file, self)? {
             let path = self.display();
-            tracing::warn!(%path, "could not preserve the file's owner and group while rewriting the store");
+            tracing::warn!(
+                %path,
+                "could not preserve the file's owner and group while rewriting the store"
+            );
         }
         Ok(Box::new(sibling))
     }
@@ -155,7 +158,7 @@ pub(crate) fn is_same_file(first: &Metadata, second: &Metadata) -> bool {
     true
 }
 
-/// Resolves symbolic links in `path`, and appends the suffix `suffix` to the file name.
+/// Resolves symbolic links in `path`, and appends `suffix` to the file name.
 pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned()).into_os_string();
     name.push(suffix);
@@ -176,8 +179,7 @@ pub(crate) fn read_with_retry(
     file.read(offset, length).or_else(|_| file.read(offset, length))
 }
 
-/// A marker in the database file, visible to this process and later processes: an offset and the
-/// bytes to write there.
+/// A marker in the database file, visible to this process and later processes.
 ///
 /// Markers use the unused space after redb's header in the first page.
 pub(crate) struct Marker {
@@ -255,7 +257,7 @@ fn header_field(header: &[u8], offset: usize) -> u128 {
     u32::from_le_bytes(header[offset..].first_chunk().copied().unwrap_or_default()).into()
 }
 
-/// Returns the error for a truncated file, which has `actual` of the expected `expected` bytes.
+/// Returns the error for a truncated file, which has `actual` of `expected` bytes.
 pub(crate) fn truncated(actual: u64, expected: u64) -> io::Error {
     let reason = format!("the file is truncated: only {actual} of {expected} bytes are present");
     io::Error::new(ErrorKind::UnexpectedEof, reason)
@@ -263,7 +265,8 @@ pub(crate) fn truncated(actual: u64, expected: u64) -> io::Error {
 
 /// Copies a whole file into an empty file, and fsyncs the copy.
 ///
-/// Adds the required disk space to `required_bytes`. The count is complete even if the disk fills up.
+/// Adds the required disk space to `required_bytes`. The count is complete even if the disk fills
+/// up.
 pub(crate) fn copy_file(
     from: &dyn StorageBackend,
     to: &dyn StorageBackend,

@@ -42,7 +42,7 @@ pub(crate) struct Guard {
 #[derive(Debug)]
 pub(crate) struct GuardedFile(pub(crate) Arc<Guard>);
 
-/// A guard that keeps the `FIRST_WRITE_MARKER` marker in the file during the first write.
+/// A guard that keeps `FIRST_WRITE_MARKER` in the file during the first write.
 pub(crate) struct FirstWriteGuard<'a>(&'a Guard);
 
 /// Buffered changes to a file, in order.
@@ -132,8 +132,8 @@ impl Guard {
         Ok(())
     }
 
-    /// Marks the file until the returned `FirstWriteGuard` is dropped, because corruption can abort the
-    /// process during the first write.
+    /// Marks the file until the returned `FirstWriteGuard` is dropped, because corruption can abort
+    /// the process during the first write.
     pub(crate) fn begin_first_write(&self) -> FirstWriteGuard<'_> {
         // If the marker cannot be written, the next process discovers any corruption independently.
         drop(FIRST_WRITE_MARKER.set(&*self.file));
@@ -373,8 +373,8 @@ impl SpaceReserve {
         self.length
     }
 
-    /// Releases `RESERVE_STEP_BYTES` bytes if the reserve is larger than `min_bytes`. Returns whether space was
-    /// released.
+    /// Releases `RESERVE_STEP_BYTES` bytes if the reserve is larger than `min_bytes`. Returns
+    /// whether space was released.
     fn shrink(&mut self) -> bool {
         let length = self.length.saturating_sub(RESERVE_STEP_BYTES as u64);
         let is_released = self.length > self.min_bytes
@@ -384,8 +384,8 @@ impl SpaceReserve {
     }
 }
 
-/// Copies the overlapping range of `patch` into `bytes`. `bytes` starts at the file offset `offset`, and
-/// `patch` at the file offset `patch_offset`.
+/// Copies the overlapping range of `patch` into `bytes`. `bytes` starts at the file offset
+/// `offset`, and `patch` at the file offset `patch_offset`.
 pub(crate) fn overlay(bytes: &mut [u8], offset: u64, patch: &[u8], patch_offset: u64) {
     let start = to_usize(patch_offset.saturating_sub(offset));
     let skipped = to_usize(offset.saturating_sub(patch_offset));

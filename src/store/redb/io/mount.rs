@@ -145,8 +145,8 @@ const LOCAL_FS_TYPES: &[&str] = &[
     "bcachefs", "btrfs", "exfat", "ext2", "ext3", "ext4", "f2fs", "jfs", "ntfs3", "overlay",
     "vfat", "xfs", "zfs",
 ];
-/// The offset of the unsynced marker, at the end of the first page. The `FIRST_WRITE_MARKER` marker lies between
-/// the mount and `UNSYNCED`.
+/// The offset of the unsynced marker, at the end of the first page. `FIRST_WRITE_MARKER` lies
+/// between the mount and `UNSYNCED`.
 const MARKER_OFFSET: u64 = (PAGE_SIZE - MARKER_BYTES) as u64;
 const MARKER_BYTES: usize = 40;
 /// Marks that the disk may lack data present in the page cache. Earlier releases write only these
