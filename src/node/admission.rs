@@ -128,8 +128,9 @@ impl ConnectionSlots {
                 purpose,
                 capacity,
                 limit,
+                outcome,
                 held_back,
-                "connection limit reached: {outcome}"
+                "connection limit reached"
             );
         }
     }

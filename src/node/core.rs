@@ -342,7 +342,12 @@ impl Core {
             if let Some(held_back) = self.log.admit() {
                 let descriptions = difference.mismatches.iter().map(SchemaMismatch::to_string);
                 let mismatches = OneLine(descriptions.collect::<Vec<_>>().join("; "));
-                tracing::warn!(%peer, %mismatches, held_back, "messages with different schemas are refused");
+                tracing::warn!(
+                    %peer,
+                    %mismatches,
+                    held_back,
+                    "messages with different schemas are refused"
+                );
             }
         }
         self.observers.event(NodeEvent::RegistryDiffers { peer, difference });

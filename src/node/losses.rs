@@ -85,7 +85,10 @@ impl Losses {
             Undelivered::Tell { ask: None, .. } => {}
             Undelivered::Reply { ask, .. } => {
                 if peer.outbox.offer_failure(ask, reason).is_err() {
-                    tracing::trace!(peer = %peer.address, "cannot notify the peer of a discarded reply: the outbox is full");
+                    tracing::trace!(
+                        peer = %peer.address,
+                        "cannot notify the peer of a discarded reply: the outbox is full"
+                    );
                 }
             }
         }
@@ -101,7 +104,13 @@ impl Losses {
         manifest: String,
     ) {
         if self.services.is_service_traffic(target, &manifest) {
-            return tracing::debug!(peer = %peer.address, %reason, target, manifest, "refused");
+            return tracing::debug!(
+                peer = %peer.address,
+                %reason,
+                target,
+                manifest,
+                "the peer refused service messages"
+            );
         }
         Counters::add(&peer.refused, count);
         self.observers.refused_by_peer(reason, count, || {

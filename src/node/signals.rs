@@ -110,8 +110,11 @@ impl ExitWatchdog {
         let watchdog = WatchdogThread { signals: Signals::new(), deadline, returned, runtime };
         let builder = thread::Builder::new().name("tellwire-end".to_owned());
         if let Err(error) = builder.spawn(move || watchdog.run()) {
-            tracing::warn!(%error, "failed to start the exit watchdog; blocked threads may prevent the process from \
-                 exiting");
+            tracing::warn!(
+                %error,
+                "failed to start the exit watchdog; blocked threads may prevent the process from \
+                 exiting"
+            );
         }
         Self(done)
     }
@@ -132,8 +135,11 @@ impl WatchdogThread {
         let code = match runtime {
             Ok(runtime) => runtime.block_on(self.exit_code()),
             Err(error) => {
-                return tracing::warn!(%error, "failed to start the exit watchdog's runtime; blocked threads may outlive the \
-                 deadline");
+                return tracing::warn!(
+                    %error,
+                    "failed to start the exit watchdog's runtime; blocked threads may outlive the \
+                     deadline"
+                );
             }
         };
         let Some(code) = code else { return };
@@ -266,5 +272,6 @@ const MIN_DEADLINE: Duration = Duration::from_secs(1);
 /// last line.
 const EXIT_GRACE: Duration = Duration::from_millis(100);
 /// The message that replaces the report after a second signal.
-const SECOND_SIGNAL_MESSAGE: &str = "second signal received; stopping the node immediately: messages queued in its actors and \
-     links are lost and not counted, and its cluster may mark it unreachable";
+const SECOND_SIGNAL_MESSAGE: &str = "second signal received; stopping the node immediately: \
+     messages queued in its actors and links are lost and not counted, and its cluster may mark it \
+     unreachable";

@@ -64,8 +64,11 @@ fn log_plaintext_endpoints(core: &Core) {
         return;
     }
     for endpoint in endpoints_with(Privacy::Plaintext) {
-        tracing::info!(%endpoint, "listening without encryption or certificates; anyone who can reach this endpoint has \
-             the privileges of a member");
+        tracing::info!(
+            %endpoint,
+            "listening without encryption or certificates; anyone who can reach this endpoint has \
+             the privileges of a member"
+        );
     }
 }
 

@@ -119,7 +119,7 @@ mod tests {
         assert!(variable == "TLS_KEY" && !error.contains("MC4C"), "{variable}: {error}");
         let (variable, error) = apply(&[all[0], ("TLS_KEY", &cert), all[2]]).unwrap_err();
         assert!(
-            variable == "TLS_KEY" && error.contains("TLS_CERT holds no"),
+            variable == "TLS_KEY" && error.contains("TLS_CERT contains no"),
             "{variable}: {error}"
         );
         assert_eq!(apply(&[all[0], all[1], ("TLS_CA", &key)]).unwrap_err().0, "TLS_CA");

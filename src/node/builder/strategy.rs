@@ -50,5 +50,5 @@ fn restrict_to_role<'a, S: DowningStrategy + 'static>(
     })
 }
 
-const HELP: &str = "expected keep-majority, static-quorum=3, keep-oldest, keep-oldest=alone or down-all; role=db \
-     may follow the first four";
+const HELP: &str = "expected keep-majority, static-quorum=3, keep-oldest, keep-oldest=alone or \
+     down-all; role=db may follow the first four";

@@ -317,7 +317,7 @@ fn reject_embedded_variable(variable: Variable<'_>) -> Result<(), VariableError>
         return Err(VariableError { name: format!("{prefix}{name}"), why: reason.to_owned() });
     }
     if variable.value.contains(prefix) {
-        tracing::warn!(name, "{reason}");
+        tracing::warn!(name, reason, "environment variable may hide a setting");
     }
     Ok(())
 }
@@ -348,10 +348,8 @@ fn sort_key(name: &str) -> (bool, &str) {
 fn warn_if_two_secrets(variables: &[(String, String)], name_prefix: &str) {
     let is_set = |wanted: &str| variables.iter().any(|(name, _)| name == wanted);
     if is_set("SECRET") && is_set("SECRET_FILE") {
-        tracing::warn!(
-            "{name_prefix}SECRET is ignored: {name_prefix}SECRET_FILE is also set, and takes \
-             precedence"
-        );
+        let name = format!("{name_prefix}SECRET");
+        tracing::warn!(name, "environment variable ignored: SECRET_FILE takes precedence");
     }
 }
 
@@ -471,8 +469,8 @@ impl<'de, 'a: 'de> Deserializer<'de> for Tree<'a> {
     }
 
     forward_to_deserialize_any! {
-        i8 i16 i32 i128 u128 f32 char str string bytes byte_buf option unit unit_struct newtype_struct seq
-        tuple tuple_struct map struct identifier ignored_any
+        i8 i16 i32 i128 u128 f32 char str string bytes byte_buf option unit unit_struct
+        newtype_struct seq tuple tuple_struct map struct identifier ignored_any
     }
 }
 
@@ -580,7 +578,7 @@ mod tests {
             ("SHOP_SERCET", "x", "closest match ends with SECRET"),
             ("SHOP_LISTNE", "x", "closest match ends with LISTEN"),
             ("SHOP_SEDES", "x", "closest match ends with SEEDS"),
-            ("SHOP_OUTBOX_MAX_BYTES", "many", "SHOP_OUTBOX_MAX_BYTES: `many` is no size"),
+            ("SHOP_OUTBOX_MAX_BYTES", "many", "SHOP_OUTBOX_MAX_BYTES: invalid size `many`"),
             ("SHOP_ASSOCIATION_PING_INTERVAL", "5", "write \"5s\""),
             ("SHOP_OUTBOX_MAX_FRAMES", "few", "few"),
             ("SHOP_PRESET", "moon", "`moon`"),

@@ -177,8 +177,8 @@ fn report_failure(core: &Core, node: &UniqueAddress, error: &LinkError) {
 }
 
 /// Troubleshooting advice for the operator.
-const ADVICE: &str = "check the advertised address, the firewalls in between, and that the certificate is valid \
-     for server authentication";
+const ADVICE: &str = "check the advertised address, the firewalls in between, and that the \
+     certificate is valid for server authentication";
 /// The maximum number of concurrent dials. The limit leaves capacity for other [identity
 /// checks](crate::node::link).
 const MAX_DIALS: usize = 8;

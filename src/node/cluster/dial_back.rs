@@ -141,8 +141,8 @@ impl DialBackCheck {
             }));
         let (member, error) = *failing.first()?;
         if failing.len() == 1 {
-            let message = "is running but does not answer at this address, so new nodes may be unable to \
-                 join; check the advertised address and the firewalls in between";
+            let message = "is running but does not answer at this address, so new nodes may be \
+                 unable to join; check the advertised address and the firewalls in between";
             let problem = Diagnostic::new(Code::MemberNotDialable, member, message);
             return Some(problem.with_link_error(Some(error)));
         }

@@ -211,8 +211,8 @@ pub(crate) fn all_seeds_incompatible(
 }
 
 /// The error message for a node that has a link but does not answer queries about its cluster.
-const NO_ANSWER_MESSAGE: &str = "connected, but no answer; the peer may have been told to leave, or may treat this node as a \
-     client";
+const NO_ANSWER_MESSAGE: &str = "connected, but no answer; the peer may have been told to leave, \
+     or may treat this node as a client";
 /// How long a link must have been up before a missing answer is reported.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay before the first report of a stalled search.

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! A node that is admitted to a cluster other than the cluster in its file records the new cluster
-//! immediately. The node adds a line with `# not_yet_up_line` and its own address, because the node does
+//! immediately. The node adds a line with `# entering` and its own address, because the node does
 //! not count in the new cluster until it is `Up`.
 //!
 //! If there are several data centres, a line `# in north: ADDRESS` follows for each member. A line
@@ -98,8 +98,11 @@ impl MembersFile {
         match self.read() {
             Ok(record) => record,
             Err(error) => {
-                tracing::warn!(%error, "ignoring an invalid members file; this node starts without a record of its \
-                     last cluster and does not overwrite the file");
+                tracing::warn!(
+                    %error,
+                    "ignoring an invalid members file; this node starts without a record of its \
+                     last cluster and does not overwrite the file"
+                );
                 None
             }
         }

@@ -224,7 +224,7 @@ pub enum ChangeRefused {
 pub enum UpError {
     /// The cluster refused the node. To join, the node needs a different configuration or different
     /// seeds.
-    #[error("{by} refused to admit this node: {why}")]
+    #[error("{by} refused the join request: {why}")]
     Refused {
         /// The member that refused the node.
         by: UniqueAddress,

@@ -25,7 +25,10 @@ pub enum SeedError {
         ours: String,
     },
     /// This node has no transport for the seed's scheme.
-    #[error("no transport for the scheme of the seed {seed}: {}", missing_transport_hint(seed.scheme()))]
+    #[error(
+        "no transport for the scheme of the seed {seed}: {}",
+        missing_transport_hint(seed.scheme())
+    )]
     UnknownScheme {
         /// The rejected seed.
         seed: Address,

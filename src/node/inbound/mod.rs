@@ -366,8 +366,8 @@ impl Dispatcher {
             .is_none_or(|reported_at| now >= reported_at + CLIENT_ONLY_REPORT_INTERVAL);
         if is_due && !says_no_member(pdu) {
             self.client_only_reported_at = Some(now);
-            let reason = "the peer asks to join, but presented a client-only certificate; a member's \
-                 certificate must allow both serverAuth and clientAuth";
+            let reason = "the peer asks to join, but presented a client-only certificate; a \
+                 member's certificate must allow both serverAuth and clientAuth";
             let mut error = LinkError::new(LinkErrorKind::PeerCertificate, reason);
             if let Some(caller) = self.from.peer.view().mismatched_source_ip(from.address()) {
                 let detail = format!("connection from {caller}");

@@ -247,7 +247,11 @@ impl Tells {
             if tell.reason() == Reason::NotAccepted && is_for_service {
                 // A new member's service may send messages before this node has learned of the
                 // membership. Services repeat their messages, so nothing is lost.
-                tracing::debug!(peer = %peer.address, target = tell.target, "dropped a service message from a peer that is not a member");
+                tracing::debug!(
+                    peer = %peer.address,
+                    target = tell.target,
+                    "dropped a service message from a peer that is not a member"
+                );
                 tell.fail_ask();
                 continue;
             }
@@ -261,8 +265,14 @@ impl Tells {
                     let peer = &peer.address;
                     let target = &tell.target;
                     let reason = tell.rejected.error.detail.as_deref();
-                    tracing::info!(%peer, target, reason, held_back, "denied a query from a peer that is not allowed, or not yet allowed, to \
-                         send it");
+                    tracing::info!(
+                        %peer,
+                        target,
+                        reason,
+                        held_back,
+                        "denied a query from a peer that is not allowed, or not yet allowed, to \
+                         send it"
+                    );
                 }
                 tell.fail_ask();
                 continue;

@@ -328,7 +328,7 @@ impl Driver {
 
     fn run_actions(&mut self) {
         while let Some(action) = self.machine.poll_action() {
-            tracing::debug!(peer = %self.peer.address, ?action, "association");
+            tracing::debug!(peer = %self.peer.address, ?action, "executing an association action");
             self.run_action(action);
         }
         self.peer.view().linked = self.machine.linked();

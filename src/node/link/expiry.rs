@@ -61,7 +61,10 @@ impl LinkExpiry {
         if shared.close_reason.get().is_none() {
             let message = format!("this node closed the link {MAX_AGE_SUFFIX}");
             shared.close_reason.get_or_init(|| LinkError::new(LinkErrorKind::Closed, message));
-            tracing::info!(peer = %peer.address, "closing a link that has reached `association.max_link_age`");
+            tracing::info!(
+                peer = %peer.address,
+                "closing a link that has reached `association.max_link_age`"
+            );
         }
         true
     }
@@ -133,7 +136,11 @@ pub(super) async fn watch_peer_certificate(context: &LinkContext) {
         }
     };
     let reason = format!("the certificate of the peer {fault}");
-    tracing::info!(peer = %context.peer.address, reason, "closing a link because the peer's certificate is no longer valid");
+    tracing::info!(
+        peer = %context.peer.address,
+        reason,
+        "closing a link because the peer's certificate is no longer valid"
+    );
     let error = LinkError::new(LinkErrorKind::PeerCertificate, reason);
     context.shared.close_reason.get_or_init(|| error.clone());
     context.shared.certificate_invalid_since.get_or_init(now);
@@ -164,7 +171,10 @@ pub(super) async fn watch_own_certificate(context: &LinkContext) {
     if !peer.view().dialled_as_client {
         return;
     }
-    tracing::info!(peer = %peer.address, "reconnecting because this node's certificate is no longer client-only");
+    tracing::info!(
+        peer = %peer.address,
+        "reconnecting because this node's certificate is no longer client-only"
+    );
     let message = "this node is reconnecting because it is no longer a client";
     shared.close_reason.get_or_init(|| LinkError::new(LinkErrorKind::Closed, message));
     shared.treated_as_client_since.get_or_init(now);

@@ -208,8 +208,12 @@ impl Core {
             return false;
         }
         if let Some(held_back) = self.log.admit() {
-            tracing::warn!(%holder, held_back, "releasing the UID of a node that cannot be dialled, because another node has the \
-                 same UID");
+            tracing::warn!(
+                %holder,
+                held_back,
+                "releasing the UID of a node that cannot be dialled, because another node has the \
+                 same UID"
+            );
         }
         self.peers.release_uid(holder);
         true

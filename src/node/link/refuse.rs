@@ -139,7 +139,13 @@ pub(super) fn warn_secret_mismatch(core: &Core, hello: &Hello, remote: &str) {
     let code = Code::AuthSecretMismatch;
     let from = host_of(remote);
     if let Some(held_back) = core.log.admit_once((code, from)) {
-        tracing::warn!(%code, peer = %hello.from, from, held_back, "the peer has a different shared secret");
+        tracing::warn!(
+            %code,
+            peer = %hello.from,
+            from,
+            held_back,
+            "the peer has a different shared secret"
+        );
     }
 }
 

@@ -95,7 +95,11 @@ impl Reporter<'_> {
         self.publish_link_event(event, short_links > MAX_LOGGED_SHORT_LINKS);
         let is_last_logged = short_links == MAX_LOGGED_SHORT_LINKS;
         if let Some(held_back) = is_last_logged.then(|| self.core.log.admit()).flatten() {
-            tracing::info!(%peer, held_back, "links to this peer keep closing immediately; further occurrences are not logged");
+            tracing::info!(
+                %peer,
+                held_back,
+                "links to this peer keep closing immediately; further occurrences are not logged"
+            );
         }
     }
 
@@ -144,7 +148,7 @@ impl Reporter<'_> {
     pub(super) fn dial_failed(&self, error: DialError) -> LinkError {
         let is_forbidden = matches!(error, DialError::Plaintext(_));
         let error = LinkError::from(error);
-        tracing::debug!(peer = %self.peer.address, why = error.message(), "dial failed");
+        tracing::debug!(peer = %self.peer.address, error = error.message(), "dial failed");
         if is_forbidden {
             // Only the operator can allow plaintext, so retrying will not help.
             self.peer.view().incompatibility = Some(error.to_string());

@@ -205,7 +205,10 @@ impl<'a> Writer<'a> {
                 bulk.shutdown().await?;
             }
             if has_written.send(()).is_err() {
-                tracing::trace!(peer = %context.peer.address, "no task is waiting for the final frames to be written");
+                tracing::trace!(
+                    peer = %context.peer.address,
+                    "no task is waiting for the final frames to be written"
+                );
             }
             writer.shutdown().await
         };

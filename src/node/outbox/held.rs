@@ -295,7 +295,9 @@ mod tests {
     fn drain_excludes_released_frames() {
         let mut held = HeldTells::default();
         (0..3).for_each(|body| push(&mut held, 4, body));
-        let Some(HeldItem::Frames { bytes, .. }) = held.take_first(id(4)) else { panic!("three") };
+        let Some(HeldItem::Frames { bytes, .. }) = held.take_first(id(4)) else {
+            panic!("expected a run of three frames")
+        };
         let length = frame(0).len();
         held.put_back(
             id(4),

@@ -192,7 +192,10 @@ impl Peer {
     pub(crate) fn redial_now(&self) {
         let Some(inputs) = &self.inputs else { return };
         if inputs.try_send(Input::RedialNow).is_err() {
-            tracing::trace!(peer = %self.address, "redial request dropped; the driver's queue is full or closed");
+            tracing::trace!(
+                peer = %self.address,
+                "redial request dropped; the driver's queue is full or closed"
+            );
         }
     }
 

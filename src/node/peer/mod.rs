@@ -237,7 +237,10 @@ impl Peer {
     pub(crate) fn request_dial(&self) {
         let no_op = ControlPdu::Received { received: 0 };
         if self.outbox.is_empty() && self.outbox.offer_control(&no_op).is_err() {
-            tracing::trace!(peer = %self.address, "no-op frame not queued; the outbox already triggers a dial");
+            tracing::trace!(
+                peer = %self.address,
+                "no-op frame not queued; the outbox already triggers a dial"
+            );
         }
     }
 
@@ -393,7 +396,10 @@ impl Peer {
         }
         for pdu in refusals.take_due(now()) {
             if self.outbox.offer_control(&pdu).is_err() {
-                tracing::trace!(peer = %self.address, "refusal report dropped; the control lane is full");
+                tracing::trace!(
+                    peer = %self.address,
+                    "refusal report dropped; the control lane is full"
+                );
             }
         }
     }

@@ -669,7 +669,11 @@ mod tests {
         negotiation.on_link_closed();
         assert_eq!(is_provisional::<Item>(&negotiation), Some(true));
         assert!(negotiation.compare_fingerprints(7, 8));
-        assert_eq!(is_provisional::<Item>(&negotiation), Some(false), "it is the same incarnation");
+        assert_eq!(
+            is_provisional::<Item>(&negotiation),
+            Some(false),
+            "the incarnation is unchanged"
+        );
         negotiation.reset();
         assert!(negotiation.compare_fingerprints(7, 8));
         assert_eq!(

@@ -502,7 +502,7 @@ impl LateReason {
 
 impl fmt::Debug for dyn CompletionCallback {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Handling")
+        f.write_str("CompletionCallback")
     }
 }
 
@@ -517,7 +517,10 @@ fn fail_ask(peer: &Peer, correlation: u64, reason: Reason) {
 
 fn log_if_unsent(peer: &Peer, result: Result<(), OfferError>) {
     if result.is_err() {
-        tracing::debug!(peer = %peer.address, "could not notify the caller of a failed ask; the ask will time out");
+        tracing::debug!(
+            peer = %peer.address,
+            "could not notify the caller of a failed ask; the ask will time out"
+        );
     }
 }
 

@@ -131,5 +131,5 @@ impl Gossiper {
 
 /// The message for a first seed that forms no cluster because authentication with the other seeds
 /// fails.
-const UNAUTHENTICATED: &str = "its seeds may already be in a cluster; fix the certificates, secrets or schemes, or tell the \
-     node to `join` with its own address";
+const UNAUTHENTICATED: &str = "its seeds may already be in a cluster; fix the certificates, \
+     secrets or schemes, or tell the node to `join` with its own address";

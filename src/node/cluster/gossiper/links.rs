@@ -71,7 +71,10 @@ impl Gossiper {
         // All members send the notice repeatedly, but only the first notice ends the membership.
         if !had_ended && self.has_ended() {
             self.is_end_confirmed = is_member;
-            tracing::warn!(by = %address, "this node was quarantined by a current or removed member");
+            tracing::warn!(
+                peer = %address,
+                "this node was quarantined by a current or removed member"
+            );
         } else if had_ended {
             // This node had only inferred its end from the members' silence. The notice confirms
             // that the members know of the end too.

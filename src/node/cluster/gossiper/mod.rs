@@ -262,8 +262,11 @@ impl Gossiper {
         let stays = |node: &Member| !node.status().is_ending();
         self.is_end_confirmed |= self.machine.gossip().member(from).is_some_and(stays);
         if !matches!(self.machine.phase(), Phase::Stopped(StopCause::Left | StopCause::Merged)) {
-            tracing::info!(%from, "this node learned that its membership has ended; the node that decided logs the \
-                 reason");
+            tracing::info!(
+                %from,
+                "this node learned that its membership has ended; the node that decided logs the \
+                 reason"
+            );
         }
     }
 

@@ -78,7 +78,10 @@ impl Gossiper {
                     peer.mark_discovery_target();
                 }
                 if peer.outbox.offer_gossip(&self.buffer).is_err() {
-                    tracing::debug!(peer = %to, "outbox is full; gossip is deferred to the next round");
+                    tracing::debug!(
+                        peer = %to,
+                        "outbox is full; gossip is deferred to the next round"
+                    );
                 }
                 // After a process pause, the accumulated link failures would cause a long backoff
                 // before the next dial.
@@ -161,7 +164,10 @@ impl Gossiper {
         }
         let is_evicted = matches!(cause, StopCause::Downed | StopCause::Removed);
         if is_evicted && self.core.settings.cluster.when_downed == WhenDowned::ShutDown {
-            tracing::error!(%cause, "this node was downed or removed by the cluster; shutting down");
+            tracing::error!(
+                %cause,
+                "this node was downed or removed by the cluster; shutting down"
+            );
             shutdown::begin(&self.core, self.channels.view.borrow().has_left());
         }
     }

@@ -149,7 +149,8 @@ proptest! {
         for step in &steps {
             model.step(step);
             let limit = (capacity + max_window) as u64 + 2 * INITIAL_CREDIT.messages;
-            prop_assert!(model.backlog.len() as u64 <= limit, "{} messages in the backlog", model.backlog.len());
+            let backlogged = model.backlog.len() as u64;
+            prop_assert!(backlogged <= limit, "{} messages in the backlog", backlogged);
             let RecvWindow { accounts, spare, .. } = &model.receiver;
             let reserved = accounts.iter().map(|account| account.reserved).sum::<u64>();
             prop_assert!(spare + reserved == max_window as u64);
