@@ -1,11 +1,11 @@
-//! Connection admission: [`ConnectionSlots`] limits the accepted connections whose peers are not yet
-//! identified.
+//! Connection admission: [`ConnectionSlots`] limits the accepted connections whose peers are not
+//! yet identified.
 //!
-//! Each connection takes a slot (a *seat*). When all slots are taken, the connection that has been
-//! silent longest is evicted, because silent connections cost their sender nothing and would lock
-//! out all other peers. If one host holds most of the silent connections, the victim is chosen
-//! among the connections of that host. Otherwise, a host that dials fast enough would evict other
-//! connections before they could send anything.
+//! Each connection takes a slot. When all slots are taken, the connection that has been silent
+//! longest is evicted, because silent connections cost their sender nothing and would lock out all
+//! other peers. If one host holds most of the silent connections, the victim is chosen among the
+//! connections of that host. Otherwise, a host that dials fast enough would evict other connections
+//! before they could send anything.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;

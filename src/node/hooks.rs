@@ -28,7 +28,8 @@ pub(crate) struct ServicePlan {
     pub(crate) codecs: &'static [CodecEntry],
     /// The peers that may send these message types, to any path.
     pub(crate) allowed_senders: Peers,
-    /// Starts the service, and returns the acceptor for its messages, as created by [`service_acceptor`].
+    /// Starts the service, and returns the acceptor for its messages, as created by
+    /// [`service_acceptor`].
     pub(crate) start: StartFn,
 }
 
@@ -93,7 +94,7 @@ impl Node {
     ///
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").start().await?;
-    /// node.before_leaving(|_time| async { println!("the stock is handed over") });
+    /// node.before_leaving(|_time_limit| async { println!("handing off local data") });
     /// # Ok(()) }
     /// ```
     pub fn before_leaving<F>(&self, work: impl Fn(Duration) -> F + Send + Sync + 'static)
@@ -138,7 +139,7 @@ pub(crate) fn mark_handover_incomplete(core: &Core) {
 /// Passes each message of type `M` to a service, together with its sender.
 ///
 /// The acceptor lives as long as the core, and services hold handles to the core. To avoid a cycle,
-/// the acceptor refers to the service weakly; the node's slots must own the service.
+/// the acceptor refers to the service weakly; the node's type map must own the service.
 pub(crate) fn service_acceptor<S, M>(
     service: &Arc<S>,
     handler: ServiceHandler<S, M>,

@@ -154,8 +154,8 @@ impl Losses {
 
     /// Records `count` dead letters for outbound messages.
     ///
-    /// `unnoticed` is the number of these messages whose loss could go unnoticed. The number excludes
-    /// asks, because their callers are notified.
+    /// `unnoticed` is the number of these messages whose loss could go unnoticed. The number
+    /// excludes asks, because their callers are notified.
     fn record_unsent(
         &self,
         reason: Reason,

@@ -376,7 +376,10 @@ impl Node {
     /// # use tellwire::{Node, node::Context};
     /// # #[derive(serde::Serialize, serde::Deserialize)] struct Add(u64);
     /// # #[derive(serde::Serialize, serde::Deserialize)] struct Sum(u64);
-    /// # tellwire::remote_messages! { table SUMS, codec = tellwire::codec::Bincode; "a.v1.Add" => Add, "a.v1.Sum" => Sum }
+    /// # tellwire::remote_messages! {
+    /// #     table SUMS, codec = tellwire::codec::Bincode;
+    /// #     "a.v1.Add" => Add, "a.v1.Sum" => Sum
+    /// # }
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let node = Node::builder("Sums").listen("tcp://127.0.0.1:0").start().await?;
     /// node.spawn_with("/user/sum", 0, async |sum: &mut u64, Add(number): Add, cx: &mut Context| {

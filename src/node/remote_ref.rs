@@ -150,8 +150,8 @@ impl RemoteRef {
         Self { sender: Some(sender), ..self }
     }
 
-    /// Returns whether there was no link to the actor's node for all of the last `duration`, in which
-    /// case the node has received nothing.
+    /// Returns whether there was no link to the actor's node for all of the last `duration`, in
+    /// which case the node has received nothing.
     #[cfg(feature = "entities")]
     pub(crate) fn was_unreachable_for(&self, duration: Duration) -> bool {
         self.peer.has_been_disconnected_for(duration)

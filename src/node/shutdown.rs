@@ -4,8 +4,8 @@
 //! goodbye to its peers, and finally ends every task and socket.
 //!
 //! ```text
-//! begin ── actors work ──────────────────▶ 3/4 ── flush, goodbye ──▶ deadline
-//!          nothing new from peers               nothing new at all
+//! start ── actors finish their work ──────▶ 3/4 ── flush, goodbye ──▶ deadline
+//!          no new messages from peers              no new messages at all
 //! ```
 
 use std::fmt;

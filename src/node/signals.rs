@@ -1,12 +1,12 @@
 //! Signal handling: graceful shutdown on SIGTERM or Ctrl-C.
 //!
 //! Dropping a tokio runtime waits indefinitely for blocked threads, which keeps the process alive.
-//! After a termination signal, a [`ExitWatchdog`] on a dedicated thread therefore ensures that the process
-//! exits:
+//! After a termination signal, an [`ExitWatchdog`] on a dedicated thread therefore ensures that the
+//! process exits:
 //!
 //! ```text
-//! signal ─▶ the node shuts down ─▶ the call returns ─▶ main returns ─▶ no thread blocks ─▶ the end
-//!    └────▶ Guard ──────────────────── the deadline, or a second signal ─────────────────▶ exit
+//! signal ─▶ shutdown ─▶ the call returns ─▶ main returns ─▶ no thread is blocked ─▶ normal exit
+//!    └────▶ ExitWatchdog ───────────── the deadline, or a second signal ──────────▶ forced exit
 //! ```
 
 use std::convert::Infallible;
@@ -86,7 +86,7 @@ fn log_or_eprint(message: &str, is_clean: bool) {
 }
 
 /// A watchdog that terminates the process if the process does not exit on its own after a signal.
-/// Dropping the guard before a signal disarms the watchdog.
+/// Dropping this value before a signal arrives disarms the watchdog.
 struct ExitWatchdog(oneshot::Sender<bool>);
 
 /// The state of the watchdog thread.
@@ -100,7 +100,8 @@ struct WatchdogThread {
 }
 
 impl ExitWatchdog {
-    // Inline, like `WatchdogThread::run`, so that only programs that wait for signals compile this code.
+    // Inline, like `WatchdogThread::run`, so that only programs that wait for signals compile this
+    // code.
     #[inline]
     fn new(core: &Core, deadline: Duration) -> Self {
         let (done, returned) = oneshot::channel();
@@ -153,7 +154,7 @@ impl WatchdogThread {
     }
 
     /// Waits until the process must be terminated, and returns the exit code. Returns `None` if the
-    /// guard is dropped before a signal arrives.
+    /// `ExitWatchdog` is dropped before a signal arrives.
     async fn exit_code(self) -> Option<i32> {
         let Self { mut signals, deadline, mut returned, runtime } = self;
         tokio::select! { biased;

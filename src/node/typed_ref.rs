@@ -20,7 +20,10 @@ use crate::path::ActorPath;
 /// # #[derive(serde::Serialize, serde::Deserialize)] struct AddItem(String);
 /// # #[derive(serde::Serialize, serde::Deserialize)] struct Checkout;
 /// # #[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)] struct Receipt(u32);
-/// # tellwire::remote_messages! { table SHOP, codec = tellwire::codec::Bincode; "shop.v1.AddItem" => AddItem, "shop.v1.Checkout" => Checkout, "shop.v1.Receipt" => Receipt }
+/// # tellwire::remote_messages! {
+/// #     table SHOP, codec = tellwire::codec::Bincode;
+/// #     "shop.v1.AddItem" => AddItem, "shop.v1.Checkout" => Checkout, "shop.v1.Receipt" => Receipt
+/// # }
 /// struct Cart;
 ///
 /// impl Takes<AddItem> for Cart {

@@ -219,7 +219,8 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     }
 }
 
-/// Moves the message of `delivery` into `message` and returns its envelope, or skips an expired ask.
+/// Moves the message of `delivery` into `message` and returns its envelope, or skips an expired
+/// ask.
 fn unless_expired<T>(delivery: Delivery<T>, message: &mut Option<T>) -> Envelope {
     if delivery.envelope.is_expired() {
         delivery.envelope.drop_expired();

@@ -6,10 +6,10 @@
 //!
 //! ```text
 //! open(1 s)  open(60 s)       open(60 s)      open(2 s)
-//!    |          |                |               |            deadlines, also of ended asks
-//!    ├─ look ───┼────────▶ 1 s   |               |
-//!               ├─ look ─────────┼──── 60 s ─────┤ sooner
-//!                                                ├─ look ──▶ 2 s
+//!    |          |                |               |            deadlines, including completed asks
+//!    ├─ expire ─┼────────▶ 1 s   |               |
+//!               ├─ expire ───────┼──── 60 s ─────┤ earlier_deadline
+//!                                                ├─ expire ──▶ 2 s
 //! ```
 
 pub(crate) mod reply_slot;
@@ -110,8 +110,8 @@ impl Asks {
         Self { inner: Mutex::new(inner), limit, earlier_deadline: Arc::default() }
     }
 
-    /// Registers an ask to `target` with the deadline `deadline`. Returns `None` if too many asks are
-    /// pending.
+    /// Registers an ask to `target` that times out at `deadline`. Returns `None` if too many asks
+    /// are pending.
     pub(crate) fn open(
         &self,
         target: Arc<str>,
@@ -218,8 +218,8 @@ impl Asks {
         position
     }
 
-    /// Completes an ask like `complete`, but returns the asker's waker, if any, instead of waking
-    /// the asker.
+    /// Completes an ask like `complete`, but returns the caller's waker, if any, instead of waking
+    /// the caller.
     pub(crate) fn complete_without_wake(
         &self,
         correlation: u64,

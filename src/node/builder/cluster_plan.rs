@@ -72,8 +72,8 @@ impl ClusterPlan {
     /// Creates the membership state machine, its inbox and the `Cluster` handle. The machine starts
     /// joining if there are seeds.
     ///
-    /// `schemes` lists the schemes of the node's transports, `started_at` is the start time, and `seed`
-    /// initializes the machine's random number generator.
+    /// `schemes` lists the schemes of the node's transports, `started_at` is the start time, and
+    /// `seed` initializes the machine's random number generator.
     pub(crate) fn prepare(
         self,
         local: &UniqueAddress,

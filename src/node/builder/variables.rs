@@ -330,7 +330,8 @@ fn warn_if_prefix_case_differs(name: &OsStr, name_prefix: &str) {
     }
 }
 
-/// Returns the intended variable name if the prefix of `name` differs from `name_prefix` only in case.
+/// Returns the intended variable name if the prefix of `name` differs from `name_prefix` only in
+/// case.
 fn correct_prefix_case(name: &str, name_prefix: &str) -> Option<String> {
     let (prefix, rest) = name.split_at_checked(name_prefix.len())?;
     let differs_in_case = prefix != name_prefix && prefix.eq_ignore_ascii_case(name_prefix);

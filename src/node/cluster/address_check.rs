@@ -8,8 +8,8 @@
 //! node has already dialled the peer for any reason.
 //!
 //! ```text
-//!   Join of a node that has dialled this one ─▶ Newcomers ─ dials it ─▶ it answers ─▶ the membership
-//!                                                               └────▶ it does not ─▶ a warning
+//!   Join on an inbound link ─▶ PendingJoiners ─ dial back ─┬─ answer ────▶ passed to the membership
+//!                                                          └─ no answer ─▶ dropped, with a warning
 //! ```
 
 use std::collections::{HashMap, VecDeque};

@@ -6,9 +6,9 @@
 //! seeds come from a file or another dynamic source.
 //!
 //! ```text
-//!   gossiper ─ asks `tcp://shop:2551` ─▶ some node: "I am tcp://web-1:2551"
-//!      ▲                                      │ NodeEvent::Introduced
-//!      └─ ClusterCommand::Seeds ─ Seeker ◀────┘
+//!   gossiper ─ contacts `tcp://shop:2551` ─▶ a node reports its address, tcp://web-1:2551
+//!      ▲                                             │ NodeEvent::Introduced
+//!      └─ ClusterCommand::Seeds ─ SeedDiscovery ◀────┘
 //!                                   ├─ Transport::places   each round: the other nodes of `shop`
 //!                                   └─ SeedsFile::read     each round
 //! ```

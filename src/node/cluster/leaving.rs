@@ -47,9 +47,9 @@ impl Cluster {
     /// Leaves the cluster permanently, and runs `work` once the members know that this node is
     /// leaving. Returns whether no cluster counts this node as a member any more.
     ///
-    /// After the work, the method waits for the members to agree on the removal, until `leave_timeout`
-    /// has passed since the call. If the work takes long, the wait is extended, but never beyond
-    /// `hard_deadline`.
+    /// After the work, the method waits for the members to agree on the removal, until
+    /// `leave_timeout` has passed since the call. If the work takes long, the wait is extended, but
+    /// never beyond `hard_deadline`.
     pub(crate) async fn leave_after(
         &self,
         work: impl Future<Output = ()>,

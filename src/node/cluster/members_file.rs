@@ -344,8 +344,8 @@ fn record_from_view(view: &ClusterView) -> Option<MembersRecord> {
     })
 }
 
-/// Returns the index of the youngest member whose data centre has at least `MIN_PER_DATA_CENTRE` older
-/// members in the list, or the last index if there is no such member.
+/// Returns the index of the youngest member whose data centre has at least `MIN_PER_DATA_CENTRE`
+/// older members in the list, or the last index if there is no such member.
 fn eviction_index(oldest: &[&Member]) -> usize {
     let centre = |index: usize| oldest[index].profile().data_centre();
     let older = |index: usize| (0..index).filter(|other| centre(*other) == centre(index)).count();

@@ -11,11 +11,12 @@
 //! use tellwire::node::cluster::ClusterUpdate;
 //!
 //! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let ada = Node::builder("Shop").listen("tcp://127.0.0.1:0").start().await?;
-//! let bob = Node::builder("Shop").listen("tcp://127.0.0.1:0").seeds([ada.address()]).start().await?;
+//! let builder = || Node::builder("Shop").listen("tcp://127.0.0.1:0");
+//! let ada = builder().start().await?;
+//! let bob = builder().seeds([ada.address()]).start().await?;
 //!
-//! let me = bob.cluster().when_up().await?;
-//! assert_eq!(me.status(), MemberStatus::Up);
+//! let member = bob.cluster().when_up().await?;
+//! assert_eq!(member.status(), MemberStatus::Up);
 //! assert_eq!(bob.cluster().members().len(), 2);
 //!
 //! let mut updates = bob.cluster().subscribe();
@@ -296,8 +297,8 @@ impl Cluster {
         (Self { shared: Arc::new(shared) }, channels)
     }
 
-    /// Returns the parts that the seed discovery task needs, and records `given_seeds` as the original
-    /// seeds.
+    /// Returns the parts that the seed discovery task needs, and records `given_seeds` as the
+    /// original seeds.
     pub(crate) fn discovery_parts(
         &self,
         given_seeds: Vec<Address>,

@@ -1,5 +1,5 @@
-//! Recently removed members: [`RecentlyRemoved`] tracks the members that may not yet know of their own downing
-//! or removal.
+//! Recently removed members: [`RecentlyRemoved`] tracks the members that may not yet know of their
+//! own downing or removal.
 
 use std::time::{Duration, Instant};
 

@@ -4,10 +4,10 @@
 //! The announced size is checked against the limit first.
 //!
 //! ```text
-//!            FIRST                    LAST
-//!   nothing ───────▶ message n, k of total bytes ──────▶ a whole frame, nothing again
-//!                      │     ▲
-//!                      └─────┘ neither: k grows          anything else is a fault
+//!         FIRST                               LAST
+//!   idle ───────▶ message n, k of total bytes ─────▶ complete frame, then idle
+//!                   │     ▲
+//!                   └─────┘ middle chunk: k grows    any other sequence is a fault
 //! ```
 
 use crate::frame::ChunkFault;

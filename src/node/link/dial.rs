@@ -32,7 +32,8 @@ pub(super) async fn dial(core: &Core, to: &Address, limit: Duration) -> Result<L
     }
 }
 
-/// Resolves a peer's host name. Returns an empty list unless the lookup finishes within `LOOKUP_TIMEOUT`.
+/// Resolves a peer's host name. Returns an empty list unless the lookup finishes within
+/// `LOOKUP_TIMEOUT`.
 pub(super) async fn resolve(transport: &dyn Transport, to: &Address) -> Vec<Address> {
     tokio::time::timeout(LOOKUP_TIMEOUT, transport.places(to)).await.unwrap_or_default()
 }

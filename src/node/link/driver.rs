@@ -106,8 +106,8 @@ impl Driver {
         self.end();
     }
 
-    /// Removes a client from the peer table `CLIENT_RETENTION` after its link has ended, unless the peer
-    /// is still in use.
+    /// Removes a client from the peer table `CLIENT_RETENTION` after its link has ended, unless the
+    /// peer is still in use.
     fn evict_idle_client(&mut self) {
         if !self.peer.address.is_nowhere() || self.machine.state() != AssociationState::Idle {
             self.evict_at = None;
@@ -531,8 +531,8 @@ impl Driver {
 
     fn give_up(&self, reason: Reason, message: String) {
         self.core.losses.discard(&self.peer, reason, &message);
-        // Frames written to a stopping peer are settled in `settle_after_goodbye`, once the writer has
-        // ended.
+        // Frames written to a stopping peer are settled in `settle_after_goodbye`, once the writer
+        // has ended.
         if reason != Reason::PeerStopped {
             let lost = self.peer.outbox.mark_unacked_lost();
             self.report_lost(Reason::LinkLost, lost);

@@ -13,7 +13,7 @@
 //!    that disconnected.
 //! 3. **This node's client certificate has been replaced with a node certificate.** A peer that has
 //!    presented a client certificate is excluded from the cluster for as long as the link exists
-//!    (see [`outsider`](crate::node::peer)). The node therefore re-establishes its links.
+//!    (see `peer/client_certificate.rs`). The node therefore re-establishes its links.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -46,8 +46,8 @@ impl LinkExpiry {
 
     /// Returns whether the link should be closed now, before the next batch.
     ///
-    /// An expired link still writes up to `MAX_OVERDUE_BATCHES` batches, because they may contain the
-    /// reply to the last ask.
+    /// An expired link still writes up to `MAX_OVERDUE_BATCHES` batches, because they may contain
+    /// the reply to the last ask.
     pub(super) fn should_close(&mut self, context: &LinkContext) -> bool {
         if !self.has_expired(context) {
             self.overdue_batches = 0;

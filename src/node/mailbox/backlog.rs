@@ -3,9 +3,8 @@
 //!
 //! Each registration with `WhenFull::HoldBack` has one backlog. When a mailbox is full, the
 //! dispatcher puts the refused message and all later messages into the backlog, which preserves
-//! their order. A task called the keeper starts on first use and offers the messages to the mailbox
-//! again. A large message also waits in the backlog while another thread decodes it
-//! (`deferred.rs`).
+//! their order. A drain task starts on first use and offers the messages to the mailbox again. A
+//! large message also waits in the backlog while another thread decodes it (`deferred.rs`).
 //!
 //! The receive window (`peer/recv_window.rs`) limits how much each peer may have in the backlog.
 //! The peer gets new credit as the mailbox accepts messages.
@@ -72,7 +71,7 @@ pub(crate) struct BacklogEntry {
     pub(crate) ticket: Ticket,
 }
 
-/// Whether the keeper task of a backlog is running.
+/// Whether the drain task of a backlog is running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DrainTask {
     /// The task is running.
@@ -156,7 +155,7 @@ impl Backlog {
     }
 }
 
-/// Runs the keeper task: delivers the backlog of `registered` whenever the mailbox has capacity,
+/// Runs the drain task: delivers the backlog of `registered` whenever the mailbox has capacity,
 /// until the registration ends.
 pub(crate) async fn drain(observers: Arc<Observers>, registered: Arc<RegistrationState>) {
     let Some(backlog) = registered.backlog() else { return };
@@ -177,7 +176,8 @@ pub(crate) async fn drain(observers: Arc<Observers>, registered: Arc<Registratio
     }
 }
 
-/// Waits until a message should be offered again. The `capacity` future is user code, and may panic.
+/// Waits until a message should be offered again. The `capacity` future is user code, and may
+/// panic.
 async fn wait_before_retry(capacity: Option<Room>) {
     let needs_delay = match capacity {
         Some(capacity) => panics(pin!(capacity)).await,

@@ -9,10 +9,10 @@
 //! rejected if the registration ends.
 //!
 //! ```text
-//! reading task                    blocking pool         keeper of the backlog
-//!    |-- Deferred, in order ------------------------------->|  offered: not decoded yet, waits
-//!    |-- Decoding ------------------->|  decodes            |
-//!    |   reads on                     |-- outcome, room --->|  offered: delivered or rejected
+//! reading task                    blocking pool            drain task of the backlog
+//!    |-- Deferred, in order ---------------------------------->|  not decoded yet: waits
+//!    |-- DecodeJob ------------------>|  decodes               |
+//!    |   continues reading            |-- outcome, capacity -->|  delivered or rejected
 //! ```
 
 use std::collections::VecDeque;
@@ -63,7 +63,7 @@ struct Deferred<T> {
     outcome: Arc<DecodeOutcome<T>>,
 }
 
-/// The slot through which the decoding thread hands the message to the backlog's keeper.
+/// The slot through which the decoding thread hands the message to the backlog's drain task.
 struct DecodeOutcome<T> {
     decoded: Mutex<Option<Result<T, DeliverError>>>,
     is_decoded: CancellationToken,

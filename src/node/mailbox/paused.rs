@@ -50,8 +50,8 @@ impl<T> Paused<T> {
     /// Returns `delivery` if the actor may handle the message now, and pauses the message
     /// otherwise.
     ///
-    /// `has_capacity` reports whether the node can hold more messages from a peer. A message that must
-    /// be paused but exceeds the limits becomes a dead letter.
+    /// `has_capacity` reports whether the node can hold more messages from a peer. A message that
+    /// must be paused but exceeds the limits becomes a dead letter.
     pub(crate) fn admit(
         &mut self,
         delivery: Delivery<T>,

@@ -7,9 +7,9 @@
 //! does not improve performance.
 //!
 //! ```text
-//!  runs:     Encoded(from A, 3) | One(decoded, with its envelope) | Encoded(from A, 2) | ..
-//!  encoded:  .. taken .. | frame | frame | frame | frame | ..
-//!                        begin
+//!  runs:     Encoded(from A, 3) | Decoded(with its envelope) | Encoded(from A, 2) | ..
+//!  encoded:  .. consumed .. | frame | frame | frame | frame | ..
+//!                           read_offset
 //! ```
 //!
 //! Encoded messages stay in their frames, so that many messages can be copied at once.
@@ -98,8 +98,8 @@ impl<T> LazyDecoder<T> {
 
     #[cold]
     fn reject(&self, error: DeliverError, bytes: usize) {
-        // The message was counted as delivered when the mailbox accepted the message. `decode_failures`
-        // is subtracted from that count.
+        // The message was counted as delivered when the mailbox accepted the message.
+        // `decode_failures` is subtracted from that count.
         self.source.origin.observers().counters.decode_failures.fetch_add(1, Ordering::Release);
         self.source.reject(error, Envelope { bytes, ..Envelope::default() });
     }

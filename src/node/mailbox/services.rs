@@ -122,8 +122,8 @@ impl Services {
     /// Runs the hooks that precede leaving the cluster.
     ///
     /// Hooks run in reverse order of registration, because a later service may leave work for the
-    /// services that it depends on. Each hook's time limit is `timeout`, or half of the time remaining
-    /// until `deadline` if that is shorter.
+    /// services that it depends on. Each hook's time limit is `timeout`, or half of the time
+    /// remaining until `deadline` if that is shorter.
     pub(crate) async fn run_leave_hooks(&self, timeout: Duration, deadline: Option<Instant>) {
         let hooks = Arc::clone(&self.leave_hooks.read());
         for hook in hooks.iter().rev() {

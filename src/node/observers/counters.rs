@@ -21,8 +21,8 @@ pub struct RoundTrips {
 /// Records round-trip times in a histogram.
 #[derive(Debug, Default)]
 pub(crate) struct RoundTripCounter {
-    /// The non-cumulative count for each bound in `ROUND_TRIP_BUCKETS_MICROS`: round trips up to that bound and
-    /// above the previous bound.
+    /// The non-cumulative count for each bound in `ROUND_TRIP_BUCKETS_MICROS`: round trips up to
+    /// that bound and above the previous bound.
     buckets: [AtomicU64; ROUND_TRIP_BUCKETS_MICROS.len()],
     overflow: AtomicU64,
     total_micros: AtomicU64,

@@ -31,7 +31,7 @@ pub(crate) fn log_warning(message: &str) {
     tracing::warn!("{}", crate::event::OneLine(message));
 }
 
-/// Logs an unexpected error. `context` describes the context.
+/// Logs an unexpected error. `context` states what failed, and is the log message.
 pub(crate) fn log_error(error: &dyn std::fmt::Display, context: &str) {
     tracing::error!(%error, "{context}");
 }

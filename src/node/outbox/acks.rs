@@ -45,8 +45,8 @@ impl LaneCounts {
     }
 }
 
-/// How to account for the loss of an *unmissed* frame: a frame whose sender retries or has already
-/// been notified, so that no message disappears silently.
+/// How to account for the loss of a frame whose loss is already handled: the sender retries or has
+/// already been notified, so no message disappears silently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LossAccounting {
     /// The frame is included in the count of lost frames.
@@ -66,18 +66,19 @@ pub(crate) struct AckTracker {
     /// `bulk_places`.
     ordinary_before_evicted: Option<u64>,
     received: u64,
-    /// The number of frames already reported as lost. After `reconcile`, exactly the number of frames
-    /// that the peer did not count.
+    /// The number of frames already reported as lost. After `reconcile`, exactly the number of
+    /// frames that the peer did not count.
     reported_lost: u64,
     /// The number of frames in the peer's count that were written before this tracker was created.
     baseline: u64,
-    /// The number of frames written before the current link was activated. `reconcile` applies only to
-    /// these frames.
+    /// The number of frames written before the current link was activated. `reconcile` applies only
+    /// to these frames.
     written_before_link: u64,
-    /// The unmissed frames; see `LossAccounting`. These positions count only the frames written to this
-    /// incarnation.
+    /// The frames whose loss is handled; see `LossAccounting`. These positions count only the
+    /// frames written to this incarnation.
     loss_handled: Vec<(Position, LossAccounting)>,
-    /// The number of unmissed frames that were reported as lost since the last `take_handled_losses`.
+    /// The number of frames in `loss_handled` that were reported as lost since the last
+    /// `take_handled_losses`.
     handled_losses: u64,
 }
 
@@ -142,9 +143,11 @@ impl AckTracker {
         self.record_received(place.saturating_sub(self.reported_lost));
     }
 
-    /// Marks the frame at `position` as unmissed, because its sender retries or has been notified.
+    /// Marks the loss of the frame at `position` as handled, because its sender retries or has been
+    /// notified.
     ///
-    /// The frame need not have been written yet. `dequeued` has the same meaning as in `record_answer`.
+    /// The frame need not have been written yet. `dequeued` has the same meaning as in
+    /// `record_answer`.
     pub(crate) fn mark_loss_handled(
         &mut self,
         position: Position,
@@ -168,19 +171,20 @@ impl AckTracker {
         self.loss_handled.push((position, accounting));
     }
 
-    /// Returns the number of unmissed frames that were reported as lost since the last call.
+    /// Returns the number of handled losses that were reported since the last call.
     pub(crate) fn take_handled_losses(&mut self) -> u64 {
         std::mem::take(&mut self.handled_losses)
     }
 
-    /// Removes the marks of unmissed frames that have not been written, and will never be written
-    /// at their recorded positions.
+    /// Removes the `loss_handled` entries of frames that have not been written, and will never be
+    /// written at their recorded positions.
     pub(crate) fn unmark_unwritten(&mut self) {
         let written = self.written;
         self.loss_handled.retain(|(position, _)| written.covers(*position));
     }
 
-    /// Returns the place of an unmissed frame, or `None` if the frame has not been written yet.
+    /// Returns the place of a frame in `loss_handled`, or `None` if the frame has not been written
+    /// yet.
     fn place_if_written(&self, position: Position) -> Option<u64> {
         self.written.covers(position).then(|| match position {
             Position::Ordinary(number) => self.place_of_ordinary(number),
@@ -188,7 +192,7 @@ impl AckTracker {
         })
     }
 
-    /// Removes the marks of unmissed frames among the first `written` frames.
+    /// Removes the `loss_handled` entries among the first `written` frames.
     fn prune_marks(&mut self, written: u64) {
         let mut marks = std::mem::take(&mut self.loss_handled);
         marks.retain(|(position, _)| {

@@ -139,8 +139,8 @@ impl BulkLane {
     /// `ordinary` is the number of ordinary frames taken so far. Returns `None` if the lane is
     /// empty or must wait for more ordinary frames to be taken.
     pub(super) fn take(&mut self, ordinary: u64) -> Option<(Piece, u64)> {
-        // An emptied item also waits for its `ordinary_barrier` count, because the frames behind the item have
-        // no such count and rely on the item for ordering.
+        // An emptied item also waits for its `ordinary_barrier` count, because the frames behind
+        // the item have no such count and rely on the item for ordering.
         while self
             .items
             .front()
@@ -162,8 +162,8 @@ impl BulkLane {
 
     /// Restarts a partially taken message from its first chunk.
     ///
-    /// After `MAX_ATTEMPTS` broken links, removes and returns the message instead, because the message
-    /// may be the cause of the failures.
+    /// After `MAX_ATTEMPTS` broken links, removes and returns the message instead, because the
+    /// message may be the cause of the failures.
     pub(super) fn rewind(&mut self) -> Option<Arc<Vec<u8>>> {
         if std::mem::take(&mut self.offset) == 0 {
             return None;
@@ -183,8 +183,8 @@ impl BulkLane {
         self.remove_items(|item| item.payload > limit)
     }
 
-    /// Removes and returns the contents of every item that `predicate` selects, leaving empty items as
-    /// placeholders.
+    /// Removes and returns the contents of every item that `predicate` selects, leaving empty items
+    /// as placeholders.
     ///
     /// Must be called only while no link is active.
     pub(super) fn remove_where(&mut self, predicate: impl Fn(&[u8]) -> bool) -> Vec<Arc<Vec<u8>>> {
@@ -319,8 +319,8 @@ impl BulkItem {
         self.kind == BulkKind::SmallFrames && self.bytes.len() + payload <= QUANTUM
     }
 
-    /// Returns the end offset of the piece that starts at `offset`. A piece is either a single chunk or
-    /// all small frames of the item.
+    /// Returns the end offset of the piece that starts at `offset`. A piece is either a single
+    /// chunk or all small frames of the item.
     fn end_of_piece(&self, offset: usize) -> usize {
         let len = self.bytes.len();
         match self.kind {

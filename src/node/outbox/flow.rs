@@ -7,7 +7,7 @@
 //! grows beyond what the writer can schedule fairly.
 //!
 //! Holding a tell costs more than twice as much as passing the tell through a lane. A sender that
-//! can wait (a *patient* sender) therefore receives `Full` instead, and is woken by the next grant.
+//! can wait therefore receives `Full` instead, and is woken by the next grant.
 
 use std::collections::VecDeque;
 
@@ -32,7 +32,8 @@ pub(super) struct FlowControl {
     /// Whether a tell was refused because the table of held tells was full, since senders were last
     /// woken.
     has_refused_for_capacity: bool,
-    /// Whether a patient sender was refused for lack of credit, since senders were last woken.
+    /// Whether a sender that can wait was refused for lack of credit, since senders were last
+    /// woken.
     has_refused_for_credit: bool,
     /// Whether any target has released all of its held tells, since senders were last woken.
     has_drained_account: bool,

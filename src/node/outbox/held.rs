@@ -119,7 +119,7 @@ impl HeldTells {
     }
 
     /// Removes the first item of an account without updating the counters. The caller must pass the
-    /// outcome to [`put_back`](Self::settle).
+    /// outcome to [`put_back`](Self::put_back).
     pub(super) fn take_first(&mut self, id: AccountId) -> Option<HeldItem> {
         self.queues.get_mut(id.index())?.pop_front()
     }

@@ -205,7 +205,8 @@ impl Lanes {
         }
     }
 
-    /// Marks the frame at `position` as unmissed, because its sender retries or has been notified.
+    /// Marks the loss of the frame at `position` as handled, because its sender retries or has been
+    /// notified.
     pub(super) fn mark_loss_handled(&mut self, position: Position, accounting: LossAccounting) {
         let mut dequeued = self.dequeued();
         if let Position::Bulk(number) = position {

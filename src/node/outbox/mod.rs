@@ -331,7 +331,8 @@ impl Outbox {
         last.into_iter().for_each(|position| inner.acks.record_answer(position, dequeued));
     }
 
-    /// Marks frames as unmissed, because their senders have already been notified of a failure.
+    /// Marks the loss of frames as handled, because their senders have already been notified of a
+    /// failure.
     pub(crate) fn mark_loss_handled(&self, positions: &[Position]) {
         let mut inner = self.inner.lock();
         positions
@@ -346,7 +347,7 @@ impl Outbox {
         self.inner.lock().mark_loss_handled(position, LossAccounting::Ignored);
     }
 
-    /// Returns the number of unmissed frames that were reported as lost since the last call.
+    /// Returns the number of handled losses that were reported since the last call.
     pub(crate) fn take_handled_losses(&self) -> u64 {
         self.inner.lock().acks.take_handled_losses()
     }
@@ -403,8 +404,8 @@ impl Outbox {
         self.demand.notify_one();
     }
 
-    /// Empties the outbox, and passes each queued tell and reply to `on_undelivered` with its dictionary ids
-    /// resolved.
+    /// Empties the outbox, and passes each queued tell and reply to `on_undelivered` with its
+    /// dictionary ids resolved.
     ///
     /// Returns the total number of frames that have been taken or discarded from each lane.
     pub(crate) fn discard(&self, on_undelivered: impl FnMut(Undelivered<'_>)) -> LaneCounts {

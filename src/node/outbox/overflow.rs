@@ -56,7 +56,7 @@ impl Outbox {
     }
 
     /// Returns whether so many replies are queued that no further ask from the peer should start.
-    /// [`room`](Self::room) completes when the condition clears.
+    /// [`capacity_available`](Self::capacity_available) completes when the condition clears.
     #[inline]
     pub(crate) fn is_backed_up(&self) -> bool {
         self.is_backed_up.load(Ordering::Acquire)

@@ -27,11 +27,11 @@
 //!
 //! ```text
 //! sender                                receiver
-//!    |== tells, up to the granted ========>|  delivered, or ended otherwise: freed at once
-//!    |                                     |  mailbox full: freed when the mailbox takes it
-//!    |<-- Credit(freed + window) ----------|  when half a window was freed
+//!    |== tells, up to the granted total ==>|  delivered or rejected: freed immediately
+//!    |                                     |  mailbox full: freed when the mailbox accepts the tell
+//!    |<-- Credit(freed + window) ----------|  when half a window has been freed
 //!    |    held tells follow                |
-//!  ~~~ the link breaks, another one is activated ~~~
+//!  ~~~ the link breaks, and a new link is activated ~~~
 //!    |<-- Activate, Standing(received) ----|
 //! ```
 

@@ -72,7 +72,7 @@ fn write(outbox: &Outbox) -> Vec<Batch> {
     batches
 }
 
-/// Activates a link, and settles the credit as if the receiver had reported no accounts.
+/// Activates a link, and reconciles the credit as if the receiver had reported no accounts.
 fn activate(outbox: &Outbox) {
     outbox.activate(LinkId::default(), Arc::default(), IsFirstLink::No);
     outbox.reconcile_credit(&[], true);
@@ -379,8 +379,8 @@ fn tell_of_waiting_sender_is_not_held_while_link_is_active() {
         assert!(wakes(&outbox, || grant(&outbox, 0, 257)));
         assert!(offer().unwrap().is_some());
 
-        // If other senders' tells are held, a patient sender waits until all held tells have been
-        // released.
+        // If other senders' tells are held, a sender that can wait is refused until all held tells
+        // have been released.
         grant(&outbox, 0, 257);
         while offer() != Err(OfferError::Full) {}
         assert!(offer_tell(&outbox, "/slow", 1).unwrap().is_none());
@@ -389,7 +389,7 @@ fn tell_of_waiting_sender_is_not_held_while_link_is_active() {
         assert!(wakes(&outbox, || drop(written_payloads(&outbox))));
         assert!(offer().unwrap().is_some());
 
-        // Without a link, even a patient sender's tell is held, because only a queued message
+        // Without a link, a tell is held even if its sender can wait, because only a queued message
         // triggers a dial.
         while offer() != Err(OfferError::Full) {}
         assert!(wakes(&outbox, || _ = outbox.deactivate()));

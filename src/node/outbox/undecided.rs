@@ -52,7 +52,7 @@ impl Undecided {
         self.0.into_iter().nth(index).map(|framed| framed.item).unwrap_or_default()
     }
 
-    /// Removes the forms larger than `retain_within` bytes.
+    /// Removes the forms larger than `limit` bytes.
     ///
     /// If all forms are too large, returns the fallback form, which the caller then rejects as too
     /// large.

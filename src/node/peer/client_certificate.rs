@@ -1,5 +1,4 @@
-//! Client-only certificates: the rules that exclude their holders (*outsiders*) from cluster
-//! membership.
+//! Client-only certificates: the rules that exclude their holders from cluster membership.
 //!
 //! A certificate that is valid only for `clientAuth` allows its holder to send messages to actors.
 //! Such a node may listen on any endpoint, including a plaintext endpoint where anybody could
@@ -7,14 +6,14 @@
 //! The classification also applies to links without certificates, such as plaintext links that this
 //! node dials.
 //!
-//! Members ignore an outsider in cluster matters:
+//! Members ignore a client-only peer in cluster matters:
 //!
-//! - The outsider's gossip is dropped, and its traffic does not count as a sign of life. An
-//!   outsider that is nevertheless a member soon becomes unreachable, and is removed by downing.
-//! - [`Peers::Members`](crate::node::Peers) excludes the outsider.
-//! - The outsider is sent neither shared state nor group messages.
-//! - The outsider may not use an address that this node contacts during cluster discovery, because
-//!   the outsider's link would block the link to the node that listens at that address.
+//! - The peer's gossip is dropped, and its traffic does not count as a sign of life. A client-only
+//!   peer that is nevertheless a member soon becomes unreachable, and is removed by downing.
+//! - [`Peers::Members`](crate::node::Peers) excludes the peer.
+//! - The peer is sent neither shared state nor group messages.
+//! - The peer may not use an address that this node contacts during cluster discovery, because the
+//!   peer's link would block the link to the node that listens at that address.
 
 use std::net::IpAddr;
 use std::time::Duration;

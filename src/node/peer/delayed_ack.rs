@@ -1,5 +1,4 @@
-//! Delayed acknowledgements (*receipts*): tell a peer how many of its tells and replies have
-//! arrived.
+//! Delayed acknowledgements: tell a peer how many of its tells and replies have arrived.
 //!
 //! When a link breaks, the peer counts unacknowledged messages as possibly lost. Acknowledgements
 //! are normally piggybacked on other writes. The writer is woken solely for an acknowledgement only
@@ -43,8 +42,8 @@ impl DelayedAck {
         self.received().saturating_sub(self.acked.load(Ordering::Relaxed))
     }
 
-    /// Returns whether an acknowledgement should be sent. If `is_standalone` is set, the acknowledgement
-    /// needs a separate write, and a higher threshold applies.
+    /// Returns whether an acknowledgement should be sent. If `is_standalone` is set, the
+    /// acknowledgement needs a separate write, and a higher threshold applies.
     pub(crate) fn is_due(&self, now: u64, is_standalone: bool) -> bool {
         let unacked = self.unacked();
         let elapsed = now.saturating_sub(self.acked_at.load(Ordering::Relaxed));
@@ -72,8 +71,8 @@ impl DelayedAck {
 const PIGGYBACK_THRESHOLD: u64 = 32;
 /// The number of unacknowledged messages that justifies a timer on an idle link.
 ///
-/// The value exceeds `PIGGYBACK_THRESHOLD`, so that sequential asks, whose replies carry acknowledgements,
-/// never need the timer.
+/// The value exceeds `PIGGYBACK_THRESHOLD`, so that sequential asks, whose replies carry
+/// acknowledgements, never need the timer.
 const IDLE_TIMER_THRESHOLD: u64 = 64;
 /// The number of unacknowledged messages that justifies a separate write.
 const WRITE_THRESHOLD: u64 = 16_384;

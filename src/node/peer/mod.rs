@@ -306,8 +306,8 @@ impl Peer {
         self.is_ack_due(true) || self.recv_window().is_due()
     }
 
-    /// Appends any due acknowledgement and credit grants to `out`. `is_standalone` indicates that the write
-    /// contains no other frames.
+    /// Appends any due acknowledgement and credit grants to `out`. `is_standalone` indicates that
+    /// the write contains no other frames.
     pub(crate) fn write_due_control(&self, out: &mut Vec<u8>, is_standalone: bool) {
         // Use the current time, because after an idle period the time of the last read is too old
         // to show that the acknowledgement is overdue.
@@ -407,8 +407,8 @@ impl Peer {
     /// Returns the frames to send before this node's goodbye: the queued control frames and the
     /// pending refusal reports.
     ///
-    /// The final receive count is also included if this node accepts no more messages (`is_accepting`
-    /// is `false`) and has answered all of the peer's asks.
+    /// The final receive count is also included if this node accepts no more messages
+    /// (`is_accepting` is `false`) and has answered all of the peer's asks.
     pub(crate) fn final_frames(&self, is_accepting: bool) -> Vec<u8> {
         // Hold the gate, so that no frames are dispatched in the meantime.
         let gate = self.gate();
@@ -452,7 +452,8 @@ impl Peer {
         self.view.lock()
     }
 
-    /// Returns whether a remote peer has had no link for at least `duration`, or has never had a link.
+    /// Returns whether a remote peer has had no link for at least `duration`, or has never had a
+    /// link.
     pub(crate) fn has_been_disconnected_for(&self, duration: Duration) -> bool {
         let view = self.view();
         let is_remote = self.inputs.is_some();

@@ -13,11 +13,11 @@
 //! the peer's list is searched once per message type, and the choice is cached until the peer
 //! restarts.
 //!
-//! A choice is only a guess before a link has revealed the peer's registry, and again after the
-//! link has closed, because a different build may replace the peer. A message with several
-//! encodings is then held in all of its forms (`outbox/undecided.rs`). The fallback, also used for
-//! peers that never send a list, is the oldest version in its first format, which every supported
-//! build accepts.
+//! A choice is provisional before a link has revealed the peer's registry, and again after the link
+//! has closed, because a different build may replace the peer. A message with several encodings is
+//! then held in all of its forms (`outbox/undecided.rs`). The fallback, also used for peers that
+//! never send a list, is the oldest version in its first format, which every supported build
+//! accepts.
 
 use std::any::TypeId;
 use std::collections::HashMap;

@@ -12,7 +12,7 @@
 //!
 //! Grants are state rather than messages: the writer picks up the latest value for each write.
 //! Grants therefore need no queue, and can be lost only with their link, after which
-//! [`account_totals`](RecvWindow::standing) reports all totals again.
+//! [`account_totals`](RecvWindow::account_totals) reports all totals again.
 //!
 //! A window that suits a slow actor throttles the sender to a fast actor, because the sender uses
 //! up the rest of the window before the next grant arrives. The window's message count therefore
@@ -160,8 +160,8 @@ impl RecvWindow {
         self.maybe_grant(ticket.id);
     }
 
-    /// Undoes `enter_backlog` for a message that the backlog rejected immediately. The caller counts the
-    /// message as freed later.
+    /// Undoes `enter_backlog` for a message that the backlog rejected immediately. The caller
+    /// counts the message as freed later.
     pub(crate) fn cancel_backlog(&mut self, ticket: &Ticket) {
         self.held_bytes = self.held_bytes.saturating_sub(ticket.cost());
         let account = self.account(ticket.id);

@@ -25,8 +25,8 @@ pub(crate) fn resolve_name(peer: &Peer, wire_name: &str) -> Result<WireName, Tel
     Ok(name)
 }
 
-/// Like `resolve_name`, but also allows any name in a format in which the peer accepts replies of all
-/// types.
+/// Like `resolve_name`, but also allows any name in a format in which the peer accepts replies of
+/// all types.
 pub(crate) fn resolve_reply_name(peer: &Peer, wire_name: &str) -> Result<WireName, TellError> {
     let codec = wire_name.split(':').next().unwrap_or_default();
     match resolve_name(peer, wire_name) {

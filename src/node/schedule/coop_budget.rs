@@ -36,8 +36,8 @@ impl CoopBudget {
     /// The maximum number of messages between two clock reads.
     ///
     /// The clock is read after 1, 2, 4 messages and so on. With slow messages, a task therefore
-    /// exceeds `MAX_DURATION` by one message, or runs for about twice that time. If messages become slow
-    /// only later, the task may overrun by this many messages.
+    /// exceeds `MAX_DURATION` by one message, or runs for about twice that time. If messages become
+    /// slow only later, the task may overrun by this many messages.
     const MAX_MESSAGES_PER_CLOCK_READ: u32 = 128;
 
     /// Counts a handled message, and returns `true` if the task should yield.

@@ -12,7 +12,7 @@
 //!
 //! ```text
 //! reader   dispatch ─ 64 replies ─ expect_asks
-//! askers                └─▶ ask, ask, ask, ..
+//! callers               └─▶ ask, ask, ask, ..
 //! writer                     └ wake ─ yield ───── one write
 //! ```
 
@@ -75,8 +75,8 @@ pub(crate) struct YieldBackoff {
 }
 
 impl YieldBackoff {
-    /// Yields once, unless `batch_bytes` bytes are queued or a recent yield was unproductive. `queued`
-    /// returns the number of queued bytes.
+    /// Yields once, unless `batch_bytes` bytes are queued or a recent yield was unproductive.
+    /// `queued` returns the number of queued bytes.
     pub(crate) async fn maybe_yield(
         &mut self,
         cork: &Cork,

@@ -50,8 +50,8 @@ impl<M: RemoteMessage, T: Send + 'static, F: Convert<M, T>> EncodedRoute<M, T, F
         Envelope { source: Some(Arc::clone(self.decoder.source())), ..envelope }
     }
 
-    /// Drains the batch, decoding each message, wrapping the message with `to_leftover`, and passing the
-    /// result to `on_leftover`.
+    /// Drains the batch, decoding each message, wrapping the message with `to_leftover`, and
+    /// passing the result to `on_leftover`.
     ///
     /// Returns the number of messages, excluding messages that failed to decode.
     fn drain_batch(
