@@ -95,6 +95,13 @@ use crate::path::{ActorPath, IntoActorPath, PathError};
 /// and closes its sockets; call [`shutdown`](Self::shutdown) to stop gracefully. An actor that
 /// holds a clone keeps the node alive, so prefer a [`WeakNode`] inside actors.
 ///
+/// # Failures
+///
+/// The failure of a peer or an actor does not stop the node. An ask that gets no reply returns an
+/// [`AskError`], and a queued tell that cannot be delivered becomes a [dead
+/// letter](Self::dead_letters). Link failures are published as [`events`](Self::events). A node
+/// that its cluster has downed acts as configured by [`WhenDowned`](crate::settings::WhenDowned).
+///
 /// # Examples
 ///
 /// ```
@@ -486,7 +493,8 @@ impl Node {
     ///
     /// # Cancel safety
     ///
-    /// This method is cancel safe. Once the future has been polled, the quarantine takes effect.
+    /// This method is cancel safe. If the future is dropped, the quarantine takes effect either
+    /// fully or not at all.
     pub async fn quarantine(&self, node: &UniqueAddress) -> Result<(), ResolveError> {
         let peer = self.core().peer(node.address())?;
         let Some(inputs) = &peer.inputs else { return Err(ResolveError::Own) };

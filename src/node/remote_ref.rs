@@ -279,6 +279,10 @@ impl RemoteRef {
     ///
     /// Returns [`AskError::Unreached`] if the peer is unreachable, and otherwise the same errors as
     /// [`ask`](Self::ask).
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe in the same way as [`ask`](Self::ask).
     pub async fn ask_if_up<M, R>(&self, message: &M, wait: Duration) -> Result<R, AskError>
     where
         M: RemoteMessage,

@@ -51,6 +51,38 @@ pub trait Takes<M: RemoteMessage> {
 }
 
 /// A [`RemoteRef`] that can send only the messages that the actor type `A` [accepts](Takes).
+///
+/// [`Node::resolve_typed`](crate::Node::resolve_typed) creates a typed reference. The check happens
+/// only at compile time: nothing verifies that the actor at the path matches `A`. If the actor does
+/// not accept a message, the message fails in the same way as with a `RemoteRef`. The [delivery
+/// guarantees](RemoteRef#delivery) are also the same.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use tellwire::Node;
+/// use tellwire::node::{Context, Takes};
+/// use tellwire::transport::InProcessNetwork;
+///
+/// struct Doubler;
+///
+/// impl Takes<u64> for Doubler {
+///     type Reply = u64;
+/// }
+///
+/// #[tokio::main]
+/// async fn main() -> Result<(), Box<dyn std::error::Error>> {
+///     let builder = Node::builder("Shop").transport(InProcessNetwork::new());
+///     let node = builder.listen("mem://shop:1").start().await?;
+///     node.spawn("/user/double", async |n: u64, cx: &mut Context| cx.reply(&(2 * n)))?;
+///
+///     let double = node.resolve_typed::<Doubler>("/user/double")?;
+///     assert_eq!(double.ask(&21_u64, Duration::from_secs(30)).await?, 42);
+///     Ok(())
+/// }
+/// ```
 pub struct TypedRef<A> {
     untyped: RemoteRef,
     actor_type: PhantomData<fn(A)>,
@@ -90,6 +122,10 @@ impl<A> TypedRef<A> {
     /// # Errors
     ///
     /// Returns the same errors as [`RemoteRef::send`].
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped before it completes, nothing is sent.
     pub async fn send<M: RemoteMessage>(&self, message: &M) -> Result<(), TellError>
     where
         A: Takes<M>,
@@ -102,6 +138,11 @@ impl<A> TypedRef<A> {
     /// # Errors
     ///
     /// Returns the same errors as [`RemoteRef::ask`].
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. Dropping the future releases the pending ask, but the actor may
+    /// still process the message.
     pub async fn ask<M: RemoteMessage>(
         &self,
         message: &M,

@@ -23,11 +23,38 @@ use crate::path::{ActorPath, IntoActorPath};
 /// actor. If the handler of an ask returns without replying or calling
 /// [`take_reply`](Self::take_reply), the ask fails at once instead of timing out.
 ///
-/// ```
-/// use tellwire::node::{Context, ReplyError};
+/// To send an error message to the caller, use [`fail`](Self::fail). An error that a closure
+/// returns is logged on this node, and is not sent to the caller.
 ///
-/// async fn double(number: u32, cx: &mut Context) -> Result<(), ReplyError> {
-///     cx.reply(&(2 * number))
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use tellwire::Node;
+/// use tellwire::node::{AskError, Context};
+/// use tellwire::transport::InProcessNetwork;
+///
+/// #[tokio::main]
+/// async fn main() -> Result<(), Box<dyn std::error::Error>> {
+///     let builder = Node::builder("Shop").transport(InProcessNetwork::new());
+///     let node = builder.listen("mem://shop:1").start().await?;
+///     node.spawn("/user/divide", async |divisor: u64, cx: &mut Context| {
+///         match 100_u64.checked_div(divisor) {
+///             Some(quotient) => cx.reply(&quotient),
+///             None => {
+///                 cx.fail("division by zero");
+///                 Ok(())
+///             }
+///         }
+///     })?;
+///
+///     let divide = node.resolve("/user/divide")?;
+///     let timeout = Duration::from_secs(30);
+///     assert_eq!(divide.ask::<u64, u64>(&4, timeout).await?, 25);
+///     let failed = divide.ask::<u64, u64>(&0, timeout).await;
+///     assert!(matches!(failed, Err(AskError::ActorFailed(text)) if text == "division by zero"));
+///     Ok(())
 /// }
 /// ```
 pub struct Context {

@@ -43,6 +43,52 @@ use crate::path::ActorPath;
 /// `async |message: M, cx: &mut Context| { … }`, which may return `()` or a `Result`, and cannot
 /// capture variables. For an actor with state, use [`Node::spawn_with`](crate::Node::spawn_with),
 /// or implement the trait on a struct.
+///
+/// # Failures
+///
+/// If a closure returns an error, the node logs the error and the actor continues. If a handler
+/// panics, the actor stops and is not restarted: the current ask fails with
+/// [`Reason::Panicked`](crate::event::Reason::Panicked), the queued messages become dead letters,
+/// and the path is released.
+///
+/// When a shutdown runs out of time, or the last [`Node`](crate::Node) handle is dropped, a running
+/// handler is cancelled at its next `.await`.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use tellwire::Node;
+/// use tellwire::node::{Actor, Context};
+/// use tellwire::transport::InProcessNetwork;
+///
+/// struct Counter {
+///     total: u64,
+/// }
+///
+/// impl Actor<u64> for Counter {
+///     async fn receive(&mut self, amount: u64, cx: &mut Context) {
+///         self.total += amount;
+///         if cx.is_ask() {
+///             cx.reply(&self.total).expect("the reply is queued");
+///         }
+///     }
+/// }
+///
+/// #[tokio::main]
+/// async fn main() -> Result<(), Box<dyn std::error::Error>> {
+///     let builder = Node::builder("Shop").transport(InProcessNetwork::new());
+///     let node = builder.listen("mem://shop:1").start().await?;
+///     node.spawn::<u64, _>("/user/counter", Counter { total: 0 })?;
+///
+///     let counter = node.resolve("/user/counter")?;
+///     counter.tell(&2_u64)?;
+///     let total: u64 = counter.ask(&3_u64, Duration::from_secs(30)).await?;
+///     assert_eq!(total, 5);
+///     Ok(())
+/// }
+/// ```
 pub trait Actor<M>: Send + 'static {
     /// Handles a message. A panic stops only this actor.
     fn receive(&mut self, message: M, cx: &mut Context) -> impl Future<Output = ()> + Send;

@@ -64,7 +64,32 @@ pub use self::variables::{SettingError, VariableError};
 ///
 /// Call `preset` before changing individual settings, because a preset replaces all of them.
 ///
+/// # Failures
+///
+/// Most methods only record their argument, and `start` reports an invalid value as a
+/// [`StartError`]. No part of the node is left running after an error. A seed that is down or
+/// unreachable is not a startup error.
+///
 /// # Examples
+///
+/// ```
+/// use tellwire::Node;
+/// use tellwire::node::StartError;
+/// use tellwire::transport::InProcessNetwork;
+///
+/// #[tokio::main]
+/// async fn main() -> Result<(), Box<dyn std::error::Error>> {
+///     let builder = || Node::builder("Shop").transport(InProcessNetwork::new());
+///     let node = builder().listen("mem://shop:1").start().await?;
+///     assert_eq!(node.address().to_string(), "mem://Shop@shop:1");
+///
+///     // A node that neither listens nor is a client does not start.
+///     assert!(matches!(builder().start().await, Err(StartError::NoEndpoint)));
+///     Ok(())
+/// }
+/// ```
+///
+/// A cluster member that environment variables can reconfigure:
 ///
 /// ```no_run
 /// use tellwire::Node;

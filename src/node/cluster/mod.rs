@@ -92,6 +92,12 @@ use crate::settings::Settings;
 /// and other members may briefly see a different state. The handle is cheap to clone and does not
 /// keep the node alive.
 ///
+/// # Failures
+///
+/// The handle stays usable after the node has stopped: methods that read the state return the last
+/// published state, and commands fail with [`NoMembership`]. Commands also fail in this way on a
+/// client, and on a node with a custom gossip sink.
+///
 /// # Examples
 ///
 /// ```
@@ -433,8 +439,8 @@ impl Cluster {
     ///
     /// # Cancel safety
     ///
-    /// This method is cancel safe. If the future is dropped, the request takes effect either fully
-    /// or not at all.
+    /// This method is not cancel safe. If the future is dropped early, the node may start to
+    /// contact the seeds without recording them for the resolution of aliases and host names.
     pub async fn join<S: ToString>(
         &self,
         seeds: impl IntoIterator<Item = S>,

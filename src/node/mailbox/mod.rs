@@ -40,6 +40,43 @@ use crate::trace::TraceParent;
 /// The methods must not block, because they run on the task that reads the peer's link, or on the
 /// task that delivers messages from the backlog. If a method panics, only the message being
 /// delivered is lost.
+///
+/// A closure or an `mpsc::Sender<M>` receives the message without its [`Envelope`], so an ask to
+/// such a mailbox fails with [`Reason::NoReply`]. To reply, use an `mpsc::Sender<Delivery<M>>` or
+/// implement the trait. See [`try_deliver`](Self::try_deliver) for what happens to a refused
+/// message.
+///
+/// # Examples
+///
+/// ```
+/// use tellwire::Node;
+/// use tellwire::node::{Delivery, Mailbox, Refused};
+/// use tellwire::transport::InProcessNetwork;
+/// use tokio::sync::mpsc::{self, error::TrySendError};
+///
+/// struct Queue(mpsc::Sender<Delivery<u64>>);
+///
+/// impl Mailbox<u64> for Queue {
+///     fn try_deliver(&self, delivery: Delivery<u64>) -> Result<(), Refused<u64>> {
+///         self.0.try_send(delivery).map_err(|error| match error {
+///             TrySendError::Full(delivery) => Refused::Full(delivery),
+///             TrySendError::Closed(delivery) => Refused::Gone(delivery),
+///         })
+///     }
+/// }
+///
+/// #[tokio::main]
+/// async fn main() -> Result<(), Box<dyn std::error::Error>> {
+///     let builder = Node::builder("Shop").transport(InProcessNetwork::new());
+///     let node = builder.listen("mem://shop:1").start().await?;
+///     let (sender, mut receiver) = mpsc::channel(16);
+///     let path = node.register::<u64, _>("/user/orders", Queue(sender))?;
+///
+///     node.resolve(path)?.tell(&7_u64)?;
+///     assert_eq!(receiver.recv().await.map(|delivery| delivery.message), Some(7));
+///     Ok(())
+/// }
+/// ```
 pub trait Mailbox<M>: Send + Sync + 'static {
     /// Attempts to deliver a single message without waiting.
     ///

@@ -19,6 +19,42 @@ use crate::trace::TraceParent;
 /// A sink must not block. The task that reads the peer's link calls the sink for each tell in
 /// sequence, so a slow sink stalls all tells from that peer. If the sink panics, only the tell
 /// being delivered is lost.
+///
+/// Asks are also delivered to the sink, with a [reply handle](InboundTell::reply). Messages of the
+/// node's built-in services are not. No actors can be registered on a node with a custom sink.
+///
+/// # Examples
+///
+/// ```
+/// use tellwire::Node;
+/// use tellwire::event::Reason;
+/// use tellwire::node::{DeliverError, InboundTell, RemoteMessageSink};
+/// use tellwire::transport::InProcessNetwork;
+/// use tokio::sync::mpsc;
+///
+/// /// Records the target path of each tell.
+/// struct Recorder(mpsc::Sender<String>);
+///
+/// impl RemoteMessageSink for Recorder {
+///     fn deliver(&self, tell: InboundTell<'_>) -> Result<(), DeliverError> {
+///         let target = tell.target.to_owned();
+///         self.0.try_send(target).map_err(|_| DeliverError::new(Reason::MailboxFull))
+///     }
+/// }
+///
+/// #[tokio::main]
+/// async fn main() -> Result<(), Box<dyn std::error::Error>> {
+///     let network = InProcessNetwork::new();
+///     let builder = || Node::builder("Shop").transport(network.clone());
+///     let (sender, mut targets) = mpsc::channel(16);
+///     let gateway = builder().listen("mem://gateway:1").sink(Recorder(sender)).start().await?;
+///     let node = builder().listen("mem://shop:1").start().await?;
+///
+///     node.resolve(gateway.path("/user/orders")?)?.tell(&7_u64)?;
+///     assert_eq!(targets.recv().await.as_deref(), Some("/user/orders"));
+///     Ok(())
+/// }
+/// ```
 pub trait RemoteMessageSink: Send + Sync + 'static {
     /// Delivers a single tell.
     ///
