@@ -80,7 +80,12 @@ impl Condition {
                 // The next occurrence will be suppressed, so the last line must not claim that the
                 // problem is resolved.
                 let title = code.title();
-                tracing::warn!(%code, subject, reason, "intermittent problem, not logged again for a minute: {title}");
+                tracing::warn!(
+                    %code,
+                    subject,
+                    reason,
+                    "intermittent problem, not logged again for a minute: {title}"
+                );
             } else {
                 tracing::info!(%code, subject, reason, ?duration, "resolved: {}", code.title());
             }

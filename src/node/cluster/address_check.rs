@@ -8,7 +8,7 @@
 //! node has already dialled the peer for any reason.
 //!
 //! ```text
-//!   Join on an inbound link ─▶ PendingJoiners ─ dial back ─┬─ answer ────▶ passed to the membership
+//!   Join on an inbound link ─▶ PendingJoiners ─ dial back ─┬─ answer ────▶ membership
 //!                                                          └─ no answer ─▶ dropped, with a warning
 //! ```
 

@@ -10,8 +10,8 @@
 //! ```
 //!
 //! A node that is admitted to a cluster other than the cluster in its file records the new cluster
-//! immediately. The node adds a line with `# entering` and its own address, because the node does
-//! not count in the new cluster until it is `Up`.
+//! immediately. The node adds the line `# entering ADDRESS` with its own address, because the node
+//! does not count in the new cluster until it is `Up`.
 //!
 //! If there are several data centres, a line `# in north: ADDRESS` follows for each member. A line
 //! `# as db: ADDRESS` records each role of a member.

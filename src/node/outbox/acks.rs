@@ -45,8 +45,8 @@ impl LaneCounts {
     }
 }
 
-/// How to account for the loss of a frame whose loss is already handled: the sender retries or has
-/// already been notified, so no message disappears silently.
+/// How to account for a *handled* loss: the loss of a frame whose sender retries or has already
+/// been notified, so that no message disappears silently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LossAccounting {
     /// The frame is included in the count of lost frames.

@@ -28,7 +28,7 @@
 //! ```text
 //! sender                                receiver
 //!    |== tells, up to the granted total ==>|  delivered or rejected: freed immediately
-//!    |                                     |  mailbox full: freed when the mailbox accepts the tell
+//!    |                                     |  mailbox full: freed when the tell is accepted
 //!    |<-- Credit(freed + window) ----------|  when half a window has been freed
 //!    |    held tells follow                |
 //!  ~~~ the link breaks, and a new link is activated ~~~
