@@ -178,7 +178,7 @@ async fn misuse_returns_specific_errors() {
 #[tokio::test]
 async fn state_message_before_joining_causes_no_dead_letter() {
     let (ada, bob) = Net::Tcp.pair().await;
-    // An encoded `StatePdu::Sum` with a table checksum of 5 and `forgotten` set to 0.
+    // An encoded `StatePdu::Checksum` with a table checksum of 5 and `forgotten` set to 0.
     let sum = (1_u8, 5_u64, 0_u64);
     let ask = async || ask_service((&bob, &ada), ("state", "State"), &sum, LONG).await;
     assert_eq!(ask().await, Err(AskError::Failed(Reason::NotAccepted)));
