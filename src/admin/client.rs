@@ -198,7 +198,8 @@ impl Admin {
     #[must_use]
     pub fn link_error(&self) -> Option<LinkError> {
         let view = self.service.peer().view();
-        view.last_error
+        view.failure
+            .last_error
             .clone()
             .filter(|_| self.target.is_none() && view.state != AssociationState::Up)
     }
@@ -512,7 +513,7 @@ pub async fn probe_system(
     let admin = Admin::new(&node, &address)?;
     let result = admin.ping().await;
     *link_error = admin.link_error();
-    let found = node.core().peers.view(&address, |peer| peer.view().other_system.clone());
+    let found = node.core().peers.view(&address, |peer| peer.view().failure.other_system.clone());
     node.shutdown(Duration::ZERO).await;
     match (found.flatten(), result) {
         (Some(system), _) => Ok(system),

@@ -87,7 +87,7 @@ fn mismatches(node: &Node) -> Vec<Diagnostic> {
         for name in peer.negotiation.mismatches() {
             schemas.entry(name).or_default().push(&peer.address);
         }
-        secrets.extend(peer.view().has_secret_mismatch.then_some(&peer.address));
+        secrets.extend(peer.view().identity.has_secret_mismatch.then_some(&peer.address));
     }
     let report = |code, subject, message: &str, peers: &[_]| {
         let detail = format!("{self_address} differs from {}", list(peers));

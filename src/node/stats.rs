@@ -178,13 +178,14 @@ impl AssociationSnapshot {
             address: peer.address.clone(),
             peer: view.peer.clone(),
             peer_names: view
+                .identity
                 .peer_names
                 .as_ref()
                 .map(|names| names.list().to_vec())
                 .unwrap_or_default(),
             state: view.state,
-            up_since: view.up_since,
-            activations: view.activations,
+            up_since: view.link.up_since,
+            activations: view.link.activations,
             sent: counts.tells + counts.replies,
             received,
             refused: peer.refused.load(Ordering::Relaxed),
@@ -194,8 +195,8 @@ impl AssociationSnapshot {
             held: counts.held,
             reply_overflow: counts.overflow,
             waiting_asks: peer.asks.len(),
-            round_trip: view.round_trip,
-            last_failure: view.last_error.as_ref().map(|error| OneLine(error).to_string()),
+            round_trip: view.link.round_trip,
+            last_failure: view.failure.last_error.as_ref().map(|error| OneLine(error).to_string()),
             lanes: [counts.control, counts.ordinary, counts.bulk],
         }
     }

@@ -127,7 +127,8 @@ impl RecentFailures {
         downed: &Address,
         last_contact: Option<Instant>,
     ) -> bool {
-        let responder = node.core().peers.view(downed, |peer| peer.view().replaced_by.clone());
+        let responder =
+            node.core().peers.view(downed, |peer| peer.view().failure.replaced_by.clone());
         let members = node.cluster().members();
         responder.flatten().is_some_and(|address| {
             members.iter().any(|member| is_live_at(member, &address))
@@ -351,7 +352,7 @@ impl Failure {
                 // The link to the downed incarnation may outlast the membership.
                 let is_new =
                     |up_since| up_since > since || view.peer.as_ref() != Some(member.node());
-                let runs_again = view.up_since.is_some_and(is_new) && !view.is_client_only();
+                let runs_again = view.link.up_since.is_some_and(is_new) && !view.is_client_only();
                 (runs_again, view.state == AssociationState::Quarantined)
             })
             .unwrap_or_default();
@@ -382,7 +383,7 @@ fn is_replaced(node: &Node, path: &ActorPath) -> bool {
 fn last_contact_with(node: &Node, member: &Member) -> Option<Instant> {
     let last_contact = node.core().peers.view(member.node().address(), |peer| {
         let view = peer.view();
-        view.up_since.or(view.down_since).map(|_| peer.last_read_at())
+        view.link.up_since.or(view.link.down_since).map(|_| peer.last_read_at())
     });
     last_contact.flatten()
 }

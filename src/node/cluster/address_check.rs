@@ -157,7 +157,7 @@ fn grants_membership(pdu: &MembershipPdu) -> bool {
 
 fn report_failure(core: &Core, node: &UniqueAddress, error: &LinkError) {
     if let Some(peer) = core.peers.get(node.address()) {
-        peer.view().last_error = Some(error.clone());
+        peer.view().failure.last_error = Some(error.clone());
     }
     let describe = |reason: &str| match core.privacy(node.address().scheme()) {
         // The node does answer; the problem is this node's own certificate.

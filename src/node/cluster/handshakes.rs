@@ -76,8 +76,8 @@ impl LastLink {
         Some(Self {
             peer: peer.address.clone(),
             uid: view.peer.as_ref().map(UniqueAddress::uid),
-            linked_at: view.linked_at?,
-            is_up: view.up_since.is_some(),
+            linked_at: view.link.linked_at?,
+            is_up: view.link.up_since.is_some(),
         })
     }
 

@@ -58,11 +58,12 @@ pub(crate) fn silent_seeds(
     let silent = contacted.iter().filter_map(|address| {
         let last_error = core.peers.view(address, |peer| {
             let view = peer.view();
-            let Some(since) = view.up_since else { return view.last_error.clone() };
-            let is_silent =
-                may_be_member && !view.dialled_as_client && !machine.has_heard(now(), address);
+            let Some(since) = view.link.up_since else { return view.failure.last_error.clone() };
+            let is_silent = may_be_member
+                && !view.identity.dialled_as_client
+                && !machine.has_heard(now(), address);
             if is_silent && is_refused_one_way(&view) {
-                return view.last_error.clone();
+                return view.failure.last_error.clone();
             }
             // A link stays up for a while after a partition starts. A working idle link has traffic
             // after each ping, so allow one and a half ping intervals.
@@ -89,8 +90,8 @@ pub(crate) fn silent_foreign_seeds(core: &Core, machine: &Membership) -> Vec<(Ad
         let view = core.peers.view(&address, |peer| {
             let view = peer.view();
             let has_answered =
-                view.up_since.is_some() || view.peer.as_ref().is_some_and(was_removed);
-            (has_answered, view.last_error.clone())
+                view.link.up_since.is_some() || view.peer.as_ref().is_some_and(was_removed);
+            (has_answered, view.failure.last_error.clone())
         });
         let (is_up, error) = view.unwrap_or_default();
         let error = missing_transport(core, &address).or(error).filter(|_| !is_up);
@@ -108,7 +109,7 @@ pub(crate) fn silent_foreign_seeds(core: &Core, machine: &Membership) -> Vec<(Ad
 /// dialled.
 fn missing_transport(core: &Core, address: &Address) -> Option<LinkError> {
     let scheme = address.scheme();
-    let is_up = || core.peers.view(address, |peer| peer.view().up_since.is_some());
+    let is_up = || core.peers.view(address, |peer| peer.view().link.up_since.is_some());
     (!core.transports.contains_key(scheme) && is_up() != Some(true))
         .then(|| DialError::UnknownScheme(scheme.to_owned()).into())
 }
@@ -122,7 +123,7 @@ fn no_answer(message: &str) -> LinkError {
 pub(crate) fn link_error(core: &Core, node: &Address) -> Option<LinkError> {
     let (state, is_client_only, last_error) = core.peers.view(node, |peer| {
         let view = peer.view();
-        (view.state, view.is_client_only(), view.last_error.clone())
+        (view.state, view.is_client_only(), view.failure.last_error.clone())
     })?;
     if state == AssociationState::Up {
         let message = "a peer with a client-only certificate claims this address";
@@ -143,7 +144,7 @@ pub(crate) fn fails_authentication(core: &Core, machine: &Membership) -> Option<
     let is_client = core.client_only_reason(core.address()).is_some();
     let is_refused = |peer: &Peer| {
         let view = peer.view();
-        match view.up_since {
+        match view.link.up_since {
             Some(_) => Some(
                 is_client || !machine.has_heard(now(), &peer.address) && is_refused_one_way(&view),
             ),
@@ -184,7 +185,7 @@ pub(crate) fn is_ignored_by_all_seeds(core: &Core, machine: &Membership) -> bool
 /// Returns whether a peer has dialled this node while this node's own dials to the peer fail
 /// authentication. The peer's statements about its cluster are then ignored.
 fn is_refused_one_way(view: &AssociationView) -> bool {
-    view.dial_answered_by != view.peer
+    view.identity.dial_answered_by != view.peer
         && view.last_error_kind().is_some_and(LinkErrorKind::is_authentication)
 }
 
@@ -202,7 +203,8 @@ pub(crate) fn all_seeds_incompatible(
 ) -> Option<(Address, String)> {
     let Some(JoinProgress::Asking { seeds, .. }) = progress else { return None };
     let incompatibility = |seed: &Address| {
-        let recorded = || core.peers.view(seed, |peer| peer.view().incompatibility.clone())?;
+        let recorded =
+            || core.peers.view(seed, |peer| peer.view().failure.incompatibility.clone())?;
         missing_transport(core, seed).map(|error| error.to_string()).or_else(recorded)
     };
     let reasons: Option<Vec<_>> =

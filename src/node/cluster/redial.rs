@@ -45,7 +45,7 @@ impl Redial {
         let (since, count) = recent.unwrap_or((now, 0));
         let may_answer = {
             let view = peer.view();
-            view.state == AssociationState::Backoff && !view.auth_failed
+            view.state == AssociationState::Backoff && !view.failure.auth_failed
         };
         if count < MAX_QUERY_DIALS_PER_SECOND && may_answer {
             self.query_window = Some((since, count + 1));

@@ -141,11 +141,11 @@ mod tests {
     /// hold.
     fn handle() -> (Cluster, TaskChannels) {
         let local = UniqueAddress::new("mem://Test@ada:1".parse().unwrap(), Uid::new(1));
-        let start = (WallClock::default().moment(), 1);
+        let start = WallClock::default().moment();
         let prepared =
-            ClusterPlan::default().prepare(&local, vec!["mem"], &Settings::default(), start);
+            ClusterPlan::default().prepare(&local, vec!["mem"], &Settings::default(), start, 1);
         let prepared = prepared.unwrap();
-        (prepared.cluster, prepared.tasks.unwrap().0.ends)
+        (prepared.cluster, prepared.tasks.unwrap().0.channels)
     }
 
     fn publish(channels: &TaskChannels, number: u64) {

@@ -258,7 +258,7 @@ impl Dispatcher {
             }
             ClusterFrame::Last(received) => {
                 self.from.peer.outbox.acknowledge(received);
-                self.from.peer.view().has_final_count = true;
+                self.from.peer.view().link.has_final_count = true;
             }
         }
         Ok(None)
@@ -320,7 +320,7 @@ impl Dispatcher {
         if self.has_peer_activated {
             return self.is_active;
         }
-        self.from.peer.view().activations > u64::from(self.is_active)
+        self.from.peer.view().link.activations > u64::from(self.is_active)
     }
 
     /// Adds a part of the peer's list of accepted codecs, and compares the list with the local

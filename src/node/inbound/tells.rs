@@ -259,7 +259,7 @@ impl Tells {
                 // A query that a new member forwards can also arrive early. The caller is notified,
                 // so nothing is lost. Log only when the target changes, because a CLI command sends
                 // several queries, and an open dashboard sends a query every second.
-                let denied = peer.view().denied_service.replace(tell.target.clone());
+                let denied = peer.view().failure.denied_service.replace(tell.target.clone());
                 let is_repeat = denied.as_ref() == Some(&tell.target);
                 if let Some(held_back) = (!is_repeat).then(|| self.core.log.admit()).flatten() {
                     let peer = &peer.address;

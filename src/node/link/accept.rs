@@ -234,7 +234,7 @@ fn check_hello(core: &Core, hello: &Hello, names: Option<&PeerNames>) -> Result<
 fn belongs_to_other_client(core: &Core, address: &Address, presented: &PeerNames) -> bool {
     let Some(peer) = core.peers.get(address) else { return false };
     let view = peer.view();
-    matches!(&view.peer_names, Some(first) if address.is_nowhere() && !presented.supersedes(first))
+    matches!(&view.identity.peer_names, Some(first) if address.is_nowhere() && !presented.supersedes(first))
 }
 
 async fn hand_over(core: Arc<Core>, accepted: AcceptedLink) {
@@ -277,7 +277,7 @@ fn peer_for(core: &Arc<Core>, accepted: &AcceptedLink) -> Result<Arc<Peer>, (Ref
 /// from another node with the same address.
 fn record_self_dial(core: &Core, hello: &Hello) {
     if hello.from == core.local() {
-        core.peers.view(&hello.to, |peer| peer.view().is_this_node = true);
+        core.peers.view(&hello.to, |peer| peer.view().identity.is_this_node = true);
     }
 }
 

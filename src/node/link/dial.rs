@@ -22,7 +22,7 @@ pub(super) async fn dial(core: &Core, to: &Address, limit: Duration) -> Result<L
     match tokio::time::timeout(limit, transport.dial(to)).await {
         Ok(dialled) => {
             let dialled = dialled?;
-            core.peers.view(to, |peer| peer.view().dialled_as_client = is_client);
+            core.peers.view(to, |peer| peer.view().identity.dialled_as_client = is_client);
             Ok(dialled)
         }
         Err(_) => Err(DialError::Timeout {

@@ -147,7 +147,7 @@ impl Driver {
     /// A final receive count from the peer takes precedence over `has_read_all`. If both nodes stop
     /// at the same time, the peer may keep reading after sending its final count.
     fn settle(&self, has_read_all: bool) {
-        if self.peer.view().has_final_count {
+        if self.peer.view().link.has_final_count {
             let unreceived = self.peer.outbox.mark_unacked_refused();
             self.core.losses.lost(&self.peer, Reason::PeerStopped, unreceived);
         } else if has_read_all {
@@ -192,7 +192,7 @@ impl Driver {
                 return self.handle_dialler_refusal(link, &refusal);
             }
             ControlPdu::Goodbye if self.peer.gate().active == Some(link) => {
-                self.peer.view().has_sent_goodbye = true;
+                self.peer.view().link.has_sent_goodbye = true;
             }
             _ => {}
         }
@@ -331,7 +331,7 @@ impl Driver {
             tracing::debug!(peer = %self.peer.address, ?action, "executing an association action");
             self.run_action(action);
         }
-        self.peer.view().linked = self.machine.linked();
+        self.peer.view().link.linked = self.machine.linked();
         let state = self.machine.state();
         self.reporter().state(state, self.machine.last_error());
         // Other states leave the flag unchanged, so a peer whose link has broken stays away while
@@ -425,7 +425,7 @@ impl Driver {
     fn transmit(&mut self, link: LinkId, mut pdu: ControlPdu) {
         if let ControlPdu::Ping { nonce, received } = &mut pdu {
             *received = self.peer.take_ack();
-            self.peer.view().last_ping = Some((*nonce, now()));
+            self.peer.view().link.last_ping = Some((*nonce, now()));
             self.peer.outbox.shrink();
         }
         if matches!(pdu, ControlPdu::Goodbye) {
@@ -511,7 +511,7 @@ impl Driver {
         self.peer.gate().active = None;
         self.peer.negotiation.on_link_closed();
         self.forget_uid();
-        let has_final_count = self.peer.view().has_final_count;
+        let has_final_count = self.peer.view().link.has_final_count;
         let reason = if has_final_count { Reason::PeerStopped } else { Reason::LinkLost };
         self.peer.fail_written_asks(reason);
         self.core.losses.restart_large_message(&self.peer);
@@ -561,7 +561,7 @@ impl Driver {
         self.settle(self.machine.has_drained());
         let mut view = self.peer.view();
         view.state = AssociationState::Idle;
-        view.up_since = None;
+        view.link.up_since = None;
     }
 }
 

@@ -168,7 +168,7 @@ pub(super) async fn watch_own_certificate(context: &LinkContext) {
             return;
         }
     }
-    if !peer.view().dialled_as_client {
+    if !peer.view().identity.dialled_as_client {
         return;
     }
     tracing::info!(

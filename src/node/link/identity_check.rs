@@ -124,8 +124,9 @@ impl Core {
             (Some(ProbeResult::Node(node)), _) if node == *dialler => None,
             (Some(ProbeResult::Node(node)), _) => {
                 if node == *known {
-                    self.peers
-                        .view(address, |peer| peer.view().conflicting_uid = Some(dialler.uid()));
+                    self.peers.view(address, |peer| {
+                        peer.view().identity.conflicting_uid = Some(dialler.uid())
+                    });
                 }
                 Some(IdentityConflict::OtherNodeAnswers)
             }
@@ -159,21 +160,21 @@ impl Core {
         let is_member = self.gossip.is_member(known);
         let peer = self.peers.get(dialler.address())?;
         let view = peer.view();
-        if view.conflicting_uid == Some(dialler.uid()) {
+        if view.identity.conflicting_uid == Some(dialler.uid()) {
             Some(Claim::Concurrent)
         } else if is_unauthenticated && is_member {
             Some(Claim::UnauthenticatedRestart)
-        } else if is_unauthenticated && view.has_had_member {
+        } else if is_unauthenticated && view.identity.has_had_member {
             Some(Claim::UnauthenticatedSuccessor)
         } else {
-            (is_member || view.linked == Some(known.uid())).then_some(Claim::Restart)
+            (is_member || view.link.linked == Some(known.uid())).then_some(Claim::Restart)
         }
     }
 
     /// Returns the UID of the incarnation at an address that has a link to this node, even if the
     /// link is still in its handshake.
     pub(super) fn linked_uid(&self, address: &Address) -> Option<Uid> {
-        self.peers.view(address, |peer| peer.view().linked).flatten()
+        self.peers.view(address, |peer| peer.view().link.linked).flatten()
     }
 
     /// Dials a node back, first waiting if the same address or too many other addresses are being
@@ -230,7 +231,7 @@ impl Core {
     pub(crate) fn live_incarnation(&self, address: &Address) -> Option<UniqueAddress> {
         let peer = self.peers.get(address)?;
         let view = peer.view();
-        view.peer.clone().filter(|_| view.up_since.is_some())
+        view.peer.clone().filter(|_| view.link.up_since.is_some())
     }
 
     /// Returns whether a node has answered at its own address, or needs no such verification.
@@ -251,7 +252,8 @@ impl Core {
 
     /// Returns whether `node` has answered a dial from this node to its address.
     pub(crate) fn was_dialled(&self, node: &UniqueAddress) -> bool {
-        let has_answered = |peer: &Peer| peer.view().dial_answered_by.as_ref() == Some(node);
+        let has_answered =
+            |peer: &Peer| peer.view().identity.dial_answered_by.as_ref() == Some(node);
         self.peers.view(node.address(), has_answered) == Some(true)
     }
 
@@ -263,7 +265,7 @@ impl Core {
     pub(crate) async fn other_at_own_address(&self) -> Option<String> {
         let own_address = self.address();
         let take_self_dial =
-            || self.peers.view(own_address, |peer| take(&mut peer.view().is_this_node));
+            || self.peers.view(own_address, |peer| take(&mut peer.view().identity.is_this_node));
         // Clear a flag that an abandoned dial may have left.
         take_self_dial();
         let is_other = match self.probe(own_address).await {
@@ -278,7 +280,8 @@ impl Core {
                 let view = peer.view();
                 let is_recent =
                     |seen_at| now() < seen_at + self.settings.association.handshake_timeout;
-                view.up_since.is_none() && view.address_conflict_at.is_some_and(is_recent)
+                view.link.up_since.is_none()
+                    && view.identity.address_conflict_at.is_some_and(is_recent)
             }),
         };
         is_other.then(|| "another node with the same address".to_owned())
@@ -315,8 +318,9 @@ impl Core {
         let _guard = self.peers.begin_identity_check(node.address())?;
         let result = self.probe(node.address()).await;
         if matches!(&result, ProbeResult::Node(answered) if answered == node) {
-            self.peers
-                .view(node.address(), |peer| peer.view().dial_answered_by = Some(node.clone()));
+            self.peers.view(node.address(), |peer| {
+                peer.view().identity.dial_answered_by = Some(node.clone())
+            });
         }
         Some(result)
     }

@@ -46,32 +46,33 @@ impl Reporter<'_> {
     /// actors may query the identity of a sender.
     pub(super) fn activated(&self, node: &UniqueAddress, link: Option<&LinkHandle>) {
         let mut view = self.peer.view();
-        view.peer_names = link.and_then(|link| link.peer_names.clone());
-        view.is_authenticated = link.is_some_and(LinkHandle::is_authenticated);
-        view.has_secret_mismatch = link.is_some_and(|link| link.shared.has_other_secret());
-        view.is_local = link.is_some_and(|link| link.is_local);
-        view.remote_host = link.and_then(|link| link.remote_host.clone());
+        view.identity.peer_names = link.and_then(|link| link.peer_names.clone());
+        view.identity.is_authenticated = link.is_some_and(LinkHandle::is_authenticated);
+        view.identity.has_secret_mismatch = link.is_some_and(|link| link.shared.has_other_secret());
+        view.identity.is_local = link.is_some_and(|link| link.is_local);
+        view.link.remote_host = link.and_then(|link| link.remote_host.clone());
         let is_plaintext = |scheme: &str| self.core.privacy(scheme) == Some(Privacy::Plaintext);
-        view.is_outbound_plaintext = link.is_some_and(|link| link.is_dialled)
+        view.link.is_outbound_plaintext = link.is_some_and(|link| link.is_dialled)
             && is_plaintext(node.address().scheme())
             && !self.core.bound.iter().any(|endpoint| is_plaintext(endpoint.scheme()));
         if view.peer.replace(node.clone()).as_ref() != Some(node) {
-            (view.short_lived_links, view.denied_service) = (0, None);
+            (view.link.short_lived_links, view.failure.denied_service) = (0, None);
         }
         if link.is_some_and(|link| link.is_dialled) {
             view.record_dial_answer(node);
         }
-        view.up_since = Some(now());
-        view.linked_at = view.up_since;
-        view.activations += 1;
-        (view.incompatibility, view.replaced_by, view.auth_failed) = (None, None, false);
-        (view.has_final_count, view.has_sent_goodbye) = (false, false);
+        view.link.up_since = Some(now());
+        view.link.linked_at = view.link.up_since;
+        view.link.activations += 1;
+        (view.failure.incompatibility, view.failure.replaced_by, view.failure.auth_failed) =
+            (None, None, false);
+        (view.link.has_final_count, view.link.has_sent_goodbye) = (false, false);
         drop(view);
         self.peer.linked.notify_waiters();
     }
 
     pub(super) fn up(&self, peer: UniqueAddress) {
-        let short_links = self.peer.view().short_lived_links;
+        let short_links = self.peer.view().link.short_lived_links;
         self.publish_link_event(
             NodeEvent::AssociationUp { peer },
             short_links >= MAX_LOGGED_SHORT_LINKS,
@@ -83,12 +84,12 @@ impl Reporter<'_> {
         let short_links = {
             let mut view = self.peer.view();
             let is_short_lived =
-                view.up_since.take().is_some_and(|since| now() < since + SHORT_LIVED);
-            view.short_lived_links =
-                if is_short_lived { view.short_lived_links.saturating_add(1) } else { 0 };
-            view.down_since = Some(now());
-            view.last_error = Some(error);
-            view.short_lived_links
+                view.link.up_since.take().is_some_and(|since| now() < since + SHORT_LIVED);
+            view.link.short_lived_links =
+                if is_short_lived { view.link.short_lived_links.saturating_add(1) } else { 0 };
+            view.link.down_since = Some(now());
+            view.failure.last_error = Some(error);
+            view.link.short_lived_links
         };
         let peer = &self.peer.address;
         let event = NodeEvent::AssociationDown { peer: peer.clone(), why: reason };
@@ -128,7 +129,7 @@ impl Reporter<'_> {
         let event = NodeEvent::Quarantined { peer };
         // Log at debug level, because every removed member is quarantined and the removal is
         // already logged.
-        if self.peer.view().has_had_member {
+        if self.peer.view().identity.has_had_member {
             tracing::debug!("{event}");
             self.core.observers.publish_event(event);
         } else {
@@ -151,11 +152,11 @@ impl Reporter<'_> {
         tracing::debug!(peer = %self.peer.address, error = error.message(), "dial failed");
         if is_forbidden {
             // Only the operator can allow plaintext, so retrying will not help.
-            self.peer.view().incompatibility = Some(error.to_string());
+            self.peer.view().failure.incompatibility = Some(error.to_string());
         }
         // If the peer has dialled this node, the problem is reported only when the peer asks to
         // join.
-        if is_forbidden && self.peer.view().linked_at.is_none() {
+        if is_forbidden && self.peer.view().link.linked_at.is_none() {
             self.handshake_failed(&error);
         } else {
             self.failed(&error);
@@ -193,7 +194,7 @@ impl Reporter<'_> {
 
     /// Records the error, and wakes the callers that do not wait for another dial.
     fn failed(&self, error: &LinkError) {
-        self.peer.view().last_error = Some(error.clone());
+        self.peer.view().failure.last_error = Some(error.clone());
         self.peer.dial_failed.notify_waiters();
     }
 
@@ -201,7 +202,7 @@ impl Reporter<'_> {
     pub(super) fn refused_peer(&self, uid: Uid, refusal: &Refusal) {
         if *refusal == Refusal::Quarantined {
             // The peer has reached this node, so the error of the last dial is outdated.
-            self.peer.view().last_error = Some(quarantined_peer());
+            self.peer.view().failure.last_error = Some(quarantined_peer());
         }
         self.report_refusal(Some(uid), refusal, refusal.to_string());
     }
@@ -218,13 +219,13 @@ impl Reporter<'_> {
         {
             let mut view = self.peer.view();
             if let Refusal::System { system } = refusal {
-                view.other_system = Some(system.clone());
+                view.failure.other_system = Some(system.clone());
             }
-            view.address_conflict_at = (*refusal == Refusal::StaleIncarnation).then(now);
-            view.replaced_by.clone_from(&answering);
-            view.incompatibility = is_incompatible.then(|| error.to_string());
-            view.auth_failed = refusal.is_about_proof();
-            view.last_error = Some(error);
+            view.identity.address_conflict_at = (*refusal == Refusal::StaleIncarnation).then(now);
+            view.failure.replaced_by.clone_from(&answering);
+            view.failure.incompatibility = is_incompatible.then(|| error.to_string());
+            view.failure.auth_failed = refusal.is_about_proof();
+            view.failure.last_error = Some(error);
         }
         self.report_refusal(None, refusal, reason);
         if let Some(answered) = answering {
@@ -246,7 +247,7 @@ impl Reporter<'_> {
     fn answering_node(&self, refusal: &Refusal) -> Option<Address> {
         match refusal {
             Refusal::WrongTarget { address } => Some(address.clone()),
-            Refusal::OwnAddress => std::mem::take(&mut self.peer.view().is_this_node)
+            Refusal::OwnAddress => std::mem::take(&mut self.peer.view().identity.is_this_node)
                 .then(|| self.core.address().clone()),
             _ => None,
         }

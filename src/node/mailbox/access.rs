@@ -68,16 +68,18 @@ impl Peers {
             match self {
                 Self::Any => true,
                 Self::Members => is_member(),
-                Self::Authenticated => view.is_authenticated,
-                Self::Local => view.is_local,
+                Self::Authenticated => view.identity.is_authenticated,
+                Self::Local => view.identity.is_local,
                 Self::Trusted => {
-                    view.is_authenticated
-                        || view.is_local && !view.is_outbound_plaintext
+                    view.identity.is_authenticated
+                        || view.identity.is_local && !view.link.is_outbound_plaintext
                         || is_member()
                 }
-                Self::Named(allowed) => {
-                    view.peer_names.as_ref().is_some_and(|names| names.matches_any(allowed))
-                }
+                Self::Named(allowed) => view
+                    .identity
+                    .peer_names
+                    .as_ref()
+                    .is_some_and(|names| names.matches_any(allowed)),
                 Self::Nobody => false,
             }
         };
@@ -87,8 +89,8 @@ impl Peers {
         // A client's address does not identify the client, so the detail includes the certificate's
         // owner where relevant.
         let view = peer.view();
-        let detail = match (self, &view.peer_names) {
-            (Self::Trusted, _) if view.is_local => format!(
+        let detail = match (self, &view.identity.peer_names) {
+            (Self::Trusted, _) if view.identity.is_local => format!(
                 "{self}, but not from a node that was dialed without encryption, because any user \
                  of the machine could have bound that port"
             ),

@@ -29,8 +29,9 @@ impl Peer {
     /// a client that claimed the address earlier.
     pub(crate) fn mark_discovery_target(&self) {
         let mut view = self.view();
-        view.last_discovery_at = Some(now());
-        let is_client_only = view.peer_names.as_ref().is_some_and(PeerNames::is_client_only);
+        view.link.last_discovery_at = Some(now());
+        let is_client_only =
+            view.identity.peer_names.as_ref().is_some_and(PeerNames::is_client_only);
         drop(view);
         let link = self.gate().active;
         if let (Some(link), Some(inputs), true) = (link, &self.inputs, is_client_only) {
@@ -48,7 +49,7 @@ impl Peer {
 impl AssociationView {
     /// Returns whether this node has recently contacted the peer's address for cluster discovery.
     pub(crate) fn is_discovery_target(&self) -> bool {
-        self.last_discovery_at.is_some_and(|at| now() < at + DISCOVERY_TARGET_TTL)
+        self.link.last_discovery_at.is_some_and(|at| now() < at + DISCOVERY_TARGET_TTL)
     }
 
     /// Records the certificate, if any, with which `node` dialed this node.
@@ -63,22 +64,24 @@ impl AssociationView {
             // member by claiming its address. Cluster traffic on the client's link is still
             // ignored.
             Some(true) if is_member => {}
-            Some(true) => self.client = Some(node.clone()),
-            Some(false) => self.client = None,
+            Some(true) => self.identity.client = Some(node.clone()),
+            Some(false) => self.identity.client = None,
             // A new incarnation may connect without a certificate if this node does not require
             // certificates.
-            None => self.client = self.client.take().filter(|client| client == node),
+            None => {
+                self.identity.client = self.identity.client.take().filter(|client| client == node)
+            }
         }
     }
 
     /// Records the node that answered at the peer's address. `peer_names` must already contain the
     /// node's certificate names.
     pub(crate) fn record_dial_answer(&mut self, node: &UniqueAddress) {
-        self.dial_answered_by = Some(node.clone());
+        self.identity.dial_answered_by = Some(node.clone());
         // Only a node's certificate can authenticate the accepting side, so the peer is not a
         // client.
-        if self.peer_names.as_ref().is_some_and(PeerNames::is_authenticated) {
-            self.client = None;
+        if self.identity.peer_names.as_ref().is_some_and(PeerNames::is_authenticated) {
+            self.identity.client = None;
         }
     }
 
@@ -87,12 +90,13 @@ impl AssociationView {
     pub(crate) fn mismatched_source_ip(&self, address: &Address) -> Option<IpAddr> {
         let ip = |host: &str| host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
         let claimed = ip(address.host())?;
-        ip(self.remote_host.as_deref()?).filter(|source| source.to_canonical() != claimed)
+        ip(self.link.remote_host.as_deref()?).filter(|source| source.to_canonical() != claimed)
     }
 
     /// Returns whether the peer is excluded from the cluster because of a client-only certificate.
     pub(crate) fn is_client_only(&self) -> bool {
-        self.client.is_some() || self.peer_names.as_ref().is_some_and(PeerNames::is_client_only)
+        self.identity.client.is_some()
+            || self.identity.peer_names.as_ref().is_some_and(PeerNames::is_client_only)
     }
 }
 
@@ -136,7 +140,7 @@ mod tests {
         assert!(is_client_only(2, Some(&client_names), false));
         assert!(!is_client_only(2, Some(&node_names), false));
         assert!(is_client_only(2, Some(&client_names), false));
-        view.peer_names = Some(node_names);
+        view.identity.peer_names = Some(node_names);
         view.record_dial_answer(&node(2));
         assert!(!view.is_client_only(), "the peer presented a node certificate when dialed");
     }

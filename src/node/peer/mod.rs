@@ -14,6 +14,7 @@ pub(crate) mod table;
 pub(crate) mod tap;
 #[cfg(feature = "entities")]
 pub(crate) mod turn;
+mod view;
 pub(crate) mod window_share;
 pub(crate) mod wire_names;
 
@@ -24,7 +25,8 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc};
 
-use crate::address::{Address, Uid, UniqueAddress};
+pub(crate) use self::view::AssociationView;
+use crate::address::{Address, UniqueAddress};
 use crate::association::control::{ControlPdu, MAX_ACCOUNTS_TOLD};
 use crate::association::{AssociationState, LinkId};
 use crate::event::Reason;
@@ -40,7 +42,6 @@ use crate::node::peer::negotiation::Negotiation;
 use crate::node::peer::recv_window::RecvWindow;
 use crate::node::peer::refusals::Refusals;
 use crate::settings::Settings;
-use crate::transport::{LinkError, LinkErrorKind, PeerNames};
 
 /// The state for a peer address, shared by all tasks that communicate with the peer.
 pub(crate) struct Peer {
@@ -88,89 +89,6 @@ pub(crate) struct Peer {
 pub(crate) struct Gate {
     pub(crate) active: Option<LinkId>,
     pub(crate) peer: Option<UniqueAddress>,
-}
-
-/// The state of the association as last reported by the driver and the links, used for snapshots.
-#[derive(Debug, Clone)]
-pub(crate) struct AssociationView {
-    pub(crate) state: AssociationState,
-    pub(crate) peer: Option<UniqueAddress>,
-    pub(crate) up_since: Option<Instant>,
-    /// The incarnation that answered when this node dialed the address.
-    pub(crate) dial_answered_by: Option<UniqueAddress>,
-    /// Another incarnation that claimed the address while the known incarnation still answered, and
-    /// is therefore not a restart.
-    pub(crate) conflicting_uid: Option<Uid>,
-    /// The incarnation that has a link, even if the link is still in its handshake.
-    pub(crate) linked: Option<Uid>,
-    /// When this node last contacted the address during cluster discovery.
-    pub(crate) last_discovery_at: Option<Instant>,
-    /// Whether a member at this address has been downed or removed.
-    pub(crate) has_had_member: bool,
-    /// When the peer last reported that another node has this node's address.
-    pub(crate) address_conflict_at: Option<Instant>,
-    /// The peer's authenticated names on its most recent link.
-    pub(crate) peer_names: Option<PeerNames>,
-    /// The incarnation that dialed this node with a client-only certificate.
-    pub(crate) client: Option<UniqueAddress>,
-    /// Whether this node had a client-only certificate when this node last dialed the peer.
-    pub(crate) dialled_as_client: bool,
-    /// Whether the peer has presented a certificate or proved knowledge of the shared secret.
-    pub(crate) is_authenticated: bool,
-    /// Whether the peer is known to be on this machine.
-    pub(crate) is_local: bool,
-    /// Whether the peer's shared secret differs from this node's secret, with both secrets being
-    /// optional.
-    pub(crate) has_secret_mismatch: bool,
-    /// Whether this node dialed the peer in plaintext but has no plaintext listener, so that the
-    /// peer could not have opened such a link itself.
-    pub(crate) is_outbound_plaintext: bool,
-    /// The IP address from which the peer dialed, if the link is inbound.
-    pub(crate) remote_host: Option<String>,
-    /// When the most recent link was established, whether or not the link is still up.
-    pub(crate) linked_at: Option<Instant>,
-    /// When the most recent link broke.
-    pub(crate) down_since: Option<Instant>,
-    pub(crate) activations: u64,
-    /// The number of consecutive links to this incarnation that closed shortly after being
-    /// established.
-    pub(crate) short_lived_links: u8,
-    pub(crate) round_trip: Option<Duration>,
-    /// The nonce and send time of the most recent `Ping`.
-    pub(crate) last_ping: Option<(u64, Instant)>,
-    /// The most recent failure of a dial or a link.
-    pub(crate) last_error: Option<LinkError>,
-    /// The service to which this incarnation of the peer was most recently denied access.
-    pub(crate) denied_service: Option<String>,
-    /// The reason why the two nodes are incompatible as currently built and configured. `None` if
-    /// no incompatibility is known.
-    pub(crate) incompatibility: Option<String>,
-    /// Whether authentication between the two nodes failed on the most recent attempt. Only an
-    /// operator can resolve such a failure.
-    pub(crate) auth_failed: bool,
-    /// The peer's system name, if the peer refused this node because the names differ.
-    pub(crate) other_system: Option<String>,
-    /// The address of the node that answered instead of the peer on the most recent attempt.
-    pub(crate) replaced_by: Option<Address>,
-    /// Whether the stopping peer has sent its final receive count. The peer has then answered every
-    /// counted ask, and refused all uncounted messages.
-    pub(crate) has_final_count: bool,
-    /// Whether the most recent link ended because the peer is stopping.
-    pub(crate) has_sent_goodbye: bool,
-    /// Whether a link to this address turned out to lead to this node itself.
-    pub(crate) is_this_node: bool,
-}
-
-impl AssociationView {
-    /// Returns the message of the last error, for display.
-    pub(crate) fn last_error_message(&self) -> Option<String> {
-        self.last_error.as_ref().map(LinkError::to_string)
-    }
-
-    /// Returns the kind of the last error.
-    pub(crate) fn last_error_kind(&self) -> Option<LinkErrorKind> {
-        self.last_error.as_ref().map(LinkError::kind)
-    }
 }
 
 impl Peer {
@@ -458,15 +376,15 @@ impl Peer {
         let view = self.view();
         let is_remote = self.inputs.is_some();
         let is_long = |since| now().saturating_duration_since(since) >= duration;
-        is_remote && view.up_since.is_none() && view.down_since.is_none_or(is_long)
+        is_remote && view.link.up_since.is_none() && view.link.down_since.is_none_or(is_long)
     }
 
     /// Records a `Pong`. Returns the round-trip time if the `Pong` answers the most recent `Ping`.
     pub(crate) fn record_pong(&self, nonce: u64, now: Instant) -> Option<Duration> {
         let mut view = self.view();
-        let (_, sent_at) = view.last_ping.take_if(|(sent_nonce, _)| *sent_nonce == nonce)?;
-        view.round_trip = Some(now.saturating_duration_since(sent_at));
-        view.round_trip
+        let (_, sent_at) = view.link.last_ping.take_if(|(sent_nonce, _)| *sent_nonce == nonce)?;
+        view.link.round_trip = Some(now.saturating_duration_since(sent_at));
+        view.link.round_trip
     }
 
     /// Records that data was received at `now`.
@@ -521,45 +439,6 @@ impl Peer {
         let manifest = ReplyName::Local(manifest);
         let reply = OutgoingReply { correlation, manifest, payload };
         self.outbox.offer_reply(&reply)
-    }
-}
-
-impl Default for AssociationView {
-    fn default() -> Self {
-        Self {
-            state: AssociationState::Idle,
-            peer: None,
-            up_since: None,
-            dial_answered_by: None,
-            conflicting_uid: None,
-            linked: None,
-            last_discovery_at: None,
-            has_had_member: false,
-            address_conflict_at: None,
-            peer_names: None,
-            client: None,
-            dialled_as_client: false,
-            is_authenticated: false,
-            is_local: false,
-            has_secret_mismatch: false,
-            is_outbound_plaintext: false,
-            remote_host: None,
-            linked_at: None,
-            down_since: None,
-            activations: 0,
-            short_lived_links: 0,
-            round_trip: None,
-            last_ping: None,
-            last_error: None,
-            denied_service: None,
-            incompatibility: None,
-            auth_failed: false,
-            other_system: None,
-            replaced_by: None,
-            has_final_count: false,
-            has_sent_goodbye: false,
-            is_this_node: false,
-        }
     }
 }
 

@@ -261,9 +261,9 @@ impl ReplyTo {
     pub(crate) fn describe_caller(&self) -> String {
         let peer = &self.0.peer;
         let view = self.0.peer.view();
-        match &view.peer_names {
+        match &view.identity.peer_names {
             Some(names) => format!("{} ({})", peer.address, OneLine(names.describe_owner())),
-            None if view.is_local => format!("{} (on this machine)", peer.address),
+            None if view.identity.is_local => format!("{} (on this machine)", peer.address),
             None => peer.address.to_string(),
         }
     }

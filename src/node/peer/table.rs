@@ -94,7 +94,7 @@ impl PeerTable {
     /// Returns the remote peers that have a link, sorted by address. The table may also contain
     /// thousands of disconnected peers.
     pub(crate) fn linked(&self) -> Vec<Arc<Peer>> {
-        self.sorted(|peer| peer.view().up_since.is_some())
+        self.sorted(|peer| peer.view().link.up_since.is_some())
     }
 
     fn sorted(&self, filter: fn(&Peer) -> bool) -> Vec<Arc<Peer>> {

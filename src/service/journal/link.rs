@@ -22,14 +22,14 @@ use crate::node::{AskError, RemoteRef};
 /// Returns whether `service` is on this node, or the link to its node is up.
 pub(super) fn is_up(service: &RemoteRef) -> bool {
     let peer = service.peer();
-    peer.inputs.is_none() || peer.view().up_since.is_some()
+    peer.inputs.is_none() || peer.view().link.up_since.is_some()
 }
 
 /// Returns whether the link to `peer` is up, but the peer has been silent for `SILENT_PINGS` ping
 /// intervals.
 pub(super) fn is_silent(core: &Core, peer: &Peer) -> bool {
     let max_silence = SILENT_PINGS * core.settings.association.ping_interval;
-    let is_linked = peer.inputs.is_some() && peer.view().up_since.is_some();
+    let is_linked = peer.inputs.is_some() && peer.view().link.up_since.is_some();
     is_linked && now() >= peer.last_read_at() + max_silence
 }
 

@@ -52,7 +52,7 @@ impl FlushBarrier {
 
     /// Returns the longest round-trip time among the nodes that are still pending.
     pub(in crate::service) fn round_trip(&self) -> Duration {
-        self.0.iter().filter_map(|node| node.peer.view().round_trip).max().unwrap_or_default()
+        self.0.iter().filter_map(|node| node.peer.view().link.round_trip).max().unwrap_or_default()
     }
 
     /// Returns whether the barrier is complete: every node has replied, or can no longer reply.
@@ -66,7 +66,7 @@ impl FlushBarrier {
 
 /// Returns whether a peer can currently send to this node. Always true for this node itself.
 fn is_up(peer: &Peer) -> bool {
-    peer.inputs.is_none() || peer.view().up_since.is_some()
+    peer.inputs.is_none() || peer.view().link.up_since.is_some()
 }
 
 /// A path at which no node has an actor.

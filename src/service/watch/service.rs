@@ -404,7 +404,7 @@ impl WatchService {
         }
         core.peers.view(node, |known| {
             let view = known.view();
-            peer.link = view.up_since.map(|_| view.activations);
+            peer.link = view.link.up_since.map(|_| view.link.activations);
             peer.node = view.peer.as_ref().map(|node| node.uid());
             peer.is_quarantined = view.state == AssociationState::Quarantined;
             peer.supports_watch = known.negotiation.lists::<WatchPdu>();

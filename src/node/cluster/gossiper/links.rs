@@ -42,7 +42,7 @@ impl Gossiper {
     fn handle_link_down(&mut self, address: &Address) {
         let gone = self.core.peers.view(address, |peer| {
             let view = peer.view();
-            view.peer.clone().filter(|_| view.has_sent_goodbye)
+            view.peer.clone().filter(|_| view.link.has_sent_goodbye)
         });
         if let Some(node) = gone.flatten() {
             self.machine.handle_goodbye(now(), &node);

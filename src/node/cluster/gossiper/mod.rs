@@ -325,7 +325,7 @@ impl Gossiper {
         let core = &self.core;
         let has_pending_asks = |node: &UniqueAddress| {
             let has_pending_asks =
-                |peer: &Peer| peer.view().up_since.is_some() && peer.asks.len() > 0;
+                |peer: &Peer| peer.view().link.up_since.is_some() && peer.asks.len() > 0;
             core.peers.get(node.address()).is_some_and(|peer| has_pending_asks(&peer))
         };
         while let Some(removed) = self.quarantines.poll(now, has_pending_asks) {

@@ -102,7 +102,7 @@ impl Gossiper {
             }
             if let ClusterEvent::Downed(member) | ClusterEvent::Removed { member, .. } = event {
                 if let Some(peer) = self.core.peers.get(member.node().address()) {
-                    peer.view().has_had_member = true;
+                    peer.view().identity.has_had_member = true;
                 }
             }
         }
