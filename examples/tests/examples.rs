@@ -172,7 +172,7 @@ fn schema_passes_additions_and_fails_for_each_incompatible_change() {
     let (code, lines) = check("other.txt", other);
     assert_eq!(code, Some(1), "{lines:?}");
     let incompatible = [
-        "incompatible: `shop.v0.Gone` is gone",
+        "incompatible: `shop.v0.Gone` was removed",
         "incompatible: `shop.v1.AddItem` is sent as bincode, no longer as json",
         "incompatible: `shop.v1.AddItem` is no longer accepted as json",
         "incompatible: `shop.v2.AddItem` has changed its schema from 00000000000000ff to \

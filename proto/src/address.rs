@@ -531,7 +531,7 @@ mod tests {
     #[test]
     fn port_zero_is_valid_only_in_endpoints() {
         let endpoint: Endpoint = "tcp://[::]:0".parse().unwrap();
-        assert!(matches!(wanted.with_system("Chat"), Err(AddressError::PortZero(_))));
+        assert!(matches!(endpoint.with_system("Chat"), Err(AddressError::PortZero(_))));
         assert!(matches!("tcp://Chat@[::]:0".parse::<Address>(), Err(AddressError::PortZero(_))));
         let bound = endpoint.with_port(2551);
         assert_eq!(bound.with_system("Chat"), Ok(address("tcp://Chat@[::]:2551")));

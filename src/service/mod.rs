@@ -47,6 +47,8 @@ const SERVICES: &[ServicePlan] = &[
 impl NodeBuilder {
     /// Binds the node's address and starts the node.
     ///
+    /// # Cancel safety
+    ///
     /// This method is not cancel safe. Dropping the future early leaves either nothing running, or
     /// a node that stops immediately.
     ///

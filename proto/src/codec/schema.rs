@@ -21,7 +21,7 @@
 //! let linked = SchemaTable::of(&CodecRegistry::linked()?);
 //! let changes = committed.changes_to(&linked);
 //! assert!(changes.iter().any(Change::is_incompatible));
-//! assert_eq!(changes[0].to_string(), "`shop.v1.AddItem` is gone");
+//! assert_eq!(changes[0].to_string(), "`shop.v1.AddItem` was removed");
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
@@ -226,7 +226,7 @@ impl fmt::Display for Change {
         write!(f, "`{}` ", self.manifest())?;
         match self {
             Self::Added { .. } => f.write_str("is new"),
-            Self::Gone { .. } => f.write_str("is gone"),
+            Self::Gone { .. } => f.write_str("was removed"),
             Self::Schema { before, after: Some(after), .. } => {
                 write!(f, "has changed its schema from {before:016x} to {after:016x}")
             }
@@ -321,7 +321,7 @@ mod tests {
             ),
             incompatible("`b.v1.B` is sent as cbor, no longer as json"),
             incompatible("`b.v1.B` is no longer accepted as json"),
-            incompatible("`c.v1.C` is gone"),
+            incompatible("`c.v1.C` was removed"),
         ];
         assert_eq!(changes(before, after), expected);
         let lost = changes("a.v1.A json 0000000000000001", "a.v1.A json -");

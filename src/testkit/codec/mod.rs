@@ -51,7 +51,7 @@ pub mod zoo;
 pub enum Gap {
     /// NaN and the infinities do not survive a round trip.
     NonFinite,
-    /// `Accepted(None)` and `Accepted(())` may be decoded as `None`.
+    /// `Some(None)` and `Some(())` may be decoded as `None`.
     NestedOptions,
     /// Map keys must be strings or numbers.
     StructuredKeys,

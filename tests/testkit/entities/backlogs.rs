@@ -12,7 +12,7 @@ use tellwire::testkit::network::Conditions;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::{DELAY_MS, WAIT, add_to, dead_letters, host, reset_checker, settle, start};
+use super::{DELAY_UNIT, WAIT, add_to, dead_letters, host, reset_checker, settle, start};
 
 const BACKLOG: u64 = 500;
 const TURN_DURATION: Duration = Duration::from_millis(40);
@@ -225,7 +225,7 @@ async fn idle_entities_keep_their_state_and_answer_beside_a_long_turn_at_shutdow
     let nodes = network.nodes();
     let busy = entity_on(&nodes[0], "k", &nodes[1]);
     entities.retain(|entity| entity.key() != busy.key());
-    busy.tell(&(60_000 * DELAY_MS)).unwrap();
+    busy.tell(&(60_000 * DELAY_UNIT)).unwrap();
     busy.tell(&7_u64).unwrap();
     sleep(Duration::from_millis(300)).await;
     // The cancelled turn never records its end in `OwnershipChecker`.
@@ -243,7 +243,7 @@ async fn idle_entities_answer_beside_long_turns_at_a_join() {
     hosts.pop().unwrap().stop(WAIT).await;
     // Start enough long turns that some of their shards have to move.
     for busy in entities.split_off(500) {
-        busy.tell(&(9_000 * DELAY_MS)).unwrap();
+        busy.tell(&(9_000 * DELAY_UNIT)).unwrap();
     }
     hosts.push(host(&network.node(1).unwrap()));
     let slowest = slowest_reply(&entities, 4 * WAIT).await;
@@ -257,7 +257,7 @@ async fn rebalancing_prefers_shards_without_a_long_turn() {
     let nodes = network.nodes();
     hosts.pop().unwrap().stop(WAIT).await;
     for busy in &entities[..10] {
-        busy.tell(&(60_000 * DELAY_MS)).unwrap();
+        busy.tell(&(60_000 * DELAY_UNIT)).unwrap();
     }
     sleep(Duration::from_secs(2)).await;
     hosts.push(host(&nodes[1]));
@@ -273,7 +273,7 @@ async fn shard_with_overlapping_slow_turns_still_moves() {
     // The turns within a shard overlap, so the shard is never idle.
     for (offset, entity) in (0..).zip(&entities) {
         for _ in 0..20 {
-            entity.tell(&((1_500 + 3 * offset) * DELAY_MS + 1)).unwrap();
+            entity.tell(&((1_500 + 3 * offset) * DELAY_UNIT + 1)).unwrap();
         }
     }
     sleep(Duration::from_secs(3)).await;
@@ -291,7 +291,7 @@ async fn asks_that_expired_in_the_queue_are_skipped() {
     let mut burst = tokio::task::JoinSet::new();
     for _ in 0..500 {
         let entity = entity.clone();
-        let slow = 20 * DELAY_MS + 1;
+        let slow = 20 * DELAY_UNIT + 1;
         burst.spawn(async move { entity.ask::<u64, u64>(&slow, Duration::from_secs(1)).await });
     }
     burst.join_all().await;

@@ -10,7 +10,9 @@ use tellwire::settings::Preset;
 use tellwire::testkit::Network;
 use tokio::time::{Instant, sleep};
 
-use super::{DELAY_MS, WAIT, add, add_to, host, join, reset_checker, settle, shard_counts, start};
+use super::{
+    DELAY_UNIT, WAIT, add, add_to, host, join, reset_checker, settle, shard_counts, start,
+};
 use crate::diagnostics::{assert_mentions, expect_one, explained};
 
 #[tokio::test(start_paused = true)]
@@ -57,7 +59,7 @@ async fn in_flight_ask_fails_as_soon_as_entity_has_new_owner() {
     let entity = nodes[1].entity("k", &key.to_string());
     let ask = |entity: EntityRef| {
         tokio::spawn(async move {
-            let result = entity.ask::<u64, u64>(&(3_600_000 * DELAY_MS), 100 * WAIT).await;
+            let result = entity.ask::<u64, u64>(&(3_600_000 * DELAY_UNIT), 100 * WAIT).await;
             (result, Instant::now())
         })
     };

@@ -11,7 +11,7 @@ use tellwire::testkit::Network;
 use tellwire::testkit::network::Conditions;
 use tokio::time::{Instant, sleep};
 
-use super::{DELAY_MS, WAIT, add, add_to, dead_letters, host, join, settle, start};
+use super::{DELAY_UNIT, WAIT, add, add_to, dead_letters, host, join, settle, start};
 
 /// Expects tells with consecutive numbers from 1. An ask returns the first number that was missing,
 /// or 0 if there was no gap.
@@ -367,7 +367,7 @@ async fn tells_to_crashed_owner_are_buffered_up_to_limit_until_failover() {
     let owner_of = |key: &usize| nodes[0].entity("k", &key.to_string()).location();
     let key = (0..).find(|key| owner_of(key) == Some(nodes[2].address())).unwrap();
     let entity = nodes[0].entity("k", &key.to_string());
-    assert_eq!(entity.ask::<u64, u64>(&DELAY_MS, WAIT).await, Ok(0));
+    assert_eq!(entity.ask::<u64, u64>(&DELAY_UNIT, WAIT).await, Ok(0));
     network.crash(2).await.unwrap();
     sleep(Duration::from_secs(1)).await;
     let accepted = (0..100_000).take_while(|_| entity.tell(&1_u64).is_ok()).count();
@@ -386,7 +386,7 @@ async fn forwarded_client_ask_uses_callers_timeout() {
     let nodes = network.nodes();
     let client = client(&network, 1).await;
     let entity = client.entity("k", &key_at(&nodes[1], "k")).via(&nodes[0].address());
-    let slow = 100_000 * DELAY_MS + 1;
+    let slow = 100_000 * DELAY_UNIT + 1;
     let wait = Duration::from_secs(120);
     assert_eq!(entity.ask::<u64, u64>(&slow, wait).await, Ok(1));
     let wait = Duration::from_micros(1_000_900);
@@ -403,7 +403,7 @@ async fn repeatable_ask_fails_at_sender_shutdown_and_may_have_run() {
             hosts.remove(0).stop(WAIT).await;
         }
         let entity = nodes[0].entity("k", &key_at(&nodes[1], "k")).repeat_lost_asks();
-        let slow = 30_000 * DELAY_MS;
+        let slow = 30_000 * DELAY_UNIT;
         let started_at = Instant::now();
         let shutdown = async {
             sleep(Duration::from_millis(100)).await;

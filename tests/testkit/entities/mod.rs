@@ -69,18 +69,18 @@ impl OwnershipChecker {
     }
 }
 
-/// The unit of delay in a message to `add`. The handler sleeps for `number / DELAY_MS`
-/// milliseconds, and adds `number % DELAY_MS` to the total.
-const DELAY_MS: u64 = 1 << 32;
+/// The unit of delay in a message to `add`. The handler sleeps for `number / DELAY_UNIT`
+/// milliseconds, and adds `number % DELAY_UNIT` to the total.
+const DELAY_UNIT: u64 = 1 << 32;
 
 async fn add(total: &mut u64, number: u64, cx: &mut Context) -> Result<(), String> {
     let entity = cx.entity().unwrap().clone();
     let checker = CHECKER.with(Arc::clone);
     checker.begin_turn(&entity.key, entity.number);
-    if number >= DELAY_MS {
-        sleep(Duration::from_millis(number / DELAY_MS)).await;
+    if number >= DELAY_UNIT {
+        sleep(Duration::from_millis(number / DELAY_UNIT)).await;
     }
-    *total += number % DELAY_MS;
+    *total += number % DELAY_UNIT;
     checker.end_turn(&entity.key);
     if cx.is_ask() {
         cx.reply(total).map_err(|error| error.to_string())?;

@@ -143,7 +143,7 @@ async fn node_is_not_ready_while_shutdown_waits_for_handoff() {
     settle(&hosts, &[16; 4]).await;
     let node = network.node(1).unwrap();
     for key in 0..50 {
-        node.entity("k", &key.to_string()).tell(&(3_000 * super::DELAY_MS)).unwrap();
+        node.entity("k", &key.to_string()).tell(&(3_000 * super::DELAY_UNIT)).unwrap();
     }
     let is_ready = async {
         sleep(Duration::from_secs(1)).await;

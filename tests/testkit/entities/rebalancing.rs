@@ -10,7 +10,7 @@ use tellwire::testkit::Network;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    DELAY_MS, WAIT, add, add_to, dead_letters, host, reset_checker, settle, shard_counts, start,
+    DELAY_UNIT, WAIT, add, add_to, dead_letters, host, reset_checker, settle, shard_counts, start,
 };
 
 #[tokio::test(start_paused = true)]
@@ -81,7 +81,7 @@ async fn slow_message_delays_only_its_own_shard() {
     let tasks = slow.iter().map(|entity| {
         let entity = entity.clone();
         tokio::spawn(
-            async move { entity.ask::<u64, u64>(&(20_000 * DELAY_MS + 1), 10 * WAIT).await },
+            async move { entity.ask::<u64, u64>(&(20_000 * DELAY_UNIT + 1), 10 * WAIT).await },
         )
     });
     let tasks: Vec<_> = tasks.collect();
@@ -106,7 +106,7 @@ async fn stuck_handler_blocks_neither_shutdown_nor_other_shards() {
     assert!(add_to(&nodes[0], 300, 1).await.iter().all(|sum| *sum == 1));
     let owner_of = |key: usize| nodes[0].entity("k", &key.to_string()).location();
     let stuck = (0..300).find(|key| owner_of(*key) == Some(nodes[2].address())).unwrap();
-    nodes[0].entity("k", &stuck.to_string()).tell(&(3_600_000 * DELAY_MS)).unwrap();
+    nodes[0].entity("k", &stuck.to_string()).tell(&(3_600_000 * DELAY_UNIT)).unwrap();
     sleep(Duration::from_millis(100)).await;
     let started_at = Instant::now();
     nodes[2].shutdown(Duration::from_secs(4)).await;
@@ -136,7 +136,7 @@ async fn ask_aborted_by_shutdown_counts_as_unhandled_and_is_not_retried() {
             .unwrap();
         let request = async {
             if asks_entity {
-                entity.ask::<u64, u64>(&(30_000 * DELAY_MS), 20 * WAIT).await
+                entity.ask::<u64, u64>(&(30_000 * DELAY_UNIT), 20 * WAIT).await
             } else {
                 Ok(nodes[0].resolve(actor.path()).unwrap().ask(&0_u64, 20 * WAIT).await?)
             }
@@ -245,7 +245,7 @@ async fn slow_entities_on_leaving_node_use_deadline_without_blocking_others() {
         }
         // Put some slow entities into each batch of shards.
         for key in 0..60 {
-            entity(key).tell(&(seconds * 1_000 * DELAY_MS)).unwrap();
+            entity(key).tell(&(seconds * 1_000 * DELAY_UNIT)).unwrap();
         }
         sleep(Duration::from_millis(100)).await;
         let leaving = nodes[1].shutdown(Duration::from_secs(deadline));
