@@ -6,7 +6,7 @@
 //!
 //! | Layer | Modules | Purpose |
 //! |---|---|---|
-//! | Values | [`address`], [`backoff`], [`path`], [`lane`], [`settings`], [`event`], [`diagnostic`], [`knob`] | Plain types shared by all other modules |
+//! | Values | [`address`], [`backoff`], [`path`], [`lane`], [`settings`], [`event`], [`diagnostic`], [`config`] | Plain types shared by all other modules |
 //! | Encoding | [`wire`], [`codec`], [`secret`], [`trace`] | The formats of data on the wire |
 //! | State machines | [`association`], [`membership`], `entity` | The logic of links, cluster membership and shard placement. The state machines perform no I/O, and receive the current time as an argument. |
 //! | Frames | [`frame`] | The frame kinds that an association carries |

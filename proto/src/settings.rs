@@ -659,7 +659,7 @@ fn ensure<T: PartialOrd + Debug>(
     if range.contains(&value) {
         return Ok(());
     }
-    out_of_range(name, value, format_args!("not within {range:?}"))
+    out_of_range(name, value, format_args!("outside the allowed range `{range:?}`"))
 }
 
 fn out_of_range(

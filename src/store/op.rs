@@ -65,8 +65,9 @@ pub(crate) enum WriteOp {
     /// Appends records from other stores. Each record refers to its format by an index into
     /// `formats`. This must be the only operation of its write.
     Merge { journal: Arc<str>, formats: Vec<String>, deltas: Vec<PartDelta> },
-    /// Moves the records of `part` that follow record `after` to the part `new`. Has no effect
-    /// unless `new` is the ID derived from the first of those records.
+    /// Splits a part of a synced journal in two. The records with numbers above `after` move from
+    /// the part with the ID `part` to a part with the ID `new`. Has no effect unless `new` is the
+    /// ID derived from the first moved record.
     Split { journal: Arc<str>, part: u128, after: u64, new: u128 },
     /// Parks a record that a follower has failed to handle too many times.
     ///

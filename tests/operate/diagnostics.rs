@@ -256,8 +256,8 @@ async fn typical_problems_match_wording_snapshot() {
         [
             "B: unreachable: blocks convergence [member.unreachable]",
             "A/user/cart: panicked and has not been replaced [actor.panicked]",
-            "journal `bills`: A/user/printer has records that were parked after repeated failures \
-             on A (1 record; see `tellwire parked` on A) [journal.records_parked]",
+            "journal `bills`: A/user/printer has records that were parked after repeated failures, \
+             in the store of A (1 record; see `tellwire parked` on A) [journal.records_parked]",
         ]
     );
 }

@@ -523,7 +523,7 @@ pub(super) fn describe_uncounted(nodes: &[&Address], reason: &str) -> String {
 
 /// The remedy for a node that is waiting for other nodes.
 const JOIN_REMEDY: &str =
-    "only if those nodes are permanently gone, tell one node to `join` with its own address";
+    "only if the missing nodes are permanently gone, tell one node to `join` with its own address";
 
 impl fmt::Display for Island {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -26,7 +26,8 @@ struct Row {
     round_trip_ms: Option<f64>,
     dead_letters: Option<u64>,
     /// The error, if the member did not answer.
-    trouble: Option<String>,
+    #[serde(rename = "trouble")]
+    error: Option<String>,
 }
 
 /// A member's counters, and the time at which they arrived.
@@ -56,7 +57,7 @@ pub(crate) async fn top(
                     previous.insert(node, (received_at, counts));
                     row
                 }
-                Err(error) => Row { trouble: Some(error.to_string()), node, ..Row::default() },
+                Err(error) => Row { error: Some(error.to_string()), node, ..Row::default() },
             });
         }
         rows.sort_by(|one, other| one.node.cmp(&other.node));
@@ -119,7 +120,7 @@ fn row(
         waiting_asks: Some(current.waiting_asks),
         round_trip_ms: current.slowest_round_trip_ms,
         dead_letters: Some(current.dead_letters.values().sum()),
-        trouble: None,
+        error: None,
     }
 }
 
@@ -141,7 +142,7 @@ fn print_rows(rows: &[Row]) -> Result<(), CliError> {
             number(row.waiting_asks),
             row.round_trip_ms.map_or_else(|| "–".to_owned(), |ms| format!("{ms:.1}")),
             number(row.dead_letters),
-            row.trouble.clone().unwrap_or_default(),
+            row.error.clone().unwrap_or_default(),
         ]
     };
     let headings = [

@@ -380,7 +380,7 @@ impl SingleFollower {
             };
             // Any other failure means that the node has no such actor or runs an older version.
             let reason =
-                match answer.trouble.filter(|failure| failure.is_busy() || failure.is_unanswered())
+                match answer.failure.filter(|failure| failure.is_busy() || failure.is_unanswered())
                 {
                     Some(failure) => Some(failure.to_string()),
                     None => source.mark_position_reset().await.err().map(|error| error.to_string()),
@@ -407,7 +407,7 @@ impl SingleFollower {
             let result = batch_result(answer);
             // Keep retrying while the actor is busy. Otherwise, the next record would wait behind
             // this record and be reported as the cause of the stall.
-            match result.trouble.as_ref().filter(|failure| timed_out || failure.is_busy()) {
+            match result.failure.as_ref().filter(|failure| timed_out || failure.is_busy()) {
                 Some(failure) if !source.core.directory.is_closing() => {
                     self.back_off(source, record.number, failure.to_string()).await;
                 }
@@ -446,7 +446,7 @@ impl SingleFollower {
             self.gap_reports += 1;
             return;
         }
-        let BatchResult { through, trouble: failure, took: elapsed_ms } = answer;
+        let BatchResult { through, failure, elapsed_ms } = answer;
         if records.iter().any(|record| record.number == through) {
             source.confirm(through);
             self.backoff.reset();
@@ -580,8 +580,8 @@ impl Failure {
 pub(super) fn batch_result(answer: Result<BatchResult, AskError>) -> BatchResult {
     answer.unwrap_or_else(|error| BatchResult {
         through: 0,
-        trouble: Some(Failure::from_ask_error(&error)),
-        took: 0,
+        failure: Some(Failure::from_ask_error(&error)),
+        elapsed_ms: 0,
     })
 }
 

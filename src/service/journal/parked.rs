@@ -186,7 +186,7 @@ impl ParkedRecords {
             format!("{follower} has records that were parked after repeated failures");
         // All nodes that share a store report the same problem.
         if store.backend().shared().is_none() {
-            message += &format!(" on {node}");
+            message += &format!(", in the store of {node}");
         }
         let detail = format!("{count} {records}; see `tellwire parked` on {node}");
         let subject = Subject::journal(journal);

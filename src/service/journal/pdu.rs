@@ -42,13 +42,13 @@ pub(super) struct BatchResult {
     /// The number of the record up to which all records are handled, or 0 if the first record of
     /// the batch is not handled.
     ///
-    /// A number before the batch, together with `trouble`, means that the follower has
+    /// A number before the batch, together with `failure`, means that the follower has
     /// [lost](super::restored) the records after that number.
     pub(super) through: u64,
     /// The reason why the actor did not handle the next record.
-    pub(super) trouble: Option<Failure>,
+    pub(super) failure: Option<Failure>,
     /// The processing time in milliseconds.
-    pub(super) took: u32,
+    pub(super) elapsed_ms: u32,
 }
 
 /// The reason why a record was not handled.
@@ -130,7 +130,7 @@ impl Failure {
 impl From<Failure> for BatchResult {
     /// Creates the result of a batch in which no record was handled.
     fn from(failure: Failure) -> Self {
-        Self { through: 0, trouble: Some(failure), took: 0 }
+        Self { through: 0, failure: Some(failure), elapsed_ms: 0 }
     }
 }
 
@@ -192,7 +192,7 @@ mod tests {
         assert_eq!(bytes, b"\x02\x01j\x02/a\x00\x01\x03b:m\x01\x03\x04\x00\x02\x05\x06");
         let failure = Some(Failure { reason: Reason::Panicked, why: Some("w".to_owned()) });
         let mut bytes = Vec::new();
-        encode(&BatchResult { through: 1, trouble: failure, took: 9 }, &mut bytes).unwrap();
+        encode(&BatchResult { through: 1, failure, elapsed_ms: 9 }, &mut bytes).unwrap();
         assert_eq!(bytes, b"\x01\x01\x06\x01\x01w\x09");
     }
 }

@@ -129,7 +129,7 @@ impl JournalReceiver {
             None => self.subscriptions.lock().reset_position(&id),
         });
         match busy {
-            Ok(None) => BatchResult { through: 0, trouble: None, took: 0 },
+            Ok(None) => BatchResult { through: 0, failure: None, elapsed_ms: 0 },
             Ok(Some(number)) => Failure::busy(number, None).into(),
             Err(failure) => failure.into(),
         }
@@ -417,15 +417,15 @@ mod tests {
             (empty_batch(true), Reason::NotAccepted),
         ] {
             let answer: BatchResult = service.ask(&refused, TIMEOUT).await.unwrap();
-            assert_eq!((answer.through, answer.trouble.unwrap().reason), (0, reason));
+            assert_eq!((answer.through, answer.failure.unwrap().reason), (0, reason));
             assert_eq!(receiver.subscriptions.lock().len(), 0);
         }
         let answer: BatchResult = service.ask(&empty_batch(false), TIMEOUT).await.unwrap();
-        assert_eq!((answer.through, answer.trouble), (0, None), "resetting the position succeeds");
+        assert_eq!((answer.through, answer.failure), (0, None), "resetting the position succeeds");
         assert_eq!(receiver.subscriptions.lock().len(), 0);
         let answer: BatchResult =
             service.ask(&batch("j", "/user/open", u64_format), TIMEOUT).await.unwrap();
-        assert_eq!((answer.through, answer.trouble), (1, None));
+        assert_eq!((answer.through, answer.failure), (1, None));
         assert_eq!(receiver.subscriptions.lock().len(), 1);
         actor.stop();
         actor.stopped().await;
@@ -453,7 +453,7 @@ mod tests {
             (batch.records[0].time, batch.records[0].number) = (time, number);
             let before = handled.load(Ordering::Relaxed);
             let answer: BatchResult = service.as_ref().unwrap().ask(&batch, TIMEOUT).await.unwrap();
-            assert_eq!((answer.through, answer.trouble), (number, None));
+            assert_eq!((answer.through, answer.failure), (number, None));
             is_new.push(handled.load(Ordering::Relaxed) > before);
         }
         assert_eq!(is_new, [true, true, false, false, true, true, false]);
@@ -466,7 +466,7 @@ mod tests {
         let service = RemoteRef::to_service(node.core(), "/system/journal", &node.address());
         let truncated = batch("j", "/user/open", "bincode:tellwire.v1.String");
         let answer: BatchResult = service.unwrap().ask(&truncated, TIMEOUT).await.unwrap();
-        let message = answer.trouble.unwrap().to_string();
+        let message = answer.failure.unwrap().to_string();
         assert!(message.starts_with("undecodable payload: "), "{message}");
     }
 
@@ -491,7 +491,7 @@ mod tests {
             ("old", 303, 303, true),
         ] {
             let answer = service.as_ref().unwrap().ask(&batch_from(journal, first), TIMEOUT).await;
-            let BatchResult { trouble: failure, through: reported, .. } = answer.unwrap();
+            let BatchResult { failure, through: reported, .. } = answer.unwrap();
             assert_eq!((reported, failure.is_none()), (through, is_accepted), "{journal}, {first}");
         }
     }

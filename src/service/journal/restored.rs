@@ -121,7 +121,7 @@ impl StoredPositions {
             );
             let reason = if last_in_term > 0 { IN_THIS_TERM } else { IN_ANOTHER_TERM };
             let failure = Some(Failure { reason, why: Some(detail) });
-            return Err(BatchResult { through, trouble: failure, took: 0 });
+            return Err(BatchResult { through, failure, elapsed_ms: 0 });
         }
         *verified = Some((from, Arc::clone(key)));
         if is_behind {
@@ -153,24 +153,24 @@ impl BatchResult {
         let detail = "the actor has not handled any earlier record".to_owned();
         let reason = if has_store { IN_NO_TERM } else { IN_THIS_TERM };
         let failure = Some(Failure { reason, why: Some(detail) });
-        Self { through: first.saturating_sub(1), trouble: failure, took: 0 }
+        Self { through: first.saturating_sub(1), failure, elapsed_ms: 0 }
     }
 
     /// Creates an answer that reports the last record that an actor has handled in a term, or 0 for
     /// no record.
     pub(super) fn in_term(through: u64) -> Self {
-        Self { through, trouble: Some(Failure::new(IN_THIS_TERM)), took: 0 }
+        Self { through, failure: Some(Failure::new(IN_THIS_TERM)), elapsed_ms: 0 }
     }
 
     /// Returns whether the answer reports missing records before `first`, the first record of the
     /// batch.
     pub(super) fn reports_gap_before(&self, first: u64) -> bool {
-        let is_before = self.trouble.is_some() && (1..first).contains(&self.through);
+        let is_before = self.failure.is_some() && (1..first).contains(&self.through);
         is_before || self.refers_to_another_term()
     }
 
     fn refers_to_another_term(&self) -> bool {
-        self.trouble.as_ref().is_some_and(|failure| failure.reason == IN_ANOTHER_TERM)
+        self.failure.as_ref().is_some_and(|failure| failure.reason == IN_ANOTHER_TERM)
     }
 }
 
@@ -194,8 +194,7 @@ impl Source {
         let mut end = self.term.first.saturating_sub(1);
         while end > 0 {
             let term = self.term_of(end).await?;
-            let BatchResult { through, trouble: failure, .. } =
-                ask(self.position_query(actor, term)).await;
+            let BatchResult { through, failure, .. } = ask(self.position_query(actor, term)).await;
             match failure {
                 Some(failure) if failure.reason == IN_THIS_TERM => {}
                 Some(failure) if failure.reason != Reason::Malformed => {
@@ -265,7 +264,7 @@ impl Source {
     /// journal cannot tell which.
     async fn warn_of_new_store(&self, answer: &BatchResult) {
         let last = self.confirmed();
-        let is_new = answer.trouble.as_ref().is_some_and(|failure| failure.reason == IN_NO_TERM);
+        let is_new = answer.failure.as_ref().is_some_and(|failure| failure.reason == IN_NO_TERM);
         if !is_new || last == 0 || self.has_skipped(0, last).await {
             return;
         }

@@ -378,7 +378,7 @@ impl GroupScheduler {
             let record = assigned.pop().map(|(record, _)| record);
             return source.finish_retry(record, result).await;
         }
-        let BatchResult { through, trouble: failure, .. } = result;
+        let BatchResult { through, failure, .. } = result;
         let bit = member.bit;
         let handled = assigned.partition_point(|(record, _)| record.number <= through);
         assigned
@@ -441,7 +441,7 @@ impl GroupScheduler {
         }
         let Some(member) = self.members.get_mut(path) else { return };
         member.update_health(result);
-        let fault = result.trouble.as_ref().filter(|failure| failure.counts_as_attempt());
+        let fault = result.failure.as_ref().filter(|failure| failure.counts_as_attempt());
         if result.through > 0 || fault.is_some() {
             self.fatal_failure = None;
             let restart_cost = fault
@@ -453,7 +453,7 @@ impl GroupScheduler {
         let is_unhealthy = member.is_overtaken && !member.is_retrying()
             || member.handled_by_others >= MAX_CONSECUTIVE_FAILURES;
         let refusal =
-            result.trouble.as_ref().filter(|_| member.rejects_type && member.is_overtaken);
+            result.failure.as_ref().filter(|_| member.rejects_type && member.is_overtaken);
         let Some(fault) = fault.filter(|_| is_unhealthy).or(refusal) else { return };
         source.status.record_failing_member(&source.core, path, &fault.to_string());
     }
@@ -557,10 +557,7 @@ impl Member {
     }
 
     /// Updates the member's failure counts, batch size and backoff from its answer.
-    fn update_health(
-        &mut self,
-        BatchResult { through, trouble: failure, took: elapsed_ms }: &BatchResult,
-    ) {
+    fn update_health(&mut self, BatchResult { through, failure, elapsed_ms }: &BatchResult) {
         if *through > 0 {
             self.backoff.reset();
             self.failures = 0;

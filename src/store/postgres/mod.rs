@@ -109,7 +109,7 @@ impl Store {
     /// # Ok(()) }
     /// ```
     ///
-    /// `url` is a [libpq connection string], either a URL or `key=value` pairs. As with `psql`,
+    /// `url` is a [`libpq` connection string], either a URL or `key=value` pairs. As with `psql`,
     /// omitted options are taken from the `PG*` environment variables, the service and password
     /// files, and the certificates in `~/.postgresql`. An unsupported option causes an error that
     /// names the option.
@@ -123,7 +123,7 @@ impl Store {
     /// - The store always selects a server that accepts writes.
     /// - A repeated `host` option adds a host instead of replacing the previous host.
     ///
-    /// [libpq connection string]: https://www.postgresql.org/docs/current/libpq-connect.html#LIBPQ-CONNSTRING
+    /// [`libpq` connection string]: https://www.postgresql.org/docs/current/libpq-connect.html#LIBPQ-CONNSTRING
     ///
     /// The first node of a newer release migrates the schema in a way that is compatible with
     /// running nodes. That node must connect as the owner of the schema's objects, or as a member

@@ -1,4 +1,5 @@
-//! Reads of follower offsets, parked records and the positions of local actors.
+//! Consumer offsets: reads of the followers' offsets, their parked records, and the positions of
+//! local actors.
 
 use std::collections::HashMap;
 use std::sync::Arc;

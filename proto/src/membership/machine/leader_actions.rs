@@ -89,8 +89,8 @@ impl Membership {
     /// Records that a member has left and finished its handoff.
     ///
     /// A member that never became `Up` may stop before the leader has marked it `Exiting`, so this
-    /// method advances its status directly. Such a member no longer marks states as seen, which
-    /// would block convergence, and has no vote that another side could count.
+    /// method advances its status directly. Otherwise, the stopped member would block
+    /// convergence. The shortcut is safe because the member has no vote in a downing decision.
     ///
     /// For any other member, the `Exiting` status must arrive by gossip, together with the member's
     /// last leader actions. If the gossip never arrives, the member is [detected as

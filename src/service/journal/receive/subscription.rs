@@ -175,7 +175,7 @@ impl Subscription {
             let failure = Some(Failure::busy(number, batch.records.first()));
             return send_answer(Some((
                 reply_to,
-                BatchResult { through: 0, trouble: failure, took: 0 },
+                BatchResult { through: 0, failure, elapsed_ms: 0 },
             )));
         }
         if let Some(first) = batch
@@ -203,10 +203,7 @@ impl Subscription {
             // falsely confirm the earlier records too.
             state.queue = QueuedRecords::default();
             let failure = Some(Failure::busy(number, None));
-            return send_answer(Some((
-                reply_to,
-                BatchResult { through, trouble: failure, took: 0 },
-            )));
+            return send_answer(Some((reply_to, BatchResult { through, failure, elapsed_ms: 0 })));
         }
         (state.formats, state.through) = (formats, through);
         (state.queue, state.cached_route) = (QueuedRecords::new(records, queued_bytes), None);
@@ -422,7 +419,7 @@ impl State {
         let (reply_to, since) = self.reply_to.take()?;
         let elapsed_ms = now().saturating_duration_since(since).as_millis();
         let elapsed_ms = u32::try_from(elapsed_ms).unwrap_or(u32::MAX);
-        Some((reply_to, BatchResult { through: self.through, trouble: failure, took: elapsed_ms }))
+        Some((reply_to, BatchResult { through: self.through, failure, elapsed_ms }))
     }
 
     /// Releases the state that is needed only during a batch, so that an unused peer can be

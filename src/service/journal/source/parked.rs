@@ -119,7 +119,7 @@ impl Source {
     ) {
         let Some(record) = record else { return };
         let number = record.number;
-        let BatchResult { through, trouble: failure, .. } = result;
+        let BatchResult { through, failure, .. } = result;
         self.put_back(number);
         // A lost link counts as a failed attempt. Otherwise, a record that crashes every process
         // would be retried forever.
