@@ -404,7 +404,7 @@ impl Network {
     }
 
     /// Waits until the network is quiescent, as defined by the end conditions of all
-    /// [invariants](invariants), such as the absence of in-flight tells.
+    /// [`invariants`], such as the absence of in-flight tells.
     ///
     /// The conditions are polled every 5 ms. End all faults first, or the network may never settle.
     ///
