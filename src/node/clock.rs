@@ -14,6 +14,14 @@ pub(crate) fn now() -> Instant {
     tokio::time::Instant::now().into_std()
 }
 
+/// Returns the deadline for a timeout that a caller has chosen, such as `Duration::MAX`.
+#[inline]
+pub(crate) fn deadline_after(timeout: Duration) -> Instant {
+    /// A century, which is effectively infinite but cannot overflow an `Instant`.
+    const MAX_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
+    now() + timeout.min(MAX_TIMEOUT)
+}
+
 /// Sleeps until `time`, or forever if `time` is `None`.
 pub(crate) async fn sleep_until(time: Option<Instant>) {
     match time {

@@ -16,7 +16,7 @@ use crate::association::AssociationState;
 use crate::codec::RemoteMessage;
 use crate::node::ask::reply_slot::ReplySlot;
 use crate::node::ask::{Completion, watch};
-use crate::node::clock::now;
+use crate::node::clock::deadline_after;
 use crate::node::core::Core;
 use crate::node::error::{AskError, TellError};
 use crate::node::outbox::acks::Position;
@@ -388,7 +388,7 @@ impl RemoteRef {
     ) -> Result<OpenAsk<'_>, AskError> {
         let limit = self.core.settings.outbox.max_asks;
         let asks = &self.peer.asks;
-        let deadline = now() + wait.min(MAX_ASK_TIMEOUT);
+        let deadline = deadline_after(wait);
         let opened = asks.open(self.path.shared_local(), completion, deadline);
         let opened = opened.ok_or(AskError::TooManyAsks { limit })?;
         if opened.is_unwatched {
@@ -721,7 +721,3 @@ debug_by!(RemoteRef, |remote| remote.path.to_string());
 const DEFAULT_RELAY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum timeout of a forwarded ask, which counts against this node's limit on pending asks.
 const MAX_RELAY_TIMEOUT: Duration = Duration::from_secs(3_600);
-
-/// The cap on ask timeouts: a century, which is effectively infinite but cannot overflow an
-/// `Instant`.
-const MAX_ASK_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);

@@ -32,6 +32,7 @@ mod proxy;
 mod random_scenarios;
 mod replies;
 mod round_trips;
+mod routing;
 #[cfg(feature = "admin")]
 mod settings;
 mod singletons;

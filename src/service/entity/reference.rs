@@ -14,7 +14,7 @@ use crate::address::Address;
 use crate::backoff::Backoff;
 use crate::codec::RemoteMessage;
 use crate::event::Reason;
-use crate::node::clock::now;
+use crate::node::clock::{deadline_after, now};
 use crate::node::core::Core;
 use crate::node::{AskError, Entity, Envelope, RemoteRef, TellError};
 use crate::path::ActorPath;
@@ -286,7 +286,7 @@ impl EntityRef {
         if self.is_calling_entity() {
             return Err(AskError::SelfAsk.into());
         }
-        let deadline = now() + wait;
+        let deadline = deadline_after(wait);
         // A client is not notified of changes, and each failed attempt is a dead letter at its
         // host, so only a client backs off.
         let max_delay = if self.via.is_some() { MAX_RETRY_DELAY } else { MIN_RETRY_DELAY };

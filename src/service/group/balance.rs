@@ -20,7 +20,7 @@ use tokio::time::{timeout, timeout_at};
 use super::topic::{GroupMember, View};
 use super::{Group, RouteAskError, RouteError};
 use crate::event::Reason;
-use crate::node::clock::now;
+use crate::node::clock::{deadline_after, now};
 use crate::node::{AskError, TellError};
 use crate::service::routing::message::{Askable, Message};
 use crate::service::routing::pending::Limits;
@@ -69,15 +69,13 @@ pub(super) fn tell<M: Message>(group: &Group, message: &M) -> Result<(), RouteEr
 /// Sends a tell to one member, waiting until any candidate has capacity.
 pub(super) async fn send<M: Message + Sync>(group: &Group, message: &M) -> Result<(), RouteError> {
     match tell(group, message) {
-        Err(RouteError::Tell(TellError::Full)) => {
-            Box::pin(send_to_first_ready(group, message)).await
-        }
+        Err(RouteError::Tell(TellError::Full)) => {}
         Err(RouteError::Empty { .. }) => {
             Box::pin(wait_for_sync(group, now() + MEMBERS_TIMEOUT)).await;
-            tell(group, message)
         }
-        result => result,
+        result => return result,
     }
+    Box::pin(send_to_first_ready(group, message)).await
 }
 
 async fn send_to_first_ready<M: Message + Sync>(
@@ -116,7 +114,7 @@ pub(super) async fn ask<M, R>(
 where
     M: Askable<R>,
 {
-    let deadline = now() + wait;
+    let deadline = deadline_after(wait);
     let mut lost = IndeterminateAsk::default();
     let mut candidates = Candidates::new(group, deadline);
     loop {
