@@ -315,7 +315,7 @@ async fn member_that_refuses_queries_is_named_but_no_problem() {
     shop.when_up(3).await;
     let output = run_ok(&["-n", &shop.address(0), "explain"]).await;
     assert!(output.contains("no problems found on the nodes that answered"), "{output}");
-    let line = output.lines().find(|line| line.contains(" no questions")).expect(&output);
+    let line = output.lines().find(|line| line.contains("cannot query")).expect(&output);
     assert!([1, 2].iter().all(|silent| line.contains(&shop.address(*silent))), "{output}");
     assert!(!output.contains("certificate"), "{output}");
     let top = run_ok(&["-n", &shop.address(0), "top", "--rounds", "1", "--json"]).await;
