@@ -403,7 +403,7 @@ async fn downed_member_is_one_line_and_is_not_queried() {
     let is_subject = |line: &&String| line.split(": ").next().unwrap().contains(&dead);
     let lines = crate::root_causes::causes(stdout.as_bytes());
     let about = lines.iter().filter(is_subject);
-    assert!(about.count() == 1 && !stdout.contains(" no questions"), "{stdout}");
+    assert!(about.count() == 1 && !stdout.contains("forwarded queries"), "{stdout}");
     let refused = shop.nodes[2].stats().dead_letters;
     let is_refused_query = |(reason, _): &(Reason, u64)| *reason == Reason::NotAccepted;
     assert!(!refused.iter().any(is_refused_query), "the downed member was queried: {refused:?}");
