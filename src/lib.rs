@@ -135,6 +135,7 @@ pub mod service;
 mod store;
 #[cfg(feature = "testkit")]
 pub mod testkit;
+pub mod time;
 pub mod transport;
 
 #[cfg(feature = "entities")]

@@ -41,6 +41,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("codec", 1),
     ("secret", 1),
     ("trace", 1),
+    ("time", 1),
     ("pack", 2),
     ("association", 2),
     ("membership", 2),

@@ -44,7 +44,10 @@ use tokio::sync::oneshot;
 
 #[cfg(feature = "entities")]
 pub use self::actor::Entity;
-pub use self::actor::{Actor, ActorBuilder, ActorFn, Context, LocalActor, Outcome, ReplyError};
+pub use self::actor::{
+    Actor, ActorBuilder, ActorFn, Context, EffectError, Fallible, LocalActor, Outcome, ReplyError,
+    TryActor,
+};
 pub use self::ask::unanswered::UnansweredAsks;
 pub use self::builder::{NodeBuilder, SettingError, StartError, VariableError};
 pub use self::cluster::Cluster;

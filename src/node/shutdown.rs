@@ -144,8 +144,13 @@ impl Core {
     /// Returns whether a shutdown has begun, or the node is stopping without a shutdown.
     pub(crate) fn is_stopping(&self) -> bool {
         self.slots.get::<SharedShutdown>().is_some_and(|shared| shared.unhandled.get().is_some())
-            || self.directory.is_closing()
-            || self.tasks.closing.is_cancelled()
+            || self.is_finishing()
+    }
+
+    /// Returns whether a shutdown is waiting for the actors to become idle, or is further along.
+    /// Timers and stored messages would keep the actors busy, and are no longer delivered.
+    pub(crate) fn is_finishing(&self) -> bool {
+        self.directory.is_closing() || self.tasks.closing.is_cancelled()
     }
 }
 

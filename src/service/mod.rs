@@ -38,6 +38,8 @@ const SERVICES: &[ServicePlan] = &[
     entity::SERVICE,
     #[cfg(feature = "entities")]
     entity::STORE_CHECKS,
+    #[cfg(feature = "entities")]
+    entity::DUE_HINTS,
     #[cfg(feature = "store")]
     journal::SERVICE,
     #[cfg(feature = "store")]

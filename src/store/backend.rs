@@ -15,6 +15,7 @@ use async_trait::async_trait;
 use parking_lot::MappedRwLockReadGuard;
 
 use super::health::Health;
+use super::pending::{DueKey, DueRows, DueScan, Timed};
 use super::{
     EncodedState, ParkedEntry, ParkedRun, PartDelta, Position, Progress, ReadLimit, Record,
     RecordStamp, RedbBackend, SharedPosition, Snapshot, StoreError, StoredRecord, Term,
@@ -220,6 +221,12 @@ pub(crate) trait SharedBackend: Send + Sync {
         after: Arc<str>,
         limit: usize,
     ) -> Result<Vec<Arc<str>>, StoreError>;
+    /// Runs a scan of the stored messages.
+    #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used by entities"))]
+    async fn due_keys(&self, scan: DueScan) -> Result<Timed<Vec<DueKey>>, StoreError>;
+    /// Returns the stored messages of an entity that are due by the server's clock.
+    #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used by entities"))]
+    async fn due_rows(&self, kind: Arc<str>, key: Arc<str>) -> Result<Timed<DueRows>, StoreError>;
     /// Returns the leases that all users of the store share.
     fn leases(&self) -> Arc<dyn Lease>;
     /// Like [`JournalCache::first_format`], but queries the server.

@@ -123,7 +123,7 @@ impl Store {
             (_, Outcome::Written(0)) => Ok(()),
             _ => Err(backend.store_error(
                 "missing privileges; the database user needs `GRANT SELECT, INSERT, UPDATE, \
-                 DELETE ON tellwire.entities, tellwire.shards`",
+                 DELETE ON tellwire.entities, tellwire.shards, tellwire.pending`",
             )),
         }
     }

@@ -1,4 +1,4 @@
-//! Durable storage for journals, follower offsets and entity states.
+//! Durable storage for journals, follower offsets, entity states and stored messages.
 //!
 //! ```text
 //! tasks ── Write ──▶ writer thread ── one commit for all waiting writes ──▶ backend
@@ -17,6 +17,8 @@ mod entities;
 mod health;
 mod journals;
 mod op;
+#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities receive messages"))]
+pub(crate) mod pending;
 mod position;
 #[cfg(feature = "postgres")]
 mod postgres;

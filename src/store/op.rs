@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
+use super::pending::PendingChange;
 use super::{EncodedState, Gaps, PartDelta, Progress, Record, Retention, StoreError, Version};
 
 /// A group of operations that is applied atomically.
@@ -23,6 +24,7 @@ pub(crate) struct Write {
         reason = "entity states need the `entities` feature, and only a shared store compares times"
     )
 )]
+#[derive(Clone)]
 pub(crate) enum WriteOp {
     /// Appends a message.
     Append { journal: Arc<str>, format: FormatName, message: Vec<u8> },
@@ -105,6 +107,11 @@ pub(crate) enum WriteOp {
         base: Version,
         state: Option<EncodedState>,
     },
+    /// Checks the conditions of `WriteEntity` without writing a state. Without `base`, only the
+    /// epoch is checked.
+    CheckEntity { kind: Arc<str>, shard: u16, epoch: u64, key: Arc<str>, base: Option<Version> },
+    /// Changes the stored messages of an entity.
+    Pending { kind: Arc<str>, key: Arc<str>, change: PendingChange },
     /// Tests whether a commit succeeds. The outcome is the number of missing privileges for writing
     /// entity states.
     Probe,
@@ -137,7 +144,8 @@ pub(crate) enum Outcome {
     /// Nothing was written, because the next record would not have had the expected number, or the
     /// shard has a different epoch. `highest` is the last record or the current epoch.
     Refused { highest: u64 },
-    /// Nothing was written, because the state of an entity changed since it was read.
+    /// Nothing was written, because the state of an entity or a stored message changed since it
+    /// was read.
     Stale,
     /// A merge added `new` records from other stores. `has_conflict` is set if records were skipped
     /// because they conflict with local records.
@@ -154,8 +162,11 @@ impl Write {
             | WriteOp::Park { .. }
             | WriteOp::Snapshot { .. }
             | WriteOp::BeginEpoch { .. }
-            | WriteOp::WriteEntity { state: Some(_), .. } => true,
+            | WriteOp::WriteEntity { state: Some(_), .. }
+            | WriteOp::Pending { change: PendingChange::Put(_), .. } => true,
             WriteOp::Expect { .. }
+            | WriteOp::CheckEntity { .. }
+            | WriteOp::Pending { .. }
             | WriteOp::Confirm { .. }
             | WriteOp::Rewind { .. }
             | WriteOp::Forget { .. }
@@ -182,9 +193,11 @@ impl Write {
             | WriteOp::Rewind { .. }
             | WriteOp::Forget { .. }
             | WriteOp::BeginEpoch { .. }
-            | WriteOp::WriteEntity { .. } => true,
+            | WriteOp::WriteEntity { .. }
+            | WriteOp::Pending { .. } => true,
             // These operations either concern records, or store data that is written again if lost.
             WriteOp::Append { .. }
+            | WriteOp::CheckEntity { .. }
             | WriteOp::Expect { .. }
             | WriteOp::Merge { .. }
             | WriteOp::Split { .. }
@@ -220,7 +233,7 @@ impl Write {
 
 impl WriteOp {
     /// Returns the approximate payload size of this operation in bytes.
-    pub(super) fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         match self {
             Self::Append { message, .. } => message.len(),
             Self::Merge { deltas, .. } => {
@@ -230,6 +243,7 @@ impl WriteOp {
             Self::Snapshot { state, .. } | Self::WriteEntity { state: Some((_, state)), .. } => {
                 state.len()
             }
+            Self::Pending { change: PendingChange::Put(row), .. } => row.message.len(),
             Self::Park { record, .. } => record.message.0.len(),
             _ => 0,
         }

@@ -1,9 +1,14 @@
 //! Handler context: replying, sending and stopping from within a message handler.
 
+use std::any::TypeId;
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::SystemTime;
 
+use super::Actor;
 use super::span::HandlingSpan;
+use super::timers::Timers;
 use crate::codec::RemoteMessage;
 use crate::event::{DeadLetter, Reason};
 use crate::node::core::Core;
@@ -14,7 +19,9 @@ use crate::node::mailbox::rejected::TellSource;
 use crate::node::peer::reply_to::CompletionCallback;
 use crate::node::peer::reply_to::ReplyTo;
 use crate::node::remote_ref::RemoteRef;
+use crate::node::schedule::panics::panics;
 use crate::path::{ActorPath, IntoActorPath};
+use crate::time::system_time;
 
 /// The context that a handler receives with each message.
 ///
@@ -74,12 +81,16 @@ pub struct Context {
     pub(super) is_unhandled: bool,
     /// The tracing span of the current message.
     span: HandlingSpan,
+    /// The message types that an ordinary actor accepts.
+    pub(super) accepted: Box<[TypeId]>,
+    /// The timers of an ordinary actor.
+    pub(super) timers: Timers,
     /// The entity that handles the message, if the actor is an entity.
     #[cfg(feature = "entities")]
     pub(super) entity: Option<super::Entity>,
     /// The effects of the current message that wait for the commit of the entity's state.
     #[cfg(feature = "entities")]
-    pub(super) staged: super::entity::StagedEffects,
+    pub(super) staged: super::staged::StagedEffects,
 }
 
 /// The error returned when a reply cannot be sent.
@@ -113,10 +124,12 @@ impl Context {
             is_stopping: false,
             is_unhandled: false,
             span: HandlingSpan::none(),
+            accepted: Box::default(),
+            timers: Timers::default(),
             #[cfg(feature = "entities")]
             entity: None,
             #[cfg(feature = "entities")]
-            staged: super::entity::StagedEffects::default(),
+            staged: super::staged::StagedEffects::default(),
         }
     }
 
@@ -149,7 +162,8 @@ impl Context {
     /// tell is sent as a tell to the sender.
     ///
     /// In a persistent entity, the reply is sent after the state is committed. If the commit fails,
-    /// the reply is discarded: an ask fails, and a tell becomes a dead letter.
+    /// the reply is discarded: an ask fails, and a tell becomes a dead letter. A reply to a reminder
+    /// or a post is discarded without an error.
     ///
     /// # Errors
     /// Returns [`ReplyError`] if the reply has no recipient or cannot be sent. A waiting caller is
@@ -158,8 +172,12 @@ impl Context {
         if let Some(reply_to) = self.reply.take() {
             return Ok(reply_to.reply(reply)?);
         }
+        #[cfg(feature = "entities")]
+        if self.staged.stored.is_some() {
+            return Ok(());
+        }
         let sender = self.sender.as_deref().ok_or(ReplyError::Nobody)?;
-        Ok(self.tell_after_commit(&self.resolve(sender)?, self.path.local(), reply)?)
+        Ok(self.stage_tell(&self.resolve(sender)?, self.path.local(), reply)?)
     }
 
     /// Fails the current ask with an error message. Sends nothing if the message is a tell or has
@@ -169,10 +187,14 @@ impl Context {
     /// error instead, the error appears only in this node's log, and the caller learns only that
     /// there is no reply.
     ///
-    /// If the message is a journal record, the record counts as failed and is delivered again. In a
+    /// A journal record, a reminder or a post counts as failed, and is delivered again. In a
     /// persistent entity, the error is sent after the state is committed, like a reply.
     pub fn fail(&mut self, reason: impl fmt::Display) {
         self.mark_failed();
+        #[cfg(feature = "entities")]
+        if self.staged.stored.is_some() {
+            self.staged.record_failure(Reason::NoReply, &reason.to_string());
+        }
         if let Some(reply_to) = self.reply.take() {
             reply_to.fail_with(reason);
         }
@@ -181,13 +203,30 @@ impl Context {
     /// Sends a tell to another actor, with this actor as the sender.
     ///
     /// The message is sent immediately. In a persistent entity, the message does not wait for the
-    /// commit, unlike [`reply`](Self::reply) and [`forward`](Self::forward), so the receiver may
-    /// act on a state change that is never stored.
+    /// commit, unlike [`tell_after_commit`](Self::tell_after_commit), so the receiver may act on a
+    /// state change that is never stored.
     ///
     /// # Errors
     /// Returns the same errors as [`RemoteRef::tell`].
     pub fn tell<M: RemoteMessage>(&self, to: &RemoteRef, message: &M) -> Result<(), TellError> {
         to.tell_as(Some(self.path.local()), message)
+    }
+
+    /// Sends a tell once the current turn of a persistent entity is committed. The message is
+    /// discarded if the turn is rolled back or its commit fails. Other actors send immediately.
+    ///
+    /// Delivery is at most once, because the node may crash between the commit and the send. To
+    /// reach another entity exactly once, use `post`.
+    ///
+    /// # Errors
+    /// Returns `TellError` if the message cannot be encoded for the receiver. If the outbox refuses
+    /// the message after the commit, the message becomes a dead letter.
+    pub fn tell_after_commit<M: RemoteMessage>(
+        &self,
+        to: &RemoteRef,
+        message: &M,
+    ) -> Result<(), TellError> {
+        self.stage_tell(to, self.path.local(), message)
     }
 
     /// Forwards a message to `to`. If the current message is an ask, the reply from `to` is relayed
@@ -214,7 +253,7 @@ impl Context {
             _ => self.path.local().to_owned(),
         };
         let Some(reply_to) = self.reply.take_if(|reply| reply.callback().is_none()) else {
-            return Ok(self.tell_after_commit(to, &sender, message)?);
+            return Ok(self.stage_tell(to, &sender, message)?);
         };
         #[cfg(feature = "entities")]
         if self.staged.turn().is_some() {
@@ -226,7 +265,7 @@ impl Context {
     }
 
     /// Sends a tell: after the commit for a persistent entity, and immediately for any other actor.
-    fn tell_after_commit<M: RemoteMessage>(
+    fn stage_tell<M: RemoteMessage>(
         &self,
         to: &RemoteRef,
         sender: &str,
@@ -252,6 +291,28 @@ impl Context {
     pub fn resolve(&self, path: impl IntoActorPath) -> Result<RemoteRef, ResolveError> {
         let (path, peer) = self.core.locate(path.into_actor_path()?)?;
         Ok(RemoteRef::new(Arc::clone(&self.core), peer, path))
+    }
+
+    /// Returns the node's value of type `S`, if [`Node::service`](crate::Node::service) has created
+    /// one.
+    ///
+    /// This gives a closure access to shared dependencies, such as an HTTP client.
+    #[must_use]
+    pub fn service<S: Send + Sync + 'static>(&self) -> Option<Arc<S>> {
+        self.core.slots.get()
+    }
+
+    /// Returns the current time, on the clock that reminders follow.
+    ///
+    /// In an entity that is persisted in PostgreSQL, this is the time of the database server.
+    /// Otherwise it is the node's wall clock, which tests can control.
+    #[must_use]
+    pub fn now(&self) -> SystemTime {
+        #[cfg(feature = "entities")]
+        if let Some(time) = self.staged.host().and_then(|host| host.store_time()) {
+            return system_time(time);
+        }
+        system_time(self.core.clock.ms())
     }
 
     /// Stops the actor after the current message. Messages that remain in the mailbox become dead
@@ -299,6 +360,14 @@ impl Context {
         self.is_bare = envelope.is_bare();
         self.source = envelope.source.filter(|_| envelope.reply.is_none());
         (self.sender, self.reply) = (envelope.sender, envelope.reply);
+    }
+
+    /// Runs the stop hook of an actor. A panic is logged, and has no other effect.
+    pub(crate) async fn run_stop_hook<T, A: Actor<T>>(&mut self, actor: &mut A) {
+        self.load_envelope(Envelope::default());
+        if panics(pin!(async { actor.on_stop(self).await })).await {
+            tracing::error!(path = %self.path, "actor panicked while stopping");
+        }
     }
 
     /// Finishes the current message after the handler has returned.
@@ -359,6 +428,13 @@ impl Context {
         self.mark_failed();
         if let Some(reply) = self.reply.take_if(|reply| reply.callback().is_some()) {
             reply.fail_with(&error);
+        }
+        #[cfg(feature = "entities")]
+        {
+            self.staged.record_failure(Reason::NoReply, &error);
+            if self.staged.reports_error() {
+                return tracing::debug!(path = %self.path, error, "entity rejected an ask");
+            }
         }
         if let Some(held_back) = self.core.log.admit() {
             tracing::warn!(path = %self.path, error, held_back, "actor handler returned an error");

@@ -9,13 +9,13 @@ use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
 
+use super::staged::{EntityHost, HeldTurn, StagedEffects};
 use super::{Actor, Context};
 use crate::event::Reason;
 use crate::node::core::Core;
 use crate::node::mailbox::Envelope;
-use crate::node::mailbox::rejected::TellSource;
 use crate::node::mailbox::sink::DeliverError;
-use crate::node::peer::turn::{Turn, TurnError};
+use crate::node::peer::turn::Turn;
 use crate::node::schedule::panics::panics;
 use crate::path::ActorPath;
 
@@ -44,59 +44,6 @@ pub(crate) enum Handled {
     Failed,
 }
 
-/// The effects of the current message that wait for the commit of the entity's state.
-#[derive(Debug, Default)]
-pub(crate) struct StagedEffects {
-    /// Whether the entity is persistent. If so, the caller of [`Context::handle`] must call
-    /// [`release`](Self::release) after each handler returns.
-    pub(crate) is_persistent: bool,
-    deletes_state: bool,
-    open: Option<OpenTurn>,
-}
-
-/// A turn that has not been committed yet.
-#[derive(Debug)]
-struct OpenTurn {
-    turn: Arc<Turn>,
-    is_ask: bool,
-    /// For a tell, the message's route, which is used to report a failed commit to the sender.
-    source: Option<Arc<TellSource>>,
-}
-
-impl StagedEffects {
-    /// Ends the turn with the result of its commit, and runs the staged effects.
-    ///
-    /// After a failed commit an ask fails with the error, and a tell becomes a dead letter.
-    pub(crate) fn release(&mut self, commit: Result<(), String>) {
-        let Some(OpenTurn { turn, source, .. }) = self.open.take() else { return };
-        let Err(error) = commit else { return turn.end(&Ok(())) };
-        turn.end(&Err(TurnError::CommitFailed(error.as_str().into())));
-        if let Some(source) = source {
-            let error = DeliverError { reason: Reason::ActorStopped, detail: Some(error) };
-            source.reject(error, Envelope::default());
-        }
-    }
-
-    /// Returns the turn in which effects are to be staged, if the entity is persistent.
-    pub(super) fn turn(&self) -> Option<&Arc<Turn>> {
-        self.open.as_ref().map(|open| &open.turn)
-    }
-
-    /// Ends a turn that will not be committed.
-    fn abort(&mut self, reason: Reason) {
-        if let Some(open) = self.open.take() {
-            open.turn.end(&Err(TurnError::Aborted(reason)));
-        }
-    }
-}
-
-impl Drop for StagedEffects {
-    fn drop(&mut self) {
-        // A taken `ReplyTo` outlives the context, and must not wait for the turn forever.
-        self.abort(Reason::ActorStopped);
-    }
-}
-
 impl Entity {
     pub(crate) fn new(kind: Arc<str>, key: Arc<str>, epoch: u64) -> Self {
         Self { kind, key, number: epoch }
@@ -111,9 +58,11 @@ impl Context {
         path: ActorPath,
         registration: u64,
         entity: Entity,
+        host: Arc<dyn EntityHost>,
     ) -> Self {
         let mut cx = Self::new(core, path, registration);
         cx.entity = Some(entity);
+        cx.staged.host = Some(host);
         cx
     }
 
@@ -123,28 +72,35 @@ impl Context {
         self.entity.as_ref()
     }
 
-    /// Stops the entity after the current message, and deletes its state if the entity is
-    /// [persistent](crate::service::entity::EntitiesBuilder::persist_in).
+    /// Stops the entity after the current message, and deletes its state, timers and reminders.
+    ///
+    /// Posts to the entity remain, and start it again with its initial state.
     pub fn forget(&mut self) {
         (self.is_stopping, self.staged.deletes_state) = (true, true);
     }
 
-    /// Runs an entity's handler for a message, and returns whether the entity continues.
+    /// Runs an entity's handler for a message, or its start hook if `message` is `None`. Returns
+    /// whether the entity continues. The caller must then [take the effects](StagedEffects::finish).
     pub(crate) fn handle<'a, T: Send + 'a, A: Actor<T>>(
         &'a mut self,
         actor: &'a mut A,
-        message: T,
+        message: Option<T>,
         envelope: Envelope,
     ) -> impl Future<Output = Handled> + Send + 'a {
         // The envelope is taken immediately, so that the message is accounted for even if the
         // future is dropped before its first poll.
         let span = self.begin_message(envelope, std::any::type_name::<T>());
-        let turn = self.staged.is_persistent.then(|| self.begin_turn());
+        let is_transactional = self.staged.host().is_some_and(EntityHost::is_transactional);
+        let turn = is_transactional.then(|| self.begin_turn());
         async move {
             let has_panicked = {
-                let receiving =
-                    pin!(Turn::scope(turn, span.instrument(actor.receive(message, self))));
-                panics(receiving).await
+                let handler = async {
+                    match message {
+                        Some(message) => actor.receive(message, self).await,
+                        None => actor.on_start(self).await,
+                    }
+                };
+                panics(pin!(Turn::scope(turn, span.instrument(handler)))).await
             };
             if has_panicked {
                 if let Some(held_back) = self.core().log.admit() {
@@ -157,7 +113,6 @@ impl Context {
                 return Handled::Failed;
             }
             if std::mem::take(&mut self.is_unhandled) {
-                self.is_stopping = false;
                 self.fail_current(
                     Reason::ActorStopped,
                     "the actor stopped before handling this message",
@@ -174,15 +129,33 @@ impl Context {
     }
 
     fn begin_turn(&mut self) -> Arc<Turn> {
-        self.staged.abort(Reason::ActorStopped);
-        let turn = Turn::begin();
+        let held = HeldTurn::begin(self.is_ask(), self.source.clone());
+        let turn = Arc::clone(&held.turn);
         if let Some(reply_to) = &mut self.reply {
             reply_to.join(&turn);
         }
-        let source = self.source.clone();
-        self.staged.open =
-            Some(OpenTurn { turn: Arc::clone(&turn), is_ask: self.is_ask(), source });
+        self.staged.open = Some(held);
         turn
+    }
+
+    /// Returns the details of the reminder or post that is being handled, or `None` for any other
+    /// message.
+    #[cfg(feature = "store")]
+    #[must_use]
+    pub fn stored(&self) -> Option<&super::staged::StoredMessage> {
+        self.staged.stored.as_deref()
+    }
+
+    /// Returns whether a turn is open, which is not the case in a stop hook.
+    #[cfg(feature = "store")]
+    pub(crate) fn is_in_turn(&self) -> bool {
+        self.staged.open.is_some()
+    }
+
+    /// Returns the kind of the entity that handles the message.
+    #[cfg(feature = "store")]
+    pub(crate) fn entity_host(&self) -> Option<&dyn EntityHost> {
+        self.staged.host()
     }
 
     /// Returns the effects that wait for the commit of the entity's state.
@@ -210,7 +183,11 @@ impl Context {
     #[cold]
     pub(crate) fn fail_current(&mut self, reason: Reason, detail: &str) {
         self.mark_failed();
-        self.staged.abort(reason);
+        (self.is_stopping, self.staged.deletes_state) = (false, false);
+        self.staged.record_failure(reason, detail);
+        if let Some(open) = self.staged.open.take() {
+            open.abort(reason);
+        }
         if let Some(reply_to) = self.reply.take() {
             reply_to.fail(reason);
         } else if let Some(source) = self.source.take() {

@@ -5,10 +5,15 @@
 //! [`Mailbox`](crate::node::Mailbox).
 
 mod context;
+pub(crate) mod effect_error;
 #[cfg(feature = "entities")]
 pub(crate) mod entity;
+mod fallible;
 mod span;
+#[cfg(feature = "entities")]
+pub(crate) mod staged;
 mod task;
+pub(crate) mod timers;
 
 use std::fmt;
 use std::future::Future;
@@ -19,9 +24,12 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 pub use self::context::{Context, ReplyError};
+pub use self::effect_error::EffectError;
 #[cfg(feature = "entities")]
 pub use self::entity::Entity;
-use self::task::Task;
+pub use self::fallible::{Fallible, TryActor};
+use self::task::{Task, Tick};
+use self::timers::TimerDecoder;
 use crate::codec::RemoteMessage;
 use crate::node::core::Core;
 use crate::node::mailbox::WhenFull;
@@ -42,7 +50,8 @@ use crate::path::ActorPath;
 /// The trait is implemented for async closures of the form
 /// `async |message: M, cx: &mut Context| { … }`, which may return `()` or a `Result`, and cannot
 /// capture variables. For an actor with state, use [`Node::spawn_with`](crate::Node::spawn_with),
-/// or implement the trait on a struct.
+/// or implement the trait on a struct. For a struct whose handler returns a `Result`, implement
+/// [`TryActor`].
 ///
 /// # Failures
 ///
@@ -92,6 +101,22 @@ use crate::path::ActorPath;
 pub trait Actor<M>: Send + 'static {
     /// Handles a message. A panic stops only this actor.
     fn receive(&mut self, message: M, cx: &mut Context) -> impl Future<Output = ()> + Send;
+
+    /// Runs before the first message, for example to start timers. Messages wait in the mailbox
+    /// meanwhile. A panic stops the actor.
+    fn on_start(&mut self, cx: &mut Context) -> impl Future<Output = ()> + Send {
+        _ = cx;
+        async {}
+    }
+
+    /// Runs after the last message, when the actor is stopped or its node shuts down gracefully.
+    /// For an entity, the hook also runs before passivation and before a move.
+    ///
+    /// The hook does not run after a panic, or when a shutdown runs out of time.
+    fn on_stop(&mut self, cx: &mut Context) -> impl Future<Output = ()> + Send {
+        _ = cx;
+        async {}
+    }
 }
 
 /// A value that an actor's closure can return: `()` or `Result<(), E>`.
@@ -142,6 +167,7 @@ pub struct ActorBuilder<T, A> {
     inbox: Inbox<T>,
     mailbox: MailboxSender<T>,
     acceptors: Vec<Box<dyn Acceptor>>,
+    decoders: Vec<TimerDecoder<T>>,
     when_full: WhenFull,
     allowed_peers: Option<Peers>,
 }
@@ -215,7 +241,17 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
         let (mailbox, inbox) = bounded_with_bytes(inbound.mailbox_capacity, inbound.mailbox_bytes);
         let when_full = WhenFull::default();
         let allowed_peers = None;
-        Self { core, path, actor, inbox, mailbox, acceptors: Vec::new(), when_full, allowed_peers }
+        Self {
+            core,
+            path,
+            actor,
+            inbox,
+            mailbox,
+            acceptors: Vec::new(),
+            decoders: Vec::new(),
+            when_full,
+            allowed_peers,
+        }
     }
 
     /// Accepts messages of type `M`. Messages of all accepted types share a mailbox, and keep their
@@ -226,6 +262,7 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
 
     /// Accepts messages of type `M`, with a custom conversion.
     pub(crate) fn accept_as<M: RemoteMessage>(mut self, convert: impl Convert<M, T>) -> Self {
+        self.decoders.push(TimerDecoder::new(convert.clone()));
         self.acceptors.push(inbox_acceptor(self.mailbox.clone(), convert));
         self
     }
@@ -256,7 +293,17 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
     /// Returns `RegisterError` if the actor cannot be registered at its path. The actor is then not
     /// started.
     pub fn spawn(self) -> Result<LocalActor, RegisterError> {
-        let Self { core, path, actor, inbox, mailbox, acceptors, when_full, allowed_peers } = self;
+        let Self {
+            core,
+            path,
+            actor,
+            inbox,
+            mailbox,
+            acceptors,
+            decoders,
+            when_full,
+            allowed_peers,
+        } = self;
         drop(mailbox);
         let path = path?;
         let (registration, life) = core.register(&path, acceptors, when_full, allowed_peers)?;
@@ -267,8 +314,12 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
             interrupted: core.tasks.interrupted.child_token(),
         });
         let stopped = CancellationToken::new();
+        let mut context = Context::new(Arc::clone(&core), path.clone(), registration.number);
+        context.accepted = decoders.iter().map(|decoder| decoder.message_type).collect();
         let task = Task {
-            context: Context::new(Arc::clone(&core), path.clone(), registration.number),
+            context,
+            decoders,
+            tick: Tick::NotDue,
             actor,
             inbox,
             paused: Paused::new(),

@@ -6,8 +6,10 @@ use std::sync::atomic::Ordering;
 
 use tokio_util::sync::DropGuard;
 
+use super::timers::{TimerDecoder, Timers};
 use super::{Actor, Context, StopSignal};
-use crate::event::{NodeEvent, Reason};
+use crate::event::{DeadLetter, NodeEvent, Reason};
+use crate::node::clock::sleep_until;
 use crate::node::mailbox::bounded::Inbox;
 use crate::node::mailbox::directory::{RegistrationGuard, RegistrationState};
 use crate::node::mailbox::paused::Paused;
@@ -23,6 +25,8 @@ pub(super) struct Task<T, A> {
     /// The messages of peers that have too many unread replies.
     pub(super) paused: Paused<T>,
     pub(super) context: Context,
+    pub(super) decoders: Vec<TimerDecoder<T>>,
+    pub(super) tick: Tick,
     /// Whether a handler is currently running.
     pub(super) is_handling: bool,
     pub(super) registration: Arc<RegistrationState>,
@@ -33,18 +37,44 @@ pub(super) struct Task<T, A> {
     pub(super) life: Arc<RegistrationGuard>,
 }
 
+/// The result of the latest check of the timers.
+///
+/// Reading the clock for each message would be too slow, so the timers are checked when the mailbox
+/// is refilled and when the task yields.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Tick {
+    NotDue,
+    Due,
+    /// A tick has been handled. The mailbox comes next, even if another timer is due.
+    Handled,
+}
+
 impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     pub(super) async fn run(mut self) {
         self.registration.record_task();
         let interrupted = self.stop.interrupted.clone();
-        if interrupted.run_until_cancelled(self.serve()).await.is_none() {
+        if interrupted.run_until_cancelled(self.live()).await.is_none() {
             tracing::trace!(path = %self.context.path, "actor interrupted by the node");
         }
         self.shut_down();
     }
 
-    /// Handles messages until the actor stops or panics, or its mailbox is closed.
-    async fn serve(&mut self) {
+    /// Runs the start hook, the messages and the stop hook.
+    async fn live(&mut self) {
+        if panics(pin!(async { self.actor.on_start(&mut self.context).await })).await {
+            return self.report_panic();
+        }
+        let has_panicked = self.serve().await;
+        if has_panicked {
+            self.report_panic();
+        } else if !self.context.is_unhandled {
+            self.context.run_stop_hook(&mut self.actor).await;
+        }
+    }
+
+    /// Handles messages until the actor stops or panics, or its mailbox is closed. Returns whether
+    /// the actor has panicked.
+    async fn serve(&mut self) -> bool {
         let mut budget = CoopBudget::default();
         while !self.is_stopping() {
             let mut message = None;
@@ -55,7 +85,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
                     Box::pin(self.refill_or_resume()).await
                 };
                 match refill {
-                    Refill::Ended => return,
+                    Refill::Ended => break,
                     Refill::Waited => budget = CoopBudget::default(),
                     Refill::Ready => {}
                 }
@@ -73,21 +103,56 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
                 };
                 self.is_handling = false;
                 if has_panicked {
-                    return self.report_panic();
+                    return true;
                 }
                 self.context.finish_message();
             }
             if budget.consume() {
                 tokio::task::yield_now().await;
                 budget = CoopBudget::default();
+                self.check_timers(self.tick != Tick::Handled);
             }
         }
+        false
+    }
+
+    fn check_timers(&mut self, may_tick: bool) {
+        self.tick = if may_tick && self.context.timers.is_due() { Tick::Due } else { Tick::NotDue };
+    }
+
+    /// Takes the message of a due timer, if there still is one.
+    #[cold]
+    #[inline(never)]
+    fn pop_tick(&mut self, message: &mut Option<T>) -> Envelope {
+        self.tick = Tick::Handled;
+        // A tick that fails must not be blamed on the sender of the previous message.
+        self.inbox.take_source_of_last();
+        let Context { core, timers, path, .. } = &mut self.context;
+        if core.is_finishing() {
+            *timers = Timers::default();
+        }
+        let Some(tick) = timers.pop_due(&core.clock) else { return Envelope::default() };
+        let decoder =
+            self.decoders.iter().find(|decoder| decoder.message_type == tick.message_type);
+        *message = decoder.and_then(|decoder| decoder.decode(&tick.payload));
+        if message.is_none() {
+            core.observers.dead_letter(Reason::Undecodable, 1, || {
+                let mut letter = DeadLetter::new(Reason::Undecodable);
+                letter.target = Some(path.clone());
+                letter.detail = Some("the message of a timer cannot be decoded".to_owned());
+                letter
+            });
+        }
+        Envelope::default()
     }
 
     /// Takes the next message as [`Inbox::pop`] does. If the message is skipped or paused,
     /// `message` stays empty.
     #[inline(always)]
     fn pop(&mut self, message: &mut Option<T>) -> Option<Envelope> {
+        if self.tick == Tick::Due {
+            return Some(self.pop_tick(message));
+        }
         if !self.paused.is_empty() {
             return self.pop_while_paused(message);
         }
@@ -141,8 +206,21 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         Refill::Ready
     }
 
-    /// Takes more messages from the mailbox, and waits if the mailbox is empty.
+    /// Takes more messages from the mailbox. If the mailbox is empty, waits for a message or a timer.
     async fn refill(&mut self) -> Refill {
+        if self.context.timers.is_empty() {
+            return self.refill_mailbox().await;
+        }
+        let due = self.context.timers.next_due();
+        let refill = tokio::select! { biased;
+            refill = self.refill_mailbox() => refill,
+            () = sleep_until(due) => Refill::Ready,
+        };
+        self.check_timers(true);
+        refill
+    }
+
+    async fn refill_mailbox(&mut self) -> Refill {
         // The select is biased, so that a stopped actor takes no more messages.
         let refilled = track_pending(async {
             tokio::select! { biased;

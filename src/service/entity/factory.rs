@@ -19,6 +19,7 @@ pub(super) struct EntityFactory<A> {
     pub(super) create: Box<dyn Fn(Entity) -> A + Send + Sync>,
     /// `None` for actors whose state does not move, and that are created again after a handoff.
     pub(super) codec: Option<StateCodec<A>>,
+    pub(super) hooks: Hooks<A>,
     /// Stops an actor for which dropping is not enough.
     pub(super) stop: Option<StopFn<A>>,
     /// Returns whether an actor of another framework has stopped on its own.
@@ -26,11 +27,39 @@ pub(super) struct EntityFactory<A> {
     pub(super) has_stopped: Option<fn(&A) -> bool>,
 }
 
+/// When the start and stop hooks of an [`Actor`](crate::node::Actor) run.
+pub(super) enum Hooks<A> {
+    /// The actors are known to have no hooks.
+    None,
+    /// After an actor is created, and before it is dropped.
+    PerActor,
+    /// Around each activation. The actor keeps its state between two activations, so that the state
+    /// can move.
+    PerActivation { is_active: fn(&A) -> bool },
+}
+
 impl<A> EntityFactory<A> {
-    /// Returns whether actors are stopped before their shard moves. An actor whose state is
-    /// transferred is kept until the state has arrived.
-    pub(super) fn stops_before_move(&self) -> bool {
-        self.codec.is_none()
+    /// Returns whether any actors need more than a drop to stop.
+    pub(super) fn needs_graceful_stop(&self) -> bool {
+        self.stop.is_some() || !matches!(self.hooks, Hooks::None)
+    }
+
+    /// Returns whether an actor is stopped or deactivated before its shard moves.
+    pub(super) fn stops_before_move(&self, actor: &A) -> bool {
+        match self.hooks {
+            Hooks::PerActivation { is_active } => is_active(actor),
+            Hooks::None | Hooks::PerActor => self.codec.is_none(),
+        }
+    }
+
+    /// Returns whether the start hook must run before the next message. `is_new` is whether the
+    /// actor has just been created.
+    pub(super) fn needs_start(&self, actor: &A, is_new: bool) -> bool {
+        match self.hooks {
+            Hooks::None => false,
+            Hooks::PerActor => is_new,
+            Hooks::PerActivation { is_active } => !is_active(actor),
+        }
     }
 }
 
@@ -47,11 +76,42 @@ pub(super) struct StateCodec<A> {
     ///
     /// The wire name is a [stored format](crate::format), which `unpack` also accepts, but which
     /// must not be sent to a peer.
-    pub(super) encode_stored: fn(&A) -> Result<Encoded, CodecError>,
+    pub(super) encode_stored: Box<EncodeStored<A>>,
+    /// Replaces the state of an actor with an earlier state, and keeps the rest of the actor.
+    pub(super) restore: Box<Restore<A>>,
 }
 
 type Pack<A> = dyn Fn(&A, &RemoteRef) -> Result<Encoded, TellError> + Send + Sync;
 type Unpack<A> = dyn Fn(&Core, &Encoded) -> Result<A, DecodeError> + Send + Sync;
+type EncodeStored<A> = dyn Fn(&A) -> Result<Encoded, CodecError> + Send + Sync;
+type Restore<A> = dyn Fn(&mut A, &Core, &Encoded) -> Result<(), DecodeError> + Send + Sync;
+
+impl<A: 'static> StateCodec<A> {
+    /// Creates the codec of actors that contain a state of type `S`.
+    pub(super) fn new<S: RemoteMessage>(
+        new: impl Fn(S) -> A + Send + Sync + 'static,
+        state: fn(&A) -> &S,
+        state_mut: fn(&mut A) -> &mut S,
+    ) -> Self {
+        let decode = |core: &Core, state: &Encoded| {
+            format::decode::<S>(&core.registry, &state.wire_name, &state.payload)
+        };
+        let format = format::of::<S>();
+        Self {
+            pack: Box::new(move |actor, to| to.encode_value(state(actor))),
+            unpack: Box::new(move |core, state| decode(core, state).map(&new)),
+            encode_stored: Box::new(move |actor| {
+                let mut payload = Vec::new();
+                encode(state(actor), &mut payload)?;
+                Ok(Encoded { wire_name: format.clone(), payload })
+            }),
+            restore: Box::new(move |actor, core, state| {
+                *state_mut(actor) = decode(core, state)?;
+                Ok(())
+            }),
+        }
+    }
+}
 
 impl<S, F> EntityFactory<Stateful<S, F>>
 where
@@ -64,22 +124,11 @@ where
         // The mutex avoids a `Sync` bound on the state and the closure.
         let initial = Arc::new(Mutex::new(Stateful { state, handler }));
         let template = Arc::clone(&initial);
-        let pack = |actor: &Stateful<S, F>, to: &RemoteRef| to.encode_value(&actor.state);
-        let unpack = move |core: &Core, state: &Encoded| {
-            let state = format::decode(&core.registry, &state.wire_name, &state.payload)?;
-            Ok(Stateful { state, handler: template.lock().handler.clone() })
-        };
+        let new = move |state| Stateful { state, handler: template.lock().handler.clone() };
         Self {
             create: Box::new(move |_| initial.lock().clone()),
-            codec: Some(StateCodec {
-                pack: Box::new(pack),
-                unpack: Box::new(unpack),
-                encode_stored: |actor| {
-                    let mut payload = Vec::new();
-                    encode(&actor.state, &mut payload)?;
-                    Ok(Encoded { wire_name: format::of::<S>(), payload })
-                },
-            }),
+            codec: Some(StateCodec::new(new, |actor| &actor.state, |actor| &mut actor.state)),
+            hooks: Hooks::None,
             stop: None,
             has_stopped: None,
         }

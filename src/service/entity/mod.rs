@@ -13,13 +13,22 @@
 //! `tellwire_proto::entity` assign the shards and define the handoff protocol. This module drives
 //! the state machines and runs the entities.
 
+#[cfg(feature = "store")]
+mod agenda;
 #[cfg(test)]
 mod compat_tests;
 mod coordinator;
 mod diagnostics;
+#[cfg(feature = "store")]
+mod dispatcher;
+#[cfg(feature = "store")]
+mod durable_options;
+#[cfg(feature = "store")]
+mod effects;
 mod factory;
 mod failover_log;
 mod handoff;
+mod hints;
 mod idle;
 mod inbox;
 mod kind;
@@ -36,29 +45,43 @@ mod runtime;
 mod service;
 #[cfg(feature = "store")]
 mod standby;
+#[cfg(feature = "store")]
+mod store_clock;
 mod suspension;
+mod typed;
 mod untyped;
 mod watch_list;
 mod watchers;
 
+use std::any::TypeId;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::factory::EntityFactory;
+#[cfg(feature = "store")]
+use self::dispatcher::Dispatcher;
+#[cfg(feature = "store")]
+use self::durable_options::DurableOptions;
+#[cfg(feature = "store")]
+pub use self::effects::PostTarget;
+use self::factory::{EntityFactory, Hooks};
 use self::idle::IdleTracker;
 use self::inbox::Inbox;
 use self::kind::Kind;
 use self::persistence::EntityStore;
 pub use self::reference::EntityRef;
 use self::runtime::{
-    EntityRuntime, Message, QueueLimits, QueuedTell, RuntimeConfig, RuntimeControl, Wrap,
+    EntityRuntime, Message, MovedTimers, QueueLimits, QueuedTell, RuntimeConfig, RuntimeControl,
+    TurnOptions, Wrap,
 };
 use self::service::{KindRegistry, StoreCheck};
+pub use self::typed::{PersistentEntity, TypedEntityRef};
 use crate::codec::RemoteMessage;
 use crate::entity::Offer;
 use crate::entity::pdu::{EntityAnswer, EntityPdu};
 use crate::hash::fnv1a;
 pub use crate::node::Entity;
+#[cfg(feature = "store")]
+pub use crate::node::actor::staged::StoredMessage;
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::hooks::ServicePlan;
@@ -167,7 +190,10 @@ pub struct EntitiesBuilder<T, A> {
     takes_over_after: Option<Duration>,
     #[cfg(feature = "store")]
     is_remembered: bool,
-    accepted: Vec<AcceptorFactory<T, A>>,
+    #[cfg(feature = "store")]
+    durable: DurableOptions,
+    turns: TurnOptions,
+    accepted: Vec<(TypeId, AcceptorFactory<T, A>)>,
 }
 
 type AcceptorFactory<T, A> = Box<dyn FnOnce(&InboxTarget<T, A>) -> Box<dyn Acceptor> + Send>;
@@ -215,15 +241,33 @@ pub enum EntitiesError {
         /// The requested shard count.
         shards: u16,
     },
-    /// `remembered` or `takes_over_after` was used without
-    /// [`persist_in`](EntitiesBuilder::persist_in). Both options require a store.
+    /// `remembered`, `takes_over_after`, `emits` or `schedule` was used without
+    /// [`persist_in`](EntitiesBuilder::persist_in). These options require a store.
     #[error(
-        "entity kind `{kind}` has no store, which `remembered` and `takes_over_after` require; \
-         call `persist_in` as well"
+        "entity kind `{kind}` has no store, which `remembered`, `takes_over_after`, `emits` and \
+         `schedule` require; call `persist_in` as well"
     )]
     NotKept {
         /// The name of the kind.
         kind: String,
+    },
+    /// A journal that was passed to `emits` is not in the kind's store.
+    #[error("entity kind `{kind}` and its journal `{journal}` must be in the same store")]
+    OtherStore {
+        /// The name of the kind.
+        kind: String,
+        /// The name of the journal.
+        journal: String,
+    },
+    /// A schedule that was passed to `schedule` is invalid.
+    #[error("invalid schedule for the key `{key}` of entity kind `{kind}`: {reason}")]
+    Schedule {
+        /// The name of the kind.
+        kind: String,
+        /// The key of the entity.
+        key: String,
+        /// What is wrong with the schedule.
+        reason: String,
     },
     /// The kind's mailbox could not be registered on this node.
     #[error(transparent)]
@@ -278,7 +322,8 @@ impl Node {
     /// Returns a builder for a kind of entities (sharded actors) with a custom actor type.
     ///
     /// `factory` creates the actor for each key. The actor's state does not move with its shard, so
-    /// the factory creates a new actor after a move.
+    /// the factory creates a new actor after a move. The actor's fields are never stored; for
+    /// persistent state together with dependencies, implement [`PersistentEntity`].
     pub fn entities<M, A>(
         &self,
         kind: &str,
@@ -291,7 +336,13 @@ impl Node {
         EntitiesBuilder::new(
             self,
             kind,
-            EntityFactory { create: Box::new(factory), codec: None, stop: None, has_stopped: None },
+            EntityFactory {
+                create: Box::new(factory),
+                codec: None,
+                hooks: Hooks::PerActor,
+                stop: None,
+                has_stopped: None,
+            },
         )
     }
 
@@ -348,6 +399,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         let factory = EntityFactory {
             create: Box::new(create),
             codec: None,
+            hooks: Hooks::None,
             stop: Some(Box::new(stop)),
             has_stopped: Some(has_stopped),
         };
@@ -369,6 +421,9 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
             takes_over_after: None,
             #[cfg(feature = "store")]
             is_remembered: false,
+            #[cfg(feature = "store")]
+            durable: DurableOptions::default(),
+            turns: TurnOptions::default(),
             accepted: Vec::new(),
         }
     }
@@ -403,13 +458,14 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     }
 
     fn accept_wrapped<M: RemoteMessage + Sync>(mut self, wrap: Wrap<M, T>) -> Self {
-        self.accepted.push(Box::new(move |target: &InboxTarget<T, A>| {
+        let accept = move |target: &InboxTarget<T, A>| {
             target.runtime.accept(&wrap);
             let core = Arc::downgrade(&target.core);
             let kind = Arc::clone(&target.kind);
             let inbox = Inbox { core, kind, runtime: Arc::clone(&target.runtime), wrap };
             rejecting_acceptor(Arc::new(inbox) as Arc<dyn Mailbox<M>>)
-        }));
+        };
+        self.accepted.push((TypeId::of::<M>(), Box::new(accept)));
         self
     }
 
@@ -492,6 +548,35 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         Self { takes_over_after: Some(time), ..self }
     }
 
+    /// Rolls a turn back if the handler returns an error: the state is restored, the staged effects
+    /// and replies are discarded, and an ask fails with the text of the error.
+    ///
+    /// By default, the changes of a closure are kept even after an error, unless the message is a
+    /// reminder or a post. A [`PersistentEntity`] always rolls back.
+    pub fn rollback_on_error(mut self) -> Self {
+        self.turns.rolls_back = true;
+        self
+    }
+
+    /// Lets a persistent entity handle its queued messages while a commit is in flight, and commits
+    /// those turns together. This multiplies the throughput of a single key.
+    ///
+    /// Replies and staged effects still wait for their commit. If a commit fails, all turns that have
+    /// seen its state fail too. However, a handler's direct side effects, such as a `tell` or an HTTP
+    /// request, may now depend on earlier turns that are never stored.
+    ///
+    /// Group commit is the default for a [`PersistentEntity`].
+    pub fn group_commit(mut self) -> Self {
+        self.turns.groups_commits = true;
+        self
+    }
+
+    /// Disables [group commit](Self::group_commit), so that each turn starts from a durable state.
+    pub fn commit_each_turn(mut self) -> Self {
+        self.turns.groups_commits = false;
+        self
+    }
+
     /// Sets the maximum number of queued messages per entity. The default is 65,536.
     ///
     /// A queue is also limited to 16 MiB. Further messages are refused, so that a slow entity does
@@ -524,6 +609,10 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         if (self.takes_over_after.is_some() || self.is_remembered) && self.store.is_none() {
             return Err(EntitiesError::NotKept { kind: self.kind });
         }
+        #[cfg(feature = "store")]
+        self.durable.check(&self.kind, self.store.as_ref(), |message_type| {
+            self.accepted.iter().any(|(accepted, _)| *accepted == message_type)
+        })?;
         let core = Arc::clone(self.node.core());
         let kinds: Arc<KindRegistry> = core.slots.get().ok_or(EntitiesError::Stopped)?;
         let kind = kinds.kind(&core, &self.kind).ok_or(EntitiesError::Stopped)?;
@@ -563,11 +652,22 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         #[cfg(feature = "store")]
         let lease = self.store.as_ref().filter(|store| store.is_shared()).map(Store::leases);
         #[cfg(feature = "store")]
+        let dispatcher = self.store.as_ref().map(|_| {
+            Arc::new(Dispatcher::new(&core, Arc::clone(&name), self.shards, self.durable.delivery))
+        });
+        #[cfg(feature = "store")]
         let storage = match self.store {
             Some(store) => {
                 // Register the store, so that its errors are reported as problems of this node.
                 DeliveryRegistry::of(&core).add_store(&store);
                 let persists_state = self.factory.codec.is_some();
+                if !persists_state && !self.is_remembered {
+                    tracing::warn!(
+                        kind = %name,
+                        "only the keys of these entities are stored, not their fields; implement \
+                         `PersistentEntity` to store a state"
+                    );
+                }
                 let has_default_timeout = persists_state && !self.is_remembered;
                 let idle = if has_default_timeout {
                     self.idle.or_timeout(DEFAULT_IDLE_TIMEOUT)
@@ -578,7 +678,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
                 let has_file = !store.is_shared();
                 let has_states = has_file && store.has_local_states(&name);
                 kind.has_used_file.store(has_states, std::sync::atomic::Ordering::Relaxed);
-                let store = Some(EntityStore::new(Arc::clone(&kind.name), store));
+                let store = Some(EntityStore::new(Arc::clone(&name), store, self.durable.journals));
                 Storage { store, store_id, has_file, idle }
             }
             None => Storage::in_memory(self.idle),
@@ -591,6 +691,9 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
             path: full_path,
             factory: self.factory,
             store,
+            #[cfg(feature = "store")]
+            dispatcher,
+            turns: self.turns,
             shard_count: self.shards,
             limits,
             idle,
@@ -607,7 +710,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
             kind: Arc::clone(kind),
             runtime: Arc::clone(&runtime),
         };
-        let acceptors = self.accepted.into_iter().map(|accept| accept(&target)).collect();
+        let acceptors = self.accepted.into_iter().map(|(_, accept)| accept(&target)).collect();
         let registered = core.register(&path, acceptors, WhenFull::HoldBack, self.from);
         let (registration, _) = registered.map_err(|error| match error {
             RegisterError::Taken { .. } => EntitiesError::Taken { kind: kind.name.to_string() },
@@ -619,6 +722,12 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         let stopped = core.tasks.interrupted.child_token();
         let offer = Offer { of: self.shards, store: store_id };
         kind.host(&core, offer, has_file, Arc::clone(&runtime), stopped.clone().drop_guard());
+        #[cfg(feature = "store")]
+        if let Some(dispatcher) = runtime.dispatcher() {
+            let delivery = Arc::clone(dispatcher).run(Arc::clone(&core), Arc::clone(&runtime));
+            let stopped = stopped.clone();
+            core.tasks.spawn(async move { _ = stopped.run_until_cancelled(delivery).await });
+        }
         #[cfg(feature = "store")]
         if let Some(lease) = lease {
             let monitor = standby::Monitor {
@@ -711,6 +820,15 @@ pub(super) const STORE_CHECKS: ServicePlan = ServicePlan {
     codecs: codecs![StoreCheck, QueuedTell],
     allowed_senders: Peers::Members,
     start: service::start_store_checks,
+};
+
+/// The service that receives hints about stored messages. It also lists the manifest that tells peers
+/// that this node accepts timers in a shard transfer.
+pub(super) const DUE_HINTS: ServicePlan = ServicePlan {
+    path: Some(hints::PATH),
+    codecs: codecs![hints::Due, MovedTimers],
+    allowed_senders: Peers::Members,
+    start: hints::start,
 };
 
 /// The default idle timeout of a persistent entity.

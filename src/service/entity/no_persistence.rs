@@ -1,7 +1,10 @@
 //! Entity persistence stubs for builds without the `store` feature.
 
+use std::convert::Infallible;
+
 use super::Entity;
 use crate::node::Encoded;
+use crate::node::actor::staged::FinishedTurn;
 use crate::node::core::Core;
 
 /// An uninhabited stand-in for the store of a kind.
@@ -15,19 +18,35 @@ impl Version {
     pub(super) const NONE: Self = Self;
 }
 
+pub(super) fn version_of(_: Option<&Encoded>) -> Version {
+    Version
+}
+
 /// The result of reading an entity.
 pub(super) struct Stored {
     pub(super) state: Option<Encoded>,
     pub(super) version: Version,
 }
 
+/// The content of a commit.
+#[expect(dead_code, reason = "only read with the `store` feature")]
+pub(super) struct Commit<'a> {
+    pub(super) base: Option<Version>,
+    pub(super) state: Option<Option<&'a Encoded>>,
+    pub(super) ops: &'a [Infallible],
+}
+
+/// A list of durable effects, which is always empty.
+#[derive(Default)]
+pub(super) struct Writes(Vec<Infallible>);
+
 /// The reason why a state could not be read or written.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum PersistError {
+    #[error("{0}")]
     Failed(String),
+    #[error("another node has taken over the entity")]
     Fenced(u64),
-    #[expect(dead_code, reason = "only constructed with the `store` feature")]
-    Stale,
 }
 
 impl EntityStore {
@@ -35,12 +54,42 @@ impl EntityStore {
         match *self {}
     }
 
-    pub(super) async fn write(
+    pub(super) async fn commit(
         &self,
+        _: &Core,
         _: (u16, &Entity),
-        _: Version,
-        _: Option<&Encoded>,
-    ) -> Result<Version, PersistError> {
+        _: &Commit<'_>,
+    ) -> Result<(), PersistError> {
         match *self {}
+    }
+}
+
+impl Writes {
+    pub(super) fn take(_: &mut FinishedTurn) -> Self {
+        Self::default()
+    }
+
+    pub(super) fn append(&mut self, _: Self) {}
+
+    pub(super) fn cancel_reminders(&mut self, _: &Entity) {}
+
+    pub(super) fn changes_reminders(&self) -> bool {
+        false
+    }
+
+    pub(super) fn ops(&self) -> &[Infallible] {
+        &self.0
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        0
     }
 }

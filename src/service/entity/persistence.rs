@@ -1,17 +1,26 @@
-//! Entity persistence: a state is read from the store on activation, and written after each message
-//! that changes the state.
+//! Entity persistence: a state is read from the store on activation, and committed together with
+//! the effects of each turn that changes anything.
 
+mod writes;
+
+use std::any::TypeId;
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+pub(super) use self::writes::Writes;
 use super::Entity;
+use super::agenda::Scan;
+use super::store_clock::StoreClock;
 use crate::node::Encoded;
+use crate::node::clock::now;
 use crate::node::core::Core;
 pub(super) use crate::service::journal::Version;
-use crate::service::journal::{Store, StoreError};
+use crate::service::journal::{Emitter, Store, StoreError};
+use crate::store::pending::{DueKey, DueRows, DueScan};
+use crate::store::{Outcome, WriteOp};
 
 /// The store of a kind on this node.
 pub(super) struct EntityStore {
@@ -19,6 +28,17 @@ pub(super) struct EntityStore {
     store: Store,
     /// The epoch that this node has claimed in the store, by shard.
     claims: Mutex<HashMap<u16, u64>>,
+    /// The journals to which the entities emit events.
+    journals: Vec<Emitter>,
+}
+
+/// The content of a commit.
+pub(super) struct Commit<'a> {
+    /// The version that the stored state must have, or `None` if the commit does not depend on it.
+    pub(super) base: Option<Version>,
+    /// The new state, if it has changed. The inner `None` removes the state. Requires `base`.
+    pub(super) state: Option<Option<&'a Encoded>>,
+    pub(super) ops: &'a [WriteOp],
 }
 
 /// The result of reading an entity.
@@ -30,20 +50,31 @@ pub(super) struct Stored {
 }
 
 /// The reason why a state could not be read or written.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum PersistError {
     /// The store failed, with a message for the caller of the ask. A write may have been committed
     /// anyway.
+    #[error("{0}")]
     Failed(String),
     /// The shard has been claimed with this later epoch.
+    #[error("another node has taken over the entity")]
     Fenced(u64),
-    /// The stored state has changed since the last read. Nothing was written.
+    /// The stored state or a stored message has changed since the last read. Nothing was written.
+    #[error("the stored state changed since the entity read it")]
     Stale,
 }
 
 impl EntityStore {
-    pub(super) fn new(kind: Arc<str>, store: Store) -> Self {
-        Self { kind, store, claims: Mutex::default() }
+    pub(super) fn new(kind: Arc<str>, store: Store, journals: Vec<Emitter>) -> Self {
+        Self { kind, store, claims: Mutex::default(), journals }
+    }
+
+    pub(super) fn id(&self) -> u128 {
+        self.store.id()
+    }
+
+    pub(super) fn journal(&self, event_type: TypeId) -> Option<&Emitter> {
+        self.journals.iter().find(|journal| journal.event_type == event_type)
     }
 
     /// Claims the shard's epoch, so that no earlier owner can write any more, and then reads the
@@ -59,10 +90,40 @@ impl EntityStore {
             .entity(core, &self.kind, &entity.key)
             .await
             .map_err(PersistError::from_store)?;
-        let version =
-            state.as_ref().map_or(Version::NONE, |(format, state)| Version::of(format, state));
         let state = state.map(|(wire_name, payload)| Encoded { wire_name, payload });
-        Ok(Stored { state, version })
+        Ok(Stored { version: version_of(state.as_ref()), state })
+    }
+
+    /// Runs a scan for entities with stored messages.
+    pub(super) async fn due_keys(
+        &self,
+        core: &Core,
+        scan: &Scan,
+        clock: &StoreClock,
+    ) -> Result<Vec<DueKey>, PersistError> {
+        let Scan { ranges, limit, except } = scan;
+        let kind = Arc::clone(&self.kind);
+        let scan = DueScan { kind, ranges: ranges.clone(), limit: *limit, except: except.clone() };
+        let requested_at = now();
+        let found = self.store.due_keys(core, scan).await.map_err(PersistError::from_store)?;
+        clock.observe(requested_at, found.server_time);
+        Ok(found.value)
+    }
+
+    /// Claims the shard's epoch as [`read`](Self::read) does, and then reads the due messages of an
+    /// entity.
+    pub(super) async fn due_rows(
+        &self,
+        core: &Core,
+        (shard, entity): (u16, &Entity),
+        clock: &StoreClock,
+    ) -> Result<DueRows, PersistError> {
+        self.claim(shard, entity.number).await?;
+        let requested_at = now();
+        let rows = self.store.due_rows(core, &self.kind, &entity.key, clock.now()).await;
+        let rows = rows.map_err(PersistError::from_store)?;
+        clock.observe(requested_at, rows.server_time);
+        Ok(rows.value)
     }
 
     /// Lists a page of the keys of stored entities in a range of slots, starting after the key
@@ -79,23 +140,31 @@ impl EntityStore {
             .map_err(PersistError::from_store)
     }
 
-    /// Writes or removes the state of an entity if the stored state is still at the version `base`.
-    /// Returns the new version once the write is durable. After an error, read the entity again.
-    pub(super) async fn write(
+    /// Writes a commit atomically, and waits until it is durable. After an error, read the entity
+    /// again.
+    pub(super) async fn commit(
+        &self,
+        core: &Core,
+        (shard, entity): (u16, &Entity),
+        commit: &Commit<'_>,
+    ) -> Result<(), PersistError> {
+        self.check_event_types(core, commit.ops).await?;
+        self.write_commit((shard, entity), commit).await
+    }
+
+    async fn write_commit(
         &self,
         (shard, entity): (u16, &Entity),
-        base: Version,
-        state: Option<&Encoded>,
-    ) -> Result<Version, PersistError> {
-        let epoch = entity.number;
+        commit: &Commit<'_>,
+    ) -> Result<(), PersistError> {
         for _ in 0..2 {
-            let state = state.map(|state| (state.wire_name.clone(), state.payload.clone()));
-            let written =
-                self.store.write_entity(&self.kind, shard, epoch, &entity.key, base, state).await;
-            let error = match written {
-                Ok(version) => return version.ok_or(PersistError::Stale),
-                Err(error) => error,
-            };
+            let ops = [self.state_op(shard, entity, commit)].into_iter();
+            let error =
+                match self.store.write(ops.chain(commit.ops.iter().cloned()).collect()).await {
+                    Ok(Outcome::Stale) => return Err(PersistError::Stale),
+                    Ok(_) => return Ok(()),
+                    Err(error) => error,
+                };
             // The write may still be in transit to the database. The next read has to claim the
             // epoch again, and the store commits that claim only after this write has arrived or
             // can no longer arrive.
@@ -114,6 +183,30 @@ impl EntityStore {
         ))
     }
 
+    /// Returns the operation that fences a commit, and writes its state.
+    fn state_op(&self, shard: u16, entity: &Entity, commit: &Commit<'_>) -> WriteOp {
+        let kind = Arc::clone(&self.kind);
+        let key = Arc::clone(&entity.key);
+        let epoch = entity.number;
+        let Some((state, base)) = commit.state.zip(commit.base) else {
+            return WriteOp::CheckEntity { kind, shard, epoch, key, base: commit.base };
+        };
+        let state = state.map(|state| (state.wire_name.clone(), state.payload.clone()));
+        WriteOp::WriteEntity { kind, shard, epoch, key, base, state }
+    }
+
+    /// Fails if `ops` append to a journal whose records are of another type.
+    async fn check_event_types(&self, core: &Core, ops: &[WriteOp]) -> Result<(), PersistError> {
+        for emitter in &self.journals {
+            let appends = |op: &WriteOp| matches!(op, WriteOp::Append { journal, .. } if journal == emitter.name());
+            if ops.iter().any(appends) {
+                let checked = emitter.check_stored_type(core).await;
+                checked.map_err(|error| PersistError::Failed(error.to_string()))?;
+            }
+        }
+        Ok(())
+    }
+
     /// Checks whether this node can currently read and write entity states. Times out after 3 s.
     pub(super) async fn probe(&self) -> Result<(), PersistError> {
         self.store.probe_entities().await.map_err(PersistError::from_store)
@@ -129,6 +222,11 @@ impl EntityStore {
         }
         Ok(())
     }
+}
+
+/// Returns the version that the store has after `state` is written.
+pub(super) fn version_of(state: Option<&Encoded>) -> Version {
+    state.map_or(Version::NONE, |state| Version::of(&state.wire_name, &state.payload))
 }
 
 impl PersistError {

@@ -97,6 +97,16 @@ impl EntityRef {
         &self.core
     }
 
+    /// Returns the ID of the store that the kind's hosts use, if known. Hosts without a store have
+    /// the ID 0.
+    #[cfg(feature = "store")]
+    pub(super) fn store_id(&self) -> Option<u128> {
+        let routes = self.kind.as_ref()?.routes.read();
+        let announced = routes.file.as_ref().map(|file| file.store);
+        let announced = announced.or(routes.database.map(|database| database.0));
+        announced.or_else(|| Some(routes.offer()?.store))
+    }
+
     pub(super) fn is_via(&self) -> bool {
         self.via.is_some()
     }

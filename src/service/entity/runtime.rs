@@ -10,27 +10,35 @@
 //! One lock per shard covers queueing a message, taking the next message and removing a row. As a
 //! result, no message is missed, and no message reaches an entity that is being removed.
 
+mod access;
+mod activation;
+mod commit;
 mod control;
+mod decoders;
+#[cfg(feature = "store")]
+mod delivery;
 mod gate;
 mod passivation;
 mod queue;
 #[cfg(feature = "store")]
 mod remember;
 mod shard;
-mod states;
 mod task;
 #[cfg(test)]
 mod tests;
+mod timers;
 mod transfer;
+mod turn;
 
-use std::any::Any;
+use std::any::{Any, TypeId};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::Notify;
 
 pub(super) use self::control::RuntimeControl;
+use self::decoders::Decoders;
 pub(super) use self::gate::{Queues, Stage};
 pub(super) use self::queue::{Message, Wrap};
 use self::queue::{Queued, reject};
@@ -38,8 +46,12 @@ use self::queue::{Queued, reject};
 use self::remember::Remembered;
 use self::shard::{EntityState, Shard, Step};
 use self::task::Task;
+use self::timers::Alarm;
+pub(super) use self::timers::MovedTimers;
+use self::transfer::Arrivals;
 pub(super) use self::transfer::QueuedTell;
-use self::transfer::{Arrivals, Decoder};
+#[cfg(feature = "store")]
+use super::dispatcher::Dispatcher;
 use super::factory::EntityFactory;
 use super::idle::IdleTracker;
 use super::persistence::EntityStore;
@@ -48,6 +60,7 @@ use super::watchers::Watchers;
 use crate::codec::RemoteMessage;
 use crate::event::Reason;
 use crate::node::Actor;
+use crate::node::actor::staged::EntityHost;
 use crate::node::core::Core;
 use crate::node::mailbox::directory::RegistrationState;
 use crate::path::ActorPath;
@@ -65,6 +78,11 @@ pub(super) struct EntityRuntime<T, A> {
     factory: EntityFactory<A>,
     /// The store of a persistent kind.
     store: Option<EntityStore>,
+    /// The delivery of stored messages, for a persistent kind.
+    #[cfg(feature = "store")]
+    dispatcher: Option<Arc<Dispatcher>>,
+    turns: TurnOptions,
+    alarm: Arc<Alarm>,
     /// Whether a commit has succeeded since the last check of the store.
     has_committed: AtomicBool,
     /// Present if the entities are remembered, and thus start without a message.
@@ -89,8 +107,7 @@ pub(super) struct EntityRuntime<T, A> {
     /// Whether handoffs cancel running turns instead of waiting for them.
     is_urgent: AtomicBool,
     arrivals: Mutex<Arrivals<A>>,
-    /// One decoder per accepted message type, for the tells that arrive in a shard transfer.
-    decoders: Mutex<Vec<Decoder<T>>>,
+    decoders: RwLock<Decoders<T>>,
     /// Present if the entities accept `Terminated` notifications.
     wrap_terminated: OnceLock<Wrap<Terminated, T>>,
 }
@@ -105,9 +122,21 @@ pub(super) struct RuntimeConfig<A> {
     pub(super) factory: EntityFactory<A>,
     /// The store of a persistent kind.
     pub(super) store: Option<EntityStore>,
+    #[cfg(feature = "store")]
+    pub(super) dispatcher: Option<Arc<Dispatcher>>,
+    pub(super) turns: TurnOptions,
     pub(super) shard_count: u16,
     pub(super) limits: QueueLimits,
     pub(super) idle: IdleTracker,
+}
+
+/// The options that determine how turns end.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct TurnOptions {
+    /// Whether an error from the handler discards the turn's changes.
+    pub(super) rolls_back: bool,
+    /// Whether an entity handles further messages before its earlier turns are committed.
+    pub(super) groups_commits: bool,
 }
 
 /// The limits on queued messages.
@@ -140,7 +169,8 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
         queued_bytes: Arc<AtomicUsize>,
         config: RuntimeConfig<A>,
     ) -> Arc<Self> {
-        let RuntimeConfig { kind, path, factory, store, shard_count, limits, idle } = config;
+        let RuntimeConfig { kind, path, factory, store, turns, shard_count, limits, idle, .. } =
+            config;
         Arc::new_cyclic(|this| Self {
             this: Weak::clone(this),
             core: Arc::downgrade(core),
@@ -149,6 +179,10 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
             registered: OnceLock::new(),
             factory,
             store,
+            #[cfg(feature = "store")]
+            dispatcher: config.dispatcher,
+            turns,
+            alarm: Arc::default(),
             has_committed: AtomicBool::new(false),
             #[cfg(feature = "store")]
             remembered: OnceLock::new(),
@@ -164,7 +198,7 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
             progress: Notify::new(),
             is_urgent: AtomicBool::new(false),
             arrivals: Mutex::default(),
-            decoders: Mutex::default(),
+            decoders: RwLock::default(),
             wrap_terminated: OnceLock::new(),
         })
     }
@@ -174,7 +208,7 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
         if let Some(wrap) = (wrap as &dyn Any).downcast_ref::<Wrap<Terminated, T>>() {
             self.wrap_terminated.get_or_init(|| Arc::clone(wrap));
         }
-        self.decoders.lock().push(transfer::decoder(Arc::clone(wrap)));
+        self.decoders.write().add(Arc::clone(wrap));
     }
 
     /// Returns how many shards the kind has.
@@ -253,6 +287,16 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
         Some(task)
     }
 
+    /// Makes an entity look for due timers and stored messages. Returns a new task to spawn if the
+    /// entity had no task.
+    fn wake(&self, local: &mut Shard<T, A>, shard: u16, key: &Arc<str>) -> Option<Task<T, A>> {
+        let Some((queue, _)) = local.queue(key) else {
+            return Task::new(self, local, shard, key, None);
+        };
+        queue.wake();
+        None
+    }
+
     /// Returns whether actors are copies of a stored state, which another owner may change.
     fn caches_stored_state(&self) -> bool {
         self.store.is_some() && self.factory.codec.is_some()
@@ -261,5 +305,37 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
     fn lock_shard(&self, shard: u16) -> MutexGuard<'_, Option<Shard<T, A>>> {
         let slot = self.shards.get(usize::from(shard));
         slot.unwrap_or_else(|| unreachable!("a host opens only shards of its kind")).lock()
+    }
+}
+
+impl<T: Send + 'static, A: Actor<T>> EntityHost for EntityRuntime<T, A> {
+    fn accepts(&self, message_type: TypeId) -> bool {
+        self.decoders.read().format(message_type).is_some()
+    }
+
+    fn count_timers(&self, key: &str, filter: &dyn Fn(&str) -> bool) -> usize {
+        let guard = self.lock_shard(super::shard_of(key, self.shard_count()));
+        let timers = guard.as_ref().and_then(|local| local.timers.get(key));
+        timers.map_or(0, |timers| timers.iter().filter(|timer| filter(&timer.name)).count())
+    }
+
+    fn store_time(&self) -> Option<u64> {
+        #[cfg(feature = "store")]
+        return self.dispatcher.as_ref().map(|dispatcher| dispatcher.clock.now());
+        #[cfg(not(feature = "store"))]
+        None
+    }
+
+    #[cfg(feature = "store")]
+    fn durability(&self) -> Option<&dyn Any> {
+        self.store.as_ref().map(|store| store as _)
+    }
+
+    fn is_transactional(&self) -> bool {
+        self.store.is_some() || self.turns.rolls_back
+    }
+
+    fn rolls_back(&self) -> bool {
+        self.turns.rolls_back
     }
 }

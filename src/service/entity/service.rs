@@ -69,7 +69,7 @@ impl RemoteMessage for StoreCheck {
 pub(super) fn start_store_checks(core: &Arc<Core>, _: &Cluster) -> Option<Box<dyn Acceptor>> {
     let kinds: Arc<KindRegistry> = core.slots.get()?;
     hooks::service_acceptor(&kinds, |kinds, check: StoreCheck, _, asker| {
-        let kind = kinds.by_name.read().get(&*check.kind).cloned();
+        let kind = kinds.known_kind(&check.kind);
         if let Some(((core, kind), asker)) = kinds.core.upgrade().zip(kind).zip(asker) {
             kind.answer_store_check(&core, asker);
         }
@@ -134,6 +134,11 @@ impl KindRegistry {
         // The kind may already have hosts.
         self.poll_kind(core, &kind);
         Some(kind)
+    }
+
+    /// Returns the kind with this name, if this node hosts it or has sent to it.
+    pub(super) fn known_kind(&self, name: &str) -> Option<Arc<Kind>> {
+        self.by_name.read().get(name).cloned()
     }
 
     /// Updates a kind immediately, without waiting for the next poll.
@@ -355,7 +360,7 @@ impl KindRegistry {
             sleep(CLOSE_GRACE).await;
         }
         let draining = async {
-            // Only actors of other frameworks are drained here. Other entities drain their queues
+            // Only actors that need a graceful stop are drained here. Other entities drain their queues
             // while the node waits for all of its actors.
             let needs_graceful_stop = |kind: &&Arc<Kind>| {
                 kind.runtime().is_some_and(|runtime| runtime.needs_graceful_stop())

@@ -151,12 +151,7 @@ impl Node {
     /// the group contains only local actors.
     #[must_use]
     pub fn group(&self, name: &str) -> Group {
-        let groups: Option<Arc<Groups>> = self.core().slots.get();
-        let topic = match &groups {
-            Some(groups) => groups.topic(self.core(), name),
-            None => Arc::new(Topic::new(name)),
-        };
-        Group::new(Arc::clone(self.core()), groups, topic)
+        Group::named(self.core(), name)
     }
 
     /// Returns the names of all non-empty groups that this node knows, including the groups of
@@ -168,7 +163,24 @@ impl Node {
     }
 }
 
+impl crate::node::Context {
+    /// Returns a handle to a group, like [`Node::group`].
+    #[must_use]
+    pub fn group(&self, name: &str) -> Group {
+        Group::named(self.core(), name)
+    }
+}
+
 impl Group {
+    fn named(core: &Arc<Core>, name: &str) -> Self {
+        let groups: Option<Arc<Groups>> = core.slots.get();
+        let topic = match &groups {
+            Some(groups) => groups.topic(core, name),
+            None => Arc::new(Topic::new(name)),
+        };
+        Self::new(Arc::clone(core), groups, topic)
+    }
+
     fn new(core: Arc<Core>, groups: Option<Arc<Groups>>, topic: Arc<Topic>) -> Self {
         let (selector, view, round_robin) = Default::default();
         Self {

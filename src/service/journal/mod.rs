@@ -11,6 +11,8 @@
 //! exactly once if the handler commits its effect and its offset in a single [`Transaction`].
 
 mod abandoned;
+#[cfg(feature = "entities")]
+mod emitter;
 mod fold;
 mod follow;
 mod lease;
@@ -40,6 +42,8 @@ use std::sync::Arc;
 
 #[cfg(feature = "admin")]
 pub(crate) use self::abandoned::abandoned_followers;
+#[cfg(feature = "entities")]
+pub(crate) use self::emitter::Emitter;
 pub use self::fold::Fold;
 use self::follow::Target;
 pub use self::follow::{Follow, FollowError, Follower};
@@ -371,17 +375,7 @@ impl<M: RemoteMessage> Journal<M> {
     /// Fails if the journal's records are of another type. With a shared store, the type is not
     /// known until the first read or write.
     async fn check_stored_type(&self) -> Result<(), JournalError> {
-        let tables = self.store.backend();
-        if tables.shared().is_none() {
-            return Ok(());
-        }
-        let mut format = tables.first_format(&self.name);
-        if format.is_none() {
-            let store = self.store.clone();
-            let name = Arc::clone(&self.name);
-            let read = self.store.run_blocking(&self.core, move || store.first_format(&name)).await;
-            format = read.transpose()?.flatten();
-        }
+        let format = stored_format(&self.core, &self.store, &self.name).await?;
         // Close the journal, so that this handle does not prevent opening it with the correct type.
         check_type::<M>(&self.core, &self.name, format.as_ref()).inspect_err(|_| self.open.close())
     }
@@ -452,6 +446,25 @@ impl<M> Journal<M> {
     pub async fn forget(&self, follower: &str) -> Result<bool, StoreError> {
         self.store.forget(&self.name, follower).await
     }
+}
+
+/// Returns the format of the first record of a journal in a shared store. A local store has been
+/// checked when the journal was opened, and returns `None`.
+async fn stored_format(
+    core: &Core,
+    store: &Store,
+    journal: &Arc<str>,
+) -> Result<Option<Arc<str>>, StoreError> {
+    let tables = store.backend();
+    if tables.shared().is_none() {
+        return Ok(None);
+    } else if let Some(format) = tables.first_format(journal) {
+        return Ok(Some(format));
+    }
+    let reader = store.clone();
+    let journal = Arc::clone(journal);
+    let read = store.run_blocking(core, move || reader.first_format(&journal)).await;
+    Ok(read.transpose()?.flatten())
 }
 
 /// Fails if the first record of a journal has a format that does not decode into `M`.

@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use crate::node::core::Core;
+use crate::store::pending::{DueKey, DueRows, DueScan, Timed};
 use crate::store::{EncodedState, RedbBackend, Store, StoreError};
 
 impl Store {
@@ -55,6 +56,36 @@ impl Store {
                 self.read_local(core, list).await
             }
         }
+    }
+
+    /// Runs a scan of the stored messages.
+    pub(in crate::service) async fn due_keys(
+        &self,
+        core: &Core,
+        scan: DueScan,
+    ) -> Result<Timed<Vec<DueKey>>, StoreError> {
+        if let Some(shared) = self.backend().shared() {
+            return shared.due_keys(scan).await;
+        }
+        let value = self.read_local(core, move |tables| tables.due_keys(&scan)).await?;
+        Ok(Timed { value, server_time: None })
+    }
+
+    /// Returns the due messages of an entity. A database uses its own clock instead of `now`.
+    pub(in crate::service) async fn due_rows(
+        &self,
+        core: &Core,
+        kind: &Arc<str>,
+        key: &Arc<str>,
+        now: u64,
+    ) -> Result<Timed<DueRows>, StoreError> {
+        let kind = Arc::clone(kind);
+        let key = Arc::clone(key);
+        if let Some(shared) = self.backend().shared() {
+            return shared.due_rows(kind, key).await;
+        }
+        let value = self.read_local(core, move |tables| tables.due_rows(&kind, &key, now)).await?;
+        Ok(Timed { value, server_time: None })
     }
 
     async fn read_local<T: Send + 'static>(

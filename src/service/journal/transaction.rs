@@ -55,6 +55,8 @@ pub struct Transaction {
     /// Deferred checks of the journals' message types. With a shared store, only the server knows
     /// the types.
     checks: Vec<TypeCheck>,
+    /// The actions that run once the transaction has been written.
+    after_commit: Vec<Box<dyn FnOnce() + Send + Sync>>,
 }
 
 type TypeCheck = Box<dyn Fn() -> TypeCheckFuture + Send + Sync>;
@@ -74,7 +76,13 @@ pub enum Committed {
 impl Store {
     /// Begins a transaction.
     pub fn transaction(&self) -> Transaction {
-        Transaction { store: self.clone(), ops: Vec::new(), in_flight: None, checks: Vec::new() }
+        Transaction {
+            store: self.clone(),
+            ops: Vec::new(),
+            in_flight: None,
+            checks: Vec::new(),
+            after_commit: Vec::new(),
+        }
     }
 }
 
@@ -102,6 +110,23 @@ impl Transaction {
             }));
         }
         Ok(self)
+    }
+
+    #[cfg(feature = "entities")]
+    pub(crate) fn store_id(&self) -> u128 {
+        self.store.id()
+    }
+
+    /// Adds an operation, and an action to run after the commit.
+    #[cfg(feature = "entities")]
+    pub(crate) fn with_op(
+        mut self,
+        op: WriteOp,
+        after_commit: impl FnOnce() + Send + Sync + 'static,
+    ) -> Self {
+        self.ops.push(op);
+        self.after_commit.push(Box::new(after_commit));
+        self
     }
 
     /// Marks the record that the actor is processing as handled, as part of the transaction.
@@ -158,6 +183,7 @@ impl Transaction {
         let writes_position = self.ops.iter().any(|op| matches!(op, WriteOp::SetPosition { .. }));
         let outcome =
             self.store.write(self.ops).await.inspect_err(|_| set_status(CommitStatus::Unknown))?;
+        self.after_commit.into_iter().for_each(|action| action());
         if let Some(in_flight) = self.in_flight.as_ref().filter(|_| writes_position) {
             let is_refused = matches!(outcome, Outcome::AlreadyHandled);
             in_flight

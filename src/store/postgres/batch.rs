@@ -5,12 +5,13 @@
 
 use std::collections::{HashSet, VecDeque};
 use std::ops::RangeInclusive;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
 use tokio::sync::oneshot;
 
 use super::link::Arg;
+use super::pending::PendingChanges;
 use super::sync::{format_part, merge_args};
 use crate::codec::Bytes;
 use crate::store::{Outcome, Progress, Record, StoreError, Write, WriteOp, slot_of};
@@ -19,7 +20,7 @@ use crate::store::{Outcome, Progress, Record, StoreError, Write, WriteOp, slot_o
 pub(super) type QueuedWrite = (Write, Instant);
 type ReplySender = oneshot::Sender<Result<Outcome, StoreError>>;
 
-/// A batch of writes, in the array layout that `write_2` in `safe_writes.sql` expects.
+/// A batch of writes, in the array layout that `write_3` in `pending.sql` expects.
 #[derive(Default)]
 pub(super) struct Batch {
     /// The reply channel and queueing time of each write. The channel is `None` if the caller has
@@ -34,6 +35,7 @@ pub(super) struct Batch {
     expectations: Expectations,
     positions: Positions,
     ops: Ops,
+    pending: PendingChanges,
     /// The best-effort operations, which are retried later if this batch fails.
     pub(super) best_effort: Vec<WriteOp>,
     /// The operation of a sync. If set, the batch contains nothing else.
@@ -103,7 +105,7 @@ struct OpParams {
 
 /// An operation in the form that the server expects.
 struct ServerOp {
-    /// The name of the operation in `write_2`.
+    /// The name of the operation in `write_3`.
     name: &'static str,
     /// The journal, or the kind of an entity.
     journal: Arc<str>,
@@ -157,6 +159,12 @@ fn to_server_op(op: WriteOp) -> Option<ServerOp> {
             let time = Some(slot_of(&key).into());
             let base = Some(base.0);
             ("entity", kind, key, OpParams { last, time, text, message, base, ..numbered(epoch) })
+        }
+        WriteOp::CheckEntity { kind, shard, epoch, key, base } => {
+            let last = Some(shard.into());
+            let time = Some(slot_of(&key).into());
+            let base = base.map(|base| base.0);
+            ("check", kind, key, OpParams { last, time, base, ..numbered(epoch) })
         }
         WriteOp::Probe => ("probe", "".into(), "".into(), numbered(0)),
         WriteOp::Snapshot { journal, name, number, format, state } => {
@@ -226,7 +234,7 @@ impl Batch {
     fn can_add(&self, write: &Write) -> bool {
         write.ops.iter().all(|op| match op {
             WriteOp::SetPosition { key, .. } => !self.keys.contains(key),
-            WriteOp::WriteEntity { kind, key, .. } => {
+            WriteOp::WriteEntity { kind, key, .. } | WriteOp::CheckEntity { kind, key, .. } => {
                 !self.entities.contains(&(Arc::clone(kind), Arc::clone(key)))
             }
             WriteOp::Expect { journal, .. } => {
@@ -287,12 +295,14 @@ impl Batch {
                 self.sync = Some(WriteOp::Merge { journal, formats, deltas });
             }
             WriteOp::Split { .. } => self.sync = Some(op),
+            WriteOp::Pending { kind, key, change } => self.pending.push(write, &kind, &key, change),
             op => self.add_other(write, op),
         }
     }
 
     fn add_other(&mut self, write: i32, op: WriteOp) {
-        if let WriteOp::WriteEntity { kind, key, .. } = &op {
+        if let WriteOp::WriteEntity { kind, key, .. } | WriteOp::CheckEntity { kind, key, .. } = &op
+        {
             self.entities.insert((Arc::clone(kind), Arc::clone(key)));
         }
         // `Writer::enqueue` has already removed the operations that do not convert.
@@ -351,19 +361,16 @@ impl Batch {
                 let new = Arg::text(format_part(new));
                 (SPLIT, vec![Arg::text(escape(&journal)), part, Arg::number(after), new])
             }
-            _ if self.positions.previous_committed.iter().all(|number| *number == 0) => {
-                (WRITE, self.args(writer_id, call_number))
-            }
             _ => {
-                let previous_committed =
-                    Arg::numbers(std::mem::take(&mut self.positions.previous_committed));
-                (
-                    WRITE_CHECKING_POSITIONS,
-                    self.args(writer_id, call_number)
-                        .into_iter()
-                        .chain([previous_committed])
-                        .collect(),
-                )
+                let previous_committed = std::mem::take(&mut self.positions.previous_committed);
+                let checks_positions = previous_committed.iter().any(|number| *number > 0);
+                let has_pending = !self.pending.is_empty();
+                let mut args = self.args(writer_id, call_number);
+                if has_pending {
+                    args.extend(std::mem::take(&mut self.pending).into_args());
+                }
+                args.extend(checks_positions.then(|| Arg::numbers(previous_committed)));
+                (&WRITES[usize::from(has_pending)][usize::from(checks_positions)], args)
             }
         }
     }
@@ -496,20 +503,37 @@ pub(super) fn sql_index(index: usize) -> i32 {
     i32::try_from(index).unwrap_or(i32::MAX)
 }
 
-const WRITE: &str = "SELECT tellwire.write_2($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, \
-    $13, $14, $15, $16, $17, $18, $19, $20, $21, $22, $23, $24, $25, $26, $27, $28)";
-/// Like `WRITE`, but first checks that each stored position has reached the record in `$29`, which
-/// this node committed last.
+/// Returns a call of `write_3` with `count` arguments.
+fn write_call(count: usize) -> String {
+    let args = Vec::from_iter((1..=count).map(|index| format!("${index}"))).join(", ");
+    format!("SELECT tellwire.write_3({args})")
+}
+
+/// Like [`write_call`], but first checks that each stored position has reached the record that this
+/// node committed last. An additional argument lists those records.
 ///
 /// If a stored position is lower, the new position is passed as 0. Position 0 counts as already
 /// handled, so the whole write is refused.
-const WRITE_CHECKING_POSITIONS: &str = "SELECT tellwire.write_2($1, $2, $3, $4, $5, $6, $7, $8, \
-    $9, $10, $11, $12, $13, $14, h.times, h.numbers, $17, $18, $19, $20, $21, $22, $23, $24, $25, \
-    $26, $27, $28) FROM (SELECT array_agg(time * is_whole ORDER BY place) AS times, \
-    array_agg(number * is_whole ORDER BY place) AS numbers FROM (SELECT h.*, (h.behind <= \
-    coalesce((SELECT it.number FROM tellwire.handled it WHERE it.key = h.key), 0))::int AS \
-    is_whole FROM unnest($14, $15, $16, $29) WITH ORDINALITY h (key, time, number, behind, place)) \
-    h) h";
+fn write_call_checking_positions(count: usize) -> String {
+    let call = write_call(count).replace("$15, $16", "h.times, h.numbers");
+    let previous = count + 1;
+    format!(
+        "{call} FROM (SELECT array_agg(time * is_whole ORDER BY place) AS times, \
+         array_agg(number * is_whole ORDER BY place) AS numbers FROM (SELECT h.*, (h.behind <= \
+         coalesce((SELECT it.number FROM tellwire.handled it WHERE it.key = h.key), 0))::int AS \
+         is_whole FROM unnest($14, $15, $16, ${previous}) \
+         WITH ORDINALITY h (key, time, number, behind, place)) h) h"
+    )
+}
+
+/// The calls of `write_3`, without and with stored messages. Each has a plain form and a form that
+/// checks positions.
+static WRITES: LazyLock<[[String; 2]; 2]> = LazyLock::new(|| {
+    [WRITE_ARGS, WRITE_ARGS + PendingChanges::ARGS]
+        .map(|count| [write_call(count), write_call_checking_positions(count)])
+});
+/// The number of arguments that every call of `write_3` has.
+const WRITE_ARGS: usize = 28;
 const MERGE: &str = "SELECT tellwire.merge_2($1, $2, $3, $4, $5, $6, $7, $8, $9)";
 const SPLIT: &str = "SELECT tellwire.split_2($1, $2, $3, $4)";
 /// The maximum number of writes in a batch.

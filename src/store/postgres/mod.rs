@@ -2,7 +2,7 @@
 //! node.
 //!
 //! ```text
-//! writes ─▶ Writer ─ one call of `write_2`, in one transaction ─▶ database (safe_writes.sql)
+//! writes ─▶ Writer ─ one call of `write_3`, in one transaction ─▶ database (pending.sql)
 //! reads  ─▶ two read connections ◀───────────────────────────────────┤
 //!           polling for writes by other nodes ◀──────────────────────┘
 //! ```
@@ -22,6 +22,7 @@ mod leases;
 mod link;
 mod migrations;
 mod notices;
+mod pending;
 mod policies;
 mod polling;
 mod pool;
@@ -47,12 +48,14 @@ use self::cache::MetadataCache;
 use self::entities::{ListKeys, Queue, ReadState};
 use self::leases::LeaseQueue;
 use self::link::{Arg, Failure};
+use self::pending::ReadDue;
 use self::pool::{Connection, Pool};
 use self::retention::RetentionState;
 use self::target::{QUERY_TIMEOUT, Target};
 use self::writer::Writer;
 use super::Write;
 use super::health::Health;
+use super::pending::DueScan;
 use super::{Inner, Journals, Store, StoreError, WRITE_QUEUE_CAPACITY};
 use crate::backoff::Backoff;
 use crate::store::recv_from_thread;
@@ -68,6 +71,8 @@ pub(super) struct PostgresBackend {
     pool: Pool,
     state_reads: Queue<ReadState>,
     key_reads: Queue<ListKeys>,
+    due_scans: Queue<DueScan>,
+    due_reads: Queue<ReadDue>,
     lease_queue: LeaseQueue,
     /// Limits the number of concurrent read queries to `MAX_READERS`.
     read_permits: Semaphore,
@@ -180,6 +185,8 @@ fn run(
         let link = backend.pool.adopt(link);
         backend.runtime.spawn(entities::run::<ReadState>(Arc::clone(&backend)));
         backend.runtime.spawn(entities::run::<ListKeys>(Arc::clone(&backend)));
+        backend.runtime.spawn(entities::run::<DueScan>(Arc::clone(&backend)));
+        backend.runtime.spawn(entities::run::<ReadDue>(Arc::clone(&backend)));
         backend.runtime.spawn(retention::run(Arc::clone(&backend), Weak::clone(&journals)));
         backend.runtime.spawn(polling::run(Arc::clone(&backend), journals, commits.clone()));
         if open_sender.send(Ok((Arc::clone(&backend), warnings))).is_ok() {
@@ -206,6 +213,8 @@ impl PostgresBackend {
             pool: Pool::default(),
             state_reads: Queue::new(),
             key_reads: Queue::new(),
+            due_scans: Queue::new(),
+            due_reads: Queue::new(),
             lease_queue: LeaseQueue::default(),
             read_permits: Semaphore::new(MAX_READERS),
             cache: MetadataCache::default(),

@@ -12,6 +12,7 @@ use tokio_postgres::Row;
 use super::batch::escape;
 use super::entities::{ListKeys, ReadState};
 use super::link::{Arg, number};
+use super::pending::ReadDue;
 use super::polling::names_arg;
 use super::target::QUERY_TIMEOUT;
 use super::{OUTAGE_TIMEOUT, PostgresBackend};
@@ -19,6 +20,7 @@ use crate::codec::Bytes;
 use crate::lease::Lease;
 use crate::store::backend::{Backend, LogStorage, OffsetStorage, SharedBackend};
 use crate::store::health::Health;
+use crate::store::pending::{DueKey, DueRows, DueScan, Timed};
 use crate::store::{
     EncodedState, LaggingFollower, ParkedEntry, ParkedRun, Position, Progress, ReadLimit, Record,
     RecordStamp, SharedPosition, Snapshot, StoreError, StoredRecord, Term, blocking,
@@ -305,6 +307,14 @@ impl SharedBackend for Arc<PostgresBackend> {
         limit: usize,
     ) -> Result<Vec<Arc<str>>, StoreError> {
         self.request(ListKeys { kind, slots, after, limit }).await
+    }
+
+    async fn due_keys(&self, scan: DueScan) -> Result<Timed<Vec<DueKey>>, StoreError> {
+        self.request(scan).await
+    }
+
+    async fn due_rows(&self, kind: Arc<str>, key: Arc<str>) -> Result<Timed<DueRows>, StoreError> {
+        self.request(ReadDue { kind, key }).await
     }
 
     fn leases(&self) -> Arc<dyn Lease> {

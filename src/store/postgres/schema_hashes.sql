@@ -1,7 +1,7 @@
 -- The migration `schema_hashes`: the schema hashes with which records, snapshots and entity states
 -- were written. `src/format.rs` describes the encoding. NULL disables the comparison.
 --
--- The columns that released nodes read keep their meaning. The functions in `safe_writes.sql`
+-- The columns that released nodes read keep their meaning. The functions of later migrations
 -- maintain the new columns.
 
 -- A record refers to its format, so a wire name has one row for each set of hashes. Writers look a

@@ -14,7 +14,8 @@ use crate::store::{FormatName, Outcome, Position, RecordStamp, WriteOp, snapshot
 
 impl Writer {
     /// Applies all operations, or none if a precondition fails: the record was already handled, the
-    /// shard epoch or entity version is stale, or the next record number is unexpected.
+    /// shard epoch, entity version or stored message is stale, or the next record number is
+    /// unexpected.
     pub(super) fn apply(
         &mut self,
         tables: &mut WriteTables<'_>,
@@ -30,7 +31,7 @@ impl Writer {
             if let Some(refusal) = tables.check_epoch(op)? {
                 return Ok(refusal);
             }
-            if tables.is_stale(op)? {
+            if tables.is_stale(op)? || tables.is_row_missing(op)? {
                 return Ok(Outcome::Stale);
             }
             if let WriteOp::Expect { journal, number } = op {
@@ -70,7 +71,8 @@ impl Writer {
             WriteOp::SaveProgress { journal, receiver, progress, .. } => {
                 self.write_acks(tables, journal, receiver, progress.as_ref())
             }
-            WriteOp::Expect { .. } | WriteOp::Probe => Ok(()),
+            WriteOp::Expect { .. } | WriteOp::CheckEntity { .. } | WriteOp::Probe => Ok(()),
+            WriteOp::Pending { kind, key, change } => tables.change_pending(kind, key, change),
             WriteOp::BeginEpoch { .. } | WriteOp::WriteEntity { .. } => tables.write_entity(op),
             WriteOp::Confirm { journal, follower, number, .. } => {
                 self.confirm(tables, journal, follower, *number)
@@ -174,7 +176,7 @@ impl Writer {
         snapshots.insert((tail.journal, name), (number, state))?;
         let value =
             AnnotatedValue { key: (journal, name), header: &number.to_le_bytes(), bytes: state };
-        value.annotate(tables.transaction, SNAPSHOT_SCHEMAS, Some(format))?;
+        value.annotate(&mut tables.transaction.open_table(SNAPSHOT_SCHEMAS)?, Some(format))?;
         self.confirm(tables, journal, &snapshot_follower(name), number)
     }
 

@@ -84,6 +84,8 @@ impl RedbBackend {
                 WriteOp::Expect { .. }
                 | WriteOp::BeginEpoch { .. }
                 | WriteOp::WriteEntity { .. }
+                | WriteOp::CheckEntity { .. }
+                | WriteOp::Pending { .. }
                 | WriteOp::SetRetention { .. }
                 | WriteOp::Probe
                 | WriteOp::Trim

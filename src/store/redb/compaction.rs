@@ -13,7 +13,9 @@ use std::io::{self, ErrorKind};
 use redb::{Database, ReadTransaction, ReadableTable, ReadableTableMetadata};
 
 use super::copy::{next_batch, write_batch};
+use super::entities::ENTITIES;
 use super::parked::{PARKED, open_optional};
+use super::pending::PENDING;
 use super::schema::{DbError, JOURNALS, RECORDS, RecordHeader, RedbBackend};
 use super::writer::{RESERVE_BYTES, Writer};
 use crate::store::StoreError;
@@ -37,7 +39,7 @@ struct Compaction {
 /// The amount of data that a store retains.
 struct RetainedSize {
     records: u64,
-    /// The total size of the records' messages and of the parked records.
+    /// The total size of the data, without the overhead of its tables.
     bytes: u64,
 }
 
@@ -94,9 +96,15 @@ impl Writer {
         // On a full disk, compact even a small file.
         let is_full = backend.reserve_space(RESERVE_BYTES.start, 0)? < RESERVE_BYTES.start;
         let min_bytes = if is_full { 0 } else { backend.disk.small_file_bytes() };
-        if backend.length()?
-            < min_bytes.max(COMPACTION_RATIO * (bytes + records * RECORD_OVERHEAD_BYTES))
-        {
+        let length = backend.length()?;
+        let record_bytes = bytes + records * RECORD_OVERHEAD_BYTES;
+        if length < min_bytes.max(COMPACTION_RATIO * record_bytes) {
+            return Ok(None);
+        }
+        // Measuring these tables reads all of them, so they are considered last.
+        let entities = backend.with_database(|database| entity_size(&database.begin_read()?))?;
+        self.compaction.next_check += entities.records / 2;
+        if length < COMPACTION_RATIO * (record_bytes + entities.bytes) {
             return Ok(None);
         }
         backend.begin_verified_read()?;
@@ -149,6 +157,19 @@ fn retained_size(read: &ReadTransaction) -> Result<RetainedSize, DbError> {
             records: totals.records + last.number + 1 - first.number,
             bytes: totals.bytes + last.end - first.end + first.size,
         };
+    }
+    Ok(totals)
+}
+
+/// Returns the number and the size of the entity states and stored messages.
+fn entity_size(read: &ReadTransaction) -> Result<RetainedSize, DbError> {
+    let mut totals = RetainedSize { records: 0, bytes: 0 };
+    let states = open_optional(read, ENTITIES)?;
+    let pending = open_optional(read, PENDING)?;
+    let states = states.iter().map(|table| table as &dyn ReadableTableMetadata);
+    for table in states.chain(pending.iter().map(|table| table as _)) {
+        totals.records += table.len()?;
+        totals.bytes += table.stats()?.stored_bytes() + table.len()? * RECORD_OVERHEAD_BYTES;
     }
     Ok(totals)
 }

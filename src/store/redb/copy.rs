@@ -15,6 +15,7 @@ use super::entities::{ENTITIES, EPOCHS};
 use super::exact::EXACT;
 use super::gaps::GAPS;
 use super::parked::{ACKS, PARKED, RETRIES, open_optional};
+use super::pending::{BY_BUCKET, PENDING, REMINDERS};
 use super::schema::{
     ABOUT, CONFIRMED, DbError, FORMATS, HANDLED, JOURNALS, RECORDS, RedbBackend, SNAPSHOTS,
     check_contiguous,
@@ -103,6 +104,9 @@ fn copy_other_tables(old: &ReadTransaction, new: &WriteTransaction) -> Result<()
     copy_table(old, new, TERMS)?;
     copy_table(old, new, EPOCHS)?;
     copy_table(old, new, ENTITIES)?;
+    copy_table(old, new, PENDING)?;
+    copy_table(old, new, BY_BUCKET)?;
+    copy_table(old, new, REMINDERS)?;
     let table = old.open_table(RECORDS)?;
     let mut copied = new.open_table(RECORDS)?;
     for journal in old.open_table(JOURNALS)?.iter()? {

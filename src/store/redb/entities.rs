@@ -8,11 +8,11 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use redb::{Database, ReadableTable, TableDefinition};
+use redb::{Database, ReadableTable, Table, TableDefinition};
 
 use super::parked::open_optional;
 use super::schema::{DbError, RedbBackend};
-use super::schema_hashes::{AnnotatedValue, STATE_SCHEMAS};
+use super::schema_hashes::{AnnotatedValue, AnnotationTable, STATE_SCHEMAS};
 use super::writer::WriteTables;
 use crate::format;
 use crate::store::{EncodedState, Outcome, StoreError, Version, WriteOp, slot_of};
@@ -45,27 +45,39 @@ pub(super) fn migrate_to_slots(database: &Database) -> Result<bool, DbError> {
     Ok(true)
 }
 
-impl WriteTables<'_> {
+/// The tables of entity states in a write transaction.
+pub(super) struct EntityTables<'a> {
+    epochs: Table<'a, (&'static str, u16), u64>,
+    states: Table<'a, (&'static str, u16, &'static str), (&'static str, &'static [u8])>,
+    schemas: AnnotationTable<'a>,
+}
+
+impl<'a> WriteTables<'a> {
     /// Checks the operation's epoch, which acts as a fencing token. Returns a refusal if a later
     /// epoch has begun, or if an entity write uses an epoch that has not begun.
-    pub(super) fn check_epoch(&self, op: &WriteOp) -> Result<Option<Outcome>, DbError> {
+    pub(super) fn check_epoch(&mut self, op: &WriteOp) -> Result<Option<Outcome>, DbError> {
         let (kind, shard, epoch, must_have_begun) = match op {
             WriteOp::BeginEpoch { kind, shard, epoch } => (kind, *shard, *epoch, false),
-            WriteOp::WriteEntity { kind, shard, epoch, .. } => (kind, *shard, *epoch, true),
+            WriteOp::WriteEntity { kind, shard, epoch, .. }
+            | WriteOp::CheckEntity { kind, shard, epoch, .. } => (kind, *shard, *epoch, true),
             _ => return Ok(None),
         };
-        let epochs = self.transaction.open_table(EPOCHS)?;
+        let epochs = &self.entity_tables()?.epochs;
         let highest = epochs.get((&**kind, shard))?.map_or(0, |entry| entry.value());
         let is_refused = highest > epoch || must_have_begun && highest < epoch;
         Ok(is_refused.then_some(Outcome::Refused { highest }))
     }
 
-    /// Returns whether the operation writes an entity whose stored state is not at the base
+    /// Returns whether the operation concerns an entity whose stored state is not at the base
     /// version.
-    pub(super) fn is_stale(&self, op: &WriteOp) -> Result<bool, DbError> {
-        let WriteOp::WriteEntity { kind, key, base, .. } = op else { return Ok(false) };
-        let entities = self.transaction.open_table(ENTITIES)?;
-        let version = entities.get((&**kind, slot_of(key), &**key))?.map(|stored| {
+    pub(super) fn is_stale(&mut self, op: &WriteOp) -> Result<bool, DbError> {
+        let (WriteOp::WriteEntity { kind, key, base, .. }
+        | WriteOp::CheckEntity { kind, key, base: Some(base), .. }) = op
+        else {
+            return Ok(false);
+        };
+        let states = &self.entity_tables()?.states;
+        let version = states.get((&**kind, slot_of(key), &**key))?.map(|stored| {
             let (format, state) = stored.value();
             Version::of(format, state)
         });
@@ -73,27 +85,38 @@ impl WriteTables<'_> {
     }
 
     /// Stores a shard's epoch, or writes or deletes an entity's state.
-    pub(super) fn write_entity(&self, op: &WriteOp) -> Result<(), DbError> {
+    pub(super) fn write_entity(&mut self, op: &WriteOp) -> Result<(), DbError> {
+        let tables = self.entity_tables()?;
         match op {
             WriteOp::BeginEpoch { kind, shard, epoch } => {
-                self.transaction.open_table(EPOCHS)?.insert((&**kind, *shard), epoch)?;
+                tables.epochs.insert((&**kind, *shard), epoch)?;
             }
             WriteOp::WriteEntity { kind, key, state: Some((format, state)), .. } => {
-                let mut entities = self.transaction.open_table(ENTITIES)?;
                 let (wire_name, hashes) = format::split(format);
-                entities.insert((&**kind, slot_of(key), &**key), (wire_name, &**state))?;
+                tables.states.insert((&**kind, slot_of(key), &**key), (wire_name, &**state))?;
                 let value =
                     AnnotatedValue { key: (kind, key), header: wire_name.as_bytes(), bytes: state };
-                value.annotate(self.transaction, STATE_SCHEMAS, hashes)?;
+                value.annotate(&mut tables.schemas, hashes)?;
             }
             WriteOp::WriteEntity { kind, key, state: None, .. } => {
-                let mut entities = self.transaction.open_table(ENTITIES)?;
-                entities.remove((&**kind, slot_of(key), &**key))?;
-                self.transaction.open_table(STATE_SCHEMAS)?.remove((&**kind, &**key))?;
+                tables.states.remove((&**kind, slot_of(key), &**key))?;
+                tables.schemas.remove((&**kind, &**key))?;
             }
             _ => {}
         }
         Ok(())
+    }
+
+    fn entity_tables(&mut self) -> Result<&mut EntityTables<'a>, DbError> {
+        let tables = match self.entities.take() {
+            Some(tables) => tables,
+            None => EntityTables {
+                epochs: self.transaction.open_table(EPOCHS)?,
+                states: self.transaction.open_table(ENTITIES)?,
+                schemas: self.transaction.open_table(STATE_SCHEMAS)?,
+            },
+        };
+        Ok(self.entities.insert(tables))
     }
 }
 

@@ -20,6 +20,8 @@ mod log;
 mod merge;
 mod offsets;
 mod parked;
+#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities receive messages"))]
+mod pending;
 mod positions;
 mod receive;
 mod recovery;

@@ -31,8 +31,8 @@ use super::io::disk::{Disk, PAGE_SIZE, fsync_parent, with_suffix};
 use super::io::guard::{Guard, GuardedFile};
 use super::io::mount::Mount;
 use super::schema::{
-    ABOUT, CONFIRMED, DbError, FORMAT_VERSION, FORMATS, HANDLED, JOURNALS, RECORDS, RedbBackend,
-    SNAPSHOTS,
+    ABOUT, BASE_FORMAT_VERSION, CONFIRMED, DbError, FORMAT_VERSION, FORMATS, HANDLED, JOURNALS,
+    RECORDS, RedbBackend, SNAPSHOTS,
 };
 use super::version_vector::{PARTS, RUNS};
 use crate::files::private_options;
@@ -306,7 +306,7 @@ impl RedbBackend {
             (_, id) if self.id != 0 && id != self.id => {
                 Err(self.file_error("the file was replaced by another store"))
             }
-            (Some(FORMAT_VERSION), id) if id != 0 => {
+            (Some(BASE_FORMAT_VERSION..=FORMAT_VERSION), id) if id != 0 => {
                 let is_backup = opened.with_database(finish_restore).map_err(to_store_error)?;
                 let is_migrated = opened.with_database(migrate_to_slots).map_err(to_store_error)?;
                 Ok((id, is_new || is_backup || is_migrated))
@@ -509,7 +509,7 @@ fn initialize(database: &Database) -> Result<(), DbError> {
     let write = database.begin_write()?;
     {
         let mut about = write.open_table(ABOUT)?;
-        about.insert("version", &FORMAT_VERSION.to_le_bytes()[..])?;
+        about.insert("version", &BASE_FORMAT_VERSION.to_le_bytes()[..])?;
         let has_id = about.get("id")?.is_some_and(|id| id.value().iter().any(|byte| *byte != 0));
         if !has_id {
             // The ID distinguishes stores, so use the operating system's random source.

@@ -1,4 +1,5 @@
-//! Database schema of store format 2. Format 1 lacks the tables `snapshots`, `parts` and `runs`.
+//! Database schema of store format 3. Format 2 lacks stored messages, and format 1 also lacks the
+//! tables `snapshots`, `parts` and `runs`.
 //!
 //! | table | key | value |
 //! |---|---|---|
@@ -16,6 +17,7 @@
 //! | `gaps` | | the records that local actors skipped: `gaps` |
 //! | `seen`, `looks` | | the ages of records with wrong timestamps: [`ages`](super::ages) |
 //! | `stays`, `states` | | shard epochs and entity states: [`entities`](super::entities) |
+//! | `pending`, `pending by bucket`, `reminders` | | stored messages: [`pending`](super::pending) |
 //! | `terms` | | the program run that appended each record: [`terms`](super::terms) |
 //! | `state schemas`, `snapshot schemas` | | schema hashes: [`schema_hashes`](super::schema_hashes) |
 //!
@@ -241,4 +243,7 @@ impl fmt::Display for RedbBackend {
 }
 
 /// The current store format version.
-pub(super) const FORMAT_VERSION: u32 = 2;
+pub(super) const FORMAT_VERSION: u32 = 3;
+/// The format version of a file that has never held a stored message. Earlier releases can open such
+/// a file.
+pub(super) const BASE_FORMAT_VERSION: u32 = 2;

@@ -13,7 +13,7 @@
 
 use std::io;
 
-use redb::{ReadTransaction, ReadableTable, TableDefinition, WriteTransaction};
+use redb::{ReadTransaction, ReadableTable, TableDefinition};
 
 use super::parked::open_optional;
 use super::schema::{ABOUT, DbError, FORMATS, RecordHeader};
@@ -26,6 +26,10 @@ type Annotations = TableDefinition<'static, (&'static str, &'static str), (u64, 
 
 pub(super) const STATE_SCHEMAS: Annotations = TableDefinition::new("state schemas");
 pub(super) const SNAPSHOT_SCHEMAS: Annotations = TableDefinition::new("snapshot schemas");
+
+/// An annotation table in a write transaction.
+pub(super) type AnnotationTable<'a> =
+    redb::Table<'a, (&'static str, &'static str), (u64, &'static str)>;
 
 /// Identifies one version of a value.
 #[derive(Clone, Copy)]
@@ -41,11 +45,9 @@ impl AnnotatedValue<'_> {
     /// `None`.
     pub(super) fn annotate(
         self,
-        write: &WriteTransaction,
-        table: Annotations,
+        table: &mut AnnotationTable<'_>,
         annotation: Option<&str>,
     ) -> Result<(), DbError> {
-        let mut table = write.open_table(table)?;
         match annotation {
             Some(annotation) => table.insert(self.key, (self.digest(), annotation))?,
             None => table.remove(self.key)?,

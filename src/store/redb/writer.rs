@@ -13,6 +13,8 @@ use tokio::sync::{mpsc, watch};
 
 use super::ages::{Ages, WallClockBounds};
 use super::compaction::CompactionState;
+use super::entities::EntityTables;
+use super::pending::PendingTables;
 use super::receive::receive;
 use super::retention::RETENTION_INTERVAL;
 use super::schema::{
@@ -127,6 +129,10 @@ pub(super) struct WriteTables<'a> {
     pub(super) exact: Option<Table<'a, &'static str, bool>>,
     /// Opened on first use.
     pub(super) gaps: Option<Table<'a, &'static str, Vec<(u64, u64)>>>,
+    /// Opened on first use.
+    pub(super) entities: Option<EntityTables<'a>>,
+    /// Opened on first use.
+    pub(super) pending: Option<PendingTables<'a>>,
 }
 
 /// Runs the writer loop until all senders are dropped.
@@ -412,6 +418,8 @@ impl Writer {
                 handled: transaction.open_table(HANDLED)?,
                 exact: None,
                 gaps: None,
+                entities: None,
+                pending: None,
             };
             for op in deferred.values() {
                 self.apply(&mut tables, slice::from_ref(op))?;
@@ -422,6 +430,7 @@ impl Writer {
                 self.persist_clock_sample(&tables)?;
             }
             self.apply_retention(&mut tables, writes)?;
+            tables.finish_pending()?;
             outcomes
         };
         if writes.iter().any(Write::bumps_change_counter) {

@@ -9,7 +9,21 @@ async fn node() -> Node {
 }
 
 fn entity_store(store: &Store) -> EntityStore {
-    EntityStore::new("carts".into(), store.clone())
+    EntityStore::new("carts".into(), store.clone(), Vec::new())
+}
+
+impl EntityStore {
+    /// Commits only a state, and returns its version.
+    async fn write(
+        &self,
+        entity: (u16, &Entity),
+        base: Version,
+        state: Option<&Encoded>,
+    ) -> Result<Version, PersistError> {
+        self.write_commit(entity, &Commit { base: Some(base), state: Some(state), ops: &[] })
+            .await?;
+        Ok(version_of(state))
+    }
 }
 
 fn entity(key: &str, epoch: u64) -> Entity {
@@ -162,7 +176,7 @@ mod postgres {
             }
             let journal = node.journal::<u64>("numbers", &store).unwrap();
             let log = || fs::read_to_string(server.socket().with_file_name("log")).unwrap();
-            let calls = || ["tellwire.entities", "write_2("].map(|sql| log().matches(sql).count());
+            let calls = || ["tellwire.entities", "write_3("].map(|sql| log().matches(sql).count());
             server.crash().unwrap();
             while carts.probe().await.is_ok() {}
             let before = calls();

@@ -17,10 +17,13 @@ use crate::address::Address;
 use crate::codec::DecodeError;
 use crate::entity::pdu::Holdings;
 use crate::event::Reason;
+use crate::node::actor::timers::TimerChange;
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::{Actor, Delivery, Encoded, Envelope, RemoteRef, ReplyTo, TellError};
+#[cfg(feature = "store")]
+use crate::service::entity::dispatcher::{Dispatcher, Ticket};
 #[cfg(feature = "store")]
 use crate::service::entity::persistence::EntityStore;
 use crate::service::entity::persistence::Version;
@@ -83,6 +86,14 @@ pub(in crate::service::entity) trait RuntimeControl:
     /// Returns the store of a persistent kind.
     #[cfg(feature = "store")]
     fn store(&self) -> Option<&EntityStore>;
+    /// Returns the dispatcher of a persistent kind.
+    #[cfg(feature = "store")]
+    fn dispatcher(&self) -> Option<&Arc<Dispatcher>>;
+    /// Wakes an entity to handle its due reminders and posts.
+    #[cfg(feature = "store")]
+    fn deliver(&self, ticket: Ticket);
+    /// Records that a stored message in `slot` is due at the given time.
+    fn hint(&self, slot: u16, due: u64);
     /// Returns whether a commit has succeeded since the last call.
     #[cfg(feature = "store")]
     fn take_has_committed(&self) -> bool;
@@ -125,6 +136,8 @@ impl<T: Send + 'static, A: Actor<T>> RuntimeControl for EntityRuntime<T, A> {
         self.progress.notify_waiters();
         #[cfg(feature = "store")]
         self.activate_remembered(&core, shards);
+        #[cfg(feature = "store")]
+        self.dispatcher.iter().for_each(|dispatcher| dispatcher.open(shards));
         watches
     }
 
@@ -148,13 +161,13 @@ impl<T: Send + 'static, A: Actor<T>> RuntimeControl for EntityRuntime<T, A> {
         let Some(local) = guard.as_mut().filter(|local| !local.gate.is_closed()) else { return };
         local.gate.close(queues, now());
         local.wake_tasks(&core.tasks.interrupted);
-        if self.factory.stops_before_move() {
-            let idle =
-                local.rows.iter().filter(|(_, row)| matches!(row.state, EntityState::Idle { .. }));
-            for key in idle.map(|(key, _)| Arc::clone(key)).collect::<Vec<_>>() {
-                let task = Task::new(self, local, shard, &key, Some(Step::Stop));
-                task.into_iter().for_each(Task::spawn);
-            }
+        let must_stop = |row: &Row<T, A>| {
+            matches!(&row.state, EntityState::Idle { cached, .. }
+                if self.factory.stops_before_move(&cached.actor))
+        };
+        let keys = local.rows.iter().filter(|(_, row)| must_stop(row));
+        for key in Vec::from_iter(keys.map(|(key, _)| Arc::clone(key))) {
+            Task::new(self, local, shard, &key, Some(Step::Stop)).into_iter().for_each(Task::spawn);
         }
     }
 
@@ -226,6 +239,8 @@ impl<T: Send + 'static, A: Actor<T>> RuntimeControl for EntityRuntime<T, A> {
     fn end(&self, shards: &[(u16, u64)]) {
         for (shard, last_epoch) in shards {
             let Some(mut ended) = self.lock_shard(*shard).take() else { continue };
+            #[cfg(feature = "store")]
+            self.dispatcher.iter().for_each(|dispatcher| dispatcher.end(*shard));
             ended.cancel.cancel();
             ended.wake.cancel();
             // Active entities are subtracted from the count by their own tasks.
@@ -287,6 +302,34 @@ impl<T: Send + 'static, A: Actor<T>> RuntimeControl for EntityRuntime<T, A> {
     }
 
     #[cfg(feature = "store")]
+    fn dispatcher(&self) -> Option<&Arc<Dispatcher>> {
+        self.dispatcher.as_ref()
+    }
+
+    #[cfg(feature = "store")]
+    fn deliver(&self, ticket: Ticket) {
+        let key = Arc::clone(ticket.key());
+        let shard = shard_of(&key, self.shard_count());
+        let mut guard = self.lock_shard(shard);
+        let Some(local) = guard.as_mut().filter(|local| local.gate.admits_wakeups()) else {
+            return;
+        };
+        let task = self.wake(local, shard, &key);
+        if let Some(active) = local.rows.get_mut(&key).and_then(|row| row.state.active()) {
+            active.ticket = Some(ticket);
+        }
+        drop(guard);
+        task.into_iter().for_each(Task::spawn);
+        self.passivate_surplus();
+    }
+
+    #[cfg_attr(not(feature = "store"), expect(unused_variables, reason = "nothing is stored"))]
+    fn hint(&self, slot: u16, due: u64) {
+        #[cfg(feature = "store")]
+        self.dispatcher.iter().for_each(|dispatcher| dispatcher.hint(slot, due));
+    }
+
+    #[cfg(feature = "store")]
     fn take_has_committed(&self) -> bool {
         self.has_committed.swap(false, Ordering::Relaxed)
     }
@@ -334,7 +377,7 @@ impl<T: Send + 'static, A: Actor<T>> RuntimeControl for EntityRuntime<T, A> {
     }
 
     fn needs_graceful_stop(&self) -> bool {
-        self.factory.stop.is_some()
+        self.factory.needs_graceful_stop()
     }
 
     fn accepts_shard(&self, shard: u16) -> bool {
@@ -343,7 +386,8 @@ impl<T: Send + 'static, A: Actor<T>> RuntimeControl for EntityRuntime<T, A> {
 }
 
 impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
-    fn open_shard(&self, core: &Core, shard: u16, epoch: u64, arrival: Option<Arrival<A>>) {
+    fn open_shard(&self, core: &Core, shard: u16, epoch: u64, mut arrival: Option<Arrival<A>>) {
+        let timers = arrival.as_mut().map(|arrival| mem::take(&mut arrival.timers));
         let (actors, tells) = arrival.map_or_else(Default::default, |arrival| {
             let unpack = |(key, tell)| Some((key, self.unpack_tell(core, &arrival.from, &tell)?));
             (arrival.actors, arrival.tells.into_iter().filter_map(unpack).collect::<Vec<_>>())
@@ -357,6 +401,16 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
             Shard::new(instance, &core.tasks.interrupted, Arc::clone(&self.queued_bytes))
         });
         local.epoch = epoch;
+        #[cfg(feature = "store")]
+        {
+            local.opened_at = now();
+        }
+        for (key, moved) in timers.into_iter().flatten() {
+            let starts = moved.into_iter().map(TimerChange::Start);
+            let due =
+                local.timers.change(&key, |timers| starts.for_each(|start| timers.apply(start)));
+            self.set_alarm(shard, due);
+        }
         for (key, actor) in actors {
             if local.rows.contains_key(&key) {
                 continue;
@@ -393,7 +447,7 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
         let expedited =
             self.is_urgent.load(Ordering::Relaxed).then(|| local.gate.expedite(now)).flatten();
         let poll = expedited.unwrap_or_else(|| {
-            let has_work = local.has_work(self.factory.stops_before_move());
+            let has_work = local.has_work(&self.factory);
             local.gate.poll(stage, now, has_work)
         });
         match poll {

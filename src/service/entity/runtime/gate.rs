@@ -77,7 +77,11 @@ impl Gate {
         matches!(self.phase, Phase::Open | Phase::Yielding { .. } | Phase::Draining)
     }
 
-    #[cfg(feature = "store")]
+    /// Returns whether timers and stored messages may start turns. They never delay a closing shard.
+    pub(super) fn admits_wakeups(&self) -> bool {
+        matches!(self.phase, Phase::Open | Phase::Yielding { .. })
+    }
+
     pub(super) fn is_open(&self) -> bool {
         self.phase == Phase::Open
     }

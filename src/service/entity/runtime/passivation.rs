@@ -33,9 +33,8 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
             EntityState::Idle { since, .. } if *since != listed_at => {
                 self.idle.push_idle(shard, &key, *since)
             }
-            // An actor of another framework takes time to stop. New messages wait until the actor
-            // has stopped.
-            EntityState::Idle { .. } if self.factory.stop.is_some() => {
+            // A stop hook takes time. New messages wait until the actor has stopped.
+            EntityState::Idle { .. } if self.factory.needs_graceful_stop() => {
                 row.is_listed = false;
                 let task = Task::new(self, local, shard, &key, Some(Step::Passivate));
                 drop(guard);
@@ -46,7 +45,7 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
             }
             EntityState::Idle { .. } => {
                 let row = local.rows.remove(&key);
-                let watches = self.store.is_none().then(|| local.watches.remove(&key));
+                let watches = self.store.is_none().then(|| local.end_subscriptions(&key));
                 // Drop the actor outside the lock, because `Drop` runs application code.
                 drop(guard);
                 drop((row, watches));

@@ -187,7 +187,8 @@ impl<T> Queue<T> {
         self.wake();
     }
 
-    fn wake(&mut self) {
+    /// Completes the future that [`ready`](Self::ready) has returned.
+    pub(super) fn wake(&mut self) {
         if let Some(changed) = self.changed.take() {
             changed.cancel();
         }

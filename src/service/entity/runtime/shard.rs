@@ -14,11 +14,15 @@ use tokio_util::sync::CancellationToken;
 
 use super::gate::Gate;
 use super::queue::{Queue, Queued};
+use super::timers::ShardTimers;
 use crate::event::Reason;
-use crate::node::Room;
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::mailbox::sink::DeliverError;
+use crate::node::{Entity, Room};
+#[cfg(feature = "store")]
+use crate::service::entity::dispatcher::Ticket;
+use crate::service::entity::factory::EntityFactory;
 use crate::service::entity::persistence::Version;
 use crate::service::entity::watch_list::Watchlist;
 
@@ -42,6 +46,15 @@ pub(super) struct Shard<T, A> {
     pub(super) transfer: Option<Transfer>,
     /// The watches of the shard's entities, including passivated persistent entities.
     pub(super) watches: HashMap<Arc<str>, Watchlist>,
+    /// The timers of the shard's entities, which have the same lifetime as their watches.
+    pub(super) timers: ShardTimers,
+    /// The time at which the current epoch began.
+    #[cfg(feature = "store")]
+    pub(super) opened_at: Instant,
+    /// The IDs of the stored messages whose takeover this node has counted, and that have no outcome
+    /// yet. A failure of the store must not count a takeover again.
+    #[cfg(feature = "store")]
+    pub(super) marked: std::collections::HashSet<u64>,
     /// The time at which diagnostics first saw a backlog for an entity. The entry is removed when
     /// the entity takes a message.
     pub(super) backlog_since: HashMap<Arc<str>, Instant>,
@@ -85,11 +98,21 @@ pub(super) struct Active<T, A> {
     /// Holds the actor between turns, so that a handoff can access the actor. During a turn, the
     /// task owns the actor.
     pub(super) parked: Option<Cached<A>>,
+    /// Present if the entity has due reminders or posts.
+    #[cfg(feature = "store")]
+    pub(super) ticket: Option<Ticket>,
+    /// Whether the last step was a timer or a stored message. Those alternate with the queue.
+    is_queue_next: bool,
 }
 
 /// The next step of an entity's task.
 pub(super) enum Step<T> {
     Handle(Queued<T>),
+    /// Handle a timer that is due.
+    Tick,
+    /// Handle the reminders and posts that are due.
+    #[cfg(feature = "store")]
+    Deliver(Ticket),
     /// Activate a remembered entity without a message.
     #[cfg(feature = "store")]
     Activate,
@@ -125,6 +148,11 @@ impl<T, A> Shard<T, A> {
             queued_bytes,
             transfer: None,
             watches: HashMap::new(),
+            timers: ShardTimers::default(),
+            #[cfg(feature = "store")]
+            opened_at: now(),
+            #[cfg(feature = "store")]
+            marked: Default::default(),
             backlog_since: HashMap::new(),
         }
     }
@@ -134,8 +162,14 @@ impl<T, A> Shard<T, A> {
     pub(super) fn activate(&mut self, key: &Arc<str>) -> bool {
         self.tasks += 1;
         let active = || {
-            let queue = Queue::default();
-            EntityState::Active(Box::new(Active { queue, turn_began: None, parked: None }))
+            EntityState::Active(Box::new(Active {
+                queue: Queue::default(),
+                turn_began: None,
+                parked: None,
+                #[cfg(feature = "store")]
+                ticket: None,
+                is_queue_next: false,
+            }))
         };
         let Some(row) = self.rows.get_mut(key) else {
             self.rows.insert(Arc::clone(key), Row { state: active(), is_listed: false });
@@ -165,7 +199,7 @@ impl<T, A> Shard<T, A> {
         core: &Core,
         key: &Arc<str>,
         cached: &mut Option<Cached<A>>,
-        stops_before_move: bool,
+        factory: &EntityFactory<A>,
     ) -> Step<T> {
         let Some(row) = self.rows.get_mut(key) else { return Step::Gone };
         let EntityState::Active(active) = &mut row.state else { return Step::Gone };
@@ -176,17 +210,21 @@ impl<T, A> Shard<T, A> {
         if cached.is_none() {
             *cached = active.parked.take();
         }
+        let has_wakeup = active.has_ticket() || self.timers.is_due(key);
+        let has_wakeup = has_wakeup && self.gate.admits_wakeups() && !core.is_finishing();
         let message = if self.gate.is_draining() {
             // A handoff must not wait for a peer that does not read its replies.
             active.queue.pop_any(&self.queued_bytes)
+        } else if self.gate.admits_turns() && (active.is_queue_next || !has_wakeup) {
+            active.queue.pop_ready(&self.queued_bytes, core)
         } else {
-            self.gate
-                .admits_turns()
-                .then(|| active.queue.pop_ready(&self.queued_bytes, core))
-                .flatten()
+            None
         };
-        let must_stop = stops_before_move && cached.is_some() && self.gate.is_closing();
-        if let Some(step) = message.map(Step::Handle).or(must_stop.then_some(Step::Stop)) {
+        active.is_queue_next = message.is_none();
+        let must_stop = self.gate.is_closing()
+            && cached.as_ref().is_some_and(|cached| factory.stops_before_move(&cached.actor));
+        let step = message.map(Step::Handle).or_else(|| active.take_wakeup(has_wakeup));
+        if let Some(step) = step.or(must_stop.then_some(Step::Stop)) {
             if !self.backlog_since.is_empty() {
                 self.backlog_since.remove(key);
             }
@@ -208,6 +246,31 @@ impl<T, A> Shard<T, A> {
         };
         row.state = EntityState::Idle { cached, since: now };
         Step::Idle((!mem::replace(&mut row.is_listed, true)).then_some(now))
+    }
+
+    /// Continues the running turn of an entity with its next message, unless a handoff, a timer or a
+    /// stored message is waiting for the turn to end.
+    pub(super) fn next_in_group(&mut self, core: &Core, entity: &Entity) -> Option<Queued<T>> {
+        let may_continue = self.is_open_in(entity.number) && !self.timers.is_due(&entity.key);
+        let active = self.rows.get_mut(&entity.key)?.state.active();
+        let active = active.filter(|active| may_continue && !active.has_ticket())?;
+        let message = active.queue.pop_ready(&self.queued_bytes, core)?;
+        active.turn_began = Some(now());
+        if !self.backlog_since.is_empty() {
+            self.backlog_since.remove(&entity.key);
+        }
+        Some(message)
+    }
+
+    /// Returns whether the shard is in the given epoch, and is not being handed off or cancelled.
+    pub(super) fn is_open_in(&self, epoch: u64) -> bool {
+        self.gate.is_open() && self.epoch == epoch && !self.cancel.is_cancelled()
+    }
+
+    /// Removes the timers and watches of an entity, and returns the watches for the caller to drop.
+    pub(super) fn end_subscriptions(&mut self, key: &Arc<str>) -> Option<Watchlist> {
+        self.timers.remove(key);
+        self.watches.remove(key)
     }
 
     /// Returns the queue of an active entity, with the counter of all queued bytes.
@@ -260,12 +323,12 @@ impl<T, A> Shard<T, A> {
     }
 
     /// Returns whether actors must still be stopped, or queues drained, before the shard is closed.
-    pub(super) fn has_work(&self, stops_before_move: bool) -> bool {
+    pub(super) fn has_work(&self, factory: &EntityFactory<A>) -> bool {
         let has_work = |row: &Row<T, A>| {
             let has_queue =
                 matches!(&row.state, EntityState::Active(active) if !active.queue.is_empty());
             has_queue && self.gate.is_draining()
-                || stops_before_move && row.state.cached().is_some()
+                || row.state.cached().is_some_and(|cached| factory.stops_before_move(&cached.actor))
         };
         self.gate.is_closing() && (self.gate.running() > 0 || self.rows.values().any(has_work))
     }
@@ -301,6 +364,25 @@ impl<T, A> Shard<T, A> {
             }
         }
         self.backlog_since.iter().map(|(key, since)| (*since, Arc::clone(key))).min()
+    }
+}
+
+impl<T, A> Active<T, A> {
+    fn has_ticket(&self) -> bool {
+        #[cfg(feature = "store")]
+        return self.ticket.is_some();
+        #[cfg(not(feature = "store"))]
+        false
+    }
+
+    /// Returns the step for a stored message or a timer if `has_wakeup` is set. Otherwise gives up
+    /// any ticket, so that the dispatcher tries again later.
+    fn take_wakeup(&mut self, has_wakeup: bool) -> Option<Step<T>> {
+        #[cfg(feature = "store")]
+        if let Some(ticket) = self.ticket.take() {
+            return has_wakeup.then_some(Step::Deliver(ticket));
+        }
+        has_wakeup.then_some(Step::Tick)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Entity task: runs one turn after another until the queue of an active entity is empty.
+//! Entity task: runs one turn after another until an active entity has no messages left.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -6,31 +6,35 @@ use std::sync::atomic::Ordering;
 use tokio_util::sync::CancellationToken;
 
 use super::EntityRuntime;
+use super::access::Access;
+use super::activation::ActivationError;
+use super::commit::Pipeline;
 use super::queue::{Queued, record_lost_messages, reject};
 use super::shard::{Cached, Shard, Step};
+use super::turn::Input;
 use crate::event::Reason;
-use crate::node::actor::entity::Handled;
-use crate::node::core::Core;
 use crate::node::mailbox::paused::must_wait;
 use crate::node::{Actor, Context, Encoded, Entity};
 use crate::service::entity::HANDLING;
+use crate::service::entity::factory::Hooks;
 
 /// The state of an entity's task.
 pub(super) struct Task<T, A> {
-    pub(super) runtime: Arc<EntityRuntime<T, A>>,
-    pub(super) core: Arc<Core>,
-    pub(super) shard: u16,
-    /// The [`Shard::instance`] to which the task belongs.
-    instance: u64,
-    /// The entity, with the epoch in which the current turn began.
-    pub(super) entity: Entity,
+    pub(super) access: Access<T, A>,
     /// Cancels the current turn.
     pub(super) cancel: CancellationToken,
     pub(super) cached: Option<Cached<A>>,
-    /// The encoded state of `cached` before the current turn, to detect changes.
-    pub(super) committed: Option<Encoded>,
+    /// The encoded state of `cached` before the current turn.
+    pub(super) snapshot: Option<Arc<Encoded>>,
+    /// The turns that have not been committed yet. For the shard, they are part of the running
+    /// turn, so a handoff waits for them.
+    pub(super) pipeline: Option<Box<Pipeline<T, A>>>,
     /// The reason why the entity has no actor.
     pub(super) absence: Absence,
+    /// Whether a turn has set or cancelled a reminder since the due rows were read.
+    pub(super) has_changed_reminders: bool,
+    /// Whether a commit has failed since the delivery of stored messages began.
+    pub(super) has_failed_commit: bool,
     first: Option<Step<T>>,
 }
 
@@ -41,7 +45,8 @@ pub(super) enum Absence {
     Unloaded,
     /// The actor has stopped or failed, or could not be created.
     Stopped,
-    /// The entity was passivated or forgotten, and is not restarted.
+    Passivated,
+    /// The entity was forgotten, and is not restarted.
     Retired,
 }
 
@@ -61,86 +66,97 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         if local.activate(key) {
             runtime.idle.increment();
         }
+        let entity = Entity::new(Arc::clone(&runtime.kind), Arc::clone(key), local.epoch);
         Some(Self {
-            core,
-            shard,
-            instance: local.instance,
-            entity: Entity::new(Arc::clone(&runtime.kind), Arc::clone(key), local.epoch),
+            access: Access { runtime, core, shard, instance: local.instance, entity },
             cancel: local.cancel.clone(),
             cached: first.as_ref().and_then(|_| local.begin_turn(key)),
-            committed: None,
+            snapshot: None,
+            pipeline: None,
             absence: Absence::Unloaded,
+            has_changed_reminders: false,
+            has_failed_commit: false,
             first,
-            runtime,
         })
     }
 
     pub(super) fn spawn(self) {
-        let core = Arc::clone(&self.core);
-        core.tasks.spawn_actor(HANDLING.scope(self.entity.clone(), self.run()));
+        let core = Arc::clone(&self.access.core);
+        core.tasks.spawn_actor(HANDLING.scope(self.access.entity.clone(), self.run()));
     }
 
-    /// Runs `action` on the shard, unless this node has released the shard since the task began.
-    pub(super) fn with_shard<R>(&self, action: impl FnOnce(&mut Shard<T, A>) -> R) -> Option<R> {
-        let mut guard = self.runtime.lock_shard(self.shard);
-        guard.as_mut().filter(|local| local.instance == self.instance).map(action)
-    }
-
+    /// Runs the steps of the entity. Rare steps are boxed, because the size of this future is paid
+    /// for each time an idle entity receives a message.
     async fn run(mut self) {
         let mut cx = self.context();
         loop {
-            let step = self.first.take().unwrap_or_else(|| self.next());
+            let mut step = self.first.take().or_else(|| self.next_in_group());
+            if step.is_none() && self.pipeline.is_some() {
+                Box::pin(self.flush()).await;
+            }
+            let step = step.take().unwrap_or_else(|| self.next());
+            if cx.entity().is_some_and(|entity| entity.number != self.access.entity.number) {
+                cx = self.context();
+            }
             match step {
-                Step::Handle(queued) => {
-                    if cx.entity().is_some_and(|entity| entity.number != self.entity.number) {
-                        cx = self.context();
-                    }
-                    self.turn(&mut cx, queued).await;
-                    // A failed turn may have requested a stop or `forget`. The request must not
-                    // carry over to the next turn.
-                    if self.cached.is_none() {
-                        cx = self.context();
-                    }
-                    tokio::task::consume_budget().await;
-                }
+                Step::Handle(queued) => self.handle(&mut cx, queued).await,
+                Step::Tick => Box::pin(self.tick(&mut cx)).await,
                 #[cfg(feature = "store")]
-                Step::Activate => self.activate_if_stored().await,
-                Step::Stop => self.stop_actor(Absence::Stopped).await,
+                Step::Deliver(ticket) => Box::pin(self.deliver(&mut cx, ticket)).await,
+                #[cfg(feature = "store")]
+                Step::Activate => Box::pin(self.activate_if_stored(&mut cx)).await,
+                Step::Stop => Box::pin(self.deactivate(&mut cx, Absence::Stopped)).await,
                 Step::Passivate => {
-                    self.stop_actor(Absence::Retired).await;
+                    Box::pin(self.deactivate(&mut cx, Absence::Passivated)).await;
                     // The entity was excluded from the count while its actor was stopping.
-                    self.runtime.idle.increment();
+                    self.access.runtime.idle.increment();
                 }
                 Step::Wait(wake) => wake.cancelled().await,
                 Step::WaitForPeers(ready) => ready.await,
                 Step::Idle(None) => break,
                 Step::Idle(Some(since)) => {
-                    break self.runtime.idle.push_idle(self.shard, &self.entity.key, since);
+                    let Access { runtime, shard, entity, .. } = &self.access;
+                    break runtime.idle.push_idle(*shard, &entity.key, since);
                 }
                 Step::Gone => break self.report_gone(),
             }
+            tokio::task::consume_budget().await;
         }
-        self.runtime.tasks.fetch_sub(1, Ordering::Release);
+        self.access.runtime.tasks.fetch_sub(1, Ordering::Release);
     }
 
     fn context(&self) -> Context {
-        let runtime = &self.runtime;
+        let Access { runtime, core, entity, .. } = &self.access;
         let registration = runtime.registered.get().map_or(0, |registered| registered.number);
-        let entity = self.entity.clone();
-        Context::for_entity(Arc::clone(&self.core), runtime.path.clone(), registration, entity)
+        let host = Arc::clone(runtime);
+        Context::for_entity(
+            Arc::clone(core),
+            runtime.path.clone(),
+            registration,
+            entity.clone(),
+            host,
+        )
+    }
+
+    /// Returns a message that can share its commit with the turns in the pipeline.
+    fn next_in_group(&mut self) -> Option<Step<T>> {
+        self.pipeline.as_ref().filter(|pipeline| pipeline.has_capacity())?;
+        let Access { core, entity, .. } = &self.access;
+        let next = self.access.with_shard(|local| local.next_in_group(core, entity));
+        next.flatten().map(Step::Handle)
     }
 
     /// Ends the current turn, and returns the next step.
     fn next(&mut self) -> Step<T> {
-        let runtime = &self.runtime;
+        let Access { runtime, core, shard, instance, entity } = &mut self.access;
         // Declared before the guard, so that the application's `Drop` does not run under the lock.
         let mut _stale = None;
-        let mut guard = runtime.lock_shard(self.shard);
-        let Some(local) = guard.as_mut().filter(|local| local.instance == self.instance) else {
+        let mut guard = runtime.lock_shard(*shard);
+        let Some(local) = guard.as_mut().filter(|local| local.instance == *instance) else {
             return Step::Gone;
         };
-        if local.epoch != self.entity.number {
-            self.entity.number = local.epoch;
+        if local.epoch != entity.number {
+            entity.number = local.epoch;
             _stale = self.cached.take_if(|_| runtime.caches_stored_state());
         }
         let mut lost = None;
@@ -148,99 +164,54 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             self.cancel = local.cancel.clone();
             // A fresh token is cancelled only if the node is stopping.
             if self.cancel.is_cancelled() {
-                lost = Some((local.take_queue(&self.entity.key), local.loss_error()));
+                lost = Some((local.take_queue(&entity.key), local.loss_error()));
             }
         }
-        let step = local.next(
-            &self.core,
-            &self.entity.key,
-            &mut self.cached,
-            runtime.factory.stops_before_move(),
-        );
+        let step = local.next(core, &entity.key, &mut self.cached, &runtime.factory);
+        let is_last = matches!(step, Step::Idle(_) | Step::Gone);
+        let alarm = is_last.then(|| local.timers.reindex(&entity.key)).flatten();
         let needs_poll = local.gate.needs_poll();
         drop(guard);
+        runtime.set_alarm(*shard, alarm);
         if needs_poll {
             runtime.progress.notify_waiters();
         }
         if let Some((queue, error)) = lost {
-            record_lost_messages(&self.core, &queue);
+            record_lost_messages(core, &queue);
             queue.into_iter().for_each(|queued| reject(queued.envelope, error.clone()));
         }
         step
     }
 
-    /// Handles one message and commits the result.
-    async fn turn(&mut self, cx: &mut Context, queued: Queued<T>) {
-        let Some(queued) = self.prepare(queued).await else { return };
-        let Some(mut cached) = self.cached.take() else { return };
-        let Some(message) = queued.message.into_inner() else {
-            self.cached = Some(cached);
-            return reject(queued.envelope, Reason::Panicked);
-        };
-        if self.committed.is_none() {
-            self.committed = self.runtime.encode_state(&cached.actor).unwrap_or_default();
-        }
-        cx.staged().is_persistent = self.runtime.store.is_some();
-        let handling = cx.handle(&mut cached.actor, message, queued.envelope);
-        let mut has_begun = false;
-        let handling = async {
-            has_begun = true;
-            handling.await
-        };
-        let Some(handled) = self.cancel.run_until_cancelled(handling).await else {
-            cx.fail_unfinished(has_begun);
-            // The handler may have left the state half changed.
-            return self.mark_stopped(Absence::Stopped);
-        };
-        let is_committed = self.commit(cx, &mut cached, handled).await;
-        self.cached = Some(cached);
-        match handled {
-            Handled::Continues if is_committed => {}
-            Handled::Stops { deletes_state: true } if is_committed => {
-                self.forget_watches();
-                self.stop_actor(Absence::Retired).await;
-            }
-            _ => self.stop_actor(Absence::Stopped).await,
-        }
-    }
-
-    /// Activates the entity for a message. Returns the message if the handler should run;
-    /// otherwise, the message has been rejected or requeued.
-    async fn prepare(&mut self, queued: Queued<T>) -> Option<Queued<T>> {
-        let is_ready = self.cached.is_some() && self.runtime.membership.is_confirmed();
-        if !is_ready && !queued.envelope.is_expired() {
-            let cancel = self.cancel.clone();
-            match cancel.run_until_cancelled(self.activate()).await {
-                Some(Ok(())) => {}
-                Some(Err(error)) => {
-                    error.refuse(queued.envelope);
-                    return None;
-                }
-                None => {
-                    self.requeue(queued);
-                    return None;
-                }
+    /// Handles a message from the queue, unless it has to be rejected or requeued.
+    async fn handle(&mut self, cx: &mut Context, queued: Queued<T>) {
+        if !self.is_ready() && !queued.envelope.is_expired() {
+            match Box::pin(self.activate(cx)).await {
+                Ok(()) => {}
+                Err(ActivationError::Interrupted) => return self.requeue(queued),
+                Err(error) => return error.refuse(queued.envelope),
             }
         }
         if queued.envelope.is_expired() {
-            queued.envelope.drop_expired();
-            return None;
+            return queued.envelope.drop_expired();
         }
         // Other entities may have filled the outbox to the ask's caller since this turn was
         // admitted.
-        let is_draining = || self.with_shard(|local| local.gate.is_draining()) == Some(true);
+        let is_draining = || self.access.with_shard(|local| local.gate.is_draining()) == Some(true);
         if must_wait(&queued.envelope) && !is_draining() {
-            self.requeue(queued);
-            return None;
+            return self.requeue(queued);
         }
-        Some(queued)
+        match queued.message.into_inner() {
+            Some(message) => _ = self.turn(cx, Input::new(message, queued.envelope)).await,
+            None => reject(queued.envelope, Reason::Panicked),
+        }
     }
 
     /// Puts a message whose handler has not started back at the front of the queue.
     fn requeue(&self, queued: Queued<T>) {
         let mut queued = Some(queued);
-        self.with_shard(|local| {
-            let (queue, total) = local.queue(&self.entity.key)?;
+        self.access.with_shard(|local| {
+            let (queue, total) = local.queue(&self.access.entity.key)?;
             queue.push_front(queued.take()?, total);
             Some(())
         });
@@ -249,40 +220,62 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         }
     }
 
+    /// Stops the actor gracefully. Before a move, an actor whose state moves is only deactivated.
+    async fn deactivate(&mut self, cx: &mut Context, absence: Absence) {
+        self.run_stop_hook(cx).await;
+        let keeps_state = matches!(self.access.runtime.factory.hooks, Hooks::PerActivation { .. });
+        if absence == Absence::Passivated || !keeps_state {
+            self.stop_actor(absence).await;
+        }
+    }
+
+    pub(super) async fn run_stop_hook(&mut self, cx: &mut Context) {
+        if let Some(cached) = &mut self.cached {
+            // The hook starts even in a cancelled turn, so that the actor counts as deactivated.
+            tokio::select! { biased;
+                () = cx.run_stop_hook(&mut cached.actor) => {}
+                () = self.cancel.cancelled() => {}
+            }
+            // The hook is not a turn, so nothing that it has staged or requested applies.
+            *cx = self.context();
+        }
+    }
+
     /// Drops the actor. For an actor of another framework, also waits until the actor has stopped.
-    async fn stop_actor(&mut self, absence: Absence) {
+    pub(super) async fn stop_actor(&mut self, absence: Absence) {
         let actor = self.cached.take().map(|cached| cached.actor);
-        if let Some((stop, actor)) = self.runtime.factory.stop.as_ref().zip(actor) {
+        if let Some((stop, actor)) = self.access.runtime.factory.stop.as_ref().zip(actor) {
             self.cancel.run_until_cancelled(stop(actor)).await;
         }
         self.mark_stopped(absence);
     }
 
-    fn mark_stopped(&mut self, absence: Absence) {
+    pub(super) fn mark_stopped(&mut self, absence: Absence) {
         self.absence = absence;
-        self.committed = None;
-        // The watches of a persistent entity outlive its actor.
-        if self.runtime.store.is_none() {
-            self.forget_watches();
+        self.snapshot = None;
+        // The watches and timers of a persistent entity outlive its actor.
+        if self.access.runtime.store.is_none() {
+            self.end_subscriptions();
         }
     }
 
-    fn forget_watches(&self) {
+    /// Ends the entity's watches and timers.
+    pub(super) fn end_subscriptions(&self) {
         // Drop the watches outside the lock, because dropping them wakes tasks.
-        drop(self.with_shard(|local| local.watches.remove(&self.entity.key)));
+        drop(self.access.with_shard(|local| local.end_subscriptions(&self.access.entity.key)));
     }
 
     fn report_gone(&self) {
-        let runtime = &self.runtime;
+        let Access { runtime, entity, .. } = &self.access;
         runtime.idle.decrement(1);
-        if runtime.store.is_none() || self.absence != Absence::Unloaded {
-            runtime.watchers.notify_terminated(&self.entity.key);
+        if runtime.store.is_none() || matches!(self.absence, Absence::Stopped | Absence::Retired) {
+            runtime.watchers.notify_terminated(&entity.key);
         }
         #[cfg(feature = "store")]
-        if self.absence != Absence::Retired
-            && self.with_shard(|local| local.gate.is_open()) == Some(true)
+        if matches!(self.absence, Absence::Unloaded | Absence::Stopped)
+            && self.access.with_shard(|local| local.gate.is_open()) == Some(true)
         {
-            runtime.schedule_restart(&self.core, &self.entity.key, self.absence);
+            runtime.schedule_restart(&self.access.core, &entity.key, self.absence);
         }
     }
 }

@@ -26,6 +26,9 @@ async fn queued_messages_are_limited_per_entity_and_per_node() {
         path: node.path("/entity/k").unwrap(),
         factory,
         store: None,
+        #[cfg(feature = "store")]
+        dispatcher: None,
+        turns: TurnOptions::default(),
         shard_count: 16,
         limits,
         idle: IdleTracker::default(),

@@ -1,7 +1,7 @@
-//! Shard transfer: packs states, watches and queued tells on the old owner, and unpacks them on the
-//! new owner.
+//! Shard transfer: packs states, watches, timers and queued tells on the old owner, and unpacks them
+//! on the new owner.
 //!
-//! All three are sent as entries of the same `Cargo`, distinguished by their wire names. A queued
+//! All of them are sent as entries of the same `Cargo`, distinguished by their wire names. A queued
 //! tell therefore reaches the new owner before the shard opens there, and is handled before any
 //! message that its sender has buffered in the meantime.
 
@@ -12,11 +12,13 @@ use std::sync::atomic::Ordering;
 use serde::{Deserialize, Serialize};
 
 use super::EntityRuntime;
-use super::queue::{Message, Queued, Wrap, reject};
+use super::queue::{Queued, reject};
 use super::shard::{Shard, Transfer};
+use super::timers::{MovedTimers, ShardTimers, TIMERS};
 use crate::address::Address;
 use crate::codec::{Bincode, Bytes, DecodeError, RemoteMessage, decode_reply};
 use crate::event::{DeadLetter, Reason};
+use crate::node::actor::timers::Timer;
 use crate::node::core::Core;
 use crate::node::mailbox::rejected::{TellOrigin, TellSource};
 use crate::node::mailbox::sink::DeliverError;
@@ -45,11 +47,9 @@ pub(super) struct Arrival<A> {
     pub(super) from: Address,
     pub(super) actors: Vec<(Arc<str>, A)>,
     pub(super) watches: Vec<(Arc<str>, Targets)>,
+    pub(super) timers: Vec<(Arc<str>, Vec<Timer>)>,
     pub(super) tells: Vec<(Arc<str>, QueuedTell)>,
 }
-
-/// Decodes one of the message types that a kind accepts.
-pub(super) type Decoder<T> = Box<dyn Fn(&Core, &QueuedTell) -> Option<Message<T>> + Send>;
 
 impl RemoteMessage for QueuedTell {
     const MANIFEST: &'static str = "tellwire.v1.QueuedTell";
@@ -57,13 +57,6 @@ impl RemoteMessage for QueuedTell {
 }
 
 const QUEUED_TELL: &str = "bincode:tellwire.v1.QueuedTell";
-
-pub(super) fn decoder<M: RemoteMessage, T: 'static>(wrap: Wrap<M, T>) -> Decoder<T> {
-    Box::new(move |core, tell| {
-        let codec = core.registry.find(&tell.wire_name);
-        decode_reply::<M>(codec, &tell.wire_name, &tell.payload.0).ok().map(&*wrap)
-    })
-}
 
 impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
     /// Returns whether queues can be transferred between this node and `node`.
@@ -81,6 +74,7 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
         left_behind: &mut Vec<Queued<T>>,
     ) -> Result<Vec<(String, Encoded)>, TellError> {
         let mut entries = self.pack_states(local, to)?;
+        entries.extend(self.pack_shard_timers(local, to)?);
         let accepts_queues = self.exchanges_queues_with(to.core(), &to.peer().address);
         let is_urgent = self.is_urgent.load(Ordering::Relaxed);
         let mut failure = None;
@@ -120,6 +114,30 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
         watches.chain(states).collect()
     }
 
+    /// Encodes the timers of entities whose state moves. If the next owner is too old to run timers,
+    /// they become dead letters.
+    fn pack_shard_timers(
+        &self,
+        local: &mut Shard<T, A>,
+        to: &RemoteRef,
+    ) -> Result<Vec<(String, Encoded)>, TellError> {
+        if self.factory.codec.is_none() || local.timers.is_empty() {
+            return Ok(Vec::new());
+        }
+        if to.peer().negotiation.lists::<MovedTimers>() == Some(true) {
+            let pack = |(key, timers): (&Arc<str>, _)| {
+                Ok((key.to_string(), to.encode_value(&self.pack_timers(timers))?))
+            };
+            return local.timers.iter().map(pack).collect();
+        }
+        let lost = std::mem::take::<ShardTimers>(&mut local.timers);
+        for key in lost.iter().flat_map(|(key, timers)| timers.iter().map(move |_| key)) {
+            let detail = "the entity has moved to a node whose release has no timers";
+            self.report_lost_timer(to.core(), key, Reason::UnknownManifest, detail);
+        }
+        Ok(Vec::new())
+    }
+
     /// Decodes the entries of a shard transfer.
     pub(super) fn unpack_entries(
         &self,
@@ -134,6 +152,7 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
                     from: from.clone(),
                     actors: Vec::new(),
                     watches: Vec::new(),
+                    timers: Vec::new(),
                     tells: Vec::new(),
                 });
             let key = Arc::<str>::from(key);
@@ -142,6 +161,10 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
             } else if let Some(codec) = &self.factory.codec {
                 if let Some(targets) = watch_list::unpack(&entry) {
                     arrival.watches.push((key, targets));
+                } else if entry.wire_name == TIMERS {
+                    let moved = decode_reply(None, TIMERS, &entry.payload)?;
+                    let timers = self.unpack_timers(core, &key, moved);
+                    arrival.timers.push((key, timers));
                 } else if self.store.is_none() {
                     arrival.actors.push((key, (codec.unpack)(core, &entry)?));
                 }
@@ -158,7 +181,7 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
         from: &Address,
         tell: &QueuedTell,
     ) -> Option<Queued<T>> {
-        let decode = || self.decoders.lock().iter().find_map(|decode| decode(core, tell));
+        let decode = || self.decoders.read().decode(core, &tell.wire_name, &tell.payload.0).ok();
         let Some(message) = self.admits(core, from).then(decode).flatten() else {
             self.reject_tell(core, from, tell, Reason::NotAccepted.into());
             return None;

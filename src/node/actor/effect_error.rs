@@ -1,0 +1,93 @@
+//! The errors and limits of timers, reminders, posts and events.
+
+use crate::codec::{CodecError, RemoteMessage, encode};
+
+/// The error returned when a handler cannot start a timer, or stage a reminder, a post or an event.
+///
+/// A call that fails has no effect. The handler may continue, and its other effects still apply.
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum EffectError {
+    /// The actor is not an entity whose kind has a store.
+    #[error(
+        "reminders, posts and events require an entity with a store; call `persist_in` when \
+         starting the kind"
+    )]
+    NotPersistent,
+    /// The kind has no journal for events of this type.
+    #[error("no journal for events of type `{manifest}`; call `emits` when starting the kind")]
+    NoJournal {
+        /// The manifest of the event.
+        manifest: &'static str,
+    },
+    /// The actor does not accept the message of its own timer or reminder.
+    #[error("this actor does not accept messages of type `{manifest}`")]
+    NotAccepted {
+        /// The manifest of the message.
+        manifest: &'static str,
+    },
+    /// The receiver of a post is known to use another store, or no store.
+    #[error("cannot post to the entity kind `{kind}`, which is not persisted in the same store")]
+    OtherStore {
+        /// The kind of the receiver.
+        kind: String,
+    },
+    /// The kind of a post's receiver is not a valid name, so no node can host it.
+    #[error("invalid entity kind name `{kind}`")]
+    Kind {
+        /// The kind of the receiver.
+        kind: String,
+    },
+    /// The key of a post's receiver is empty or longer than 512 bytes.
+    #[error("invalid entity key: {length} bytes long, expected 1 to 512")]
+    Key {
+        /// The length of the key in bytes.
+        length: usize,
+    },
+    /// The name of a timer or reminder is empty or longer than 128 bytes.
+    #[error("invalid timer or reminder name: {length} bytes long, expected 1 to {MAX_NAME_BYTES}")]
+    Name {
+        /// The length of the name in bytes.
+        length: usize,
+    },
+    /// A message exceeds 1 MiB, or the effects of one turn exceed 16 MiB.
+    #[error("too large: {size} bytes (limit {limit})")]
+    TooLarge {
+        /// The size in bytes.
+        size: usize,
+        /// The maximum size in bytes.
+        limit: usize,
+    },
+    /// The actor already has 1,024 timers, or the turn has already staged 1,024 effects.
+    #[error("too many timers of one actor, or effects in one turn (limit {limit})")]
+    TooMany {
+        /// The maximum number.
+        limit: usize,
+    },
+    /// The message could not be encoded.
+    #[error(transparent)]
+    Encode(#[from] CodecError),
+}
+
+debug_in_words!(EffectError);
+
+/// Validates the name of a timer or reminder.
+pub(crate) fn check_name(name: &str) -> Result<(), EffectError> {
+    match name.len() {
+        1..=MAX_NAME_BYTES => Ok(()),
+        length => Err(EffectError::Name { length }),
+    }
+}
+
+/// Encodes the message of an effect, and checks its size.
+pub(crate) fn encode_payload<M: RemoteMessage>(message: &M) -> Result<Vec<u8>, EffectError> {
+    let mut payload = Vec::new();
+    encode(message, &mut payload)?;
+    if payload.len() > MAX_PAYLOAD_BYTES {
+        return Err(EffectError::TooLarge { size: payload.len(), limit: MAX_PAYLOAD_BYTES });
+    }
+    Ok(payload)
+}
+
+const MAX_NAME_BYTES: usize = 128;
+const MAX_PAYLOAD_BYTES: usize = 1 << 20;

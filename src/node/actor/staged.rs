@@ -1,0 +1,171 @@
+//! Staged effects: everything that an entity's handler has done that waits for the commit of the
+//! turn.
+
+use std::any::{Any, TypeId};
+use std::mem;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use super::timers::TimerChange;
+use crate::event::Reason;
+use crate::node::mailbox::Envelope;
+use crate::node::mailbox::rejected::TellSource;
+use crate::node::mailbox::sink::DeliverError;
+use crate::node::peer::turn::{Turn, TurnError};
+
+/// The delivery details of a reminder or a post, as returned by `Context::stored`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoredMessage {
+    /// The name of the reminder. `None` for a post, and for a schedule that the kind declares.
+    pub name: Option<Arc<str>>,
+    /// The time for which the message was scheduled, or at which it was posted. If occurrences were
+    /// missed, this is the earliest of them.
+    pub scheduled: SystemTime,
+    /// The number of later occurrences that are also due, and that this message stands for. For a
+    /// cron schedule, the count stops at 1,000.
+    pub missed: u64,
+    /// The number of the attempt, starting at 1. Attempts that ended in a crash or a store failure
+    /// are not counted.
+    pub attempt: u32,
+    /// A number that is the same for all attempts, and different for each message and occurrence.
+    /// Use it as an idempotency key for calls to external systems.
+    pub token: u128,
+}
+
+/// The kind of an entity on this node, as its handlers see it.
+pub(crate) trait EntityHost: Send + Sync {
+    fn accepts(&self, message_type: TypeId) -> bool;
+    /// Counts the running timers of an entity whose names match `filter`.
+    fn count_timers(&self, key: &str, filter: &dyn Fn(&str) -> bool) -> usize;
+    /// Returns the time of the kind's store in milliseconds, or `None` without a store.
+    fn store_time(&self) -> Option<u64>;
+    /// Returns the entity service's description of the kind's store, or `None` without a store.
+    #[cfg(feature = "store")]
+    fn durability(&self) -> Option<&dyn Any>;
+    /// Returns whether replies wait for the end of the turn, because the turn can still fail.
+    fn is_transactional(&self) -> bool;
+    /// Returns whether an error from the handler rolls the turn back.
+    fn rolls_back(&self) -> bool;
+}
+
+/// The effects of the current message.
+#[derive(Default)]
+pub(crate) struct StagedEffects {
+    pub(super) host: Option<Arc<dyn EntityHost>>,
+    pub(super) deletes_state: bool,
+    pub(super) open: Option<HeldTurn>,
+    /// At most one change per name.
+    pub(super) timers: Vec<TimerChange>,
+    /// The entity service's list of writes to the store.
+    pub(crate) writes: Option<Box<dyn Any + Send + Sync>>,
+    pub(crate) stored: Option<Box<StoredMessage>>,
+    pub(super) failure: Option<Failure>,
+}
+
+/// The effects of a handler that has ended.
+pub(crate) struct FinishedTurn {
+    /// `None` unless the kind is [transactional](EntityHost::is_transactional).
+    pub(crate) held: Option<HeldTurn>,
+    pub(crate) timers: Vec<TimerChange>,
+    #[cfg_attr(not(feature = "store"), expect(dead_code, reason = "only a store takes writes"))]
+    pub(crate) writes: Option<Box<dyn Any + Send + Sync>>,
+    pub(crate) failure: Option<Failure>,
+}
+
+/// The reason why a handler did not succeed.
+#[derive(Debug, Clone)]
+pub(crate) struct Failure {
+    #[cfg_attr(not(feature = "store"), expect(dead_code, reason = "only for stored messages"))]
+    pub(crate) reason: Reason,
+    pub(crate) text: String,
+}
+
+/// The replies and tells of a turn that has not been committed yet. Dropping the value aborts the
+/// turn, because a taken `ReplyTo` must not wait forever.
+#[derive(Debug)]
+pub(crate) struct HeldTurn {
+    pub(super) turn: Arc<Turn>,
+    pub(super) is_ask: bool,
+    /// For a tell, the message's route, which is used to report a failed commit to the sender.
+    source: Option<Arc<TellSource>>,
+    /// The error of a turn that was rolled back.
+    rollback: Option<Arc<str>>,
+    is_ended: bool,
+}
+
+impl StagedEffects {
+    /// Takes the effects of the handler that has just ended.
+    pub(crate) fn finish(&mut self) -> FinishedTurn {
+        self.stored = None;
+        FinishedTurn {
+            held: self.open.take(),
+            timers: mem::take(&mut self.timers),
+            writes: self.writes.take(),
+            failure: self.failure.take(),
+        }
+    }
+
+    pub(crate) fn host(&self) -> Option<&dyn EntityHost> {
+        self.host.as_deref()
+    }
+
+    /// Returns the turn in which replies are to be staged, if the kind is transactional.
+    pub(super) fn turn(&self) -> Option<&Arc<Turn>> {
+        self.open.as_ref().map(|open| &open.turn)
+    }
+
+    /// Records the first failure of an entity's handler.
+    pub(super) fn record_failure(&mut self, reason: Reason, text: &str) {
+        if self.host.is_some() {
+            self.failure.get_or_insert_with(|| Failure { reason, text: text.to_owned() });
+        }
+    }
+
+    /// Returns whether an error from the handler is sent to a caller.
+    pub(super) fn reports_error(&self) -> bool {
+        self.open.as_ref().is_some_and(|open| open.is_ask)
+            && self.host().is_some_and(EntityHost::rolls_back)
+    }
+}
+
+impl HeldTurn {
+    pub(super) fn begin(is_ask: bool, source: Option<Arc<TellSource>>) -> Self {
+        Self { turn: Turn::begin(), is_ask, source, rollback: None, is_ended: false }
+    }
+
+    /// Makes [`release`](Self::release) discard the staged replies, and fail an ask with `error`.
+    pub(crate) fn roll_back(&mut self, error: &str) {
+        self.rollback = Some(error.into());
+    }
+
+    /// Ends the turn with the result of its commit, and runs the staged effects.
+    ///
+    /// After a failed commit an ask fails with the error, and a tell becomes a dead letter.
+    pub(crate) fn release(mut self, commit: Result<(), &str>) {
+        let error = commit.err().map(Arc::from).or(self.rollback.take());
+        self.end(&error.map_or(Ok(()), |error| Err(TurnError::CommitFailed(error))));
+        if let Some((error, source)) = commit.err().zip(self.source.take()) {
+            let detail = Some(error.to_owned());
+            source
+                .reject(DeliverError { reason: Reason::ActorStopped, detail }, Envelope::default());
+        }
+    }
+
+    /// Ends a turn that will not be committed.
+    pub(super) fn abort(mut self, reason: Reason) {
+        self.end(&Err(TurnError::Aborted(reason)));
+    }
+
+    fn end(&mut self, outcome: &Result<(), TurnError>) {
+        if !mem::replace(&mut self.is_ended, true) {
+            self.turn.end(outcome);
+        }
+    }
+}
+
+impl Drop for HeldTurn {
+    fn drop(&mut self) {
+        self.end(&Err(TurnError::Aborted(Reason::ActorStopped)));
+    }
+}

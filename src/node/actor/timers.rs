@@ -1,0 +1,255 @@
+//! Timers: messages that an actor sends to itself, later or repeatedly.
+//!
+//! A due timer stays in its actor's list until the actor is ready to handle it, and never enters
+//! the mailbox. A cancelled timer therefore has no message in flight, and late ticks cannot pile
+//! up.
+
+use std::any::TypeId;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::{Duration, Instant};
+
+use super::Context;
+use super::effect_error::{EffectError, check_name, encode_payload};
+use crate::codec::{Codec, RemoteMessage};
+use crate::node::clock::{WallClock, deadline_after, now};
+use crate::node::mailbox::decode::Convert;
+use crate::time::{Recurrence, Schedule, Timing};
+
+/// The timers of one actor.
+#[derive(Debug, Default)]
+pub(crate) struct Timers(Vec<Timer>);
+
+/// A running timer.
+#[derive(Debug)]
+pub(crate) struct Timer {
+    pub(crate) name: Box<str>,
+    pub(crate) due: Instant,
+    /// Boxed, so that the more common one-shot timers stay small.
+    pub(crate) repeat: Option<Box<Repeat>>,
+    pub(crate) message: TimerMessage,
+}
+
+/// The schedule of a recurring timer.
+#[derive(Debug)]
+pub(crate) struct Repeat {
+    pub(crate) recurrence: Recurrence,
+    /// The wall clock time at which the timer is due, in milliseconds. Only cron schedules need it.
+    pub(crate) scheduled: u64,
+}
+
+/// The message of a timer. It is kept in encoded form, because messages need not be `Clone`.
+#[derive(Debug, Clone)]
+pub(crate) struct TimerMessage {
+    pub(crate) message_type: TypeId,
+    pub(crate) payload: Box<[u8]>,
+}
+
+/// A change to the timers of an actor.
+#[derive(Debug)]
+pub(crate) enum TimerChange {
+    Start(Timer),
+    Cancel(Box<str>),
+}
+
+/// Decodes the timer messages of one type for an actor that handles `T`.
+pub(super) struct TimerDecoder<T> {
+    pub(super) message_type: TypeId,
+    decode: Box<Decode<T>>,
+}
+
+type Decode<T> = dyn Fn(&[u8]) -> Option<T> + Send + Sync;
+
+impl Context {
+    /// Sends `message` to this actor according to `schedule`. Starting a timer with the same name
+    /// again replaces the timer.
+    ///
+    /// The message has no sender. A timer fires only between two messages, and occurrences that
+    /// pass while the actor is busy are coalesced into one message.
+    ///
+    /// Timers live in memory, and end with their actor. The timers of an entity move with its
+    /// state and wake a persistent entity that was passivated, but are lost in a crash; use a
+    /// reminder for work that must happen. In a persistent entity, a change to a timer takes effect
+    /// with the commit of the turn.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// use tellwire::node::{Actor, Context};
+    /// use tellwire::time::Schedule;
+    ///
+    /// struct Heartbeat;
+    ///
+    /// impl Actor<String> for Heartbeat {
+    ///     async fn on_start(&mut self, cx: &mut Context) {
+    ///         let schedule = Schedule::every(Duration::from_secs(5));
+    ///         cx.start_timer("beat", schedule, &"alive".to_owned()).expect("the timer is valid");
+    ///     }
+    ///
+    ///     async fn receive(&mut self, message: String, _: &mut Context) {
+    ///         println!("{message}");
+    ///     }
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns [`EffectError`] if the name is not 1 to 128 bytes long, if this actor does not accept
+    /// the message, if the message cannot be encoded or exceeds 1 MiB, or if the actor already has
+    /// 1,024 timers.
+    pub fn start_timer<M: RemoteMessage>(
+        &mut self,
+        name: &str,
+        schedule: Schedule,
+        message: &M,
+    ) -> Result<(), EffectError> {
+        check_name(name)?;
+        self.check_accepts::<M>()?;
+        if self.other_timer_count(name) >= MAX_TIMERS {
+            return Err(EffectError::TooMany { limit: MAX_TIMERS });
+        }
+        let payload = encode_payload(message)?.into();
+        let message = TimerMessage { message_type: TypeId::of::<M>(), payload };
+        let timer = Timer::new(name, &schedule, message, &self.core.clock);
+        self.change_timers(TimerChange::Start(timer));
+        Ok(())
+    }
+
+    /// Cancels a timer. Its message is not handled afterwards, even if the timer is already due.
+    /// Has no effect if there is no such timer.
+    pub fn cancel_timer(&mut self, name: &str) {
+        self.change_timers(TimerChange::Cancel(name.into()));
+    }
+
+    /// Fails unless this actor accepts messages of type `M`.
+    pub(crate) fn check_accepts<M: RemoteMessage>(&self) -> Result<(), EffectError> {
+        let message_type = TypeId::of::<M>();
+        let is_accepted = self.accepted.contains(&message_type);
+        #[cfg(feature = "entities")]
+        let is_accepted =
+            is_accepted || self.staged.host().is_some_and(|host| host.accepts(message_type));
+        is_accepted.then_some(()).ok_or(EffectError::NotAccepted { manifest: M::MANIFEST })
+    }
+
+    /// Returns the number of timers with a name other than `name`.
+    fn other_timer_count(&self, name: &str) -> usize {
+        #[cfg(feature = "entities")]
+        if let Some((host, entity)) = self.staged.host().zip(self.entity.as_ref()) {
+            let staged = &self.staged.timers;
+            let is_start = |change: &&TimerChange| matches!(change, TimerChange::Start(timer) if *timer.name != *name);
+            let is_unchanged =
+                |other: &str| other != name && staged.iter().all(|change| change.name() != other);
+            let started = staged.iter().filter(is_start).count();
+            return started + host.count_timers(&entity.key, &is_unchanged);
+        }
+        self.timers.iter().filter(|timer| *timer.name != *name).count()
+    }
+
+    fn change_timers(&mut self, change: TimerChange) {
+        #[cfg(feature = "entities")]
+        if self.entity.is_some() {
+            self.staged.timers.retain(|earlier| earlier.name() != change.name());
+            return self.staged.timers.push(change);
+        }
+        self.timers.apply(change);
+    }
+}
+
+impl Timers {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Timer> {
+        self.0.iter()
+    }
+
+    pub(crate) fn apply(&mut self, change: TimerChange) {
+        self.0.retain(|timer| *timer.name != *change.name());
+        if let TimerChange::Start(timer) = change {
+            // Most actors have a single timer, and a `Vec` would reserve space for four.
+            if self.0.is_empty() {
+                self.0.reserve_exact(1);
+            }
+            self.0.push(timer);
+        }
+    }
+
+    /// Returns the time at which the next timer is due.
+    pub(crate) fn next_due(&self) -> Option<Instant> {
+        self.0.iter().map(|timer| timer.due).min()
+    }
+
+    pub(crate) fn is_due(&self) -> bool {
+        self.next_due().is_some_and(|due| due <= now())
+    }
+
+    /// Takes the message of the timer that has been due longest. A one-shot timer is removed, and a
+    /// recurring timer moves to its next occurrence.
+    pub(crate) fn pop_due(&mut self, clock: &WallClock) -> Option<TimerMessage> {
+        let now = now();
+        let (index, timer) = self.0.iter_mut().enumerate().min_by_key(|(_, timer)| timer.due)?;
+        let lateness = now.checked_duration_since(timer.due)?;
+        let Some(repeat) = &mut timer.repeat else { return Some(self.0.remove(index).message) };
+        timer.due = repeat.advance(timer.due, lateness, clock);
+        Some(timer.message.clone())
+    }
+}
+
+impl Timer {
+    fn new(name: &str, schedule: &Schedule, message: TimerMessage, clock: &WallClock) -> Self {
+        let wall_time = clock.ms();
+        let scheduled = schedule.first(wall_time);
+        let delay = match schedule.0 {
+            Timing::After(delay) => delay,
+            _ => scheduled.saturating_sub(wall_time),
+        };
+        let repeat = schedule.recurrence().cloned();
+        Self {
+            name: name.into(),
+            due: deadline_after(Duration::from_millis(delay)),
+            repeat: repeat.map(|recurrence| Box::new(Repeat { recurrence, scheduled })),
+            message,
+        }
+    }
+}
+
+impl Repeat {
+    /// Returns the first occurrence in the future, for a timer that was `due` a time `lateness` ago.
+    fn advance(&mut self, due: Instant, lateness: Duration, clock: &WallClock) -> Instant {
+        if matches!(self.recurrence, Recurrence::Every(_)) {
+            let lateness = u64::try_from(lateness.as_millis()).unwrap_or(u64::MAX);
+            let distance = Duration::from_millis(self.recurrence.advance(0, lateness).next);
+            return due.checked_add(distance).unwrap_or_else(|| deadline_after(distance));
+        }
+        let wall_time = clock.ms();
+        let after = self.scheduled.max(wall_time);
+        self.scheduled = self.recurrence.advance(after, after).next;
+        deadline_after(Duration::from_millis(self.scheduled.saturating_sub(wall_time).max(1)))
+    }
+}
+
+impl TimerChange {
+    fn name(&self) -> &str {
+        match self {
+            Self::Start(timer) => &timer.name,
+            Self::Cancel(name) => name,
+        }
+    }
+}
+
+impl<T> TimerDecoder<T> {
+    pub(super) fn new<M: RemoteMessage>(convert: impl Convert<M, T>) -> Self {
+        let decode = move |payload: &[u8]| M::Codec::decode(payload).ok().map(&convert);
+        Self { message_type: TypeId::of::<M>(), decode: Box::new(decode) }
+    }
+
+    /// Returns `None` if the application's decoder or conversion fails or panics.
+    pub(super) fn decode(&self, payload: &[u8]) -> Option<T> {
+        catch_unwind(AssertUnwindSafe(|| (self.decode)(payload))).ok().flatten()
+    }
+}
+
+/// The maximum number of timers per actor.
+pub(crate) const MAX_TIMERS: usize = 1_024;

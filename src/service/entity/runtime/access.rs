@@ -1,0 +1,87 @@
+//! Store access of one entity, in the current epoch of its shard.
+//!
+//! The epoch in which a turn began may have ended by the time of the commit, because a cancelled
+//! handoff reopens the shard on the same node. A refused call is then repeated in the new epoch.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::EntityRuntime;
+use super::shard::Shard;
+use crate::node::core::Core;
+use crate::node::{Actor, Entity};
+use crate::service::entity::persistence::{Commit, PersistError, Stored, Version};
+
+/// The identity of an entity's task. A commit owns a copy, so that it can run beside a handler.
+pub(super) struct Access<T, A> {
+    pub(super) runtime: Arc<EntityRuntime<T, A>>,
+    pub(super) core: Arc<Core>,
+    pub(super) shard: u16,
+    /// The [`Shard::instance`] to which the task belongs.
+    pub(super) instance: u64,
+    /// The entity, with the epoch in which the current turn began.
+    pub(super) entity: Entity,
+}
+
+impl<T: Send + 'static, A: Actor<T>> Access<T, A> {
+    /// Runs `action` on the shard, unless this node has released the shard since the task began.
+    pub(super) fn with_shard<R>(&self, action: impl FnOnce(&mut Shard<T, A>) -> R) -> Option<R> {
+        let mut guard = self.runtime.lock_shard(self.shard);
+        guard.as_mut().filter(|local| local.instance == self.instance).map(action)
+    }
+
+    pub(super) async fn read(&self) -> Result<Stored, PersistError> {
+        let Some(store) = &self.runtime.store else {
+            return Ok(Stored { state: None, version: Version::NONE });
+        };
+        let mut entity = self.entity.clone();
+        loop {
+            match store.read(&self.core, (self.shard, &entity)).await {
+                Err(PersistError::Fenced(epoch)) => self.advance_epoch(&mut entity, epoch)?,
+                read => return read,
+            }
+        }
+    }
+
+    pub(super) async fn commit(&self, commit: &Commit<'_>) -> Result<(), PersistError> {
+        let Some(store) = &self.runtime.store else { return Ok(()) };
+        let mut entity = self.entity.clone();
+        loop {
+            match store.commit(&self.core, (self.shard, &entity), commit).await {
+                Err(PersistError::Fenced(epoch)) => self.advance_epoch(&mut entity, epoch)?,
+                result => {
+                    self.runtime.has_committed.fetch_or(result.is_ok(), Ordering::Relaxed);
+                    return result;
+                }
+            }
+        }
+    }
+
+    /// Moves `entity` to the shard's current epoch, after the store has refused a call because of
+    /// the epoch `stored`. Fails if `stored` belongs to another owner.
+    pub(super) fn advance_epoch(
+        &self,
+        entity: &mut Entity,
+        stored: u64,
+    ) -> Result<(), PersistError> {
+        let current = self.with_shard(|local| local.epoch);
+        let current = current.filter(|current| *current >= stored && *current > entity.number);
+        entity.number = current.ok_or_else(|| {
+            self.runtime.overtaken.lock().push((self.shard, stored));
+            PersistError::Fenced(stored)
+        })?;
+        Ok(())
+    }
+}
+
+impl<T, A> Clone for Access<T, A> {
+    fn clone(&self) -> Self {
+        Self {
+            runtime: Arc::clone(&self.runtime),
+            core: Arc::clone(&self.core),
+            shard: self.shard,
+            instance: self.instance,
+            entity: self.entity.clone(),
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! Activation: loads an entity's state from the store, creates its actor, and runs its start hook.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use super::EntityRuntime;
+use super::queue::reject;
+use super::shard::Cached;
+use super::task::{Absence, Task};
+use super::turn::{Input, TurnEnd};
+use crate::codec::CodecError;
+use crate::diagnostic::Code;
+use crate::event::Reason;
+use crate::node::core::Core;
+use crate::node::mailbox::sink::DeliverError;
+use crate::node::{Actor, Context, Encoded, Entity, Envelope};
+use crate::service::entity::diagnostics::report;
+use crate::service::entity::persistence::{Commit, PersistError, Stored, version_of};
+
+/// The reason why an entity could not be activated.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ActivationError {
+    #[error(transparent)]
+    Store(#[from] PersistError),
+    #[error("failed to decode the persisted state: {0}")]
+    Unreadable(String),
+    #[error("failed to start the entity: its factory panicked")]
+    Factory,
+    #[error("failed to start the entity: {0}")]
+    Hook(String),
+    /// The shard is being handed off, or the node is stopping.
+    #[error("the entity was interrupted while starting")]
+    Interrupted,
+}
+
+impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
+    /// Returns whether the entity can handle a message without [`activate`](Self::activate).
+    pub(super) fn is_ready(&self) -> bool {
+        let runtime = &self.access.runtime;
+        self.cached
+            .as_ref()
+            .is_some_and(|cached| !runtime.factory.needs_start(&cached.actor, false))
+            && runtime.membership.is_confirmed()
+    }
+
+    /// Waits until this node may run entities, and creates and starts the actor if necessary.
+    pub(super) async fn activate(&mut self, cx: &mut Context) -> Result<(), ActivationError> {
+        self.activate_if(cx, |_| true).await
+    }
+
+    /// Activates a remembered entity, unless the entity has been forgotten.
+    #[cfg(feature = "store")]
+    pub(super) async fn activate_if_stored(&mut self, cx: &mut Context) {
+        // No message is waiting for the error. The failure is reported with the restart.
+        drop(self.activate_if(cx, |stored| stored.state.is_some()).await);
+    }
+
+    async fn activate_if(
+        &mut self,
+        cx: &mut Context,
+        is_wanted: fn(&Stored) -> bool,
+    ) -> Result<(), ActivationError> {
+        // The wait may be long, and the stored state must include all earlier turns.
+        self.flush().await;
+        let is_new = self.cached.is_none();
+        let cancel = self.cancel.clone();
+        let loaded = cancel.run_until_cancelled(self.load(is_wanted)).await;
+        loaded
+            .ok_or(ActivationError::Interrupted)?
+            .inspect_err(|_| self.absence = Absence::Stopped)?;
+        let factory = &self.access.runtime.factory;
+        if !self.cached.as_ref().is_some_and(|cached| factory.needs_start(&cached.actor, is_new)) {
+            return Ok(());
+        }
+        let error = match self.turn(cx, Input::start()).await {
+            TurnEnd::Succeeded if self.cached.is_some() => return Ok(()),
+            TurnEnd::Succeeded => ActivationError::Hook("it stopped itself".to_owned()),
+            TurnEnd::Failed(failure) => ActivationError::Hook(failure.text),
+            TurnEnd::NotCommitted(error) => PersistError::Failed(error).into(),
+            TurnEnd::Interrupted => ActivationError::Interrupted,
+        };
+        // A persistent entity starts over, which also restarts a remembered entity.
+        if self.access.runtime.store.is_some() && self.cached.is_some() {
+            self.stop_actor(Absence::Stopped).await;
+        }
+        Err(error)
+    }
+
+    /// Creates the actor, unless it is in memory or `is_wanted` rejects the stored state.
+    async fn load(&mut self, is_wanted: fn(&Stored) -> bool) -> Result<(), ActivationError> {
+        let access = &self.access;
+        let runtime = &access.runtime;
+        runtime.membership.wait_until_confirmed().await;
+        if self.cached.is_some() {
+            return Ok(());
+        }
+        let stored = access.read().await?;
+        if !is_wanted(&stored) {
+            self.absence = Absence::Retired;
+            return Ok(());
+        }
+        let actor = runtime.build_actor(&access.core, &access.entity, stored.state.as_ref())?;
+        let mut version = stored.version;
+        // Store the key before the first turn, so that the entity is remembered even after a crash
+        // during that turn.
+        if stored.state.is_none() && runtime.stores_keys() {
+            let state = runtime.encode_state(&actor).map_err(|error| {
+                PersistError::Failed(format!("failed to persist the state: {error}"))
+            })?;
+            let commit = Commit { base: Some(version), state: Some(state.as_ref()), ops: &[] };
+            access.commit(&commit).await?;
+            version = version_of(state.as_ref());
+        }
+        self.snapshot = None;
+        self.absence = Absence::Unloaded;
+        self.cached = Some(Cached { actor, version });
+        Ok(())
+    }
+}
+
+impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
+    /// Returns the state of an actor in its stored form, or `None` if the kind neither stores nor
+    /// rolls back states. For a custom actor type, the state is empty, because only the key is
+    /// stored.
+    pub(super) fn encode_state(&self, actor: &A) -> Result<Option<Encoded>, CodecError> {
+        match &self.factory.codec {
+            _ if self.store.is_none() && !self.turns.rolls_back => Ok(None),
+            Some(codec) => (codec.encode_stored)(actor).map(Some),
+            None => Ok(Some(Encoded { wire_name: String::new(), payload: Vec::new() })),
+        }
+    }
+
+    /// Returns whether an entity is stored on creation, even with its initial state.
+    fn stores_keys(&self) -> bool {
+        #[cfg(feature = "store")]
+        if self.remembered.get().is_some() {
+            return true;
+        }
+        self.store.is_some() && self.factory.codec.is_none()
+    }
+
+    /// Creates an actor from its stored state, or else with the factory.
+    fn build_actor(
+        &self,
+        core: &Core,
+        entity: &Entity,
+        state: Option<&Encoded>,
+    ) -> Result<A, ActivationError> {
+        if let Some((state, codec)) = state.zip(self.factory.codec.as_ref()) {
+            return (codec.unpack)(core, state).map_err(|error| {
+                let error = ActivationError::Unreadable(error.to_string());
+                report(core, &self.kind, Code::EntityStateFailed, "a state cannot be read", &error);
+                error
+            });
+        }
+        catch_unwind(AssertUnwindSafe(|| (self.factory.create)(entity.clone()))).map_err(|_| {
+            let detail = format!("most recently for `{}`", entity.key);
+            report(
+                core,
+                &self.kind,
+                Code::EntityPanicked,
+                "the entity factory has panicked",
+                detail,
+            );
+            ActivationError::Factory
+        })
+    }
+}
+
+impl ActivationError {
+    /// Rejects a message for which the entity could not be activated.
+    pub(super) fn refuse(self, mut envelope: Envelope) {
+        match (envelope.reply.take(), &self) {
+            // The caller retries the ask at the new owner.
+            (Some(asker), Self::Store(PersistError::Fenced(_))) => asker.fail(Reason::MailboxGone),
+            (Some(asker), _) => asker.fail_with(self),
+            (None, _) => {
+                let detail = Some(self.to_string());
+                reject(envelope, DeliverError { reason: Reason::ActorStopped, detail });
+            }
+        }
+    }
+}

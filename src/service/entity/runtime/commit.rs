@@ -1,0 +1,212 @@
+//! The commit pipeline of an entity: stores the changes of its turns, and then releases their
+//! replies.
+//!
+//! ```text
+//! turn ─▶ open batch ─▶ commit in flight ─▶ replies, timers, hints
+//! ```
+//!
+//! At most one commit is in flight. The turns that end in the meantime form the next batch (group
+//! commit). If a commit fails, all later turns fail too, because they have seen its state.
+//!
+//! Every commit is fenced by the shard's epoch, and is a compare-and-set on the stored state.
+
+use std::future::{Future, poll_fn};
+use std::mem;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::access::Access;
+use crate::node::actor::staged::HeldTurn;
+use crate::node::actor::timers::TimerChange;
+use crate::node::clock::now;
+use crate::node::{Actor, Encoded};
+use crate::service::entity::persistence::{Commit, Version, Writes, version_of};
+
+/// The result of one turn.
+#[derive(Default)]
+pub(super) struct Change {
+    pub(super) held: Option<HeldTurn>,
+    /// The new state if it has changed. The inner `None` deletes the state.
+    pub(super) state: Option<Option<Arc<Encoded>>>,
+    pub(super) writes: Writes,
+    pub(super) timers: Vec<TimerChange>,
+}
+
+/// The uncommitted turns of an entity. The pipeline makes progress only while it is polled.
+pub(super) struct Pipeline<T, A> {
+    access: Arc<Access<T, A>>,
+    cancel: CancellationToken,
+    /// The version of the stored state after the last commit, if a turn has depended on it.
+    version: Option<Version>,
+    open: Option<Batch>,
+    in_flight: Option<CommitFuture>,
+    /// The error of a failed commit.
+    error: Option<String>,
+}
+
+/// The turns that share a commit.
+struct Batch {
+    began: Instant,
+    turns: usize,
+    held: Vec<HeldTurn>,
+    state: Option<Option<Arc<Encoded>>>,
+    writes: Writes,
+    timers: Vec<TimerChange>,
+}
+
+type CommitFuture = Pin<Box<dyn Future<Output = Result<Option<Version>, String>> + Send>>;
+
+impl Change {
+    pub(super) fn is_read_only(&self) -> bool {
+        self.state.is_none() && self.writes.is_empty()
+    }
+}
+
+/// Awaits a handler. Whenever the handler has to wait, the earlier turns are committed, because
+/// the handler may be waiting for one of their replies.
+pub(super) fn drive<T: Send + 'static, A: Actor<T>, F: Future>(
+    pipeline: &mut Option<Box<Pipeline<T, A>>>,
+    mut handler: Pin<&mut F>,
+) -> impl Future<Output = F::Output> {
+    poll_fn(move |cx| {
+        let output = handler.as_mut().poll(cx);
+        if let Some(pipeline) = pipeline {
+            if output.is_pending() || pipeline.is_overdue() {
+                _ = pipeline.poll(cx);
+            }
+        }
+        output
+    })
+}
+
+impl<T: Send + 'static, A: Actor<T>> Pipeline<T, A> {
+    pub(super) fn new(access: Access<T, A>, cancel: CancellationToken) -> Self {
+        let access = Arc::new(access);
+        Self { access, cancel, version: None, open: None, in_flight: None, error: None }
+    }
+
+    /// Adds a turn. `version` is that of the state which the entity had when it was last idle.
+    pub(super) fn push(&mut self, version: Option<Version>, change: Change) {
+        if let Some(error) = &self.error {
+            return change.held.into_iter().for_each(|held| held.release(Err(error)));
+        }
+        self.version = self.version.or(version);
+        let batch = self.open.get_or_insert_with(|| Batch {
+            began: now(),
+            turns: 0,
+            held: Vec::new(),
+            state: None,
+            writes: Writes::default(),
+            timers: Vec::new(),
+        });
+        batch.turns += 1;
+        batch.held.extend(change.held);
+        batch.state = change.state.or(batch.state.take());
+        batch.writes.append(change.writes);
+        batch.timers.extend(change.timers);
+    }
+
+    /// Returns whether another turn may be added before [`finish`](Self::finish).
+    pub(super) fn has_capacity(&self) -> bool {
+        let has_capacity = |batch: &Batch| {
+            batch.turns.max(batch.writes.len()).max(batch.timers.len()) < MAX_BATCH_ITEMS
+                && batch.writes.bytes() < MAX_BATCH_BYTES
+        };
+        self.error.is_none() && self.open.as_ref().is_none_or(has_capacity)
+    }
+
+    /// Commits all turns. Returns the new version of the stored state, if any turn has used it.
+    pub(super) async fn finish(mut self: Box<Self>) -> Result<Option<Version>, String> {
+        poll_fn(|cx| self.poll(cx)).await;
+        self.error.map_or(Ok(self.version), Err)
+    }
+
+    /// Returns whether the pipeline needs polling, although no handler has had to wait.
+    fn is_overdue(&self) -> bool {
+        let is_old = |batch: &Batch| batch.began + MAX_BATCH_DELAY <= now();
+        self.in_flight.is_some() || self.open.as_ref().is_some_and(is_old)
+    }
+
+    /// Drives the commits, and is ready when no turn is left.
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        loop {
+            if let Some(in_flight) = &mut self.in_flight {
+                let result = ready!(in_flight.as_mut().poll(cx));
+                self.in_flight = None;
+                match result {
+                    Ok(version) => self.version = version.or(self.version),
+                    Err(error) => self.fail(error),
+                }
+            }
+            let Some(batch) = self.open.take() else { return Poll::Ready(()) };
+            let commit = batch.commit(Arc::clone(&self.access), self.version, self.cancel.clone());
+            self.in_flight = Some(Box::pin(commit));
+        }
+    }
+
+    fn fail(&mut self, error: String) {
+        let later = self.open.take().into_iter().flat_map(|batch| batch.held);
+        later.for_each(|held| held.release(Err(&error)));
+        self.error = Some(error);
+    }
+}
+
+impl Batch {
+    /// Writes the batch and releases its turns. Returns the new version if the state has changed.
+    async fn commit<T: Send + 'static, A: Actor<T>>(
+        mut self,
+        access: Arc<Access<T, A>>,
+        base: Option<Version>,
+        cancel: CancellationToken,
+    ) -> Result<Option<Version>, String> {
+        let state = self.state.as_ref().map(Option::as_deref);
+        let result = if state.is_none() && self.writes.is_empty() {
+            Ok(())
+        } else {
+            let commit = Commit { base, state, ops: self.writes.ops() };
+            let cancelled = async {
+                cancel.cancelled().await;
+                sleep(COMMIT_GRACE).await;
+            };
+            tokio::select! { biased;
+                result = access.commit(&commit) => result.map_err(|error| error.to_string()),
+                () = cancelled => Err(COMMIT_CANCELLED.to_owned()),
+            }
+        };
+        match &result {
+            Ok(()) => {
+                access.change_timers(mem::take(&mut self.timers));
+                #[cfg(feature = "store")]
+                access.announce(mem::take(&mut self.writes));
+            }
+            Err(error) => access.log_commit_failure(error),
+        }
+        let outcome = result.as_ref().map(drop).map_err(String::as_str);
+        self.held.into_iter().for_each(|held| held.release(outcome));
+        result.map(|()| state.map(version_of))
+    }
+}
+
+impl<T, A> Access<T, A> {
+    pub(super) fn log_commit_failure(&self, error: &str) {
+        if let Some(held_back) = self.core.log.admit_once((&self.runtime.kind, error)) {
+            tracing::warn!(entity = ?self.entity, error, held_back, "failed to persist entity state");
+        }
+    }
+}
+
+/// The number of turns, writes or timer changes at which a batch is full.
+const MAX_BATCH_ITEMS: usize = 1_024;
+/// The size of effects in bytes at which a batch is full.
+const MAX_BATCH_BYTES: usize = 1 << 20;
+/// The time after which a batch is committed, even if handlers keep running without waiting.
+const MAX_BATCH_DELAY: Duration = Duration::from_millis(1);
+/// The grace period for a commit whose turn was cancelled.
+const COMMIT_GRACE: Duration = Duration::from_millis(100);
+const COMMIT_CANCELLED: &str =
+    "the entity left this node before the store confirmed the commit; the change may be stored";

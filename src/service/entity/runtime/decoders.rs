@@ -1,0 +1,109 @@
+//! Decoders for the message types that a kind accepts. They serve the messages that do not arrive
+//! through a mailbox: transferred tells, timers and stored messages.
+
+use std::any::TypeId;
+
+use super::EntityRuntime;
+use super::queue::{Message, Wrap};
+use crate::codec::{DecodeError, RemoteMessage};
+use crate::format;
+use crate::node::Actor;
+use crate::node::actor::effect_error::encode_payload;
+use crate::node::actor::timers::TimerMessage;
+use crate::node::core::Core;
+
+/// One decoder for each accepted message type.
+pub(super) struct Decoders<T>(Vec<Decoder<T>>);
+
+struct Decoder<T> {
+    message_type: TypeId,
+    /// The [format](crate::format) in which this node encodes the type.
+    format: String,
+    decode: Box<Decode<T>>,
+    /// Converts any readable format into `format`.
+    transcode: fn(&Core, &str, &[u8]) -> Option<Vec<u8>>,
+}
+
+/// Returns `None` if the format is known to belong to another type.
+type Decode<T> =
+    dyn Fn(&Core, &str, &[u8]) -> Option<Result<Message<T>, DecodeError>> + Send + Sync;
+
+impl<T: 'static> Decoders<T> {
+    pub(super) fn add<M: RemoteMessage>(&mut self, wrap: Wrap<M, T>) {
+        self.0.push(Decoder {
+            message_type: TypeId::of::<M>(),
+            format: format::of::<M>(),
+            decode: Box::new(move |core, format, bytes| {
+                Some(decode::<M>(core, format, bytes)?.map(&*wrap))
+            }),
+            transcode: |core, format, bytes| {
+                encode_payload(&decode::<M>(core, format, bytes)?.ok()?).ok()
+            },
+        });
+    }
+
+    /// Returns the format in which this node encodes a type, if the kind accepts the type.
+    pub(super) fn format(&self, message_type: TypeId) -> Option<&str> {
+        let decoder = self.0.iter().find(|decoder| decoder.message_type == message_type);
+        decoder.map(|decoder| &*decoder.format)
+    }
+
+    pub(super) fn decode(
+        &self,
+        core: &Core,
+        format: &str,
+        bytes: &[u8],
+    ) -> Result<Message<T>, String> {
+        let mut first_error = None;
+        for result in self.0.iter().filter_map(|decoder| (decoder.decode)(core, format, bytes)) {
+            match result {
+                Ok(message) => return Ok(message),
+                Err(error) => first_error = first_error.or(Some(error.to_string())),
+            }
+        }
+        let (wire_name, _) = format::split(format);
+        Err(first_error.unwrap_or_else(|| format!("the entity does not accept `{wire_name}`")))
+    }
+
+    /// Converts the message of a timer from another node's format.
+    pub(super) fn transcode(
+        &self,
+        core: &Core,
+        format: &str,
+        bytes: &[u8],
+    ) -> Option<TimerMessage> {
+        self.0.iter().find_map(|decoder| {
+            let payload = (decoder.transcode)(core, format, bytes)?.into();
+            Some(TimerMessage { message_type: decoder.message_type, payload })
+        })
+    }
+}
+
+impl<T> Default for Decoders<T> {
+    fn default() -> Self {
+        Self(Vec::new())
+    }
+}
+
+impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
+    /// Decodes a message in a stored format, and converts it into the type that the entities handle.
+    pub(super) fn decode(&self, core: &Core, format: &str, bytes: &[u8]) -> Result<T, String> {
+        let message = self.decoders.read().decode(core, format, bytes)?;
+        message.into_inner().ok_or_else(|| "the conversion of the message panicked".to_owned())
+    }
+
+    pub(super) fn decode_tick(&self, core: &Core, tick: &TimerMessage) -> Result<T, String> {
+        let format = self.decoders.read().format(tick.message_type).unwrap_or_default().to_owned();
+        self.decode(core, &format, &tick.payload)
+    }
+}
+
+fn decode<M: RemoteMessage>(
+    core: &Core,
+    format: &str,
+    bytes: &[u8],
+) -> Option<Result<M, DecodeError>> {
+    let entry = core.registry.find(format::split(format).0);
+    let may_match = entry.is_none_or(|entry| entry.decodes::<M>());
+    may_match.then(|| format::decode(&core.registry, format, bytes))
+}

@@ -1,0 +1,226 @@
+//! Turns: runs one handler, and commits or rolls back what it has done.
+//!
+//! A rollback restores the state from its encoding before the turn, which is also needed to detect
+//! whether the state has changed.
+
+use std::sync::Arc;
+
+use super::commit::{Change, Pipeline, drive};
+use super::shard::Cached;
+use super::task::{Absence, Task};
+use crate::diagnostic::Code;
+use crate::event::Reason;
+use crate::node::actor::entity::Handled;
+use crate::node::actor::staged::{Failure, FinishedTurn};
+use crate::node::{Actor, Context, Envelope};
+use crate::service::entity::diagnostics::report;
+use crate::service::entity::factory::Hooks;
+use crate::service::entity::persistence::Writes;
+
+/// What a turn handles.
+pub(super) struct Input<T> {
+    /// `None` for the start hook.
+    pub(super) message: Option<T>,
+    pub(super) envelope: Envelope,
+    /// For a stored message, the writes that consume it. They precede the handler's own effects.
+    pub(super) consume: Option<Writes>,
+}
+
+/// The outcome of a turn. Its commit may still be in flight.
+pub(super) enum TurnEnd {
+    Succeeded,
+    /// The handler failed, and its effects were discarded.
+    Failed(Failure),
+    /// The commit has failed, with this error.
+    NotCommitted(String),
+    /// The handler was cancelled by a handoff or a shutdown.
+    Interrupted,
+}
+
+impl<T> Input<T> {
+    pub(super) fn start() -> Self {
+        Self { message: None, envelope: Envelope::default(), consume: None }
+    }
+
+    pub(super) fn new(message: T, envelope: Envelope) -> Self {
+        Self { message: Some(message), envelope, consume: None }
+    }
+}
+
+impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
+    /// Runs a turn of an entity that has been activated.
+    pub(super) async fn turn(&mut self, cx: &mut Context, input: Input<T>) -> TurnEnd {
+        let Input { message, envelope, consume } = input;
+        let Some(mut cached) = self.cached.take() else { return TurnEnd::Interrupted };
+        let runtime = &self.access.runtime;
+        let must_succeed = runtime.turns.rolls_back || consume.is_some() || message.is_none();
+        if self.snapshot.is_none() {
+            self.snapshot = runtime.encode_state(&cached.actor).unwrap_or_default().map(Arc::new);
+        }
+        let handling = cx.handle(&mut cached.actor, message, envelope);
+        let mut has_begun = false;
+        let handling = self.cancel.run_until_cancelled(async {
+            has_begun = true;
+            handling.await
+        });
+        let Some(handled) = drive(&mut self.pipeline, std::pin::pin!(handling)).await else {
+            cx.fail_unfinished(has_begun);
+            drop((cx.staged().finish(), cached));
+            self.flush().await;
+            // The handler may have left the state half changed.
+            self.mark_stopped(Absence::Stopped);
+            return TurnEnd::Interrupted;
+        };
+        let mut finished = cx.staged().finish();
+        let failure =
+            finished.failure.take().filter(|_| must_succeed || handled == Handled::Failed);
+        let recorded = match failure {
+            Some(failure) if handled == Handled::Failed => Err(self.report_panic(failure)),
+            Some(failure) => self.roll_back(&mut cached, finished, failure),
+            None => self.record(&cached, finished, consume, handled),
+        };
+        self.cached = Some(cached);
+        match recorded {
+            Ok(end) if handled == Handled::Continues && self.may_defer_commit() => end,
+            // The remaining cases are rare or wait for the store, so they need not be inline.
+            Ok(end) => Box::pin(self.conclude(cx, end, handled)).await,
+            Err(failure) => Box::pin(self.recover(failure)).await,
+        }
+    }
+
+    /// Adds a successful turn to the next commit. Fails if the state cannot be encoded.
+    fn record(
+        &mut self,
+        cached: &Cached<A>,
+        mut finished: FinishedTurn,
+        consume: Option<Writes>,
+        handled: Handled,
+    ) -> Result<TurnEnd, Failure> {
+        let runtime = &self.access.runtime;
+        let forgets = handled == Handled::Stops { deletes_state: true };
+        let state = if forgets { Ok(None) } else { runtime.encode_state(&cached.actor) };
+        let state = state.map_err(|error| {
+            let message = "a state cannot be persisted";
+            report(&self.access.core, &runtime.kind, Code::EntityStateFailed, message, &error);
+            let text = format!("failed to persist the state: {error}");
+            self.access.log_commit_failure(&text);
+            finished.held.take().into_iter().for_each(|held| held.release(Err(&text)));
+            Failure { reason: Reason::NoReply, text }
+        })?;
+        let has_changed = forgets || state.as_ref() != self.snapshot.as_deref();
+        if has_changed {
+            self.snapshot = state.map(Arc::new);
+        }
+        let mut writes = consume.unwrap_or_default();
+        writes.append(Writes::take(&mut finished));
+        if forgets {
+            writes.cancel_reminders(&self.access.entity);
+        }
+        self.has_changed_reminders |= writes.changes_reminders();
+        let state = has_changed.then(|| self.snapshot.clone());
+        let change = Change { held: finished.held, state, writes, timers: finished.timers };
+        self.stage(Some(cached), change);
+        Ok(TurnEnd::Succeeded)
+    }
+
+    /// Discards the effects of a handler that has returned an error. Fails if the state cannot be
+    /// restored.
+    fn roll_back(
+        &mut self,
+        cached: &mut Cached<A>,
+        finished: FinishedTurn,
+        failure: Failure,
+    ) -> Result<TurnEnd, Failure> {
+        let mut held = finished.held;
+        held.iter_mut().for_each(|held| held.roll_back(&failure.text));
+        // The error may depend on earlier turns, so it waits for their commit like a reply.
+        self.stage(Some(cached), Change { held, ..Change::default() });
+        if self.restore(cached) { Ok(TurnEnd::Failed(failure)) } else { Err(failure) }
+    }
+
+    /// Resets the state to the snapshot, and returns whether that has succeeded.
+    fn restore(&self, cached: &mut Cached<A>) -> bool {
+        let Some(codec) = &self.access.runtime.factory.codec else { return true };
+        let restore = |state| (codec.restore)(&mut cached.actor, &self.access.core, state);
+        self.snapshot.as_deref().map(restore).is_some_and(|restored| restored.is_ok())
+    }
+
+    /// Passes a change to the pipeline, or applies it immediately if it has nothing to wait for.
+    pub(super) fn stage(&mut self, cached: Option<&Cached<A>>, change: Change) {
+        let access = &self.access;
+        if self.pipeline.is_none() && (access.runtime.store.is_none() || change.is_read_only()) {
+            access.change_timers(change.timers);
+            return change.held.into_iter().for_each(|held| held.release(Ok(())));
+        }
+        let new = || Box::new(Pipeline::new(access.clone(), self.cancel.clone()));
+        self.pipeline.get_or_insert_with(new).push(cached.map(|cached| cached.version), change);
+    }
+
+    /// Returns whether the next message may be handled before the earlier turns are committed.
+    fn may_defer_commit(&self) -> bool {
+        let is_enabled = self.access.runtime.turns.groups_commits;
+        self.pipeline.as_ref().is_none_or(|pipeline| is_enabled && pipeline.has_capacity())
+    }
+
+    /// Waits for the commit of a turn, and then stops the actor if the handler has asked for it.
+    async fn conclude(&mut self, cx: &mut Context, end: TurnEnd, handled: Handled) -> TurnEnd {
+        if let Err(error) = self.try_flush().await {
+            return TurnEnd::NotCommitted(error);
+        }
+        if let Handled::Stops { deletes_state } = handled {
+            self.run_stop_hook(cx).await;
+            let is_forgotten = deletes_state && matches!(end, TurnEnd::Succeeded);
+            if is_forgotten {
+                self.end_subscriptions();
+            }
+            self.stop_actor(if is_forgotten { Absence::Retired } else { Absence::Stopped }).await;
+        }
+        end
+    }
+
+    /// Gets rid of a state that is half changed or cannot be encoded.
+    async fn recover(&mut self, failure: Failure) -> TurnEnd {
+        self.flush().await;
+        let runtime = &self.access.runtime;
+        // Without a store, the snapshot is the only good copy of the state.
+        let is_kept =
+            runtime.store.is_none() && matches!(runtime.factory.hooks, Hooks::PerActivation { .. });
+        if let Some(mut cached) = self.cached.take() {
+            let is_restored = is_kept && self.restore(&mut cached);
+            self.cached = Some(cached);
+            if !is_restored {
+                self.stop_actor(Absence::Stopped).await;
+            }
+        }
+        TurnEnd::Failed(failure)
+    }
+
+    fn report_panic(&self, failure: Failure) -> Failure {
+        let detail = format!("most recently `{}`", self.access.entity.key);
+        let kind = &self.access.runtime.kind;
+        report(&self.access.core, kind, Code::EntityPanicked, "a handler has panicked", detail);
+        failure
+    }
+
+    /// Waits until all turns are committed. After a failed commit, the actor is dropped.
+    pub(super) async fn flush(&mut self) {
+        // The senders of the affected messages have been notified.
+        drop(self.try_flush().await);
+    }
+
+    pub(super) async fn try_flush(&mut self) -> Result<(), String> {
+        let Some(pipeline) = self.pipeline.take() else { return Ok(()) };
+        match pipeline.finish().await {
+            Ok(version) => {
+                let update = self.cached.as_mut().zip(version);
+                update.into_iter().for_each(|(cached, version)| cached.version = version);
+                Ok(())
+            }
+            Err(error) => {
+                self.has_failed_commit = true;
+                self.stop_actor(Absence::Stopped).await;
+                Err(error)
+            }
+        }
+    }
+}

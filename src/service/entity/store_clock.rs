@@ -1,0 +1,118 @@
+//! The clock of stored messages: the database server's clock, or the node's wall clock for a file.
+//!
+//! All hosts share the server's clock, so a reminder does not depend on which host has set it. A
+//! host estimates the server's time from the replies to its queries. If the two clocks differ by
+//! more than a minute, either one may be wrong. The host then keeps the last time on which both
+//! agreed, and delivers no timed messages, because a reminder that fires early cannot be undone.
+
+use std::time::Instant;
+
+use parking_lot::Mutex;
+
+use crate::node::clock::{WallClock, now};
+
+/// The clock of one kind. Times are milliseconds since the Unix epoch.
+#[derive(Debug)]
+pub(super) struct StoreClock {
+    wall: WallClock,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The server's time at an instant, once the server has answered.
+    anchor: Option<(Instant, u64)>,
+    has_agreed: bool,
+    /// How far the server's clock is ahead of the host's, if the difference is too large.
+    skew: Option<i64>,
+}
+
+impl StoreClock {
+    pub(super) fn new(wall: WallClock) -> Self {
+        Self { wall, state: Mutex::default() }
+    }
+
+    pub(super) fn now(&self) -> u64 {
+        let estimate = self.state.lock().estimate();
+        estimate.unwrap_or_else(|| self.wall.ms())
+    }
+
+    /// Returns the difference between the clocks in milliseconds, if it suspends timed messages.
+    pub(super) fn skew(&self) -> Option<i64> {
+        self.state.lock().skew
+    }
+
+    /// Takes the server's time from the reply to a query that was sent at `requested_at`.
+    pub(super) fn observe(&self, requested_at: Instant, server_time: Option<u64>) {
+        let Some(earliest) = server_time else { return };
+        let latest = earliest.saturating_add(elapsed_ms(requested_at) + 1);
+        let host = self.wall.ms();
+        let skew = signed(host.clamp(earliest, latest)) - signed(host);
+        let mut state = self.state.lock();
+        state.skew = Some(skew).filter(|skew| skew.unsigned_abs() > MAX_SKEW_MS);
+        if state.skew.is_some() && state.has_agreed {
+            return;
+        }
+        state.has_agreed |= state.skew.is_none();
+        // A slow reply says little about the time, so keep an estimate that is consistent with it.
+        let estimate = state.estimate();
+        let corrected = estimate.unwrap_or(host).clamp(earliest, latest);
+        if estimate != Some(corrected) {
+            state.anchor = Some((now(), corrected));
+        }
+    }
+}
+
+impl State {
+    fn estimate(&self) -> Option<u64> {
+        self.anchor.map(|(at, time)| time.saturating_add(elapsed_ms(at)))
+    }
+}
+
+/// Returns the time since `instant` in milliseconds.
+pub(super) fn elapsed_ms(instant: Instant) -> u64 {
+    u64::try_from(now().saturating_duration_since(instant).as_millis()).unwrap_or(u64::MAX / 2)
+}
+
+fn signed(time: u64) -> i64 {
+    i64::try_from(time).unwrap_or(i64::MAX)
+}
+
+/// The largest difference between the clocks at which timed messages are delivered.
+const MAX_SKEW_MS: u64 = 60_000;
+
+#[cfg(all(test, feature = "testkit"))]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::node::clock::TestClock;
+    use crate::time::system_time;
+
+    const START: u64 = 1_000_000_000;
+
+    fn clock() -> StoreClock {
+        StoreClock::new(WallClock::from(&TestClock::new(system_time(START))))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn clock_follows_server_and_ignores_slow_replies() {
+        let clock = clock();
+        assert_eq!(clock.now(), START);
+        clock.observe(now(), Some(START + 30_000));
+        let requested_at = now();
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        clock.observe(requested_at, Some(START + 30_000));
+        assert_eq!((clock.now(), clock.skew()), (START + 32_000, None));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_step_of_server_is_not_followed_until_clocks_agree() {
+        let clock = clock();
+        clock.observe(now(), Some(START));
+        clock.observe(now(), Some(START + 3_600_000));
+        assert_eq!((clock.now(), clock.skew()), (START, Some(3_600_000)));
+        clock.observe(now(), Some(START + 5_000));
+        assert_eq!((clock.now(), clock.skew()), (START + 5_000, None));
+    }
+}

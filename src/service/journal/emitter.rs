@@ -1,0 +1,56 @@
+//! Event journals of entities: a type-erased handle through which a commit appends to a journal.
+
+use std::any::TypeId;
+use std::sync::Arc;
+
+use super::{FRAMING_BYTES, Journal, JournalError, check_type, stored_format};
+use crate::codec::{Codec, RemoteMessage};
+use crate::format;
+use crate::node::core::Core;
+use crate::store::{FormatName, OpenJournal, Store, WriteOp};
+
+/// A journal to which entities append. Unlike a `Journal`, it does not refer to the node, which
+/// owns the entities.
+pub(crate) struct Emitter {
+    pub(crate) event_type: TypeId,
+    /// The size limit of a record.
+    pub(crate) max_bytes: usize,
+    store: Store,
+    open: Arc<OpenJournal>,
+    format: FormatName,
+    check_type: CheckType,
+}
+
+type CheckType = fn(&Core, &str, Option<&Arc<str>>) -> Result<(), JournalError>;
+
+impl Emitter {
+    pub(crate) fn new<M: RemoteMessage>(journal: &Journal<M>) -> Self {
+        let manifest = format::manifest_with_hashes::<M>();
+        Self {
+            event_type: TypeId::of::<M>(),
+            max_bytes: journal.core.settings.inbound.max_message.saturating_sub(FRAMING_BYTES),
+            store: journal.store.clone(),
+            open: Arc::clone(&journal.open),
+            format: FormatName { codec: M::Codec::NAME, manifest },
+            check_type: check_type::<M>,
+        }
+    }
+
+    pub(crate) fn name(&self) -> &Arc<str> {
+        &self.open.name
+    }
+
+    pub(crate) fn is_in(&self, store: &Store) -> bool {
+        self.store.id() == store.id()
+    }
+
+    pub(crate) fn append_op(&self, message: Vec<u8>) -> WriteOp {
+        WriteOp::Append { journal: Arc::clone(self.name()), format: self.format, message }
+    }
+
+    /// Fails if the journal's records are of another type.
+    pub(crate) async fn check_stored_type(&self, core: &Core) -> Result<(), JournalError> {
+        let format = stored_format(core, &self.store, self.name()).await?;
+        (self.check_type)(core, self.name(), format.as_ref())
+    }
+}

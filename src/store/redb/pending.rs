@@ -1,0 +1,289 @@
+//! The tables of [stored messages](crate::store::pending), which make up store format 3.
+//!
+//! | table | key | value |
+//! |---|---|---|
+//! | `pending` | kind, key, due time, ID | the rest of the row |
+//! | `pending by bucket` | kind, bucket, due time, ID | the key |
+//! | `reminders` | kind, key, name | the due time and the ID |
+//!
+//! Earlier releases would drop these tables when they compact or back up the file. The first row
+//! therefore raises the format version, and a file without rows stays at format 2.
+
+use std::collections::HashSet;
+use std::ops::{Range, RangeInclusive};
+use std::sync::Arc;
+
+use redb::{ReadableTable, Table, TableDefinition, WriteTransaction};
+
+use super::parked::open_optional;
+use super::schema::{ABOUT, DbError, FORMAT_VERSION, RedbBackend, corrupted};
+use super::writer::WriteTables;
+use crate::store::pending::{
+    BUCKET_SHIFT, DueKey, DueRows, DueScan, IMMEDIATE, PARKED, PendingChange, PendingRow,
+    RowStatus, SCHEDULE_NAME, bucket_of,
+};
+use crate::store::{StoreError, WriteOp, slot_of};
+
+pub(super) const PENDING: TableDefinition<'_, RowKey<'_>, RowValue<'_>> =
+    TableDefinition::new("pending");
+pub(super) const BY_BUCKET: TableDefinition<'_, BucketKey<'_>, &str> =
+    TableDefinition::new("pending by bucket");
+pub(super) const REMINDERS: TableDefinition<'_, (&str, &str, &str), (u64, u64)> =
+    TableDefinition::new("reminders");
+
+type RowKey<'a> = (&'a str, &'a str, u64, u64);
+type BucketKey<'a> = (&'a str, u16, u64, u64);
+/// The name, scheduled time, recurrence, attempts, takeovers, error, format and message.
+type RowValue<'a> =
+    (Option<&'a str>, u64, Option<&'a str>, u32, u32, Option<&'a str>, &'a str, &'a [u8]);
+
+/// The tables of stored messages in a write transaction.
+pub(super) struct PendingTables<'a> {
+    rows: Table<'a, RowKey<'static>, RowValue<'static>>,
+    by_bucket: Table<'a, BucketKey<'static>, &'static str>,
+    reminders: Table<'a, (&'static str, &'static str, &'static str), (u64, u64)>,
+    /// The last ID that this transaction has assigned.
+    last_id: Option<u64>,
+}
+
+impl<'a> WriteTables<'a> {
+    /// Returns whether the operation settles a row that no longer exists with the same due time.
+    pub(super) fn is_row_missing(&mut self, op: &WriteOp) -> Result<bool, DbError> {
+        let WriteOp::Pending { kind, key, change: PendingChange::Settle { id, due, .. } } = op
+        else {
+            return Ok(false);
+        };
+        Ok(self.pending_tables()?.rows.get((&**kind, &**key, *due, *id))?.is_none())
+    }
+
+    pub(super) fn change_pending(
+        &mut self,
+        kind: &str,
+        key: &str,
+        change: &PendingChange,
+    ) -> Result<(), DbError> {
+        let transaction = self.transaction;
+        let tables = self.pending_tables()?;
+        match change {
+            PendingChange::Put(row) => tables.put(transaction, kind, key, row),
+            PendingChange::Cancel { name } => tables.cancel(kind, key, name).map(drop),
+            PendingChange::CancelAll => tables.cancel_all(kind, key),
+            PendingChange::Settle { id, due, status } => {
+                tables.settle((kind, key, *due, *id), status.as_ref())
+            }
+        }
+    }
+
+    /// Stores the last assigned ID. Must be called before the commit.
+    pub(super) fn finish_pending(&mut self) -> Result<(), DbError> {
+        if let Some(last_id) = self.pending.as_ref().and_then(|tables| tables.last_id) {
+            let mut about = self.transaction.open_table(ABOUT)?;
+            about.insert(LAST_ID_KEY, &last_id.to_le_bytes()[..])?;
+            about.insert("version", &FORMAT_VERSION.to_le_bytes()[..])?;
+        }
+        Ok(())
+    }
+
+    fn pending_tables(&mut self) -> Result<&mut PendingTables<'a>, DbError> {
+        let tables = match self.pending.take() {
+            Some(tables) => tables,
+            None => PendingTables {
+                rows: self.transaction.open_table(PENDING)?,
+                by_bucket: self.transaction.open_table(BY_BUCKET)?,
+                reminders: self.transaction.open_table(REMINDERS)?,
+                last_id: None,
+            },
+        };
+        Ok(self.pending.insert(tables))
+    }
+}
+
+impl PendingTables<'_> {
+    fn put(
+        &mut self,
+        transaction: &WriteTransaction,
+        kind: &str,
+        key: &str,
+        row: &PendingRow,
+    ) -> Result<(), DbError> {
+        let previous = row.name.as_ref().map(|name| self.cancel(kind, key, name)).transpose()?;
+        let is_same =
+            |old: &PendingRow| row.recurrence.is_some() && old.recurrence == row.recurrence;
+        match previous.flatten().filter(is_same) {
+            Some(old) => self.insert(kind, key, old.id, &old.status, row),
+            None => {
+                let id = self.next_id(transaction)?;
+                self.insert(kind, key, id, &row.status, row)
+            }
+        }
+    }
+
+    fn next_id(&mut self, transaction: &WriteTransaction) -> Result<u64, DbError> {
+        let last_id = match self.last_id {
+            Some(last_id) => last_id,
+            None => {
+                let about = transaction.open_table(ABOUT)?;
+                let stored = about.get(LAST_ID_KEY)?;
+                stored.and_then(|id| id.value().try_into().ok()).map_or(0, u64::from_le_bytes)
+            }
+        };
+        Ok(*self.last_id.insert(last_id + 1))
+    }
+
+    /// Deletes a reminder, and returns its row.
+    fn cancel(&mut self, kind: &str, key: &str, name: &str) -> Result<Option<PendingRow>, DbError> {
+        let found = self.reminders.get((kind, key, name))?.map(|entry| entry.value());
+        found.map(|(due, id)| self.remove((kind, key, due, id))).transpose()
+    }
+
+    fn cancel_all(&mut self, kind: &str, key: &str) -> Result<(), DbError> {
+        let mut names = Vec::new();
+        for entry in self.reminders.range((kind, key, "")..)? {
+            let entry = entry?.0;
+            let (other_kind, other_key, name) = entry.value();
+            if (other_kind, other_key) != (kind, key) {
+                break;
+            }
+            names.push(name.to_owned());
+        }
+        names.retain(|name| name != SCHEDULE_NAME);
+        names.iter().try_for_each(|name| self.cancel(kind, key, name).map(drop))
+    }
+
+    fn settle(&mut self, row_key: RowKey<'_>, status: Option<&RowStatus>) -> Result<(), DbError> {
+        let (kind, key, due, id) = row_key;
+        // An earlier operation of the same write may have cancelled the row.
+        let Some(row) = self.rows.get(row_key)?.map(|value| decode_row(row_key, value.value()))
+        else {
+            return Ok(());
+        };
+        match status {
+            Some(status) if status.due == due => {
+                self.rows.insert(row_key, encode_row(status, &row))?;
+            }
+            Some(status) => {
+                self.remove(row_key)?;
+                self.insert(kind, key, id, status, &row)?;
+            }
+            None => drop(self.remove(row_key)?),
+        }
+        Ok(())
+    }
+
+    /// Inserts the name, recurrence and message of `row` with the given ID and status.
+    fn insert(
+        &mut self,
+        kind: &str,
+        key: &str,
+        id: u64,
+        status: &RowStatus,
+        row: &PendingRow,
+    ) -> Result<(), DbError> {
+        self.rows.insert((kind, key, status.due, id), encode_row(status, row))?;
+        self.by_bucket.insert((kind, bucket_of(key), status.due, id), key)?;
+        if let Some(name) = &row.name {
+            self.reminders.insert((kind, key, &**name), (status.due, id))?;
+        }
+        Ok(())
+    }
+
+    fn remove(&mut self, row_key: RowKey<'_>) -> Result<PendingRow, DbError> {
+        let (kind, key, due, id) = row_key;
+        let row = self.rows.remove(row_key)?.map(|value| decode_row(row_key, value.value()));
+        let row = row.ok_or_else(|| corrupted(format!("the stored message {id} is missing")))?;
+        self.by_bucket.remove((kind, bucket_of(key), due, id))?;
+        if let Some(name) = &row.name {
+            self.reminders.remove((kind, key, &**name))?;
+        }
+        Ok(row)
+    }
+}
+
+impl RedbBackend {
+    /// Runs a scan, and returns the rows that it has found.
+    pub(crate) fn due_keys(&self, scan: &DueScan) -> Result<Vec<DueKey>, StoreError> {
+        let kind = &*scan.kind;
+        let except: HashSet<&str> = scan.except.iter().map(|key| &**key).collect();
+        self.with_database(|database| {
+            let mut found = Vec::new();
+            let Some(table) = open_optional(&database.begin_read()?, BY_BUCKET)? else {
+                return Ok(found);
+            };
+            for (slots, times) in
+                scan.ranges.iter().flat_map(|slots| LISTS.map(|list| (slots, list)))
+            {
+                let bucket = slots.start() >> BUCKET_SHIFT;
+                let end = found.len() + scan.limit;
+                for entry in
+                    table.range((kind, bucket, times.start, 0)..(kind, bucket, times.end, 0))?
+                {
+                    let (bucket_key, key) = entry?;
+                    if is_wanted(key.value(), slots, &except) {
+                        found.push(DueKey { key: key.value().into(), due: bucket_key.value().2 });
+                    }
+                    if found.len() == end {
+                        break;
+                    }
+                }
+            }
+            Ok(found)
+        })
+    }
+
+    /// Returns the rows of an entity that are due at the time `now`.
+    pub(crate) fn due_rows(&self, kind: &str, key: &str, now: u64) -> Result<DueRows, StoreError> {
+        self.with_database(|database| {
+            let mut due = DueRows::default();
+            let Some(table) = open_optional(&database.begin_read()?, PENDING)? else {
+                return Ok(due);
+            };
+            for times in LISTS {
+                let entries =
+                    table.range((kind, key, times.start, 0)..(kind, key, times.end, 0))?;
+                let rows = entries.map(|entry| {
+                    entry.map(|(row_key, value)| decode_row(row_key.value(), value.value()))
+                });
+                due.extend(rows, now)?;
+            }
+            Ok(due)
+        })
+    }
+}
+
+fn is_wanted(key: &str, slots: &RangeInclusive<u16>, except: &HashSet<&str>) -> bool {
+    !except.contains(key) && slots.contains(&slot_of(key))
+}
+
+fn encode_row<'a>(status: &'a RowStatus, row: &'a PendingRow) -> RowValue<'a> {
+    let RowStatus { scheduled, attempts, takeovers, error, .. } = status;
+    let name = row.name.as_deref();
+    let recurrence = row.recurrence.as_deref();
+    (
+        name,
+        *scheduled,
+        recurrence,
+        *attempts,
+        *takeovers,
+        error.as_deref(),
+        &row.format,
+        &row.message,
+    )
+}
+
+fn decode_row(row_key: RowKey<'_>, value: RowValue<'_>) -> PendingRow {
+    let (_, _, due, id) = row_key;
+    let (name, scheduled, recurrence, attempts, takeovers, error, format, message) = value;
+    PendingRow {
+        id,
+        name: name.map(Arc::from),
+        status: RowStatus { due, scheduled, attempts, takeovers, error: error.map(str::to_owned) },
+        recurrence: recurrence.map(str::to_owned),
+        format: format.to_owned(),
+        message: message.to_vec(),
+    }
+}
+
+/// The due times of the immediate rows and of the timed rows.
+const LISTS: [Range<u64>; 2] = [IMMEDIATE..IMMEDIATE + 1, IMMEDIATE + 1..PARKED];
+/// The key in `about` of the last ID of a stored message.
+const LAST_ID_KEY: &str = "pending id";
