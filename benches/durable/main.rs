@@ -1,0 +1,147 @@
+//! Benchmark of persistent entities: commits, reminders, posts and timers.
+//!
+//! `cargo bench --features entities,postgres,testkit --bench durable [-- SCENARIO… [SIZE]]`
+//!
+//! | Scenario   | Measures                                     | `SIZE` and its default        |
+//! |------------|----------------------------------------------|-------------------------------|
+//! | `commit`   | Commits with and without effects             | Milliseconds per round: 1,500 |
+//! | `drain`    | Delivery of overdue reminders                | Reminders: 1,000,000          |
+//! | `lateness` | Lateness of reminders, and latency of posts  | Messages: 2,500               |
+//! | `future`   | Memory and startup with future reminders     | Reminders: 1,000,000          |
+//! | `timers`   | Memory of idle entities and their timers     | Entities: 1,000,000           |
+//! | `sql`      | Entities against one statement per request   | Milliseconds per round: 1,000 |
+//!
+//! Without a scenario, all scenarios run. Two further arguments modify a scenario:
+//!
+//! - `uncapped` makes `drain` deliver all reminders instead of stopping after 20 s per store.
+//! - `relay` makes `sql` connect through a relay that adds 1 ms to each round trip.
+//!
+//! All nodes run in this process. A dedicated PostgreSQL server runs in the temporary directory,
+//! with fsync enabled. A scenario fails if its counts are wrong, but not if it misses a target.
+
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
+
+#[path = "../common/mod.rs"]
+mod common;
+
+mod commit;
+mod counter;
+mod database;
+mod drain;
+mod future;
+mod lateness;
+mod load;
+mod relay;
+mod sql;
+mod timers;
+
+use std::alloc::System;
+use std::fmt::Debug;
+use std::time::{Duration, Instant};
+
+use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
+use tellwire::Node;
+use tellwire::testkit::Postgres;
+
+use crate::common::{Arguments, BoxError};
+
+#[global_allocator]
+static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+
+#[tokio::main]
+async fn main() -> Result<(), BoxError> {
+    let arguments = Arguments::read();
+    let scenarios = ["commit", "drain", "lateness", "future", "timers", "sql"];
+    let wants_all = !scenarios.iter().any(|name| arguments.contains(name));
+    let wants = |name| wants_all || arguments.contains(name);
+    let size = |default, smoke_test| arguments.workload_size(default, smoke_test).max(1);
+    // This scenario runs first, because earlier nodes could free memory during its measurements.
+    if wants("timers") {
+        timers::run(size(1_000_000, 1_000)).await?;
+    }
+    if !wants_all && !scenarios.iter().any(|name| *name != "timers" && wants(name)) {
+        return Ok(());
+    }
+    // The buffer size is PostgreSQL's default, which the test server would otherwise reduce.
+    let Some(server) = Postgres::start_with(&["fsync=on", "shared_buffers=128MB"])? else {
+        println!("the remaining scenarios are skipped because PostgreSQL is not installed");
+        return Ok(());
+    };
+    if wants("commit") {
+        commit::run(&server, Duration::from_millis(size(1_500, 20))).await?;
+    }
+    if wants("lateness") {
+        lateness::run(&server, size(2_500, 50)).await?;
+    }
+    if wants("sql") {
+        let route =
+            if arguments.contains("relay") { sql::Route::Relay } else { sql::Route::Direct };
+        sql::run(&server, Duration::from_millis(size(1_000, 20)), route).await?;
+    }
+    // The large tables come last, so that their vacuuming does not disturb the other scenarios.
+    if wants("future") {
+        future::run(&server, size(1_000_000, 1_000)).await?;
+    }
+    if wants("drain") {
+        let cap = if arguments.contains("uncapped") { Duration::MAX } else { DRAIN_CAP };
+        drain::run(&server, size(1_000_000, 1_000), cap).await?;
+    }
+    Ok(())
+}
+
+/// Starts a node that joins the cluster of `seed`, or forms a new cluster.
+async fn node(seed: Option<&Node>) -> Result<Node, BoxError> {
+    let node = Node::builder("Bench").listen("tcp://127.0.0.1:0").start().await?;
+    node.cluster().join([seed.unwrap_or(&node).address()]).await?;
+    node.cluster().when_up().await?;
+    Ok(node)
+}
+
+/// Waits until `condition` holds, and fails after [`TIMEOUT`].
+async fn wait_until(event: &str, condition: impl Fn() -> bool) -> Result<(), BoxError> {
+    let started = Instant::now();
+    while !condition() {
+        if started.elapsed() > TIMEOUT {
+            return Err(format!("timed out waiting for {event}").into());
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+fn check<T: PartialEq + Debug>(subject: &str, actual: T, expected: T) -> Result<(), BoxError> {
+    if actual == expected {
+        Ok(())
+    } else {
+        Err(format!("{subject} is {actual:?}, but should be {expected:?}").into())
+    }
+}
+
+/// Returns the number of bytes that the process currently has allocated.
+fn heap_bytes() -> f64 {
+    let stats = ALLOCATOR.stats();
+    stats.bytes_allocated as f64 - stats.bytes_deallocated as f64
+}
+
+fn millis(time: Duration) -> f64 {
+    1e3 * time.as_secs_f64()
+}
+
+/// Prints a title and the header of a Markdown table.
+fn print_header(title: &str, columns: &[&str]) {
+    println!("\n### {title}\n");
+    print_row(columns);
+    println!("|---|{}", "---:|".repeat(columns.len() - 1));
+}
+
+fn print_row(cells: &[&str]) {
+    println!("| {} |", cells.join(" | "));
+}
+
+/// The timeout of everything that is expected to succeed.
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The time for which `drain` delivers reminders from each store.
+const DRAIN_CAP: Duration = Duration::from_secs(20);
+/// The default number of shards.
+const SHARDS: usize = 1_024;
