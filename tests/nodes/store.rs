@@ -57,7 +57,8 @@ async fn numbers(node: &Node, store: &Store) -> Vec<u64> {
 }
 
 /// There is a golden file for every format version, compressed because most of the file is empty.
-/// If `WRITE_GOLDEN` is set, the test writes the file of the current format.
+/// If `WRITE_GOLDEN` is set, the test writes the file of format 2. The file of format 3 is tested
+/// in `tests/durable/formats.rs`.
 #[tokio::test]
 async fn stores_of_all_formats_can_be_opened() {
     let folder = tempfile::tempdir().unwrap();
@@ -66,10 +67,10 @@ async fn stores_of_all_formats_can_be_opened() {
         let path = folder.path().join("new");
         fill(&path).await;
         let packed = lz4_flex::compress_prepend_size(&fs::read(path).unwrap());
-        fs::write(golden(CURRENT_FORMAT), packed).unwrap();
+        fs::write(golden(BASE_FORMAT), packed).unwrap();
     }
     let node = node().await;
-    for format in 1..=CURRENT_FORMAT {
+    for format in 1..=BASE_FORMAT {
         let path = folder.path().join(format!("store-{format}"));
         let bytes = fs::read(golden(format)).unwrap();
         fs::write(&path, lz4_flex::decompress_size_prepended(&bytes).unwrap()).unwrap();
@@ -478,5 +479,7 @@ async fn records_are_retained_as_soon_as_follower_starts() {
     .await;
 }
 
-/// The store format written by this version.
-const CURRENT_FORMAT: u8 = 2;
+/// The format of a file that has never held a stored message.
+const BASE_FORMAT: u8 = 2;
+/// The newest store format that this version can open.
+const CURRENT_FORMAT: u8 = 3;
