@@ -3,6 +3,9 @@
 //!
 //! The node prints its address, waits for a command to join a cluster, and runs until its standard
 //! input closes. With `--no-admin SEED`, the node joins through `SEED` and refuses admin queries.
+//!
+//! With `--database`, the program runs a PostgreSQL server instead, and prints its URL. With
+//! `--host URL [SEED]`, it hosts persistent entities, and takes commands from its standard input.
 #![expect(clippy::print_stdout, reason = "the script reads the address")]
 
 use std::error::Error;
@@ -16,6 +19,14 @@ use tellwire::node::{Context, Peers};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
+    #[cfg(feature = "postgres")]
+    match &std::env::args().skip(1).collect::<Vec<_>>()[..] {
+        #[cfg(all(feature = "testkit", unix))]
+        [mode] if mode == "--database" => return storage::run_database(),
+        [mode, url, seeds @ ..] if mode == "--host" => return storage::run_host(url, seeds).await,
+        _ => {}
+    }
+
     let mut settings = ClusterSettings::lan();
     // A killed node must remain a member while the script examines the cluster.
     settings.downing.stable_after = StableAfter::Fixed(Duration::from_secs(600));
@@ -35,4 +46,85 @@ async fn main() -> Result<(), Box<dyn Error>> {
     println!("{}", node.address());
     tokio::task::spawn_blocking(|| io::copy(&mut io::stdin(), &mut io::sink())).await??;
     Ok(())
+}
+
+/// The modes that share a database. Only the new version has the feature `cron`, which therefore
+/// selects the code for reminders, posts and timers.
+#[cfg(feature = "postgres")]
+#[allow(deprecated, unexpected_cfgs, reason = "the old version must compile this module")]
+mod storage {
+    use std::error::Error;
+    use std::io;
+    use std::time::Duration;
+
+    use tellwire::Node;
+    use tellwire::event::Reason;
+    use tellwire::node::Context;
+    use tellwire::service::journal::Store;
+
+    const VERSION: &str = if cfg!(feature = "cron") { "new" } else { "old" };
+    const KIND: &str = "log";
+    const TIMEOUT: Duration = Duration::from_secs(60);
+
+    /// Prints the URL of a new database, or `none` if PostgreSQL is not installed.
+    #[cfg(all(feature = "testkit", unix))]
+    pub(super) fn run_database() -> Result<(), Box<dyn Error>> {
+        let server = tellwire::testkit::Postgres::start()?;
+        let url = server.as_ref().map(tellwire::testkit::Postgres::database).transpose()?;
+        println!("{}", url.as_deref().unwrap_or("none"));
+        io::copy(&mut io::stdin(), &mut io::sink())?;
+        Ok(())
+    }
+
+    /// Answers each command with one line, and shuts down gracefully when the input closes.
+    pub(super) async fn run_host(url: &str, seeds: &[String]) -> Result<(), Box<dyn Error>> {
+        let store = Store::connect(url).await?;
+        let builder = Node::builder("Mixed").listen("tcp://127.0.0.1:0");
+        let node = builder.standalone().start().await?;
+        let seed = seeds.first().map_or(Ok(node.address()), |seed| seed.parse())?;
+        node.cluster().join([seed]).await?;
+        let entities = node.entities_with(KIND, String::new(), handle);
+        let entities = entities.shards(16).kept_in(&store).start()?;
+        println!("{}", node.address());
+
+        while let Some(line) = tokio::task::spawn_blocking(|| io::stdin().lines().next()).await? {
+            let answer = match line?.split(' ').collect::<Vec<_>>()[..] {
+                ["shards"] => entities.shards().len().to_string(),
+                ["lost"] => node.stats().dead_letters_for(Reason::UnknownManifest).to_string(),
+                ["ask", key, message] => {
+                    let reply = node.entity(KIND, key).ask(&message.to_owned(), TIMEOUT).await;
+                    reply.unwrap_or_else(|error| format!("failed {error:?}"))
+                }
+                _ => return Err("unknown command".into()),
+            };
+            println!("{answer}");
+        }
+        let report = node.shutdown(TIMEOUT).await;
+        if report.is_whole() { Ok(()) } else { Err(format!("{report:?}").into()) }
+    }
+
+    /// Runs a command, or adds the message to the state. Replies with the version and the state.
+    async fn handle(
+        log: &mut String,
+        message: String,
+        cx: &mut Context,
+    ) -> Result<(), Box<dyn Error + Send + Sync>> {
+        match message.split(':').collect::<Vec<_>>()[..] {
+            ["get"] => {}
+            #[cfg(feature = "cron")]
+            ["schedule"] => {
+                use tellwire::time::Schedule;
+                let second = Duration::from_secs(1);
+                cx.set_reminder("reminder", Schedule::every(second), &"reminder".to_owned())?;
+                cx.start_timer("timer", Schedule::after(3_600 * second), &"timer".to_owned())?;
+            }
+            #[cfg(feature = "cron")]
+            ["post", key] => cx.post(&cx.resolve_entity(KIND, key), &"posted".to_owned())?,
+            _ => log.push_str(&format!(" {message}")),
+        }
+        if cx.is_ask() {
+            cx.reply(&format!("{VERSION}{log}"))?;
+        }
+        Ok(())
+    }
 }

@@ -3,62 +3,34 @@
 
 The old version is built from the git history, and the new version from the working tree. Each
 command line then operates a cluster with nodes of both versions. The checks rely on exit codes,
-JSON keys and addresses, not on wording.
+JSON keys and addresses, not on wording. Finally, entity hosts of both versions share a database.
 
 With `--build`, the script only builds the old version.
 """
 
 import json
 import os
-import select
 import shutil
 import signal
 import socket
 import subprocess
 import sys
-import time
-from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from processes import ENVIRONMENT, TIMEOUT, CheckError, Node, Version, eventually, start, stop
+from storage import run_storage_scenario
+
 OLD_COMMIT = "61f13a2"
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
-
-# In seconds. Far longer than any step takes, so that only a hang causes a timeout.
-TIMEOUT = 90.0
-POLL_INTERVAL = 0.5
 
 # Exit codes of the command line.
 OK = 0
 PROBLEM_FOUND = 1
 REFUSED = 4
-
-# The command line reads its defaults from these variables.
-ENVIRONMENT = {key: value for key, value in os.environ.items() if not key.startswith("TELLWIRE_")}
-
-
-class CheckError(Exception):
-    """A command did not have the expected result."""
-
-
-@dataclass(frozen=True)
-class Version:
-    """The programs of one version."""
-
-    name: str
-    cli: Path
-    node: Path
-
-
-@dataclass(frozen=True)
-class Node:
-    """A running node."""
-
-    address: str
-    process: subprocess.Popen[str]
 
 
 @dataclass(frozen=True)
@@ -301,22 +273,7 @@ class Scenario:
         return output
 
     def start(self, version: Version, *arguments: str) -> Node:
-        """Starts a node. If this script is killed, the node exits because its input closes."""
-        process = subprocess.Popen(
-            [str(version.node), *arguments],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
-            env=ENVIRONMENT,
-        )
-        self.cleanup.callback(stop, process)
-        assert process.stdout is not None
-        is_readable = select.select([process.stdout], [], [], TIMEOUT)[0]
-        address = process.stdout.readline().strip() if is_readable else ""
-        if not address:
-            raise CheckError(f"{version.node} did not print its address")
-        print(f"    started {version.name} node {address} {' '.join(arguments)}", flush=True)
-        return Node(address, process)
+        return start(version, self.cleanup, *arguments)
 
 
 def has_keys(value: object, *keys: str) -> bool:
@@ -326,24 +283,6 @@ def has_keys(value: object, *keys: str) -> bool:
 def address_of(member: dict[str, Any]) -> str:
     """Returns the address of a member without its UID."""
     return str(member["node"]).partition("#")[0]
-
-
-def stop(process: subprocess.Popen[str]) -> None:
-    process.kill()
-    process.wait()
-
-
-def eventually(check: Callable[[], None]) -> None:
-    """Retries a check until the check passes, and raises the last failure on timeout."""
-    deadline = time.monotonic() + TIMEOUT
-    while True:
-        try:
-            check()
-            return
-        except CheckError:
-            if time.monotonic() > deadline:
-                raise
-        time.sleep(POLL_INTERVAL)
 
 
 def extract_old(source: Path) -> None:
@@ -373,7 +312,8 @@ def build_old() -> Version:
     # The copy keeps the modification time, so cargo does not rebuild an unchanged node.
     shutil.copy2(ROOT / "tests/mixed/node.rs", source / "src/bin/mixed_node.rs")
     target = TARGET / "mixed" / "target"
-    selection = ["--package=tellwire", "--features=cli", "--bin=tellwire", "--bin=mixed_node"]
+    programs = ["--bin=tellwire", "--bin=mixed_node"]
+    selection = ["--package=tellwire", "--features=cli,postgres", *programs]
     command = ["cargo", "build", "--quiet", "--locked", f"--target-dir={target}", *selection]
     subprocess.run(command, cwd=source, check=True)
     return Version("old", target / "debug/tellwire", target / "debug/mixed_node")
@@ -399,6 +339,7 @@ def main() -> None:
     for own, other in ((old, new), (new, old)):
         with ExitStack() as cleanup:
             Scenario(own, other, cleanup).run()
+    run_storage_scenario(old, new)
     print("mixed versions: ok")
 
 

@@ -1,0 +1,80 @@
+"""Starts and stops the node programs of the mixed-version tests."""
+
+import os
+import select
+import subprocess
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+
+# In seconds. Far longer than any step takes, so that only a hang causes a timeout.
+TIMEOUT = 90.0
+POLL_INTERVAL = 0.5
+
+# The command line reads its defaults from these variables.
+ENVIRONMENT = {key: value for key, value in os.environ.items() if not key.startswith("TELLWIRE_")}
+
+
+class CheckError(Exception):
+    """A command did not have the expected result."""
+
+
+@dataclass(frozen=True)
+class Version:
+    """The programs of one version."""
+
+    name: str
+    cli: Path
+    node: Path
+
+
+@dataclass(frozen=True)
+class Node:
+    """A running node."""
+
+    address: str
+    process: subprocess.Popen[str]
+
+
+def start(version: Version, cleanup: ExitStack, *arguments: str) -> Node:
+    """Starts a node. If this script is killed, the node exits because its input closes."""
+    process = subprocess.Popen(
+        [str(version.node), *arguments],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+        env=ENVIRONMENT,
+    )
+    cleanup.callback(stop, process)
+    address = read_line(process, "its address")
+    print(f"    started {version.name} node {address} {' '.join(arguments)}", flush=True)
+    return Node(address, process)
+
+
+def read_line(process: subprocess.Popen[str], expected: str) -> str:
+    assert process.stdout is not None
+    is_readable = select.select([process.stdout], [], [], TIMEOUT)[0]
+    line: str = process.stdout.readline().strip() if is_readable else ""
+    if not line:
+        raise CheckError(f"{process.args!r} did not print {expected}")
+    return line
+
+
+def stop(process: subprocess.Popen[str]) -> None:
+    process.kill()
+    process.wait()
+
+
+def eventually(check: Callable[[], None]) -> None:
+    """Retries a check until the check passes, and raises the last failure on timeout."""
+    deadline = time.monotonic() + TIMEOUT
+    while True:
+        try:
+            check()
+            return
+        except CheckError:
+            if time.monotonic() > deadline:
+                raise
+        time.sleep(POLL_INTERVAL)

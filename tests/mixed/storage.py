@@ -1,0 +1,139 @@
+"""Tests entity hosts of two versions that share a PostgreSQL database."""
+
+from collections import Counter
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+from functools import partial
+
+from processes import TIMEOUT, CheckError, Node, Version, eventually, read_line, start
+
+# The entities of the scenario, which are spread over the 16 shards.
+KEYS = [f"key{number}" for number in range(16)]
+
+
+@dataclass(frozen=True)
+class Entity:
+    """The version that runs an entity, and how often the entity has received each message."""
+
+    version: str
+    received: Counter[str]
+
+
+class StorageScenario:
+    """Entity hosts of both versions on one PostgreSQL database.
+
+    Only the new version has reminders, posts and timers. Each check continues with the cluster that
+    the previous check left.
+    """
+
+    def __init__(self, old: Version, new: Version, url: str, cleanup: ExitStack) -> None:
+        self.start_old = partial(start, old, cleanup, "--host", url)
+        # The old version creates the tables, and keeps running while the new version migrates them.
+        self.old = self.start_old()
+        self.ask_all(self.old, "first")
+        self.new = start(new, cleanup, "--host", url, self.old.address)
+        # The entities that the old host runs after its restart, as they were on arrival.
+        self.moved: dict[str, Entity] = {}
+
+    def run(self) -> None:
+        """Runs all checks."""
+        for check in (
+            self.both_hosts_write_after_migration,
+            self.timers_moving_to_restarted_old_host_become_dead_letters,
+            self.rows_wait_on_old_host,
+            self.rows_are_delivered_once_their_shard_moves,
+        ):
+            print(f"shared database: {check.__name__}", flush=True)
+            check()
+
+    def both_hosts_write_after_migration(self) -> None:
+        self.wait_for_balance()
+        self.ask_all(self.old, "second")
+        entities = self.ask_all(self.new, "third")
+        require_equal({entity.version for entity in entities.values()}, {"old", "new"})
+        require_once(entities, "first", "second", "third")
+
+    def timers_moving_to_restarted_old_host_become_dead_letters(self) -> None:
+        shut_down(self.old)
+        self.ask_all(self.new, "schedule")
+        require_equal(request(self.new, "lost"), "0")
+
+        self.old = self.start_old(self.new.address)
+        self.wait_for_balance()
+        entities = self.ask_all(self.new, "fourth")
+        require_equal({entity.version for entity in entities.values()}, {"old", "new"})
+        require_once(entities, "first", "second", "third", "fourth")
+        self.moved = {key: entity for key, entity in entities.items() if entity.version == "old"}
+        require_equal(request(self.new, "lost"), str(len(self.moved)))
+        require_equal(request(self.old, "lost"), "0")
+
+    def rows_wait_on_old_host(self) -> None:
+        before = self.ask_all(self.new, "get")
+        stayed = {key: entity for key, entity in before.items() if key not in self.moved}
+        for key in KEYS:
+            ask(self.new, next(iter(stayed)), f"post:{key}")
+        # Meanwhile, the new host scans the database for due rows at least once.
+        eventually(lambda: self.require_deliveries(stayed, reminders=7))
+        require_equal({key: ask(self.new, key, "get") for key in self.moved}, self.moved)
+
+    def rows_are_delivered_once_their_shard_moves(self) -> None:
+        shut_down(self.old)
+        eventually(lambda: self.require_deliveries(self.moved, reminders=2))
+        require_once(self.ask_all(self.new, "get"), "first", "second", "third", "fourth", "posted")
+        shut_down(self.new)
+
+    def require_deliveries(self, before: dict[str, Entity], reminders: int) -> None:
+        """Checks that each entity has since received the post, and this many reminders."""
+        for key, earlier in before.items():
+            received = ask(self.new, key, "get").received - earlier.received
+            if received["posted"] != 1 or received["reminder"] < reminders:
+                raise CheckError(f"{key} has received {received}")
+
+    def wait_for_balance(self) -> None:
+        hosts = (self.old, self.new)
+        eventually(lambda: require_equal([request(host, "shards") for host in hosts], ["8", "8"]))
+
+    def ask_all(self, host: Node, message: str) -> dict[str, Entity]:
+        return {key: ask(host, key, message) for key in KEYS}
+
+
+def request(host: Node, command: str) -> str:
+    """Sends a command to an entity host, and returns the answer."""
+    # If the host has exited, the missing answer is reported.
+    with suppress(BrokenPipeError):
+        print(command, file=host.process.stdin, flush=True)
+    return read_line(host.process, f"an answer to `{command}`")
+
+
+def ask(host: Node, key: str, message: str) -> Entity:
+    answer = request(host, f"ask {key} {message}")
+    version, *received = answer.split()
+    if version == "failed":
+        raise CheckError(f"the message `{message}` to {key} {answer}")
+    return Entity(version, Counter(received))
+
+
+def shut_down(host: Node) -> None:
+    """Stops an entity host, which must hand off all of its shards."""
+    host.process.communicate(timeout=TIMEOUT)
+    require_equal(host.process.returncode, 0)
+
+
+def require_once(entities: dict[str, Entity], *messages: str) -> None:
+    for key, entity in entities.items():
+        if any(entity.received[message] != 1 for message in messages):
+            raise CheckError(f"expected each of {messages} once, but {key} has {entity.received}")
+
+
+def require_equal(found: object, expected: object) -> None:
+    if found != expected:
+        raise CheckError(f"expected {expected!r}, but found {found!r}")
+
+
+def run_storage_scenario(old: Version, new: Version) -> None:
+    with ExitStack() as cleanup:
+        url = start(new, cleanup, "--database").address
+        if url == "none":
+            print("shared database: skipped, because PostgreSQL is not installed")
+        else:
+            StorageScenario(old, new, url, cleanup).run()
