@@ -1,9 +1,9 @@
 //! Remoting and clustering for Rust actors.
 //!
 //! tellwire sends typed messages between actors in different processes and tracks which nodes are
-//! up. On top of that, it provides sharded persistent entities, cluster singletons, groups, shared
-//! state and durable journals. An actor can be a closure, a tokio task behind a channel, or an
-//! actor of kameo, ractor or actix.
+//! up. On top of that, it provides sharded persistent entities, timers and reminders, cluster
+//! singletons, groups, shared state and durable journals. An actor can be a closure, a tokio task
+//! behind a channel, or an actor of kameo, ractor or actix.
 //!
 //! # Example
 //!
@@ -55,7 +55,9 @@
 //! | Use existing actors | `adapter` for kameo, ractor, actix and tower; [`node::Mailbox`], [`node::RemoteMessageSink`] |
 //! | Balance load across actors, or broadcast | [`Node::group`], [`service::group`] |
 //! | Run one instance of an actor per cluster | [`Node::singleton`], [`service::singleton`] |
-//! | Shard actors by key and persist their state | `service::entity` |
+//! | Shard actors by key and persist their state | `service::entity::PersistentEntity` |
+//! | Commit events and messages together with a state | `Context::emit`, `Context::post` |
+//! | Send a message later or repeatedly | [`node::Context::start_timer`], `Context::set_reminder`, [`time`] |
 //! | Store messages durably and deliver them to consumers | `service::journal` |
 //! | Replicate values to all members | [`Node::state`], [`service::state`] |
 //! | Learn when an actor stops | [`RemoteRef::watch`], [`node::Context::watch`], [`service::watch`] |
@@ -79,8 +81,9 @@
 //! | `dns` | Seed discovery through SRV records |
 //! | `derive` | `#[derive(RemoteMessage)]` |
 //! | `entities` | Sharded entities |
-//! | `store` | Journals and entity persistence in a file |
-//! | `postgres` | Journals, entity persistence and leases in PostgreSQL |
+//! | `store` | Journals, entity persistence and reminders in a file |
+//! | `postgres` | Journals, entity persistence, reminders and leases in PostgreSQL |
+//! | `cron` | Cron schedules with time zones, for timers and reminders |
 //! | `kameo`, `ractor`, `actix`, `tower` | Adapters for these frameworks |
 //! | `admin`, `page`, `metrics` | Admin queries; a dashboard with health checks; the `metrics` facade |
 //! | `otel` | OpenTelemetry trace propagation |
@@ -187,6 +190,9 @@ mod manual {
     #[cfg(all(feature = "entities", feature = "store"))]
     #[doc = include_str!("../docs/guides/entities.md")]
     struct GuidesEntities;
+    #[cfg(all(feature = "cron", feature = "entities", feature = "store", feature = "testkit"))]
+    #[doc = include_str!("../docs/guides/time.md")]
+    struct GuidesTime;
     #[cfg(feature = "store")]
     #[doc = include_str!("../docs/guides/journals.md")]
     struct GuidesJournals;
