@@ -1,43 +1,172 @@
+use std::error::Error;
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
 use serde::{Deserialize, Serialize};
 use tellwire::codec::Bincode;
-use tellwire::node::{Context, ReplyError};
+use tellwire::node::Context;
+use tellwire::service::entity::PersistentEntity;
+use tellwire::time::Schedule;
 
-/// The state of one auction, which is also the reply to every command.
-#[derive(Clone, Default, Serialize, Deserialize)]
+/// After a bid, the auction stays open for at least this many seconds.
+const EXTENSION: u64 = 5;
+
 pub(crate) struct Auction {
-    pub(crate) winner: Option<String>,
-    pub(crate) price: u64,
+    pub(crate) item: Arc<str>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Lot {
+    /// The Unix time in seconds at which bidding ends, or `None` until the auction is opened.
+    pub(crate) deadline: Option<u64>,
+    pub(crate) bids: Vec<Bid>,
+    pub(crate) closed: bool,
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Bid {
-    bidder: String,
-    amount: u64,
+    pub(crate) bidder: String,
+    pub(crate) amount: u64,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Command {
+    Open { seconds: NonZeroU32 },
     Bid(Bid),
     Get,
+    Close,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Reply {
+    Lot(Lot),
+    NotFound,
+    Rejected(String),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Event {
+    pub(crate) item: String,
+    change: Change,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Change {
+    Deadline(u64),
+    Bid(Bid),
+    Closed(u64),
+    Invoiced(String),
 }
 
 tellwire::remote_messages! {
     table MESSAGES, codec = Bincode;
-    "auction.v1.Auction" => Auction,
-    "auction.v1.Command" => Command,
+    "auction.v2.Lot" => Lot,
+    "auction.v2.Bid" => Bid,
+    "auction.v2.Command" => Command,
+    "auction.v2.Reply" => Reply,
+    "auction.v2.Event" => Event,
 }
 
-pub(crate) async fn handle(
-    auction: &mut Auction,
-    command: Command,
-    cx: &mut Context,
-) -> Result<(), ReplyError> {
-    match command {
-        Command::Bid(bid) if bid.amount > auction.price => {
-            auction.winner = Some(bid.bidder);
-            auction.price = bid.amount;
+type Failure = Box<dyn Error + Send + Sync>;
+
+impl PersistentEntity for Auction {
+    const KIND: &'static str = "auction";
+    type State = Lot;
+    type Message = Command;
+    type Reply = Reply;
+    type Error = Failure;
+
+    async fn handle(
+        &mut self,
+        lot: &mut Lot,
+        command: Command,
+        cx: &mut Context,
+    ) -> Result<Reply, Failure> {
+        let now = cx.now().duration_since(UNIX_EPOCH)?.as_secs();
+        let price = lot.bids.last().map_or(0, |bid| bid.amount);
+        let reject = |reason: &str| Ok(Reply::Rejected(reason.to_owned()));
+        match (command, lot.deadline) {
+            (Command::Open { seconds }, None) => {
+                self.set_deadline(lot, now + u64::from(seconds.get()), cx)?;
+            }
+            (_, None) => return Ok(Reply::NotFound),
+            (Command::Open { .. }, _) => return reject("the auction already exists"),
+            (Command::Get, _) => {}
+            // The retry of an accepted bid succeeds and changes nothing.
+            (Command::Bid(bid), _) if lot.bids.contains(&bid) => {}
+            (Command::Bid(bid), Some(deadline)) => {
+                if lot.closed || now >= deadline {
+                    return reject("the auction has ended");
+                } else if bid.amount <= price {
+                    return reject(&format!("the amount must exceed {price}"));
+                }
+                lot.bids.push(bid.clone());
+                cx.emit(&self.event(Change::Bid(bid)))?;
+                if now + EXTENSION > deadline {
+                    self.set_deadline(lot, now + EXTENSION, cx)?;
+                }
+            }
+            (Command::Close, _) => {
+                lot.closed = true;
+                cx.emit(&self.event(Change::Closed(now)))?;
+                if let Some(winning_bid) = lot.bids.last() {
+                    cx.post(&cx.entity_of::<Invoice>(&self.item), winning_bid)?;
+                }
+            }
         }
-        Command::Bid(_) | Command::Get => {}
+        Ok(Reply::Lot(lot.clone()))
     }
-    cx.reply(auction)
+}
+
+impl Auction {
+    fn set_deadline(&self, lot: &mut Lot, deadline: u64, cx: &mut Context) -> Result<(), Failure> {
+        lot.deadline = Some(deadline);
+        let schedule = Schedule::at(UNIX_EPOCH + Duration::from_secs(deadline));
+        cx.set_reminder("close", schedule, &Command::Close)?;
+        Ok(cx.emit(&self.event(Change::Deadline(deadline)))?)
+    }
+
+    fn event(&self, change: Change) -> Event {
+        Event { item: self.item.to_string(), change }
+    }
+}
+
+pub(crate) struct Invoice {
+    pub(crate) item: Arc<str>,
+    pub(crate) payments: PaymentClient,
+}
+
+impl PersistentEntity for Invoice {
+    const KIND: &'static str = "invoice";
+    type State = String;
+    type Message = Bid;
+    type Reply = ();
+    type Error = Failure;
+
+    async fn handle(
+        &mut self,
+        receipt: &mut String,
+        bid: Bid,
+        cx: &mut Context,
+    ) -> Result<(), Failure> {
+        let token = cx.stored().ok_or("an invoice must be posted")?.token;
+        *receipt = self.payments.charge(&bid, token).await?;
+        Ok(cx.emit(&Event {
+            item: self.item.to_string(),
+            change: Change::Invoiced(receipt.clone()),
+        })?)
+    }
+}
+
+/// A stand-in for the client of a payment provider, which charges once per idempotency key.
+pub(crate) struct PaymentClient;
+
+impl PaymentClient {
+    async fn charge(&self, bid: &Bid, idempotency_key: u128) -> Result<String, Failure> {
+        let receipt = format!("{idempotency_key:032x}");
+        tracing::info!(bid.bidder, bid.amount, receipt, "charged the winner");
+        Ok(receipt)
+    }
 }

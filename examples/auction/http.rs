@@ -1,52 +1,106 @@
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use axum::extract::{Path, State};
-use axum::http::StatusCode;
-use axum::{Form, Json, Router, routing};
-use serde_json::{Value, json};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::sse::{self, KeepAlive, Sse};
+use axum::response::{IntoResponse, Response};
+use axum::{BoxError, Form, Json, Router, routing};
+use futures_util::{TryStreamExt, future};
+use serde::Deserialize;
+use serde_json::json;
 use tellwire::Node;
+use tellwire::service::group::RouteAskError;
+use tellwire::service::journal::Journal;
 
-use crate::auction::{Auction, Bid, Command};
+use crate::auction::{Auction, Bid, Command, Event, Reply};
 
-type Response = (StatusCode, Json<Value>);
+#[derive(Deserialize)]
+struct Terms {
+    seconds: NonZeroU32,
+}
 
-pub(crate) fn router(node: Node) -> Router {
+pub(crate) fn router(node: Node, journal: Option<Journal<Event>>) -> Router {
+    let events = routing::get(events).with_state(journal);
     Router::new()
-        .route("/auctions/{item}", routing::get(get).post(bid))
+        .route("/auctions/{item}", routing::get(get).put(open).post(bid))
+        .route("/auctions/{item}/events", events.clone())
+        .route("/events", events)
         .route("/members", routing::get(members))
         .with_state(node)
 }
 
-async fn get(State(node): State<Node>, Path(item): Path<String>) -> Response {
+async fn get(node: State<Node>, item: Path<String>) -> Response {
     ask(&node, &item, Command::Get).await
 }
 
-async fn bid(State(node): State<Node>, Path(item): Path<String>, Form(bid): Form<Bid>) -> Response {
+async fn open(node: State<Node>, item: Path<String>, terms: Form<Terms>) -> Response {
+    ask(&node, &item, Command::Open { seconds: terms.seconds }).await
+}
+
+async fn bid(node: State<Node>, item: Path<String>, Form(bid): Form<Bid>) -> Response {
+    if bid.bidder.trim().is_empty() || bid.bidder.len() > 64 {
+        return error(
+            StatusCode::UNPROCESSABLE_ENTITY,
+            "the bidder must be a name of 1 to 64 bytes",
+        );
+    }
     ask(&node, &item, Command::Bid(bid)).await
 }
 
 async fn ask(node: &Node, item: &str, command: Command) -> Response {
-    let entity = node.entity("auction", item);
-    match entity.ask(&command, Duration::from_secs(10)).await {
-        Ok(Auction { winner, price }) => {
-            let host = entity.location().map(|address| address.to_string());
-            (StatusCode::OK, Json(json!({ "host": host, "price": price, "winner": winner })))
+    let auction = node.entity_of::<Auction>(item);
+    match auction.ask(&command, Duration::from_secs(10)).await {
+        Ok(Reply::Lot(lot)) => {
+            let host = auction.untyped().location().map(|address| address.to_string());
+            Json(json!({ "host": host, "lot": lot })).into_response()
         }
-        Err(error) => {
-            tracing::warn!(item, %error, "ask failed");
-            if error.may_have_run() {
-                (StatusCode::GATEWAY_TIMEOUT, Json(json!({ "error": "outcome unknown" })))
+        Ok(Reply::NotFound) => error(StatusCode::NOT_FOUND, "no such auction"),
+        Ok(Reply::Rejected(reason)) => error(StatusCode::CONFLICT, &reason),
+        Err(RouteAskError::Key { .. }) => {
+            error(StatusCode::BAD_REQUEST, "the item must be a name of 1 to 512 bytes")
+        }
+        Err(failure) => {
+            tracing::warn!(item, %failure, "ask failed");
+            if failure.may_have_run() {
+                error(StatusCode::GATEWAY_TIMEOUT, "outcome unknown")
             } else {
-                (StatusCode::SERVICE_UNAVAILABLE, Json(json!({ "error": "not processed" })))
+                error(StatusCode::SERVICE_UNAVAILABLE, "not processed")
             }
         }
     }
 }
 
-async fn members(State(node): State<Node>) -> String {
+/// Streams the past and future events of one auction, or of all auctions.
+async fn events(
+    State(journal): State<Option<Journal<Event>>>,
+    item: Option<Path<String>>,
+    headers: HeaderMap,
+) -> Response {
+    let last = headers.get("last-event-id").map_or(Some(0), |id| id.to_str().ok()?.parse().ok());
+    let Some(from) = last.and_then(|last: u64| last.checked_add(1)) else {
+        return error(StatusCode::BAD_REQUEST, "Last-Event-ID must be the number of an event");
+    };
+    let Some(journal) = journal else {
+        return error(StatusCode::NOT_IMPLEMENTED, "events require a node with a store");
+    };
+    let is_wanted = move |event: &Event| item.as_ref().is_none_or(|item| **item == event.item);
+    let records = journal.tail(from).err_into::<BoxError>();
+    let records = records.try_filter(move |record| future::ready(is_wanted(&record.message)));
+    let events = records.and_then(|record| async move {
+        Ok(sse::Event::default().id(record.number.to_string()).json_data(record.message)?)
+    });
+    Sse::new(events).keep_alive(KeepAlive::default()).into_response()
+}
+
+async fn members(node: State<Node>) -> String {
     let members = node.cluster().members();
     members
         .iter()
         .map(|member| format!("{} {}\n", member.node().address(), member.status()))
         .collect()
+}
+
+fn error(status: StatusCode, reason: &str) -> Response {
+    (status, Json(json!({ "error": reason }))).into_response()
 }

@@ -1,10 +1,13 @@
-//! An auction service over HTTP, with a persistent entity for each item. `docs/tutorial.md` builds
-//! this program, runs it as a cluster of three processes, and kills one of them.
+//! An auction service over HTTP, with a persistent entity for each item. A reminder closes the
+//! auction, a post creates its invoice, and a journal feeds the live updates. `docs/tutorial.md`
+//! builds this program, runs it as a cluster of three processes, and kills them.
 //!
 //! ```text
 //! export AUCTION_LISTEN=tcp://127.0.0.1:2551 AUCTION_SEEDS=tcp://127.0.0.1:2551
 //! cargo run --features tutorial --example auction -- 127.0.0.1:8081 auctions.db
+//! curl -X PUT 127.0.0.1:8081/auctions/lamp -d seconds=30
 //! curl 127.0.0.1:8081/auctions/lamp -d bidder=ada -d amount=100
+//! curl -N 127.0.0.1:8081/auctions/lamp/events
 //! ```
 
 mod auction;
@@ -18,7 +21,7 @@ use tellwire::node::ShutdownReport;
 use tellwire::service::journal::Store;
 use tokio::net::TcpListener;
 
-use crate::auction::Auction;
+use crate::auction::{Auction, Invoice, PaymentClient};
 
 #[tokio::main]
 async fn main() -> Result<ShutdownReport, Box<dyn Error>> {
@@ -33,12 +36,19 @@ async fn main() -> Result<ShutdownReport, Box<dyn Error>> {
     };
 
     let node = Node::builder("Auction").from_env("AUCTION")?.start().await?;
+    let mut journal = None;
     if let Some(store) = &store {
-        node.entities_with("auction", Auction::default(), auction::handle)
+        let events = journal.insert(node.journal("auction-events", store)?);
+        node.entities_of(|entity| Auction { item: entity.key })
             .persist_in(store)
+            .emits(events)
+            .start()?;
+        node.entities_of(|entity| Invoice { item: entity.key, payments: PaymentClient })
+            .persist_in(store)
+            .emits(events)
             .start()?;
     }
 
-    tokio::spawn(axum::serve(listener, http::router(node.clone())).into_future());
+    tokio::spawn(axum::serve(listener, http::router(node.clone(), journal)).into_future());
     Ok(node.run_until_signal(Duration::from_secs(20)).await)
 }

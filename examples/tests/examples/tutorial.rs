@@ -1,17 +1,25 @@
 //! End-to-end test of the program in `docs/tutorial.md`. As in the tutorial, three processes are
 //! driven over HTTP, and a process is killed.
 
+#[path = "tutorial/client.rs"]
+mod client;
+#[path = "tutorial/crashes.rs"]
+mod crashes;
+
 use std::collections::BTreeSet;
-use std::io::{self, Read, Write};
+use std::fs::{self, File};
+use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, Command};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use tellwire::testkit::Postgres;
+use tempfile::NamedTempFile;
 use tokio::net::TcpSocket;
 
+use self::client::{EventStream, Response, exchange, request};
 use crate::{TIMEOUT, kill, program};
 
 #[test]
@@ -22,8 +30,9 @@ fn file_backed_auctions_are_unavailable_until_node_restarts() {
     let mut cluster = Cluster::new();
     cluster.start(0, store);
     cluster.wait_for_members(0, 1);
-    assert_eq!(cluster.bid_until_answered(0, "lamp", "ada", 100)["winner"], "ada");
-    assert_eq!(cluster.bid_until_answered(0, "lamp", "bob", 90)["winner"], "ada");
+    cluster.open(0, "lamp", 3_600);
+    assert_eq!(best_bid(&cluster.bid_until_answered(0, "lamp", "ada", 100)), ("ada", 100));
+    assert_eq!(cluster.bid(0, "lamp", "bob", 90).unwrap().status, 409);
 
     cluster.start(1, None);
     cluster.start(2, None);
@@ -31,15 +40,91 @@ fn file_backed_auctions_are_unavailable_until_node_restarts() {
     cluster.wait_for_members(2, 3);
     let lamp = cluster.bid_until_answered(1, "lamp", "bob", 120);
     assert_eq!(lamp["host"], cluster.address(0));
+    assert_eq!(cluster.request(1, "GET", "/events", "").unwrap().status, 501);
 
     cluster.kill(0);
-    let response = cluster.request(2, "/auctions/lamp", None).unwrap();
+    let response = cluster.request(2, "GET", "/auctions/lamp", "").unwrap();
     assert!([503, 504].contains(&response.status), "{response:?}");
 
     cluster.start(0, store);
-    let lamp = cluster.get(2, "lamp");
-    assert_eq!(lamp["winner"], "bob");
-    assert_eq!(lamp["price"], 120);
+    assert_eq!(best_bid(&cluster.get(2, "lamp")), ("bob", 120));
+}
+
+#[test]
+fn late_bid_extends_auction_which_closes_after_restart() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("auctions.db");
+    let mut cluster = Cluster::new();
+    cluster.start(0, file.to_str());
+    cluster.open(0, "other", 3_600);
+    // On a slow machine, an auction can end before the bid arrives.
+    let mut items = (0..).map(|number| format!("vase-{number}"));
+    let (item, auction) = wait_for("an accepted bid", || {
+        let item = items.next()?;
+        cluster.open(0, &item, 3);
+        let auction = cluster.bid(0, &item, "ada", 100).ok()?.auction()?;
+        Some((item, auction))
+    });
+    let deadline = auction["lot"]["deadline"].as_u64().unwrap();
+
+    cluster.kill(0);
+    wait_for("the deadline", || (now() >= deadline).then_some(()));
+    cluster.start(0, file.to_str());
+    cluster.wait_for_members(0, 1);
+
+    let path = format!("/auctions/{item}/events");
+    let watch = |last: &str| EventStream::open(cluster.http_address(0), &path, last).unwrap();
+    let mut stream = watch("0");
+    let events = [(); 5].map(|()| wait_for("an event", || stream.poll().unwrap()));
+    let [opened, bid, extended, closed, invoiced] =
+        events.each_ref().map(|event| &event.data["change"]);
+    assert!(opened["deadline"].as_u64().unwrap() < deadline);
+    assert_eq!(bid["bid"]["amount"], 100);
+    assert_eq!(extended["deadline"], deadline);
+    assert!(closed["closed"].as_u64().unwrap() >= deadline);
+    assert!(invoiced["invoiced"].is_string());
+
+    let mut resumed = watch(&events[2].id.to_string());
+    assert_eq!(wait_for("an event", || resumed.poll().unwrap()).id, events[3].id);
+    assert_eq!(cluster.bid(0, &item, "bob", 200).unwrap().status, 409);
+    let retried = cluster.bid_until_answered(0, &item, "ada", 100);
+    assert_eq!(retried["lot"]["bids"], auction["lot"]["bids"]);
+}
+
+#[test]
+fn invalid_requests_are_client_errors() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::new();
+    cluster.start(0, directory.path().join("auctions.db").to_str());
+    cluster.open(0, "lamp", u32::MAX);
+    let long_item = "x".repeat(513);
+    let long_bidder = format!("bidder={}&amount=1", "x".repeat(65));
+    for (method, item, form, status) in [
+        ("GET", "vase", "", 404),
+        ("POST", "vase", "bidder=ada&amount=1", 404),
+        ("GET", long_item.as_str(), "", 400),
+        ("PUT", "lamp", "seconds=1", 409),
+        ("PUT", "vase", "", 422),
+        ("PUT", "vase", "seconds=0", 422),
+        ("PUT", "vase", "seconds=18446744073709551615", 422),
+        ("POST", "lamp", "bidder=ada", 422),
+        ("POST", "lamp", "bidder=ada&amount=-1", 422),
+        ("POST", "lamp", "bidder=ada&amount=0", 409),
+        ("POST", "lamp", "bidder=+&amount=1", 422),
+        ("POST", "lamp", long_bidder.as_str(), 422),
+    ] {
+        let response = cluster.request(0, method, &format!("/auctions/{item}"), form).unwrap();
+        assert_eq!(response.status, status, "{method} {item} {form}: {response:?}");
+    }
+    for last in ["lamp", "-1", "18446744073709551615"] {
+        let head = format!("GET /events HTTP/1.0\r\nLast-Event-ID: {last}\r\n\r\n");
+        assert_eq!(
+            exchange(cluster.http_address(0), &head, TIMEOUT).unwrap().status,
+            400,
+            "{last}"
+        );
+    }
+    assert_eq!(cluster.get(0, "lamp")["lot"]["bids"], json!([]));
 }
 
 #[test]
@@ -55,6 +140,7 @@ fn postgres_backed_auctions_fail_over_when_node_is_killed() {
     cluster.wait_for_members(0, NODES);
     let items: Vec<_> = (0..30).map(|number| format!("item-{number}")).collect();
     for item in &items {
+        cluster.open(0, item, 3_600);
         cluster.bid_until_answered(0, item, "ada", 100);
     }
     wait_for("auctions on every node", || {
@@ -78,22 +164,32 @@ fn postgres_backed_auctions_fail_over_when_node_is_killed() {
     // On a slow machine, the bid can wait at the sender and reach the next host instead.
     assert!([200, 503, 504].contains(&interrupted.status), "{interrupted:?}");
     let auction = cluster.get(survivor, item);
-    assert_eq!(auction["price"], if interrupted.status == 200 { 200 } else { 100 });
+    assert_eq!(best_bid(&auction).1, if interrupted.status == 200 { 200 } else { 100 });
     assert_ne!(auction["host"], cluster.address(host));
     for item in &items[1..] {
-        assert_eq!(cluster.get(survivor, item)["price"], 100, "{item}");
+        assert_eq!(best_bid(&cluster.get(survivor, item)), ("ada", 100), "{item}");
     }
-    assert_eq!(cluster.bid_until_answered(survivor, item, "bob", 200)["winner"], "bob");
+    assert_eq!(best_bid(&cluster.bid_until_answered(survivor, item, "bob", 200)), ("bob", 200));
 
     cluster.wait_for_members(survivor, NODES - 1);
     cluster.start(host, Some(&url));
     cluster.wait_for_members(survivor, NODES);
-    assert_eq!(cluster.get(host, item)["winner"], "bob");
+    assert_eq!(best_bid(&cluster.get(host, item)), ("bob", 200));
+}
+
+/// Returns the bidder and the amount of the highest bid.
+fn best_bid(auction: &Value) -> (&str, u64) {
+    let bid = auction["lot"]["bids"].as_array().unwrap().last().unwrap();
+    (bid["bidder"].as_str().unwrap(), bid["amount"].as_u64().unwrap())
 }
 
 /// The three nodes of the tutorial. Running processes are killed on drop.
 struct Cluster {
     nodes: [Node; NODES],
+    /// Additional environment variables of the nodes.
+    settings: &'static [(&'static str, &'static str)],
+    /// The output of all nodes, which is printed if the test fails.
+    log: NamedTempFile,
 }
 
 struct Node {
@@ -108,12 +204,6 @@ struct Process(Child);
 /// while the node is down, and `SO_REUSEADDR` lets the node listen on the same port.
 struct ReservedPort(TcpSocket);
 
-#[derive(Debug)]
-struct Response {
-    status: u16,
-    body: String,
-}
-
 impl Cluster {
     fn new() -> Self {
         let node = |_| Node {
@@ -121,7 +211,7 @@ impl Cluster {
             http_port: ReservedPort::new(),
             process: None,
         };
-        Self { nodes: std::array::from_fn(node) }
+        Self { nodes: std::array::from_fn(node), settings: &[], log: NamedTempFile::new().unwrap() }
     }
 
     fn start(&mut self, node: usize, store: Option<&str>) {
@@ -133,7 +223,8 @@ impl Cluster {
             .env("AUCTION_LISTEN", node.endpoint())
             .env("AUCTION_SEEDS", seeds.join(","))
             .env("AUCTION_PRESET", "local")
-            .stdout(std::process::Stdio::null())
+            .envs(self.settings.iter().copied())
+            .stdout(File::options().append(true).open(&self.log).unwrap())
             .spawn();
         node.process = Some(Process(child.expect("run `cargo build --examples` first")));
     }
@@ -146,12 +237,16 @@ impl Cluster {
     fn kill(&self, node: usize) {
         kill(&self.process_id(node));
         // The ports are free for a restart once the process has exited.
-        let address = self.nodes[node].http_port.address();
+        let address = self.http_address(node);
         wait_for("the process to exit", || TcpStream::connect(address).err());
     }
 
     fn process_id(&self, node: usize) -> String {
         self.nodes[node].process.as_ref().unwrap().0.id().to_string()
+    }
+
+    fn http_address(&self, node: usize) -> SocketAddr {
+        self.nodes[node].http_port.address()
     }
 
     fn address(&self, node: usize) -> String {
@@ -166,14 +261,24 @@ impl Cluster {
 
     fn wait_for_members(&self, node: usize, count: usize) {
         wait_for(&format!("{count} members that are Up"), || {
-            let members = self.request(node, "/members", None).ok()?.body;
+            let members = self.request(node, "GET", "/members", "").ok()?.body;
             let all_up = members.lines().all(|member| member.ends_with(" Up"));
             (all_up && members.lines().count() == count).then_some(())
         });
     }
 
     fn get(&self, node: usize, item: &str) -> Value {
-        wait_for(item, || self.request(node, &format!("/auctions/{item}"), None).ok()?.auction())
+        let path = format!("/auctions/{item}");
+        wait_for(item, || self.request(node, "GET", &path, "").ok()?.auction())
+    }
+
+    /// Opens an auction. A conflict means that an earlier attempt has succeeded.
+    fn open(&self, node: usize, item: &str, seconds: u32) {
+        let path = format!("/auctions/{item}");
+        wait_for(item, || {
+            let response = self.request(node, "PUT", &path, &format!("seconds={seconds}")).ok()?;
+            [200, 409].contains(&response.status).then_some(())
+        });
     }
 
     /// Retries a bid, which is safe because bids are idempotent.
@@ -183,26 +288,21 @@ impl Cluster {
 
     fn bid(&self, node: usize, item: &str, bidder: &str, amount: u64) -> io::Result<Response> {
         let form = format!("bidder={bidder}&amount={amount}");
-        self.request(node, &format!("/auctions/{item}"), Some(&form))
+        self.request(node, "POST", &format!("/auctions/{item}"), &form)
     }
 
-    /// Sends a GET request, or a POST request if there is a form.
-    fn request(&self, node: usize, path: &str, form: Option<&str>) -> io::Result<Response> {
-        let method = if form.is_some() { "POST" } else { "GET" };
-        let form = form.unwrap_or_default();
-        let request = format!(
-            "{method} {path} HTTP/1.0\r\nContent-Type: application/x-www-form-urlencoded\r\n\
-             Content-Length: {}\r\n\r\n{form}",
-            form.len()
-        );
-        let mut stream = TcpStream::connect(self.nodes[node].http_port.address())?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        stream.write_all(request.as_bytes())?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response)?;
-        let (head, body) = response.split_once("\r\n\r\n").ok_or(io::ErrorKind::UnexpectedEof)?;
-        let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-        Ok(Response { status, body: body.to_owned() })
+    fn request(&self, node: usize, method: &str, path: &str, form: &str) -> io::Result<Response> {
+        request(self.http_address(node), method, path, form, TIMEOUT)
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            let log = fs::read_to_string(&self.log).unwrap_or_default();
+            let lines: Vec<_> = log.lines().collect();
+            eprintln!("{}", lines[lines.len().saturating_sub(40)..].join("\n"));
+        }
     }
 }
 
@@ -232,10 +332,9 @@ impl ReservedPort {
     }
 }
 
-impl Response {
-    fn auction(self) -> Option<Value> {
-        (self.status == 200).then(|| serde_json::from_str(&self.body).unwrap())
-    }
+/// Returns the Unix time in seconds.
+fn now() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap().as_secs()
 }
 
 fn wait_for<T>(description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
