@@ -8,7 +8,8 @@ use super::compat::{self, AdminErrorKind};
 use super::query::{Cursor, Query, QueryRequest, admin_path, describe_json_error};
 use super::recording::Recording;
 use super::report::{
-    Counts, EntitiesReport, GroupReport, LinkReport, NodeReport, ParkedReport, Recent,
+    Counts, EntitiesReport, GroupReport, LinkReport, NodeReport, ParkedReport, PendingReport,
+    Recent,
 };
 use crate::address::{Address, AddressError, Endpoint};
 use crate::association::AssociationState;
@@ -334,6 +335,48 @@ impl Admin {
         let journal = journal.to_owned();
         let follower = follower.to_owned();
         self.ask(&Query::Forget { journal, follower }).await
+    }
+
+    /// Returns the reminders and posts that wait for an entity, up to 1,000 messages or 512 KiB.
+    ///
+    /// # Errors
+    /// Returns [`AdminError::Refused`] if the node does not use the store of such a kind, or
+    /// another `AdminError` if the query fails.
+    pub async fn pending_messages(
+        &self,
+        kind: &str,
+        key: &str,
+    ) -> Result<Vec<PendingReport>, AdminError> {
+        self.ask(&Query::StoredMessages { kind: kind.to_owned(), key: Some(key.to_owned()) }).await
+    }
+
+    /// Returns the oldest parked messages of an entity kind, up to 1,000 messages or 512 KiB.
+    ///
+    /// # Errors
+    /// Returns [`AdminError::Refused`] if the node does not use the store of such a kind, or
+    /// another `AdminError` if the query fails.
+    pub async fn parked_messages(&self, kind: &str) -> Result<Vec<PendingReport>, AdminError> {
+        self.ask(&Query::StoredMessages { kind: kind.to_owned(), key: None }).await
+    }
+
+    /// Makes a parked message of an entity kind due again. Returns `false` if the kind has no
+    /// parked message with this ID.
+    ///
+    /// # Errors
+    /// Returns [`AdminError::Refused`] if the node does not use the store of such a kind, or
+    /// another `AdminError` if the command fails.
+    pub async fn retry_message(&self, kind: &str, id: u64) -> Result<bool, AdminError> {
+        Ok(self.ask::<u64>(&Query::RetryMessage { kind: kind.to_owned(), id }).await? > 0)
+    }
+
+    /// Deletes a parked message of an entity kind permanently. Returns `false` if the kind has no
+    /// parked message with this ID.
+    ///
+    /// # Errors
+    /// Returns [`AdminError::Refused`] if the node does not use the store of such a kind, or
+    /// another `AdminError` if the command fails.
+    pub async fn discard_message(&self, kind: &str, id: u64) -> Result<bool, AdminError> {
+        Ok(self.ask::<u64>(&Query::DiscardMessage { kind: kind.to_owned(), id }).await? > 0)
     }
 
     /// Measures the round-trip time of a query.

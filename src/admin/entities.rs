@@ -1,6 +1,6 @@
 //! Admin queries for entities: statistics per kind, and the location of an entity.
 
-use super::report::EntitiesReport;
+use super::report::{EntitiesReport, StoredCounts};
 use crate::event::OneLine;
 use crate::node::{Node, RemoteRef};
 use crate::service::entity::metrics::{self, KindMetrics};
@@ -15,6 +15,13 @@ pub(super) fn list(node: &Node) -> Vec<EntitiesReport> {
         all_shards: metrics.total_shards as u64,
         moving: metrics.moving as u64,
         waiting: metrics.buffered as u64,
+        stored: metrics.stored.map(|stored| StoredCounts {
+            delivered: stored.delivered,
+            lateness_ms: stored.lateness_ms,
+            retried: stored.retried,
+            exhausted: stored.exhausted,
+            parked: stored.parked,
+        }),
     };
     metrics::kind_metrics(node).into_iter().map(report).collect()
 }

@@ -13,7 +13,7 @@ use super::recording::{RecordedMessage, Recording};
 use super::report::{
     Counts, DowningReport, GroupReport, LinkReport, MemberReport, NodeReport, Recent, label,
 };
-use super::{entities, join, journals};
+use super::{entities, join, journals, stored_messages};
 use crate::address::Excerpt;
 use crate::address::{Address, UniqueAddress};
 use crate::association::AssociationState;
@@ -48,7 +48,7 @@ pub(super) async fn handle_query(
     }
     let response = execute(node, query, caller).await;
     match &response {
-        // A count of 0 means that no record was retried, so the command had no effect.
+        // A count of 0 means that nothing was retried or discarded, so the command had no effect.
         Ok(count) if !is_logged && count != "0" => {
             _ = log_effective_command(&history, caller, &command)
         }
@@ -114,6 +114,13 @@ async fn execute(node: &WeakNode, query: Query, caller: &str) -> Result<String, 
             json_or_error(
                 forgotten.map_err(|error| error.replace(&follower, redact_follower(&follower))),
             )
+        }
+        Query::StoredMessages { kind, key } => {
+            json(&stored_messages::list(node, &kind, key.as_deref()).await?)
+        }
+        Query::RetryMessage { kind, id } => json(&stored_messages::retry(node, &kind, id).await?),
+        Query::DiscardMessage { kind, id } => {
+            json(&stored_messages::discard(node, &kind, id).await?)
         }
         Query::Join { seeds } => json(&join::join(node, seeds).await?),
         Query::Leave => {
@@ -191,6 +198,12 @@ pub(super) fn describe_command(executor: &str, query: &Query) -> Option<String> 
                 "{executor} stops retaining records of {journal} for {}",
                 redact_follower(follower)
             )
+        }
+        Query::RetryMessage { kind, id } => {
+            format!("{executor} retries parked message {id} of {kind}")
+        }
+        Query::DiscardMessage { kind, id } => {
+            format!("{executor} discards parked message {id} of {kind}")
         }
         _ => return None,
     })

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use self::Value::{Counter, Counters, Gauge, Gauges, Histogram, Names};
 use super::handlers::{by_reason, is_ready, members, queued_message_bytes, unanswered_by_reason};
 use super::history::History;
-use super::report::{EntitiesReport, label};
+use super::report::{EntitiesReport, StoredCounts, label};
 use super::unresponsive::unresponsive_actors;
 use super::{diagnostics, entities, journals};
 use crate::association::AssociationState;
@@ -134,6 +134,17 @@ const METRICS: &[Definition] = &[
     define("tellwire_waiting_entity_tells",
         "Tells buffered until the owner of their entity is reachable",
         |source| source.by_kind(|kind| kind.waiting)),
+    define("tellwire_stored_messages_delivered_total", "Reminders and posts handled and committed",
+        |source| Counters("kind", source.stored(|counts| counts.delivered))),
+    define("tellwire_stored_messages_lateness_milliseconds_total",
+        "Time from when reminders and posts were due until they were handled",
+        |source| Counters("kind", source.stored(|counts| counts.lateness_ms))),
+    define("tellwire_stored_messages_retried_total", "Failed attempts that are followed by a retry",
+        |source| Counters("kind", source.stored(|counts| counts.retried))),
+    define("tellwire_stored_messages_exhausted_total", "Reminders and posts that were given up",
+        |source| Counters("kind", source.stored(|counts| counts.exhausted))),
+    define("tellwire_stored_messages_parked", "Parked reminders and posts in the store",
+        |source| Gauges("kind", source.stored(|counts| counts.parked))),
     define("tellwire_waiting_asks", "Asks waiting for a reply",
         |source| source.sum(|link| link.waiting_asks)),
 ];
@@ -183,6 +194,12 @@ impl Source<'_> {
             "kind",
             self.entities.iter().map(|report| (report.kind.clone(), value(report))).collect(),
         )
+    }
+
+    /// Returns a value for each kind that has stored messages.
+    fn stored(&self, value: fn(StoredCounts) -> u64) -> Vec<(String, u64)> {
+        let row = |report: &EntitiesReport| Some((report.kind.clone(), value(report.stored?)));
+        self.entities.iter().filter_map(row).collect()
     }
 
     /// Counts the members by status.

@@ -63,6 +63,7 @@ fn describe(metric: &Metric) {
     let help = metric.help;
     let unit = match name {
         _ if name.contains("bytes") => Unit::Bytes,
+        _ if name.contains("milliseconds") => Unit::Milliseconds,
         _ if name.contains("seconds") => Unit::Seconds,
         _ => Unit::Count,
     };

@@ -44,6 +44,11 @@ mod query;
 mod quota;
 mod recording;
 mod report;
+#[cfg(all(feature = "entities", feature = "store"))]
+mod stored_messages;
+#[cfg(not(all(feature = "entities", feature = "store")))]
+#[path = "no_stored_messages.rs"]
+mod stored_messages;
 mod unresponsive;
 
 use std::sync::Arc;
@@ -66,7 +71,7 @@ pub use self::recording::Direction as Way;
 pub use self::recording::{Direction, MessageKind, RecordedMessage, Recording, RecordingHead};
 pub use self::report::{
     Counts, DowningReport, EntitiesReport, GroupReport, LinkReport, MemberReport, NodeReport,
-    ParkedReport, Recent, RecentEntry,
+    ParkedReport, PendingReport, Recent, RecentEntry, StoredCounts,
 };
 
 use self::forward::forward_query;

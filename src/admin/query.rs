@@ -107,6 +107,21 @@ pub(super) enum Query {
         journal: String,
         follower: String,
     },
+    /// The stored messages of the entity `key`, or the parked messages of all entities of the kind.
+    StoredMessages {
+        kind: String,
+        key: Option<String>,
+    },
+    /// Retries a parked message of an entity.
+    RetryMessage {
+        kind: String,
+        id: u64,
+    },
+    /// Deletes a parked message of an entity.
+    DiscardMessage {
+        kind: String,
+        id: u64,
+    },
     /// Requests an empty response.
     Ping,
     /// Leaves the cluster gracefully.
@@ -137,6 +152,8 @@ impl Query {
                 | Self::Down { .. }
                 | Self::TryAgain { .. }
                 | Self::Forget { .. }
+                | Self::RetryMessage { .. }
+                | Self::DiscardMessage { .. }
         )
     }
 

@@ -206,6 +206,52 @@ pub struct EntitiesReport {
     pub moving: u64,
     /// The number of tells buffered on the node until the host of their entity is reachable.
     pub waiting: u64,
+    /// The metrics of the kind's reminders and posts. `None` unless the node hosts the kind with a
+    /// store or has found parked messages, and for a node of an earlier version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stored: Option<StoredCounts>,
+}
+
+/// A node's metrics for the stored messages of an entity kind: its reminders and posts.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct StoredCounts {
+    /// The number of messages that the node has handled and committed.
+    pub delivered: u64,
+    /// The sum of the times from when each delivered message was due until its turn began, in
+    /// milliseconds.
+    pub lateness_ms: u64,
+    /// The number of failed attempts after which the node has scheduled another attempt.
+    pub retried: u64,
+    /// The number of messages that the node has parked, and of occurrences that it has given up.
+    pub exhausted: u64,
+    /// The number of parked messages in the whole store at the node's latest poll, up to 100,000.
+    pub parked: u64,
+}
+
+/// A reminder or a post that waits in a store, without its payload.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct PendingReport {
+    /// The ID of the message in its store.
+    pub id: u64,
+    /// The key of the receiving entity.
+    pub key: String,
+    /// `reminder`, `post`, or `schedule` for a declared schedule.
+    pub origin: String,
+    /// The name of a reminder.
+    pub name: Option<String>,
+    /// The time of the next attempt in milliseconds since the Unix epoch, or `None` if the message
+    /// is parked.
+    pub due_ms: Option<u64>,
+    /// The number of failed attempts.
+    pub attempts: u32,
+    /// The error of the last failed attempt.
+    pub error: Option<String>,
+    /// The codec and the manifest of the message.
+    pub wire_name: String,
 }
 
 /// A parked journal record: a record on which a follower has failed too often.

@@ -16,6 +16,7 @@ use parking_lot::MappedRwLockReadGuard;
 
 use super::health::Health;
 use super::pending::{DueKey, DueRows, DueScan, Timed};
+use super::pending_listing::{Backlog, ListedRow, Selection};
 use super::{
     EncodedState, ParkedEntry, ParkedRun, PartDelta, Position, Progress, ReadLimit, Record,
     RecordStamp, RedbBackend, SharedPosition, Snapshot, StoreError, StoredRecord, Term,
@@ -227,6 +228,19 @@ pub(crate) trait SharedBackend: Send + Sync {
     /// Returns the stored messages of an entity that are due by the server's clock.
     #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used by entities"))]
     async fn due_rows(&self, kind: Arc<str>, key: Arc<str>) -> Result<Timed<DueRows>, StoreError>;
+    /// Returns the kinds that have stored messages.
+    #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used by entities"))]
+    async fn pending_kinds(&self) -> Result<Vec<Arc<str>>, StoreError>;
+    /// Lists stored messages of a kind.
+    #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used by entities"))]
+    async fn list_pending(
+        &self,
+        kind: &str,
+        selection: Selection,
+    ) -> Result<Vec<ListedRow>, StoreError>;
+    /// Summarizes the stored messages of a kind.
+    #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used by entities"))]
+    async fn backlog(&self, kind: &str) -> Result<Timed<Backlog>, StoreError>;
     /// Returns the leases that all users of the store share.
     fn leases(&self) -> Arc<dyn Lease>;
     /// Like [`JournalCache::first_format`], but queries the server.

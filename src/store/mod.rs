@@ -19,6 +19,8 @@ mod journals;
 mod op;
 #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities receive messages"))]
 pub(crate) mod pending;
+#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities receive messages"))]
+pub(crate) mod pending_listing;
 mod position;
 #[cfg(feature = "postgres")]
 mod postgres;

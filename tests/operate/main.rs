@@ -19,6 +19,7 @@ mod partitions;
 mod recording;
 mod root_causes;
 mod signals;
+mod stored_messages;
 mod traces;
 mod troubleshooting;
 

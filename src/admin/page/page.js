@@ -195,6 +195,23 @@ function showShards({ seen }) {
   }));
 }
 
+// Shows a row for each kind that has used reminders or posts. Older nodes report no such counts.
+function showStoredMessages({ seen }) {
+  const reports = seen.flatMap((member) => member.entities).filter((report) => Object.values(report.stored ?? {}).some(Boolean));
+  const kinds = [...new Set(reports.map((report) => report.kind))].sort((left, right) => left.localeCompare(right));
+  fillTable("stored-messages", kinds.map((kind) => {
+    const counts = reports.filter((report) => report.kind === kind).map((report) => report.stored);
+    const sum = (field) => counts.reduce((total, stored) => total + stored[field], 0);
+    // Each node counts the parked messages of the whole store.
+    const parked = Math.max(...counts.map((stored) => stored.parked));
+    const lateness = sum("delivered") ? `${Math.round(sum("lateness_ms") / sum("delivered")).toLocaleString("en")} ms` : "–";
+    return [
+      kind, numberCell(sum("delivered")), { text: lateness, kind: "n" },
+      numberCell(sum("retried")), numberCell(sum("exhausted")), numberCell(parked, parked > 0),
+    ];
+  }));
+}
+
 function showStores({ seen }) {
   const stores = seen.flatMap((member) => member.stores.map((store) => ({ ...store, node: hostPort(member.by) })));
   fillTable("stores", stores.map((store) => [
@@ -239,6 +256,7 @@ function show(overview) {
   showHealth(overview);
   showMembers(overview);
   showShards(overview);
+  showStoredMessages(overview);
   showStores(overview);
   showLinks(overview);
   fillTable("groups", overview.groups.map((group) => [

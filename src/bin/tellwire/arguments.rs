@@ -178,16 +178,44 @@ pub(crate) enum Command {
         #[arg(long, conflicts_with_all = ["sent", "fast", "again"])]
         show: bool,
     },
-    /// List the journal records parked after repeated follower failures
+    /// List the reminders and posts that wait for an entity, up to 1,000
+    Pending {
+        /// The entity kind
+        kind: String,
+        /// The entity key
+        #[arg(value_name = "KEY")]
+        entity: String,
+    },
+    /// List the journal records or entity messages parked after repeated failures, up to 1,000
     #[command(alias = "set-aside")]
-    Parked,
-    /// Redeliver parked records to their followers
+    Parked {
+        /// List the reminders and posts of this entity kind instead of journal records
+        #[arg(long)]
+        kind: Option<String>,
+    },
+    /// Redeliver parked records to their followers, or parked messages to their entities
     #[command(alias = "try-again")]
     Retry {
         /// The journal's name
-        journal: String,
+        #[arg(required_unless_present = "kind", conflicts_with_all = ["kind", "id"])]
+        journal: Option<String>,
         /// Redeliver only the record with this number
         number: Option<u64>,
+        /// Redeliver the messages that `parked --kind` lists, instead of journal records
+        #[arg(long)]
+        kind: Option<String>,
+        /// With --kind, redeliver only the message with this ID
+        #[arg(long, requires = "kind")]
+        id: Option<u64>,
+    },
+    /// Delete a parked reminder or post permanently
+    Discard {
+        /// The entity kind
+        #[arg(long)]
+        kind: String,
+        /// The message's ID, as listed by `parked --kind`
+        #[arg(long)]
+        id: u64,
     },
     /// Stop retaining a journal's records for a follower that is permanently gone
     Forget {

@@ -17,6 +17,7 @@ mod query_failure;
 mod record;
 mod recording_file;
 mod replay;
+mod stored_messages;
 mod tell;
 mod top;
 mod transports;

@@ -14,6 +14,7 @@ use crate::join::join;
 use crate::leave::{down, leave};
 use crate::output::{format_time, json, line, lines, table};
 use crate::query_failure::{is_non_member, refused_by_non_member};
+use crate::stored_messages;
 
 pub(crate) async fn run(
     connection: &Connection,
@@ -49,8 +50,21 @@ pub(crate) async fn run(
                 .await
         }
         Command::Ping { member } => ping(&select_admin(connection, member).await?, as_json).await,
-        Command::Parked => list_parked(admin, as_json).await,
-        Command::Retry { journal, number } => retry_parked(admin, &journal, number, as_json).await,
+        Command::Pending { kind, entity } => {
+            stored_messages::print(&admin.pending_messages(&kind, &entity).await?, as_json)
+        }
+        Command::Parked { kind: Some(kind) } => {
+            stored_messages::print(&admin.parked_messages(&kind).await?, as_json)
+        }
+        Command::Parked { kind: None } => list_parked(admin, as_json).await,
+        Command::Retry { kind: Some(kind), id, .. } => {
+            stored_messages::retry(admin, &kind, id, as_json).await
+        }
+        // The parser requires a journal if there is no kind.
+        Command::Retry { journal, number, .. } => {
+            retry_parked(admin, &journal.unwrap_or_default(), number, as_json).await
+        }
+        Command::Discard { kind, id } => stored_messages::discard(admin, &kind, id, as_json).await,
         Command::Forget { journal, follower } => forget(admin, &journal, &follower, as_json).await,
         Command::Join { seeds } => join(connection, &seeds, as_json).await,
         Command::Leave { member } => leave(connection, &member, as_json).await,
@@ -246,7 +260,9 @@ async fn list_parked(admin: &Admin, as_json: bool) -> Result<(), CliError> {
     table(
         &["JOURNAL", ">RECORD", "FOLLOWER", "ERROR"],
         &records.iter().map(row).collect::<Vec<_>>(),
-    )
+    )?;
+    stored_messages::mention_parked(admin).await;
+    Ok(())
 }
 
 /// Prints the entries in a node's history. With `follow`, keeps printing new entries.

@@ -4,11 +4,15 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::kind::{Kind, PREFIX};
+#[cfg(feature = "store")]
+use super::pending::{PendingError, PendingMessages, kinds_in};
 pub(crate) use super::reference::check_key;
 use super::service::KindRegistry;
 use crate::address::Address;
 use crate::node::Node;
 use crate::node::core::Core;
+#[cfg(feature = "store")]
+use crate::service::journal::DeliveryRegistry;
 use crate::service::routing::RouteError;
 use crate::service::state::service::StateService;
 
@@ -24,13 +28,26 @@ pub(crate) struct KindMetrics {
     pub(crate) total_shards: usize,
     /// The number of tells buffered until the owner of their shard is reachable.
     pub(crate) buffered: usize,
+    /// `None` unless this node hosts the kind with a store, or has found parked messages.
+    pub(crate) stored: Option<StoredMetrics>,
+}
+
+/// The outcomes of a kind's stored messages on this node, and the parked messages in its store.
+#[cfg_attr(not(feature = "store"), allow(dead_code, reason = "stored messages need a store"))]
+#[derive(Default)]
+pub(crate) struct StoredMetrics {
+    pub(crate) delivered: u64,
+    pub(crate) lateness_ms: u64,
+    pub(crate) retried: u64,
+    pub(crate) exhausted: u64,
+    pub(crate) parked: u64,
 }
 
 /// Returns the metrics of all kinds that a node hosts or sends to, sorted by name.
 pub(crate) fn kind_metrics(node: &Node) -> Vec<KindMetrics> {
     let kinds: Option<Arc<KindRegistry>> = node.core().slots.get();
     let all = kinds.map(|kinds| kinds.all()).unwrap_or_default();
-    let mut metrics: Vec<_> = all.iter().map(|kind| kind.metrics()).collect();
+    let mut metrics: Vec<_> = all.iter().map(|kind| kind.metrics(node.core())).collect();
     metrics.sort_unstable_by(|one, other| one.kind.cmp(&other.kind));
     metrics
 }
@@ -70,8 +87,55 @@ pub(crate) fn locate(node: &Node, kind: &str, key: &str) -> Result<Option<Addres
     }
 }
 
+/// Finds the stored messages of a kind in this node's stores, even if the kind has no host. Returns
+/// `None` if the kind is neither known to be persistent nor has any stored messages.
+#[cfg(feature = "store")]
+pub(crate) async fn pending_messages(
+    core: Arc<Core>,
+    kind: &str,
+) -> Result<Option<PendingMessages>, PendingError> {
+    let known = core.slots.get::<KindRegistry>().and_then(|kinds| kinds.known_kind(kind));
+    let store_id =
+        known.and_then(|kind| kind.store_in_use().or_else(|| Some(kind.runtime()?.store()?.id())));
+    for store in DeliveryRegistry::of(&core).open_stores() {
+        let is_match = match store_id {
+            Some(id) => id == store.id(),
+            None => kinds_in(&core, &store).await?.iter().any(|found| **found == *kind),
+        };
+        if is_match {
+            return Ok(Some(PendingMessages { core, store, kind: kind.into() }));
+        }
+    }
+    store_id.map_or(Ok(None), |_| Err(PendingError::OtherStore { kind: kind.to_owned() }))
+}
+
 impl Kind {
-    fn metrics(&self) -> KindMetrics {
+    #[cfg(feature = "store")]
+    fn stored_metrics(&self, core: &Core) -> Option<StoredMetrics> {
+        use std::sync::atomic::Ordering::Relaxed;
+
+        let parked = super::backlog::parked_count(core, &self.name);
+        let Some(dispatcher) = self.runtime().and_then(|runtime| runtime.dispatcher().cloned())
+        else {
+            return parked.map(|parked| StoredMetrics { parked, ..StoredMetrics::default() });
+        };
+        let counters = &dispatcher.counters;
+        Some(StoredMetrics {
+            delivered: counters.delivered.load(Relaxed),
+            lateness_ms: counters.lateness_ms.load(Relaxed),
+            retried: counters.retried.load(Relaxed),
+            exhausted: counters.exhausted.load(Relaxed),
+            parked: parked.unwrap_or(0),
+        })
+    }
+
+    #[cfg(not(feature = "store"))]
+    fn stored_metrics(&self, _: &Core) -> Option<StoredMetrics> {
+        None
+    }
+
+    fn metrics(&self, core: &Core) -> KindMetrics {
+        let stored = self.stored_metrics(core);
         let (_, total) = self.routes.read().unassigned();
         let buffered = self.pending.len();
         let hosting = self.hosting.lock();
@@ -88,6 +152,7 @@ impl Kind {
                 hosted.map_or(0, |hosted| hosted.offer.of.into())
             },
             buffered,
+            stored,
         }
     }
 }

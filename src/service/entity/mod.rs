@@ -15,6 +15,8 @@
 
 #[cfg(feature = "store")]
 mod agenda;
+#[cfg(feature = "store")]
+mod backlog;
 #[cfg(test)]
 mod compat_tests;
 mod coordinator;
@@ -34,6 +36,8 @@ mod inbox;
 mod kind;
 #[cfg(feature = "admin")]
 pub(crate) mod metrics;
+#[cfg(feature = "store")]
+pub(crate) mod pending;
 #[cfg(feature = "store")]
 mod persistence;
 #[cfg(not(feature = "store"))]
@@ -67,6 +71,8 @@ use self::factory::{EntityFactory, Hooks};
 use self::idle::IdleTracker;
 use self::inbox::Inbox;
 use self::kind::Kind;
+#[cfg(feature = "store")]
+pub use self::pending::{MessageOrigin, PendingError, PendingMessage};
 use self::persistence::EntityStore;
 pub use self::reference::EntityRef;
 use self::runtime::{
@@ -140,6 +146,9 @@ pub struct Entities {
     /// `None` if the placement restrictions exclude this node.
     runtime: Option<Arc<dyn RuntimeControl>>,
     coordinator: Singleton,
+    /// The store that the builder was given, even if this node is not a host.
+    #[cfg(feature = "store")]
+    store: Option<Store>,
 }
 
 /// Configures how this node hosts a kind of entities (sharded actors) that handle messages `T`.
@@ -620,6 +629,8 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         let selector = self.selector.clone();
         *kind.placement.lock() = selector.to_string();
         let takes_over_after = self.takes_over_after;
+        #[cfg(feature = "store")]
+        let store = self.store.clone();
         let runtime = if selector.includes(kinds.cluster.profile()) {
             Some(self.host(&kind, &kinds, path)?)
         } else {
@@ -634,7 +645,14 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         // Update the routing table now, so that this node immediately knows that the kind has a
         // host.
         kinds.poll_kind(&core, &kind);
-        Ok(Entities { node: node.downgrade(), kind, runtime, coordinator })
+        Ok(Entities {
+            node: node.downgrade(),
+            kind,
+            runtime,
+            coordinator,
+            #[cfg(feature = "store")]
+            store,
+        })
     }
 
     /// Makes this node a host of the kind.

@@ -96,6 +96,8 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
     core.slots.insert(Arc::clone(&kinds));
     core.slots.insert(Arc::new(EntityWatchesSlot(Arc::new(Arc::clone(&kinds)))));
     hooks::on_end(core, &kinds, KindRegistry::actor_ended);
+    #[cfg(feature = "store")]
+    super::backlog::start(core);
     let listener = Arc::downgrade(&kinds);
     states.listen(move |entry| {
         if entry.state.starts_with(PREFIX) {

@@ -88,7 +88,7 @@ impl Store {
         Ok(Timed { value, server_time: None })
     }
 
-    async fn read_local<T: Send + 'static>(
+    pub(in crate::service) async fn read_local<T: Send + 'static>(
         &self,
         core: &Core,
         read: impl FnOnce(&RedbBackend) -> Result<T, StoreError> + Send + 'static,

@@ -23,6 +23,8 @@ mod link;
 mod migrations;
 mod notices;
 mod pending;
+#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities receive messages"))]
+mod pending_listing;
 mod policies;
 mod polling;
 mod pool;

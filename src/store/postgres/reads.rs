@@ -21,6 +21,7 @@ use crate::lease::Lease;
 use crate::store::backend::{Backend, LogStorage, OffsetStorage, SharedBackend};
 use crate::store::health::Health;
 use crate::store::pending::{DueKey, DueRows, DueScan, Timed};
+use crate::store::pending_listing::{Backlog, ListedRow, Selection};
 use crate::store::{
     EncodedState, LaggingFollower, ParkedEntry, ParkedRun, Position, Progress, ReadLimit, Record,
     RecordStamp, SharedPosition, Snapshot, StoreError, StoredRecord, Term, blocking,
@@ -315,6 +316,22 @@ impl SharedBackend for Arc<PostgresBackend> {
 
     async fn due_rows(&self, kind: Arc<str>, key: Arc<str>) -> Result<Timed<DueRows>, StoreError> {
         self.request(ReadDue { kind, key }).await
+    }
+
+    async fn pending_kinds(&self) -> Result<Vec<Arc<str>>, StoreError> {
+        self.read_pending_kinds().await
+    }
+
+    async fn list_pending(
+        &self,
+        kind: &str,
+        selection: Selection,
+    ) -> Result<Vec<ListedRow>, StoreError> {
+        self.read_listing(kind, selection).await
+    }
+
+    async fn backlog(&self, kind: &str) -> Result<Timed<Backlog>, StoreError> {
+        self.read_backlog(kind).await
     }
 
     fn leases(&self) -> Arc<dyn Lease> {

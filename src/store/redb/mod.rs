@@ -22,6 +22,8 @@ mod offsets;
 mod parked;
 #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities receive messages"))]
 mod pending;
+#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities receive messages"))]
+mod pending_listing;
 mod positions;
 mod receive;
 mod recovery;

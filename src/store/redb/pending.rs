@@ -31,10 +31,10 @@ pub(super) const BY_BUCKET: TableDefinition<'_, BucketKey<'_>, &str> =
 pub(super) const REMINDERS: TableDefinition<'_, (&str, &str, &str), (u64, u64)> =
     TableDefinition::new("reminders");
 
-type RowKey<'a> = (&'a str, &'a str, u64, u64);
-type BucketKey<'a> = (&'a str, u16, u64, u64);
+pub(super) type RowKey<'a> = (&'a str, &'a str, u64, u64);
+pub(super) type BucketKey<'a> = (&'a str, u16, u64, u64);
 /// The name, scheduled time, recurrence, attempts, takeovers, error, format and message.
-type RowValue<'a> =
+pub(super) type RowValue<'a> =
     (Option<&'a str>, u64, Option<&'a str>, u32, u32, Option<&'a str>, &'a str, &'a [u8]);
 
 /// The tables of stored messages in a write transaction.

@@ -29,9 +29,9 @@ use crate::node::clock::now;
 use crate::node::{Actor, Context, Envelope};
 use crate::service::entity::dispatcher::{Dispatcher, Ticket};
 use crate::service::entity::effects::timed;
-use crate::service::entity::hints;
 use crate::service::entity::persistence::{PersistError, Writes};
 use crate::service::entity::store_clock::elapsed_ms;
+use crate::service::entity::{backlog, hints};
 use crate::store::pending::{
     DueRows, IMMEDIATE, PARKED, PendingChange, PendingRow, RowStatus, SCHEDULE_NAME,
 };
@@ -283,6 +283,9 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         let core = Arc::clone(core);
         writes.after_commit(move || {
             dispatcher.counters.exhausted.fetch_add(1, Ordering::Relaxed);
+            if next.is_none() {
+                backlog::request_poll(&core);
+            }
             core.observers.dead_letter(letter.reason, 1, || letter);
         });
         self.stage(None, Change { writes, ..Change::default() });

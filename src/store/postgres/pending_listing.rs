@@ -1,0 +1,129 @@
+//! [Listings and summaries](crate::store::pending_listing) of the stored messages in a database.
+//!
+//! Each subquery on a bucket has an `ORDER BY` and a `LIMIT`. They keep the planner from turning
+//! the probes into a join that reads the whole table.
+
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+use tokio_postgres::Row;
+
+use super::PostgresBackend;
+use super::batch::escape;
+use super::link::{Arg, number};
+use super::reads::unescape;
+use super::target::QUERY_TIMEOUT;
+use super::writer::closed_error;
+use crate::store::pending::{PARKED, RowStatus, Timed};
+use crate::store::pending_listing::{
+    Backlog, ListedRow, MAX_COUNTED, MAX_KINDS, MAX_LISTED, Selection,
+};
+use crate::store::{StoreError, recv_from_thread};
+
+impl PostgresBackend {
+    pub(super) async fn read_pending_kinds(self: &Arc<Self>) -> Result<Vec<Arc<str>>, StoreError> {
+        let rows = self.inspect(KINDS, vec![Arg::count(MAX_KINDS)]).await?;
+        Ok(rows.iter().map(|row| unescape(row.get(0)).into()).collect())
+    }
+
+    pub(super) async fn read_listing(
+        self: &Arc<Self>,
+        kind: &str,
+        selection: Selection,
+    ) -> Result<Vec<ListedRow>, StoreError> {
+        let ids = |first, last| [PARKED, first, last].map(Arg::number).into();
+        let (sql, filter) = match selection {
+            Selection::Entity(key) => (OF_ENTITY, vec![Arg::text(escape(&key))]),
+            Selection::Parked => (PARKED_ROWS, ids(0, MAX_ID)),
+            Selection::ParkedWithId(id) if id > MAX_ID => return Ok(Vec::new()),
+            Selection::ParkedWithId(id) => (PARKED_ROWS, ids(id, id)),
+        };
+        let args = [Arg::text(escape(kind)), Arg::count(MAX_LISTED)].into_iter().chain(filter);
+        Ok(self.inspect(sql, args.collect()).await?.iter().map(listed).collect())
+    }
+
+    pub(super) async fn read_backlog(
+        self: &Arc<Self>,
+        kind: &str,
+    ) -> Result<Timed<Backlog>, StoreError> {
+        let args = vec![Arg::text(escape(kind)), Arg::number(MAX_COUNTED), Arg::number(PARKED)];
+        let rows = self.inspect(BACKLOG, args).await?;
+        let row = rows.first().ok_or_else(|| self.target.error("the server returned no row"))?;
+        let earliest_due = row.get::<_, Option<i64>>(2).map(i64::unsigned_abs);
+        let value = Backlog { parked: number(row, 1), earliest_due };
+        Ok(Timed { value, server_time: Some(number(row, 0)) })
+    }
+
+    /// Runs a query without retries, so that an operator learns of an outage immediately.
+    async fn inspect(
+        self: &Arc<Self>,
+        sql: &'static str,
+        args: Vec<Arg>,
+    ) -> Result<Vec<Row>, StoreError> {
+        let (mut sender, receiver) = oneshot::channel();
+        let backend = Arc::clone(self);
+        self.runtime.spawn(async move {
+            let _permit = tokio::select! {
+                permit = backend.read_permits.acquire() => permit,
+                () = sender.closed() => return,
+            };
+            let rows = backend.rows_once(QUERY_TIMEOUT, sql, &args).await;
+            if rows.is_ok() {
+                backend.record_read(None);
+            }
+            drop(sender.send(rows.map_err(|failure| backend.target.error(failure.reason()))));
+        });
+        recv_from_thread(receiver).await.unwrap_or_else(|| Err(closed_error(self)))
+    }
+}
+
+fn listed(row: &Row) -> ListedRow {
+    let counter = |column| u32::try_from(number(row, column)).unwrap_or(u32::MAX);
+    let text = |column| row.get::<_, Option<&str>>(column).map(unescape);
+    ListedRow {
+        id: number(row, 0),
+        key: unescape(row.get(1)),
+        name: text(2),
+        status: RowStatus {
+            due: number(row, 3),
+            scheduled: number(row, 4),
+            attempts: counter(5),
+            takeovers: counter(6),
+            error: text(7),
+        },
+        format: unescape(row.get(8)),
+    }
+}
+
+/// Skips from each kind to the next, with one probe of an index per kind.
+const KINDS: &str = "WITH RECURSIVE kinds (kind) AS (\
+        (SELECT it.kind FROM tellwire.pending it ORDER BY it.kind LIMIT 1) UNION ALL \
+        SELECT next.kind FROM kinds, LATERAL (SELECT it.kind FROM tellwire.pending it \
+            WHERE it.kind > kinds.kind ORDER BY it.kind LIMIT 1) next) \
+    SELECT kind FROM kinds LIMIT $1";
+const OF_ENTITY: &str = "SELECT id, key, name, due, scheduled, attempts, takeovers, error, format \
+    FROM tellwire.pending WHERE kind = $1 AND key = $3 ORDER BY due, id LIMIT $2";
+const PARKED_ROWS: &str = "SELECT entry.* FROM (SELECT probe.key, probe.id \
+        FROM generate_series(0, 1023) buckets (bucket), \
+            LATERAL (SELECT it.key, it.id FROM tellwire.pending it \
+                WHERE it.kind = $1 AND it.bucket = buckets.bucket AND it.due = $3 \
+                    AND it.id BETWEEN $4 AND $5 ORDER BY it.id LIMIT $2) probe \
+        ORDER BY probe.id LIMIT $2) found, \
+    LATERAL (SELECT id, key, name, due, scheduled, attempts, takeovers, error, format \
+        FROM tellwire.pending it WHERE it.kind = $1 AND it.key = found.key AND it.due = $3 \
+            AND it.id = found.id LIMIT 1) entry ORDER BY entry.id";
+/// Returns the server's time, the number of parked rows, and the earliest due time.
+const BACKLOG: &str = "SELECT tellwire.now_2() / 1000, \
+    (SELECT count(*) FROM (SELECT FROM generate_series(0, 1023) buckets (bucket), \
+        LATERAL (SELECT FROM tellwire.pending it \
+            WHERE it.kind = $1 AND it.bucket = buckets.bucket AND it.due = $3 \
+            ORDER BY it.id LIMIT $2) probe LIMIT $2) parked), \
+    (SELECT min(least(\
+        (SELECT it.scheduled FROM tellwire.pending it \
+            WHERE it.kind = $1 AND it.bucket = buckets.bucket AND it.due = 0 \
+            ORDER BY it.id LIMIT 1), \
+        (SELECT it.due FROM tellwire.pending it \
+            WHERE it.kind = $1 AND it.bucket = buckets.bucket AND it.due > 0 AND it.due < $3 \
+            ORDER BY it.due LIMIT 1))) FROM generate_series(0, 1023) buckets (bucket))";
+/// The largest ID that the column can hold.
+const MAX_ID: u64 = i64::MAX.unsigned_abs();
