@@ -47,6 +47,19 @@ pub(crate) struct JournalInfo {
     pub(super) confirmed: HashMap<Arc<str>, u64>,
 }
 
+/// The format that marks a journal as deleted. The SQL of the PostgreSQL backend repeats the value.
+pub(crate) const DELETED_FORMAT: &str = "tellwire:deleted";
+
+impl JournalInfo {
+    pub(super) fn deleted() -> Self {
+        Self { format: Some(DELETED_FORMAT.into()), ..Self::default() }
+    }
+
+    pub(super) fn is_deleted(&self) -> bool {
+        self.format.as_deref() == Some(DELETED_FORMAT)
+    }
+}
+
 /// A complete storage backend.
 pub(crate) trait Backend:
     LogStorage + OffsetStorage + SyncStorage + fmt::Display + Send + Sync + 'static
@@ -94,6 +107,10 @@ pub(crate) trait JournalCache {
     /// Returns the format of the first record as `codec:manifest`, if there is a record.
     fn first_format(&self, journal: &str) -> Option<Arc<str>> {
         self.journal(journal)?.format.clone()
+    }
+
+    fn is_deleted(&self, journal: &str) -> bool {
+        self.journal(journal).is_some_and(|info| info.is_deleted())
     }
 
     /// Returns the last record that a follower has confirmed, or `None` for an unknown follower.
@@ -247,6 +264,8 @@ pub(crate) trait SharedBackend: Send + Sync {
     fn read_first_format(&self, journal: &str) -> Result<Option<Arc<str>>, StoreError>;
     /// Like [`JournalCache::last`], but queries the server.
     fn read_last(&self, journal: &str) -> Result<u64, StoreError>;
+    /// Marks a journal as deleted, and removes a bounded number of its rows. Returns their count.
+    fn delete_chunk(&self, journal: &str) -> Result<u64, StoreError>;
     /// Registers a follower, and returns the last record that the follower has confirmed.
     fn register_follower(&self, journal: &str, follower: &str) -> Result<u64, StoreError>;
     /// Returns the last record that a follower has confirmed, or `None` if the follower was

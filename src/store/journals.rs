@@ -8,7 +8,10 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+
+use super::{RecordStamp, StoreError, StoredRecord};
 
 /// The journals of a store that are open in this process.
 #[derive(Default)]
@@ -24,6 +27,17 @@ struct Registry {
     followers: HashMap<(Arc<str>, String), Arc<DeliveryTask>>,
     /// The names of the followers that have a `RetentionHold`, by journal.
     holds: HashMap<Arc<str>, Vec<Arc<str>>>,
+    tailed: HashMap<Arc<str>, Weak<TailedJournal>>,
+}
+
+/// The state that the tails of a journal share.
+pub(crate) struct TailedJournal {
+    registry: Arc<Mutex<Registry>>,
+    name: Arc<str>,
+    /// The most recently announced number of the last record, or 0 before the first announcement.
+    pub(crate) last: watch::Sender<u64>,
+    /// The result of the latest read, and the record that precedes the result.
+    latest_read: Mutex<(RecordStamp, Vec<StoredRecord>)>,
 }
 
 /// A guard that keeps a journal open.
@@ -110,6 +124,42 @@ impl Journals {
         task.ended.cancel();
     }
 
+    /// Registers a tail, and returns the state that it shares with the journal's other tails.
+    pub(crate) fn tail(&self, journal: &Arc<str>) -> Arc<TailedJournal> {
+        let mut registry = self.registry.lock();
+        if let Some(tailed) = registry.tailed.get(journal).and_then(Weak::upgrade) {
+            return tailed;
+        }
+        let tailed = Arc::new(TailedJournal {
+            registry: Arc::clone(&self.registry),
+            name: Arc::clone(journal),
+            last: watch::Sender::new(0),
+            latest_read: Mutex::new((RecordStamp::NONE, Vec::new())),
+        });
+        registry.tailed.insert(Arc::clone(journal), Arc::downgrade(&tailed));
+        tailed
+    }
+
+    /// Wakes the tails of a journal if its last record has changed.
+    pub(super) fn announce(&self, journal: &str, last: u64) {
+        let tailed = self.registry.lock().tailed.get(journal).and_then(Weak::upgrade);
+        if let Some(tailed) = tailed {
+            tailed.last.send_if_modified(|known| std::mem::replace(known, last) != last);
+        }
+    }
+
+    /// Wakes the tails of a deleted journal.
+    pub(super) fn announce_deletion(&self, journal: &str) {
+        self.announce(journal, u64::MAX);
+    }
+
+    /// Returns the followers of a journal that have a delivery task in this process.
+    pub(crate) fn running_followers(&self, journal: &str) -> Vec<String> {
+        let registry = self.registry.lock();
+        let followers = registry.followers.keys().filter(|(name, _)| **name == *journal);
+        followers.map(|(_, follower)| follower.clone()).collect()
+    }
+
     pub(crate) fn hold(&self, journal: &Arc<str>, follower: &str) -> RetentionHold {
         let follower = Arc::from(follower);
         self.registry
@@ -145,12 +195,13 @@ impl Journals {
         self.registry.lock().open.contains_key(journal)
     }
 
-    /// Returns the journals that have a delivery task in this process.
+    /// Returns the journals that have a delivery task or a tail in this process.
     #[cfg(feature = "postgres")]
     pub(super) fn followed(&self) -> Vec<Arc<str>> {
         let registry = self.registry.lock();
         let mut followed: Vec<_> =
             registry.followers.keys().map(|(journal, _)| Arc::clone(journal)).collect();
+        followed.extend(registry.tailed.keys().cloned());
         drop(registry);
         followed.sort_unstable();
         followed.dedup();
@@ -213,6 +264,44 @@ impl OpenJournal {
 impl Drop for OpenJournal {
     fn drop(&mut self) {
         self.close();
+    }
+}
+
+impl TailedJournal {
+    /// Returns the records after `previous`. Calls `read` unless another tail has just read them,
+    /// so that tails at the end of a journal share one query. Blocks while another tail reads.
+    pub(crate) fn read_once(
+        &self,
+        previous: RecordStamp,
+        read: impl FnOnce() -> Result<Vec<StoredRecord>, StoreError>,
+    ) -> Result<Vec<StoredRecord>, StoreError> {
+        let mut latest = self.latest_read.lock();
+        let (start, records) = &*latest;
+        let skipped = if *start == previous {
+            Some(0)
+        } else {
+            let is_previous = |record: &StoredRecord| {
+                (record.number, record.time) == (previous.number, previous.time)
+            };
+            records.iter().position(is_previous).map(|index| index + 1)
+        };
+        if let Some(rest @ [_, ..]) = skipped.and_then(|skipped| records.get(skipped..)) {
+            return Ok(rest.to_vec());
+        }
+        let records = read()?;
+        if !records.is_empty() {
+            *latest = (previous, records.clone());
+        }
+        Ok(records)
+    }
+}
+
+impl Drop for TailedJournal {
+    fn drop(&mut self) {
+        let mut registry = self.registry.lock();
+        if registry.tailed.get(&self.name).is_some_and(|tailed| tailed.strong_count() == 0) {
+            registry.tailed.remove(&self.name);
+        }
     }
 }
 

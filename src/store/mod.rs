@@ -39,11 +39,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
-pub(crate) use self::backend::{Backend, LaggingFollower, SharedBackend};
+pub(crate) use self::backend::{Backend, DELETED_FORMAT, LaggingFollower, SharedBackend};
 use self::blocking::{MAX_THREADS, recv_from_thread};
 pub(crate) use self::delta::{PartDelta, VersionEntry, fork_part_id, fork_start};
 pub(crate) use self::entities::{EncodedState, Version, slot_of};
-pub(crate) use self::journals::{DeliveryTask, Journals, OpenJournal, RetentionHold};
+pub(crate) use self::journals::{
+    DeliveryTask, Journals, OpenJournal, RetentionHold, TailedJournal,
+};
 pub(crate) use self::op::{
     FormatName, Outcome, Write, WriteOp, is_snapshot_follower, new_follower_marker,
     snapshot_follower,
@@ -172,6 +174,12 @@ pub enum StoreError {
         /// The error message of the server, or the reason why the server could not be reached.
         why: String,
     },
+    /// The journal was [deleted](crate::service::journal::Journal::delete).
+    #[error("journal `{journal}` was deleted, and its name cannot be used again")]
+    Deleted {
+        /// The name of the journal.
+        journal: String,
+    },
     /// A conditional write was refused, because the next record would not have had the expected
     /// number. Nothing was written.
     #[error(
@@ -282,6 +290,11 @@ impl Store {
     pub(crate) async fn write(&self, ops: Vec<WriteOp>) -> Result<Outcome, StoreError> {
         #[cfg(feature = "testkit")]
         self.cross_simulated_link().await?;
+        let mut journals: Vec<_> = ops.iter().filter_map(WriteOp::appends_to).collect();
+        journals.dedup();
+        let journals: Vec<_> = journals.into_iter().cloned().collect();
+        let check = || journals.iter().try_for_each(|journal| self.check_not_deleted(journal));
+        check()?;
         let (done, written) = oneshot::channel();
         let write = Write { ops, done: Some(done) };
         if let Some(writes) = &self.0.writes {
@@ -289,13 +302,25 @@ impl Store {
             drop(writes.send(write).await);
         }
         let writer_stopped = || self.0.backend.store_error("the writer thread has stopped");
-        let outcome = recv_from_thread(written).await.unwrap_or_else(|| Err(writer_stopped()))?;
+        let outcome = recv_from_thread(written).await.unwrap_or_else(|| Err(writer_stopped()));
+        if matches!(outcome, Err(_) | Ok(Outcome::Stale)) {
+            check()?;
+        }
+        let outcome = outcome?;
         #[cfg(feature = "testkit")]
         self.cross_simulated_link().await?;
         match outcome {
             Outcome::Refused { highest } => Err(StoreError::Refused { highest }),
             outcome => Ok(outcome),
         }
+    }
+
+    /// Fails if the journal is known to be deleted.
+    pub(crate) fn check_not_deleted(&self, journal: &str) -> Result<(), StoreError> {
+        if self.backend().is_deleted(journal) {
+            return Err(StoreError::Deleted { journal: journal.to_owned() });
+        }
+        Ok(())
     }
 
     /// Queues a best-effort write, for data that can be reconstructed if lost. Returns `false` if

@@ -39,6 +39,9 @@ pub(crate) enum WriteOp {
     /// Rewinds a follower's offset to record `number`, so that later records are delivered again.
     /// Used when the follower's work on those records was lost.
     Rewind { journal: Arc<str>, follower: Arc<str>, number: u64 },
+    /// Marks a journal in a file as deleted, and removes a bounded number of its rows. The outcome
+    /// is their count.
+    Delete { journal: Arc<str> },
     /// Deletes a follower.
     Forget { journal: Arc<str>, follower: Arc<str> },
     /// Stores the position of a local actor. With `is_first`, the whole write is refused if the
@@ -145,7 +148,7 @@ pub(crate) enum Outcome {
     /// shard has a different epoch. `highest` is the last record or the current epoch.
     Refused { highest: u64 },
     /// Nothing was written, because the state of an entity or a stored message changed since it
-    /// was read.
+    /// was read, or because a journal was deleted.
     Stale,
     /// A merge added `new` records from other stores. `has_conflict` is set if records were skipped
     /// because they conflict with local records.
@@ -170,6 +173,7 @@ impl Write {
             | WriteOp::Confirm { .. }
             | WriteOp::Rewind { .. }
             | WriteOp::Forget { .. }
+            | WriteOp::Delete { .. }
             | WriteOp::Retry { .. }
             | WriteOp::Discard { .. }
             | WriteOp::SaveProgress { .. }
@@ -192,6 +196,7 @@ impl Write {
             | WriteOp::Discard { .. }
             | WriteOp::Rewind { .. }
             | WriteOp::Forget { .. }
+            | WriteOp::Delete { .. }
             | WriteOp::BeginEpoch { .. }
             | WriteOp::WriteEntity { .. }
             | WriteOp::Pending { .. } => true,
@@ -232,6 +237,16 @@ impl Write {
 }
 
 impl WriteOp {
+    /// Returns the journal to which this operation adds records.
+    pub(super) fn appends_to(&self) -> Option<&Arc<str>> {
+        match self {
+            Self::Append { journal, .. }
+            | Self::Expect { journal, .. }
+            | Self::Merge { journal, .. } => Some(journal),
+            _ => None,
+        }
+    }
+
     /// Returns the approximate payload size of this operation in bytes.
     pub(crate) fn size(&self) -> usize {
         match self {

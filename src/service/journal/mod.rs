@@ -11,6 +11,7 @@
 //! exactly once if the handler commits its effect and its offset in a single [`Transaction`].
 
 mod abandoned;
+mod deletion;
 #[cfg(feature = "entities")]
 mod emitter;
 mod fold;
@@ -32,6 +33,7 @@ mod source;
 mod status;
 mod subscriptions;
 mod sync;
+mod tail;
 mod transaction;
 mod versions;
 mod worker_group;
@@ -60,6 +62,7 @@ pub(crate) use self::status::DeliveryMode;
 pub(crate) use self::status::DeliveryRegistry;
 pub(super) use self::sync::SERVICE as SYNC_SERVICE;
 pub use self::sync::{SyncError, Synced, Syncing};
+pub use self::tail::Tail;
 pub use self::transaction::{Committed, Transaction};
 use crate::codec::{
     Codec, CodecEntry, CodecError, CodecFault, DecodeError, Origin, RemoteMessage, encode,
@@ -71,7 +74,7 @@ use crate::node::{Node, NodeBuilder, Peers, RemoteRef};
 use crate::service::group::Group;
 #[doc(hidden)]
 pub use crate::store::Retention as Keep;
-use crate::store::{FormatName, OpenJournal, Outcome, WriteOp};
+use crate::store::{DELETED_FORMAT, FormatName, OpenJournal, Outcome, WriteOp};
 pub use crate::store::{Retention, Store, StoreError};
 #[cfg(feature = "entities")]
 pub(crate) use crate::store::{Version, slot_of};
@@ -83,8 +86,8 @@ pub type SetAside<M> = ParkedRecord<M>;
 /// An append-only log of messages of type `M`, kept in a [`Store`]. Opened by [`Node::journal`].
 ///
 /// Records are numbered from 1. With a file or database store, a record is durable when
-/// [`append`](Self::append) returns. Read records with [`records`](Self::records), or have them
-/// delivered to actors on any node:
+/// [`append`](Self::append) returns. Read records with [`records`](Self::records) or
+/// [`tail`](Self::tail), or have them delivered to actors on any node:
 ///
 /// - [`follow`](Self::follow) delivers every record to an actor, in order.
 /// - [`share`](Self::share) distributes the records over a group of workers.
@@ -212,6 +215,10 @@ pub enum JournalError {
         /// The type and both hashes.
         why: DecodeError,
     },
+    /// A [`Tail`] has ended, because the node has stopped or the tail has already reported the
+    /// deletion of its journal.
+    #[error("the tail has ended: the node has stopped or the journal was deleted")]
+    Stopped,
     /// The store returned an error.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -234,7 +241,9 @@ impl Node {
         if name.is_empty() || name.len() > MAX_NAME_BYTES {
             return Err(JournalError::Name { length: name.len() });
         }
-        check_type::<M>(self.core(), name, store.backend().first_format(name).as_ref())?;
+        // A deleted journal can be opened, so that an interrupted deletion can be completed.
+        let format = store.backend().first_format(name);
+        check_type::<M>(self.core(), name, format.as_ref().filter(|it| ***it != *DELETED_FORMAT))?;
         let core = Arc::clone(self.core());
         let name = Arc::from(name);
         let open = store.journals().open(&name, TypeId::of::<M>());
@@ -449,14 +458,16 @@ impl<M> Journal<M> {
 }
 
 /// Returns the format of the first record of a journal in a shared store. A local store has been
-/// checked when the journal was opened, and returns `None`.
+/// checked when the journal was opened, and returns `None` unless the journal was deleted.
 async fn stored_format(
     core: &Core,
     store: &Store,
     journal: &Arc<str>,
 ) -> Result<Option<Arc<str>>, StoreError> {
     let tables = store.backend();
-    if tables.shared().is_none() {
+    if tables.is_deleted(journal) {
+        return Ok(Some(DELETED_FORMAT.into()));
+    } else if tables.shared().is_none() {
         return Ok(None);
     } else if let Some(format) = tables.first_format(journal) {
         return Ok(Some(format));
@@ -474,6 +485,9 @@ fn check_type<M: RemoteMessage>(
     format: Option<&Arc<str>>,
 ) -> Result<(), JournalError> {
     let Some(format) = format else { return Ok(()) };
+    if **format == *DELETED_FORMAT {
+        return Err(StoreError::Deleted { journal: journal.to_owned() }.into());
+    }
     let entry = core.registry.find(format).or_else(|| M::ENTRY(format));
     if entry.is_some_and(CodecEntry::decodes::<M>) {
         Ok(())

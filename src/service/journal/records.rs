@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use super::{Journal, JournalError};
 use crate::codec::RemoteMessage;
 use crate::format;
-use crate::store::{ReadLimit, RecordStamp, Store, StoreError, StoredRecord};
+use crate::store::{ReadLimit, RecordStamp, Store, StoreError, StoredRecord, TailedJournal};
 
 /// A record of a journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,6 +35,8 @@ pub struct Records<M> {
     formats: Formats,
     /// The total size in bytes of the messages read so far.
     bytes: u64,
+    /// Set for the reader of a tail.
+    tailed: Option<Arc<TailedJournal>>,
     message: PhantomData<fn() -> M>,
 }
 
@@ -46,7 +48,30 @@ impl<M: RemoteMessage> Records<M> {
     pub(super) fn new(journal: Journal<M>, after: u64) -> Self {
         let buffer = VecDeque::new();
         let formats = Formats::default();
-        Self { journal, after, time: 0, buffer, formats, bytes: 0, message: PhantomData }
+        Self {
+            journal,
+            after,
+            time: 0,
+            buffer,
+            formats,
+            bytes: 0,
+            tailed: None,
+            message: PhantomData,
+        }
+    }
+
+    /// Makes the reader share its reads with the other tails of the journal.
+    pub(super) fn shared_with(self, tailed: Arc<TailedJournal>) -> Self {
+        Self { tailed: Some(tailed), ..self }
+    }
+
+    pub(super) fn journal(&self) -> &Journal<M> {
+        &self.journal
+    }
+
+    /// Returns whether record `last` was the most recently returned record, and none is buffered.
+    pub(super) fn ends_at(&self, last: u64) -> bool {
+        self.buffer.is_empty() && self.after == last
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -68,21 +93,7 @@ impl<M: RemoteMessage> Records<M> {
     /// read the journal again.
     pub async fn next(&mut self) -> Result<Option<Record<M>>, JournalError> {
         if self.buffer.is_empty() {
-            self.journal.check_stored_type().await?;
-            let store = self.journal.store.clone();
-            let name = Arc::clone(&self.journal.name);
-            let after = self.after;
-            let time = self.time;
-            let read = move || match store.backend().shared().filter(|_| time > 0) {
-                Some(shared) => {
-                    let previous = RecordStamp { time, number: after };
-                    let read = shared.read_after_checked(&name, previous, READ_LIMIT)?;
-                    read.ok_or_else(|| store.backend().store_error(&lost_record_message(after)))
-                }
-                None => store.backend().read(&name, after, READ_LIMIT),
-            };
-            let read = self.journal.store.run_blocking(&self.journal.core, read).await;
-            self.buffer = read.unwrap_or_else(|| Ok(Vec::new()))?.into();
+            self.buffer = self.read().await?.into();
         }
         let Some(StoredRecord { number, time, origin_time, format, message }) =
             self.buffer.pop_front()
@@ -97,6 +108,29 @@ impl<M: RemoteMessage> Records<M> {
         let time = SystemTime::UNIX_EPOCH.checked_add(Duration::from_micros(origin_time));
         let time = time.unwrap_or(SystemTime::UNIX_EPOCH);
         Ok(Some(Record { number, time, message }))
+    }
+
+    /// Reads the next chunk of records from the store.
+    async fn read(&self) -> Result<Vec<StoredRecord>, JournalError> {
+        self.journal.check_stored_type().await?;
+        let store = self.journal.store.clone();
+        let name = Arc::clone(&self.journal.name);
+        let previous = RecordStamp { time: self.time, number: self.after };
+        let tailed = self.tailed.clone();
+        let read = move || match store.backend().shared().filter(|_| previous.time > 0) {
+            Some(shared) => {
+                let lost = || store.backend().store_error(&lost_record_message(previous.number));
+                let read =
+                    || shared.read_after_checked(&name, previous, READ_LIMIT)?.ok_or_else(lost);
+                tailed.map_or_else(read, |tailed| tailed.read_once(previous, read))
+            }
+            None => store.backend().read(&name, previous.number, READ_LIMIT),
+        };
+        let read = self.journal.store.run_blocking(&self.journal.core, read).await;
+        let read = read.unwrap_or_else(|| Ok(Vec::new()));
+        // A journal that was deleted during the read appears to be empty or to have lost records.
+        self.journal.store.check_not_deleted(&self.journal.name)?;
+        Ok(read?)
     }
 }
 

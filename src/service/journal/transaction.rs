@@ -177,7 +177,10 @@ impl Transaction {
                 if let JournalError::Store(_) = error {
                     set_status(CommitStatus::Unknown);
                 }
-                self.store.backend().store_error(&error.to_string())
+                match error {
+                    JournalError::Store(error @ StoreError::Deleted { .. }) => error,
+                    error => self.store.backend().store_error(&error.to_string()),
+                }
             })?;
         }
         let writes_position = self.ops.iter().any(|op| matches!(op, WriteOp::SetPosition { .. }));

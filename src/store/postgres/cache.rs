@@ -59,7 +59,16 @@ impl MetadataCache {
     /// Rewinds the last record after a failover has lost records. Also clears the cached format,
     /// because the first record, which determines the journal's type, may have been lost too.
     pub(super) fn rewind(&self, journal: &str, last: u64) {
-        self.update(journal, |journal| (journal.last, journal.format) = (last, None));
+        self.update(journal, |journal| {
+            journal.last = last;
+            if !journal.is_deleted() {
+                journal.format = None;
+            }
+        });
+    }
+
+    pub(super) fn set_deleted(&self, journal: &str) {
+        self.update(journal, |journal| *journal = JournalInfo::deleted());
     }
 
     pub(super) fn set_first(&self, journal: &str, first: u64) {

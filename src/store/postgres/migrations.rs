@@ -26,6 +26,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration { marker: "schema_hashes", revision: 1, sql: include_str!("schema_hashes.sql") },
     Migration { marker: "safe_writes", revision: 1, sql: include_str!("safe_writes.sql") },
     Migration { marker: "pending", revision: 1, sql: include_str!("pending.sql") },
+    Migration { marker: "deletion", revision: 1, sql: include_str!("deletion.sql") },
 ];
 
 impl Target {

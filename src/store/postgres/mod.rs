@@ -190,14 +190,18 @@ fn run(
         backend.runtime.spawn(entities::run::<DueScan>(Arc::clone(&backend)));
         backend.runtime.spawn(entities::run::<ReadDue>(Arc::clone(&backend)));
         backend.runtime.spawn(retention::run(Arc::clone(&backend), Weak::clone(&journals)));
-        backend.runtime.spawn(polling::run(Arc::clone(&backend), journals, commits.clone()));
+        backend.runtime.spawn(polling::run(
+            Arc::clone(&backend),
+            Weak::clone(&journals),
+            commits.clone(),
+        ));
         if open_sender.send(Ok((Arc::clone(&backend), warnings))).is_ok() {
             let closed = async {
                 backend.closed.notified().await;
                 sleep(CLOSE_TIMEOUT).await;
             };
             tokio::select! {
-                () = Writer::new(Arc::clone(&backend), writes, commits, link).run() => {}
+                () = Writer::new(Arc::clone(&backend), writes, commits, journals, link).run() => {}
                 // The remaining writes are best-effort, and their data can be reconstructed.
                 () = closed => {}
             }

@@ -352,6 +352,12 @@ impl SharedBackend for Arc<PostgresBackend> {
         Ok(last)
     }
 
+    fn delete_chunk(&self, journal: &str) -> Result<u64, StoreError> {
+        let rows = self.query("SELECT tellwire.delete_3($1)", vec![Arg::text(escape(journal))])?;
+        self.cache.set_deleted(journal);
+        Ok(rows.first().map_or(0, |row| number(row, 0)))
+    }
+
     fn register_follower(&self, journal: &str, follower: &str) -> Result<u64, StoreError> {
         let rows =
             self.query(FOLLOW, vec![Arg::text(escape(journal)), Arg::text(escape(follower))])?;
@@ -386,6 +392,8 @@ impl SharedBackend for Arc<PostgresBackend> {
         };
         if !is_same {
             self.cache.rewind(journal, 0);
+            // Find out whether the journal was deleted. After an error, the next read finds out.
+            drop(self.read_first_format(journal));
             return Ok(None);
         }
         records.retain(|record| record.number > after);
@@ -439,7 +447,8 @@ const MAX_READ_RECORDS: usize = 1 << 30;
 ///
 /// The query first finds the last record that fits, so that the server reads no excess records.
 /// Without table statistics, the server may examine `$3` records, but never all remaining records.
-const READ: &str = "WITH journal AS (SELECT id FROM tellwire.journals WHERE name = $1), \
+const READ: &str = "WITH journal AS (SELECT id FROM tellwire.journals WHERE name = $1 \
+        AND format <> 'tellwire:deleted'), \
     next AS (SELECT number, upto - octet_length(message) AS before FROM tellwire.records \
         WHERE journal = (SELECT id FROM journal) AND number > $2 ORDER BY number LIMIT 1), \
     beyond AS (SELECT coalesce((SELECT it.number FROM tellwire.records it \

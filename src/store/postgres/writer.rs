@@ -14,7 +14,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, watch};
@@ -25,8 +25,9 @@ use super::link::{Arg, Failure};
 use super::pool::Connection;
 use super::target::QUERY_TIMEOUT;
 use super::{BACKOFF, OUTAGE_TIMEOUT, PostgresBackend};
+use crate::store::backend::JournalCache;
 use crate::store::op::CoalescingKey;
-use crate::store::{Outcome, StoreError, WRITE_QUEUE_CAPACITY, Write, WriteOp};
+use crate::store::{Journals, Outcome, StoreError, WRITE_QUEUE_CAPACITY, Write, WriteOp};
 
 /// The state of the writer task.
 pub(super) struct Writer {
@@ -34,6 +35,7 @@ pub(super) struct Writer {
     writes: mpsc::Receiver<Write>,
     /// A counter that increases with each commit.
     commits: watch::Sender<u64>,
+    journals: Weak<Journals>,
     waiting: VecDeque<QueuedWrite>,
     /// The expected queue length once the callers of the previous batch have submitted their next
     /// writes.
@@ -59,6 +61,7 @@ impl Writer {
         backend: Arc<PostgresBackend>,
         writes: mpsc::Receiver<Write>,
         commits: watch::Sender<u64>,
+        journals: Weak<Journals>,
         link: Connection,
     ) -> Self {
         let id = format!("{:016x}{:016x}", fastrand::u64(..), fastrand::u64(..));
@@ -66,6 +69,7 @@ impl Writer {
             backend,
             writes,
             commits,
+            journals,
             waiting: VecDeque::new(),
             expected_len: 0,
             linger_until: Instant::now(),
@@ -166,6 +170,7 @@ impl Writer {
                     self.backend.record_write(None);
                     let (write_outcomes, lasts) = batch.assign_numbers(&outcomes);
                     self.backend.cache.advance_lasts(&names, &lasts);
+                    self.wake_tails(&names);
                     self.commits.send_modify(|count| *count += 1);
                     return batch.reply(&write_outcomes);
                 }
@@ -174,6 +179,12 @@ impl Writer {
             let error = self.backend.target.error(failure.reason());
             self.backend.record_write(Some(&failure));
             let is_refused = !failure.is_transient();
+            if is_refused {
+                let backend = Arc::clone(&self.backend);
+                let appended = names.iter().filter(|(_, format)| format.is_some());
+                let appended: Vec<_> = appended.map(|(name, _)| Arc::clone(name)).collect();
+                self.drive(&mut batch, backend.find_deleted(&appended)).await;
+            }
             may_be_committed |= !is_refused;
             let error = if may_be_committed { in_doubt(error) } else { error };
             let now = Instant::now();
@@ -189,6 +200,14 @@ impl Writer {
                 self.abandoned.get_or_insert(number);
                 return self.defer_best_effort(batch, is_refused);
             }
+        }
+    }
+
+    /// Wakes the tails of the journals to which a batch has appended.
+    fn wake_tails(&self, names: &[(Arc<str>, Option<String>)]) {
+        let Some(journals) = self.journals.upgrade() else { return };
+        for (journal, _) in names.iter().filter(|(_, format)| format.is_some()) {
+            journals.announce(journal, self.backend.last(journal));
         }
     }
 

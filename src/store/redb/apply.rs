@@ -34,6 +34,9 @@ impl Writer {
             if tables.is_stale(op)? || tables.is_row_missing(op)? {
                 return Ok(Outcome::Stale);
             }
+            if op.appends_to().map_or(Ok(false), |journal| self.is_deleted(tables, journal))? {
+                return Ok(Outcome::Stale);
+            }
             if let WriteOp::Expect { journal, number } = op {
                 let highest = self.tail(tables, journal)?.map_or(0, |tail| tail.last);
                 if highest + 1 != *number {
@@ -61,6 +64,9 @@ impl Writer {
                 self.park(tables, journal, follower, record, reason)?;
                 let skip = |after| self.skip(tables, journal, follower, after..=record.number);
                 after.map_or(Ok(()), skip)
+            }
+            WriteOp::Delete { journal } => {
+                return self.delete_chunk(tables, journal).map(Outcome::Written);
             }
             WriteOp::Retry { journal, follower, numbers } => {
                 return self.queue_retry(tables, journal, follower, numbers).map(Outcome::Written);
@@ -262,6 +268,9 @@ impl Writer {
     ) -> Result<Option<Tail>, DbError> {
         if let Some(tail) = self.journals.get(journal) {
             return Ok(Some(*tail));
+        }
+        if self.is_deleted(tables, journal)? {
+            return Ok(None);
         }
         let Some(number) = tables.journals.get(&**journal)?.map(|entry| entry.value().0) else {
             return Ok(None);

@@ -15,7 +15,7 @@ use super::schema::{
     RedbBackend, journal_number,
 };
 use super::schema_hashes::read_format;
-use crate::store::backend::{JournalCache, JournalInfo};
+use crate::store::backend::{DELETED_FORMAT, JournalCache, JournalInfo};
 use crate::store::{Position, RecordStamp, WriteOp, snapshot_follower};
 
 /// The cached metadata: loaded when the file is opened, and updated after each commit.
@@ -78,6 +78,9 @@ impl RedbBackend {
                     let update = Position { last: record, gaps: gaps.clone() };
                     self.cache.write().update_position(key, &update, *is_first);
                 }
+                WriteOp::Delete { journal } => {
+                    self.cache.write().journals.insert(Arc::clone(journal), JournalInfo::deleted());
+                }
                 WriteOp::Retry { .. } => {
                     self.retry_generation.fetch_add(1, Ordering::Release);
                 }
@@ -131,6 +134,9 @@ impl RedbBackend {
     fn cache_confirmed(&self, journal: &str, follower: &Arc<str>, number: Option<u64>) {
         let mut metadata = self.cache.write();
         let Some(journal) = metadata.journals.get_mut(journal) else { return };
+        if journal.is_deleted() {
+            return;
+        }
         match number {
             Some(number) => journal.confirmed.insert(Arc::clone(follower), number),
             None => journal.confirmed.remove(follower),
@@ -151,6 +157,9 @@ impl Metadata {
     ) -> Result<bool, DbError> {
         let records = read.open_table(RECORDS)?;
         for (name, JournalInfo { last, time, .. }) in &before.journals {
+            if self.journals.get(name).is_some_and(JournalInfo::is_deleted) {
+                continue;
+            }
             let Some(number) = journal_number(read, name)? else { return Ok(false) };
             let has_diverged = records
                 .get((number, *last))?
@@ -210,6 +219,9 @@ impl JournalInfo {
     }
 
     fn read(read: &ReadTransaction, number: u32, format: &str) -> Result<Self, DbError> {
+        if format == DELETED_FORMAT {
+            return Ok(Self::deleted());
+        }
         let records = read.open_table(RECORDS)?;
         let mut range = records.range((number, 0)..=(number, u64::MAX))?;
         let first = range.next().transpose()?.map(|(key, _)| key.value().1);

@@ -111,11 +111,11 @@ fn copy_other_tables(old: &ReadTransaction, new: &WriteTransaction) -> Result<()
     let mut copied = new.open_table(RECORDS)?;
     for journal in old.open_table(JOURNALS)?.iter()? {
         let journal = journal?.1.value().0;
-        if let (Some(first_copied), Some(first_retained)) =
-            (first_number(&copied, journal)?, first_number(&table, journal)?)
-        {
-            for number in first_copied..first_retained {
-                copied.remove((journal, number))?;
+        let Some(first_copied) = first_number(&copied, journal)? else { continue };
+        // A deleted journal retains no record.
+        for number in first_copied..first_number(&table, journal)?.unwrap_or(u64::MAX) {
+            if copied.remove((journal, number))?.is_none() {
+                break;
             }
         }
     }

@@ -41,7 +41,7 @@ use super::io::disk::{Disk, is_disk_full};
 use super::io::mount::Mount;
 use super::recovery::State;
 use crate::store::StoreError;
-use crate::store::backend::Backend;
+use crate::store::backend::{Backend, DELETED_FORMAT};
 use crate::store::health::Health;
 
 /// The tables of an open store.
@@ -225,12 +225,13 @@ pub(super) fn missing_record(previous: u64) -> DbError {
     corrupted(format!("the record after {previous} is missing"))
 }
 
-/// Returns the number of a journal, or `None` if the journal has no records.
+/// Returns the number of a journal, or `None` if the journal has no records or was deleted.
 pub(super) fn journal_number(
     read: &ReadTransaction,
     journal: &str,
 ) -> Result<Option<u32>, DbError> {
-    Ok(read.open_table(JOURNALS)?.get(journal)?.map(|entry| entry.value().0))
+    let entry = read.open_table(JOURNALS)?.get(journal)?;
+    Ok(entry.filter(|entry| entry.value().1 != DELETED_FORMAT).map(|entry| entry.value().0))
 }
 
 impl fmt::Display for RedbBackend {
@@ -244,6 +245,6 @@ impl fmt::Display for RedbBackend {
 
 /// The current store format version.
 pub(super) const FORMAT_VERSION: u32 = 3;
-/// The format version of a file that has never held a stored message. Earlier releases can open such
-/// a file.
+/// The format version of a file that has never held a stored message. Earlier releases can open
+/// such a file.
 pub(super) const BASE_FORMAT_VERSION: u32 = 2;

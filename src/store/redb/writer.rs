@@ -367,9 +367,20 @@ impl Writer {
                 Outcome::AlreadyHandled | Outcome::Refused { .. } | Outcome::Stale
             ) {
                 backend.update_cache(&write.ops, last);
+                write.ops.iter().for_each(|op| self.wake_tails(op));
             }
         }
         backend.evict_cached_positions(self.evicted_positions.drain());
+    }
+
+    fn wake_tails(&self, op: &WriteOp) {
+        if let WriteOp::Delete { journal } = op {
+            self.registry.announce_deletion(journal);
+        } else if let Some((journal, tail)) =
+            op.appends_to().and_then(|journal| self.journals.get_key_value(journal))
+        {
+            self.registry.announce(journal, tail.last);
+        }
     }
 
     fn send_results(

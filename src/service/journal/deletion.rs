@@ -1,0 +1,58 @@
+//! Journal deletion.
+//!
+//! Offsets, positions, snapshots and syncs identify records by number, and other nodes may hold
+//! such numbers at any time. The store therefore keeps the name of a deleted journal and refuses
+//! further appends, so that no number ever refers to a second record.
+
+use std::sync::Arc;
+
+use super::Journal;
+use crate::store::{Outcome, Retention, StoreError, WriteOp};
+
+impl<M> Journal<M> {
+    /// Permanently deletes the journal: its records, follower offsets, parked records and
+    /// snapshots. The store reuses the freed space.
+    ///
+    /// **The name cannot be used again in this store.** Appends, readers, tails and folds fail with
+    /// [`StoreError::Deleted`], as does an entity's commit that emits to the journal. Followers
+    /// receive no further records, even if they lag behind. Syncs fail, and the copies in other
+    /// stores are unaffected. To remove records from a journal that stays in use, call
+    /// [`keep`](Self::keep) instead.
+    ///
+    /// In PostgreSQL, another node may take 5 s to notice the deletion. Until then, its readers may
+    /// find no further records instead of an error. Its appends are refused, and fail the writes
+    /// that share their commit, so stop the writers first.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StoreError`] if the store fails. Deleting a deleted journal is not an error.
+    ///
+    /// # Cancel safety
+    ///
+    /// A large journal is removed in several transactions, of which the first marks the journal as
+    /// deleted. After an error, a cancellation or a crash, call this method again to free the
+    /// remaining space.
+    pub async fn delete(&self) -> Result<(), StoreError> {
+        for follower in self.store.journals().running_followers(&self.name) {
+            self.store.journals().stop(&self.name, &follower).await;
+        }
+        while self.delete_chunk().await? > 0 {}
+        let journal = Arc::clone(&self.name);
+        let retention = Retention::All;
+        self.store.write(vec![WriteOp::SetRetention { journal, retention }]).await.map(drop)
+    }
+
+    /// Marks the journal as deleted and removes some of its rows. Returns their count.
+    async fn delete_chunk(&self) -> Result<u64, StoreError> {
+        let journal = Arc::clone(&self.name);
+        if self.store.backend().shared().is_none() {
+            let outcome = self.store.write(vec![WriteOp::Delete { journal }]).await?;
+            return Ok(if let Outcome::Written(count) = outcome { count } else { 0 });
+        }
+        let store = self.store.clone();
+        let delete = move || store.backend().shared().map(|shared| shared.delete_chunk(&journal));
+        let count = self.store.run_blocking(&self.core, delete).await.flatten();
+        let interrupted = || Err(self.store.backend().store_error("the deletion was interrupted"));
+        count.unwrap_or_else(interrupted)
+    }
+}
