@@ -164,7 +164,7 @@ async fn backlog_of_slow_messages_does_not_starve_a_timer() {
         }
         rig.trace.wait_for(1).await;
         let seconds = rig.trace.seconds_of(1);
-        assert!(matches!(seconds[..], [1..=5]), "{seconds:?}; the backlog lasts 10 s");
+        assert_eq!(seconds, [1], "the backlog lasts 10 s");
     }
 }
 
@@ -178,8 +178,8 @@ async fn timers_that_are_always_due_do_not_starve_the_mailbox() {
             sleep(3 * SECOND).await;
             let asked_at = Instant::now();
             rig.ask(&[]).await.unwrap();
-            // The ask waits for the running tick, and for at most one more.
-            assert!(asked_at.elapsed() <= 4 * SECOND, "{:?}", asked_at.elapsed());
+            // The ask waits only for the running tick.
+            assert!(asked_at.elapsed() <= 2 * SECOND, "{:?}", asked_at.elapsed());
         }
         assert_eq!(rig.trace.notes()[..4], [1, 2, 1, 2]);
     }

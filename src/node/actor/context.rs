@@ -162,8 +162,8 @@ impl Context {
     /// tell is sent as a tell to the sender.
     ///
     /// In a persistent entity, the reply is sent after the state is committed. If the commit fails,
-    /// the reply is discarded: an ask fails, and a tell becomes a dead letter. A reply to a reminder
-    /// or a post is discarded without an error.
+    /// the reply is discarded: an ask fails, and a tell becomes a dead letter. A reply to a
+    /// reminder or a post is discarded without an error.
     ///
     /// # Errors
     /// Returns [`ReplyError`] if the reply has no recipient or cannot be sent. A waiting caller is

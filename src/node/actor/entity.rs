@@ -80,7 +80,8 @@ impl Context {
     }
 
     /// Runs an entity's handler for a message, or its start hook if `message` is `None`. Returns
-    /// whether the entity continues. The caller must then [take the effects](StagedEffects::finish).
+    /// whether the entity continues. The caller must then [take the
+    /// effects](StagedEffects::finish).
     pub(crate) fn handle<'a, T: Send + 'a, A: Actor<T>>(
         &'a mut self,
         actor: &'a mut A,

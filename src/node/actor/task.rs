@@ -37,10 +37,7 @@ pub(super) struct Task<T, A> {
     pub(super) life: Arc<RegistrationGuard>,
 }
 
-/// The result of the latest check of the timers.
-///
-/// Reading the clock for each message would be too slow, so the timers are checked when the mailbox
-/// is refilled and when the task yields.
+/// Whether a timer comes next. Ticks alternate with messages, so that neither starves the other.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Tick {
     NotDue,
@@ -110,14 +107,18 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             if budget.consume() {
                 tokio::task::yield_now().await;
                 budget = CoopBudget::default();
-                self.check_timers(self.tick != Tick::Handled);
+            }
+            if !self.context.timers.is_empty() {
+                self.check_timers();
             }
         }
         false
     }
 
-    fn check_timers(&mut self, may_tick: bool) {
-        self.tick = if may_tick && self.context.timers.is_due() { Tick::Due } else { Tick::NotDue };
+    #[cold]
+    fn check_timers(&mut self) {
+        let is_due = self.tick != Tick::Handled && self.context.timers.is_due();
+        self.tick = if is_due { Tick::Due } else { Tick::NotDue };
     }
 
     /// Takes the message of a due timer, if there still is one.
@@ -206,18 +207,18 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         Refill::Ready
     }
 
-    /// Takes more messages from the mailbox. If the mailbox is empty, waits for a message or a timer.
+    /// Takes more messages from the mailbox. If the mailbox is empty, waits for a message or a
+    /// timer.
     async fn refill(&mut self) -> Refill {
         if self.context.timers.is_empty() {
             return self.refill_mailbox().await;
         }
         let due = self.context.timers.next_due();
-        let refill = tokio::select! { biased;
-            refill = self.refill_mailbox() => refill,
-            () = sleep_until(due) => Refill::Ready,
-        };
-        self.check_timers(true);
-        refill
+        tokio::select! { biased;
+            refill = self.refill_mailbox() => return refill,
+            () = sleep_until(due) => self.tick = Tick::Due,
+        }
+        Refill::Ready
     }
 
     async fn refill_mailbox(&mut self) -> Refill {

@@ -15,7 +15,7 @@ use crate::node::clock::{WallClock, deadline_after, now};
 use crate::node::mailbox::decode::Convert;
 use crate::time::{Recurrence, Schedule, Timing};
 
-/// The timers of one actor.
+/// The timers of one actor, ordered by due time.
 #[derive(Debug, Default)]
 pub(crate) struct Timers(Vec<Timer>);
 
@@ -95,9 +95,9 @@ impl Context {
     ///
     /// # Errors
     ///
-    /// Returns [`EffectError`] if the name is not 1 to 128 bytes long, if this actor does not accept
-    /// the message, if the message cannot be encoded or exceeds 1 MiB, or if the actor already has
-    /// 1,024 timers.
+    /// Returns [`EffectError`] if the name is not 1 to 128 bytes long, if this actor does not
+    /// accept the message, if the message cannot be encoded or exceeds 1 MiB, or if the actor
+    /// already has 1,024 timers.
     pub fn start_timer<M: RemoteMessage>(
         &mut self,
         name: &str,
@@ -172,13 +172,17 @@ impl Timers {
             if self.0.is_empty() {
                 self.0.reserve_exact(1);
             }
-            self.0.push(timer);
+            self.insert(timer);
         }
+    }
+
+    fn insert(&mut self, timer: Timer) {
+        self.0.insert(self.0.partition_point(|other| other.due <= timer.due), timer);
     }
 
     /// Returns the time at which the next timer is due.
     pub(crate) fn next_due(&self) -> Option<Instant> {
-        self.0.iter().map(|timer| timer.due).min()
+        self.0.first().map(|timer| timer.due)
     }
 
     pub(crate) fn is_due(&self) -> bool {
@@ -188,12 +192,13 @@ impl Timers {
     /// Takes the message of the timer that has been due longest. A one-shot timer is removed, and a
     /// recurring timer moves to its next occurrence.
     pub(crate) fn pop_due(&mut self, clock: &WallClock) -> Option<TimerMessage> {
-        let now = now();
-        let (index, timer) = self.0.iter_mut().enumerate().min_by_key(|(_, timer)| timer.due)?;
-        let lateness = now.checked_duration_since(timer.due)?;
-        let Some(repeat) = &mut timer.repeat else { return Some(self.0.remove(index).message) };
+        let lateness = now().checked_duration_since(self.next_due()?)?;
+        let mut timer = self.0.remove(0);
+        let Some(repeat) = &mut timer.repeat else { return Some(timer.message) };
         timer.due = repeat.advance(timer.due, lateness, clock);
-        Some(timer.message.clone())
+        let message = timer.message.clone();
+        self.insert(timer);
+        Some(message)
     }
 }
 
@@ -216,7 +221,8 @@ impl Timer {
 }
 
 impl Repeat {
-    /// Returns the first occurrence in the future, for a timer that was `due` a time `lateness` ago.
+    /// Returns the first occurrence in the future, for a timer that was `due` a time `lateness`
+    /// ago.
     fn advance(&mut self, due: Instant, lateness: Duration, clock: &WallClock) -> Instant {
         if matches!(self.recurrence, Recurrence::Every(_)) {
             let lateness = u64::try_from(lateness.as_millis()).unwrap_or(u64::MAX);

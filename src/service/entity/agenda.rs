@@ -1,5 +1,5 @@
-//! The dispatcher's agenda: which parts of the store to scan for due messages, and which entities to
-//! wake. This is a state machine without I/O.
+//! The dispatcher's agenda: which parts of the store to scan for due messages, and which entities
+//! to wake. This is a state machine without I/O.
 //!
 //! The keys of a kind are divided into *ranges*: the store's 1,024 buckets, or the shards if those
 //! are smaller. The agenda remembers only the earliest due time of each range, so its size does not

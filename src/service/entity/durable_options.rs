@@ -24,8 +24,8 @@ pub(super) struct DurableOptions {
 }
 
 impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
-    /// Registers the journal to which [`Context::emit`](crate::node::Context::emit) appends events of
-    /// type `E`. The journal must be in the kind's store.
+    /// Registers the journal to which [`Context::emit`](crate::node::Context::emit) appends events
+    /// of type `E`. The journal must be in the kind's store.
     ///
     /// A later call for the same type replaces the journal.
     pub fn emits<E: RemoteMessage>(mut self, journal: &Journal<E>) -> Self {
@@ -70,8 +70,8 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// Sets how often a reminder or post is attempted before it is parked. The minimum is 1.
     ///
     /// The default is 370, which takes about 45 minutes with the backoff of 0.1 s to 10 s. A
-    /// recurring reminder is not parked, but skips to its next occurrence. Failures of the store do
-    /// not count as attempts.
+    /// recurring reminder skips to its next occurrence instead, unless the host cannot parse its
+    /// schedule. Failures of the store do not count as attempts.
     pub fn max_attempts(mut self, attempts: u32) -> Self {
         self.durable.delivery.max_attempts = attempts.max(1);
         self

@@ -47,8 +47,9 @@ impl Context {
     /// Appends an event to the journal that the kind has registered for its type with
     /// [`emits`](super::EntitiesBuilder::emits).
     ///
-    /// The event is written in the same transaction as the entity's state, so either both are stored
-    /// or neither. A record does not name its writer, so include the entity's key in the event.
+    /// The event is written in the same transaction as the entity's state, so either both are
+    /// stored or neither. A record does not name its writer, so include the entity's key in the
+    /// event.
     ///
     /// # Errors
     ///
@@ -67,9 +68,9 @@ impl Context {
 
     /// Sends a message to an entity in the same store, with exactly-once effect.
     ///
-    /// The message is stored in the same transaction as this entity's state. The receiver deletes it
-    /// in the transaction that stores its own state, so the message changes the store exactly once,
-    /// even across crashes and full restarts. The receiver's handler may run more than once.
+    /// The message is stored in the same transaction as this entity's state. The receiver deletes
+    /// it in the transaction that stores its own state, so the message changes the store exactly
+    /// once, even across crashes and full restarts. The receiver's handler may run more than once.
     ///
     /// Posts from one entity to another are first attempted in the order in which they were posted.
     /// If the handler fails, the post is retried and eventually
@@ -78,9 +79,9 @@ impl Context {
     ///
     /// # Errors
     ///
-    /// Returns [`EffectError`] if this entity is not persistent, if the receiver is invalid or known
-    /// to use another store, or if the message cannot be encoded or exceeds a limit. Nothing is
-    /// staged.
+    /// Returns [`EffectError`] if this entity is not persistent, if the receiver is invalid or
+    /// known to use another store, or if the message cannot be encoded or exceeds a limit. Nothing
+    /// is staged.
     pub fn post<M: RemoteMessage>(
         &mut self,
         to: &impl PostTarget<M>,
@@ -114,8 +115,8 @@ impl Context {
     /// once. Occurrences that are missed during an outage are coalesced into one message; see
     /// [`stored`](Self::stored).
     ///
-    /// Setting a name again replaces the reminder. If both have the same recurring schedule, the due
-    /// time is kept, so an entity can set such a reminder on every activation.
+    /// Setting a name again replaces the reminder. If both have the same recurring schedule, the
+    /// due time is kept, so an entity can set such a reminder on every activation.
     ///
     /// # Errors
     ///

@@ -52,6 +52,8 @@ mod standby;
 #[cfg(feature = "store")]
 mod store_clock;
 mod suspension;
+#[cfg(doctest)]
+mod type_checks;
 mod typed;
 mod untyped;
 mod watch_list;
@@ -570,9 +572,9 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// Lets a persistent entity handle its queued messages while a commit is in flight, and commits
     /// those turns together. This multiplies the throughput of a single key.
     ///
-    /// Replies and staged effects still wait for their commit. If a commit fails, all turns that have
-    /// seen its state fail too. However, a handler's direct side effects, such as a `tell` or an HTTP
-    /// request, may now depend on earlier turns that are never stored.
+    /// Replies and staged effects still wait for their commit. If a commit fails, all turns that
+    /// have seen its state fail too. However, a handler's direct side effects, such as a `tell` or
+    /// an HTTP request, may now depend on earlier turns that are never stored.
     ///
     /// Group commit is the default for a [`PersistentEntity`].
     pub fn group_commit(mut self) -> Self {
@@ -840,8 +842,8 @@ pub(super) const STORE_CHECKS: ServicePlan = ServicePlan {
     start: service::start_store_checks,
 };
 
-/// The service that receives hints about stored messages. It also lists the manifest that tells peers
-/// that this node accepts timers in a shard transfer.
+/// The service that receives hints about stored messages. It also lists the manifest that tells
+/// peers that this node accepts timers in a shard transfer.
 pub(super) const DUE_HINTS: ServicePlan = ServicePlan {
     path: Some(hints::PATH),
     codecs: codecs![hints::Due, MovedTimers],

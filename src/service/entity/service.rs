@@ -362,8 +362,8 @@ impl KindRegistry {
             sleep(CLOSE_GRACE).await;
         }
         let draining = async {
-            // Only actors that need a graceful stop are drained here. Other entities drain their queues
-            // while the node waits for all of its actors.
+            // Only actors that need a graceful stop are drained here. Other entities drain their
+            // queues while the node waits for all of its actors.
             let needs_graceful_stop = |kind: &&Arc<Kind>| {
                 kind.runtime().is_some_and(|runtime| runtime.needs_graceful_stop())
             };

@@ -29,8 +29,8 @@ use crate::service::routing::{RouteAskError, RouteError};
 /// discarded. The caller of an ask receives the text of the error as
 /// [`AskError::ActorFailed`](crate::node::AskError::ActorFailed).
 ///
-/// The entity may handle further messages while a commit is in flight. A direct side effect, such as
-/// an HTTP request, can therefore act on a state that is never stored. Make such calls from a
+/// The entity may handle further messages while a commit is in flight. A direct side effect, such
+/// as an HTTP request, can therefore act on a state that is never stored. Make such calls from a
 /// reminder or a post, which is handled only after the turn that staged it is committed.
 ///
 /// # Examples
@@ -98,8 +98,8 @@ pub trait PersistentEntity: Send + 'static {
 
     /// Runs as a turn of its own before the first message of an activation.
     ///
-    /// After an error, the message that activated the entity fails, and the next message tries a new
-    /// activation.
+    /// After an error, the message that activated the entity fails, and the next message tries a
+    /// new activation.
     fn on_activate(
         &mut self,
         state: &mut Self::State,
@@ -141,8 +141,8 @@ impl Node {
     /// Returns a builder for the kind of a [`PersistentEntity`]. `factory` creates the dependencies
     /// each time an entity is activated.
     ///
-    /// Call `persist_in` on the builder to store the states. Without a store, the states are kept in
-    /// memory and move with their shards, and reminders, posts and events are unavailable.
+    /// Call `persist_in` on the builder to store the states. Without a store, the states are kept
+    /// in memory and move with their shards, and reminders, posts and events are unavailable.
     pub fn entities_of<E, F>(
         &self,
         factory: F,

@@ -45,6 +45,20 @@ BEGIN
     END LOOP;
 END;
 
+-- Moves an unused sequence past the IDs of existing rows, as `advance_ids_2` does for journals.
+-- Finding the highest ID reads the whole table, so a sequence that is in use is trusted.
+CREATE OR REPLACE FUNCTION tellwire.advance_ids_3() RETURNS void LANGUAGE plpgsql
+SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    ids CONSTANT regclass := pg_get_serial_sequence('tellwire.pending', 'id');
+BEGIN
+    IF pg_sequence_last_value(ids) IS NULL THEN
+        PERFORM pg_advisory_xact_lock(hashtextextended('tellwire pending ids', 0));
+        PERFORM setval(ids, (SELECT max(id) FROM tellwire.pending))
+            WHERE pg_sequence_last_value(ids) IS NULL;
+    END IF;
+END $$;
+
 -- Returns the server's time, and the first `most` new posts and the first `most` timed rows in each
 -- range of slots. Each range lies within one bucket. The settings are explained in `careful_2`.
 CREATE OR REPLACE FUNCTION tellwire.due_keys_3(
@@ -186,6 +200,10 @@ BEGIN
         RETURN outcomes;
     END IF;
     outcomes := array_fill(0::bigint, ARRAY[writes]);
+
+    IF p_step && ARRAY['post', 'set'] THEN
+        PERFORM tellwire.advance_ids_3();
+    END IF;
 
     -- Rows are locked in the order shards, entities, stored messages, positions, journals.
     -- `DO UPDATE ... WHERE false` locks an existing row without changing it.

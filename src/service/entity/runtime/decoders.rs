@@ -86,7 +86,8 @@ impl<T> Default for Decoders<T> {
 }
 
 impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
-    /// Decodes a message in a stored format, and converts it into the type that the entities handle.
+    /// Decodes a message in a stored format, and converts it into the type that the entities
+    /// handle.
     pub(super) fn decode(&self, core: &Core, format: &str, bytes: &[u8]) -> Result<T, String> {
         let message = self.decoders.read().decode(core, format, bytes)?;
         message.into_inner().ok_or_else(|| "the conversion of the message panicked".to_owned())

@@ -154,7 +154,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         self.settle().await?;
         let dispatcher = self.access.runtime.dispatcher.clone().ok_or(Abandoned)?;
         if row.status.takeovers + 1 >= MAX_TAKEOVERS {
-            let text = format!("{MAX_TAKEOVERS} hosts in a row stopped without completing it");
+            let text = "several hosts in a row stopped without completing it".to_owned();
             let failure = Failure { reason: Reason::ActorStopped, text };
             self.give_up(&dispatcher, row, &failure, None);
             return Ok(false);

@@ -77,7 +77,8 @@ impl Gate {
         matches!(self.phase, Phase::Open | Phase::Yielding { .. } | Phase::Draining)
     }
 
-    /// Returns whether timers and stored messages may start turns. They never delay a closing shard.
+    /// Returns whether timers and stored messages may start turns. They never delay a closing
+    /// shard.
     pub(super) fn admits_wakeups(&self) -> bool {
         matches!(self.phase, Phase::Open | Phase::Yielding { .. })
     }

@@ -51,8 +51,8 @@ pub(super) struct Shard<T, A> {
     /// The time at which the current epoch began.
     #[cfg(feature = "store")]
     pub(super) opened_at: Instant,
-    /// The IDs of the stored messages whose takeover this node has counted, and that have no outcome
-    /// yet. A failure of the store must not count a takeover again.
+    /// The IDs of the stored messages whose takeover this node has counted, and that have no
+    /// outcome yet. A failure of the store must not count a takeover again.
     #[cfg(feature = "store")]
     pub(super) marked: std::collections::HashSet<u64>,
     /// The time at which diagnostics first saw a backlog for an entity. The entry is removed when
@@ -248,8 +248,8 @@ impl<T, A> Shard<T, A> {
         Step::Idle((!mem::replace(&mut row.is_listed, true)).then_some(now))
     }
 
-    /// Continues the running turn of an entity with its next message, unless a handoff, a timer or a
-    /// stored message is waiting for the turn to end.
+    /// Continues the running turn of an entity with its next message, unless a handoff, a timer or
+    /// a stored message is waiting for the turn to end.
     pub(super) fn next_in_group(&mut self, core: &Core, entity: &Entity) -> Option<Queued<T>> {
         let may_continue = self.is_open_in(entity.number) && !self.timers.is_due(&entity.key);
         let active = self.rows.get_mut(&entity.key)?.state.active();

@@ -1,5 +1,5 @@
-//! Shard transfer: packs states, watches, timers and queued tells on the old owner, and unpacks them
-//! on the new owner.
+//! Shard transfer: packs states, watches, timers and queued tells on the old owner, and unpacks
+//! them on the new owner.
 //!
 //! All of them are sent as entries of the same `Cargo`, distinguished by their wire names. A queued
 //! tell therefore reaches the new owner before the shard opens there, and is handled before any
@@ -114,8 +114,8 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
         watches.chain(states).collect()
     }
 
-    /// Encodes the timers of entities whose state moves. If the next owner is too old to run timers,
-    /// they become dead letters.
+    /// Encodes the timers of entities whose state moves. If the next owner is too old to run
+    /// timers, they become dead letters.
     fn pack_shard_timers(
         &self,
         local: &mut Shard<T, A>,
