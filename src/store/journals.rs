@@ -36,7 +36,7 @@ pub(crate) struct TailedJournal {
     name: Arc<str>,
     /// The most recently announced number of the last record, or 0 before the first announcement.
     pub(crate) last: watch::Sender<u64>,
-    /// The result of the latest read, and the record that precedes the result.
+    /// The consecutive records that were read last, and the record that precedes them.
     latest_read: Mutex<(RecordStamp, Vec<StoredRecord>)>,
 }
 
@@ -288,11 +288,17 @@ impl TailedJournal {
         if let Some(rest @ [_, ..]) = skipped.and_then(|skipped| records.get(skipped..)) {
             return Ok(rest.to_vec());
         }
-        let records = read()?;
-        if !records.is_empty() {
-            *latest = (previous, records.clone());
+        let bytes: usize = records.iter().map(|record| record.message.len()).sum();
+        let has_capacity = records.len() < MAX_SHARED_RECORDS && bytes < MAX_SHARED_BYTES;
+        // After a failover, the shared records may be lost.
+        let new = read().inspect_err(|_| latest.1.clear())?;
+        if skipped.is_some() && has_capacity {
+            // Keep the earlier records for the tails that are slightly behind.
+            latest.1.extend_from_slice(&new);
+        } else if !new.is_empty() {
+            *latest = (previous, new.clone());
         }
-        Ok(records)
+        Ok(new)
     }
 }
 
@@ -310,3 +316,8 @@ impl Drop for RetentionHold {
         self.registry.lock().remove_holds(&self.journal, |name| Arc::ptr_eq(name, &self.follower));
     }
 }
+
+/// The number of records at which the records that tails share are replaced instead of extended.
+const MAX_SHARED_RECORDS: usize = 256;
+/// The same limit for the size of their messages, in bytes.
+const MAX_SHARED_BYTES: usize = 256 << 10;

@@ -16,6 +16,7 @@ use crate::node::peer::turn::{Turn, TurnError};
 /// The delivery details of a reminder or a post, as returned by `Context::stored`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
+#[cfg_attr(not(feature = "store"), expect(unreachable_pub, reason = "exported only with a store"))]
 pub struct StoredMessage {
     /// The name of the reminder. `None` for a post, and for a schedule that the kind declares.
     pub name: Option<Arc<str>>,
