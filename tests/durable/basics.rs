@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tellwire::Node;
-use tellwire::node::Context;
+use tellwire::node::{Context, EffectError};
 use tellwire::service::entity::PersistentEntity;
 use tellwire::service::journal::{Journal, Store};
 use tellwire::time::Schedule;
@@ -120,4 +120,20 @@ async fn reminder_fires_after_full_restart() {
         eventually(async || ask(&node, "ada", Command::Get).await.ok().filter(|s| s == "expired"))
             .await;
     }
+}
+
+#[tokio::test]
+async fn event_for_deleted_journal_fails_in_the_handler() {
+    let store = Store::in_memory();
+    let node = single_node().await;
+    let sales = node.journal::<u64>("sales", &store).unwrap();
+    let sell = async |_: &mut u64, sale: u64, cx: &mut Context| {
+        let is_deleted = matches!(cx.emit(&sale), Err(EffectError::JournalDeleted { .. }));
+        cx.reply(&is_deleted)
+    };
+    node.entities_with("till", 0_u64, sell).persist_in(&store).emits(&sales).start().unwrap();
+    let till = node.entity("till", "a");
+    assert_eq!(till.ask(&1_u64, WAIT).await, Ok(false));
+    sales.delete().await.unwrap();
+    assert_eq!(till.ask(&2_u64, WAIT).await, Ok(true));
 }

@@ -311,3 +311,27 @@ async fn due_timer_is_not_handled_while_its_cancellation_is_being_committed() {
     sleep(5 * SECOND).await;
     assert_eq!(rig.trace.notes(), [2]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn timer_of_passivated_entity_waits_for_the_store() {
+    let (_network, [rig]) = Rig::cluster().await;
+    let connection = SimulatedDatabase::new().connect();
+    rig.persist(rig.typed(), &connection.store()).idle_after(SECOND).start().unwrap();
+    rig.ask(&[rig.timer("t", after(10), &[Note(1)])]).await.unwrap();
+    connection.cut();
+    sleep(100 * SECOND).await;
+    connection.restore();
+    sleep(30 * SECOND).await;
+    assert_eq!((rig.trace.notes(), rig.node.stats().dead_letters_total()), (vec![1], 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn tick_whose_commit_fails_becomes_a_dead_letter() {
+    let (_network, [rig]) = Rig::cluster().await;
+    let connection = SimulatedDatabase::new().connect();
+    rig.persist(rig.typed(), &connection.store()).start().unwrap();
+    rig.ask(&[rig.timer("t", after(10), &[Note(1), Push(1)])]).await.unwrap();
+    connection.cut();
+    sleep(100 * SECOND).await;
+    assert_eq!((rig.trace.notes(), rig.node.stats().dead_letters_total()), (vec![1], 1));
+}

@@ -20,6 +20,12 @@ pub enum EffectError {
         /// The manifest of the event.
         manifest: &'static str,
     },
+    /// The kind's journal for events of this type has been deleted.
+    #[error("cannot emit to the journal `{journal}`, which has been deleted")]
+    JournalDeleted {
+        /// The name of the journal.
+        journal: String,
+    },
     /// The actor does not accept the message of its own timer or reminder.
     #[error("this actor does not accept messages of type `{manifest}`")]
     NotAccepted {

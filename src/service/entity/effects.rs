@@ -58,6 +58,9 @@ impl Context {
     pub fn emit<E: RemoteMessage>(&mut self, event: &E) -> Result<(), EffectError> {
         let journal = self.entity_store()?.journal(TypeId::of::<E>());
         let journal = journal.ok_or(EffectError::NoJournal { manifest: E::MANIFEST })?;
+        if journal.is_deleted() {
+            return Err(EffectError::JournalDeleted { journal: journal.name().to_string() });
+        }
         let payload = encode_payload(event)?;
         if payload.len() > journal.max_bytes {
             return Err(EffectError::TooLarge { size: payload.len(), limit: journal.max_bytes });

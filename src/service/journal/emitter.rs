@@ -44,6 +44,10 @@ impl Emitter {
         self.store.id() == store.id()
     }
 
+    pub(crate) fn is_deleted(&self) -> bool {
+        self.store.check_not_deleted(self.name()).is_err()
+    }
+
     pub(crate) fn append_op(&self, message: Vec<u8>) -> WriteOp {
         WriteOp::Append { journal: Arc::clone(self.name()), format: self.format, message }
     }

@@ -14,13 +14,13 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
-use tokio::time::timeout_at;
+use tokio::time::{sleep, timeout_at};
 
 use super::EntityRuntime;
 use super::access::Access;
 use super::activation::ActivationError;
 use super::task::Task;
-use super::turn::Input;
+use super::turn::{Input, TurnEnd};
 use crate::codec::{Bincode, Bytes, RemoteMessage};
 use crate::event::{DeadLetter, OneLine, Reason};
 use crate::node::actor::effect_error::check_name;
@@ -267,30 +267,47 @@ impl<T: Send + 'static, A: Actor<T>> Access<T, A> {
 
 impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     /// Handles the message of the entity's earliest due timer.
+    ///
+    /// The timer stays due while the store prevents the activation. Once the handler has run, the
+    /// tick is never repeated, because a commit that has failed may have been stored anyway.
     pub(super) async fn tick(&mut self, cx: &mut Context) {
         let activated = if self.is_ready() { Ok(()) } else { self.activate(cx).await };
         // The start hook may have cancelled the timer.
-        self.flush().await;
-        if matches!(activated, Err(ActivationError::Interrupted)) {
+        let is_committed = self.try_flush().await.is_ok();
+        if !is_committed
+            || matches!(activated, Err(ActivationError::Store(_) | ActivationError::Interrupted))
+        {
+            self.cancel.run_until_cancelled(sleep(STORE_RETRY_DELAY)).await;
             return;
         }
-        let Access { runtime, core, entity, .. } = &self.access;
+        let Access { runtime, core, .. } = &self.access;
         let mut tick = None;
         self.access.with_timers(|timers| tick = timers.pop_due(&core.clock));
         let Some(tick) = tick else { return };
         let (reason, error) = match activated.map(|()| runtime.decode_tick(core, &tick)) {
-            Ok(Ok(message)) if self.cached.is_some() => {
-                self.turn(cx, Input::new(message, Envelope::default())).await;
-                return;
+            Ok(Ok(message)) => {
+                let Err(error) = self.handle_tick(cx, message).await else { return };
+                (Reason::ActorStopped, error)
             }
-            Ok(Ok(_)) => (Reason::ActorStopped, "the entity failed to start".to_owned()),
             Ok(Err(error)) => (Reason::Undecodable, error),
             Err(error) => (Reason::ActorStopped, error.to_string()),
         };
+        let Access { runtime, core, entity, .. } = &self.access;
         runtime.report_lost_timer(core, &entity.key, reason, &error);
+    }
+
+    async fn handle_tick(&mut self, cx: &mut Context, message: T) -> Result<(), String> {
+        match self.turn(cx, Input::new(message, Envelope::default())).await {
+            TurnEnd::Succeeded => self.try_flush().await,
+            TurnEnd::Failed(_) => Ok(()),
+            TurnEnd::NotCommitted(error) => Err(error),
+            TurnEnd::Interrupted => Err("the entity stopped while handling it".to_owned()),
+        }
     }
 }
 
+/// The delay before a timer is tried again after a failure of the store.
+const STORE_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The maximum number of entities that are woken under one lock of their shard.
 const MAX_WAKEUPS: usize = 256;
 /// The interval at which the alarm checks whether a shard's handoff has been cancelled.
