@@ -22,7 +22,7 @@ pub(super) struct Agenda {
     ranges_per_shard: usize,
     /// The number of slot bits below the range.
     shift: u32,
-    /// The range at which the next scan begins, so that all ranges get their turn.
+    /// The range at which the next scan begins, for round-robin fairness.
     cursor: usize,
     busy: HashMap<Arc<str>, Busy>,
     max_busy: usize,
@@ -31,7 +31,7 @@ pub(super) struct Agenda {
 #[derive(Debug, Clone, Copy, Default)]
 struct RangeState {
     is_hosted: bool,
-    /// Whether the range may have rows that the agenda has not heard of.
+    /// Whether `due` may be outdated, so that the range must be scanned.
     is_stale: bool,
     due: Option<u64>,
 }
@@ -81,7 +81,7 @@ impl Agenda {
         self.ranges.iter_mut().for_each(|range| range.is_stale = range.is_hosted);
     }
 
-    /// Records that a row in `slot` is due at the given time. Returns whether that is news.
+    /// Records the due time of a row in `slot`. Returns whether the range is now due earlier.
     pub(super) fn hint(&mut self, slot: u16, due: u64) -> bool {
         self.lower(usize::from(slot >> self.shift), due)
     }
@@ -163,7 +163,7 @@ impl Agenda {
     }
 
     fn end_cooldowns(&mut self, now: u64) {
-        // A time that is too far ahead was taken before the clock was set back.
+        // A retry time beyond the cooldown means that the clock was set back.
         let has_ended = |retry_at: u64| retry_at <= now || retry_at > now + COOLDOWN_MS;
         let ended = self.busy.iter().filter(|(_, busy)| busy.retry_at.is_some_and(has_ended));
         for key in Vec::from_iter(ended.map(|(key, _)| Arc::clone(key))) {
@@ -171,6 +171,7 @@ impl Agenda {
         }
     }
 
+    /// Moves the due time of a hosted range to `due` if `due` is earlier. Returns whether it moved.
     fn lower(&mut self, range: usize, due: u64) -> bool {
         let range = self.ranges.get_mut(range).filter(|range| range.is_hosted);
         let range = range.filter(|range| range.due.is_none_or(|known| due < known));

@@ -26,6 +26,7 @@ use super::store_clock::StoreClock;
 use super::{Entity, shard_of};
 use crate::node::clock::{deadline_after, now};
 use crate::node::core::Core;
+use crate::service::journal::DEFAULT_MAX_ATTEMPTS;
 use crate::store::WriteOp;
 use crate::store::pending::{IMMEDIATE, PendingChange, SCHEDULE_NAME};
 
@@ -57,10 +58,10 @@ pub(super) struct DeliveryOptions {
 #[derive(Debug, Default)]
 pub(super) struct DeliveryCounters {
     pub(super) delivered: AtomicU64,
-    /// The sum of the times from when each delivered message was due until its turn began.
+    /// The total delay between the due time and the start of the turn, over all delivered messages.
     pub(super) lateness_ms: AtomicU64,
     pub(super) retried: AtomicU64,
-    /// The number of messages that were parked, and of occurrences that were given up.
+    /// The number of parked messages, plus the occurrences skipped after their last attempt.
     pub(super) exhausted: AtomicU64,
 }
 
@@ -136,7 +137,7 @@ impl Dispatcher {
                         timeout_at(deadline.min(refresh_at).into(), self.changed.notified()).await,
                     );
                 }
-                // The store reports its own problems.
+                // Store failures are reported through the store's health status.
                 Err(error) => {
                     tracing::debug!(kind = %self.kind, ?error, "failed to look for due messages");
                     self.agenda.lock().refresh();
@@ -157,7 +158,7 @@ impl Dispatcher {
         self.store_schedules(core, store).await?;
         let scan = {
             let mut agenda = self.agenda.lock();
-            // A shard that has opened in the meantime waits for its schedules too.
+            // Another shard may have opened during the write, with schedules to store first.
             if !self.unstored.lock().is_empty() {
                 return Ok(true);
             }
@@ -223,7 +224,7 @@ impl Drop for Ticket {
 
 impl Default for DeliveryOptions {
     fn default() -> Self {
-        Self { max_attempts: 370, max_in_flight: 256, schedules: HashMap::new() }
+        Self { max_attempts: DEFAULT_MAX_ATTEMPTS, max_in_flight: 256, schedules: HashMap::new() }
     }
 }
 

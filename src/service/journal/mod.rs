@@ -536,8 +536,9 @@ static CODECS: &[CodecEntry] = &[
 
 /// The maximum length of a journal name in bytes.
 const MAX_NAME_BYTES: usize = 1_024;
-/// The default number of attempts per record. With backoff, the attempts take about an hour.
-const DEFAULT_MAX_ATTEMPTS: u32 = 370;
+/// The default number of attempts per record or stored message. With backoff, the attempts take up
+/// to an hour.
+pub(super) const DEFAULT_MAX_ATTEMPTS: u32 = 370;
 /// The number of bytes reserved for framing when a record is sent.
 const FRAMING_BYTES: usize = 8 * 1_024;
 
