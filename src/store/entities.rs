@@ -69,7 +69,24 @@ impl Store {
         epoch: u64,
     ) -> Result<(), StoreError> {
         let kind = Arc::clone(kind);
-        self.write(vec![WriteOp::BeginEpoch { kind, shard, epoch }]).await.map(drop)
+        self.write(vec![WriteOp::BeginEpoch { kind, shard, epoch, key: None }]).await.map(drop)
+    }
+
+    /// Like [`begin_epoch`](Self::begin_epoch), but also returns the version of an entity once no
+    /// earlier owner can change the entity any more.
+    pub(crate) async fn begin_epoch_at(
+        &self,
+        kind: &Arc<str>,
+        shard: u16,
+        epoch: u64,
+        key: &Arc<str>,
+    ) -> Result<Version, StoreError> {
+        let kind = Arc::clone(kind);
+        let key = Some(Arc::clone(key));
+        match self.write(vec![WriteOp::BeginEpoch { kind, shard, epoch, key }]).await? {
+            Outcome::Written(version) => Ok(Version(version)),
+            _ => Err(self.backend().store_error("the claim of a shard had an unexpected outcome")),
+        }
     }
 
     /// Writes or removes the state of an entity, and returns the new version. Returns `None` and

@@ -97,9 +97,9 @@ pub(crate) enum WriteOp {
     SaveProgress { journal: Arc<str>, receiver: Arc<str>, progress: Option<Progress>, time: u64 },
     /// Stores the snapshot of a fold over the records up to `number`.
     Snapshot { journal: Arc<str>, name: Arc<str>, number: u64, format: String, state: Vec<u8> },
-    /// Starts a new epoch of an entity shard. Refused if the shard already has a later
-    /// epoch.
-    BeginEpoch { kind: Arc<str>, shard: u16, epoch: u64 },
+    /// Starts a new epoch of an entity shard. Refused if the shard already has a later epoch. The
+    /// outcome is the [`Version`] of the entity `key` at that moment.
+    BeginEpoch { kind: Arc<str>, shard: u16, epoch: u64, key: Option<Arc<str>> },
     /// Writes or removes the state of an entity. The whole write is refused unless `epoch` is the
     /// shard's current epoch and the stored state is at the version `base`.
     WriteEntity {

@@ -64,7 +64,7 @@ async fn golden_dump_delivers_each_row_once() {
         fill(single_node().await, &backend).await;
         make_overdue(&backend);
         // The dump pins the table and its rows. The migration creates the current functions.
-        backend.sql("DROP FUNCTION tellwire.write_3, tellwire.due_keys_3, tellwire.due_rows_3");
+        backend.sql("DROP FUNCTION tellwire.due_keys_3, tellwire.due_rows_3");
         let Backend::Database { server, url } = &backend else { unreachable!() };
         fs::write(GOLDEN_DUMP, dump(server, url, &[])).unwrap();
         backend.sql("DROP SCHEMA tellwire CASCADE");

@@ -77,19 +77,33 @@ impl EntityStore {
         self.journals.iter().find(|journal| journal.event_type == event_type)
     }
 
-    /// Claims the shard's epoch, so that no earlier owner can write any more, and then reads the
-    /// entity. Concurrent calls share round trips.
+    /// Reads an entity as it is once no earlier owner of its shard can write any more. Concurrent
+    /// calls share round trips.
     pub(super) async fn read(
         &self,
         core: &Core,
         (shard, entity): (u16, &Entity),
     ) -> Result<Stored, PersistError> {
-        self.claim(shard, entity.number).await?;
-        let state = self
-            .store
-            .entity(core, &self.kind, &entity.key)
-            .await
-            .map_err(PersistError::from_store)?;
+        if !self.has_claimed(shard, entity.number) {
+            // The read does not wait for the claim, which shows whether the read was too early.
+            let claim = async {
+                let claim =
+                    self.store.begin_epoch_at(&self.kind, shard, entity.number, &entity.key);
+                claim.await.map_err(PersistError::from_store)
+            };
+            let both = Box::pin(async { tokio::try_join!(claim, self.read_state(core, entity)) });
+            let (version, stored) = both.await?;
+            self.claims.lock().insert(shard, entity.number);
+            if stored.version == version {
+                return Ok(stored);
+            }
+        }
+        self.read_state(core, entity).await
+    }
+
+    async fn read_state(&self, core: &Core, entity: &Entity) -> Result<Stored, PersistError> {
+        let state = self.store.entity(core, &self.kind, &entity.key).await;
+        let state = state.map_err(PersistError::from_store)?;
         let state = state.map(|(wire_name, payload)| Encoded { wire_name, payload });
         Ok(Stored { version: version_of(state.as_ref()), state })
     }
@@ -110,8 +124,7 @@ impl EntityStore {
         Ok(found.value)
     }
 
-    /// Claims the shard's epoch as [`read`](Self::read) does, and then reads the due messages of an
-    /// entity.
+    /// Claims the shard's epoch, and then reads the due messages of an entity.
     pub(super) async fn due_rows(
         &self,
         core: &Core,
@@ -212,8 +225,13 @@ impl EntityStore {
         self.store.probe_entities().await.map_err(PersistError::from_store)
     }
 
+    fn has_claimed(&self, shard: u16, epoch: u64) -> bool {
+        self.claims.lock().get(&shard) == Some(&epoch)
+    }
+
+    /// Stores the shard's epoch, so that no earlier owner can write any more.
     async fn claim(&self, shard: u16, epoch: u64) -> Result<(), PersistError> {
-        if self.claims.lock().get(&shard) != Some(&epoch) {
+        if !self.has_claimed(shard, epoch) {
             self.store
                 .begin_epoch(&self.kind, shard, epoch)
                 .await

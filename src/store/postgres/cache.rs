@@ -40,9 +40,13 @@ impl MetadataCache {
     }
 
     /// Updates the last record of each journal after a write.
-    pub(super) fn advance_lasts(&self, names: &[(Arc<str>, Option<String>)], lasts: &[i64]) {
-        for ((journal, _), last) in names.iter().zip(lasts) {
-            self.advance_last(journal, u64::try_from(*last).unwrap_or(0));
+    /// Records the result of a batch, in which a negative number marks a deleted journal.
+    pub(super) fn advance_lasts(&self, journals: &[Arc<str>], lasts: &[i64]) {
+        for (journal, last) in journals.iter().zip(lasts) {
+            match u64::try_from(*last) {
+                Ok(last) => _ = self.advance_last(journal, last),
+                Err(_) => self.set_deleted(journal),
+            }
         }
     }
 

@@ -252,6 +252,10 @@ impl Arg {
         Self(Box::new(texts), Type::TEXT_ARRAY)
     }
 
+    pub(super) fn keywords(keywords: Vec<&'static str>) -> Self {
+        Self(Box::new(keywords), Type::TEXT_ARRAY)
+    }
+
     pub(super) fn maybe_texts(texts: Vec<Option<String>>) -> Self {
         Self(Box::new(texts), Type::TEXT_ARRAY)
     }

@@ -27,6 +27,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration { marker: "safe_writes", revision: 1, sql: include_str!("safe_writes.sql") },
     Migration { marker: "pending", revision: 1, sql: include_str!("pending.sql") },
     Migration { marker: "deletion", revision: 1, sql: include_str!("deletion.sql") },
+    Migration { marker: "writes", revision: 1, sql: include_str!("writes.sql") },
 ];
 
 impl Target {

@@ -2,7 +2,7 @@
 //! node.
 //!
 //! ```text
-//! writes ─▶ Writer ─ one call of `write_3`, in one transaction ─▶ database (pending.sql)
+//! writes ─▶ Writer ─ one call of `write_3`, in one transaction ─▶ database (writes.sql)
 //! reads  ─▶ two read connections ◀───────────────────────────────────┤
 //!           polling for writes by other nodes ◀──────────────────────┘
 //! ```

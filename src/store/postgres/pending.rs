@@ -1,4 +1,4 @@
-//! Reads and writes of [stored messages](crate::store::pending). `pending.sql` defines the table.
+//! Reads of [stored messages](crate::store::pending). `pending.sql` defines the table.
 
 use std::sync::Arc;
 
@@ -10,104 +10,13 @@ use super::entities::{Queue, Request};
 use super::link::{Arg, number};
 use super::reads::unescape;
 use crate::store::pending::{
-    DueKey, DueRows, DueScan, MAX_ROW_BYTES, MAX_ROWS, PendingChange, PendingRow, RowStatus, Timed,
+    DueKey, DueRows, DueScan, MAX_ROW_BYTES, MAX_ROWS, PendingRow, RowStatus, Timed,
 };
-use crate::store::slot_of;
 
 /// A request for the due rows of an entity.
 pub(super) struct ReadDue {
     pub(super) kind: Arc<str>,
     pub(super) key: Arc<str>,
-}
-
-/// The changes in a batch, as the arrays `p_*` of `write_3`.
-#[derive(Default)]
-pub(super) struct PendingChanges {
-    writes: Vec<i32>,
-    steps: Vec<String>,
-    kinds: Vec<String>,
-    keys: Vec<String>,
-    slots: Vec<u64>,
-    names: Vec<Option<String>>,
-    ids: Vec<u64>,
-    old_dues: Vec<u64>,
-    dues: Vec<u64>,
-    scheduled: Vec<u64>,
-    attempts: Vec<u64>,
-    takeovers: Vec<u64>,
-    /// The recurrence of a new row, or the error of an updated row.
-    texts: Vec<Option<String>>,
-    formats: Vec<Option<String>>,
-    messages: Vec<Option<Vec<u8>>>,
-}
-
-impl PendingChanges {
-    /// The number of arguments that [`into_args`](Self::into_args) returns.
-    pub(super) const ARGS: usize = 15;
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.writes.is_empty()
-    }
-
-    pub(super) fn push(&mut self, write: i32, kind: &str, key: &str, change: PendingChange) {
-        let (mut name, mut text, mut format, mut message) = Default::default();
-        let (mut id, mut old_due) = (0, 0);
-        let (step, status) = match change {
-            PendingChange::Put(row) => {
-                name = row.name;
-                text = row.recurrence;
-                format = Some(row.format);
-                message = Some(row.message);
-                (if name.is_some() { "set" } else { "post" }, row.status)
-            }
-            PendingChange::Cancel { name: cancelled } => {
-                name = Some(cancelled);
-                ("cancel", RowStatus::default())
-            }
-            PendingChange::CancelAll => ("cancel all", RowStatus::default()),
-            PendingChange::Settle { id: settled, due, mut status } => {
-                id = settled;
-                old_due = due;
-                text = status.as_mut().and_then(|status| status.error.take());
-                (if status.is_some() { "update" } else { "delete" }, status.unwrap_or_default())
-            }
-        };
-        self.writes.push(write);
-        self.steps.push(step.to_owned());
-        self.kinds.push(escape(kind));
-        self.keys.push(escape(key));
-        self.slots.push(slot_of(key).into());
-        self.names.push(name.as_deref().map(escape));
-        self.ids.push(id);
-        self.old_dues.push(old_due);
-        self.dues.push(status.due);
-        self.scheduled.push(status.scheduled);
-        self.attempts.push(status.attempts.into());
-        self.takeovers.push(status.takeovers.into());
-        self.texts.push(text.as_deref().map(escape));
-        self.formats.push(format.as_deref().map(escape));
-        self.messages.push(message);
-    }
-
-    pub(super) fn into_args(self) -> [Arg; Self::ARGS] {
-        [
-            Arg::indexes(self.writes),
-            Arg::texts(self.steps),
-            Arg::texts(self.kinds),
-            Arg::texts(self.keys),
-            Arg::numbers(self.slots),
-            Arg::maybe_texts(self.names),
-            Arg::numbers(self.ids),
-            Arg::numbers(self.old_dues),
-            Arg::numbers(self.dues),
-            Arg::numbers(self.scheduled),
-            Arg::numbers(self.attempts),
-            Arg::numbers(self.takeovers),
-            Arg::maybe_texts(self.texts),
-            Arg::maybe_texts(self.formats),
-            Arg::maybe_messages(self.messages),
-        ]
-    }
 }
 
 impl Request for DueScan {

@@ -17,8 +17,9 @@ use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{sleep, sleep_until, timeout_at};
+use tokio::time::{sleep, timeout, timeout_at};
 
 use super::batch::{Batch, QueuedWrite};
 use super::link::{Arg, Failure};
@@ -94,7 +95,7 @@ impl Writer {
             let start = Instant::now();
             self.write(batch).await;
             self.linger_until = Instant::now() + start.elapsed().min(MAX_LINGER);
-            self.expected_len = (self.waiting.len() + caller_count).min(WRITE_QUEUE_CAPACITY);
+            self.expected_len = (self.waiting.len() + caller_count).min(EFFICIENT_BATCH);
         }
     }
 
@@ -121,11 +122,19 @@ impl Writer {
             let Ok(write) = timeout_at(deadline.into(), self.writes.recv()).await else { break };
             self.enqueue(write);
         }
-        while self.waiting.len() < WRITE_QUEUE_CAPACITY {
-            let Ok(write) = self.writes.try_recv() else { break };
-            self.enqueue(Some(write));
-        }
+        self.receive_ready();
         true
+    }
+
+    /// Queues the writes that have already been sent.
+    fn receive_ready(&mut self) {
+        while self.is_open && self.waiting.len() < WRITE_QUEUE_CAPACITY {
+            match self.writes.try_recv() {
+                Ok(write) => self.enqueue(Some(write)),
+                Err(TryRecvError::Empty) => return,
+                Err(TryRecvError::Disconnected) => self.enqueue(None),
+            }
+        }
     }
 
     /// Queues a received write, or records that the write queue is closed. `SetRetention` and
@@ -159,13 +168,13 @@ impl Writer {
     /// Sends a batch, and retries transient failures for as long as any caller is waiting.
     async fn write(&mut self, mut batch: Batch) {
         self.call_number += 1;
-        let names = batch.journals.clone();
+        let names = batch.journals();
         let number = self.call_number;
         let (sql, args) = batch.take_statement(&self.id, number);
         let mut backoff = BACKOFF;
         let mut may_be_committed = false;
         loop {
-            let failure = match self.attempt(&mut batch, sql, &args).await {
+            let failure = match self.attempt(&mut batch, &sql, &args).await {
                 Ok(outcomes) => {
                     self.backend.record_write(None);
                     let (write_outcomes, lasts) = batch.assign_numbers(&outcomes);
@@ -181,9 +190,7 @@ impl Writer {
             let is_refused = !failure.is_transient();
             if is_refused {
                 let backend = Arc::clone(&self.backend);
-                let appended = names.iter().filter(|(_, format)| format.is_some());
-                let appended: Vec<_> = appended.map(|(name, _)| Arc::clone(name)).collect();
-                self.drive(&mut batch, backend.find_deleted(&appended)).await;
+                self.drive(&mut batch, backend.find_deleted(&names)).await;
             }
             may_be_committed |= !is_refused;
             let error = if may_be_committed { in_doubt(error) } else { error };
@@ -204,9 +211,9 @@ impl Writer {
     }
 
     /// Wakes the tails of the journals to which a batch has appended.
-    fn wake_tails(&self, names: &[(Arc<str>, Option<String>)]) {
+    fn wake_tails(&self, names: &[Arc<str>]) {
         let Some(journals) = self.journals.upgrade() else { return };
-        for (journal, _) in names.iter().filter(|(_, format)| format.is_some()) {
+        for journal in names {
             journals.announce(journal, self.backend.last(journal));
         }
     }
@@ -280,19 +287,18 @@ impl Writer {
         Ok(link)
     }
 
-    /// Awaits `work`, while queueing new writes and failing writes that time out.
+    /// Awaits `work`, while failing writes that time out.
+    ///
+    /// New writes are received only periodically and at the end. Waiting for them would make every
+    /// sender wake this thread.
     async fn drive<T>(&mut self, batch: &mut Batch, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         loop {
-            let next_expiry = tokio::time::Instant::now() + EXPIRY_INTERVAL;
-            tokio::select! { biased;
-                output = &mut work => return output,
-                write = self.writes.recv(),
-                    if self.is_open && self.waiting.len() < WRITE_QUEUE_CAPACITY =>
-                {
-                    self.enqueue(write);
-                }
-                () = sleep_until(next_expiry) => self.expire(batch),
+            let output = timeout(EXPIRY_INTERVAL, &mut work).await;
+            self.receive_ready();
+            match output {
+                Ok(output) => return output,
+                Err(_) => self.expire(batch),
             }
         }
     }
@@ -362,6 +368,9 @@ const IDLE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const MIN_BYTES_PER_SECOND: usize = 125_000;
 /// The maximum time for which a batch waits for the callers of the previous batch to write again.
 const MAX_LINGER: Duration = Duration::from_millis(1);
+/// The number of writes for which a batch waits at most. A larger batch saves little, and the server
+/// is better used while the remaining callers prepare the next batch.
+const EFFICIENT_BATCH: usize = 64;
 /// The interval between checks for timed-out writes.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 

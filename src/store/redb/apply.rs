@@ -79,7 +79,9 @@ impl Writer {
             }
             WriteOp::Expect { .. } | WriteOp::CheckEntity { .. } | WriteOp::Probe => Ok(()),
             WriteOp::Pending { kind, key, change } => tables.change_pending(kind, key, change),
-            WriteOp::BeginEpoch { .. } | WriteOp::WriteEntity { .. } => tables.write_entity(op),
+            WriteOp::BeginEpoch { .. } | WriteOp::WriteEntity { .. } => {
+                return tables.write_entity(op);
+            }
             WriteOp::Confirm { journal, follower, number, .. } => {
                 self.confirm(tables, journal, follower, *number)
             }

@@ -57,7 +57,7 @@ impl<'a> WriteTables<'a> {
     /// epoch has begun, or if an entity write uses an epoch that has not begun.
     pub(super) fn check_epoch(&mut self, op: &WriteOp) -> Result<Option<Outcome>, DbError> {
         let (kind, shard, epoch, must_have_begun) = match op {
-            WriteOp::BeginEpoch { kind, shard, epoch } => (kind, *shard, *epoch, false),
+            WriteOp::BeginEpoch { kind, shard, epoch, .. } => (kind, *shard, *epoch, false),
             WriteOp::WriteEntity { kind, shard, epoch, .. }
             | WriteOp::CheckEntity { kind, shard, epoch, .. } => (kind, *shard, *epoch, true),
             _ => return Ok(None),
@@ -76,20 +76,26 @@ impl<'a> WriteTables<'a> {
         else {
             return Ok(false);
         };
-        let states = &self.entity_tables()?.states;
-        let version = states.get((&**kind, slot_of(key), &**key))?.map(|stored| {
+        Ok(self.version(kind, key)? != *base)
+    }
+
+    fn version(&mut self, kind: &str, key: &str) -> Result<Version, DbError> {
+        let stored = self.entity_tables()?.states.get((kind, slot_of(key), key))?;
+        Ok(stored.map_or(Version::NONE, |stored| {
             let (format, state) = stored.value();
             Version::of(format, state)
-        });
-        Ok(version.unwrap_or(Version::NONE) != *base)
+        }))
     }
 
     /// Stores a shard's epoch, or writes or deletes an entity's state.
-    pub(super) fn write_entity(&mut self, op: &WriteOp) -> Result<(), DbError> {
+    pub(super) fn write_entity(&mut self, op: &WriteOp) -> Result<Outcome, DbError> {
         let tables = self.entity_tables()?;
         match op {
-            WriteOp::BeginEpoch { kind, shard, epoch } => {
+            WriteOp::BeginEpoch { kind, shard, epoch, key } => {
                 tables.epochs.insert((&**kind, *shard), epoch)?;
+                if let Some(key) = key {
+                    return Ok(Outcome::Written(self.version(kind, key)?.0));
+                }
             }
             WriteOp::WriteEntity { kind, key, state: Some((format, state)), .. } => {
                 let (wire_name, hashes) = format::split(format);
@@ -104,7 +110,7 @@ impl<'a> WriteTables<'a> {
             }
             _ => {}
         }
-        Ok(())
+        Ok(Outcome::Written(0))
     }
 
     fn entity_tables(&mut self) -> Result<&mut EntityTables<'a>, DbError> {

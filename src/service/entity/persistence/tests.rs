@@ -81,6 +81,7 @@ mod postgres {
 
     use tokio::task::{JoinSet, spawn_blocking};
     use tokio::time::{sleep, timeout};
+    use tokio_postgres::NoTls;
 
     use super::*;
     use crate::testkit::Postgres;
@@ -92,6 +93,28 @@ mod postgres {
         let first = Store::connect(&url).await;
         let second = Store::connect(&url).await;
         check_stale_writes(&first.unwrap(), &second.unwrap()).await;
+    }
+
+    #[tokio::test]
+    async fn first_read_sees_commit_of_earlier_owner_that_delays_the_claim() {
+        let Some(server) = Postgres::start().unwrap() else { return };
+        let url = server.database().unwrap();
+        let node = node().await;
+        let carts = entity_store(&Store::connect(&url).await.unwrap());
+        carts.write((0, &entity("ada", 1)), Version::NONE, Some(&state(1))).await.unwrap();
+        let (earlier_owner, connection) = tokio_postgres::connect(&url, NoTls).await.unwrap();
+        tokio::spawn(connection);
+        let write = "BEGIN; SELECT FROM tellwire.shards FOR UPDATE; \
+            UPDATE tellwire.entities SET state = decode('02', 'hex')";
+        earlier_owner.batch_execute(write).await.unwrap();
+        let ada = entity("ada", 2);
+        let commit = async {
+            // Reads are served in order, so the first read has been answered after this one.
+            carts.read_state(node.core(), &ada).await.unwrap();
+            earlier_owner.batch_execute("COMMIT").await.unwrap();
+        };
+        let (stored, ()) = tokio::join!(carts.read(node.core(), (0, &ada)), commit);
+        assert_eq!(stored.unwrap().state, Some(state(2)));
     }
 
     #[tokio::test]

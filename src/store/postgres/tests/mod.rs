@@ -1,6 +1,7 @@
 //! Tests of the PostgreSQL backend: fencing of former shard owners, records lost in a failover,
 //! sync conflicts, position limits and schema upgrades.
 
+mod batches;
 mod outages;
 mod settings;
 mod standby;

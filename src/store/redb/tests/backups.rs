@@ -80,7 +80,8 @@ fn backup_contains_entity_states_and_shard_epochs() {
     let fixture = Fixture::new(0);
     let kind: Arc<str> = "cart".into();
     let key: Arc<str> = "ada".into();
-    let begin_epoch = |epoch| WriteOp::BeginEpoch { kind: kind.clone(), shard: 3, epoch };
+    let begin_epoch =
+        |epoch| WriteOp::BeginEpoch { kind: kind.clone(), shard: 3, epoch, key: None };
     let state = Some(("bincode:a.v1.B".to_owned(), vec![7]));
     let write_state = |epoch| WriteOp::WriteEntity {
         kind: kind.clone(),

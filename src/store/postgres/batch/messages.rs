@@ -1,0 +1,91 @@
+//! The part of a batch that changes stored messages: `messages_3` in `writes.sql`.
+
+use super::escape;
+use crate::store::pending::{PendingChange, RowStatus};
+use crate::store::postgres::link::Arg;
+use crate::store::slot_of;
+
+#[derive(Default)]
+pub(super) struct Messages {
+    writes: Vec<i32>,
+    steps: Vec<&'static str>,
+    kinds: Vec<String>,
+    keys: Vec<String>,
+    slots: Vec<u64>,
+    names: Vec<Option<String>>,
+    ids: Vec<u64>,
+    old_dues: Vec<u64>,
+    dues: Vec<u64>,
+    scheduled: Vec<u64>,
+    attempts: Vec<u64>,
+    takeovers: Vec<u64>,
+    /// The recurrence of a new row, or the error of an updated row.
+    texts: Vec<Option<String>>,
+    formats: Vec<Option<String>>,
+    messages: Vec<Option<Vec<u8>>>,
+}
+
+impl Messages {
+    pub(super) fn push(&mut self, write: i32, kind: &str, key: &str, change: PendingChange) {
+        let (mut name, mut text, mut format, mut message) = Default::default();
+        let (mut id, mut old_due) = (0, 0);
+        let (step, status) = match change {
+            PendingChange::Put(row) => {
+                name = row.name;
+                text = row.recurrence;
+                format = Some(row.format);
+                message = Some(row.message);
+                (if name.is_some() { "set" } else { "post" }, row.status)
+            }
+            PendingChange::Cancel { name: cancelled } => {
+                name = Some(cancelled);
+                ("cancel", RowStatus::default())
+            }
+            PendingChange::CancelAll => ("cancel all", RowStatus::default()),
+            PendingChange::Settle { id: settled, due, mut status } => {
+                id = settled;
+                old_due = due;
+                text = status.as_mut().and_then(|status| status.error.take());
+                (if status.is_some() { "update" } else { "delete" }, status.unwrap_or_default())
+            }
+        };
+        self.writes.push(write);
+        self.steps.push(step);
+        self.kinds.push(escape(kind));
+        self.keys.push(escape(key));
+        self.slots.push(slot_of(key).into());
+        self.names.push(name.as_deref().map(escape));
+        self.ids.push(id);
+        self.old_dues.push(old_due);
+        self.dues.push(status.due);
+        self.scheduled.push(status.scheduled);
+        self.attempts.push(status.attempts.into());
+        self.takeovers.push(status.takeovers.into());
+        self.texts.push(text.as_deref().map(escape));
+        self.formats.push(format.as_deref().map(escape));
+        self.messages.push(message);
+    }
+
+    pub(super) fn into_args(self) -> Vec<Arg> {
+        if self.writes.is_empty() {
+            return Vec::new();
+        }
+        vec![
+            Arg::indexes(self.writes),
+            Arg::keywords(self.steps),
+            Arg::texts(self.kinds),
+            Arg::texts(self.keys),
+            Arg::numbers(self.slots),
+            Arg::maybe_texts(self.names),
+            Arg::numbers(self.ids),
+            Arg::numbers(self.old_dues),
+            Arg::numbers(self.dues),
+            Arg::numbers(self.scheduled),
+            Arg::numbers(self.attempts),
+            Arg::numbers(self.takeovers),
+            Arg::maybe_texts(self.texts),
+            Arg::maybe_texts(self.formats),
+            Arg::maybe_messages(self.messages),
+        ]
+    }
+}
