@@ -5,6 +5,7 @@
 //! up.
 
 use std::any::TypeId;
+use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
@@ -15,9 +16,10 @@ use crate::node::clock::{WallClock, deadline_after, now};
 use crate::node::mailbox::decode::Convert;
 use crate::time::{Recurrence, Schedule, Timing};
 
-/// The timers of one actor, ordered by due time.
+/// The timers of one actor, ordered by due time. The list has no spare capacity, because a node may
+/// have millions of lists with a single timer.
 #[derive(Debug, Default)]
-pub(crate) struct Timers(Vec<Timer>);
+pub(crate) struct Timers(Box<[Timer]>);
 
 /// A running timer.
 #[derive(Debug)]
@@ -166,18 +168,19 @@ impl Timers {
     }
 
     pub(crate) fn apply(&mut self, change: TimerChange) {
-        self.0.retain(|timer| *timer.name != *change.name());
-        if let TimerChange::Start(timer) = change {
-            // Most actors have a single timer, and a `Vec` would reserve space for four.
-            if self.0.is_empty() {
-                self.0.reserve_exact(1);
+        self.edit(|timers| {
+            timers.retain(|timer| *timer.name != *change.name());
+            if let TimerChange::Start(timer) = change {
+                insert(timers, timer);
             }
-            self.insert(timer);
-        }
+        });
     }
 
-    fn insert(&mut self, timer: Timer) {
-        self.0.insert(self.0.partition_point(|other| other.due <= timer.due), timer);
+    fn edit<R>(&mut self, edit: impl FnOnce(&mut Vec<Timer>) -> R) -> R {
+        let mut timers = mem::take(&mut self.0).into_vec();
+        let result = edit(&mut timers);
+        self.0 = timers.into_boxed_slice();
+        result
     }
 
     /// Returns the time at which the next timer is due.
@@ -193,13 +196,20 @@ impl Timers {
     /// recurring timer moves to its next occurrence.
     pub(crate) fn pop_due(&mut self, clock: &WallClock) -> Option<TimerMessage> {
         let lateness = now().checked_duration_since(self.next_due()?)?;
-        let mut timer = self.0.remove(0);
-        let Some(repeat) = &mut timer.repeat else { return Some(timer.message) };
-        timer.due = repeat.advance(timer.due, lateness, clock);
-        let message = timer.message.clone();
-        self.insert(timer);
-        Some(message)
+        self.edit(|timers| {
+            let mut timer = timers.remove(0);
+            let Some(repeat) = &mut timer.repeat else { return Some(timer.message) };
+            timer.due = repeat.advance(timer.due, lateness, clock);
+            let message = timer.message.clone();
+            insert(timers, timer);
+            Some(message)
+        })
     }
+}
+
+fn insert(timers: &mut Vec<Timer>, timer: Timer) {
+    timers.reserve_exact(1);
+    timers.insert(timers.partition_point(|other| other.due <= timer.due), timer);
 }
 
 impl Timer {
