@@ -132,7 +132,7 @@ mod paused {
             cx.reply(sum)
         };
         let entities = node.entities_with("sum", 0_u64, add).shards(16).persist_in(&store);
-        let _entities = entities.start().unwrap();
+        let _entities = entities.group_commit().start().unwrap();
         println!("\nat {address}");
         let mut run_number = None;
         loop {

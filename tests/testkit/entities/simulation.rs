@@ -4,7 +4,8 @@
 //! and injects a fault at a random step of the handoff. Afterwards [`Ledger::verify`] checks that
 //! every acknowledged write is stored, and that every tell was handled once or reported as lost.
 //!
-//! `TELLWIRE_SEED` is the first seed, and `TELLWIRE_SEEDS` is the number of seeds.
+//! `TELLWIRE_SEED` is the first seed, and `TELLWIRE_SEEDS` is the number of seeds. Odd seeds use
+//! group commit.
 
 mod ledger;
 
@@ -56,6 +57,7 @@ struct Host {
 }
 
 struct Simulation {
+    groups_commits: bool,
     random: fastrand::Rng,
     faults: Faults,
     network: Network,
@@ -83,7 +85,8 @@ impl Simulation {
             |_| Host { connection: database.connect(), entities: None, callers: JoinSet::new() };
         let hosts = (0..4).map(host).collect();
         let ledger = Arc::default();
-        let mut simulation = Self { random, faults, network, latency, hosts, ledger };
+        let mut simulation =
+            Self { groups_commits: seed % 2 == 1, random, faults, network, latency, hosts, ledger };
         simulation.ledger.count_dead_letters(&simulation.node(SENDER), Losses::AtSender);
         HOSTS.into_iter().for_each(|host| simulation.boot(host));
         simulation.wait_for_all_shards().await;
@@ -98,7 +101,8 @@ impl Simulation {
     fn boot(&mut self, host: usize) {
         let node = self.node(host);
         self.ledger.count_dead_letters(&node, Losses::AtHost);
-        self.hosts[host].entities = Some(ledger::host(&node, &self.hosts[host].connection.store()));
+        self.hosts[host].entities =
+            Some(ledger::host(&node, &self.hosts[host].connection.store(), self.groups_commits));
         let caller = Arc::clone(&self.ledger).keep_asking(node, self.random.fork());
         self.hosts[host].callers.spawn(caller);
     }
@@ -181,7 +185,7 @@ impl Simulation {
                 self.boot(host);
             } else {
                 self.hosts[host].entities =
-                    Some(ledger::host(&self.node(host), &connection.store()));
+                    Some(ledger::host(&self.node(host), &connection.store(), self.groups_commits));
             }
         }
     }
@@ -312,7 +316,7 @@ fn acknowledged_writes_are_stored_and_each_tell_is_handled_once_or_reported() {
             simulation.finish().await;
         });
     };
-    let seeds = first..first + variable("TELLWIRE_SEEDS").unwrap_or(12);
+    let seeds = first..first + variable("TELLWIRE_SEEDS").unwrap_or(20);
     let failed: Vec<_> =
         seeds.filter(|seed| std::panic::catch_unwind(|| run(*seed)).is_err()).collect();
     assert!(failed.is_empty(), "failed seeds: {failed:?}");

@@ -42,13 +42,14 @@ tellwire::remote_messages! {
     "ledger.v1.Tell" => Tell,
 }
 
-pub(super) fn host(node: &Node, store: &Store) -> Entities {
+pub(super) fn host(node: &Node, store: &Store, groups_commits: bool) -> Entities {
     let append = async |ids: &mut Vec<u64>, append: Append, cx: &mut Context| {
         sleep(Duration::from_millis(append.millis)).await;
         ids.extend(Some(append.id).filter(|id| *id != 0));
         drop(cx.reply(ids));
     };
     let builder = node.entities_with(KIND, Vec::new(), append).accept::<Tell>();
+    let builder = if groups_commits { builder.group_commit() } else { builder };
     builder.shards(16).persist_in(store).start().unwrap()
 }
 
