@@ -557,7 +557,7 @@ impl RemoteRef {
         Ok(())
     }
 
-    #[inline]
+    #[inline(always)]
     fn offer_encoded(
         &self,
         sender: Option<&str>,

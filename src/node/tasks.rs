@@ -103,6 +103,7 @@ impl Tasks {
         self.interrupted.cancel();
     }
 
+    #[inline]
     pub(crate) fn is_interrupted(&self) -> bool {
         self.is_interrupted.load(Ordering::Relaxed)
     }

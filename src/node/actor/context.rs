@@ -423,8 +423,15 @@ impl Context {
 
     /// Logs the error that a closure handler returned, if any, and reports the error to the service
     /// that delivered the message.
+    #[inline]
     pub(crate) fn log_failure(&mut self, failure: Option<String>) {
-        let Some(error) = failure else { return };
+        if let Some(error) = failure {
+            self.log_error(error);
+        }
+    }
+
+    #[cold]
+    fn log_error(&mut self, error: String) {
         self.mark_failed();
         if let Some(reply) = self.reply.take_if(|reply| reply.callback().is_some()) {
             reply.fail_with(&error);

@@ -24,7 +24,7 @@ pub(crate) fn encode_reply<R: RemoteMessage>(
     })
 }
 
-#[inline]
+#[inline(always)]
 pub(crate) fn encode_within<M: RemoteMessage>(
     message: &M,
     chosen: &ChosenEncoding<M>,

@@ -403,6 +403,7 @@ impl Peer {
     }
 
     /// Returns the maximum message size that both nodes accept, in bytes.
+    #[inline]
     pub(crate) fn max_message(&self) -> usize {
         usize::try_from(self.max_message.load(Ordering::Relaxed)).unwrap_or(usize::MAX)
     }

@@ -41,6 +41,7 @@ impl CoopBudget {
     const MAX_MESSAGES_PER_CLOCK_READ: u32 = 128;
 
     /// Counts a handled message, and returns `true` if the task should yield.
+    #[inline]
     pub(crate) fn consume(&mut self) -> bool {
         self.handled += 1;
         if self.handled < self.next_clock_read {

@@ -49,7 +49,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    #[inline]
+    #[inline(always)]
     fn write_varint(&mut self, number: u64) -> Result<(), WriteError> {
         let [a, b, c, d, e, f, g, h] = number.to_le_bytes();
         if number < U16.into() {
