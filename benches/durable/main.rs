@@ -5,7 +5,7 @@
 //! | Scenario   | Measures                                     | `SIZE` and its default        |
 //! |------------|----------------------------------------------|-------------------------------|
 //! | `commit`   | Commits with and without effects             | Milliseconds per round: 1,500 |
-//! | `drain`    | Delivery of overdue reminders                | Reminders: 1,000,000          |
+//! | `drain`    | Delivery of overdue reminders                | Reminders: 100,000            |
 //! | `lateness` | Lateness of reminders, and latency of posts  | Messages: 2,500               |
 //! | `future`   | Memory and startup with future reminders     | Reminders: 1,000,000          |
 //! | `timers`   | Memory of idle entities and their timers     | Entities: 1,000,000           |
@@ -84,7 +84,7 @@ async fn main() -> Result<(), BoxError> {
     }
     if wants("drain") {
         let cap = if arguments.contains("uncapped") { Duration::MAX } else { DRAIN_CAP };
-        drain::run(&server, size(1_000_000, 1_000), cap).await?;
+        drain::run(&server, size(100_000, 1_000), cap).await?;
     }
     Ok(())
 }
