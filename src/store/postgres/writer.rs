@@ -368,8 +368,8 @@ const IDLE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const MIN_BYTES_PER_SECOND: usize = 125_000;
 /// The maximum time for which a batch waits for the callers of the previous batch to write again.
 const MAX_LINGER: Duration = Duration::from_millis(1);
-/// The number of writes for which a batch waits at most. A larger batch saves little, and the server
-/// is better used while the remaining callers prepare the next batch.
+/// The number of writes for which a batch waits at most. A larger batch saves little, and the
+/// server is better used while the remaining callers prepare the next batch.
 const EFFICIENT_BATCH: usize = 64;
 /// The interval between checks for timed-out writes.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);

@@ -1,4 +1,5 @@
 //! Tests that the writes which share a call do not affect each other.
+#![expect(clippy::unwrap_used, reason = "a panic in a helper fails the test")]
 
 use std::collections::VecDeque;
 use std::time::Instant;
