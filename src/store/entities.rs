@@ -72,9 +72,9 @@ impl Store {
         self.write(vec![WriteOp::BeginEpoch { kind, shard, epoch, key: None }]).await.map(drop)
     }
 
-    /// Like [`begin_epoch`](Self::begin_epoch), but also returns the version of an entity once no
-    /// earlier owner can change the entity any more.
-    pub(crate) async fn begin_epoch_at(
+    /// Like [`begin_epoch`](Self::begin_epoch), but also returns the version of an entity's state
+    /// after earlier owners have been fenced off.
+    pub(crate) async fn begin_epoch_with_version(
         &self,
         kind: &Arc<str>,
         shard: u16,

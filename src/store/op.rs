@@ -97,8 +97,8 @@ pub(crate) enum WriteOp {
     SaveProgress { journal: Arc<str>, receiver: Arc<str>, progress: Option<Progress>, time: u64 },
     /// Stores the snapshot of a fold over the records up to `number`.
     Snapshot { journal: Arc<str>, name: Arc<str>, number: u64, format: String, state: Vec<u8> },
-    /// Starts a new epoch of an entity shard. Refused if the shard already has a later epoch. The
-    /// outcome is the [`Version`] of the entity `key` at that moment.
+    /// Starts a new epoch of an entity shard. Refused if the shard already has a later epoch. If
+    /// `key` is set, the outcome is the [`Version`] of that entity's state in the new epoch.
     BeginEpoch { kind: Arc<str>, shard: u16, epoch: u64, key: Option<Arc<str>> },
     /// Writes or removes the state of an entity. The whole write is refused unless `epoch` is the
     /// shard's current epoch and the stored state is at the version `base`.
@@ -141,6 +141,7 @@ pub(super) enum CoalescingKey {
 pub(crate) enum Outcome {
     /// The write is durable. The value is the number of the last appended record, or 0 if no record
     /// was appended. For operations on parked records, the value is the number of records affected.
+    /// For [`WriteOp::BeginEpoch`], the value is a [`Version`].
     Written(u64),
     /// Nothing was written, because the record had already been handled.
     AlreadyHandled,

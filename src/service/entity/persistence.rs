@@ -77,7 +77,7 @@ impl EntityStore {
         self.journals.iter().find(|journal| journal.event_type == event_type)
     }
 
-    /// Reads an entity as it is once no earlier owner of its shard can write any more. Concurrent
+    /// Fences off earlier owners of the shard, and returns the entity's latest state. Concurrent
     /// calls share round trips.
     pub(super) async fn read(
         &self,
@@ -85,10 +85,15 @@ impl EntityStore {
         (shard, entity): (u16, &Entity),
     ) -> Result<Stored, PersistError> {
         if !self.has_claimed(shard, entity.number) {
-            // The read does not wait for the claim, which shows whether the read was too early.
+            // The read runs concurrently with the claim, and may miss a last write by an earlier
+            // owner. The versions then differ, and the state is read again.
             let claim = async {
-                let claim =
-                    self.store.begin_epoch_at(&self.kind, shard, entity.number, &entity.key);
+                let claim = self.store.begin_epoch_with_version(
+                    &self.kind,
+                    shard,
+                    entity.number,
+                    &entity.key,
+                );
                 claim.await.map_err(PersistError::from_store)
             };
             let both = Box::pin(async { tokio::try_join!(claim, self.read_state(core, entity)) });

@@ -39,8 +39,8 @@ impl MetadataCache {
         self.0.write().formats.insert(number, Arc::clone(name));
     }
 
-    /// Updates the last record of each journal after a write.
-    /// Records the result of a batch, in which a negative number marks a deleted journal.
+    /// Updates the last record of each journal after a write. A negative number means that the
+    /// journal has been deleted.
     pub(super) fn advance_lasts(&self, journals: &[Arc<str>], lasts: &[i64]) {
         for (journal, last) in journals.iter().zip(lasts) {
             match u64::try_from(*last) {

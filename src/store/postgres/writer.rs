@@ -95,7 +95,7 @@ impl Writer {
             let start = Instant::now();
             self.write(batch).await;
             self.linger_until = Instant::now() + start.elapsed().min(MAX_LINGER);
-            self.expected_len = (self.waiting.len() + caller_count).min(EFFICIENT_BATCH);
+            self.expected_len = (self.waiting.len() + caller_count).min(MAX_LINGER_WRITES);
         }
     }
 
@@ -368,9 +368,9 @@ const IDLE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const MIN_BYTES_PER_SECOND: usize = 125_000;
 /// The maximum time for which a batch waits for the callers of the previous batch to write again.
 const MAX_LINGER: Duration = Duration::from_millis(1);
-/// The number of writes for which a batch waits at most. A larger batch saves little, and the
-/// server is better used while the remaining callers prepare the next batch.
-const EFFICIENT_BATCH: usize = 64;
+/// The queue length at which a batch stops waiting for more writes. Waiting longer would leave the
+/// server idle, and would save little per write.
+const MAX_LINGER_WRITES: usize = 64;
 /// The interval between checks for timed-out writes.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -2,7 +2,7 @@
 --
 -- A batch is divided by table into five parts. Each part is a set of parallel arrays with one
 -- element per operation, and `write` is the index of the operation's write. A part that the batch
--- does not use is NULL, and costs nothing. The functions for the parts take and return the outcomes
+-- does not use is NULL, and is skipped. The functions for the parts take and return the outcomes
 -- of the writes, and skip every write whose outcome is negative.
 --
 -- Starting a statement costs more than writing a row, so the frequent operations share statements.

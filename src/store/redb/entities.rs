@@ -87,7 +87,8 @@ impl<'a> WriteTables<'a> {
         }))
     }
 
-    /// Stores a shard's epoch, or writes or deletes an entity's state.
+    /// Stores a shard's epoch, or writes or deletes an entity's state. For a new epoch, the outcome
+    /// is the version of the entity that the operation names.
     pub(super) fn write_entity(&mut self, op: &WriteOp) -> Result<Outcome, DbError> {
         let tables = self.entity_tables()?;
         match op {
