@@ -244,6 +244,9 @@ impl Holder {
 
 /// The duration for which a lease is acquired.
 pub(crate) const TTL: Duration = Duration::from_secs(15);
+/// The duration of a tie-break lease. It is long so that the losing side is still refused when it
+/// reaches the backend much later.
+pub(crate) const TIE_TTL: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 pub(crate) const RENEW_INTERVAL: Duration = Duration::from_secs(5);
 /// The time without a renewal after which dependent work stops. This leaves the work 5 s to stop
 /// before the lease expires.

@@ -151,7 +151,7 @@ pub use tellwire_proto::{
     address, codec, diagnostic, event, lane, membership, path, settings, wire,
 };
 use tellwire_proto::{
-    association, backoff, compat, config, frame, hash, link_error, secret, trace,
+    association, backoff, compat, config, frame, hash, link_error, roster, secret, trace,
 };
 
 pub use address::{Address, Endpoint, Uid, UniqueAddress};
@@ -190,6 +190,9 @@ mod manual {
     #[cfg(all(feature = "entities", feature = "store"))]
     #[doc = include_str!("../docs/guides/entities.md")]
     struct GuidesEntities;
+    #[cfg(feature = "postgres")]
+    #[doc = include_str!("../docs/guides/failover.md")]
+    struct GuidesFailover;
     #[cfg(all(feature = "cron", feature = "entities", feature = "store", feature = "testkit"))]
     #[doc = include_str!("../docs/guides/time.md")]
     struct GuidesTime;
@@ -235,6 +238,8 @@ mod manual {
     struct InternalsMessaging;
     #[doc = include_str!("../docs/internals/membership.md")]
     struct InternalsMembership;
+    #[doc = include_str!("../docs/internals/failover.md")]
+    struct InternalsFailover;
     #[doc = include_str!("../docs/internals/entities.md")]
     struct InternalsEntities;
     #[doc = include_str!("../docs/internals/storage.md")]

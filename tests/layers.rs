@@ -45,6 +45,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("pack", 2),
     ("association", 2),
     ("membership", 2),
+    ("roster", 2),
     ("entity", 2),
     ("format", 2),
     ("frame", 3),
@@ -68,6 +69,7 @@ const NODE_LAYERS: &[(&str, u8)] = &[
     ("type_map", 0),
     ("error", 0),
     ("diagnostics", 1),
+    ("gate", 1),
     ("observers", 2),
     ("schedule", 2),
     ("fd_limit", 2),
@@ -100,6 +102,7 @@ const NODE_LAYERS: &[(&str, u8)] = &[
 const SERVICE_LAYERS: &[(&str, u8)] = &[
     ("pause", 0),
     ("routing", 0),
+    ("takeover", 0),
     ("state", 1),
     ("watch", 1),
     ("group", 2),

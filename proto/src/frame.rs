@@ -18,6 +18,7 @@
 //! | 11 PACKS | [`ClusterFrame::Packs`] | The link's writer |
 //! | 12 PACKED | [`ClusterFrame::Packed`] | The link, which dispatches the contained frames |
 //! | 13 BULK | [`ClusterFrame::Bulk`] | The link, which reads its second stream |
+//! | 14 ROSTER | [`roster_pdu`] | The failover protocol |
 //! | Other | [`ClusterFrame::Unknown`] | None; the frame is counted and skipped |
 
 use std::time::Duration;
@@ -112,12 +113,20 @@ impl<'a> ClusterFrame<'a> {
     }
 }
 
+/// Returns the encoded message of a `ROSTER` frame, or `None` for other frames.
+///
+/// [`ClusterFrame`] reports this kind as unknown, because a new variant would break the programs
+/// that match on the enum.
+pub fn roster_pdu(raw: RawFrame<'_>) -> Option<&[u8]> {
+    (raw.kind == FrameKind::ROSTER).then_some(raw.body)
+}
+
 /// Returns whether a frame may take effect before tells and replies that were sent earlier.
 ///
 /// A `Goodbye` must not overtake, because all frames after a `Goodbye` are ignored.
 pub fn may_overtake(raw: RawFrame<'_>) -> bool {
     match raw.kind {
-        FrameKind::GOSSIP | FrameKind::FAILURE => true,
+        FrameKind::GOSSIP | FrameKind::FAILURE | FrameKind::ROSTER => true,
         FrameKind::CONTROL => !matches!(decode_pdu(raw.body), Ok(ControlPdu::Goodbye)),
         _ => false,
     }
@@ -255,6 +264,14 @@ pub fn encode_packs(out: &mut Vec<u8>) -> Result<(), FrameFault> {
 /// Appends a gossip frame.
 pub fn encode_gossip(pdu: &[u8], out: &mut Vec<u8>) -> Result<(), FrameFault> {
     let mark = wire::begin(out, FrameKind::GOSSIP);
+    out.extend_from_slice(pdu);
+    wire::finish(out, mark, wire::DEFAULT_LIMIT)?;
+    Ok(())
+}
+
+/// Appends a `ROSTER` frame.
+pub fn encode_roster(pdu: &[u8], out: &mut Vec<u8>) -> Result<(), FrameFault> {
+    let mark = wire::begin(out, FrameKind::ROSTER);
     out.extend_from_slice(pdu);
     wire::finish(out, mark, wire::DEFAULT_LIMIT)?;
     Ok(())

@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | Values | [`address`], [`backoff`], [`path`], [`lane`], [`settings`], [`event`], [`diagnostic`], [`config`] | Plain types shared by all other modules |
 //! | Encoding | [`wire`], [`codec`], [`secret`], [`trace`] | The formats of data on the wire |
-//! | State machines | [`association`], [`membership`], `entity` | The logic of links, cluster membership and shard placement. The state machines perform no I/O, and receive the current time as an argument. |
+//! | State machines | [`association`], [`membership`], `roster`, `entity` | The logic of links, cluster membership, failover and shard placement. The state machines perform no I/O, and receive the current time as an argument. |
 //! | Frames | [`frame`] | The frame kinds that an association carries |
 //!
 //! A module imports only from lower layers, which come first in the table.
@@ -51,6 +51,8 @@ pub mod membership;
 #[cfg(feature = "lz4")]
 pub mod pack;
 pub mod path;
+#[doc(hidden)]
+pub mod roster;
 pub mod secret;
 pub mod settings;
 pub mod trace;

@@ -688,6 +688,11 @@ const MAX_STREAM_CAPACITY: usize = 1 << 20;
 const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 const TEN_MINUTES: Duration = Duration::from_secs(600);
+/// The minimum `failover.lease`. A shorter lease would expire during ordinary
+/// scheduling delays.
+pub(crate) const MIN_LEASE: Duration = Duration::from_millis(100);
+/// The maximum `failover.lease`.
+pub(crate) const MAX_LEASE: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests {

@@ -30,6 +30,26 @@ pub(crate) async fn sleep_until(time: Option<Instant>) {
     }
 }
 
+/// Returns by how many milliseconds the system's wall clock is ahead of its monotonic clock. The
+/// value changes when the machine is suspended, and when the wall clock is set.
+#[cfg(target_os = "linux")]
+pub(crate) fn wall_clock_lead_ms() -> i64 {
+    use rustix::time::{ClockId, clock_gettime};
+
+    // The coarse clocks take only a few nanoseconds to read.
+    let lead = clock_gettime(ClockId::RealtimeCoarse) - clock_gettime(ClockId::MonotonicCoarse);
+    lead.tv_sec.saturating_mul(1_000).saturating_add(lead.tv_nsec / 1_000_000)
+}
+
+/// Returns by how many milliseconds the system's wall clock is ahead of its monotonic clock. The
+/// value changes when the machine is suspended, and when the wall clock is set.
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn wall_clock_lead_ms() -> i64 {
+    static ORIGIN: std::sync::LazyLock<Instant> = std::sync::LazyLock::new(Instant::now);
+    let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(wall.saturating_sub(ORIGIN.elapsed()).as_millis()).unwrap_or(i64::MAX)
+}
+
 /// A point in time, on both the monotonic clock and the wall clock.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Moment {

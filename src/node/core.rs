@@ -17,6 +17,7 @@ use crate::event::{NodeEvent, OneLine, RegistryDifference, SchemaMismatch};
 use crate::logging::Throttle;
 use crate::node::clock::{WallClock, now};
 use crate::node::diagnostics::Registry;
+use crate::node::gate::Gate;
 use crate::node::losses::Losses;
 use crate::node::mailbox::WhenFull;
 use crate::node::mailbox::access::Peers;
@@ -55,6 +56,7 @@ pub(crate) struct Core {
     /// The policy for which hosts this node may dial without encryption.
     pub(crate) plaintext: PlaintextPolicy,
     pub(crate) directory: Directory,
+    pub(crate) gate: Arc<Gate>,
     pub(crate) slots: TypeMap,
     /// The user's sink, which receives tells in place of the directory.
     pub(crate) sink: Option<Arc<dyn RemoteMessageSink>>,
@@ -128,6 +130,7 @@ impl Core {
             transports: parts.transports,
             plaintext: parts.plaintext,
             directory,
+            gate: Arc::new(Gate::new()),
             slots: TypeMap::default(),
             sink: parts.sink,
             gossip: parts.gossip,

@@ -14,6 +14,7 @@ pub(crate) mod core;
 pub(crate) mod diagnostics;
 mod error;
 pub(crate) mod fd_limit;
+pub(crate) mod gate;
 pub(crate) mod hooks;
 mod inbound;
 mod link;

@@ -36,6 +36,14 @@ pub struct Stats {
     /// The number of received gossip messages that were dropped because the membership queue was
     /// full.
     pub gossip_dropped: u64,
+    /// The number of received failover messages that were malformed, came from a node that is not a
+    /// member, or did not fit into the queue.
+    pub roster_refused: u64,
+    /// The number of members that this node has seen evicted from the roster as failed.
+    pub evictions: u64,
+    /// The total time for which singletons and entities were suspended, because this node's lease
+    /// had expired.
+    pub suspended: Duration,
     /// The number of tells and replies that may have been lost on broken links. These messages also
     /// count as dead letters.
     pub possibly_lost: u64,
@@ -130,6 +138,9 @@ impl Stats {
             delivered: counters.delivered(),
             gossip_received: counters.gossip_in.load(Ordering::Relaxed),
             gossip_dropped: cluster.dropped_pdus(),
+            roster_refused: counters.roster_refused.load(Ordering::Relaxed),
+            evictions: counters.evictions.load(Ordering::Relaxed),
+            suspended: Duration::from_micros(counters.suspended_micros.load(Ordering::Relaxed)),
             dead_letters,
             refused_by_peers: core.observers.refused_by_peers(),
             handshakes_refused: counters.handshakes_refused.load(Ordering::Relaxed),

@@ -22,6 +22,7 @@ mod pause;
 mod routing;
 pub mod singleton;
 pub mod state;
+mod takeover;
 pub mod watch;
 
 use crate::node::hooks::ServicePlan;

@@ -10,6 +10,8 @@ use ractor::ActorRuntime;
 use tellwire::Node;
 use tellwire::adapter;
 use tellwire::service::singleton::{Singleton, SingletonError};
+use tellwire::settings::Preset;
+use tellwire::testkit::Network;
 use tokio::sync::mpsc;
 
 use crate::actix_actors::{ActixTill, run_in_system};
@@ -165,6 +167,34 @@ async fn kameo_actor_works_as_singleton() {
     check_restart(&start_singleton, &counters).await;
     check_early_shutdown(&start_singleton, &counters).await;
     check_leave_and_down(&start_singleton, &counters).await;
+    assert_eq!(counters.peak.load(Ordering::SeqCst), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn kameo_singleton_on_an_isolated_node_stops_before_its_successor_starts() {
+    let network = Network::builder(3).seeds([0]).each(|_, node| node.preset(Preset::Lan));
+    let network = network.invariants(Vec::new()).start().await.unwrap();
+    network.members().all_up(3).await;
+    let counters = Counters::default();
+    let start_singleton = |node: &Node| {
+        let counters = counters.clone();
+        let singleton = node.singleton_with("till", move |node, run| {
+            let (links, _) = mpsc::unbounded_channel();
+            let till = kameo::actor::Spawn::spawn(KameoTill { till: counters.till(), links });
+            adapter::kameo::<KameoTill>(&till).accept::<Sleep>().register(node, run.path)
+        });
+        singleton.start().unwrap()
+    };
+    let singletons: Vec<_> = network.nodes().iter().map(start_singleton).collect();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    // The actor is busy, so the node has to kill it.
+    network.node(2).unwrap().group("till").tell_any(&Sleep(600_000)).unwrap();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    // The command evicts the node at once, as a rejecting firewall would.
+    network.isolate(0).unwrap();
+    network.node(2).unwrap().cluster().down(&network.address(0).unwrap()).await.unwrap();
+    tokio::time::sleep(Duration::from_millis(7_500)).await;
+    assert!(singletons[1].runs_here().is_some());
     assert_eq!(counters.peak.load(Ordering::SeqCst), 1);
 }
 

@@ -63,7 +63,9 @@ fn assert_not_committed(reply: &Reply) {
 async fn former_host_commits_neither_state_nor_event_nor_post() {
     // The new host only reads, so nothing but the epoch can make the store refuse the turn.
     for changes_state in [true, false] {
-        let (network, [mut coordinator, mut former, _witness]) = Rig::cluster().await;
+        // With a roster, the former host would be suspended before it could try to commit.
+        let (network, [mut coordinator, mut former, _witness]) =
+            Rig::cluster_with(|node| node.setting("failover.enabled", "false").unwrap()).await;
         let store = Store::in_memory();
         let host = |rig: &Rig| {
             rig.persist(rig.typed(), &store).takes_over_after(2 * SECOND).start().unwrap()

@@ -220,7 +220,13 @@ impl Rig {
 
     /// Starts a simulated cluster whose nodes share a trace.
     pub(crate) async fn cluster<const NODES: usize>() -> (Network, [Self; NODES]) {
-        let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
+        Self::cluster_with(|node| node).await
+    }
+
+    pub(crate) async fn cluster_with<const NODES: usize>(
+        configure: fn(NodeBuilder) -> NodeBuilder,
+    ) -> (Network, [Self; NODES]) {
+        let lan = move |_, node: NodeBuilder| configure(node.preset(Preset::Lan));
         let network = Network::builder(NODES).seed(7).seeds([0]).each(lan).trace_lines(0);
         let network = network.start().await.unwrap();
         network.members().all_up(NODES).await;

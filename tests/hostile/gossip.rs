@@ -6,6 +6,7 @@ use tellwire::membership::pdu::{MembershipPdu, SharedSettings, encode};
 use tellwire::membership::profile::Profile;
 use tellwire::membership::settings::ClusterSettings;
 use tellwire::membership::summary::{ClusterSummary, Stance};
+use tellwire::node::Context;
 use tellwire::wire::FrameKind;
 use tellwire::{Address, Node, Settings, Uid, UniqueAddress};
 
@@ -65,6 +66,30 @@ async fn gossip_flood_is_dropped_and_counted_without_blocking_joins() {
         ada.stats().gossip_dropped > 0,
         "a single peer may use only a share of the gossip queue"
     );
+}
+
+#[tokio::test]
+async fn roster_frames_from_a_non_member_are_refused_and_counted() {
+    let (ada, bob) = pair().await;
+    let echo = |_| async |number: u64, cx: &mut Context| cx.reply(&number);
+    let singleton = ada.singleton::<u64, _>("echo", echo).start().expect("a new singleton");
+    let ask = async || bob.group("echo").ask_any::<u64, u64>(&7, raw::WAIT_TIMEOUT).await;
+    assert_eq!(ask().await, Ok(7));
+    let run = singleton.runs_here();
+    let mut non_member = RawLink::join(&ada, non_chooser(7)).await;
+    let before = ada.stats().roster_refused;
+    // The last body is a well-formed request for the roster, in the name of a member.
+    let uids = (bob.unique_address().uid(), ada.unique_address().uid());
+    let fetch = raw::encode(&(uids, 0_u64, 0_u64, 8_u32));
+    for body in [&[][..], &[0xff; 9], &vec![9; 10 << 20], &fetch] {
+        non_member.send(&frame(FrameKind::ROSTER, body)).await;
+    }
+    non_member.send(&Control::Ping { nonce: 7, received: 0 }.frame()).await;
+    while !matches!(non_member.control().await.expect("the link stays open"), Control::Pong { .. })
+    {
+    }
+    assert_eq!(ada.stats().roster_refused, before + 4);
+    assert_eq!((ask().await, singleton.runs_here()), (Ok(7), run));
 }
 
 #[tokio::test]

@@ -164,6 +164,7 @@ const FILES: &[&str] = &[
     "membership/settings.rs",
     "membership/heartbeat.rs",
     "membership/detector.rs",
+    "membership/failover.rs",
     "membership/leader.rs",
     "membership/downing/timer.rs",
 ];

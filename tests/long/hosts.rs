@@ -7,6 +7,10 @@
 
 #[path = "hosts/driver.rs"]
 mod driver;
+#[path = "hosts/failover.rs"]
+mod failover;
+#[path = "hosts/failover_figures.rs"]
+mod failover_figures;
 #[path = "hosts/faults.rs"]
 mod faults;
 #[path = "hosts/namespaces.rs"]
@@ -21,6 +25,8 @@ mod rounds;
 mod scenarios;
 #[path = "hosts/view.rs"]
 mod view;
+#[path = "hosts/workload.rs"]
+mod workload;
 
 /// The entry point of the node process on each host.
 #[tokio::test(flavor = "multi_thread")]

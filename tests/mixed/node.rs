@@ -90,6 +90,9 @@ mod storage {
         while let Some(line) = tokio::task::spawn_blocking(|| io::stdin().lines().next()).await? {
             let answer = match line?.split(' ').collect::<Vec<_>>()[..] {
                 ["shards"] => entities.shards().len().to_string(),
+                ["unknown"] => node.stats().unknown_frames.to_string(),
+                #[cfg(feature = "cron")]
+                ["roster"] => node.cluster().explain().await?.failover.is_active().to_string(),
                 ["lost"] => node.stats().dead_letters_for(Reason::UnknownManifest).to_string(),
                 ["ask", key, message] => {
                     let reply = node.entity(KIND, key).ask(&message.to_owned(), TIMEOUT).await;

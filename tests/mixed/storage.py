@@ -5,7 +5,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
 
-from processes import TIMEOUT, CheckError, Node, Version, eventually, read_line, start
+from processes import TIMEOUT, CheckError, Node, Version, eventually, read_line, start, stop
 
 # The entities of the scenario, which are spread over the 16 shards.
 KEYS = [f"key{number}" for number in range(16)]
@@ -31,7 +31,8 @@ class StorageScenario:
         # The old version creates the tables, and keeps running while the new version migrates them.
         self.old = self.start_old()
         self.ask_all(self.old, "first")
-        self.new = start(new, cleanup, "--host", url, self.old.address)
+        self.start_new = partial(start, new, cleanup, "--host", url)
+        self.new = self.start_new(self.old.address)
         # The entities that the old host runs after its restart, as they were on arrival.
         self.moved: dict[str, Entity] = {}
 
@@ -42,6 +43,7 @@ class StorageScenario:
             self.timers_moving_to_restarted_old_host_become_dead_letters,
             self.rows_wait_on_old_host,
             self.rows_are_delivered_once_their_shard_moves,
+            self.either_version_takes_over_after_a_crash,
         ):
             print(f"shared database: {check.__name__}", flush=True)
             check()
@@ -57,6 +59,7 @@ class StorageScenario:
         shut_down(self.old)
         self.ask_all(self.new, "schedule")
         require_equal(request(self.new, "lost"), "0")
+        eventually(lambda: require_equal(request(self.new, "roster"), "true"))
 
         self.old = self.start_old(self.new.address)
         self.wait_for_balance()
@@ -66,6 +69,9 @@ class StorageScenario:
         self.moved = {key: entity for key, entity in entities.items() if entity.version == "old"}
         require_equal(request(self.new, "lost"), str(len(self.moved)))
         require_equal(request(self.old, "lost"), "0")
+        # The old host has closed the roster by joining, and has received none of its frames.
+        require_equal(request(self.new, "roster"), "false")
+        require_equal(request(self.old, "unknown"), "0")
 
     def rows_wait_on_old_host(self) -> None:
         before = self.ask_all(self.new, "get")
@@ -80,6 +86,17 @@ class StorageScenario:
         shut_down(self.old)
         eventually(lambda: self.require_deliveries(self.moved, reminders=2))
         require_once(self.ask_all(self.new, "get"), "first", "second", "third", "fourth", "posted")
+
+    def either_version_takes_over_after_a_crash(self) -> None:
+        self.old = self.start_old(self.new.address)
+        for start_third in (self.start_old, self.start_new):
+            third = start_third(self.new.address)
+            eventually(partial(require_shards, third))
+            stop(third.process)
+            self.wait_for_balance()
+            require_once(self.ask_all(self.old, "get"), "first", "second", "third", "fourth")
+        require_equal(request(self.old, "unknown"), "0")
+        shut_down(self.old)
         shut_down(self.new)
 
     def require_deliveries(self, before: dict[str, Entity], reminders: int) -> None:
@@ -117,6 +134,11 @@ def shut_down(host: Node) -> None:
     """Stops an entity host, which must hand off all of its shards."""
     host.process.communicate(timeout=TIMEOUT)
     require_equal(host.process.returncode, 0)
+
+
+def require_shards(host: Node) -> None:
+    if request(host, "shards") == "0":
+        raise CheckError(f"{host.address} has no shards")
 
 
 def require_once(entities: dict[str, Entity], *messages: str) -> None:

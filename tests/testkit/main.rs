@@ -14,6 +14,7 @@ mod data_centres;
 mod diagnostics;
 #[cfg(feature = "entities")]
 mod entities;
+mod failover;
 #[cfg(all(feature = "store", feature = "admin"))]
 mod inactive_followers;
 mod invariants;

@@ -411,6 +411,9 @@ impl Scenario {
             let chosen = (&settings.minimum.members, settings.weakly_up_after, &settings.downing);
             header = format!("{header}, strategy {strategy}, {chosen:?}");
         }
+        // The checker counts instances, and with a roster, a suspended instance outlives the start
+        // of its successor. `failover::random_faults` checks the polls instead.
+        settings.failover.enabled = false;
         let minimum = settings.minimum.members;
         let each = move |number: usize, node: NodeBuilder| {
             let node =

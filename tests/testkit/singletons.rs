@@ -1,4 +1,7 @@
 //! Tests of cluster singletons under partitions and crashes: at most one instance runs at a time.
+//!
+//! The tests with faults disable the roster, and cover the rules that then apply. With a roster, an
+//! old instance still exists while suspended; `failover` has those tests.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,6 +19,7 @@ use tellwire::{Node, Settings};
 use tokio::time::{Instant, sleep};
 
 use crate::diagnostics::{assert_mentions, expect_one, explained, has};
+use crate::failover::without_roster;
 
 /// The state shared by all instances of a singleton, used to detect overlapping instances and
 /// fencing tokens that do not increase.
@@ -72,10 +76,13 @@ pub(crate) const SLOW: u32 = u32::MAX;
 #[tokio::test(start_paused = true)]
 async fn only_surviving_side_runs_singleton_when_partition_splits_further() {
     for (seed, delay) in [(1, 0), (2, 1_000), (3, 4_000), (4, 6_000), (5, 8_000)] {
-        // The LAN timeouts are longer than the test defaults, which leaves time for further
-        // failures.
-        let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
-        let network = Network::builder(6).seed(seed).seeds([0, 1]).each(lan).start().await.unwrap();
+        let network = Network::builder(6)
+            .seed(seed)
+            .seeds([0, 1])
+            .each(without_roster)
+            .start()
+            .await
+            .unwrap();
         network.members().all_up(6).await;
         let checker = Arc::<InstanceChecker>::default();
         let start = |node: Node| register_singleton(&node, &checker);
@@ -99,8 +106,7 @@ async fn only_surviving_side_runs_singleton_when_partition_splits_further() {
 async fn node_that_can_receive_but_not_send_stops_singleton_in_time() {
     for seed in 0..8 {
         let size = 3 + 2 * usize::from(seed % 2 == 0);
-        let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
-        let network = Network::builder(size).seed(seed).seeds([0, 1]).each(lan);
+        let network = Network::builder(size).seed(seed).seeds([0, 1]).each(without_roster);
         let network = network.start().await.unwrap();
         network.members().all_up(size).await;
         let checker = Arc::<InstanceChecker>::default();
@@ -118,8 +124,13 @@ async fn node_that_can_receive_but_not_send_stops_singleton_in_time() {
 #[tokio::test(start_paused = true)]
 async fn failover_waits_for_isolated_member_after_manual_down() {
     for (seed, delay, issuer) in [(1, 100, 0), (2, 100, 3), (3, 3_000, 1), (4, 6_500, 2)] {
-        let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
-        let network = Network::builder(5).seed(seed).seeds([0, 1]).each(lan).start().await.unwrap();
+        let network = Network::builder(5)
+            .seed(seed)
+            .seeds([0, 1])
+            .each(without_roster)
+            .start()
+            .await
+            .unwrap();
         network.members().all_up(5).await;
         let nodes = network.nodes();
         let checker = Arc::<InstanceChecker>::default();
@@ -138,8 +149,13 @@ async fn failover_waits_for_isolated_member_after_manual_down() {
 #[tokio::test(start_paused = true)]
 async fn nodes_reaching_quorum_as_network_heals_join_existing_cluster() {
     for (seed, delay) in [(1, 500), (2, 2_500)] {
-        let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
-        let network = Network::builder(5).seed(seed).seeds([0, 1]).each(lan).start().await.unwrap();
+        let network = Network::builder(5)
+            .seed(seed)
+            .seeds([0, 1])
+            .each(without_roster)
+            .start()
+            .await
+            .unwrap();
         network.members().all_up(5).await;
         let checker = Arc::<InstanceChecker>::default();
         let start = |node: &Node| register_singleton(node, &checker);
@@ -165,8 +181,7 @@ async fn nodes_reaching_quorum_as_network_heals_join_existing_cluster() {
 #[tokio::test(start_paused = true)]
 async fn singleton_waits_for_last_old_member_during_full_restart() {
     for (seed, delay) in [(1, 0), (2, 500), (3, 2_000), (4, 5_000)] {
-        let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
-        let network = Network::builder(3).seed(seed).seeds([0, 1, 2]).each(lan);
+        let network = Network::builder(3).seed(seed).seeds([0, 1, 2]).each(without_roster);
         let network = network.start().await.unwrap();
         network.members().all_up(3).await;
         let checker = Arc::<InstanceChecker>::default();
@@ -199,7 +214,7 @@ async fn nodes_restarting_in_turn_form_single_cluster() {
         let folder = tempfile::tempdir().unwrap();
         let files = folder.path().to_owned();
         let each = move |node: usize, builder: NodeBuilder| {
-            builder.preset(Preset::Lan).members_file(files.join(node.to_string()))
+            without_roster(node, builder).members_file(files.join(node.to_string()))
         };
         let network = Network::builder(3).seed(delay).seeds([0, 1, 2]).each(each);
         let network = network.start().await.unwrap();
@@ -227,8 +242,8 @@ async fn nodes_restarting_in_turn_form_single_cluster() {
 
 #[tokio::test(start_paused = true)]
 async fn singleton_stays_available_to_members_that_can_reach_it() {
-    let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
-    let network = Network::builder(5).seed(1).seeds([0]).each(lan).start().await.unwrap();
+    let network =
+        Network::builder(5).seed(1).seeds([0]).each(without_roster).start().await.unwrap();
     network.members().all_up(5).await;
     let nodes = network.nodes();
     let checker = Arc::<InstanceChecker>::default();
@@ -316,8 +331,8 @@ enum StopMode {
 #[tokio::test(start_paused = true)]
 async fn tells_are_buffered_for_whole_handoff() {
     for mode in [StopMode::NodeLeaves, StopMode::Stopped, StopMode::NodeLost] {
-        let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
-        let network = Network::builder(3).seed(1).seeds([0]).each(lan).start().await.unwrap();
+        let network =
+            Network::builder(3).seed(1).seeds([0]).each(without_roster).start().await.unwrap();
         network.members().all_up(3).await;
         let nodes = network.nodes();
         let done = Arc::<AtomicU64>::default();
@@ -364,8 +379,8 @@ async fn tells_are_buffered_for_whole_handoff() {
 
 #[tokio::test(start_paused = true)]
 async fn isolated_singleton_stops_immediately_after_long_process_pause() {
-    let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
-    let network = Network::builder(3).seed(1).seeds([0]).each(lan).start().await.unwrap();
+    let network =
+        Network::builder(3).seed(1).seeds([0]).each(without_roster).start().await.unwrap();
     network.members().all_up(3).await;
     let node = network.node(0).unwrap();
     let checker = Arc::<InstanceChecker>::default();
@@ -392,8 +407,8 @@ async fn short_process_pauses_stop_singleton_only_if_isolated() {
     for (schedule, is_cut) in
         schedules.into_iter().flat_map(|schedule| [(schedule, true), (schedule, false)])
     {
-        let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
-        let network = Network::builder(3).seed(1).seeds([0]).each(lan).start().await.unwrap();
+        let network =
+            Network::builder(3).seed(1).seeds([0]).each(without_roster).start().await.unwrap();
         network.members().all_up(3).await;
         let singletons = [register_singleton(&network.nodes()[0], &Arc::default())];
         wait_for_host(&singletons, 0..1).await;
@@ -417,8 +432,8 @@ async fn short_process_pauses_stop_singleton_only_if_isolated() {
 #[tokio::test(start_paused = true)]
 async fn singleton_does_not_start_on_replies_from_before_process_pause() {
     for delay in (0..16).map(|halves| Duration::from_millis(500 * halves)) {
-        let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
-        let network = Network::builder(3).seed(1).seeds([0]).each(lan).start().await.unwrap();
+        let network =
+            Network::builder(3).seed(1).seeds([0]).each(without_roster).start().await.unwrap();
         network.members().all_up(3).await;
         let checker = Arc::<InstanceChecker>::default();
         let singletons =
@@ -504,8 +519,8 @@ async fn draining_singleton_stops_immediately_after_long_process_pause() {
 
 #[tokio::test(start_paused = true)]
 async fn exiting_node_is_reported_only_once_it_is_isolated() {
-    let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
-    let network = Network::builder(3).seed(1).seeds([0]).each(lan).start().await.unwrap();
+    let network =
+        Network::builder(3).seed(1).seeds([0]).each(without_roster).start().await.unwrap();
     network.members().all_up(3).await;
     let node = network.node(0).unwrap();
     let checker = Arc::default();
@@ -549,8 +564,8 @@ async fn busy_singleton_stops_before_successor_starts() {
         cases.push(Case { jobs: &[600, 1], leaves: true, cut: Some(seconds), expected: 0 });
     }
     for Case { jobs, leaves, cut, expected } in cases {
-        let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
-        let network = Network::builder(3).seed(1).seeds([0]).each(lan).start().await.unwrap();
+        let network =
+            Network::builder(3).seed(1).seeds([0]).each(without_roster).start().await.unwrap();
         network.members().all_up(3).await;
         let nodes = network.nodes();
         let checker = Arc::default();
@@ -588,8 +603,13 @@ async fn draining_singleton_continues_if_lost_member_is_not_its_successor() {
     for (lost, seconds) in
         [1, 2].into_iter().flat_map(|lost| (0..6).map(move |seconds| (lost, seconds)))
     {
-        let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
-        let network = Network::builder(3).seed(seconds).seeds([0]).each(lan).start().await.unwrap();
+        let network = Network::builder(3)
+            .seed(seconds)
+            .seeds([0])
+            .each(without_roster)
+            .start()
+            .await
+            .unwrap();
         network.members().all_up(3).await;
         let nodes = network.nodes();
         let checker = Arc::default();
@@ -634,7 +654,7 @@ async fn restarted_nodes_wait_for_isolated_host_to_stop_singleton() {
     let folder = tempfile::tempdir().unwrap();
     let files = folder.path().to_owned();
     let each = move |node: usize, builder: NodeBuilder| {
-        builder.preset(Preset::Lan).members_file(files.join(node.to_string()))
+        without_roster(node, builder).members_file(files.join(node.to_string()))
     };
     let network = Network::builder(3).seeds([0, 1, 2]).each(each).start().await.unwrap();
     network.members().all_up(3).await;
@@ -670,8 +690,7 @@ async fn dead_letter_on_downed_node_blames_missing_membership() {
 #[tokio::test(start_paused = true)]
 async fn crash_looping_node_does_not_block_singleton_failover() {
     for (uptime, crashes) in [(500, false), (2_000, false), (2_000, true)] {
-        let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
-        let network = Network::builder(5).seeds([0, 1]).each(lan).start().await.unwrap();
+        let network = Network::builder(5).seeds([0, 1]).each(without_roster).start().await.unwrap();
         network.members().all_up(5).await;
         let nodes = network.nodes();
         let checker = Arc::<InstanceChecker>::default();
@@ -720,8 +739,7 @@ async fn partition_that_moves_during_downing_creates_no_second_cluster() {
     // losers are removed.
     let times = [7_000, 12_600, 13_300, 14_000, 15_400, 16_100];
     for (size, delay) in [3, 5].into_iter().flat_map(|size| times.map(|delay| (size, delay))) {
-        let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
-        let network = Network::builder(size).seed(delay).seeds([0, 1]).each(lan);
+        let network = Network::builder(size).seed(delay).seeds([0, 1]).each(without_roster);
         let network = network.latency(Duration::from_millis(20)).start().await.unwrap();
         network.members().all_up(size).await;
         let all = Vec::from_iter(0..size);

@@ -154,16 +154,18 @@ fn postgres_backed_auctions_fail_over_when_node_is_killed() {
     let survivor = (host + 1) % NODES;
     cluster.wait_for_members(survivor, NODES);
     cluster.signal(host, "-STOP");
-    let interrupted = thread::scope(|scope| {
+    let (interrupted, killed_at) = thread::scope(|scope| {
         let bid = scope.spawn(|| cluster.bid(survivor, item, "bob", 200).unwrap());
         thread::sleep(Duration::from_secs(1));
+        let killed_at = Instant::now();
         cluster.kill(host);
-        bid.join().unwrap()
+        (bid.join().unwrap(), killed_at)
     });
 
     // On a slow machine, the bid can wait at the sender and reach the next host instead.
     assert!([200, 503, 504].contains(&interrupted.status), "{interrupted:?}");
     let auction = cluster.get(survivor, item);
+    eprintln!("the auction was unavailable for {:.2?} after the kill", killed_at.elapsed());
     assert_eq!(best_bid(&auction).1, if interrupted.status == 200 { 200 } else { 100 });
     assert_ne!(auction["host"], cluster.address(host));
     for item in &items[1..] {

@@ -76,6 +76,7 @@ codes! {
     ClusterLeaseUnavailable "cluster.lease_unavailable" "cluster lease cannot be renewed",
     ClusterLeaseConflict "cluster.lease_conflict" "another cluster holds the cluster lease",
     ClusterTieUnresolved "cluster.tie_unresolved" "cluster is split evenly, and the lease is unavailable",
+    FailoverNoLease "failover.no_lease" "singletons and entities are suspended, because this node has no lease",
     HandshakeRefused "handshake.refused" "handshake was refused",
     MessageSchemaMismatch "message.schema_mismatch" "message has different fields on different nodes",
     ActorPanicked "actor.panicked" "actor panicked and was not replaced",

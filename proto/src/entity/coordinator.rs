@@ -21,6 +21,7 @@ mod plan;
 mod takeover;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use self::takeover::TakeoverTracker;
@@ -35,6 +36,10 @@ pub struct Coordinator {
     /// The safety margin: the time that a removed host may need to detect its removal.
     margin: Duration,
     view: View,
+    /// The time before which shards without an owner are not assigned.
+    hold_until: Option<Instant>,
+    /// The query numbers that may be used.
+    allowed_numbers: Range<u64>,
     absent: TakeoverTracker,
     /// The current backoff during which shards taken by another cluster are left to that cluster.
     /// The backoff ends at `conflict_backoff_until`.
@@ -112,6 +117,8 @@ impl Coordinator {
         Self {
             margin,
             view: View::default(),
+            hold_until: None,
+            allowed_numbers: 0..u64::MAX,
             absent: TakeoverTracker::default(),
             conflict_backoff: Duration::ZERO,
             conflict_backoff_until: now,
@@ -140,6 +147,28 @@ impl Coordinator {
         self
     }
 
+    /// Applies the rules of a roster, which must match the next view passed to
+    /// [`look`](Self::look).
+    ///
+    /// Shards without an owner are assigned only from `hold_until`, and a query is sent only once
+    /// its [number](Self::query_number) is within `allowed_numbers`.
+    pub fn restrict(&mut self, hold_until: Option<Instant>, allowed_numbers: Range<u64>) {
+        self.hold_until = hold_until;
+        self.allowed_numbers = allowed_numbers;
+    }
+
+    /// Returns the number of the latest query. The epochs that follow a query are slightly higher.
+    #[must_use]
+    pub fn query_number(&self) -> u64 {
+        self.query_number
+    }
+
+    /// Returns whether a former member may still be running its shards.
+    fn is_held(&self, now: Instant) -> bool {
+        self.view.is_within_removal_margin(now, self.margin)
+            || self.hold_until.is_some_and(|until| now < until)
+    }
+
     /// Advances the state machine with the current cluster view, and appends the commands to send
     /// to `commands`.
     ///
@@ -150,8 +179,9 @@ impl Coordinator {
             self.hosts_changed_at = now;
         }
         let given_up = self.absent.update(now, &self.view);
-        self.highest_epoch = self.highest_epoch.max(self.view.former_highest);
-        if self.needs_query(&given_up) || self.view.former_highest > self.query_number {
+        let lowest = self.view.former_highest.max(self.allowed_numbers.start);
+        self.highest_epoch = self.highest_epoch.max(lowest);
+        if self.needs_query(&given_up) || lowest > self.query_number {
             self.schedule_query(now);
         }
         if self
@@ -232,8 +262,7 @@ impl Coordinator {
     /// again, because a host that expected to be downed may have stopped its shards.
     pub fn note_homeless(&mut self, now: Instant, has_unowned: bool) {
         let is_idle = self.pending_commands.is_empty() && self.waits_for().next().is_none();
-        let is_unexplained =
-            has_unowned && is_idle && !self.view.is_within_removal_margin(now, self.margin);
+        let is_unexplained = has_unowned && is_idle && !self.is_held(now);
         self.unowned_since = self.unowned_since.or(Some(now)).filter(|_| is_unexplained);
         if self.unowned_since.take_if(|since| now >= *since + PUBLISH_TIMEOUT).is_some() {
             self.schedule_query(now);
@@ -248,6 +277,9 @@ impl Coordinator {
     /// Emits new queries and commands, and retries any that have been unanswered for
     /// `RETRY_INTERVAL`.
     fn send(&mut self, now: Instant, commands: &mut Vec<Ask>) {
+        if self.query_number >= self.allowed_numbers.end {
+            return;
+        }
         let command = Order::Report { number: self.query_number };
         let missing = self.members.iter_mut().filter(|(_, state)| state.answer.is_none());
         for (to, state) in missing.filter(|(_, state)| state.retry_at <= now) {

@@ -18,6 +18,7 @@ pub use self::compat::{LONGEST_LINE, Met, Wrong, left_out, out_of_reach};
 use super::cluster_id::ClusterId;
 use super::downing::{Cause, Decision};
 use super::event::JoinRefusal;
+use super::failover::FailoverStatus;
 use super::gossip::Tombstones;
 use super::machine::Phase;
 use super::member::MemberStatus;
@@ -106,6 +107,8 @@ pub struct Explanation {
     pub link_errors: BTreeMap<Address, LinkError>,
     /// The expected time from a member's crash until the member is reported as unreachable.
     pub detection_time: Duration,
+    /// Whether singletons and entities fail over quickly, and if not, why.
+    pub failover: FailoverStatus,
 }
 
 /// A node that this node asks about its cluster, but cannot communicate with.
@@ -362,6 +365,9 @@ impl fmt::Display for Explanation {
         }
         for (reason, count) in self.refusals.iter() {
             writeln!(f, "refused membership messages: {count} {reason}")?;
+        }
+        if self.failover != FailoverStatus::Unused {
+            writeln!(f, "failover: {}", self.failover)?;
         }
         let detection = seconds(self.detection_time);
         write!(f, "a crash is detected within {detection}")

@@ -91,6 +91,7 @@
 pub mod downing;
 pub mod event;
 pub mod explain;
+pub mod failover;
 pub mod member;
 pub mod profile;
 pub mod settings;

@@ -142,6 +142,20 @@ impl Profile {
         }
     }
 
+    /// Adds the reserved role that announces support for a roster, if the role limit allows.
+    pub(super) fn add_failover_role(&mut self) {
+        if self.roles.len() < MAX_ROLES {
+            self.roles.insert(Label(FAILOVER_ROLE.into()));
+        }
+    }
+
+    /// Returns whether the node follows a roster, and accepts `ROSTER` frames.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn supports_failover(&self) -> bool {
+        self.has_role(FAILOVER_ROLE)
+    }
+
     /// Returns whether the node keeps its cluster from merging with other clusters.
     pub(super) fn keeps_apart(&self) -> bool {
         self.has_role(KEEP_APART_ROLE)
@@ -242,6 +256,8 @@ const V2_ROLE: &str = "tellwire.2";
 /// Marks a node whose downing decisions also consider which members counted before the latest
 /// membership changes.
 const AGREED_VOTES_ROLE: &str = "tellwire.3";
+/// Marks a node that follows a roster.
+const FAILOVER_ROLE: &str = "tellwire.4";
 /// Marks a node configured not to merge clusters. The setting then applies to all members.
 const KEEP_APART_ROLE: &str = "tellwire.0";
 const DEFAULT_VERSION: &str = "0.0.0";

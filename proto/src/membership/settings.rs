@@ -12,12 +12,13 @@ use serde::{Deserialize, Serialize};
 pub use super::detector::PhiSettings;
 use super::detector::{Deadline, FailureDetector, PhiAccrual};
 use super::downing::{DowningSettings, DowningStrategy, StableAfter, Unstable};
+pub use super::failover::FailoverSettings;
 pub use super::heartbeat::HeartbeatSettings;
 pub use super::leader::Minimum;
 use super::profile::Label;
 use super::shared_settings::{SharedSettings, TooManySettings};
 use crate::hash::fnv1a;
-use crate::settings::Preset;
+use crate::settings::{MAX_LEASE, MIN_LEASE, Preset};
 
 /// The settings of the membership protocol.
 #[derive(Debug, Clone, PartialEq)]
@@ -40,6 +41,8 @@ pub struct ClusterSettings {
     pub detector: DetectorSettings,
     /// When the downing strategy runs.
     pub downing: DowningSettings,
+    /// How quickly singletons and entities move after a failure.
+    pub failover: FailoverSettings,
     /// The cluster size required before any member becomes `Up`.
     pub minimum: Minimum,
     /// Time without convergence after which joining members become `WeaklyUp`.
@@ -72,6 +75,7 @@ impl Default for ClusterSettings {
             heartbeat: HeartbeatSettings::default(),
             detector: DetectorSettings::default(),
             downing: DowningSettings::default(),
+            failover: FailoverSettings::default(),
             minimum: Minimum::default(),
             weakly_up_after: Some(Duration::from_secs(7)),
             join: JoinSettings::default(),
@@ -116,6 +120,7 @@ impl ClusterSettings {
         (phi.acceptable_pause, phi.first_estimate) = (ms(1_500), ms(200));
         settings.detector = DetectorSettings::Phi(phi);
         settings.downing.stable_after = StableAfter::Fixed(ms(2_000));
+        settings.failover.silence = ms(1_500);
         settings
     }
 
@@ -138,6 +143,7 @@ impl ClusterSettings {
     /// | `acceptable_pause` | 10 s | Outlasts a route change |
     /// | `min_deviation` | 300 ms | Delays vary more than on a local network |
     /// | `downing.stable_after` | 40 s | Both sides of a partition need longer to agree, and a short outage downs no member |
+    /// | `failover.lease`, `failover.silence` | 3 s, 12 s | A lease spans several round trips, and a route change evicts no member |
     /// | `join.seed_timeout` | 20 s | Connecting can take 15 s, and the first seed must not form a cluster before the others can answer |
     /// | Gossip and leader intervals | As in `lan` | A status message is small, and changes already spread more slowly |
     ///
@@ -163,6 +169,8 @@ impl ClusterSettings {
         phi.min_deviation = Duration::from_millis(300);
         settings.detector = DetectorSettings::Phi(phi);
         settings.downing.stable_after = StableAfter::Fixed(seconds(40));
+        settings.failover.lease = seconds(3);
+        settings.failover.silence = seconds(12);
         settings
     }
 
@@ -186,6 +194,8 @@ impl ClusterSettings {
             ("join.ask_interval", self.join.ask_interval, interval_range.clone()),
             ("join.retry_after", self.join.retry_after, interval_range.clone()),
             ("join.probe_interval", self.join.probe_interval, interval_range),
+            ("failover.lease", self.failover.lease, MIN_LEASE..=MAX_LEASE),
+            ("failover.silence", self.failover.silence, MIN_SILENCE..=MAX_INTERVAL),
             ("tombstone_age", self.tombstone_age, MIN_TOMBSTONE_AGE..=MAX_TOMBSTONE_AGE),
         ];
         if let Some((setting, value, range)) =
@@ -203,6 +213,22 @@ impl ClusterSettings {
             return Err(ClusterSettingsError::QueueTooShort { length: self.max_queued });
         }
         Ok(())
+    }
+
+    /// Returns the silence after which a member is evicted. A program that has made failure
+    /// detection or downing more tolerant than any preset keeps that tolerance.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn eviction_silence(&self) -> Duration {
+        let pause = match &self.detector {
+            DetectorSettings::Phi(phi) => phi.acceptable_pause,
+            DetectorSettings::Deadline { acceptable_pause } => *acceptable_pause,
+        };
+        let stable_after = match self.downing.stable_after {
+            StableAfter::Fixed(wait) if wait > pause.saturating_mul(4) => wait,
+            StableAfter::Fixed(_) | StableAfter::Scaled => Duration::ZERO,
+        };
+        self.failover.silence.max(pause).max(stable_after).min(MAX_TOMBSTONE_AGE)
     }
 
     /// Returns the settings that must match on all members, including the downing strategy.
@@ -234,6 +260,7 @@ impl ClusterSettings {
             ("downing.strategy+is", strategy.identity()),
             ("downing.stable-after+time", stable_after),
             ("downing.unstable+is", unstable.to_owned()),
+            ("failover.exclusive+is", self.failover.exclusive.to_string()),
         ];
         let values = self.detector.shared_values();
         let label = |(name, text): (&str, String)| (label(name), label(&text));
@@ -250,8 +277,8 @@ impl ClusterSettings {
 settings_serde! {
     ClusterSettings {
         gossip_interval: Time, leader_interval: Time, heartbeat: Nested, detector: Plain,
-        downing: Nested, minimum: Nested, weakly_up_after: TimeOrNever, join: Nested,
-        islands: Plain, tombstone_age: Time, max_queued: Plain,
+        downing: Nested, failover: Nested, minimum: Nested, weakly_up_after: TimeOrNever,
+        join: Nested, islands: Plain, tombstone_age: Time, max_queued: Plain,
     }
     HeartbeatSettings { interval: Time, monitored: Plain, first_answer_within: Time }
     PhiSettings {
@@ -259,6 +286,7 @@ settings_serde! {
         first_estimate: Time,
     }
     DowningSettings { stable_after: Plain, unstable: Plain }
+    FailoverSettings { enabled: Plain, lease: Time, silence: Time, exclusive: Plain }
     Minimum { members: Plain, of_role: Plain }
     JoinSettings { seed_timeout: Time, ask_interval: Time, retry_after: Time, probe_interval: Time }
 }
@@ -453,6 +481,8 @@ const MIN_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// The minimum `acceptable_pause` of the deadline detector.
 const MIN_ACCEPTABLE_PAUSE: Duration = Duration::from_millis(1);
+/// The minimum `failover.silence`. A shorter time would evict members after one lost packet.
+const MIN_SILENCE: Duration = Duration::from_millis(500);
 /// The minimum retention of tombstones, which must outlive the messages still in flight.
 const MIN_TOMBSTONE_AGE: Duration = Duration::from_secs(60);
 /// The maximum retention of tombstones. A longer retention would only enlarge the cluster state.

@@ -243,6 +243,8 @@ impl FrameKind {
     pub const PACKED: Self = Self(12);
     /// The position at which frames from the link's second stream take effect.
     pub const BULK: Self = Self(13);
+    /// A message of the failover protocol. Sent only to members that have announced support.
+    pub const ROSTER: Self = Self(14);
 }
 
 /// A violation of the wire format.

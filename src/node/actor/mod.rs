@@ -32,6 +32,7 @@ use self::task::{Task, Tick};
 use self::timers::TimerDecoder;
 use crate::codec::RemoteMessage;
 use crate::node::core::Core;
+use crate::node::gate::{Pass, PassSlot};
 use crate::node::mailbox::WhenFull;
 use crate::node::mailbox::access::Peers;
 use crate::node::mailbox::bounded::{Inbox, MailboxSender, bounded_with_bytes};
@@ -154,6 +155,8 @@ struct StopSignal {
     has_panicked: AtomicBool,
     /// Interrupts the actor even in the middle of a message, as the shutdown of the node does.
     interrupted: CancellationToken,
+    /// The pass of a singleton's actor, which runs only while the node has a lease.
+    pass: PassSlot,
 }
 
 /// A builder that collects the message types of an actor before the actor starts.
@@ -184,6 +187,11 @@ impl LocalActor {
     pub fn stop(&self) {
         self.stop.is_requested.store(true, Ordering::Release);
         self.stop.requested.notify_one();
+    }
+
+    /// Lets the actor run only while the gate is open for `pass`.
+    pub(crate) fn require_pass(&self, pass: Pass) {
+        self.stop.pass.set(pass);
     }
 
     /// Stops the actor at its next await point. The current message becomes a dead letter too.
@@ -312,6 +320,7 @@ impl<T: Send + 'static, A: Actor<T>> ActorBuilder<T, A> {
             requested: Notify::new(),
             has_panicked: AtomicBool::new(false),
             interrupted: core.tasks.interrupted.child_token(),
+            pass: core.gate.slot_for(path.local()),
         });
         let stopped = CancellationToken::new();
         let mut context = Context::new(Arc::clone(&core), path.clone(), registration.number);

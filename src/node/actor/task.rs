@@ -49,8 +49,13 @@ pub(super) enum Tick {
 impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     pub(super) async fn run(mut self) {
         self.registration.record_task();
-        let interrupted = self.stop.interrupted.clone();
-        if interrupted.run_until_cancelled(self.live()).await.is_none() {
+        let stop = Arc::clone(&self.stop);
+        let gate = Arc::clone(&self.context.core.gate);
+        let outcome = {
+            let living = pin!(self.live());
+            stop.interrupted.run_until_cancelled(gate.guard(|| stop.pass.get(), living)).await
+        };
+        if outcome.is_none() {
             tracing::trace!(path = %self.context.path, "actor interrupted by the node");
         }
         self.shut_down();
@@ -74,6 +79,11 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     async fn serve(&mut self) -> bool {
         let mut budget = CoopBudget::default();
         while !self.is_stopping() {
+            // A single poll can handle many messages, and the lease can expire in between.
+            if self.stop.pass.get().is_some_and(|pass| !self.context.core.gate.is_open(pass)) {
+                tokio::task::yield_now().await;
+                continue;
+            }
             let mut message = None;
             let Some(envelope) = self.pop(&mut message) else {
                 let refill = if self.paused.is_empty() {

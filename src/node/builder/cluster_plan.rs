@@ -20,6 +20,7 @@ use crate::node::cluster::seeds::{SeedError, SeedRules, add_seed};
 use crate::node::cluster::seeds_file::SeedsFile;
 use crate::node::cluster::seeds_source::SeedsSource;
 use crate::node::mailbox::sink::GossipSink;
+use crate::roster;
 use crate::seeds::Seeds;
 use crate::settings::Settings;
 
@@ -94,6 +95,16 @@ impl ClusterPlan {
         let is_seed = seeds.is_empty() && !self.is_standalone && !may_get_seeds;
         let founding = if is_seed { Founding::WhenAsked } else { Founding::Never };
         let strategy = self.strategy.unwrap_or_else(|| Box::new(KeepMajority::new()));
+        let failover = roster::Config {
+            lease: self.settings.failover.lease,
+            silence: self.settings.eviction_silence(),
+            has_tie_lease: self.lease.is_some(),
+            is_exclusive: self.settings.failover.exclusive,
+        };
+        let allows_roster = self.settings.failover.enabled && strategy.keeps_majority();
+        if failover.is_exclusive && !(allows_roster && failover.has_tie_lease) {
+            return Err(StartError::Exclusive);
+        }
         let mut machine = Membership::new(Setup {
             own: local.clone(),
             profile: profile.clone(),
@@ -105,6 +116,9 @@ impl ClusterPlan {
             seed,
             started: (started_at.instant, RemovalTime::since_1970(started_at.since_1970)),
         })?;
+        if allows_roster {
+            machine.offer_failover();
+        }
         if self.advertises {
             machine.ask_first();
         }
@@ -132,7 +146,7 @@ impl ClusterPlan {
             _ if may_get_seeds => machine.handle_await_seeds(now()),
             _ => {}
         }
-        let (cluster, channels) = Cluster::new(&machine, profile, rules, settings);
+        let (cluster, channels) = Cluster::new(&machine, profile, rules, settings, failover);
         if let Some(sink) = self.sink {
             return Ok(Prepared { cluster, sink, tasks: None, members_file: None });
         }

@@ -112,6 +112,13 @@ pub enum StartError {
     /// The node was started outside a tokio runtime.
     #[error("a node must be started inside a tokio runtime")]
     NoRuntime,
+    /// `failover.exclusive` is set, but another setting that it depends on is not. This is a
+    /// configuration error.
+    #[error(
+        "`failover.exclusive` needs a lease backend (`NodeBuilder::lease`), `failover.enabled`, and \
+         the downing strategy `KeepMajority`"
+    )]
+    Exclusive,
 }
 
 debug_in_words!(StartError);

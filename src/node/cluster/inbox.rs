@@ -71,8 +71,8 @@ impl GossipInbox {
         self.dropped.load(Ordering::Relaxed)
     }
 
-    /// Queues a PDU, or drops the PDU if a limit is reached.
-    pub(crate) fn receive(&self, from: &UniqueAddress, pdu: &[u8]) {
+    /// Queues a PDU, or drops the PDU if a limit is reached. Returns whether the PDU was queued.
+    pub(crate) fn receive(&self, from: &UniqueAddress, pdu: &[u8]) -> bool {
         let mut queue = self.queue.lock();
         let peer_count = queue.peer_counts.get(from).copied().unwrap_or(0);
         let limit = self.settings.max_pdus;
@@ -83,13 +83,14 @@ impl GossipInbox {
         if !has_capacity {
             drop(queue);
             self.dropped.fetch_add(1, Ordering::Relaxed);
-            return;
+            return false;
         }
         queue.peer_counts.insert(from.clone(), peer_count + 1);
         queue.bytes += pdu.len();
         queue.pdus.push_back((from.clone(), pdu.to_vec()));
         drop(queue);
         self.arrived.notify_one();
+        true
     }
 }
 
@@ -129,7 +130,7 @@ mod tests {
     #[test]
     fn single_peer_cannot_fill_inbox() {
         let inbox = inbox(|settings| settings.max_pdus_of_peer = 2);
-        (0..5).for_each(|_| inbox.receive(&peer(1), b"flood"));
+        (0..5).for_each(|_| _ = inbox.receive(&peer(1), b"flood"));
         inbox.receive(&peer(2), b"honest");
         assert_eq!(inbox.dropped(), 3);
         let taken: Vec<_> = std::iter::from_fn(|| inbox.pop()).map(|(from, _)| from).collect();
@@ -145,14 +146,14 @@ mod tests {
         bytes.receive(&peer(2), &[0; 1]);
         assert_eq!(bytes.dropped(), 1);
         let pdus = inbox(|settings| settings.max_pdus = 3);
-        (1..=5).for_each(|uid| pdus.receive(&peer(uid), b"x"));
+        (1..=5).for_each(|uid| _ = pdus.receive(&peer(uid), b"x"));
         assert_eq!(pdus.dropped(), 2);
     }
 
     #[test]
     fn limits_below_two_pdus_are_raised_to_two() {
         let inbox = inbox(|settings| (settings.max_pdus, settings.max_pdus_of_peer) = (1, 1));
-        (0..4).for_each(|_| inbox.receive(&peer(1), b"x"));
+        (0..4).for_each(|_| _ = inbox.receive(&peer(1), b"x"));
         assert_eq!(inbox.dropped(), 2);
     }
 }

@@ -29,6 +29,7 @@
 pub(crate) mod address_check;
 pub(crate) mod dial_back;
 pub(crate) mod discovery;
+pub(crate) mod failover;
 pub(crate) mod formation_lease;
 pub(crate) mod gossiper;
 mod handshakes;
@@ -71,6 +72,7 @@ use crate::membership::settings::JoinSettings;
 use crate::membership::state::ClusterState;
 use crate::node::clock::now;
 use crate::node::cluster::discovery::DiscoveryParts;
+use crate::node::cluster::failover::FailoverHandle;
 use crate::node::cluster::inbox::GossipInbox;
 use crate::node::cluster::leaving::PendingWork;
 use crate::node::cluster::seed_resolver::ResolvedSeeds;
@@ -78,6 +80,7 @@ use crate::node::cluster::seeds::{SeedError, SeedRules};
 use crate::node::cluster::seeds_file::SeedsFile;
 use crate::node::cluster::seeds_source::SeedsSource;
 use crate::node::mailbox::sink::GossipSink;
+use crate::roster;
 use crate::settings::Settings;
 
 /// A handle to a node's cluster membership. Returned by [`Node::cluster`](crate::Node::cluster).
@@ -130,6 +133,7 @@ struct HandleShared {
     generation: Arc<AtomicU64>,
     events: broadcast::WeakSender<NumberedEvent>,
     inbox: Arc<GossipInbox>,
+    failover: Arc<FailoverHandle>,
     /// The seeds that this node was last given to join through.
     given_seeds: watch::Sender<SeedList>,
     /// The description of the seed source, if its last lookup returned no seeds.
@@ -183,6 +187,7 @@ pub(crate) struct TaskChannels {
     pub(crate) generation: Arc<AtomicU64>,
     pub(crate) events: broadcast::Sender<NumberedEvent>,
     pub(crate) inbox: Arc<GossipInbox>,
+    pub(crate) failover: Arc<FailoverHandle>,
     pub(crate) given_seeds: watch::Sender<SeedList>,
 }
 
@@ -268,9 +273,12 @@ impl Cluster {
         profile: Profile,
         rules: SeedRules,
         settings: &Settings,
+        failover: roster::Config,
     ) -> (Self, TaskChannels) {
         let (commands, receiver) = mpsc::channel(COMMAND_CAPACITY);
-        let view = ClusterView::new(machine.phase(), machine.state());
+        let mut view = ClusterView::new(machine.phase(), machine.state());
+        view.standing.is_barred = failover.is_exclusive;
+        let failover = Arc::new(FailoverHandle::new(failover));
         let (sender, view) = watch::channel(view);
         let generation = Arc::<AtomicU64>::default();
         let inbox = Arc::new(GossipInbox::new(settings.cluster.clone()));
@@ -283,6 +291,7 @@ impl Cluster {
             generation: Arc::clone(&generation),
             events: events.clone(),
             inbox: Arc::clone(&inbox),
+            failover: Arc::clone(&failover),
         };
         let events = events.downgrade();
         let shared = HandleShared {
@@ -293,6 +302,7 @@ impl Cluster {
             generation,
             events,
             inbox,
+            failover,
             given_seeds,
             empty_source: watch::Sender::default(),
             profile: profile.into(),
@@ -642,6 +652,10 @@ impl Cluster {
         self.shared.inbox.dropped()
     }
 
+    pub(crate) fn failover(&self) -> &FailoverHandle {
+        &self.shared.failover
+    }
+
     async fn begin_leave(&self, duties: PendingWork) -> Result<(), ChangeRefused> {
         Ok(self.ask(|done| ClusterCommand::Leave { duties, done }).await??)
     }
@@ -675,6 +689,19 @@ impl GossipSink for HandleShared {
         if !from.address().is_nowhere() {
             self.inbox.receive(from, pdu);
         }
+    }
+
+    fn receive_roster(&self, from: &UniqueAddress, pdu: &[u8]) -> bool {
+        // Other peers must not use the capacity of the inbox. A `Down` member still has to learn of
+        // its eviction.
+        let may_send = {
+            let view = self.view.borrow();
+            view.state.member(from).is_some_and(|member| member.profile().supports_failover())
+                || view.standing.roster.as_ref().is_some_and(|roster| roster.contains(from))
+        };
+        may_send
+            && pdu.len() <= roster::pdu::MAX_PDU_BYTES
+            && self.failover.inbox.receive(from, pdu)
     }
 
     fn is_member(&self, node: &UniqueAddress) -> bool {

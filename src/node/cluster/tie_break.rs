@@ -4,12 +4,12 @@
 //! a result, the machine decides nothing, and the request is retried.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tokio::task::JoinSet;
 
 use crate::diagnostic::{Code, Diagnostic, Subject};
-use crate::lease::{Holder, Lease, LeaseError, NodeLease, RETRY_INTERVAL, Taken};
+use crate::lease::{Holder, Lease, LeaseError, NodeLease, RETRY_INTERVAL, TIE_TTL, Taken};
 use crate::membership::downing::Halves;
 use crate::membership::machine::Membership;
 use crate::node::clock::now;
@@ -86,7 +86,7 @@ impl TieBreaker {
 /// a single side can win.
 async fn acquire_all(lease: Arc<dyn Lease>, halves: Halves) -> (Halves, Result<bool, LeaseError>) {
     for name in &halves.names {
-        match Holder::shared(&lease, name, &halves.side).acquire_for(LEASE_TTL).await {
+        match Holder::shared(&lease, name, &halves.side).acquire_for(TIE_TTL).await {
             Ok(Taken::Yours { .. }) => {}
             Ok(Taken::Others { .. }) => return (halves, Ok(false)),
             Err(error) => return (halves, Err(error)),
@@ -108,7 +108,4 @@ async fn release_all(lease: Arc<dyn Lease>, halves: Halves) {
     }
 }
 
-/// The duration of a tie-break lease. It is long so that the losing side is still refused when it
-/// reaches the backend much later.
-const LEASE_TTL: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 const MAX_RELEASE_ATTEMPTS: u32 = 60;

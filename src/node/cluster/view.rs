@@ -11,6 +11,7 @@ use crate::membership::machine::Phase;
 use crate::membership::member::{Member, MemberStatus};
 use crate::membership::state::ClusterState;
 use crate::node::clock::now;
+use crate::roster::Standing;
 
 /// The state last published by the membership task.
 #[derive(Debug, Clone)]
@@ -44,6 +45,8 @@ pub(crate) struct ClusterView {
     /// The formation time, in seconds since 1970, of the latest other cluster that this node has
     /// met and that no longer exists.
     pub(crate) other_cluster_formed_at: Option<u64>,
+    /// What the roster means for the singletons and entities of this node.
+    pub(crate) standing: Standing,
 }
 
 /// The current state of this node's membership, as input for `ClusterView::update`.
@@ -55,6 +58,7 @@ pub(super) struct OwnMembership {
     pub(super) silent_since: Option<Instant>,
     pub(super) other_cluster_formed_at: Option<u64>,
     pub(super) lost: Option<(Instant, UniqueAddress)>,
+    pub(super) standing: Standing,
     /// Whether the cluster had already removed this node when the node learned of the end of its
     /// membership.
     pub(super) was_removed_first: bool,
@@ -86,6 +90,7 @@ impl ClusterView {
             assume_downed_at: None,
             silent_since: None,
             other_cluster_formed_at: None,
+            standing: Standing::default(),
         }
     }
 
@@ -99,11 +104,14 @@ impl ClusterView {
             silent_since,
             other_cluster_formed_at,
             lost,
+            standing,
             was_removed_first,
         } = membership;
         let has_changed = events.count > 0
             || (phase, will_rejoin) != (self.phase, self.will_rejoin)
-            || state != self.state;
+            || state != self.state
+            || standing != self.standing;
+        self.standing = standing;
         // Clear an outdated refusal. A member that refused the previous incarnation may admit the
         // current incarnation, and a member that refused the current incarnation may be gone.
         if events.has_rejoined || phase == Phase::Member {
@@ -133,8 +141,10 @@ impl ClusterView {
     /// Manual downing does not start the period earlier than automatic downing would. Only the node
     /// that received the command knows of it. That is sufficient for singletons, because starting a
     /// singleton requires the agreement of every member.
+    ///
+    /// Returns `None` while a roster is active, because the roster's hold replaces this period.
     pub(crate) fn lost_at(&self) -> Option<Instant> {
-        Some(self.lost.as_ref()?.0)
+        Some(self.lost.as_ref().filter(|_| !self.standing.is_active())?.0)
     }
 
     /// Returns whether this node may run work that must run only once in the cluster.
@@ -144,7 +154,9 @@ impl ClusterView {
     pub(crate) fn may_run_exclusive_work(&self) -> bool {
         // Stop before the other side of a partition, which may decide sooner, starts the same work.
         let assumes_downed = self.assume_downed_at.is_some_and(|deadline| deadline <= now());
-        matches!(self.phase, Phase::Member | Phase::Exiting) && !assumes_downed
+        matches!(self.phase, Phase::Member | Phase::Exiting)
+            && !assumes_downed
+            && !self.standing.is_barred
     }
 
     pub(super) fn up_result(&self) -> Option<Result<Member, UpError>> {

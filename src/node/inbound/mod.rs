@@ -29,7 +29,7 @@ use crate::association::LinkId;
 use crate::association::control::{ControlPdu, Rest};
 use crate::association::handshake::PROOF_NONCE;
 use crate::event::{Reason, RegistryDifference};
-use crate::frame::{ClusterFrame, FrameFault};
+use crate::frame::{ClusterFrame, FrameFault, roster_pdu};
 use crate::membership::pdu::says_no_member;
 use crate::node::ask::Answer;
 use crate::node::clock::now;
@@ -225,6 +225,7 @@ impl Dispatcher {
     #[inline(never)]
     fn dispatch_frame_slow(&mut self, raw: RawFrame<'_>) -> Result<Option<Pause>, FrameFault> {
         match ClusterFrame::parse(raw)? {
+            ClusterFrame::Unknown if roster_pdu(raw).is_some() => self.handle_roster(raw.body),
             ClusterFrame::Control(pdu) => return self.handle_control(pdu),
             ClusterFrame::Proof(pdu) => return Ok(Some(Pause::Proof(pdu))),
             ClusterFrame::Hello(..) => return Err(FrameFault::OutOfTurn),
@@ -350,6 +351,14 @@ impl Dispatcher {
             if let Some(held_back) = outcome.err().and_then(|_| self.core.log.admit()) {
                 tracing::error!(peer = %from, held_back, "the gossip sink panicked");
             }
+        }
+    }
+
+    fn handle_roster(&self, pdu: &[u8]) {
+        let may_be_member = self.is_active && !self.from.peer.view().is_client_only();
+        let from = self.from.node.as_ref().filter(|_| may_be_member);
+        if !from.is_some_and(|from| self.core.gossip.receive_roster(from, pdu)) {
+            Counters::add(&self.core.observers.counters.roster_refused, 1);
         }
     }
 

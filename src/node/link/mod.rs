@@ -17,6 +17,7 @@ mod driver;
 mod expiry;
 mod hello;
 mod identity_check;
+mod liveness;
 mod peers;
 mod pongs;
 #[cfg(feature = "admin")]

@@ -97,6 +97,13 @@ pub trait GossipSink: Send + Sync + 'static {
     fn generation(&self) -> Option<u64> {
         None
     }
+
+    /// Receives a message of the failover protocol, and returns whether the message was queued.
+    #[doc(hidden)]
+    fn receive_roster(&self, from: &UniqueAddress, pdu: &[u8]) -> bool {
+        let _ = (from, pdu);
+        false
+    }
 }
 
 /// An inbound tell in its encoded form.

@@ -62,6 +62,10 @@ pub(crate) struct Counters {
     pub(crate) tells_in: AtomicU64,
     pub(crate) replies_in: AtomicU64,
     pub(crate) gossip_in: AtomicU64,
+    pub(crate) roster_refused: AtomicU64,
+    pub(crate) evictions: AtomicU64,
+    /// The time without a lease, in microseconds.
+    pub(crate) suspended_micros: AtomicU64,
     pub(crate) round_trips: RoundTripCounter,
     pub(crate) unknown_frames: AtomicU64,
     pub(crate) fenced_links: AtomicU64,

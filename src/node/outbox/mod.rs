@@ -178,6 +178,11 @@ impl Outbox {
         self.append_control(limit, |out| frame::encode_gossip(pdu, out))
     }
 
+    /// Appends a PDU of the failover protocol to the control lane.
+    pub(crate) fn offer_roster(&self, pdu: &[u8]) -> Result<(), OfferError> {
+        self.append_control(self.settings.max_control_bytes, |out| frame::encode_roster(pdu, out))
+    }
+
     /// Returns a future that completes when a refused offer should be retried.
     ///
     /// The future completes when a lane that refused a frame has drained to half of its limits, or

@@ -9,13 +9,14 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::kind::{Kind, OrphanEntries};
+use super::members::{UID_BITS, allowed_queries, token_for_query};
 use super::service::{KindRegistry, SERVICE_PATH};
 use crate::address::UniqueAddress;
 use crate::entity::pdu::{Body, EntityAnswer, EntityPdu, Holdings, Order};
 use crate::entity::{Ask, Coordinator, Duty, View};
 use crate::event::Reason;
 use crate::membership::state::ClusterState;
-use crate::node::clock::now;
+use crate::node::clock::{now, sleep_until};
 use crate::node::core::Core;
 use crate::node::{Actor, AskError, Context, Node, RemoteRef, TellError};
 use crate::service::group::service::INTERNAL_SINGLETON_PREFIX;
@@ -64,7 +65,7 @@ pub(super) fn register_singleton(
         });
         Ok(actor)
     };
-    node.singleton_with(&name, start).restrict_to(selector).start()
+    node.singleton_with(&name, start).restrict_to(selector).takes_over_immediately().start()
 }
 
 async fn coordinate(
@@ -80,14 +81,20 @@ async fn coordinate(
     let mut tick = interval(TICK_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut orphans = OrphanEntries::default();
+    let mut snapshots = kinds.members.subscribe();
     loop {
         let mut asks = Vec::new();
-        let mut view = kinds.view(&kind);
+        let members = Arc::clone(&snapshots.borrow_and_update());
+        let hold_until = kind.takeover.lock().hold_until(&members.standing);
+        let hold_until = hold_until.filter(|until| now() < *until);
+        coordinator.restrict(hold_until, allowed_queries(&members.standing));
+        let mut view = kind.view(&core.local(), &members);
         if let Some(centre) = &centre {
             exclude_remote_unreachable(&mut view, &kinds.cluster.state(), centre);
         }
         coordinator.note_homeless(now(), kind.routes.read().has_unassigned());
         coordinator.look(now(), initial_epoch(&core), view, &mut asks);
+        kinds.cluster.failover().request_token(token_for_query(coordinator.query_number()));
         for ask in asks {
             tracing::trace!(kind = %kind.name, ?ask, "sending shard coordinator request");
             let request = send(Arc::clone(&core), kind.name.to_string(), run, ask);
@@ -102,7 +109,9 @@ async fn coordinate(
                 }
             }
             _ = changes.changed() => {}
-            _ = tick.tick() => kind.remove_orphans(&core, &kinds.view(&kind), &mut orphans),
+            _ = snapshots.changed() => {}
+            () = sleep_until(hold_until) => {}
+            _ = tick.tick() => kind.remove_orphans(&core, &members.view, &mut orphans),
         }
     }
 }
@@ -126,7 +135,6 @@ fn exclude_remote_unreachable(view: &mut View, state: &ClusterState, centre: &st
 /// The time in the upper bits makes later epochs higher. The UID in the lower bits distinguishes
 /// the epochs from those of another cluster that uses the same store by mistake.
 fn initial_epoch(core: &Core) -> u64 {
-    const UID_BITS: u32 = 16;
     core.clock.ms() << UID_BITS | core.local().uid().get() & ((1 << UID_BITS) - 1)
 }
 

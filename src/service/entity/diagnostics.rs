@@ -4,9 +4,10 @@ use std::fmt::Display;
 use std::sync::atomic::Ordering;
 
 use super::kind::Kind;
+use super::members::Members;
 use super::routing_table::FileStore;
 use crate::diagnostic::{Code, Diagnostic, Subject};
-use crate::entity::{Duty, View};
+use crate::entity::Duty;
 use crate::membership::explain::list;
 use crate::membership::{Member, MemberStatus};
 use crate::node::clock::now;
@@ -175,7 +176,7 @@ impl Kind {
         &self,
         core: &Core,
         cluster: &Cluster,
-        view: &View,
+        members: &Members,
     ) -> Option<Diagnostic> {
         let waiting = |reason: String| {
             self.problem(Code::EntityShardsWaiting, UNASSIGNED).with_detail(reason)
@@ -216,7 +217,9 @@ impl Kind {
                 format!("this node {status}, so it runs no entities"),
             ));
         }
-        if view.removed_at.is_some_and(|removed_at| now() < removed_at + cluster.detection_time()) {
+        let margin_until = members.view.removed_at.map(|at| at + cluster.detection_time());
+        let hold_until = self.takeover.lock().hold_until(&members.standing);
+        if margin_until.max(hold_until).is_some_and(|until| now() < until) {
             return Some(waiting(
                 "for a few seconds, because a former member may still be running them".to_owned(),
             ));

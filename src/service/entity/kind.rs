@@ -18,6 +18,7 @@ use tokio_util::sync::DropGuard;
 pub(super) use self::readiness::LeaseStatus;
 use self::readiness::Readiness;
 use super::diagnostics::report;
+use super::members::Members;
 use super::routing_table::{
     Database, FileStore, FormerHighestEpoch, HostRoute, HostStatus, KindProperty, RoutingTable,
 };
@@ -35,6 +36,7 @@ use crate::node::{Encoded, ReplyTo};
 use crate::service::routing::pending::PendingQueue;
 use crate::service::state::pdu::Content;
 use crate::service::state::service::StateService;
+use crate::service::takeover::Takeover;
 
 /// The state of one entity kind on this node.
 pub(super) struct Kind {
@@ -57,6 +59,8 @@ pub(super) struct Kind {
     /// A description of the placement restriction configured on this node. Empty if there is no
     /// restriction.
     pub(super) placement: Mutex<String>,
+    /// How quickly other hosts may take over the shards of a failed host.
+    pub(super) takeover: Mutex<Takeover>,
     /// Whether entities have run with this node's file store, in this process or an earlier
     /// process.
     pub(super) has_used_file: AtomicBool,
@@ -166,6 +170,7 @@ impl Kind {
             changes: watch::Sender::default(),
             is_wanted: AtomicBool::new(false),
             placement: Mutex::default(),
+            takeover: Mutex::default(),
             has_used_file: AtomicBool::new(false),
             missing: Mutex::default(),
             store_checks: Arc::new(Semaphore::new(MAX_STORE_CHECKS)),
@@ -268,7 +273,7 @@ impl Kind {
 
     /// Updates the routing table and the state machine from the membership and the statuses that
     /// hosts have published.
-    pub(super) fn poll(self: &Arc<Self>, core: &Arc<Core>, members: &View) {
+    pub(super) fn poll(self: &Arc<Self>, core: &Arc<Core>, members: &Members) {
         let local = core.local();
         let mut updates = Vec::new();
         let mut published = None;
@@ -278,7 +283,7 @@ impl Kind {
             if hosting.local != local {
                 routes.clear();
             }
-            let mut has_changed = routes.retain(|node| members.members.contains_key(node));
+            let mut has_changed = routes.retain(|node| members.view.members.contains_key(node));
             for entry in self.states.entries(&self.state) {
                 if entry.key == FileStore::KEY {
                     routes.file = FileStore::read(&entry);
@@ -291,7 +296,7 @@ impl Kind {
                     // entry when they joined.
                     published = HostStatus::read(&entry);
                 }
-                let node = members.members.keys().find(|node| *node.address() == address);
+                let node = members.view.members.keys().find(|node| *node.address() == address);
                 let Some(node) = node else { continue };
                 if let Some(shards) = routes.apply_status(core, &self.path, node, &entry) {
                     has_changed = true;
@@ -307,7 +312,7 @@ impl Kind {
         if let Some(former) = former.filter(|epoch| Some(*epoch) > self.property()) {
             self.announce(core, &former);
         }
-        let view = self.view(members);
+        let view = self.view(&local, members);
         let successors: Vec<_> = self.routes.read().successors(local.address()).cloned().collect();
         let mut hosting = self.hosting.lock();
         if hosting.local != local {
@@ -345,9 +350,12 @@ impl Kind {
 
     /// Returns the membership view, extended with each member's duty and the epoch information of
     /// this kind.
-    pub(super) fn view(&self, members: &View) -> View {
+    pub(super) fn view(&self, local: &UniqueAddress, members: &Members) -> View {
         let former_highest = self.property().map_or(0, |FormerHighestEpoch(epoch)| epoch);
-        let mut view = View { former_highest, ..members.clone() };
+        let mut view = View { former_highest, ..members.view.clone() };
+        if self.takeover.lock().must_stop(&members.standing) {
+            view.members.remove(local);
+        }
         let routes = self.routes.read();
         view.members.iter_mut().for_each(|(node, standing)| standing.duty = routes.duty(node));
         view.overtaken = routes.overtaken();

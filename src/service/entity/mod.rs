@@ -34,6 +34,7 @@ mod hints;
 mod idle;
 mod inbox;
 mod kind;
+mod members;
 #[cfg(feature = "admin")]
 pub(crate) mod metrics;
 #[cfg(feature = "store")]
@@ -103,6 +104,7 @@ use crate::service::group::topic::Selector;
 #[cfg(feature = "store")]
 use crate::service::journal::{DeliveryRegistry, Store};
 use crate::service::singleton::{Singleton, SingletonError};
+use crate::service::takeover::Takeover;
 
 tokio::task_local! {
     /// The entity whose task is currently running.
@@ -199,6 +201,7 @@ pub struct EntitiesBuilder<T, A> {
     #[cfg(feature = "store")]
     store: Option<Store>,
     takes_over_after: Option<Duration>,
+    takeover: Takeover,
     #[cfg(feature = "store")]
     is_remembered: bool,
     #[cfg(feature = "store")]
@@ -414,7 +417,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
             stop: Some(Box::new(stop)),
             has_stopped: Some(has_stopped),
         };
-        Self::with_defaults(node, kind, factory)
+        Self::with_defaults(node, kind, factory).takes_over_slowly()
     }
 
     fn with_defaults(node: &Node, kind: &str, factory: EntityFactory<A>) -> Self {
@@ -430,6 +433,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
             #[cfg(feature = "store")]
             store: None,
             takes_over_after: None,
+            takeover: Takeover::Quick,
             #[cfg(feature = "store")]
             is_remembered: false,
             #[cfg(feature = "store")]
@@ -542,11 +546,32 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         Self { is_remembered: true, ..self }
     }
 
-    /// Enables early failover: other hosts take over the entities of a node that has been
-    /// unreachable for `time`, and continue from the persistent states.
+    /// Restarts the entities of a failed node as soon as the node's lease has expired. This is the
+    /// default for built-in actors.
     ///
-    /// By default, the entities wait until the node is removed from the cluster. Five seconds are
-    /// enough for most networks.
+    /// The node cannot suspend an actor of another framework, and only stops delivering messages.
+    /// Use this method for such actors if they have no timers or tasks, and their handlers are
+    /// brief. All hosts should use the same setting.
+    pub fn takes_over_quickly(self) -> Self {
+        Self { takeover: Takeover::Quick, ..self }
+    }
+
+    /// Stops the entities when their node has had no lease for 5 s, and delays their restart by
+    /// 6 s. This is the default for actors of other frameworks.
+    ///
+    /// Use this method for built-in actors that own tasks or threads. All hosts should use the same
+    /// setting.
+    pub fn takes_over_slowly(self) -> Self {
+        Self { takeover: Takeover::Slow, ..self }
+    }
+
+    /// Lets other hosts take over the entities of a node that has been unreachable for `time`, and
+    /// continue from the persistent states.
+    ///
+    /// Most clusters do not need this option, because they
+    /// [fail over](crate::membership::failover::FailoverSettings) sooner and without an overlap. It
+    /// helps in a cluster without a roster, where the entities otherwise wait until the node is
+    /// removed. Five seconds are enough for most networks.
     ///
     /// The old owner may only be partitioned, and may still be running the entities. The store
     /// rejects the old owner's writes, so a message that changes a state fails there, but a
@@ -630,6 +655,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         let node = self.node.clone();
         let selector = self.selector.clone();
         *kind.placement.lock() = selector.to_string();
+        *kind.takeover.lock() = self.takeover;
         let takes_over_after = self.takes_over_after;
         #[cfg(feature = "store")]
         let store = self.store.clone();

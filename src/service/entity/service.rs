@@ -1,27 +1,28 @@
 //! Entity service: a node's registry of entity kinds, its protocol endpoint, and its view of the
 //! cluster.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout_at};
 
 use super::failover_log::FailoverLog;
 use super::handoff::wait_for_handoffs;
 use super::kind::{Kind, PREFIX};
+use super::members::{Members, allowed_queries};
 use super::suspension::{MembershipGuard, UNCONFIRMED, is_member};
 use super::watch_list;
 use crate::address::{Address, UniqueAddress};
 use crate::codec::{Bincode, RemoteMessage};
 use crate::diagnostic::{Code, Diagnostic};
-use crate::entity::pdu::{Body, EntityAnswer, EntityPdu};
-use crate::entity::{Duty, Standing, View};
-use crate::membership::{Member, MemberStatus, Phase};
+use crate::entity::View;
+use crate::entity::pdu::{Body, EntityAnswer, EntityPdu, Order};
+use crate::membership::MemberStatus;
 use crate::node::ReplyTo;
 use crate::node::clock::now;
 use crate::node::cluster::Cluster;
@@ -39,7 +40,7 @@ pub(super) struct KindRegistry {
     states: Arc<StateService>,
     by_name: RwLock<HashMap<Box<str>, Arc<Kind>>>,
     /// The membership view from the latest poll.
-    members: RwLock<Arc<View>>,
+    pub(super) members: watch::Sender<Arc<Members>>,
     lost: Mutex<RecentlyRemoved>,
     /// Wakes the polling task when a host publishes a change.
     host_changed: Notify,
@@ -84,11 +85,14 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
         cluster: cluster.clone(),
         states: Arc::clone(&states),
         by_name: RwLock::default(),
-        members: RwLock::default(),
+        members: watch::Sender::default(),
         lost: Mutex::default(),
         host_changed: Notify::new(),
         is_polling: AtomicBool::new(false),
-        membership: Arc::new(MembershipGuard::new(cluster.detection_time())),
+        membership: Arc::new(MembershipGuard::new(
+            cluster.detection_time(),
+            Arc::clone(&core.gate),
+        )),
         queued_bytes: Arc::default(),
         is_confirming: AtomicBool::new(false),
         actor_watches: watch_list::ActorWatchlists::default(),
@@ -152,16 +156,10 @@ impl KindRegistry {
         self.by_name.read().values().cloned().collect()
     }
 
-    /// Returns the cluster view for a kind.
-    pub(super) fn view(&self, kind: &Kind) -> View {
-        let members = Arc::clone(&self.members.read());
-        kind.view(&members)
-    }
-
     /// Returns the problems of all kinds.
     fn diagnostics(&self) -> Vec<Diagnostic> {
         let Some(core) = self.core.upgrade() else { return Vec::new() };
-        let members = Arc::clone(&self.members.read());
+        let members = Arc::clone(&self.members.borrow());
         let mut problems = Vec::new();
         for kind in self.all() {
             let blocker = kind.assignment_blocker(&core, &self.cluster, &members);
@@ -194,7 +192,17 @@ impl KindRegistry {
             core.peers.view(from, |peer| peer.view().peer.clone()).flatten()
         };
         let Some((from, kind)) = node.zip(self.kind(core, &kind)) else { return };
+        let lowest_query = allowed_queries(&self.cluster.view().borrow().standing).start;
         match (body, asker) {
+            // The coordinator has an earlier roster, and may not know all hosts.
+            (Body::Order { order: Order::Report { number }, .. }, Some(asker))
+                if number < lowest_query =>
+            {
+                asker.reply_from_service(&EntityAnswer::Refused {
+                    highest: lowest_query,
+                    shards: Vec::new(),
+                });
+            }
             (Body::Order { run, order: command }, Some(asker)) => {
                 kind.handle_command(core, from, run, command, asker);
             }
@@ -245,21 +253,30 @@ impl KindRegistry {
             }
             let Some(core) = self.core.upgrade() else { return };
             let members = self.refresh_view(&core);
-            self.check_pause(&core, &members);
+            self.check_pause(&core, &members.view);
             for kind in self.all() {
+                let log = failovers.entry(Arc::clone(&kind.name)).or_default();
+                let mut record_losses = || {
+                    let routes = kind.routes.read();
+                    routes.mark_lost_hosts(|node| self.has_lost(&core, node));
+                    log.update(&kind.name, &routes);
+                };
+                // The poll forgets an evicted host, which may never have been unreachable.
+                record_losses();
                 kind.poll(&core, &members);
-                let routes = kind.routes.read();
-                routes.mark_lost_hosts(|node| self.has_lost(&core, node));
-                failovers.entry(Arc::clone(&kind.name)).or_default().update(&kind.name, &routes);
+                record_losses();
             }
         }
     }
 
-    /// Returns whether a member is unreachable from this node, or another incarnation is running at
-    /// its address.
+    /// Returns whether a member is `Down` or unreachable from this node, or another incarnation is
+    /// running at its address.
     fn has_lost(&self, core: &Core, node: &UniqueAddress) -> bool {
         let is_replaced = core.live_incarnation(node.address()).is_some_and(|live| live != *node);
-        *node != core.local() && (is_replaced || self.cluster.state().has_lost(node))
+        let state = self.cluster.state();
+        let is_down =
+            state.member(node).is_some_and(|member| member.status() == MemberStatus::Down);
+        *node != core.local() && (is_replaced || is_down || state.has_lost(node))
     }
 
     /// Checks for a process pause. After a pause, entities stay suspended until other members
@@ -295,48 +312,32 @@ impl KindRegistry {
     }
 
     /// Rebuilds the membership view from the cluster state.
-    fn refresh_view(&self, core: &Core) -> Arc<View> {
-        let state = self.cluster.state();
-        let takes_part = self.cluster.view().borrow().may_run_exclusive_work();
-        let local = core.local();
-        let is_in_cluster = matches!(self.cluster.phase(), Phase::Member | Phase::Exiting);
-        let standing = |member: &Member| {
-            let node = member.node().clone();
-            let is_reachable = node == local || !state.unreachable().contains(&node);
-            let age = member.up_number().map_or(u32::MAX, |number| number.get());
-            let version = member.profile().app_version().as_str().into();
-            (node, Standing { age, is_reachable, duty: Duty::None, version })
-        };
-        // A node that may have been downed runs no entities, but can still send to the entities of
-        // other members.
-        let is_active = |member: &&Member| {
-            member.status() != MemberStatus::Down && (takes_part || *member.node() != local)
-        };
-        let members: BTreeMap<UniqueAddress, Standing> = if is_in_cluster {
-            state.members().iter().filter(is_active).map(standing).collect()
-        } else {
-            BTreeMap::new()
-        };
-        let mut known = self.members.write();
+    fn refresh_view(&self, core: &Core) -> Arc<Members> {
+        // The lock also keeps a concurrent call from publishing an older view afterwards.
         let mut lost = self.lost.lock();
-        let gone = known.members.keys().filter(|node| !members.contains_key(node));
+        let cluster = self.cluster.view().borrow().clone();
+        let mut members = Members::of(&cluster, &core.local());
+        let known = Arc::clone(&self.members.borrow());
+        let gone =
+            known.view.members.keys().filter(|node| !members.view.members.contains_key(node));
         gone.for_each(|node| lost.record(node));
-        let removed_at = lost
-            .latest_within(core, &state, self.cluster.detection_time())
-            .map(|(removed_at, _)| *removed_at);
-        let newcomers =
-            state.members().iter().filter(|member| member.status() == MemberStatus::Joining);
-        let newcomers = newcomers.map(|member| member.node().clone()).collect();
-        let view = Arc::new(View { members, newcomers, removed_at, ..View::default() });
-        *known = Arc::clone(&view);
-        view
+        let latest = lost.latest_within(core, &cluster.state, self.cluster.detection_time());
+        // The hold of an active roster replaces the margin.
+        members.view.removed_at =
+            latest.map(|(removed_at, _)| *removed_at).filter(|_| !members.standing.is_active());
+        if members == *known {
+            return known;
+        }
+        let members = Arc::new(members);
+        self.members.send_replace(Arc::clone(&members));
+        members
     }
 
     /// Returns the time by which this node will know about any host that has already started
     /// elsewhere.
     pub(super) fn discovery_deadline(&self, core: &Core) -> Instant {
-        let members = Arc::clone(&self.members.read());
-        let has_others = members.members.keys().any(|node| node.address() != core.address());
+        let members = Arc::clone(&self.members.borrow());
+        let has_others = members.view.members.keys().any(|node| node.address() != core.address());
         now() + if has_others { HOST_PROPAGATION_TIME } else { Duration::ZERO }
     }
 

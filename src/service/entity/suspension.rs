@@ -4,6 +4,8 @@
 //! are therefore suspended, and start no new message until another member confirms that this node
 //! is still a member. If all members were paused, as on a suspended machine, an answer from every
 //! member is enough.
+//!
+//! With a roster, the node's gate suspends the entities instead.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,6 +19,7 @@ use super::service::SERVICE_PATH;
 use crate::address::UniqueAddress;
 use crate::entity::pdu::{Body, EntityAnswer, EntityPdu};
 use crate::node::core::Core;
+use crate::node::gate::Gate;
 use crate::node::{AskError, RemoteRef, TellError};
 use crate::service::pause::PauseDetector;
 
@@ -28,19 +31,23 @@ pub(super) struct MembershipGuard {
     /// Measures the time since the last confirmation. `None` after [`suspend`](Self::suspend).
     detector: Mutex<Option<PauseDetector>>,
     confirmed: Notify,
+    gate: Arc<Gate>,
     is_pause_logged: AtomicBool,
 }
 
 impl MembershipGuard {
     /// Creates a guard for which a gap of `margin` or more is a pause.
-    pub(super) fn new(margin: Duration) -> Self {
+    pub(super) fn new(margin: Duration, gate: Arc<Gate>) -> Self {
         let tolerance = margin.saturating_sub(Duration::from_nanos(1));
         let detector = Mutex::new(Some(PauseDetector::start()));
-        Self { tolerance, detector, confirmed: Notify::new(), is_pause_logged: false.into() }
+        Self { tolerance, detector, confirmed: Notify::new(), gate, is_pause_logged: false.into() }
     }
 
     /// Returns whether the last confirmation is recent enough for entities to run.
     pub(super) fn is_confirmed(&self) -> bool {
+        if self.gate.requires_lease() {
+            return true;
+        }
         let detector = *self.detector.lock();
         detector.is_some_and(|detector| detector.peek(self.tolerance).is_none())
     }
@@ -119,7 +126,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn pause_suspends_entities_until_membership_is_confirmed() {
-        let guard = MembershipGuard::new(Duration::from_secs(5));
+        let guard = MembershipGuard::new(Duration::from_secs(5), Arc::new(Gate::new()));
         guard.wait_until_confirmed().await;
         advance(Duration::from_secs(5)).await;
         assert!(timeout(Duration::from_secs(60), guard.wait_until_confirmed()).await.is_err());
@@ -132,7 +139,7 @@ mod tests {
 
     #[test]
     fn suspend_lasts_until_next_confirmation() {
-        let guard = MembershipGuard::new(Duration::from_secs(600));
+        let guard = MembershipGuard::new(Duration::from_secs(600), Arc::new(Gate::new()));
         guard.suspend();
         assert!(!guard.is_confirmed());
         guard.confirm();

@@ -18,6 +18,7 @@
 //! it has received, and must ask the claimant before it can start the singleton itself.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
@@ -63,12 +64,17 @@ pub(super) struct ClusterFacts {
     pub(super) incarnation: Option<u64>,
     /// Whether no older member is on standby.
     pub(super) is_oldest: bool,
-    /// All other members, regardless of role.
+    /// All other members, regardless of role. With a roster, all other seats.
     pub(super) others: BTreeSet<UniqueAddress>,
     /// The time at which a member was last downed.
     pub(super) last_downed_at: Option<Instant>,
     /// The highest run number recorded in the shared state table.
     pub(super) number: u64,
+    /// The run numbers that the roster allows, or `None` without a roster.
+    pub(super) allowed_numbers: Option<Range<u64>>,
+    /// Whether a start has to wait, because an evicted member may still have a lease, or this node
+    /// has none.
+    pub(super) is_held: bool,
 }
 
 /// An action that the state machine asks the service to perform.
@@ -152,6 +158,12 @@ impl Candidate {
         // Runs and grants are valid only within the membership in which they began.
         let membership_changed =
             facts.incarnation.is_none() || facts.incarnation != self.facts.incarnation;
+        // A claim has asked either the members or the seats.
+        let has_switched = facts.allowed_numbers.is_some() != self.facts.allowed_numbers.is_some();
+        // The refusal that has caused a backoff may have come from a seat that is now gone.
+        if facts.allowed_numbers.is_some() && !self.facts.others.is_subset(&facts.others) {
+            self.backoff_until = None;
+        }
         self.facts = facts;
         let may_run = self.facts.local_age.is_some() && self.facts.is_oldest;
         match &mut self.phase {
@@ -163,20 +175,23 @@ impl Candidate {
                 self.phase = Phase::Stopping;
                 actions.push(Action::Stop { immediate: false, reason: SUPERSEDED });
             }
-            Phase::Running { .. } | Phase::Stopping => {}
-            Phase::Idle if may_run && self.backoff_until.is_none_or(|until| until <= now) => {
-                self.start_claim(now, wall_clock_ms, actions);
+            Phase::Running { .. } | Phase::Stopping | Phase::Idle => {}
+            Phase::Claiming { .. } if membership_changed || has_switched || !may_run => {
+                self.phase = Phase::Idle;
             }
-            Phase::Idle => {}
-            Phase::Claiming { .. } if membership_changed || !may_run => self.phase = Phase::Idle,
             Phase::Claiming { .. } => self.continue_claim(now, actions),
+        }
+        let is_due = self.backoff_until.is_none_or(|until| until <= now);
+        if self.phase == Phase::Idle && may_run && is_due {
+            self.start_claim(now, wall_clock_ms, actions);
         }
     }
 
     fn start_claim(&mut self, now: Instant, wall_clock_ms: u64, actions: &mut Vec<Action>) {
         self.round += 1;
         let round = self.round;
-        let number = wall_clock_ms.max(self.numbers.highest + 1);
+        let lowest = self.facts.allowed_numbers.as_ref().map_or(0, |allowed| allowed.start);
+        let number = wall_clock_ms.max(self.numbers.highest + 1).max(lowest);
         let missing = self.facts.others.clone();
         let members: Vec<_> = missing.iter().cloned().collect();
         self.phase = Phase::Claiming { number, missing, resend_at: now + CLAIM_RETRY_DELAY };
@@ -208,7 +223,10 @@ impl Candidate {
     fn start_if_free(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let Phase::Claiming { number, missing, .. } = &self.phase else { return };
         let in_margin = is_within_margin(now, self.facts.last_downed_at, self.margin);
-        if missing.is_empty() && !in_margin && *number > self.numbers.highest {
+        let is_allowed =
+            self.facts.allowed_numbers.as_ref().is_none_or(|allowed| *number < allowed.end);
+        let may_start = is_allowed && !in_margin && !self.facts.is_held;
+        if missing.is_empty() && may_start && *number > self.numbers.highest {
             let number = *number;
             (self.phase, self.numbers.highest) = (Phase::Running { number }, number);
             actions.push(Action::Start { number });
@@ -305,6 +323,14 @@ impl Candidate {
     /// the singleton, or `None` outside the margin.
     pub(super) fn remaining_margin(&self, now: Instant) -> Option<Duration> {
         (self.facts.last_downed_at? + self.margin).checked_duration_since(now)
+    }
+
+    /// Returns the number of the current claim or run.
+    pub(super) fn number(&self) -> Option<u64> {
+        match self.phase {
+            Phase::Claiming { number, .. } | Phase::Running { number } => Some(number),
+            Phase::Idle | Phase::Stopping => None,
+        }
     }
 
     /// Returns the members that have not answered the current claim, or `None` if no claim is in

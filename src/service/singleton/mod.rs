@@ -2,18 +2,20 @@
 //!
 //! A singleton runs on the oldest member that is on standby for it, and is reached through the
 //! [group](super::group) with the same name. When that member leaves, the singleton stops there
-//! before starting elsewhere. When the member is downed, the singleton restarts after a safety
-//! margin, which gives a partitioned node time to notice the downing. Each run has a higher number
-//! than all earlier runs.
+//! before starting elsewhere. When the member fails, the singleton restarts as soon as the
+//! member's [lease](crate::membership::failover::FailoverSettings) has expired. Each run has a
+//! higher number than all earlier runs.
 
 mod election;
 mod lease;
+mod run;
 mod service;
 
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use self::election::{Answer, Claim};
+pub use self::run::Run;
 use self::service::{SingletonConfig, Singletons};
 use crate::codec::RemoteMessage;
 use crate::lease::NodeLease;
@@ -21,6 +23,7 @@ use crate::node::hooks::ServicePlan;
 use crate::node::{Actor, LocalActor, Node, Peers, RegisterError};
 use crate::path::{ActorPath, PathError};
 use crate::service::group::topic::Selector;
+use crate::service::takeover::Takeover;
 
 /// A handle to a cluster singleton, an actor that runs on one member at a time, for which this node
 /// is on standby.
@@ -51,11 +54,13 @@ use crate::service::group::topic::Selector;
 ///
 /// Each run starts with a new actor from the factory, so the actor's state does not survive a
 /// restart or a move. If the actor stops, panics or fails to start, a new run starts after one
-/// second. If its node crashes, the singleton restarts on the oldest remaining standby node once
-/// the crashed node has been downed and a safety margin has passed.
+/// second. If its node crashes, the singleton restarts on the oldest remaining standby node within
+/// about a second.
 ///
-/// A process that was paused may briefly continue an old run after a new run has started elsewhere.
-/// Use [`Run::number`] as a fencing token to protect external stores against that case.
+/// The node polls the actor only while it has a lease from a majority of the members, so an old run
+/// never continues after a new run has started. A request that the old run has already sent can
+/// still arrive late. Use [`Run::number`] as a fencing token to protect external stores against
+/// that case.
 #[derive(Debug, Clone)]
 pub struct Singleton {
     stop: CancellationToken,
@@ -70,24 +75,8 @@ pub struct SingletonBuilder {
     selector: Selector,
     from: Option<Peers>,
     is_leased: bool,
+    takeover: Takeover,
     start: StartRun,
-}
-
-/// A single run of a singleton, from the start of its actor to the stop.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Run {
-    /// The run number: a fencing token that is higher than the numbers of all earlier runs.
-    ///
-    /// An external store can reject writes with a lower number than the highest it has seen. Such
-    /// writes come from a paused process that has not yet noticed that it was replaced.
-    ///
-    /// The number is the start time in milliseconds since the Unix epoch, or higher. The members
-    /// remember the last number. If all members were down at once and their clocks were set back,
-    /// the number may decrease.
-    pub number: u64,
-    /// The path at which the actor must be started.
-    pub path: ActorPath,
 }
 
 /// An error from putting this node on standby for a singleton. Nothing was started.
@@ -125,6 +114,10 @@ debug_in_words!(SingletonError);
 /// This trait is implemented for [`LocalActor`], and for the path at which an adapter has
 /// registered an actor of another framework.
 pub trait SingletonActor {
+    /// Whether the node polls the actor itself, and can therefore suspend it.
+    #[doc(hidden)]
+    const IS_BUILT_IN: bool = false;
+
     /// Returns the handle with which the node stops the actor and observes its termination.
     ///
     /// # Errors
@@ -134,6 +127,8 @@ pub trait SingletonActor {
 }
 
 impl SingletonActor for LocalActor {
+    const IS_BUILT_IN: bool = true;
+
     fn into_local(self, _: &Node) -> Result<LocalActor, RegisterError> {
         Ok(self)
     }
@@ -192,6 +187,7 @@ impl Node {
             selector: Selector::default(),
             from: None,
             is_leased: false,
+            takeover: if A::IS_BUILT_IN { Takeover::Quick } else { Takeover::Slow },
             start: Box::new(move |node, run| start(node, run)?.into_local(node)),
         }
     }
@@ -216,6 +212,32 @@ impl SingletonBuilder {
     #[cfg(feature = "entities")]
     pub(in crate::service) fn restrict_to(self, selector: Selector) -> Self {
         Self { selector, ..self }
+    }
+
+    /// Lets the singleton start without waiting for the lease of a failed node. Used by services
+    /// whose commands carry the run number.
+    #[cfg(feature = "entities")]
+    pub(in crate::service) fn takes_over_immediately(self) -> Self {
+        Self { takeover: Takeover::Immediate, ..self }
+    }
+
+    /// Restarts the singleton as soon as the lease of a failed node has expired. This is the
+    /// default for built-in actors.
+    ///
+    /// The node cannot suspend an actor of another framework, and only stops delivering messages.
+    /// Use this method for such an actor if it has no timers or tasks, and its handlers are brief.
+    /// Use the same setting on all nodes that could run the singleton.
+    pub fn takes_over_quickly(self) -> Self {
+        Self { takeover: Takeover::Quick, ..self }
+    }
+
+    /// Stops the actor when its node has had no lease for 5 s, and delays the restart by 6 s. This
+    /// is the default for actors of other frameworks.
+    ///
+    /// Use this method for a built-in actor that owns threads, or tasks that are not wrapped in
+    /// [`Run::guard`]. Use the same setting on all nodes that could run the singleton.
+    pub fn takes_over_slowly(self) -> Self {
+        Self { takeover: Takeover::Slow, ..self }
     }
 
     /// Accepts messages only from `peers`. By default, any admitted node that knows the singleton's
@@ -251,7 +273,7 @@ impl SingletonBuilder {
     /// Returns `SingletonError` if the name is invalid or already in use on this node, if a
     /// required lease backend is missing, or if the node has stopped. Nothing was started.
     pub fn start(self) -> Result<Singleton, SingletonError> {
-        let Self { node, name, selector, from, is_leased, start } = self;
+        let Self { node, name, selector, from, is_leased, takeover, start } = self;
         let path = "/singleton".parse::<ActorPath>()?.child(&name)?;
         let singletons: std::sync::Arc<Singletons> =
             node.core().slots.get().ok_or(SingletonError::Stopped)?;
@@ -269,6 +291,7 @@ impl SingletonBuilder {
             path,
             selector,
             from,
+            takeover,
             start,
             stop: stop.clone(),
             current_run: sender,

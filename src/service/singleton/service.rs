@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
 
 use super::election::{
@@ -26,7 +26,7 @@ use crate::diagnostic::{Code, Diagnostic};
 use crate::event::Reason;
 use crate::lease::NodeLease;
 use crate::membership::{Member, MemberStatus};
-use crate::node::clock::now;
+use crate::node::clock::{now, sleep_until};
 use crate::node::cluster::Cluster;
 use crate::node::core::Core;
 use crate::node::hooks;
@@ -38,6 +38,7 @@ use crate::service::group::topic::Selector;
 use crate::service::pause::PauseDetector;
 use crate::service::state::pdu::Content;
 use crate::service::state::service::StateService;
+use crate::service::takeover::Takeover;
 
 /// The singletons for which this node is on standby or has received claims.
 pub(super) struct Singletons {
@@ -79,6 +80,7 @@ pub(super) struct SingletonConfig {
     pub(super) selector: Selector,
     /// The peers that may send to the actor, unless the actor sets its own restriction.
     pub(super) from: Option<Peers>,
+    pub(super) takeover: Takeover,
     pub(super) start: StartRun,
     /// Cancelled to take this node off standby.
     pub(super) stop: CancellationToken,
@@ -107,6 +109,8 @@ struct Task {
     actor: Option<LocalActor>,
     /// Keeps a leaving node in its cluster until the local run has ended.
     run: Option<TaskTrackerToken>,
+    /// Ends the futures that the local run [guards](super::Run::guard).
+    guarded: Option<DropGuard>,
     /// The run number, and a token that is cancelled once the actor has started. Set only while the
     /// actor is starting. Tells stay buffered meanwhile, because a failed start would lose them.
     starting: Option<(u64, CancellationToken)>,
@@ -171,6 +175,7 @@ impl Singletons {
             std::mem::take(&mut entry.numbers)
         };
         groups.ensure_started(core);
+        self.cluster.failover().request_roster();
         // Announce the standby before returning, so that local tells to the singleton are buffered
         // from the start.
         groups.announce_standby(core, &config.name, &config.selector);
@@ -186,6 +191,7 @@ impl Singletons {
             config,
             actor: None,
             run: None,
+            guarded: None,
             starting: None,
             started_at: now(),
             pauses: PauseDetector::start(),
@@ -216,6 +222,9 @@ impl Singletons {
         let Some(node) = node.filter(|_| claim.name.len() <= MAX_NAME_BYTES) else {
             return reply_to.fail(Reason::Malformed);
         };
+        if !self.may_grant(&node) {
+            return reply_to.reply_from_service(&Answer::Taken { number: 0 });
+        }
         let mut by_name = self.by_name.lock();
         if by_name.len() >= MAX_KNOWN_SINGLETONS && !by_name.contains_key(&claim.name) {
             // The evicted run numbers are not essential, because a claimant also reads them from
@@ -231,6 +240,19 @@ impl Singletons {
         // If the channel is full, the claim is dropped, and the claimant resends it after a second.
         let incoming = IncomingClaim { claim, from: node, reply_to };
         drop(claims.try_send(incoming));
+    }
+
+    /// Returns whether the roster allows this node to consider a claim by `claimant`.
+    fn may_grant(&self, claimant: &UniqueAddress) -> bool {
+        let view = self.cluster.view();
+        let standing = &view.borrow().standing;
+        match &standing.roster {
+            Some(roster) => roster.contains(claimant),
+            // The claimant may never have had a seat, and then knows nothing of the last hold.
+            None => {
+                !standing.is_barred && standing.long_hold_until.is_none_or(|until| until <= now())
+            }
+        }
     }
 
     /// Records why the actor at `path` failed to start, if the actor is a singleton.
@@ -270,8 +292,17 @@ impl Task {
         let mut tick = interval(TICK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut has_cluster = true;
+        let gate = Arc::clone(&self.core.gate);
+        let mut is_held = false;
         loop {
             let mut actions = Vec::new();
+            let hold_until = self.config.takeover.hold_until(&view.borrow().standing);
+            let released = async {
+                if hold_until.is_some() {
+                    sleep_until(hold_until).await;
+                }
+                gate.opened(gate.pass()).await;
+            };
             let stopped = async {
                 match &self.actor {
                     Some(actor) => actor.stopped().await,
@@ -299,6 +330,7 @@ impl Task {
                     }
                 }
                 changed = view.changed(), if has_cluster => has_cluster = changed.is_ok(),
+                () = released, if is_held => {}
                 _ = tick.tick() => {}
             }
             self.stop_after_pause(&mut actions).await;
@@ -306,8 +338,12 @@ impl Task {
             self.record_dead_cluster_number();
             let facts = self.facts();
             let is_member = facts.incarnation.is_some();
+            is_held = facts.is_held;
             self.diagnose(is_member);
             self.candidate.update(now(), self.core.clock.ms(), facts, &mut actions);
+            if let Some(number) = self.candidate.number() {
+                self.singletons.cluster.failover().request_token(number);
+            }
             for action in actions {
                 let is_start = matches!(action, Action::Start { .. });
                 self.execute(action).await;
@@ -490,8 +526,10 @@ impl Task {
     fn facts(&self) -> ClusterFacts {
         let cluster = &self.singletons.cluster;
         let selector = &self.config.selector;
-        let state = cluster.state();
-        let last_downed_at = cluster.view().borrow().lost_at();
+        // The seats and the hold must come from the same view.
+        let view = cluster.view().borrow().clone();
+        let state = &view.state;
+        let roster = view.standing.roster.as_deref();
         let local = state.self_member().filter(|_| self.may_run());
         let others = state.members().iter().filter(|member| {
             // If the singleton is restricted to a data centre, other data centres have their own
@@ -502,8 +540,17 @@ impl Task {
                 .is_none_or(|name| member.profile().data_centre().as_str() == name);
             member.node() != state.own() && member.status() != MemberStatus::Down && is_same_centre
         });
+        let others = match roster {
+            Some(roster) => {
+                let seats = roster.seats().iter().map(|seat| &seat.node);
+                seats.filter(|node| *node != state.own()).cloned().collect()
+            }
+            None => others.map(|member| member.node().clone()).collect(),
+        };
         let may_run = |member: &&Member| {
-            member.status() == MemberStatus::Up && selector.includes(member.profile())
+            member.status() == MemberStatus::Up
+                && selector.includes(member.profile())
+                && roster.is_none_or(|roster| roster.contains(member.node()))
         };
         // A node that cannot reach the lease backend leaves the singleton to the next oldest
         // member.
@@ -518,13 +565,18 @@ impl Task {
         let is_oldest = local_age
             .as_ref()
             .is_some_and(|local_age| rivals.all(|member| age(member).as_ref() >= Some(local_age)));
+        let hold_until = self.config.takeover.hold_until(&view.standing);
+        let gate = &self.core.gate;
         ClusterFacts {
             is_oldest,
             local_age,
             incarnation: local.map(|local| local.node().uid().get()),
-            others: others.map(|member| member.node().clone()).collect(),
-            last_downed_at,
+            others,
+            last_downed_at: view.lost_at(),
             number: self.recorded_run_number(),
+            allowed_numbers: roster
+                .map(|roster| roster.terms().token_floor..roster.terms().token_limit),
+            is_held: hold_until.is_some_and(|until| now() < until) || !gate.is_open(gate.pass()),
         }
     }
 

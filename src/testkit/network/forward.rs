@@ -24,7 +24,7 @@ use super::frame_splitter::FrameSplitter;
 use super::shared_rules::SharedRules;
 use super::trace::{Digest, NetworkTrace};
 use crate::testkit::pace::{InFlight, Pacer};
-use crate::wire::FrameKind;
+use crate::wire::{FrameKind, split_frame};
 
 /// The state needed to forward one direction of a link.
 #[derive(Debug)]
@@ -61,10 +61,12 @@ pub(super) async fn forward(half: HalfLink, mut input: DuplexStream, mut output:
             step = deliver(&rules, direction, queue.front_mut(), &mut output) => match step {
                 Ok(Some(sent)) => {
                     bytes_in_flight -= sent;
-                    if queue.front().is_some_and(|first: &InFlight| first.remaining().is_empty()) {
+                    if !queue.front().is_some_and(|first: &InFlight| is_only_roster(&first.bytes)) {
+                        checker.after_transfer(direction);
+                    }
+                    if queue.front().is_some_and(|first| first.remaining().is_empty()) {
                         queue.pop_front();
                     }
-                    checker.after_transfer(direction);
                 }
                 // The stream ended or the reader is gone. Returning closes the pipe, which notifies
                 // the writer.
@@ -79,6 +81,16 @@ pub(super) async fn forward(half: HalfLink, mut input: DuplexStream, mut output:
             }
         }
     }
+}
+
+/// Returns whether `bytes` are whole `ROSTER` frames. These make up most of the traffic of an idle
+/// cluster, so checking the invariants after each would multiply the duration of a test.
+fn is_only_roster(mut bytes: &[u8]) -> bool {
+    while let Some((_, rest)) = split_frame(bytes).filter(|(raw, _)| raw.kind == FrameKind::ROSTER)
+    {
+        bytes = rest;
+    }
+    bytes.is_empty()
 }
 
 /// Waits until the direction is open and the next bytes are due, then writes the bytes. Returns the

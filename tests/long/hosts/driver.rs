@@ -20,6 +20,8 @@ pub(crate) struct Hosts {
     seedless: Vec<usize>,
     /// The data centre of each host that is assigned to a data centre.
     centres: BTreeMap<usize, &'static str>,
+    /// Whether the nodes run singletons and entities.
+    has_workload: bool,
     running: BTreeMap<usize, RunningNode>,
 }
 
@@ -47,6 +49,7 @@ impl Hosts {
             network: Network::new(hosts),
             seedless: Vec::new(),
             centres: BTreeMap::new(),
+            has_workload: false,
             running: BTreeMap::new(),
         }
     }
@@ -61,6 +64,11 @@ impl Hosts {
     pub(crate) fn data_centre(mut self, name: &'static str, hosts: &[usize]) -> Self {
         self.centres.extend(hosts.iter().map(|host| (*host, name)));
         self
+    }
+
+    /// Configures all nodes to run the [workload](crate::workload).
+    pub(crate) fn with_workload(self) -> Self {
+        Self { has_workload: true, ..self }
     }
 
     /// Calls [recover](Self::recover), which also starts the nodes initially, and returns how long
@@ -87,6 +95,9 @@ impl Hosts {
         }
         if let Some(name) = self.centres.get(&host) {
             builder = builder.env(node::DATA_CENTRE, *name);
+        }
+        if self.has_workload {
+            builder = builder.env(node::WORKLOAD, "1");
         }
         let running = RunningNode { process: builder.start().unwrap(), view: None };
         assert!(self.running.insert(host, running).is_none(), "host {host} already runs a node");
@@ -139,6 +150,20 @@ impl Hosts {
             log_action(&format!("pause {host}"));
             running.process.pause().await.unwrap();
         }
+    }
+
+    /// Resumes the paused process of a host.
+    pub(crate) async fn resume(&mut self, host: usize) {
+        if let Some(running) = self.running.get_mut(&host) {
+            running.process.resume().await.unwrap();
+        }
+    }
+
+    /// Adds a firewall rule to a host, until the next [heal](Self::heal). `hook` is `input` or
+    /// `output`, and `rule` is in the syntax of nftables.
+    pub(crate) fn filter(&self, host: usize, hook: &str, rule: &str) {
+        log_action(&format!("filter the {hook} of {host}: {rule}"));
+        self.network.filter(host, hook, rule);
     }
 
     /// Drops all packets between two groups of hosts.

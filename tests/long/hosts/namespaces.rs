@@ -1,9 +1,9 @@
 //! Test isolation with Linux namespaces, so that a scenario affects no other process and leaves
 //! nothing behind.
 //!
-//! Requires Linux with `unshare`, `nsenter` and `ip`, and either root or permission to create user
-//! namespaces. A scenario is the first process in its namespaces. The namespaces are destroyed when
-//! the scenario exits, and the scenario exits when its parent process does.
+//! Requires Linux with `unshare`, `nsenter`, `ip` and `nft`, and either root or permission to
+//! create user namespaces. A scenario is the first process in its namespaces. The namespaces are
+//! destroyed when the scenario exits, and the scenario exits when its parent process does.
 
 use std::env;
 use std::io::{self, Write};
@@ -29,7 +29,9 @@ pub(crate) async fn isolated_hosts(test: &str, hosts: usize) -> Option<Hosts> {
         return Some(Hosts::new(hosts));
     }
     let mut process = namespaced_process(test).await?.start().unwrap();
-    let status = process.ended(TEST_TIMEOUT).await.unwrap();
+    let timeout =
+        if test.starts_with("failover_figures") { MEASUREMENT_TIMEOUT } else { TEST_TIMEOUT };
+    let status = process.ended(timeout).await.unwrap();
     assert!(status.success() && has_run(&process), "{test} failed");
     println!("{}", process.output());
     None
@@ -89,3 +91,5 @@ const CAPABILITY_CHECK: &str =
     "ip netns add trial && ip link add name bridge type bridge && ip link add name port type veth";
 /// The timeout for a whole test, which a passing test never reaches.
 const TEST_TIMEOUT: Duration = Duration::from_secs(600);
+/// The timeout for a measurement, which can run for an hour.
+const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(7_200);

@@ -11,12 +11,15 @@
 //! entry with a wrong MAC address. Packets are then sent but never arrive, and no program receives
 //! an error.
 
+use std::cell::RefCell;
 use std::process::Command;
 
 /// The hosts and the links between them.
 #[derive(Debug)]
 pub(crate) struct Network {
     hosts: usize,
+    /// The hosts that have firewall rules.
+    filtered: RefCell<Vec<usize>>,
 }
 
 impl Network {
@@ -34,7 +37,7 @@ impl Network {
             ip(&format!("-n host{host} link set eth0 address {mac} up"));
             ip(&format!("-n host{host} addr add {}/24 dev eth0", address(host)));
         }
-        let network = Self { hosts };
+        let network = Self { hosts, filtered: RefCell::default() };
         network.heal();
         network
     }
@@ -55,8 +58,16 @@ impl Network {
         ip(&format!("-n switch link set port{host} {state}"));
     }
 
+    /// Adds an nftables rule to the chain `hook` of a host.
+    pub(crate) fn filter(&self, host: usize, hook: &str, rule: &str) {
+        self.filtered.borrow_mut().push(host);
+        let chain = format!("add chain ip test {hook} {{ type filter hook {hook} priority 0 ; }}");
+        nft(host, &format!("add table ip test ; {chain} ; add rule ip test {hook} {rule}"));
+    }
+
     /// Restores connectivity between all hosts.
     pub(crate) fn heal(&self) {
+        self.filtered.take().into_iter().for_each(|host| nft(host, "flush ruleset"));
         for from in self.hosts() {
             self.set_cable(from, Cable::Plugged);
             for to in self.hosts().filter(|to| *to != from) {
@@ -86,6 +97,10 @@ fn mac(host: usize) -> String {
 fn set_arp_entry(from: usize, to: usize, mac: &str) {
     let to = address(to);
     ip(&format!("-n host{from} neigh replace {to} lladdr {mac} dev eth0 nud permanent"));
+}
+
+fn nft(host: usize, commands: &str) {
+    ip(&format!("netns exec host{host} nft {commands}"));
 }
 
 fn ip(args: &str) {

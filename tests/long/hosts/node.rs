@@ -15,6 +15,7 @@ use tellwire::node::Peers;
 use tellwire::node::cluster::ClusterUpdate;
 
 use crate::view::{self, View};
+use crate::workload;
 
 /// Runs a node configured by environment variables. Returns immediately if the process was not
 /// started as a node.
@@ -31,6 +32,9 @@ pub(crate) async fn run() {
     };
     let node = builder.start().await.unwrap();
     println!();
+    if env::var_os(WORKLOAD).is_some() {
+        workload::start(&node);
+    }
     tokio::join!(print_views(&node), print_events(&node));
 }
 
@@ -111,6 +115,8 @@ pub(crate) const ENDPOINT: &str = "HOSTS_ENDPOINT";
 pub(crate) const SEEDS: &str = "HOSTS_SEEDS";
 /// The environment variable with the node's data centre, if any.
 pub(crate) const DATA_CENTRE: &str = "HOSTS_DATA_CENTRE";
+/// The environment variable that makes the node run singletons and entities.
+pub(crate) const WORKLOAD: &str = "HOSTS_WORKLOAD";
 /// The environment variable with the address of the node that the operator process queries.
 pub(crate) const ADMIN_TARGET: &str = "HOSTS_ADMIN_TARGET";
 /// The prefix of the output line that reports whether the node accepts queries.

@@ -10,7 +10,7 @@ use tellwire::service::group::RouteAskError;
 use tellwire::testkit::Network;
 use tokio::time::{Instant, sleep};
 
-use super::{WAIT, add, add_to, host, join, settle, shard_counts, start};
+use super::{WAIT, add, add_to, host, join, settle, shard_counts, start, start_without_roster};
 use crate::diagnostics::{assert_mentions, expect_one, explained};
 
 #[tokio::test(start_paused = true)]
@@ -135,7 +135,7 @@ async fn entities_resume_after_all_members_pause() {
 
 #[tokio::test(start_paused = true)]
 async fn short_process_pauses_do_not_keep_isolated_entities_running() {
-    let (network, hosts) = start(3).await;
+    let (network, hosts) = start_without_roster(3).await;
     settle(&hosts, &[21, 21, 22]).await;
     let node = network.node(0).unwrap();
     add_to(&node, 20, 1).await;

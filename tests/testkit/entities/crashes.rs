@@ -12,12 +12,13 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     DELAY_UNIT, WAIT, add, add_to, host, join, reset_checker, settle, shard_counts, start,
+    start_without_roster,
 };
 use crate::diagnostics::{assert_mentions, expect_one, explained};
 
 #[tokio::test(start_paused = true)]
 async fn entities_of_crashed_node_restart_and_others_keep_running() {
-    let (network, mut hosts) = start(5).await;
+    let (network, mut hosts) = start_without_roster(5).await;
     settle(&hosts, &[12, 13, 13, 13, 13]).await;
     let nodes = network.nodes();
     assert!(add_to(&nodes[0], 1_000, 1).await.iter().all(|sum| *sum == 1));
@@ -100,7 +101,7 @@ async fn tells_are_buffered_while_only_sender_cannot_reach_owner() {
 
 #[tokio::test(start_paused = true)]
 async fn minority_stops_entities_before_majority_restarts_them() {
-    let (network, hosts) = start(5).await;
+    let (network, hosts) = start_without_roster(5).await;
     settle(&hosts, &[12, 13, 13, 13, 13]).await;
     let nodes = network.nodes();
     add_to(&nodes[0], 300, 1).await;
@@ -252,7 +253,7 @@ async fn node_restarted_immediately_at_same_address_gets_fresh_entities() {
 
 #[tokio::test(start_paused = true)]
 async fn ask_to_entity_on_lost_node_reports_lost_node_not_missing_host() {
-    let (network, hosts) = start(3).await;
+    let (network, hosts) = start_without_roster(3).await;
     settle(&hosts, &[21, 21, 22]).await;
     let nodes = network.nodes();
     let mut all = (0..100).map(|key| nodes[0].entity("k", &key.to_string()));

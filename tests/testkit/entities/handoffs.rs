@@ -10,7 +10,8 @@ use tellwire::testkit::Network;
 use tellwire::testkit::network::Conditions;
 use tokio::time::{Instant, sleep};
 
-use super::{WAIT, add_to, host, settle, start};
+use super::{WAIT, add_to, host, settle, start, start_without_roster};
+use crate::failover::HOLD;
 
 const KEYS: usize = 1_000;
 /// The size in bytes of a state that fills one part of a shard transfer.
@@ -54,7 +55,7 @@ async fn unconfirmed_handoff_is_restored_when_new_owner_crashes() {
     while !arrived.iter().all(is_restored) {
         sleep(Duration::from_millis(10)).await;
     }
-    assert!(crashed_at.elapsed() > Duration::from_secs(5), "{:?}", crashed_at.elapsed());
+    assert!(crashed_at.elapsed() >= HOLD, "{:?}", crashed_at.elapsed());
     settle(&hosts, &[32, 32]).await;
     let sums = add_to(&network.node(0).unwrap(), KEYS, 0).await;
     assert!(sums.iter().all(|sum| *sum == 1), "{sums:?}");
@@ -212,10 +213,10 @@ async fn confirmed_handoffs_survive_crash_of_leaving_node() {
     for key in &moved {
         assert_eq!(ask(key).await, Ok(1), "{key}");
     }
-    assert!(crashed_at.elapsed() < Duration::from_secs(1), "{:?}", crashed_at.elapsed());
+    assert!(crashed_at.elapsed() < HOLD, "{:?}", crashed_at.elapsed());
     for key in &lost {
         assert_eq!(ask(key).await, Ok(0), "{key}");
-        assert!(crashed_at.elapsed() > WAIT, "{key} after {:?}", crashed_at.elapsed());
+        assert!(crashed_at.elapsed() >= HOLD, "{key} after {:?}", crashed_at.elapsed());
     }
     hosts.pop();
     settle(&hosts, &[32, 32]).await;
@@ -227,7 +228,7 @@ async fn confirmed_handoffs_survive_crash_of_leaving_node() {
 /// The test uses 500 entities per round, so `TELLWIRE_ROUNDS=200` gives 100,000 entities.
 async fn time_to_leave(isolates_another_node: bool) -> Duration {
     let keys = 500 * std::env::var("TELLWIRE_ROUNDS").map_or(1, |text| text.parse().unwrap_or(1));
-    let (network, _hosts) = start(5).await;
+    let (network, _hosts) = start_without_roster(5).await;
     let nodes = network.nodes();
     let grow = async |text: &mut String, size: u64, cx: &mut Context| {
         text.extend((0..size).map(|_| 'x'));

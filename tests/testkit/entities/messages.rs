@@ -11,7 +11,9 @@ use tellwire::testkit::Network;
 use tellwire::testkit::network::Conditions;
 use tokio::time::{Instant, sleep};
 
-use super::{DELAY_UNIT, WAIT, add, add_to, dead_letters, host, join, settle, start};
+use super::{
+    DELAY_UNIT, WAIT, add, add_to, dead_letters, host, join, settle, start, start_without_roster,
+};
 
 /// Expects tells with consecutive numbers from 1. An ask returns the first number that was missing,
 /// or 0 if there was no gap.
@@ -213,7 +215,7 @@ async fn client_tells_stay_in_order_while_entity_moves_to_forwarding_host() {
 #[tokio::test(start_paused = true)]
 async fn forwarding_buffer_is_bounded_and_does_not_block_local_entities() {
     const TELLS: u64 = 70_000;
-    let (network, hosts) = start(4).await;
+    let (network, hosts) = start_without_roster(4).await;
     // The client takes the network slot of node 3, so that its link is not mistaken for a member's
     // second link.
     network.crash(3).await.unwrap();
@@ -361,7 +363,7 @@ thread_local! {
 
 #[tokio::test(start_paused = true)]
 async fn tells_to_crashed_owner_are_buffered_up_to_limit_until_failover() {
-    let (network, hosts) = start(3).await;
+    let (network, hosts) = start_without_roster(3).await;
     settle(&hosts, &[21, 21, 22]).await;
     let nodes = network.nodes();
     let owner_of = |key: &usize| nodes[0].entity("k", &key.to_string()).location();

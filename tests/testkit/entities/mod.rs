@@ -104,10 +104,21 @@ fn host(node: &Node) -> Entities {
 
 /// Starts a cluster of `nodes` nodes, which all host the entity kind `k`.
 async fn start(nodes: usize) -> (Network, Vec<Entities>) {
-    let lan = |_, node: NodeBuilder| node.preset(Preset::Lan);
+    start_with(nodes, |_, node| node.preset(Preset::Lan)).await
+}
+
+/// Like `start`, but the entities of a failed node wait for downing.
+async fn start_without_roster(nodes: usize) -> (Network, Vec<Entities>) {
+    start_with(nodes, crate::failover::without_roster).await
+}
+
+async fn start_with(
+    nodes: usize,
+    configure: fn(usize, NodeBuilder) -> NodeBuilder,
+) -> (Network, Vec<Entities>) {
     let network =
         Network::builder(nodes).seed(7).seeds(0..nodes.min(2)).latency(Duration::from_millis(1));
-    let network = network.each(lan).start().await.unwrap();
+    let network = network.each(configure).start().await.unwrap();
     network.members().all_up(nodes).await;
     let hosts = network.nodes().iter().map(host).collect();
     (network, hosts)

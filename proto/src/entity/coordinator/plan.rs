@@ -19,7 +19,7 @@ impl Coordinator {
         self.drain_leaving_hosts(now);
         let has_all_answers = self.waits_for().next().is_none();
         let Some(offer) = self.offer().filter(|_| has_all_answers) else { return };
-        if !self.view.is_within_removal_margin(now, self.margin) {
+        if !self.is_held(now) {
             self.place(now, offer);
             self.rebalance(now, offer);
         }

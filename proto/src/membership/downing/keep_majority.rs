@@ -93,6 +93,10 @@ impl DowningStrategy for KeepMajority {
         true
     }
 
+    fn keeps_majority(&self) -> bool {
+        true
+    }
+
     fn counted_role(&self) -> Option<&str> {
         self.role.as_deref()
     }

@@ -124,6 +124,12 @@ pub trait DowningStrategy: fmt::Debug + Send {
     fn lease_id(&self) -> Option<&str> {
         None
     }
+
+    /// Returns whether the strategy keeps the same side as the quorum of a roster.
+    #[doc(hidden)]
+    fn keeps_majority(&self) -> bool {
+        false
+    }
 }
 
 /// The decision of a downing strategy.

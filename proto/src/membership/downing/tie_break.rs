@@ -44,6 +44,10 @@ impl DowningStrategy for ByLease {
         self.0.keeps_one_side()
     }
 
+    fn keeps_majority(&self) -> bool {
+        self.0.keeps_majority()
+    }
+
     fn counted_role(&self) -> Option<&str> {
         self.0.counted_role()
     }

@@ -21,8 +21,8 @@ use crate::membership::explain::list;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DowningSettings {
-    /// How long membership and reachability must stay unchanged before the strategy runs. Failover
-    /// takes this much longer.
+    /// How long membership and reachability must stay unchanged before the strategy runs.
+    /// Without a roster, failover takes this much longer.
     ///
     /// Default: [`StableAfter::Scaled`].
     pub stable_after: StableAfter,
@@ -198,6 +198,19 @@ impl Downing {
     /// Returns the strategy's decision for `view`.
     pub(crate) fn decide(&self, view: &View) -> Decision {
         self.strategy.decide(&self.without_tie_win(view))
+    }
+
+    /// Returns the strategy's decision, assuming that this side wins the lease if one is needed.
+    pub(crate) fn decide_with_lease(&self, view: &View) -> Decision {
+        if self.has_lease() {
+            self.strategy.decide(&view.with_tie(true))
+        } else {
+            self.decide(view)
+        }
+    }
+
+    pub(crate) fn strategy(&self) -> &dyn DowningStrategy {
+        &*self.strategy
     }
 
     /// Returns a copy of `view` in which this side loses a tie if a lease is configured, because

@@ -60,7 +60,10 @@ impl Membership {
         }
         let minimum = &self.settings.minimum;
         if view.is_converged() {
-            let plan = leader::plan(&view, minimum);
+            let mut plan = leader::plan(&view, minimum);
+            if !plan.promote.iter().all(|(node, _)| self.has_seat_if_needed(node)) {
+                plan.promote.clear();
+            }
             self.unconverged_since = None;
             self.probe_other_survivors(now);
             self.execute_plan(now, &plan);

@@ -26,6 +26,7 @@
 //! | `failure_detection` | Turning missed heartbeats into reachability reports |
 //! | `leader_actions` | Promoting and removing members, and processing leave requests |
 //! | `downing` | Downing members |
+//! | `eviction` | Downing members that the failover protocol has evicted |
 //! | `bootstrap` | Downing while the cluster waits for its minimum size |
 //! | `manual_down` | The consequences of manual downing |
 //! | `data_centres` | Partitions between data centres |
@@ -58,6 +59,7 @@ mod cluster_merge;
 mod data_centres;
 mod downing;
 mod events;
+mod eviction;
 mod failure_detection;
 mod gossip;
 mod interface;
@@ -102,7 +104,7 @@ use super::settings::{ClusterSettings, ClusterSettingsError};
 use super::state::ClusterState;
 use super::summary::ClusterSummary;
 use super::tombstone_expiry::TombstoneExpiry;
-use crate::address::{Address, UniqueAddress};
+use crate::address::{Address, Uid, UniqueAddress};
 
 /// The membership state machine of a single node.
 ///
@@ -154,6 +156,8 @@ pub struct Membership {
     /// The `Down` members that lost a downing decision against this side. While this node is in no
     /// cluster, the list refers to its former cluster.
     decision_losers: Vec<UniqueAddress>,
+    /// The seats of the roster, if this node has a seat.
+    seats: Option<BTreeSet<Uid>>,
     /// The members that may still be running without knowing that they were downed, for example
     /// manually. Each entry has the time at which the strategy would have decided.
     possibly_running: LiteMap<UniqueAddress, Instant>,
@@ -193,6 +197,8 @@ pub struct Membership {
     /// The views of the former cluster's data centres that decide independently, in addition to
     /// `former_view`.
     former_centres: Vec<View>,
+    /// The voters of the former cluster's roster, if the membership ended for lack of a quorum.
+    former_voters: Option<View>,
     /// Whether the former cluster is known only from a members file written by an earlier process.
     is_former_from_file: bool,
     /// The members of the former cluster that were downed while others were unreachable.
@@ -281,6 +287,7 @@ impl Membership {
             finished_members: BTreeSet::new(),
             unannounced_downs: LiteMap::new(),
             decision_losers: Vec::new(),
+            seats: None,
             possibly_running: LiteMap::new(),
             exit_partition: None,
             is_changed: false,
@@ -303,6 +310,7 @@ impl Membership {
             rejoin_at: None,
             failed_rejoins: 0,
             former_view: None,
+            former_voters: None,
             is_former_from_file: false,
             former_downs: Vec::new(),
             remote_loss_at: None,

@@ -138,6 +138,10 @@ impl Membership {
         self.events = std::mem::take(&mut ended.events);
         self.refusals = std::mem::take(&mut ended.refusals);
         self.failed_rejoins = ended.failed_rejoins;
+        self.former_voters = match ended.cluster {
+            Some(_) => ended.termination.lost_quorum.take(),
+            None => ended.former_voters.take(),
+        };
         self.departed = std::mem::take(&mut ended.departed);
         self.decision_losers = std::mem::take(&mut ended.decision_losers);
         // Otherwise, a seed that has left would be reported as possibly belonging to another
@@ -295,7 +299,7 @@ impl Membership {
 
     /// Builds a view in which all members are reachable. The view applies both tie-breaking rules,
     /// so that two equal sides cannot both survive, whichever rule the members used.
-    fn all_reachable_view(&self, members: Vec<ViewMember>) -> View {
+    pub(super) fn all_reachable_view(&self, members: Vec<ViewMember>) -> View {
         let own = self.own.clone();
         View::new(own.clone(), Some(own), members, [], BTreeSet::new()).between_rules()
     }
@@ -459,7 +463,8 @@ impl Membership {
     /// other members, in every data centre.
     fn would_survive(&self, group: &BTreeSet<Address>) -> bool {
         let Some(former) = &self.former_view else { return true };
-        if !self.former_centres.iter().all(|centre| self.would_survive_in(centre, group)) {
+        let mut electorates = self.former_centres.iter().chain(&self.former_voters);
+        if !electorates.all(|electorate| self.would_survive_in(electorate, group)) {
             return false;
         }
         let former = self.with_unannounced_votes(former, group);

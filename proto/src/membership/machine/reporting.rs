@@ -13,6 +13,7 @@ use crate::membership::explain::{
     Accusation, AccusationEffect, Explanation, Forecast, JoinProgress, LostDataCentre, WaitReason,
     Waiting, seconds,
 };
+use crate::membership::failover::FailoverStatus;
 use crate::membership::leader;
 use crate::membership::member::{Member, MemberStatus};
 use crate::membership::state::{ClusterState, Convergence, StateParts};
@@ -70,6 +71,7 @@ impl Membership {
             members: self.gossip.member_count(),
             joining,
             awaited_nodes: self.joiner.awaited_nodes(now),
+            failover: FailoverStatus::default(),
             silent: Vec::new(),
             unheard: Vec::new(),
             unproven: Vec::new(),

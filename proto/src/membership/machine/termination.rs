@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use super::{Membership, Phase, Rounds};
 use crate::address::UniqueAddress;
+use crate::membership::downing::View;
 use crate::membership::event::{ClusterEvent, StopCause};
 use crate::membership::gossip::OwnMark;
 use crate::membership::member::{Member, MemberStatus};
@@ -23,6 +24,8 @@ pub(super) struct Termination {
     pub(super) rounds_while_down: Option<u32>,
     /// The members that have reported this node's removal.
     pub(super) removal_witnesses: BTreeSet<UniqueAddress>,
+    /// The voters of the roster, if this node is ending because they can no longer form a quorum.
+    pub(super) lost_quorum: Option<View>,
     /// Whether the final `Stopped` event has been emitted.
     is_reported: bool,
 }

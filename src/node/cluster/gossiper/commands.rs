@@ -38,7 +38,7 @@ impl Gossiper {
                 drop(done.send(outcome));
             }
             ClusterCommand::Down { node, done } => {
-                let outcome = self.machine.handle_down_with_warnings(now(), &node);
+                let outcome = self.down(&node);
                 if let Some(warnings) =
                     outcome.as_ref().ok().filter(|warnings| !warnings.is_empty())
                 {
@@ -49,6 +49,20 @@ impl Gossiper {
             }
             ClusterCommand::Explain { done } => drop(done.send(self.explain())),
         }
+    }
+
+    /// Downs a member, and returns warnings about the consequences if it is still running.
+    fn down(&mut self, node: &Address) -> Result<Vec<String>, RequestError> {
+        let warnings = self.machine.handle_down_with_warnings(now(), node)?;
+        if !self.failover.standing().is_active() {
+            return Ok(warnings);
+        }
+        let warning = format!(
+            "the singletons and entities of {node} move only if a majority of the members agrees; \
+             otherwise the members on this side leave the cluster, and wait for the others or for \
+             a `join` command"
+        );
+        Ok(Vec::from_iter((!warnings.is_empty()).then_some(warning)))
     }
 
     fn join(&mut self, seeds: Vec<Address>) -> Result<(), JoinError> {

@@ -24,6 +24,7 @@ impl Gossiper {
         let core = &*self.core;
         let refusals = unresolved(core, &self.machine.state());
         let mut explanation = self.machine.explain(now());
+        explanation.failover = self.failover.status();
         // A node that has stopped is no longer asking to join.
         explanation.turned_away.retain(|(node, _)| core.live_incarnation(node).is_some());
         self.add_link_errors(&mut explanation);

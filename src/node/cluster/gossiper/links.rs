@@ -40,6 +40,7 @@ impl Gossiper {
     /// Handles the end of a link. Reports the peer as gone if the peer said goodbye before the link
     /// ended.
     fn handle_link_down(&mut self, address: &Address) {
+        self.failover.handle_link_down(address);
         let gone = self.core.peers.view(address, |peer| {
             let view = peer.view();
             view.peer.clone().filter(|_| view.link.has_sent_goodbye)

@@ -25,6 +25,7 @@ use crate::node::clock::{now, sleep_until};
 use crate::node::cluster::TaskChannels;
 use crate::node::cluster::address_check::PendingJoiners;
 use crate::node::cluster::dial_back::DialBackCheck;
+use crate::node::cluster::failover::FailoverDriver;
 use crate::node::cluster::formation_lease::FormationGuard;
 use crate::node::cluster::join_diagnostics::ReportSchedule;
 use crate::node::cluster::leaving::PendingWork;
@@ -57,6 +58,7 @@ pub(crate) struct Gossiper {
     pending_joiners: PendingJoiners,
     dial_back: DialBackCheck,
     pending_work: PendingWork,
+    failover: FailoverDriver,
     tie_breaker: TieBreaker,
     formation_guard: FormationGuard,
     /// Whether this node was asked to leave or is shutting down, and so must not rejoin.
@@ -92,6 +94,8 @@ impl Gossiper {
         let GossiperParts { machine, channels, founding } = parts;
         let events = core.observers.events();
         let quarantines = PendingQuarantines::new(core.settings.cluster.quarantine_left_after);
+        let failover =
+            FailoverDriver::new(&core, Arc::clone(&channels.failover), channels.view.subscribe());
         let tie_breaker = TieBreaker::new(&core);
         let formation_guard = FormationGuard::new(&core, &machine);
         Self {
@@ -109,6 +113,7 @@ impl Gossiper {
             pending_joiners: PendingJoiners::default(),
             dial_back: DialBackCheck::default(),
             pending_work: PendingWork::None,
+            failover,
             tie_breaker,
             formation_guard,
             stays_out: false,
@@ -131,12 +136,14 @@ impl Gossiper {
             self.formation_guard.poll(&core, &mut self.machine);
             self.dial_back.poll(&core, &self.machine);
             let deadline = self.next_deadline();
-            // The select is biased. Shutdown comes first. The end of an incarnation must be handled
-            // before gossip from the next incarnation. Commands are rare. The timer comes last,
-            // because queued input may resolve a timeout, but `handle_timers` runs after every
-            // iteration, so timers cannot starve.
+            // The select is biased. Shutdown comes first, and then failover, because leases are
+            // short. The end of an incarnation must be handled before gossip from the next
+            // incarnation. Commands are rare. The timer comes last, because queued input may
+            // resolve a timeout, but `handle_timers` runs after every iteration, so timers cannot
+            // starve.
             tokio::select! { biased;
                 () = core.tasks.cancel.cancelled() => break,
+                () = self.failover.run(&mut self.machine) => self.failover.apply(&mut self.machine),
                 Some(event) = self.events.next() => self.handle_node_event(event),
                 Some(command) = self.channels.commands.recv() => self.handle_command(command),
                 () = self.pending_work.done() => {}
@@ -177,6 +184,7 @@ impl Gossiper {
             self.machine.poll_timeout(),
             self.quarantines.poll_timeout(),
             self.rejoin_at(),
+            self.failover.stays_until(),
             self.tie_breaker.poll_timeout(&self.machine),
             self.formation_guard.poll_timeout(&self.machine),
             self.dial_back.poll_timeout(),
@@ -209,6 +217,7 @@ impl Gossiper {
         let local = self.core.new_incarnation().await;
         tracing::info!(%local, "rejoining the cluster with a new UID");
         self.machine.handle_renewal(now(), local);
+        self.failover.renew();
     }
 
     /// Returns whether this node's membership has ended, or is about to end because the node is

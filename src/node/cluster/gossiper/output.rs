@@ -21,7 +21,11 @@ use crate::settings::WhenDowned;
 impl Gossiper {
     /// Sends and publishes all pending output of the state machine.
     pub(super) fn flush_output(&mut self) {
-        if self.machine.phase() == Phase::Exiting && !self.pending_work.is_pending() {
+        let may_exit = self.machine.phase() == Phase::Exiting && !self.pending_work.is_pending();
+        if may_exit {
+            self.failover.resign();
+        }
+        if may_exit && self.failover.stays_until().is_none() {
             self.machine.handle_exit_done(now());
         }
         while let Some(transmit) = self.machine.poll_transmit() {
@@ -119,6 +123,7 @@ impl Gossiper {
             silent_since: self.machine.missed_since(),
             other_cluster_formed_at: self.machine.last_stray_formed(now()),
             lost: lost.max(self.machine.last_unwarned()),
+            standing: self.failover.standing().clone(),
             was_removed_first: self.is_end_confirmed,
         };
         let summary = EventSummary::new(events, self.machine.own());

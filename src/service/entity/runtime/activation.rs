@@ -98,6 +98,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             self.absence = Absence::Retired;
             return Ok(());
         }
+        access.core.gate.opened(self.pass).await;
         let actor = runtime.build_actor(&access.core, &access.entity, stored.state.as_ref())?;
         let mut version = stored.version;
         // Store the key before the first turn, so that the entity is remembered even after a crash

@@ -398,7 +398,12 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
         }
         let local = guard.get_or_insert_with(|| {
             let instance = self.instances.fetch_add(1, Ordering::Relaxed);
-            Shard::new(instance, &core.tasks.interrupted, Arc::clone(&self.queued_bytes))
+            Shard::new(
+                instance,
+                core.gate.pass(),
+                &core.tasks.interrupted,
+                Arc::clone(&self.queued_bytes),
+            )
         });
         local.epoch = epoch;
         #[cfg(feature = "store")]

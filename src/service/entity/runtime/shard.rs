@@ -18,6 +18,7 @@ use super::timers::ShardTimers;
 use crate::event::Reason;
 use crate::node::clock::now;
 use crate::node::core::Core;
+use crate::node::gate::Pass;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::{Entity, Room};
 #[cfg(feature = "store")]
@@ -33,6 +34,8 @@ pub(super) struct Shard<T, A> {
     pub(super) instance: u64,
     pub(super) epoch: u64,
     pub(super) gate: Gate,
+    /// The permission to pass the node's gate, from the membership in which the shard opened.
+    pub(super) pass: Pass,
     /// Cancels the running turns. Replaced after use.
     pub(super) cancel: CancellationToken,
     /// Wakes the tasks that wait for the gate. Replaced after use.
@@ -134,11 +137,13 @@ pub(super) enum Step<T> {
 impl<T, A> Shard<T, A> {
     pub(super) fn new(
         instance: u64,
+        pass: Pass,
         parent: &CancellationToken,
         queued_bytes: Arc<AtomicUsize>,
     ) -> Self {
         Self {
             instance,
+            pass,
             epoch: 0,
             gate: Gate::default(),
             cancel: parent.child_token(),

@@ -13,6 +13,7 @@ use super::queue::{Queued, record_lost_messages, reject};
 use super::shard::{Cached, Shard, Step};
 use super::turn::Input;
 use crate::event::Reason;
+use crate::node::gate::Pass;
 use crate::node::mailbox::paused::must_wait;
 use crate::node::{Actor, Context, Encoded, Entity};
 use crate::service::entity::HANDLING;
@@ -23,6 +24,8 @@ pub(super) struct Task<T, A> {
     pub(super) access: Access<T, A>,
     /// Cancels the current turn.
     pub(super) cancel: CancellationToken,
+    /// The application's code runs only while the node's gate is open for this pass.
+    pub(super) pass: Pass,
     pub(super) cached: Option<Cached<A>>,
     /// The encoded state of `cached` before the current turn.
     pub(super) snapshot: Option<Arc<Encoded>>,
@@ -70,6 +73,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         Some(Self {
             access: Access { runtime, core, shard, instance: local.instance, entity },
             cancel: local.cancel.clone(),
+            pass: local.pass,
             cached: first.as_ref().and_then(|_| local.begin_turn(key)),
             snapshot: None,
             pipeline: None,
@@ -233,7 +237,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         if let Some(cached) = &mut self.cached {
             // The hook starts even in a cancelled turn, so that the actor counts as deactivated.
             tokio::select! { biased;
-                () = cx.run_stop_hook(&mut cached.actor) => {}
+                () = self.access.core.gate.guard_with(self.pass, cx.run_stop_hook(&mut cached.actor)) => {}
                 () = self.cancel.cancelled() => {}
             }
             // The hook is not a turn, so nothing that it has staged or requested applies.

@@ -19,7 +19,8 @@ async fn queued_messages_are_limited_per_entity_and_per_node() {
     let node = builder.listen("mem://shop:1").start().await.unwrap();
     let stuck = async |(): &mut (), _: u64, _: &mut Context| std::future::pending::<()>().await;
     let factory = EntityFactory::<Stateful<(), _>>::stateful((), stuck);
-    let membership = Arc::new(MembershipGuard::new(Duration::from_secs(60)));
+    let membership =
+        Arc::new(MembershipGuard::new(Duration::from_secs(60), Arc::clone(&node.core().gate)));
     let limits = QueueLimits { messages: 3, bytes: 100, total_bytes: 150 };
     let config = RuntimeConfig {
         kind: "k".into(),

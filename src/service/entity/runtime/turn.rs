@@ -3,6 +3,7 @@
 //! A rollback restores the state from its encoding before the turn, which is also needed to detect
 //! whether the state has changed.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use super::commit::{Change, Pipeline, drive};
@@ -59,11 +60,16 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         }
         let handling = cx.handle(&mut cached.actor, message, envelope);
         let mut has_begun = false;
-        let handling = self.cancel.run_until_cancelled(async {
-            has_begun = true;
-            handling.await
-        });
-        let Some(handled) = drive(&mut self.pipeline, std::pin::pin!(handling)).await else {
+        let handled = {
+            let handling = pin!(async {
+                has_begun = true;
+                handling.await
+            });
+            let pass = self.pass;
+            let gated = self.access.core.gate.guard(move || Some(pass), handling);
+            drive(&mut self.pipeline, pin!(self.cancel.run_until_cancelled(gated))).await
+        };
+        let Some(handled) = handled else {
             cx.fail_unfinished(has_begun);
             drop((cx.staged().finish(), cached));
             self.flush().await;

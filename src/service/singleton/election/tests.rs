@@ -199,6 +199,7 @@ impl World {
             others: others.collect(),
             last_downed_at: self.nodes[node].last_downed_at,
             number: 0,
+            ..ClusterFacts::default()
         }
     }
 

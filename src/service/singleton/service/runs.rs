@@ -10,12 +10,14 @@ use super::{LEAVE_NOTICE_TIMEOUT, PROCESS_PAUSED, SingletonConfig, TICK_INTERVAL
 use crate::backoff::Backoff;
 use crate::diagnostic::Code;
 use crate::node::clock::now;
+use crate::node::core::Core;
+use crate::node::gate::Pass;
 use crate::node::{LocalActor, Node};
 use crate::service::group::service::INTERNAL_SINGLETON_PREFIX;
 use crate::service::pause::PauseDetector;
-use crate::service::singleton::Run;
 use crate::service::singleton::election::MEMBERSHIP_LOST;
 use crate::service::singleton::lease::SingletonLease;
+use crate::service::singleton::run::{Run, RunScope};
 use crate::service::state::Members;
 use crate::service::watch::FlushBarrier;
 
@@ -30,12 +32,18 @@ impl Task {
         let Some(node) = self.config.node.upgrade().filter(|_| !self.is_node_stopping()) else {
             return;
         };
+        let pass = self.core.gate.pass();
+        if !self.core.gate.is_open(pass) {
+            return self.stopped();
+        }
         (self.started_at, self.run) = (now(), Some(run));
-        let result = self.call_factory(&node, reported_number);
+        let result = self.call_factory(&node, reported_number, pass);
         // The time spent in the factory is not a process pause.
         self.pauses = PauseDetector::start();
         match result {
             Ok(actor) => {
+                // The factory may have spawned the actor at another path.
+                actor.require_pass(pass);
                 self.record_run_number(number);
                 self.starting = actor.starting().map(|started| (reported_number, started));
                 self.actor = Some(actor);
@@ -82,13 +90,16 @@ impl Task {
     }
 
     /// Calls the factory to start the actor. A panic in the factory is returned as an error.
-    fn call_factory(&mut self, node: &Node, number: u64) -> Result<LocalActor, String> {
+    fn call_factory(&mut self, node: &Node, number: u64, pass: Pass) -> Result<LocalActor, String> {
         let SingletonConfig { path, from, start, .. } = &mut self.config;
-        let run = Run { number, path: path.clone() };
+        let Core { directory, gate, .. } = &*self.core;
+        let ended = self.core.tasks.interrupted.child_token();
+        self.guarded = Some(ended.clone().drop_guard());
+        let scope = RunScope { gate: Arc::clone(gate), pass, ended };
+        let run = Run { number, path: path.clone(), scope };
         let start = AssertUnwindSafe(|| start(node, run));
-        let directory = &self.core.directory;
-        let result =
-            directory.with_default_rule(path.local(), from.as_ref(), || catch_unwind(start));
+        let start = || gate.with_reserved(path.local(), pass, || catch_unwind(start));
+        let result = directory.with_default_rule(path.local(), from.as_ref(), start);
         let result = result.map_err(|_| "the singleton factory panicked".to_owned())?;
         result.map_err(|error| error.to_string())
     }
@@ -117,9 +128,11 @@ impl Task {
         }
         if interrupt_reason.is_some() {
             actor.interrupt();
+            self.guarded = None;
         }
         self.core.unregister(actor.path().local());
         let reason = self.wait_for_stop(&actor, interrupt_reason).await.unwrap_or(reason);
+        self.guarded = None;
         self.groups.end_handover(&self.core, &self.config.name);
         tracing::info!(singleton = self.config.name, reason, "singleton stopped on this node");
     }
@@ -218,7 +231,11 @@ impl Task {
     /// has not lost the lease.
     pub(super) fn may_run(&self) -> bool {
         let is_lease_lost = self.lease.as_ref().is_some_and(SingletonLease::is_lost);
-        self.singletons.cluster.view().borrow().may_run_exclusive_work() && !is_lease_lost
+        let view = self.singletons.cluster.view();
+        let view = view.borrow();
+        view.may_run_exclusive_work()
+            && !self.config.takeover.must_stop(&view.standing)
+            && !is_lease_lost
     }
 
     /// Records that the local run has ended, and allows other members to start the singleton.
@@ -243,6 +260,7 @@ impl Task {
         }
         self.config.current_run.send_replace(None);
         (self.pending_run, self.run) = (None, None);
+        self.guarded = None;
         self.lease.iter_mut().for_each(SingletonLease::end_run);
         let answer = self.candidate.on_stopped(now());
         self.waiting_claimants.drain().for_each(|(_, asker)| asker.reply_from_service(&answer));

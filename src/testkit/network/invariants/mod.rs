@@ -2,7 +2,8 @@
 //!
 //! A step is either a fault or the arrival of a frame, or part of a frame, at a node. Invariants
 //! are checked before the node has processed the frame, so the frame's effects become visible at
-//! the next step. [`verify`](super::Network::verify) performs a final check.
+//! the next step. [`verify`](super::Network::verify) performs a final check. The frames of the
+//! failover protocol do not count as steps, because idle members exchange many of them.
 //!
 //! | Invariant | Condition |
 //! |---|---|

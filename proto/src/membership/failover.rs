@@ -1,0 +1,110 @@
+//! Failover: the settings and the status of the roster that lets singletons and entities move
+//! within about a second after a crash.
+
+use std::fmt;
+use std::time::Duration;
+
+use super::explain::seconds;
+
+/// The settings of failover.
+///
+/// Once a member starts a singleton or an entity kind, the members agree on a *roster*, and run
+/// such work only under a short lease from a majority. A member that has failed is evicted from the
+/// roster, and its work starts elsewhere as soon as its lease has expired.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FailoverSettings {
+    /// Whether this node supports a roster. If any member does not, the work of a failed member
+    /// waits for downing, which takes about 20 s.
+    ///
+    /// Default: `true`.
+    pub enabled: bool,
+    /// Duration of the lease under which singletons and entities run. Failover after a crash takes
+    /// 8/7 of this time. On a slow network, the lease grows up to eightfold.
+    ///
+    /// Default: 700 ms. Range: 100 ms to 1 min.
+    pub lease: Duration,
+    /// Time after which a member is evicted if it neither answers nor accepts a connection. The
+    /// time is raised to the detector's `acceptable_pause`, and to a fixed `downing.stable_after`
+    /// of more than four times that pause.
+    ///
+    /// Default: 3.5 s. Range: 500 ms to 1 h.
+    pub silence: Duration,
+    /// Whether singletons and entities also need a lease from the lease backend, so that they never
+    /// run in two clusters at once. They are then suspended during an outage of the backend. All
+    /// members must use the same value.
+    ///
+    /// Default: `false`.
+    pub exclusive: bool,
+}
+
+impl Default for FailoverSettings {
+    fn default() -> Self {
+        Self {
+            enabled: true,
+            lease: Duration::from_millis(700),
+            silence: Duration::from_millis(3_500),
+            exclusive: false,
+        }
+    }
+}
+
+/// How quickly the cluster can replace a failed member, as seen by one node.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub enum FailoverStatus {
+    /// No roster is needed, because no singleton or entity kind has been started.
+    #[default]
+    Unused,
+    /// The cluster cannot have a roster, so the work of a failed member waits for downing.
+    #[non_exhaustive]
+    Unavailable {
+        /// A description of the member or setting that prevents a roster.
+        reason: String,
+    },
+    /// The members are about to agree on a roster, or this node is about to get a seat.
+    Opening,
+    /// This node has a seat in an active roster.
+    #[non_exhaustive]
+    Active {
+        /// The number of changes of the roster so far.
+        epoch: u64,
+        /// The number of members in the roster.
+        seats: usize,
+        /// The current duration of a lease.
+        lease: Duration,
+    },
+}
+
+impl FailoverStatus {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unavailable(reason: String) -> Self {
+        Self::Unavailable { reason }
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn active(epoch: u64, seats: usize, lease: Duration) -> Self {
+        Self::Active { epoch, seats, lease }
+    }
+
+    /// Returns whether this node has a seat in an active roster.
+    #[must_use]
+    pub fn is_active(&self) -> bool {
+        matches!(self, Self::Active { .. })
+    }
+}
+
+impl fmt::Display for FailoverStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unused => f.write_str("not in use"),
+            Self::Unavailable { reason } => write!(f, "waits for downing, because {reason}"),
+            Self::Opening => f.write_str("the members are agreeing on a roster"),
+            Self::Active { epoch, seats, lease } => {
+                write!(f, "active, epoch: {epoch}, seats: {seats}, lease: {}", seconds(*lease))
+            }
+        }
+    }
+}

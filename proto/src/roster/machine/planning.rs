@@ -1,0 +1,178 @@
+//! Planning: a relay's choice of the next change of the roster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use super::Failover;
+use super::seat::LONG_HOLD_EXTRA;
+use crate::address::Uid;
+use crate::roster::contact::Contact;
+use crate::roster::pdu::Echo;
+use crate::roster::relay::Relay;
+use crate::roster::value::{Cause, Change, Mode, Roster, Seat, Terms};
+
+/// A function that returns whether downing would keep the given members, and down all others.
+pub(super) type SurvivalCheck<'a> = &'a dyn Fn(&BTreeSet<Uid>) -> bool;
+
+impl Failover {
+    /// Returns the change that this relay would propose now. The change may be empty.
+    pub(super) fn plan(
+        &self,
+        now: Instant,
+        (roster, relay): (&Roster, &Relay),
+        survives: SurvivalCheck<'_>,
+    ) -> Change {
+        let current = roster.terms();
+        let removed = self.plan_removals(roster, relay, survives);
+        let seated = self.plan_seats(roster, relay, &removed);
+        let anchor = current.anchor.or(relay.anchor.map(|anchor| anchor.token));
+        let mut terms = Terms {
+            mode: self.plan_mode(roster, relay, &removed, &seated),
+            lease: relay.tuner.next(now, current.lease, self.config.lease),
+            hold: remaining(self.hold_until, now),
+            long_hold: remaining(self.long_hold_until, now),
+            anchor,
+            ..*current
+        };
+        // A shorter lease needs a hold too, because a later eviction waits only for the new lease.
+        let evicts = removed.values().any(|cause| *cause != Cause::Resigned);
+        if evicts || terms.lease < current.lease {
+            terms.hold = terms.hold.max(current.lease * 8 / 7);
+            terms.long_hold = terms.long_hold.max(terms.hold + LONG_HOLD_EXTRA);
+        }
+        if anchor != current.anchor {
+            // The previous holder of the anchor may still be stopping its work outside the gate.
+            terms.long_hold = terms.long_hold.max(LONG_HOLD_EXTRA);
+        }
+        let is_new = |seat: &Seat| roster.seat(seat.node.uid()).is_none();
+        if !removed.is_empty() || seated.iter().any(is_new) {
+            terms.token_floor = current.token_limit;
+        }
+        let wanted = statuses(relay).map(|status| status.token).fold(terms.token_floor, u64::max);
+        if wanted >= terms.token_limit {
+            terms.token_limit = wanted.saturating_add(TOKENS_IN_ADVANCE);
+        }
+        Change { terms, removed: removed.into_iter().collect(), seated }
+    }
+
+    fn plan_removals(
+        &self,
+        roster: &Roster,
+        relay: &Relay,
+        survives: SurvivalCheck<'_>,
+    ) -> BTreeMap<Uid, Cause> {
+        let seats = || roster.seats().iter().map(|seat| seat.node.uid());
+        let anchors = roster.terms().anchor.zip(relay.anchor);
+        if anchors.is_some_and(|(recorded, anchor)| recorded != anchor.token) {
+            return seats().map(|uid| (uid, Cause::Superseded)).collect();
+        }
+        let mut removed = self.suspects(roster, relay, survives);
+        for uid in seats() {
+            if status(relay, uid).is_some_and(|status| status.is_resigning) {
+                removed.insert(uid, Cause::Resigned);
+            } else if self.members.gone.contains(&uid) {
+                removed.insert(uid, Cause::Down);
+            }
+        }
+        removed
+    }
+
+    /// Returns the seats to evict because they seem to have failed.
+    ///
+    /// A seat is spared if another relay hears it, or if another seat hears its pulses. Only some
+    /// links have failed then, and downing finds the fewest members to remove.
+    fn suspects(
+        &self,
+        roster: &Roster,
+        relay: &Relay,
+        survives: SurvivalCheck<'_>,
+    ) -> BTreeMap<Uid, Cause> {
+        let verdict = |(uid, contact): (&Uid, &Contact)| {
+            roster.seat(*uid)?;
+            Some((*uid, contact.verdict(self.config.silence)?))
+        };
+        let mut suspects: BTreeMap<_, _> = relay.contacts.iter().filter_map(verdict).collect();
+        if suspects.is_empty() || roster.terms().mode != Mode::Active {
+            return BTreeMap::new();
+        }
+        let responsive = relay.contacts.iter().filter(|(_, contact)| contact.is_responsive());
+        let responsive: BTreeSet<_> = responsive.map(|(uid, _)| *uid).collect();
+        for (_, other) in self.heard_relays.iter().filter(|(uid, _)| responsive.contains(uid)) {
+            suspects.retain(|uid, _| other.missed.contains(uid));
+        }
+        for status in responsive.iter().filter_map(|uid| status(relay, *uid)) {
+            status.hears.iter().for_each(|uid| _ = suspects.remove(uid));
+        }
+        if suspects.is_empty() || survives(&responsive) { suspects } else { BTreeMap::new() }
+    }
+
+    /// Returns the seats to add or to give a vote.
+    ///
+    /// A member gets a seat only after it has echoed. The member has then adopted the roster, and
+    /// runs nothing without a lease, so the member can safely be evicted.
+    fn plan_seats(
+        &self,
+        roster: &Roster,
+        relay: &Relay,
+        removed: &BTreeMap<Uid, Cause>,
+    ) -> Vec<Seat> {
+        let mut seated = Vec::new();
+        for (uid, member) in &self.members.alive {
+            let is_due =
+                roster.seat(*uid).is_none_or(|seat| seat.vote.is_none() && member.vote.is_some());
+            let is_responsive = relay.contacts.get(uid).is_some_and(Contact::is_responsive);
+            let stays = status(relay, *uid).is_some_and(|status| !status.is_resigning);
+            if is_due && is_responsive && stays && !removed.contains_key(uid) {
+                seated.push(Seat { node: member.node.clone(), vote: member.vote });
+            }
+        }
+        seated
+    }
+
+    fn plan_mode(
+        &self,
+        roster: &Roster,
+        relay: &Relay,
+        removed: &BTreeMap<Uid, Cause>,
+        seated: &[Seat],
+    ) -> Mode {
+        let mode = roster.terms().mode;
+        let stays = |seat: &&Seat| !removed.contains_key(&seat.node.uid());
+        let has_voters =
+            roster.voters().iter().filter(stays).chain(seated).any(|seat| seat.vote.is_some());
+        let is_superseded = removed.values().any(|cause| *cause == Cause::Superseded);
+        let has_rivals = mode == Mode::Shadow && !self.rivals.is_empty();
+        if !has_voters || !self.members.is_eligible || is_superseded || has_rivals {
+            return Mode::Closed;
+        }
+        let is_ready =
+            |seat: &Seat| status(relay, seat.node.uid()).is_some_and(|status| status.is_ready);
+        if roster.seats().iter().all(is_ready) { Mode::Active } else { mode }
+    }
+}
+
+impl Change {
+    /// Returns whether the change would alter more than the holds, which shrink with time.
+    pub(super) fn is_needed(&self, roster: &Roster) -> bool {
+        let Terms { hold, long_hold, .. } = *roster.terms();
+        !self.removed.is_empty()
+            || !self.seated.is_empty()
+            || *roster.terms() != Terms { hold, long_hold, ..self.terms }
+    }
+}
+
+fn status(relay: &Relay, uid: Uid) -> Option<&Echo> {
+    relay.contacts.get(&uid)?.status.as_ref()
+}
+
+fn statuses(relay: &Relay) -> impl Iterator<Item = &Echo> {
+    relay.contacts.values().filter_map(|contact| contact.status.as_ref())
+}
+
+fn remaining(until: Option<Instant>, now: Instant) -> Duration {
+    until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now))
+}
+
+/// How many fencing tokens a roster allows beyond the highest requested token. Tokens are derived
+/// from the wall clock in milliseconds, and a small number keeps them close to the clock.
+const TOKENS_IN_ADVANCE: u64 = 64;

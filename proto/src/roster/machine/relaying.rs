@@ -1,0 +1,175 @@
+//! The duties of a relay: sending pulses, granting leases, and dialling silent seats.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use super::Failover;
+use crate::address::Uid;
+use crate::roster::interface::{Output, ProbeResult};
+use crate::roster::pdu::{Body, Echo, Pulse};
+use crate::roster::relay::{Anchor, Relay, grant};
+use crate::roster::value::{Mode, Roster};
+
+impl Failover {
+    /// Records the result of an [`Output::Probe`].
+    pub fn handle_probe(&mut self, now: Instant, uid: Uid, result: ProbeResult) {
+        let Some((roster, relay)) = self.roster.clone().zip(self.relay.as_mut()) else { return };
+        let Some(contact) = relay.contacts.get_mut(&uid) else { return };
+        let was_missed = contact.is_missed();
+        contact.record_probe(result, now + self.config.silence / 8);
+        self.needs_review = true;
+        if contact.is_missed() && !was_missed {
+            // The other relays need this relay's agreement for an eviction.
+            self.send_pulses(now, &roster);
+        }
+    }
+
+    /// Records that the request of an [`Output::RenewAnchor`] for the roster `id` has succeeded.
+    /// `token` is the fencing token of the external lease.
+    pub fn handle_anchor(&mut self, requested_at: Instant, id: u64, token: u64) {
+        let roster = self.roster.clone().filter(|roster| roster.id() == id);
+        let Some((roster, relay)) = roster.zip(self.relay.as_mut()) else { return };
+        if requested_at >= self.readings_valid_from {
+            relay.anchor = Some(Anchor { token, until: requested_at + ANCHOR_RELIED_ON });
+            relay.renew_anchor_at = requested_at + ANCHOR_RENEW_INTERVAL;
+            self.needs_review = true;
+            self.use_relay_lease(&roster);
+        }
+    }
+
+    /// Starts or stops relaying. A seat relays while it hears fewer than three older relays.
+    /// Younger seats wait longer, so that only a few of them step in at once.
+    pub(super) fn update_role(&mut self, now: Instant, roster: &Roster) {
+        let Some(rank) = roster.rank(self.own.uid()) else { return };
+        let is_older = |uid: &&Uid| roster.rank(**uid).is_some_and(|other| other < rank);
+        if self.heard_relays.keys().filter(is_older).count() >= RELAYS {
+            self.needs_relay_since = None;
+            self.relay = None;
+            return;
+        }
+        let rounds = if rank < RELAYS { 0 } else { (rank - 1).ilog2() };
+        if now >= *self.needs_relay_since.get_or_insert(now) + roster.period() * rounds {
+            self.relay.get_or_insert_with(|| Relay::new(now));
+        }
+    }
+
+    pub(super) fn run_relay_round(&mut self, now: Instant, roster: &Roster) {
+        let Some(relay) = &mut self.relay else { return };
+        relay.contacts.values_mut().for_each(|contact| contact.record_round(roster.period()));
+        let needs_anchor = self.config.is_exclusive && roster.terms().mode == Mode::Active;
+        if needs_anchor && relay.has_quorum(now) && relay.renew_anchor_at <= now {
+            relay.renew_anchor_at = now + ANCHOR_RETRY_INTERVAL;
+            self.outputs.push_back(Output::RenewAnchor(roster.id()));
+        }
+        self.send_pulses(now, roster);
+        self.start_probes(now);
+        self.needs_review = true;
+    }
+
+    pub(super) fn send_pulses(&mut self, now: Instant, roster: &Roster) {
+        let Some(mut relay) = self.relay.take() else { return };
+        self.round += 1;
+        relay.update_contacts(now, roster, &self.members);
+        relay.begin_round(now, self.round);
+        let until = relay.lease_until(roster, self.config.is_exclusive);
+        let missed = relay.contacts.iter().filter(|(_, contact)| contact.is_missed());
+        let missed: Vec<_> =
+            missed.map(|(uid, _)| *uid).filter(|uid| roster.seat(*uid).is_some()).collect();
+        for (uid, contact) in &relay.contacts {
+            let is_relay = self.heard_relays.contains_key(uid);
+            let pulse = Pulse {
+                round: self.round,
+                grant: grant(contact, until, roster),
+                has_quorum: relay.has_quorum(now),
+                missed: if is_relay { missed.clone() } else { Vec::new() },
+            };
+            self.send(&contact.node, Body::Pulse(pulse));
+        }
+        self.relay = Some(relay);
+    }
+
+    pub(super) fn start_probes(&mut self, now: Instant) {
+        let roster = self.roster.as_ref().filter(|roster| roster.terms().mode == Mode::Active);
+        let Some((roster, relay)) = roster.zip(self.relay.as_mut()) else { return };
+        let timeout = self.config.silence / 3;
+        for (uid, contact) in &mut relay.contacts {
+            if roster.seat(*uid).is_some() && contact.begin_probe(now) {
+                self.outputs.push_back(Output::Probe { node: contact.node.clone(), timeout });
+            }
+        }
+    }
+
+    /// Records the parts of an echo that are valid in any epoch.
+    pub(super) fn record_echo(&mut self, now: Instant, from: Uid, echo: &Echo) {
+        if let Some(contact) = self.relay.as_mut().and_then(|relay| relay.contacts.get_mut(&from)) {
+            contact.reading = Some((echo.clock, now));
+            // Only an answer shows that the link works in both directions.
+            if echo.round.is_some() {
+                contact.record_answer();
+            }
+        }
+    }
+
+    /// Processes an echo from the current epoch.
+    pub(super) fn process_echo(&mut self, now: Instant, from: Uid, roster: &Roster, echo: Echo) {
+        let has_tie_lease = self.config.has_tie_lease;
+        let Some(relay) = &mut self.relay else { return };
+        let Some(contact) = relay.contacts.get_mut(&from) else { return };
+        let terms = roster.terms();
+        self.needs_review |= echo.is_resigning
+            || echo.token >= terms.token_limit
+            || terms.mode == Mode::Shadow
+            || roster.seat(from).is_none()
+            || contact.status.as_ref().is_some_and(|status| status.hears != echo.hears);
+        if !echo.confirms {
+            self.vote.unfinished_since.get_or_insert(now);
+        }
+        let round = echo.round.filter(|_| echo.confirms && roster.is_voter(from));
+        contact.status = Some(echo);
+        // Either half may win the tie lease, so only a majority intersects every deciding quorum.
+        let is_quorum = |voters: &BTreeSet<Uid>| {
+            if has_tie_lease { roster.is_majority(voters) } else { roster.is_quorum(voters) }
+        };
+        if round.is_some_and(|round| relay.confirm(now, (from, round), terms.lease, is_quorum)) {
+            let members: Vec<_> = relay.contacts.keys().copied().collect();
+            self.use_relay_lease(roster);
+            members.into_iter().for_each(|uid| self.grant_if_needed(now, uid, roster));
+        } else {
+            self.grant_if_needed(now, from, roster);
+        }
+    }
+
+    /// Extends this node's lease to the lease that it holds as a relay.
+    pub(super) fn use_relay_lease(&mut self, roster: &Roster) {
+        let is_exclusive = self.config.is_exclusive;
+        let until = self.relay.as_ref().and_then(|relay| relay.lease_until(roster, is_exclusive));
+        until.into_iter().for_each(|until| self.extend_lease(until));
+    }
+
+    /// Sends a lease to a seat that cannot wait for the next pulse.
+    fn grant_if_needed(&mut self, now: Instant, uid: Uid, roster: &Roster) {
+        let Some(relay) = &mut self.relay else { return };
+        let until = relay.lease_until(roster, self.config.is_exclusive);
+        let Some(contact) = relay.contacts.get_mut(&uid) else { return };
+        let Some(grant) = grant(contact, until.filter(|until| now < *until), roster) else {
+            return;
+        };
+        // A short grant does not settle the request, so the next confirmation sends another one.
+        let is_short = grant.duration < roster.terms().lease / 2;
+        if let Some(status) = contact.status.as_mut().filter(|status| status.needs_lease) {
+            status.needs_lease = is_short;
+            let to = contact.node.clone();
+            self.send(&to, Body::Grant(grant));
+        }
+    }
+}
+
+/// The usual number of relays.
+const RELAYS: usize = 3;
+/// The duration for which the external lease of exclusive mode is acquired.
+pub const ANCHOR_TTL: Duration = Duration::from_secs(15);
+/// How long a relay relies on the external lease, from the time of its request. The rest of the
+/// duration allows for drift, and for steps of the backend's clock.
+const ANCHOR_RELIED_ON: Duration = Duration::from_secs(10);
+const ANCHOR_RENEW_INTERVAL: Duration = Duration::from_secs(5);
+const ANCHOR_RETRY_INTERVAL: Duration = Duration::from_secs(1);

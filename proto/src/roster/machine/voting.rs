@@ -1,0 +1,225 @@
+//! Voting: proposing a change, deciding it, and noticing that no decision is possible any more.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::Failover;
+use super::planning::SurvivalCheck;
+use crate::address::{Uid, UniqueAddress};
+use crate::roster::interface::{End, Output, TieRequest};
+use crate::roster::paxos::{Acceptor, Proposal};
+use crate::roster::pdu::{Ballot, Body};
+use crate::roster::value::{Change, Mode, Roster};
+
+/// The state of the vote on the next epoch.
+#[derive(Debug, Default)]
+pub(super) struct Vote {
+    pub(super) acceptor: Acceptor,
+    /// The time since which this relay has known of an accepted proposal. Its voters confirm no
+    /// more pulses, so the vote must be completed.
+    pub(super) unfinished_since: Option<Instant>,
+    proposal: Option<Proposal>,
+    /// The highest ballot number seen.
+    highest: u64,
+    /// The number of proposals by this node.
+    attempts: u32,
+    /// The time before which this node makes no proposal, because a proposal is in progress.
+    backoff_until: Option<Instant>,
+    /// The time since which this relay has seen the need for a change.
+    needed_since: Option<Instant>,
+    tie: Tie,
+    /// The number of consecutive ticks at which no quorum was possible.
+    hopeless_ticks: u32,
+}
+
+/// The state of the external lease that decides between two halves.
+#[derive(Debug, Default)]
+enum Tie {
+    #[default]
+    Open,
+    Requested(Instant),
+    /// The half that may decide the next epoch.
+    Won(BTreeSet<Uid>),
+    Lost,
+}
+
+impl Failover {
+    /// Records whether the half in an [`Output::RequestTie`] holds the lease.
+    pub fn handle_tie(&mut self, request: TieRequest, is_won: bool) {
+        let current = self.roster.as_ref().map(|roster| (roster.id(), roster.epoch()));
+        if current == Some((request.roster, request.epoch)) && !matches!(self.vote.tie, Tie::Won(_))
+        {
+            self.vote.tie = if is_won { Tie::Won(request.half) } else { Tie::Lost };
+            self.needs_review = true;
+        }
+    }
+
+    /// Proposes a change if this node is a relay, a change is needed, and it is this relay's turn.
+    pub(super) fn review(&mut self, now: Instant, survives: SurvivalCheck<'_>) {
+        let Some((roster, relay)) = self.roster.clone().zip(self.relay.as_ref()) else { return };
+        if self.vote.backoff_until.is_some_and(|until| now < until) {
+            return;
+        }
+        let change = self.plan(now, (&roster, relay), survives);
+        let period = roster.period();
+        let is_unfinished = self.vote.unfinished_since.is_some_and(|since| now >= since + period);
+        if !change.is_needed(&roster) && !is_unfinished {
+            self.vote.needed_since = None;
+            return;
+        }
+        let voters = relay.responsive_voters(&roster);
+        // The oldest relay goes first, so that proposals rarely compete.
+        let rank = roster.rank(self.own.uid());
+        let goes_first = |uid: &Uid| voters.contains(uid) && roster.rank(*uid) < rank;
+        let since = *self.vote.needed_since.get_or_insert(now);
+        if self.heard_relays.keys().any(goes_first) && now < since + 2 * period {
+            return;
+        }
+        if self.may_decide(&roster)(&voters) {
+            self.propose(now, &roster, change);
+        } else if self.config.has_tie_lease && roster.is_half(&voters) {
+            self.request_tie(now, &roster, &change, voters);
+        }
+    }
+
+    /// Returns a function that tests whether a set of voters can decide the next epoch.
+    fn may_decide<'a>(&self, roster: &'a Roster) -> impl Fn(&BTreeSet<Uid>) -> bool + use<'a> {
+        let has_tie_lease = self.config.has_tie_lease;
+        let winners = match &self.vote.tie {
+            Tie::Won(half) => Some(half.clone()),
+            Tie::Open | Tie::Requested(_) | Tie::Lost => None,
+        };
+        move |voters| {
+            if has_tie_lease {
+                roster.is_majority(voters)
+                    || winners.as_ref().is_some_and(|half| half.is_subset(voters))
+            } else {
+                roster.is_quorum(voters)
+            }
+        }
+    }
+
+    /// Requests the tie lease for `half`, if the change removes the whole other half.
+    fn request_tie(&mut self, now: Instant, roster: &Roster, change: &Change, half: BTreeSet<Uid>) {
+        let removed: BTreeSet<_> = change.removed.iter().map(|(uid, _)| *uid).collect();
+        let mut voters = roster.voters().iter().map(|seat| seat.node.uid());
+        let is_due = match self.vote.tie {
+            Tie::Open => true,
+            Tie::Requested(at) => now >= at + TIE_RETRY_INTERVAL,
+            Tie::Won(_) | Tie::Lost => false,
+        };
+        if is_due && voters.all(|uid| half.contains(&uid) || removed.contains(&uid)) {
+            self.vote.tie = Tie::Requested(now);
+            let request = TieRequest { roster: roster.id(), epoch: roster.epoch(), half };
+            self.outputs.push_back(Output::RequestTie(request));
+        }
+    }
+
+    fn propose(&mut self, now: Instant, roster: &Roster, change: Change) {
+        self.vote.highest = self.vote.highest.saturating_add(1);
+        let ballot = Ballot { number: self.vote.highest, proposer: self.own.uid() };
+        // The backoff grows, because the round trips may be longer than the lease.
+        let backoff = self.jitter(roster.terms().lease * (1 << self.vote.attempts.min(4)));
+        self.vote.backoff_until = Some(now + backoff);
+        self.vote.attempts = self.vote.attempts.saturating_add(1);
+        self.vote.proposal = Some(Proposal::new(ballot, change));
+        roster.voters().iter().for_each(|seat| self.send(&seat.node, Body::Prepare(ballot)));
+    }
+
+    /// Processes a Paxos message of the current epoch.
+    pub(super) fn process_vote(
+        &mut self,
+        now: Instant,
+        from: &UniqueAddress,
+        roster: &Roster,
+        body: Body,
+    ) {
+        let is_proposer = roster.contains(from) && roster.is_voter(self.own.uid());
+        let is_voter = roster.contains(from) && roster.is_voter(from.uid());
+        match body {
+            Body::Prepare(ballot) if is_proposer => {
+                self.yield_to(now, ballot, roster);
+                let (ballot, accepted) = self.vote.acceptor.prepare(ballot);
+                self.send(from, Body::Promise { ballot, accepted });
+            }
+            Body::Accept(ballot, change) if is_proposer => {
+                self.yield_to(now, ballot, roster);
+                if self.vote.acceptor.accept(ballot, change) {
+                    self.send(from, Body::Accepted(ballot));
+                }
+            }
+            Body::Promise { ballot, accepted } if is_voter => {
+                self.vote.highest = self.vote.highest.max(ballot.number);
+                let is_quorum = self.may_decide(roster);
+                let Some(proposal) = &mut self.vote.proposal else { return };
+                if let Some(change) =
+                    proposal.handle_promise(from.uid(), ballot, accepted, is_quorum)
+                {
+                    for seat in roster.voters() {
+                        self.send(&seat.node, Body::Accept(ballot, change.clone()));
+                    }
+                }
+            }
+            Body::Accepted(ballot) if is_voter => {
+                let is_quorum = self.may_decide(roster);
+                let Some(proposal) = &mut self.vote.proposal else { return };
+                if let Some(change) = proposal.handle_accepted(from.uid(), ballot, is_quorum) {
+                    self.announce(now, roster, change);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Gives another proposer time to finish.
+    fn yield_to(&mut self, now: Instant, ballot: Ballot, roster: &Roster) {
+        self.vote.highest = self.vote.highest.max(ballot.number);
+        if ballot.proposer != self.own.uid() {
+            let backoff = self.jitter(roster.terms().lease * (1 << ballot.number.min(4)) / 2);
+            self.vote.backoff_until = self.vote.backoff_until.max(Some(now + backoff));
+        }
+    }
+
+    fn announce(&mut self, now: Instant, roster: &Roster, change: Change) {
+        let next = roster.apply(&change);
+        let seats = roster.seats().iter().chain(&change.seated).map(|seat| &seat.node);
+        let contacts = self.relay.iter().flat_map(|relay| relay.contacts.values());
+        let members = seats.chain(contacts.map(|contact| &contact.node));
+        let others: BTreeSet<_> = members.filter(|node| **node != self.own).cloned().collect();
+        for node in &others {
+            self.send_in((next.id(), next.epoch()), node, Body::Decided(change.clone()));
+        }
+        self.learn(now, next, Some(change));
+    }
+
+    /// Ends this incarnation if the remaining voters can never decide another epoch.
+    ///
+    /// The node waits for some ticks first, because a downed voter that is still running takes part
+    /// in its own eviction.
+    pub(super) fn check_quorum(&mut self, roster: &Arc<Roster>) {
+        let is_shadow = roster.terms().mode == Mode::Shadow;
+        let is_lost =
+            |uid: &Uid| self.members.gone.contains(uid) || is_shadow && self.rivals.contains(uid);
+        let is_hopeless = if matches!(self.vote.tie, Tie::Lost) {
+            let responsive = self.relay.as_ref().map(|relay| relay.responsive_voters(roster));
+            responsive.is_some_and(|voters| !roster.is_majority(&voters))
+        } else if self.members.gone.is_empty() && self.rivals.is_empty() {
+            false
+        } else {
+            let voters = roster.voters().iter().map(|seat| seat.node.uid());
+            let voters: BTreeSet<_> = voters.filter(|uid| !is_lost(uid)).collect();
+            !(roster.is_quorum(&voters) || self.config.has_tie_lease && roster.is_half(&voters))
+        };
+        let ticks = &mut self.vote.hopeless_ticks;
+        *ticks = if is_hopeless { ticks.saturating_add(1) } else { 0 };
+        if *ticks > MAX_HOPELESS_TICKS {
+            self.end(End::NoQuorum(Arc::clone(roster)));
+        }
+    }
+}
+
+/// The time after which an unanswered request for the tie lease is repeated.
+const TIE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of ticks, about two leases, for which a node tolerates that no quorum is possible.
+const MAX_HOPELESS_TICKS: u32 = 9;

@@ -1,0 +1,84 @@
+//! The failover driver's requests outside the protocol: liveness probes and external leases.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::FailoverDriver;
+use crate::address::UniqueAddress;
+use crate::hash::fnv1a;
+use crate::lease::{Holder, LeaseError, NodeLease, TIE_TTL, Taken};
+use crate::node::clock::now;
+use crate::roster::{ANCHOR_TTL, ProbeResult, TieRequest};
+
+/// The result of a request.
+pub(super) enum Outcome {
+    Probe(UniqueAddress, ProbeResult),
+    Tie(TieRequest, Result<Taken, LeaseError>),
+    Anchor { roster: u64, requested_at: Instant, result: Result<Taken, LeaseError> },
+}
+
+impl FailoverDriver {
+    pub(super) fn probe(&mut self, node: UniqueAddress, timeout: Duration) {
+        let core = Arc::clone(&self.core);
+        let probe = async move {
+            let result = core.probe_liveness(&node, timeout).await;
+            Outcome::Probe(node, result)
+        };
+        self.requests.spawn_on(probe, &self.core.tasks.runtime);
+    }
+
+    /// Requests a lease that only one half can ever hold for this epoch.
+    pub(super) fn request_tie(&mut self, request: TieRequest) {
+        let name = format!("tie/{:016x}/{}", request.roster, request.epoch);
+        let half = fnv1a(request.half.iter().flat_map(|uid| uid.get().to_be_bytes()));
+        let Some(holder) = self.holder(&name, half) else { return };
+        let acquire = async move { Outcome::Tie(request, holder.acquire_for(TIE_TTL).await) };
+        self.requests.spawn_on(acquire, &self.core.tasks.runtime);
+    }
+
+    pub(super) fn renew_anchor(&mut self, roster: u64) {
+        let name = format!("roster/{}", self.core.address().system());
+        let Some(holder) = self.holder(&name, roster) else { return };
+        let requested_at = now();
+        let acquire = async move {
+            Outcome::Anchor { roster, requested_at, result: holder.acquire_for(ANCHOR_TTL).await }
+        };
+        self.requests.spawn_on(acquire, &self.core.tasks.runtime);
+    }
+
+    fn holder(&self, name: &str, holder: u64) -> Option<Holder> {
+        let lease = self.core.slots.get::<NodeLease>()?;
+        Some(Holder::shared(&lease.0, name, &format!("{holder:016x}")))
+    }
+
+    pub(super) fn handle_outcome(&mut self, outcome: Outcome) {
+        match outcome {
+            Outcome::Probe(node, result) => {
+                tracing::debug!(member = %node, ?result, "probed a silent member");
+                // The association may be in a long backoff from the time before the member
+                // returned.
+                if let (ProbeResult::Accepted, Some(peer)) =
+                    (result, self.core.peers.get(node.address()))
+                {
+                    peer.redial_now();
+                }
+                self.machine.handle_probe(now(), node.uid(), result);
+            }
+            Outcome::Tie(request, Ok(taken)) => {
+                let won = matches!(taken, Taken::Yours { .. });
+                tracing::warn!(won, "roster split evenly; resolved by lease");
+                self.machine.handle_tie(request, won);
+            }
+            Outcome::Anchor { roster, requested_at, result: Ok(Taken::Yours { number }) } => {
+                self.machine.handle_anchor(requested_at, roster, number);
+            }
+            // The state machine repeats the request, and the formation lease reports both problems.
+            Outcome::Anchor { result: Ok(Taken::Others { holder }), .. } => {
+                tracing::debug!(holder, "another cluster holds the exclusive lease");
+            }
+            Outcome::Tie(_, Err(error)) | Outcome::Anchor { result: Err(error), .. } => {
+                tracing::debug!(%error, "lease request for failover failed");
+            }
+        }
+    }
+}
