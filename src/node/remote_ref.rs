@@ -150,13 +150,6 @@ impl RemoteRef {
         Self { sender: Some(sender), ..self }
     }
 
-    /// Returns whether there was no link to the actor's node for all of the last `duration`, in
-    /// which case the node has received nothing.
-    #[cfg(feature = "entities")]
-    pub(crate) fn was_unreachable_for(&self, duration: Duration) -> bool {
-        self.peer.has_been_disconnected_for(duration)
-    }
-
     /// Returns a reference whose messages name no sender.
     #[cfg(feature = "entities")]
     pub(crate) fn without_sender(self) -> Self {

@@ -370,6 +370,11 @@ impl Peer {
         self.view.lock()
     }
 
+    /// Returns whether the peer has an active link, or is this node itself.
+    pub(crate) fn is_linked(&self) -> bool {
+        self.inputs.is_none() || self.view().link.up_since.is_some()
+    }
+
     /// Returns whether a remote peer has had no link for at least `duration`, or has never had a
     /// link.
     pub(crate) fn has_been_disconnected_for(&self, duration: Duration) -> bool {

@@ -14,7 +14,7 @@ use crate::address::Address;
 use crate::backoff::Backoff;
 use crate::codec::RemoteMessage;
 use crate::event::Reason;
-use crate::node::clock::{deadline_after, now};
+use crate::node::clock::{deadline_after, now, sleep_until};
 use crate::node::core::Core;
 use crate::node::{AskError, Entity, Envelope, RemoteRef, TellError};
 use crate::path::ActorPath;
@@ -307,16 +307,17 @@ impl EntityRef {
             let Some(route) = self.wait_for_route(deadline).await? else {
                 return Err(lost.or(last_error.map_or_else(|| self.no_owner(), RouteAskError::Ask)));
             };
-            let started_at = now();
+            // A queued ask cannot be withdrawn, and would reach the next process at that address.
+            // Only an ask that has not been queued can still go to another owner.
+            if self.via.is_none() && !route.peer().is_linked() {
+                Box::pin(self.wait_for_link(&route, deadline)).await;
+                continue;
+            }
             let remaining = deadline.saturating_duration_since(now());
             let answer = tokio::select! { biased;
                 answer = message.ask(&route, remaining) => answer,
                 // The entity has a new owner, and the old owner will never fail the ask.
-                () = self.moved_from(&route) => {
-                    let is_unreached = route.was_unreachable_for(started_at.elapsed());
-                    let reason = if is_unreached { Reason::Unreachable } else { Reason::LinkLost };
-                    Err(AskError::Failed(reason))
-                }
+                () = self.moved_from(&route) => Err(AskError::Failed(Reason::LinkLost)),
             };
             match answer {
                 Ok(reply) => return Ok(reply),
@@ -411,6 +412,20 @@ impl EntityRef {
             drop(timeout_at(deadline.min(next_poll).into(), changes.changed()).await);
         }
         Ok(None)
+    }
+
+    /// Dials the target of `route`, and waits until the link is up or the route may have changed.
+    async fn wait_for_link(&self, route: &RemoteRef, deadline: Instant) {
+        let peer = route.peer();
+        let linked = peer.linked.notified();
+        if !peer.is_linked() {
+            peer.request_dial();
+            tokio::select! {
+                () = linked => {}
+                () = self.changed() => {}
+                () = sleep_until(Some(deadline.min(now() + POLL_INTERVAL))) => {}
+            }
+        }
     }
 
     /// Waits until the entity is owned by a node other than the target of `route`.

@@ -21,8 +21,7 @@ use crate::node::{AskError, RemoteRef};
 
 /// Returns whether `service` is on this node, or the link to its node is up.
 pub(super) fn is_up(service: &RemoteRef) -> bool {
-    let peer = service.peer();
-    peer.inputs.is_none() || peer.view().link.up_since.is_some()
+    service.peer().is_linked()
 }
 
 /// Returns whether the link to `peer` is up, but the peer has been silent for `SILENT_PINGS` ping

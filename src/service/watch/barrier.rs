@@ -47,7 +47,7 @@ impl FlushBarrier {
             let watch = WatchService::of(core).ok()?.open_guarded(&target, watcher, None).ok()?;
             Some(NodeBarrier { peer, _watch: watch, receiver })
         };
-        Self(nodes.into_iter().filter(|peer| is_up(peer)).filter_map(request).collect())
+        Self(nodes.into_iter().filter(|peer| peer.is_linked()).filter_map(request).collect())
     }
 
     /// Returns the longest round-trip time among the nodes that are still pending.
@@ -58,15 +58,10 @@ impl FlushBarrier {
     /// Returns whether the barrier is complete: every node has replied, or can no longer reply.
     pub(in crate::service) fn is_complete(&mut self) -> bool {
         self.0.retain_mut(|node| {
-            is_up(&node.peer) && node.receiver.try_recv() == Err(TryRecvError::Empty)
+            node.peer.is_linked() && node.receiver.try_recv() == Err(TryRecvError::Empty)
         });
         self.0.is_empty()
     }
-}
-
-/// Returns whether a peer can currently send to this node. Always true for this node itself.
-fn is_up(peer: &Peer) -> bool {
-    peer.inputs.is_none() || peer.view().link.up_since.is_some()
 }
 
 /// A path at which no node has an actor.

@@ -1,6 +1,8 @@
 //! Failover after crashes and graceful shutdowns.
 
 use tellwire::membership::MemberStatus;
+use tellwire::node::NodeBuilder;
+use tellwire::settings::Preset;
 use tellwire::testkit::Leases;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -35,6 +37,51 @@ async fn restart_at_the_same_address_does_not_delay_failover() {
     let time = cluster.time_failover((0, 4), cluster.restart(0)).await;
     assert!(time < SECOND, "{time:?}");
     cluster.wait_until_active(0..5).await;
+}
+
+#[cfg(feature = "entities")]
+#[tokio::test(start_paused = true)]
+async fn ask_during_a_crash_is_handled_at_most_once_despite_a_restart() {
+    use std::sync::{Arc, Mutex};
+
+    use tellwire::node::Context;
+
+    let cluster = Cluster::start(3).await;
+    let handled = Arc::new(Mutex::new(Vec::new()));
+    let host = |node: usize| {
+        let handled = Arc::clone(&handled);
+        let create = move |_| {
+            let handled = Arc::clone(&handled);
+            move |id: u64, cx: &mut Context| {
+                handled.lock().unwrap().push(id);
+                std::future::ready(cx.reply(&id))
+            }
+        };
+        cluster.node(node).entities::<u64, _>("ids", create).shards(16).start().unwrap()
+    };
+    let _hosts = [0, 1, 2].map(host);
+    sleep(10 * SECOND).await;
+
+    cluster.network.crash(0).await.unwrap();
+    let mut asks = JoinSet::new();
+    // Some asks are sent after the link has ended, but before the next dial has failed.
+    for id in 0..400_u64 {
+        let entity = cluster.node(2).entity("ids", &(id % 20).to_string());
+        asks.spawn(async move {
+            sleep(SECOND / 1_000 * u32::try_from(id / 20).unwrap()).await;
+            entity.ask::<u64, u64>(&id, 10 * SECOND).await
+        });
+    }
+    sleep(2 * SECOND).await;
+    cluster.restart(0).await;
+    let _restarted = host(0);
+    sleep(30 * SECOND).await;
+
+    let mut handled = handled.lock().unwrap().clone();
+    handled.sort_unstable();
+    assert!(handled.windows(2).all(|pair| pair[0] != pair[1]), "{handled:?}");
+    // Only the asks that were written to the link before its end may have failed.
+    assert!((200..400).all(|id| handled.contains(&id)), "{handled:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -107,11 +154,13 @@ async fn either_of_two_nodes_survives_the_other_with_a_lease() {
 #[tokio::test(start_paused = true)]
 async fn new_member_takes_over_as_soon_as_it_is_up() {
     // The time from joining to becoming `Up` depends on the phase of the leader's rounds.
-    for phase in 0..10 {
+    for phase in 0..20 {
         let leases = Leases::new();
-        let cluster = Cluster::start_with(2, move |_, node| node.lease(leases.clone())).await;
+        let configure =
+            move |_, node: NodeBuilder| node.preset(Preset::Local).lease(leases.clone());
+        let cluster = Cluster::start_with(2, configure).await;
         cluster.network.crash(1).await.unwrap();
-        sleep(5 * SECOND + SECOND / 10 * phase).await;
+        sleep(5 * SECOND + SECOND / 40 * phase).await;
         cluster.restart(1).await;
         cluster.node(1).cluster().when_up().await.unwrap();
         cluster.network.crash(0).await.unwrap();
