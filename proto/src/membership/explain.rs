@@ -370,7 +370,9 @@ impl fmt::Display for Explanation {
             writeln!(f, "failover: {}", self.failover)?;
         }
         let detection = seconds(self.detection_time);
-        write!(f, "a crash is detected within {detection}")
+        // A roster detects crashes sooner.
+        let failure = if self.failover.is_active() { "a hung process" } else { "a crash" };
+        write!(f, "{failure} is detected within {detection}")
     }
 }
 

@@ -40,13 +40,14 @@ impl LeaseTuner {
         let window = SLOW_WINDOW.max(10 * current);
         let is_slow = self.slow_rounds.len() == SLOW_ROUNDS
             && self.slow_rounds.front().is_some_and(|first| now < *first + window);
-        if is_slow {
+        let next = if is_slow {
             (2 * current).min(shortest * MAX_LEASE_GROWTH).max(current)
         } else if now > self.fast_since + FAST_PERIOD {
-            (current / 2).max(shortest).min(current)
+            current / 2
         } else {
             current
-        }
+        };
+        next.max(shortest)
     }
 }
 

@@ -154,3 +154,13 @@ async fn wrong_settings_are_refused_at_startup() {
     }
     assert!(matches!(start("failover.exclusive", "true").await, StartError::Exclusive));
 }
+
+#[tokio::test(start_paused = true)]
+async fn longer_lease_of_a_relay_applies_to_the_whole_roster() {
+    let lease = |number| if number == 2 { "2s" } else { "700ms" };
+    let configure = move |number, node: tellwire::node::NodeBuilder| {
+        node.setting("failover.lease", lease(number)).unwrap()
+    };
+    let status = Cluster::start_with(3, configure).await.status(0).await;
+    assert!(matches!(status, FailoverStatus::Active { lease, .. } if lease == 2 * SECOND));
+}
