@@ -6,6 +6,8 @@
 use std::env;
 use std::time::Duration;
 
+use tellwire::Node;
+use tellwire::node::Context;
 use tokio::time::{Instant, sleep};
 
 use crate::driver::Hosts;
@@ -105,6 +107,61 @@ async fn evictions_under_loss_and_pauses() {
          replaced, no lease for {share:.2}% of the time (including the pauses)",
         records.status("evictions", OBSERVER)
     );
+}
+
+#[tokio::test]
+#[ignore = "a benchmark"]
+async fn cost_of_the_gate() {
+    let nodes = [single_node("true").await, single_node("false").await];
+    assert!(nodes[0].cluster().explain().await.unwrap().failover.is_active());
+    for target in ["singleton", "entity"] {
+        let mut times = [Vec::new(), Vec::new()];
+        for _ in 0..2_001 {
+            for (node, times) in nodes.iter().zip(&mut times) {
+                times.push(time_per_tell(node, target).await);
+            }
+        }
+        let [with, without] = times.map(|mut times| {
+            times.sort();
+            times[times.len() / 2]
+        });
+        println!("figure: a local tell, {target}: {with:?} with a roster, {without:?} without");
+    }
+}
+
+/// Starts a cluster of one node, whose singleton and entities answer each 0 and ignore the rest.
+async fn single_node(has_roster: &str) -> Node {
+    let node = Node::builder("Bench").listen("tcp://127.0.0.1:0");
+    let node = node.setting("failover.enabled", has_roster).unwrap().start().await.unwrap();
+    node.cluster().join([node.address()]).await.unwrap();
+    let handler = async |number: u64, cx: &mut Context| {
+        if number == 0 {
+            cx.reply(&number).unwrap();
+        }
+    };
+    node.singleton::<u64, _>(SINGLETON, move |_| handler).start().unwrap();
+    node.entities::<u64, _>("k", move |_| handler).start().unwrap();
+    node.entity("k", "0").ask::<u64, u64>(&0, secs(30)).await.unwrap();
+    sleep(secs(2)).await;
+    node
+}
+
+async fn time_per_tell(node: &Node, target: &str) -> Duration {
+    const TELLS: u32 = 200;
+    let (singleton, entity) = (node.group(SINGLETON), node.entity("k", "0"));
+    let began = Instant::now();
+    if target == "singleton" {
+        for _ in 0..TELLS {
+            singleton.send_any(&1_u64).await.unwrap();
+        }
+        singleton.ask_any::<u64, u64>(&0, secs(30)).await.unwrap();
+    } else {
+        for _ in 0..TELLS {
+            entity.send(&1_u64).await.unwrap();
+        }
+        entity.ask::<u64, u64>(&0, secs(30)).await.unwrap();
+    }
+    began.elapsed() / TELLS
 }
 
 fn setting(name: &str, default: u64) -> u64 {
