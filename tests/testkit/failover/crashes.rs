@@ -1,6 +1,6 @@
 //! Failover after crashes and graceful shutdowns.
 
-use tellwire::membership::MemberStatus;
+use tellwire::membership::{Member, MemberStatus};
 use tellwire::node::NodeBuilder;
 use tellwire::settings::Preset;
 use tellwire::testkit::Leases;
@@ -165,6 +165,39 @@ async fn new_member_takes_over_as_soon_as_it_is_up() {
         cluster.node(1).cluster().when_up().await.unwrap();
         cluster.network.crash(0).await.unwrap();
         Target::Singleton.wait_until_moved(&cluster.node(1), 0).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_member_counts_before_gossip_has_spread_its_promotion() {
+    for is_crash in [true, false] {
+        let cluster = Cluster::start(3).await;
+        // Node 1 becomes the oldest member, and node 0 stays the leader.
+        for node in [0, 2] {
+            cluster.network.crash(node).await.unwrap();
+            sleep(10 * SECOND).await;
+            cluster.restart(node).await;
+            let newcomer = cluster.node(node).unique_address();
+            let is_up =
+                |member: &Member| *member.node() == newcomer && member.status() == MemberStatus::Up;
+            while !cluster.node(0).cluster().members().iter().any(is_up) {
+                sleep(SECOND / 1_000).await;
+            }
+            sleep(if node == 0 { 10 * SECOND } else { SECOND / 50 }).await;
+        }
+        let survivors = || [0, 2].map(|node| cluster.node(node).unique_address());
+        let before = survivors();
+        let began = Instant::now();
+        if is_crash {
+            cluster.network.crash(1).await.unwrap();
+        } else {
+            cluster.network.isolate(1).unwrap();
+        }
+        Target::Singleton.wait_until_moved(&cluster.node(0), 1).await;
+        assert!(began.elapsed() < 5 * SECOND, "{:?}", began.elapsed());
+        sleep(30 * SECOND).await;
+        assert_eq!(survivors(), before);
+        assert!(is_crash || cluster.node(1).cluster().self_member().is_none());
     }
 }
 

@@ -337,11 +337,16 @@ impl Membership {
 
     /// Returns the members that had a vote before the leader's latest changes, while some members
     /// may not know of these changes. Members that have terminated since are excluded.
+    ///
+    /// A vote in an active roster is agreed too. A side that has missed the promotion may decide to
+    /// survive, but then has no quorum in the roster, and downs itself.
     fn agreed_votes(&self) -> BTreeSet<UniqueAddress> {
         let counts = |member: &&Member| {
             let is_alive = member.status() != MemberStatus::Down
                 && !self.finished_members.contains(member.node());
-            is_alive && self.agreed_members.get(member.node()).is_some_and(has_vote)
+            let is_agreed = self.agreed_members.get(member.node()).is_some_and(has_vote)
+                || has_vote(member) && self.roster_voters.contains(&member.node().uid());
+            is_alive && is_agreed
         };
         self.perspective().neighbours().filter(counts).map(|member| member.node().clone()).collect()
     }

@@ -22,9 +22,11 @@ impl Membership {
         Arc::make_mut(&mut self.profile).add_failover_role();
     }
 
-    /// Records the seats of the roster, or `None` if this node has no seat.
-    pub fn handle_seats(&mut self, seats: Option<BTreeSet<Uid>>) {
+    /// Records the seats of the roster, or `None` if this node has no seat. `voters` are the voting
+    /// seats if the roster is active, and empty otherwise.
+    pub fn handle_seats(&mut self, seats: Option<BTreeSet<Uid>>, voters: BTreeSet<Uid>) {
         self.seats = seats;
+        self.roster_voters = voters;
     }
 
     /// Returns whether the roster allows a member to become `Up`. An `Up` member without a seat

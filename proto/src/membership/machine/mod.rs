@@ -158,6 +158,8 @@ pub struct Membership {
     decision_losers: Vec<UniqueAddress>,
     /// The seats of the roster, if this node has a seat.
     seats: Option<BTreeSet<Uid>>,
+    /// The voting seats, if the roster is active.
+    roster_voters: BTreeSet<Uid>,
     /// The members that may still be running without knowing that they were downed, for example
     /// manually. Each entry has the time at which the strategy would have decided.
     possibly_running: LiteMap<UniqueAddress, Instant>,
@@ -288,6 +290,7 @@ impl Membership {
             unannounced_downs: LiteMap::new(),
             decision_losers: Vec::new(),
             seats: None,
+            roster_voters: BTreeSet::new(),
             possibly_running: LiteMap::new(),
             exit_partition: None,
             is_changed: false,

@@ -69,11 +69,13 @@ impl Failover {
             return;
         }
         let voters = relay.responsive_voters(&roster);
-        // The oldest relay goes first, so that proposals rarely compete.
+        // The oldest relay goes first, so that proposals rarely compete. A new vote does not wait,
+        // because gossip can take seconds to tell that relay of the promotion.
+        let adds_vote = change.seated.iter().any(|seat| seat.vote.is_some());
         let rank = roster.rank(self.own.uid());
         let goes_first = |uid: &Uid| voters.contains(uid) && roster.rank(*uid) < rank;
         let since = *self.vote.needed_since.get_or_insert(now);
-        if self.heard_relays.keys().any(goes_first) && now < since + 2 * period {
+        if !adds_vote && self.heard_relays.keys().any(goes_first) && now < since + 2 * period {
             return;
         }
         if self.may_decide(&roster)(&voters) {

@@ -27,7 +27,7 @@ use crate::node::clock::{now, sleep_until};
 use crate::node::core::Core;
 use crate::node::observers::{Counters, log_error};
 use crate::roster::pdu::Pdu;
-use crate::roster::{Cause, Config, End, Failover, Mode, Output, Standing};
+use crate::roster::{Cause, Config, End, Failover, Mode, Output, Seat, Standing};
 
 /// Drives the failover state machine of the node's current incarnation.
 pub(crate) struct FailoverDriver {
@@ -120,9 +120,10 @@ impl FailoverDriver {
     /// a lease again.
     pub(crate) fn apply(&mut self, membership: &mut Membership) {
         let roster = self.standing.roster.as_ref().filter(|_| self.machine.is_seated());
-        membership.handle_seats(
-            roster.map(|roster| roster.seats().iter().map(|seat| seat.node.uid()).collect()),
-        );
+        let uids = |seats: &[Seat]| seats.iter().map(|seat| seat.node.uid()).collect();
+        let active = roster.filter(|_| self.standing.is_active());
+        let voters = active.map(|roster| uids(roster.voters())).unwrap_or_default();
+        membership.handle_seats(roster.map(|roster| uids(roster.seats())), voters);
         let mut nodes = Vec::new();
         for (node, cause) in self.evicted.drain(..) {
             tracing::warn!(member = %node, reason = %cause, "member evicted from the roster");
