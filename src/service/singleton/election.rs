@@ -303,10 +303,12 @@ impl Candidate {
         (self.phase, self.backoff_until) = (Phase::Idle, Some(now + CLAIM_RETRY_DELAY));
     }
 
-    /// Notes that the run has ended, by itself or on request. Returns the answer for the claimants
-    /// that were waiting for the stop.
+    /// Notes that the run or the claim has ended, by itself or on request. Returns the answer for
+    /// the claimants that were waiting for the stop.
     pub(super) fn on_stopped(&mut self, now: Instant) -> Answer {
-        if matches!(self.phase, Phase::Running { .. }) {
+        // An aborted claim backs off too. Otherwise, each answer to it would cause another claim
+        // for as long as the reason for the abort lasts.
+        if matches!(self.phase, Phase::Running { .. } | Phase::Claiming { .. }) {
             self.backoff_until = Some(now + RESTART_DELAY);
         }
         self.phase = Phase::Idle;

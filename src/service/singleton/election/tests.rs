@@ -488,3 +488,24 @@ fn claim_restarts_when_member_is_removed_without_answering() {
         [Action::SendClaims { members: vec![node_address(1)], round: 2, number: 1 }]
     );
 }
+
+#[test]
+fn aborted_claim_is_repeated_only_after_a_backoff() {
+    let facts = || ClusterFacts {
+        local_age: Some(Age { up_number: 1, address: node_address(0).address().clone() }),
+        incarnation: Some(1),
+        is_oldest: true,
+        others: [node_address(1)].into(),
+        ..ClusterFacts::default()
+    };
+    let mut candidate = candidate(RunNumbers::default());
+    let start = Instant::now();
+    let mut claims = Vec::new();
+    for now in [start, start + ms(1), start + ms(2), start + RESTART_DELAY] {
+        let mut actions = Vec::new();
+        candidate.update(now, 1, facts(), &mut actions);
+        claims.push(actions.len());
+        candidate.on_stopped(now);
+    }
+    assert_eq!(claims, [1, 0, 0, 1]);
+}
