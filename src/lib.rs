@@ -50,6 +50,7 @@
 //! |---|---|
 //! | Start a node, register actors, resolve paths | [`Node`], [`node`] |
 //! | Send messages | [`RemoteRef`] |
+//! | Stream a reply, or notice a cancellation | [`service::stream`], [`node::Context::cancelled`] |
 //! | Join or leave a cluster, list members | [`node::NodeBuilder::seeds`], [`node::cluster`] |
 //! | Register message types and codecs | [`remote_messages!`], [`codec`] |
 //! | Use existing actors | `adapter` for kameo, ractor, actix and tower; [`node::Mailbox`], [`node::RemoteMessageSink`] |
@@ -209,6 +210,8 @@ mod manual {
     struct GuidesTesting;
     #[doc = include_str!("../docs/guides/python.md")]
     struct GuidesPython;
+    #[doc = include_str!("../docs/guides/streams.md")]
+    struct GuidesStreams;
     #[cfg(feature = "page")]
     #[doc = include_str!("../docs/operations/deployment.md")]
     struct OperationsDeployment;

@@ -105,11 +105,13 @@ const SERVICE_LAYERS: &[(&str, u8)] = &[
     ("takeover", 0),
     ("state", 1),
     ("watch", 1),
-    ("group", 2),
-    ("singleton", 3),
-    ("journal", 3),
-    ("entity", 4),
-    ("mod", 5),
+    ("stream", 1),
+    ("catalog", 2),
+    ("group", 3),
+    ("singleton", 4),
+    ("journal", 4),
+    ("entity", 5),
+    ("mod", 6),
 ];
 
 /// Names that the protocol crate must not use, because its caller supplies the time and the random

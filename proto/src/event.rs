@@ -74,13 +74,16 @@ pub enum Reason {
     /// The timeout of an ask expired while the ask was queued, so the actor skipped the ask. Only
     /// the actor's node reports this reason; the caller sees a timeout.
     Expired,
+    /// The caller dropped an ask while the ask was queued, so the actor skipped the ask. Only the
+    /// actor's node reports this reason, and does not log it.
+    Cancelled,
 }
 
 impl Reason {
     /// All reasons, in the order of their counters.
     ///
     /// The array grows when a reason is added; write `Reason::ALL.len()` where a length is needed.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::UnknownPath,
         Self::UnknownManifest,
         Self::NotAccepted,
@@ -103,6 +106,7 @@ impl Reason {
         Self::TooLarge,
         Self::SchemaMismatch,
         Self::Expired,
+        Self::Cancelled,
     ];
 
     /// Returns the reason as a short phrase.
@@ -131,6 +135,7 @@ impl Reason {
             Self::TooLarge => "too large for the peer",
             Self::SchemaMismatch => "schema mismatch",
             Self::Expired => "ask expired",
+            Self::Cancelled => "ask cancelled",
         }
     }
 
@@ -160,7 +165,8 @@ impl Reason {
             | Self::Malformed
             | Self::Quarantined
             | Self::SchemaMismatch
-            | Self::Expired => false,
+            | Self::Expired
+            | Self::Cancelled => false,
         }
     }
 
@@ -169,7 +175,7 @@ impl Reason {
     #[must_use]
     pub const fn for_peer(self) -> Self {
         match self {
-            Self::Expired => Self::MailboxFull,
+            Self::Expired | Self::Cancelled => Self::MailboxFull,
             known => known,
         }
     }

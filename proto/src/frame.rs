@@ -19,6 +19,7 @@
 //! | 12 PACKED | [`ClusterFrame::Packed`] | The link, which dispatches the contained frames |
 //! | 13 BULK | [`ClusterFrame::Bulk`] | The link, which reads its second stream |
 //! | 14 ROSTER | [`roster_pdu`] | The failover protocol |
+//! | 15 CANCEL | [`cancelled_ask`] | The receiver's record of cancelled asks |
 //! | Other | [`ClusterFrame::Unknown`] | None; the frame is counted and skipped |
 
 use std::time::Duration;
@@ -121,12 +122,20 @@ pub fn roster_pdu(raw: RawFrame<'_>) -> Option<&[u8]> {
     (raw.kind == FrameKind::ROSTER).then_some(raw.body)
 }
 
+/// Returns the correlation number in a `CANCEL` frame, or `None` for other frames.
+///
+/// [`ClusterFrame`] reports this kind as unknown, for the same reason as [`roster_pdu`].
+pub fn cancelled_ask(raw: RawFrame<'_>) -> Option<u64> {
+    let correlation = raw.body.first_chunk().filter(|_| raw.kind == FrameKind::CANCEL)?;
+    Some(u64::from_be_bytes(*correlation))
+}
+
 /// Returns whether a frame may take effect before tells and replies that were sent earlier.
 ///
 /// A `Goodbye` must not overtake, because all frames after a `Goodbye` are ignored.
 pub fn may_overtake(raw: RawFrame<'_>) -> bool {
     match raw.kind {
-        FrameKind::GOSSIP | FrameKind::FAILURE | FrameKind::ROSTER => true,
+        FrameKind::GOSSIP | FrameKind::FAILURE | FrameKind::ROSTER | FrameKind::CANCEL => true,
         FrameKind::CONTROL => !matches!(decode_pdu(raw.body), Ok(ControlPdu::Goodbye)),
         _ => false,
     }
@@ -273,6 +282,14 @@ pub fn encode_gossip(pdu: &[u8], out: &mut Vec<u8>) -> Result<(), FrameFault> {
 pub fn encode_roster(pdu: &[u8], out: &mut Vec<u8>) -> Result<(), FrameFault> {
     let mark = wire::begin(out, FrameKind::ROSTER);
     out.extend_from_slice(pdu);
+    wire::finish(out, mark, wire::DEFAULT_LIMIT)?;
+    Ok(())
+}
+
+/// Appends a `CANCEL` frame for the ask with this correlation number.
+pub fn encode_cancel(correlation: u64, out: &mut Vec<u8>) -> Result<(), FrameFault> {
+    let mark = wire::begin(out, FrameKind::CANCEL);
+    out.extend_from_slice(&correlation.to_be_bytes());
     wire::finish(out, mark, wire::DEFAULT_LIMIT)?;
     Ok(())
 }

@@ -2,6 +2,7 @@
 //! its ask.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use crate::event::{DeadLetter, Reason};
 use crate::node::ask::Answer;
@@ -36,7 +37,7 @@ impl Losses {
             if !self.is_service_message(&undelivered) {
                 count += 1;
                 let unnoticed = u64::from(!undelivered.is_ask());
-                self.record_unsent(reason, 1, unnoticed, || {
+                self.record_unsent(peer, reason, 1, unnoticed, || {
                     dead_letter_for(reason, peer, undelivered, detail)
                 });
             }
@@ -74,7 +75,7 @@ impl Losses {
     fn discard_one(&self, peer: &Peer, undelivered: Undelivered<'_>, reason: Reason, detail: &str) {
         if !self.is_service_message(&undelivered) {
             let unnoticed = u64::from(!undelivered.is_ask());
-            self.record_unsent(reason, 1, unnoticed, || {
+            self.record_unsent(peer, reason, 1, unnoticed, || {
                 dead_letter_for(reason, peer, undelivered, detail)
             });
         }
@@ -135,7 +136,7 @@ impl Losses {
     /// Records frames that may be lost because a link broke.
     pub(crate) fn lost(&self, peer: &Peer, reason: Reason, count: u64) {
         let unnoticed = count.saturating_sub(peer.outbox.take_handled_losses());
-        self.record_unsent(reason, count, unnoticed, || {
+        self.record_unsent(peer, reason, count, unnoticed, || {
             let mut letter = DeadLetter::new(reason);
             letter.peer = Some(peer.address.clone());
             letter.count = count;
@@ -158,12 +159,15 @@ impl Losses {
     /// excludes asks, because their callers are notified.
     fn record_unsent(
         &self,
+        peer: &Peer,
         reason: Reason,
         count: u64,
         unnoticed: u64,
         letter: impl FnOnce() -> DeadLetter,
     ) {
-        Counters::add(&self.observers.counters.unsent, unnoticed);
+        if !peer.has_vanished.load(Ordering::Relaxed) {
+            Counters::add(&self.observers.counters.unsent, unnoticed);
+        }
         self.observers.dead_letter(reason, count, letter);
     }
 }

@@ -222,8 +222,9 @@ impl RemoteRef {
     ///
     /// # Cancel safety
     ///
-    /// This method is cancel safe. Dropping the future releases the pending ask, but the actor may
-    /// still process the message.
+    /// This method is cancel safe. Dropping the future cancels the ask: the actor skips the message
+    /// if it is still queued, and a running handler can [notice](crate::node::Context::cancelled)
+    /// the cancellation. The actor may still have processed the message.
     ///
     /// # Errors
     ///
@@ -311,7 +312,7 @@ impl RemoteRef {
         }
     }
 
-    fn unreached_error(&self) -> AskError {
+    pub(crate) fn unreached_error(&self) -> AskError {
         let reason = self.peer.view().last_error_message();
         AskError::Unreached { why: reason.unwrap_or_else(|| "no response yet".to_owned()) }
     }
@@ -327,14 +328,19 @@ impl RemoteRef {
     }
 
     /// Opens an ask on behalf of `reply_to`, and calls `offer` to send it.
-    fn relay_with(
+    pub(super) fn relay_with(
         &self,
         reply_to: ReplyTo,
         offer: impl FnOnce(AskHeader<'_>) -> Result<(), SendFailure>,
     ) -> Result<(), AskError> {
         let wait = reply_to.wait().unwrap_or(DEFAULT_RELAY_TIMEOUT).min(MAX_RELAY_TIMEOUT);
         let formats = reply_to.formats();
+        let (from, original) = reply_to.listen_for_cancel();
         let open = self.open_ask(reply_to.into_completion(wait), wait)?;
+        from.cancellations.forward(original, &self.peer, open.correlation);
+        if from.cancellations.contains(original) {
+            return Ok(());
+        }
         let ask = AskHeader { formats: formats.as_deref(), ..open.header(wait) };
         offer(ask).map_err(TellError::from)?;
         std::mem::forget(open);
@@ -651,7 +657,7 @@ struct EncodedMessage {
     bytes: Vec<u8>,
 }
 
-/// A guard that removes a pending ask when the caller finishes or is cancelled.
+/// A guard that cancels a pending ask when the caller stops waiting.
 pub(super) struct OpenAsk<'a> {
     peer: &'a Peer,
     correlation: u64,
@@ -665,7 +671,7 @@ impl OpenAsk<'_> {
 
 impl Drop for OpenAsk<'_> {
     fn drop(&mut self) {
-        self.peer.asks.cancel(self.correlation);
+        self.peer.cancel_ask(self.correlation);
     }
 }
 

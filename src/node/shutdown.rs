@@ -34,7 +34,7 @@ pub struct ShutdownReport {
     /// The number of tells and replies that were not flushed, or may not have arrived.
     ///
     /// Each such message is a dead letter. Asks are not counted, because their callers receive an
-    /// error.
+    /// error. Nor are messages to clients that had already disconnected.
     pub unflushed: u64,
     /// Whether all associations and actors ended cleanly before the deadline, and services handed
     /// off everything that only this node held.
@@ -257,6 +257,8 @@ impl Shutdown {
         }
         core.peers.local().outbox.close();
         for peer in core.peers.remote() {
+            let has_vanished = peer.address.is_nowhere() && !peer.is_linked();
+            peer.has_vanished.store(has_vanished, Ordering::Relaxed);
             peer.outbox.close();
             peer.stop();
         }

@@ -86,7 +86,6 @@ impl Tasks {
     }
 
     /// Runs disk I/O on a blocking thread. Returns `None` if `work` panics.
-    #[cfg(feature = "store")]
     pub(crate) async fn run_blocking<T>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,

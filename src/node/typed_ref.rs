@@ -141,7 +141,7 @@ impl<A> TypedRef<A> {
     ///
     /// # Cancel safety
     ///
-    /// This method is cancel safe. Dropping the future releases the pending ask, but the actor may
+    /// This method is cancel safe. Dropping the future cancels the ask, but the actor may
     /// still process the message.
     pub async fn ask<M: RemoteMessage>(
         &self,

@@ -117,8 +117,23 @@ impl RemoteRef {
                 answer.await
             }
         };
+        std::mem::forget(open);
         let stopped = Err(AskError::Failed(Reason::NodeStopped));
         result.unwrap_or(stopped).map_err(|error| self.refine_timeout(error))
+    }
+
+    /// Forwards an incoming ask in encoded form, like [`relay`](Self::relay).
+    #[cfg(feature = "entities")]
+    pub(crate) fn relay_encoded(
+        &self,
+        sender: &str,
+        (wire_name, payload): (&str, &[u8]),
+        reply_to: crate::node::peer::reply_to::ReplyTo,
+    ) -> Result<(), AskError> {
+        self.relay_with(reply_to, |ask| {
+            let name = resolve_name(self.peer(), wire_name).map_err(SendFailure::other)?;
+            self.offer_untyped(Some(sender), name, payload, Some(ask), false)
+        })
     }
 
     /// Encodes a value in a version and format that the peer accepts, so that a service can embed

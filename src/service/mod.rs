@@ -1,5 +1,5 @@
-//! Services built on top of a node: death watch, shared state, groups, singletons, entities and
-//! journals.
+//! Services built on top of a node: death watch, streamed replies, shared state, groups,
+//! singletons, entities and journals.
 //!
 //! The services form layer 5 and use only the general interfaces of a node. `node/` does not depend
 //! on any service, so `NodeBuilder::start` is defined here and supplies the list of services.
@@ -13,6 +13,7 @@ macro_rules! codecs {
     }};
 }
 
+mod catalog;
 #[cfg(feature = "entities")]
 pub mod entity;
 pub mod group;
@@ -22,6 +23,7 @@ mod pause;
 mod routing;
 pub mod singleton;
 pub mod state;
+pub mod stream;
 mod takeover;
 pub mod watch;
 
@@ -32,7 +34,9 @@ use crate::node::{Node, NodeBuilder, StartError};
 const SERVICES: &[ServicePlan] = &[
     watch::SERVICE,
     watch::TERMINATED_SERVICE,
+    stream::SERVICE,
     state::SERVICE,
+    catalog::SERVICE,
     group::SERVICE,
     singleton::SERVICE,
     #[cfg(feature = "entities")]

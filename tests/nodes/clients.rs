@@ -55,9 +55,22 @@ async fn client_receives_replies_and_tells_over_its_own_link() {
 async fn client_neither_listens_nor_joins() {
     let listens = client(&Net::Tcp).listen("tcp://127.0.0.1:0").start().await;
     assert!(matches!(listens, Err(StartError::ClientListens)));
-    let joins = client(&Net::Tcp).seeds(["tcp://127.0.0.1:1"]).start().await;
-    assert!(matches!(joins, Err(StartError::NoMembership)));
+    let invalid = client(&Net::Tcp).seeds(["nonsense"]).start().await;
+    assert!(matches!(invalid, Err(StartError::Seed(_))));
     let node = client(&Net::Tcp).start().await.unwrap();
     assert!(node.cluster().join(["tcp://127.0.0.1:1"]).await.is_err());
     assert!(within("the shutdown", node.shutdown(LONG)).await.in_time);
+}
+
+#[tokio::test]
+async fn client_finds_a_group_through_an_alias_and_skips_a_dead_seed() {
+    let server = Net::Tcp.node_with(|_| {}).await;
+    let double = async |Double(number): Double, cx: &mut Context| cx.reply(&Doubled(2 * number));
+    server.spawn("/user/double", double).unwrap();
+    server.group("doublers").join("/user/double").unwrap();
+    let stopped = Net::Tcp.node_with(|_| {}).await;
+    stopped.shutdown(LONG).await;
+    let seeds = [stopped.address().to_string(), format!("localhost:{}", server.address().port())];
+    let client = client(&Net::Tcp).seeds(seeds).start().await.unwrap();
+    assert_eq!(client.group("doublers").ask_any(&Double(4), LONG).await, Ok(Doubled(8)));
 }

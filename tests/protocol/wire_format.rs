@@ -6,7 +6,7 @@ use proptest::prelude::{Just, Strategy, any, prop_assert, prop_assert_eq, prop_o
 
 use tellwire::wire::{
     self, ChunkHeader, ChunkStart, DEFAULT_LIMIT, Define, Extensions, Failure, FrameDecoder,
-    FrameError, FrameKind, HelloPrefix, ReplyHeader, TellHeader, TextId, TextRef,
+    FrameError, FrameKind, HelloPrefix, RawFrame, ReplyHeader, TellHeader, TextId, TextRef,
 };
 
 /// Returns the bytes of a single frame, whose body is appended by `encode`.
@@ -197,6 +197,16 @@ fn failure_has_its_golden_bytes_and_bounded_text() {
     body.push(b'!');
     assert_eq!(Failure::parse(&body), Err(FrameError::TextLength { len: 1025 }));
     assert_eq!(Failure::parse(&body[..7]), Err(FrameError::Truncated { what: "correlation" }));
+}
+
+#[test]
+fn cancel_has_its_golden_bytes() {
+    let mut bytes = Vec::new();
+    tellwire::frame::encode_cancel(0x0102, &mut bytes).unwrap();
+    assert_eq!(bytes, [0, 0, 0, 9, 15, 0, 0, 0, 0, 0, 0, 1, 2]);
+    let parse = |body| tellwire::frame::cancelled_ask(RawFrame { kind: FrameKind::CANCEL, body });
+    assert_eq!(parse(&bytes[5..]), Some(0x0102));
+    assert_eq!(parse(&bytes[5..12]), None);
 }
 
 #[test]

@@ -7,6 +7,8 @@
 mod failing;
 
 mod barriers;
+mod cancellation;
+mod clients;
 mod clocks;
 #[cfg(feature = "store")]
 mod competing_consumers;
@@ -38,3 +40,4 @@ mod routing;
 mod settings;
 mod singletons;
 mod state_replication;
+mod streams;

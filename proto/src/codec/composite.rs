@@ -23,7 +23,7 @@ use super::macros::Linked;
 use super::part::Write;
 use super::{
     Bincode, Codec, CodecEntry, CodecError, CodecFault, Encoding, Origin, RemoteMessage,
-    catch_panic,
+    catch_panic, decode_reply,
 };
 use crate::hash;
 
@@ -33,6 +33,9 @@ trait Composite: RemoteMessage + Serialize + DeserializeOwned {
     const PART_VERSIONS: [usize; 2];
     /// The manifests of the versions that can be sent, newest first. Unused slots are zeroed.
     const NAMES: [Name; MAX_VERSIONS];
+
+    /// Builds the composite from a reply that has the type of a part.
+    const FROM_PART: FromPart<Self>;
 
     /// Appends the message to `out`, with the parts encoded in the given versions.
     fn write(&self, versions: [usize; 2], out: &mut Vec<u8>) -> Result<(), CodecFault>;
@@ -47,7 +50,8 @@ trait Composite: RemoteMessage + Serialize + DeserializeOwned {
 macro_rules! composite {
     (
         $($part:ident $index:tt),* => $message:ty,
-        $kind:literal, $is_failure:expr, $error_text:expr, $write:expr, $decodable:expr
+        $kind:literal, $is_failure:expr, $error_text:expr, $write:expr, $decodable:expr,
+        $from_part:expr
     ) => {
         impl<$($part),*> RemoteMessage for $message
         where
@@ -82,6 +86,8 @@ macro_rules! composite {
                 }
                 names
             };
+
+            const FROM_PART: FromPart<Self> = $from_part;
 
             fn write(&self, versions: [usize; 2], out: &mut Vec<u8>) -> Result<(), CodecFault> {
                 let write: fn(&Self, [usize; 2], &mut Vec<u8>) -> Result<(), CodecFault> = $write;
@@ -130,7 +136,8 @@ composite!(
             errors.iter().map(with).collect::<Vec<_>>()
         };
         decodable_part_versions::<T>().into_iter().flat_map(with_each).collect()
-    }
+    },
+    |_, _, _| None
 );
 
 composite!(
@@ -149,6 +156,11 @@ composite!(
             })
         };
         decodable_part_versions::<T>().into_iter().map(with).collect()
+    },
+    |found, wire_name, bytes| {
+        let is_unit = || decode_reply::<()>(found, wire_name, bytes).is_ok();
+        let part = decode_reply::<T>(found, wire_name, bytes).ok();
+        (part.is_some() || is_unit()).then_some(part)
     }
 );
 
@@ -168,28 +180,39 @@ composite!(
             })
         };
         decodable_part_versions::<T>().into_iter().map(with).collect()
-    }
+    },
+    |_, _, _| None
 );
 
 /// A function that decodes a message by wire name, or returns `None` if the name is not a version
 /// of `M`.
 type DecodeNamed<M> = fn(&str, &[u8]) -> Option<Result<M, CodecError>>;
 
+/// A function that converts a reply of another type into an `M`, given its registry entry, wire
+/// name and bytes. An `Option<T>` accepts a `T` and `()`, which is how other languages reply.
+type FromPart<M> = fn(Option<&'static CodecEntry>, &str, &[u8]) -> Option<M>;
+
 /// The additional encoding and decoding support of a composite message type.
 pub struct MadeOf<M: 'static> {
     decodable_versions: fn() -> Vec<DecodableVersion<M>>,
     decode: DecodeNamed<M>,
-    /// The JSON encoding for untyped callers, if the `admin` feature is enabled.
+    pub(super) from_part: FromPart<M>,
+    /// The JSON encoding for untyped callers, if the `json` feature is enabled.
     #[doc(hidden)]
     pub in_json: Option<&'static Encoding<M>>,
 }
 
 const fn composite_support<M: Composite>() -> MadeOf<M> {
-    #[cfg(feature = "admin")]
+    #[cfg(feature = "json")]
     let in_json = Some(AllVersions::<M>::IN_JSON);
-    #[cfg(not(feature = "admin"))]
+    #[cfg(not(feature = "json"))]
     let in_json = None;
-    MadeOf { decodable_versions: M::decodable_versions, decode: decode_named, in_json }
+    MadeOf {
+        decodable_versions: M::decodable_versions,
+        decode: decode_named,
+        from_part: M::FROM_PART,
+        in_json,
+    }
 }
 
 impl<M: 'static> fmt::Debug for MadeOf<M> {
@@ -209,7 +232,7 @@ pub(super) fn decode<M: RemoteMessage>(
 
 fn decode_named<M: Composite>(wire_name: &str, bytes: &[u8]) -> Option<Result<M, CodecError>> {
     let (codec, manifest) = wire_name.split_once(':')?;
-    #[cfg(feature = "admin")]
+    #[cfg(feature = "json")]
     if (codec, manifest) == (<CompositeJson as Codec<M>>::NAME, M::MANIFEST) {
         let decoded = catch_panic(|| CompositeJson::decode(bytes));
         let to_error = |fault| CodecError { manifest: M::MANIFEST, codec: "json", fault };
@@ -293,7 +316,7 @@ fn entry<M: Composite>(wire_name: &str) -> Option<&'static CodecEntry> {
             entry(&version.name)
         };
         let entries = AllVersions::<M>::ENTRIES.into_iter().zip(&cache.versions).map(to_entry);
-        #[cfg(feature = "admin")]
+        #[cfg(feature = "json")]
         let entries =
             entries.chain([CodecEntry::reading::<M, CompositeJson, ()>(M::MANIFEST, ORIGIN)]);
         entries.collect()
@@ -333,10 +356,10 @@ fn decode_version<M: Composite>(index: usize, bytes: &[u8]) -> Result<M, CodecFa
 }
 
 /// The codec for composites in serde's standard JSON representation, for untyped callers.
-#[cfg(feature = "admin")]
+#[cfg(feature = "json")]
 struct CompositeJson;
 
-#[cfg(feature = "admin")]
+#[cfg(feature = "json")]
 impl<M: Serialize + DeserializeOwned> Codec<M> for CompositeJson {
     const NAME: &'static str = "json";
 
@@ -395,7 +418,7 @@ impl<M: Composite> AllVersions<M> {
         lists
     };
     const ALL: &'static [&'static [Encoding<M>]] = &Self::LISTS;
-    #[cfg(feature = "admin")]
+    #[cfg(feature = "json")]
     const IN_JSON: &'static Encoding<M> = &Encoding::new::<CompositeJson>(M::MANIFEST, None);
     /// The encodings of a type without older versions. Most types have none, and this constant
     /// avoids compiling code for the unused versions.

@@ -342,10 +342,22 @@ pub(crate) fn decode_with<M: 'static>(
 /// Decodes a reply with the registry entry `found`, if there is such an entry.
 ///
 /// An unregistered reply is still decoded if its wire name is exactly the wire name of `R`, or if
-/// `R` is a composite and the name belongs to one of its versions.
+/// `R` is a composite and the name belongs to one of its versions. An `Option<T>` is also decoded
+/// from a `T` or `()`.
 #[inline]
 #[doc(hidden)]
 pub fn decode_reply<R: RemoteMessage>(
+    found: Option<&'static CodecEntry>,
+    wire_name: &str,
+    bytes: &[u8],
+) -> Result<R, DecodeError> {
+    let decoded = decode_exactly(found, wire_name, bytes);
+    let Some(composite) = R::MADE else { return decoded };
+    decoded.or_else(|error| (composite.from_part)(found, wire_name, bytes).ok_or(error))
+}
+
+#[inline]
+fn decode_exactly<R: RemoteMessage>(
     found: Option<&'static CodecEntry>,
     wire_name: &str,
     bytes: &[u8],

@@ -37,7 +37,7 @@ const fn wildcard_entry<const FORMAT: usize>() -> CodecEntry {
 pub static ANY_JSON: &[CodecEntry] = &[
     wildcard_entry::<0>(),
     // Such a node may also make typed asks, and can decode JSON composites only with this feature.
-    #[cfg(feature = "admin")]
+    #[cfg(feature = "json")]
     wildcard_entry::<6>(),
 ];
 /// The registry entries of a node that accepts replies of any type in every format.

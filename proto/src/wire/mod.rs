@@ -245,6 +245,8 @@ impl FrameKind {
     pub const BULK: Self = Self(13);
     /// A message of the failover protocol. Sent only to members that have announced support.
     pub const ROSTER: Self = Self(14);
+    /// The notice that the caller of an ask has stopped waiting.
+    pub const CANCEL: Self = Self(15);
 }
 
 /// A violation of the wire format.

@@ -107,6 +107,12 @@ pub enum ReplyError {
     /// The reply was refused, like a failed tell.
     #[error(transparent)]
     Tell(#[from] TellError),
+    /// The caller's node already has the maximum number of open streams on this node.
+    #[error("too many open streams for this peer (limit {limit})")]
+    TooManyStreams {
+        /// The maximum number of open streams per peer.
+        limit: usize,
+    },
 }
 
 debug_in_words!(ReplyError);
@@ -149,6 +155,45 @@ impl Context {
     #[must_use]
     pub fn is_ask(&self) -> bool {
         self.reply.as_ref().is_some_and(|reply| reply.callback().is_none())
+    }
+
+    /// Returns whether the message is an ask whose caller has stopped waiting, because the caller
+    /// has dropped the ask or timed out.
+    #[must_use]
+    pub fn is_cancelled(&self) -> bool {
+        self.reply.as_ref().is_some_and(ReplyTo::is_cancelled)
+    }
+
+    /// Returns a future that completes when the current ask is [cancelled](Self::is_cancelled).
+    ///
+    /// The node never interrupts a handler because of a cancellation. For a tell, or after the
+    /// reply handle has been taken or used, the future never completes.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use tellwire::node::{Context, ReplyError};
+    ///
+    /// async fn report(query: String, cx: &mut Context) -> Result<(), ReplyError> {
+    ///     tokio::select! {
+    ///         rows = count_rows(&query) => cx.reply(&rows),
+    ///         () = cx.cancelled() => Ok(()),
+    ///     }
+    /// }
+    /// # async fn count_rows(_: &str) -> u64 { 0 }
+    /// ```
+    ///
+    /// # Cancel safety
+    ///
+    /// The future is cancel safe.
+    pub fn cancelled(&self) -> impl Future<Output = ()> + Send + use<> {
+        let cancelled = self.reply.as_ref().map(ReplyTo::cancelled);
+        async move {
+            match cancelled {
+                Some(cancelled) => cancelled.await,
+                None => std::future::pending().await,
+            }
+        }
     }
 
     /// Takes the reply handle, in order to reply later or from another task.

@@ -89,10 +89,16 @@ pub(crate) fn check_name(name: &str) -> Result<(), EffectError> {
 pub(crate) fn encode_payload<M: RemoteMessage>(message: &M) -> Result<Vec<u8>, EffectError> {
     let mut payload = Vec::new();
     encode(message, &mut payload)?;
-    if payload.len() > MAX_PAYLOAD_BYTES {
-        return Err(EffectError::TooLarge { size: payload.len(), limit: MAX_PAYLOAD_BYTES });
-    }
+    check_size(&payload)?;
     Ok(payload)
+}
+
+/// Checks the size of an effect's encoded message.
+pub(crate) fn check_size(payload: &[u8]) -> Result<(), EffectError> {
+    match payload.len() {
+        0..=MAX_PAYLOAD_BYTES => Ok(()),
+        size => Err(EffectError::TooLarge { size, limit: MAX_PAYLOAD_BYTES }),
+    }
 }
 
 const MAX_NAME_BYTES: usize = 128;

@@ -44,9 +44,9 @@ use crate::path::ActorPath;
 
 /// An actor that handles messages of type `M` sequentially.
 ///
-/// An ask whose timeout passes while the ask is queued is skipped, and becomes a dead letter with
-/// [`Reason::Expired`](crate::event::Reason::Expired). If a peer reads replies more slowly than the
-/// actor produces them, the peer's messages wait while the actor serves other peers.
+/// An ask that times out or is dropped by its caller while queued is skipped, and becomes a dead
+/// letter. If a peer reads replies more slowly than the actor produces them, the peer's messages
+/// wait while the actor serves other peers.
 ///
 /// The trait is implemented for async closures of the form
 /// `async |message: M, cx: &mut Context| { … }`, which may return `()` or a `Result`, and cannot

@@ -168,7 +168,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             return self.pop_while_paused(message);
         }
         let envelope = self.inbox.pop(message)?;
-        if envelope.is_paused() || envelope.is_expired() {
+        if envelope.is_paused() || envelope.is_cancelled() {
             return Some(self.screen(envelope, message));
         }
         Some(envelope)
@@ -180,7 +180,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         if let Some(resumed) = self.paused.pop() {
             // The envelope of a resumed message already contains the route.
             self.inbox.take_source_of_last();
-            return Some(unless_expired(resumed, message));
+            return Some(unless_cancelled(resumed, message));
         }
         let envelope = self.inbox.pop(message)?;
         Some(self.screen(envelope, message))
@@ -194,7 +194,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         envelope.source = envelope.source.or(self.inbox.take_source_of_last());
         let has_capacity = |peer: &_| self.context.core.may_hold_more(peer);
         match self.paused.admit(Delivery::new(decoded, envelope), has_capacity) {
-            Some(delivery) => unless_expired(delivery, message),
+            Some(delivery) => unless_cancelled(delivery, message),
             None => Envelope::default(),
         }
     }
@@ -308,11 +308,11 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     }
 }
 
-/// Moves the message of `delivery` into `message` and returns its envelope, or skips an expired
+/// Moves the message of `delivery` into `message` and returns its envelope, or skips a cancelled
 /// ask.
-fn unless_expired<T>(delivery: Delivery<T>, message: &mut Option<T>) -> Envelope {
-    if delivery.envelope.is_expired() {
-        delivery.envelope.drop_expired();
+fn unless_cancelled<T>(delivery: Delivery<T>, message: &mut Option<T>) -> Envelope {
+    if delivery.envelope.is_cancelled() {
+        delivery.envelope.skip();
         return Envelope::default();
     }
     *message = Some(delivery.message);

@@ -28,9 +28,9 @@ use tokio::sync::Notify;
 
 use crate::codec::CodecEntry;
 use crate::event::Reason;
-use crate::node::ask::unanswered::Unanswered;
 #[cfg(feature = "admin")]
 use crate::node::ask::unanswered::UnresponsiveActor;
+use crate::node::ask::unanswered::{Unanswered, is_service};
 use crate::node::clock::now;
 use crate::node::outbox::acks::{LaneCounts, Position};
 
@@ -171,14 +171,14 @@ impl Asks {
     }
 
     /// Records the position of an ask among the frames to the peer. Fails the ask if its frame has
-    /// been lost or discarded in the meantime.
-    pub(crate) fn mark_sent(&self, correlation: u64, position: Position) {
+    /// been lost or discarded in the meantime. Returns `false` if the ask is no longer pending.
+    pub(crate) fn mark_sent(&self, correlation: u64, position: Position) -> bool {
         let mut inner = self.inner.lock();
         match inner.pending.get_mut(&correlation) {
             // An ask whose reply has arrived must not fail when its link breaks.
-            Some(ask) if ask.has_reply => return,
+            Some(ask) if ask.has_reply => return true,
             Some(ask) => ask.position = Some(position),
-            None => {}
+            None => return false,
         }
         let failed_range =
             inner.failed_ranges.into_iter().flatten().find(|(passed, _)| passed.covers(position));
@@ -186,6 +186,7 @@ impl Asks {
         if let Some((_, reason)) = failed_range {
             self.complete(correlation, Answer::Failed(reason));
         }
+        true
     }
 
     /// Clears the positions of asks that were removed from their lane. The asks get new positions
@@ -199,15 +200,16 @@ impl Asks {
         }
     }
 
-    /// Removes an ask whose caller has stopped waiting.
-    pub(crate) fn cancel(&self, correlation: u64) {
+    /// Removes an ask whose caller has stopped waiting. Returns whether the peer may be working for
+    /// the ask. That includes an ask with an unread reply, because the reply may open a stream.
+    pub(crate) fn cancel(&self, correlation: u64) -> bool {
         let mut inner = self.inner.lock();
         let cancelled = inner.pending.remove(&correlation);
-        if let Some(ask) = cancelled.as_ref().filter(|ask| ask.position.is_some()) {
-            inner.unanswered.record_cancelled(&ask.target);
-        }
+        let sent = cancelled.as_ref().filter(|ask| ask.position.is_some());
+        sent.into_iter().for_each(|ask| inner.unanswered.record_cancelled(&ask.target));
         drop(inner);
-        drop(cancelled);
+        let has_left = |ask: &PendingAsk| ask.position.is_some() || ask.has_reply;
+        cancelled.is_none_or(|ask| has_left(&ask) && !is_service(&ask.target))
     }
 
     /// Completes an ask, and returns its position among the frames to the peer. An unknown

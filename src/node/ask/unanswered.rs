@@ -115,7 +115,7 @@ impl Unanswered {
 }
 
 /// Returns whether a path belongs to a built-in service.
-fn is_service(target: &str) -> bool {
+pub(super) fn is_service(target: &str) -> bool {
     target.starts_with("/system/")
 }
 

@@ -13,6 +13,7 @@ use crate::membership::settings::ClusterSettings;
 use crate::node::StartError;
 use crate::node::clock::{Moment, now};
 use crate::node::cluster::Cluster;
+use crate::node::cluster::client_seeds::ClientSeeds;
 use crate::node::cluster::discovery::DiscoveryParts;
 use crate::node::cluster::gossiper::{self, Founding};
 use crate::node::cluster::members_file::{MembersFile, MembersRecord};
@@ -73,17 +74,16 @@ impl ClusterPlan {
     /// Creates the membership state machine, its inbox and the `Cluster` handle. The machine starts
     /// joining if there are seeds.
     ///
-    /// `schemes` lists the schemes of the node's transports, `started_at` is the start time, and
-    /// `seed` initializes the machine's random number generator.
+    /// `started_at` is the start time, and `seed` initializes the machine's random number
+    /// generator.
     pub(crate) fn prepare(
         self,
         local: &UniqueAddress,
-        schemes: Vec<&'static str>,
+        rules: SeedRules,
         settings: &Settings,
         started_at: Moment,
         seed: u64,
     ) -> Result<Prepared, StartError> {
-        let rules = SeedRules { own_address: local.address().clone(), schemes };
         let known = self.known_nodes(&rules)?;
         let source =
             self.seeds_from.clone().map(|seeds| SeedsSource { seeds, rules: rules.clone() });
@@ -155,6 +155,21 @@ impl ClusterPlan {
             cluster.discovery_parts(known.given, known.file, known.file_seeds, source, join);
         let tasks = Some((gossiper::GossiperParts { machine, channels, founding }, discovery));
         Ok(Prepared { cluster, sink, tasks, members_file: known.members_file })
+    }
+
+    /// Removes the seeds from the plan of a client, which does not join through them. Returns `None`
+    /// if the client has no source of seeds.
+    pub(crate) fn take_client_seeds(
+        &mut self,
+        rules: &SeedRules,
+    ) -> Result<Option<ClientSeeds>, SeedError> {
+        let given = rules.parse(std::mem::take(&mut self.seeds))?;
+        let file = self.seeds_file.take().map(|path| SeedsFile { path, rules: rules.clone() });
+        file.as_ref().map(SeedsFile::read).transpose()?;
+        let source =
+            self.seeds_from.take().map(|seeds| SeedsSource { seeds, rules: rules.clone() });
+        let has_seeds = !given.is_empty() || file.is_some() || source.is_some();
+        Ok(has_seeds.then_some(ClientSeeds { given, file, source }))
     }
 
     /// Reads the seeds and the members file. Seeds are an error if a sink replaces the membership.

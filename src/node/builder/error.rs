@@ -87,9 +87,9 @@ pub enum StartError {
     /// The node cannot start joining through the given seeds. This is a configuration error.
     #[error(transparent)]
     Join(#[from] JoinError),
-    /// Seeds were given to a client or to a node with a gossip sink, neither of which can join a
-    /// cluster. This is a configuration error.
-    #[error("a client, or a node with a custom gossip sink, cannot join a cluster")]
+    /// Seeds were given to a node with a gossip sink, which cannot join a cluster. This is a
+    /// configuration error.
+    #[error("a node with a custom gossip sink cannot join a cluster")]
     NoMembership,
     /// The codec registry cannot be built, or lacks a required entry.
     #[error(transparent)]

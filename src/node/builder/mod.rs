@@ -31,6 +31,7 @@ use crate::node::builder::listen_plan::{Bound, ListenPlan};
 #[cfg(feature = "testkit")]
 use crate::node::clock::TestClock;
 use crate::node::clock::WallClock;
+use crate::node::cluster::seeds::SeedRules;
 use crate::node::core::{Core, CoreParts, Entropy};
 use crate::node::hooks::{self, ServicePlan};
 use crate::node::inbound::loopback;
@@ -189,7 +190,11 @@ impl NodeBuilder {
     }
 
     /// Makes the node a client, which only dials out and never joins a cluster. Clients suit
-    /// processes behind NAT and short-lived commands.
+    /// web servers, processes behind NAT and short-lived commands.
+    ///
+    /// With [`seeds`](Self::seeds), a client can send to groups, singletons and entities. It learns
+    /// their locations from any one member, and moves to another member when that member fails. A
+    /// client does not vote, so its failure does not affect the cluster.
     ///
     /// Peers can reply to a client and send to its actors only over a link that the client has
     /// opened, and only while the link is up. A client uses the first [transport](Self::transport)
@@ -384,7 +389,8 @@ impl NodeBuilder {
 
     /// Sets the seeds through which the node joins a cluster at startup. A seed is an address, or
     /// an endpoint in the node's own system (`tcp://host:port`). All nodes should list the seeds in
-    /// the same order.
+    /// the same order. A [client](Self::client) does not join, and uses the seeds to find groups and
+    /// entities.
     ///
     /// A node may form a new cluster only if it is the first seed in its own list, and no other
     /// seed reports being in a cluster.
@@ -566,13 +572,14 @@ impl NodeBuilder {
     }
 
     /// Creates the node, which listens but does not accept peers yet.
-    async fn bind(self, services: &[ServicePlan]) -> Result<Node, StartError> {
+    async fn bind(mut self, services: &[ServicePlan]) -> Result<Node, StartError> {
         let runtime = Handle::try_current().map_err(|_| StartError::NoRuntime)?;
         let service_codecs = services.iter().map(|service| service.codecs);
         let builtin: Vec<_> = service_codecs.chain(self.builtin_codecs).collect();
         let replies =
             self.reply_formats.iter().map(|format| (format!("{format}:{ANY_REPLY}"), None));
         let registry = self.registry.build(&builtin, &self.required)?.with_names(replies)?;
+        let is_client = self.listen_plan.is_client;
         let Bound { address, listeners, transports, plaintext } =
             self.listen_plan.bind(&self.system, &self.entropy).await?;
         let max_message = u32::try_from(self.settings.inbound.max_message).unwrap_or(u32::MAX);
@@ -582,10 +589,12 @@ impl NodeBuilder {
             registry: registry.fingerprint(),
         };
         let schemes = transports.keys().copied().collect();
+        let rules = SeedRules { own_address: identity.local.address().clone(), schemes };
+        let client_seeds = if is_client { self.cluster.take_client_seeds(&rules)? } else { None };
         let started_at = self.clock.moment();
         let seed = self.entropy.next_u64();
         let Prepared { cluster, sink: gossip, tasks: membership, members_file } =
-            self.cluster.prepare(&identity.local, schemes, &self.settings, started_at, seed)?;
+            self.cluster.prepare(&identity.local, rules, &self.settings, started_at, seed)?;
         let bound: Vec<_> = listeners.iter().map(|listener| listener.endpoint().clone()).collect();
         let listens = bound.first().map(tracing::field::display);
         tracing::info!(local = %identity.local, listens, codecs = registry.len(), "node started");
@@ -605,6 +614,7 @@ impl NodeBuilder {
             gossip,
         };
         let core = Core::new(parts, runtime);
+        client_seeds.into_iter().for_each(|seeds| core.slots.insert(Arc::new(seeds)));
         hooks::start_services(&core, &cluster, services);
         core.tasks.spawn_driver(loopback::run(Arc::clone(&core)));
         Ok(Node::new(core, cluster, PendingStartup { listeners, membership, members_file }))

@@ -82,7 +82,8 @@ impl NodeBuilder {
     }
 
     /// Sets a field of [`Settings`] or [`ClusterSettings`] by its path, such as `outbox.max_bytes`,
-    /// from a string such as `16MiB` or `5s`.
+    /// from a string such as `16MiB` or `5s`. The path `downing.strategy` selects a built-in
+    /// strategy, with the values of [`from_env`](Self::from_env).
     ///
     /// Call this method after [`preset`](Self::preset), which replaces all settings.
     ///
@@ -92,6 +93,10 @@ impl NodeBuilder {
     pub fn setting(mut self, path: &str, value: &str) -> Result<Self, SettingError> {
         let invalid = |reason| SettingError { path: path.to_owned(), why: reason };
         let name = variable_name(path);
+        if name == "DOWNING_STRATEGY" {
+            self.cluster.strategy = Some(parse_strategy(value.trim()).map_err(invalid)?);
+            return Ok(self);
+        }
         let is_known = set_by_variable(&mut self.settings, &name, value).map_err(invalid)?
             || set_by_variable(&mut self.cluster.settings, &name, value).map_err(invalid)?;
         if !is_known {

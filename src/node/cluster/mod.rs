@@ -27,6 +27,7 @@
 //! ```
 
 pub(crate) mod address_check;
+pub(crate) mod client_seeds;
 pub(crate) mod dial_back;
 pub(crate) mod discovery;
 pub(crate) mod failover;

@@ -29,7 +29,7 @@ use crate::association::LinkId;
 use crate::association::control::{ControlPdu, Rest};
 use crate::association::handshake::PROOF_NONCE;
 use crate::event::{Reason, RegistryDifference};
-use crate::frame::{ClusterFrame, FrameFault, roster_pdu};
+use crate::frame::{ClusterFrame, FrameFault, cancelled_ask, roster_pdu};
 use crate::membership::pdu::says_no_member;
 use crate::node::ask::Answer;
 use crate::node::clock::now;
@@ -226,6 +226,10 @@ impl Dispatcher {
     fn dispatch_frame_slow(&mut self, raw: RawFrame<'_>) -> Result<Option<Pause>, FrameFault> {
         match ClusterFrame::parse(raw)? {
             ClusterFrame::Unknown if roster_pdu(raw).is_some() => self.handle_roster(raw.body),
+            ClusterFrame::Unknown if cancelled_ask(raw).is_some() => {
+                let cancelled = cancelled_ask(raw).filter(|_| self.is_active);
+                cancelled.into_iter().for_each(|ask| self.from.peer.handle_cancel(ask));
+            }
             ClusterFrame::Control(pdu) => return self.handle_control(pdu),
             ClusterFrame::Proof(pdu) => return Ok(Some(Pause::Proof(pdu))),
             ClusterFrame::Hello(..) => return Err(FrameFault::OutOfTurn),

@@ -216,10 +216,10 @@ impl Envelope {
         }
     }
 
-    /// Returns whether the message is an ask whose timeout has passed.
+    /// Returns whether the message is an ask whose caller has stopped waiting.
     #[inline]
-    pub(crate) fn is_expired(&self) -> bool {
-        self.reply.as_ref().is_some_and(ReplyTo::is_expired)
+    pub(crate) fn is_cancelled(&self) -> bool {
+        self.reply.as_ref().is_some_and(ReplyTo::is_cancelled)
     }
 
     /// Returns whether the message is an ask that should not start yet; see [`paused`].
@@ -228,10 +228,11 @@ impl Envelope {
         self.reply.as_ref().is_some_and(ReplyTo::is_paused)
     }
 
-    /// Skips an expired ask, and reports the ask as a single dead letter with [`Reason::Expired`].
+    /// Skips a [cancelled](Self::is_cancelled) ask, and reports the ask as a single dead letter.
     #[cold]
-    pub(crate) fn drop_expired(self) {
-        self.reject(Reason::Expired);
+    pub(crate) fn skip(self) {
+        let reason = self.reply.as_ref().and_then(ReplyTo::skip_reason);
+        self.reject(reason.unwrap_or(Reason::Cancelled));
     }
 
     /// Reports the message as a dead letter, and notifies the caller or sender.

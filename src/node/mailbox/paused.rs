@@ -166,5 +166,5 @@ async fn wait_for_any(peers: Vec<Arc<Peer>>, expiry: Option<Instant>) {
 /// Returns whether the message is an ask that [`Paused::admit`] would currently pause.
 pub(crate) fn must_wait(envelope: &Envelope) -> bool {
     let has_peer = || envelope.source.as_ref().is_some_and(|source| source.origin.peer().is_some());
-    envelope.is_paused() && !envelope.is_expired() && has_peer()
+    envelope.is_paused() && !envelope.is_cancelled() && has_peer()
 }

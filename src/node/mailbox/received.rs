@@ -28,6 +28,14 @@ pub struct Received {
     pub payload: Vec<u8>,
 }
 
+impl Received {
+    /// Returns the format and the manifest, such as `json:shop.v1.AddItem`.
+    #[must_use]
+    pub fn wire_name(&self) -> String {
+        format!("{}:{}", self.codec, self.manifest)
+    }
+}
+
 impl Delivery<Received> {
     /// Reports a message as a dead letter after the mailbox has accepted the message.
     ///

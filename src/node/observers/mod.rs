@@ -96,7 +96,12 @@ impl Observers {
         describe: impl FnOnce() -> DeadLetter,
     ) {
         self.dead_letter_counts.add(reason, count);
-        self.publish(count, describe);
+        // The caller of a cancelled ask wants it to be skipped, so there is nothing to warn about.
+        if reason != Reason::Cancelled {
+            self.publish(count, describe);
+        } else if self.dead_letters.has_subscribers() {
+            self.dead_letters.publish(describe());
+        }
     }
 
     /// Records a dead letter that a peer reported.

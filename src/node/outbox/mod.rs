@@ -169,6 +169,13 @@ impl Outbox {
         self.settings.max_control_bytes.max(self.settings.max_bytes)
     }
 
+    /// Appends the cancellation of an ask to the peer. Cancellations may fill only half of the
+    /// control lane, so that a burst leaves room for gossip.
+    pub(crate) fn offer_cancel(&self, correlation: u64) -> Result<(), OfferError> {
+        let limit = self.settings.max_control_bytes / 2;
+        self.append_control(limit, |out| frame::encode_cancel(correlation, out))
+    }
+
     /// Appends a gossip PDU to the control lane.
     pub(crate) fn offer_gossip(&self, pdu: &[u8]) -> Result<(), OfferError> {
         if self.inner.lock().is_closed {

@@ -1,5 +1,7 @@
 //! Per-peer state: the outbox, pending asks, flow control, and the gate for inbound frames.
 
+pub(crate) mod caller;
+pub(crate) mod cancellations;
 mod client_certificate;
 pub(crate) mod delayed_ack;
 pub(crate) mod encode;
@@ -36,6 +38,7 @@ use crate::node::clock::now;
 use crate::node::observers::log_invalid_own_frame;
 use crate::node::outbox::acks::Position;
 use crate::node::outbox::{IsFirstLink, OfferError, Outbox, OutgoingReply, ReplyName, WireName};
+use crate::node::peer::cancellations::Cancellations;
 use crate::node::peer::delayed_ack::DelayedAck;
 use crate::node::peer::input::Input;
 use crate::node::peer::negotiation::Negotiation;
@@ -48,6 +51,7 @@ pub(crate) struct Peer {
     pub(crate) address: Address,
     pub(crate) outbox: Outbox,
     pub(crate) asks: Arc<Asks>,
+    pub(crate) cancellations: Cancellations,
     pub(crate) negotiation: Negotiation,
     /// The input channel of the association's driver. `None` if the peer is this node itself.
     pub(crate) inputs: Option<mpsc::Sender<Input>>,
@@ -73,6 +77,8 @@ pub(crate) struct Peer {
     pub(crate) was_sent_final_count: AtomicBool,
     /// Whether the peer is currently disconnected, in backoff, or quarantined.
     pub(crate) is_disconnected: AtomicBool,
+    /// Whether the peer is a client that was already gone when this node began to close its links.
+    pub(crate) has_vanished: AtomicBool,
     /// The number of asks from the peer that this node has not answered yet.
     pub(crate) unanswered: AtomicUsize,
     pub(crate) bytes_in: AtomicU64,
@@ -108,6 +114,7 @@ impl Peer {
             negotiation,
             outbox: Outbox::new(settings.outbox.clone()),
             asks: Arc::new(Asks::new(settings.outbox.max_asks, random_bits)),
+            cancellations: Cancellations::default(),
             inputs,
             gate: Mutex::default(),
             delayed_ack: DelayedAck::default(),
@@ -123,6 +130,7 @@ impl Peer {
             linked: Notify::new(),
             was_sent_final_count: AtomicBool::new(false),
             is_disconnected: AtomicBool::new(false),
+            has_vanished: AtomicBool::new(false),
             unanswered: AtomicUsize::new(0),
             bytes_in: AtomicU64::new(0),
             bytes_out: AtomicU64::new(0),
@@ -159,6 +167,21 @@ impl Peer {
                 peer = %self.address,
                 "no-op frame not queued; the outbox already triggers a dial"
             );
+        }
+    }
+
+    /// Dials the peer unless it has a link. Returns `true` once the link is up, and `false` as soon
+    /// as a dial fails.
+    pub(crate) async fn connect(&self) -> bool {
+        let linked = self.linked.notified();
+        let failed = self.dial_failed.notified();
+        if self.is_linked() {
+            return true;
+        }
+        self.request_dial();
+        tokio::select! { biased;
+            () = linked => true,
+            () = failed => false,
         }
     }
 
@@ -358,10 +381,13 @@ impl Peer {
         pdus.chain([last]).collect()
     }
 
-    /// Records the outbox positions of asks to the peer.
+    /// Records the outbox positions of asks to the peer, and cancels the asks whose callers have
+    /// stopped waiting in the meantime.
     pub(crate) fn record_ask_positions(&self, asks: impl IntoIterator<Item = (u64, Position)>) {
         for (correlation, position) in asks {
-            self.asks.mark_sent(correlation, position);
+            if !self.asks.mark_sent(correlation, position) {
+                self.send_cancel(correlation);
+            }
         }
     }
 

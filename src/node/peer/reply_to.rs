@@ -1,5 +1,6 @@
 //! Reply handles: the receiving side of an ask, which sends the reply or a failure to the caller.
 
+mod cancel;
 #[cfg(feature = "entities")]
 mod staged;
 
@@ -7,7 +8,7 @@ use std::any::Any;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -20,15 +21,14 @@ use crate::event::Reason;
 use crate::node::ask::{Answer, Completion};
 use crate::node::clock::now;
 use crate::node::error::TellError;
+use crate::node::outbox::OfferError;
 use crate::node::outbox::acks::Position;
-use crate::node::outbox::{OfferError, WireName};
 use crate::node::peer::Peer;
+use crate::node::peer::caller::Caller;
 use crate::node::peer::encode::{SendFailure, encode_reply};
-use crate::node::peer::negotiation::ChosenEncoding;
 use crate::node::peer::reply_formats::ReplyFormats;
 #[cfg(feature = "entities")]
 use crate::node::peer::turn::Turn;
-use crate::node::peer::wire_names::{intern_name, resolve_reply_name};
 use crate::wire::Failure;
 
 /// A single-use handle for replying to an ask.
@@ -48,12 +48,11 @@ pub struct ReplyTo(Box<PendingReply>);
 /// An ask that has not been answered yet.
 #[derive(Debug)]
 struct PendingReply {
-    peer: Arc<Peer>,
-    correlation: u64,
+    caller: Caller,
     deadline: Option<Deadline>,
-    /// The reply formats that the original caller accepts, if the peer forwarded the ask.
-    formats: Option<ReplyFormats>,
     is_answered: bool,
+    /// Whether the peer's table of cancellations has a listener for this ask.
+    has_listener: AtomicBool,
     late_reason: Option<Arc<Mutex<LateReasonPhase>>>,
     callback: Option<Arc<dyn CompletionCallback>>,
     /// The turn of a persistent entity whose commit the reply has to wait for.
@@ -137,13 +136,11 @@ enum LateReasonPhase {
 
 impl ReplyTo {
     pub(crate) fn new(peer: Arc<Peer>, correlation: u64, deadline: Option<Deadline>) -> Self {
-        peer.unanswered.fetch_add(1, Ordering::Relaxed);
         Self(Box::new(PendingReply {
-            peer,
-            correlation,
+            caller: Caller::new(peer, correlation),
             deadline,
-            formats: None,
             is_answered: false,
+            has_listener: AtomicBool::new(false),
             late_reason: None,
             callback: None,
             #[cfg(feature = "entities")]
@@ -162,29 +159,17 @@ impl ReplyTo {
 
     /// Records the reply formats that the original caller accepts, if the peer specified any.
     pub(crate) fn set_reply_formats(&mut self, formats: Option<&str>) {
-        self.0.formats = formats.map(ReplyFormats::from);
+        self.0.caller.formats = formats.map(ReplyFormats::from);
     }
 
     /// Returns the formats in which the original caller accepts replies of any type, or `None` if
     /// there are no such formats.
     pub(crate) fn formats(&self) -> Option<ReplyFormats> {
-        self.0.formats.clone().or_else(|| self.0.peer.negotiation.reply_formats())
+        self.0.caller.formats.clone().or_else(|| self.0.caller.peer.negotiation.reply_formats())
     }
 
-    /// Picks the encoding of a reply. The choice is never provisional, because the reply is for the
-    /// known incarnation that sent the ask.
-    fn choose<R: RemoteMessage>(&self) -> Result<ChosenEncoding<R>, SendFailure> {
-        let preferred = self.0.formats.as_ref().and_then(ReplyFormats::choose);
-        preferred.map_or_else(|| self.0.peer.negotiation.choose_reply(), Ok)
-    }
-
-    /// Resolves the wire name of an already encoded reply. Fails if the caller does not accept the
-    /// name.
-    fn resolve_name(&self, wire_name: &str) -> Result<WireName, TellError> {
-        match &self.0.formats {
-            Some(formats) if formats.accepts(wire_name) => intern_name(wire_name),
-            _ => resolve_reply_name(&self.0.peer, wire_name),
-        }
+    pub(crate) fn caller(&self) -> &Caller {
+        &self.0.caller
     }
 
     /// Returns the service's completion callback, or `None` for an ask.
@@ -227,27 +212,16 @@ impl ReplyTo {
         self.0.deadline.map(|deadline| deadline.timeout)
     }
 
-    /// Returns whether the caller's timeout has elapsed, so that a reply would arrive too late.
-    ///
-    /// The timeout is counted from the arrival of the ask on this node, so the caller may time out
-    /// somewhat earlier. Built-in actors skip expired asks; a custom
-    /// [`Mailbox`](crate::node::Mailbox) can use this method to do the same.
-    #[must_use]
-    #[inline]
-    pub fn is_expired(&self) -> bool {
-        self.0.deadline.is_some_and(|deadline| deadline.at <= now())
-    }
-
     /// Returns whether this ask should not start yet, because too many replies are queued for the
     /// caller's node.
     #[inline]
     pub(crate) fn is_paused(&self) -> bool {
-        self.0.peer.outbox.is_backed_up() && !self.is_of_record()
+        self.0.caller.peer.outbox.is_backed_up() && !self.is_of_record()
     }
 
     /// Returns the peer to which the reply goes.
     pub(crate) fn peer(&self) -> &Arc<Peer> {
-        &self.0.peer
+        &self.0.caller.peer
     }
 
     /// Returns when the ask expires, if it has a timeout.
@@ -259,8 +233,8 @@ impl ReplyTo {
     /// node is on this machine.
     #[cfg(any(feature = "admin", feature = "store"))]
     pub(crate) fn describe_caller(&self) -> String {
-        let peer = &self.0.peer;
-        let view = self.0.peer.view();
+        let peer = &self.0.caller.peer;
+        let view = self.0.caller.peer.view();
         match &view.identity.peer_names {
             Some(names) => format!("{} ({})", peer.address, OneLine(names.describe_owner())),
             None if view.identity.is_local => format!("{} (on this machine)", peer.address),
@@ -271,7 +245,8 @@ impl ReplyTo {
     /// Returns whether the caller is local or its link is up.
     #[cfg(feature = "admin")]
     pub(crate) fn is_connected(&self) -> bool {
-        self.0.peer.inputs.is_none() || self.0.peer.view().state == AssociationState::Up
+        self.0.caller.peer.inputs.is_none()
+            || self.0.caller.peer.view().state == AssociationState::Up
     }
 
     /// Defers the failure that dropping this handle would send until the returned [`LateReason`]
@@ -279,7 +254,11 @@ impl ReplyTo {
     pub(crate) fn await_late_reason(&mut self) -> LateReason {
         let phase = Arc::new(Mutex::new(LateReasonPhase::Pending));
         self.0.late_reason = Some(Arc::clone(&phase));
-        LateReason { peer: Arc::clone(&self.0.peer), correlation: self.0.correlation, phase }
+        LateReason {
+            peer: Arc::clone(&self.0.caller.peer),
+            correlation: self.0.caller.correlation,
+            phase,
+        }
     }
 
     /// Sends the reply without waiting.
@@ -309,14 +288,15 @@ impl ReplyTo {
     /// The caller is notified if the link breaks, so a lost reply is not reported as a dead letter.
     pub(crate) fn reply_from_service<R: RemoteMessage>(mut self, reply: &R) {
         if let Ok(Some(position)) = self.send(reply) {
-            self.0.peer.outbox.mark_service_frame(position);
+            self.0.caller.peer.outbox.mark_service_frame(position);
         }
     }
 
     fn send<R: RemoteMessage>(&mut self, reply: &R) -> Result<Option<Position>, TellError> {
-        let chosen = self.choose::<R>().map_err(TellError::from);
-        let replied = chosen
-            .and_then(|chosen| encode_reply(&self.0.peer, self.0.correlation, reply, &chosen));
+        let chosen = self.0.caller.choose::<R>().map_err(TellError::from);
+        let replied = chosen.and_then(|chosen| {
+            encode_reply(&self.0.caller.peer, self.0.caller.correlation, reply, &chosen)
+        });
         self.record_reply_result(replied.as_ref().map(|_| ()), formats_of::<R>);
         replied
     }
@@ -349,7 +329,7 @@ impl ReplyTo {
     /// Use this method to choose a format before calling `reply_encoded`.
     #[must_use]
     pub fn takes(&self, wire_name: &str) -> bool {
-        self.is_of_record() || self.resolve_name(wire_name).is_ok()
+        self.is_of_record() || self.0.caller.resolve_name(wire_name).is_ok()
     }
 
     /// Sends an already encoded reply without waiting.
@@ -368,9 +348,9 @@ impl ReplyTo {
         if self.run_callback(Ok(())) {
             return Ok(());
         }
-        let peer = &self.0.peer;
-        let replied = self.resolve_name(wire_name).and_then(|name| {
-            let replied = peer.reply(self.0.correlation, name, payload);
+        let peer = &self.0.caller.peer;
+        let replied = self.0.caller.resolve_name(wire_name).and_then(|name| {
+            let replied = peer.reply(self.0.caller.correlation, name, payload);
             Ok(replied.map_err(|error| SendFailure::from_offer(error, payload.len()))?)
         });
         let format = wire_name.split(':').next().unwrap_or_default();
@@ -398,8 +378,8 @@ impl ReplyTo {
 
     fn send_failure_text(&mut self, message: &dyn fmt::Display) {
         self.0.is_answered = true;
-        let peer = &self.0.peer;
-        let correlation = self.0.correlation;
+        let peer = &self.0.caller.peer;
+        let correlation = self.0.caller.correlation;
         let text = message.to_string();
         log_if_unsent(peer, peer.outbox.offer_failure_text(Failure { correlation, text: &text }));
     }
@@ -431,7 +411,7 @@ impl ReplyTo {
         if self.run_callback(Ok(())) {
             return;
         }
-        match self.0.peer.relay_reply(self.0.correlation, wire_name, payload) {
+        match self.0.caller.peer.relay_reply(self.0.caller.correlation, wire_name, payload) {
             Ok(()) => self.0.is_answered = true,
             Err(OfferError::TooLarge { .. } | OfferError::Unframeable) => {
                 self.send_failure(Reason::TooLarge);
@@ -470,9 +450,9 @@ impl ReplyTo {
             return;
         }
         self.0.is_answered = true;
-        // The caller of an expired ask has already timed out.
-        if reason != Reason::Expired || !self.is_expired() {
-            fail_ask(&self.0.peer, self.0.correlation, reason);
+        // The caller of a skipped ask is no longer waiting.
+        if self.skip_reason() != Some(reason) {
+            fail_ask(&self.0.caller.peer, self.0.caller.correlation, reason);
         }
     }
 
@@ -530,9 +510,9 @@ impl Drop for ReplyTo {
             let reason = if std::thread::panicking() { Reason::Panicked } else { Reason::NoReply };
             self.send_failure(reason);
         }
-        // Use release ordering, so that a thread that sees no unanswered asks also sees the last
-        // reply in the outbox.
-        self.0.peer.unanswered.fetch_sub(1, Ordering::Release);
+        if *self.0.has_listener.get_mut() {
+            self.0.caller.peer.cancellations.remove_listener(self.0.caller.correlation);
+        }
     }
 }
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use super::persistence::{EntityStore, Writes};
 use super::reference::check_key;
 use super::{EntityRef, PersistentEntity, TypedEntityRef, hints};
-use crate::codec::RemoteMessage;
+use crate::codec::{CodecEntry, RemoteMessage};
 use crate::format;
-use crate::node::actor::effect_error::{check_name, encode_payload};
-use crate::node::{Context, EffectError};
+use crate::node::actor::effect_error::{check_name, check_size, encode_payload};
+use crate::node::{Context, EffectError, Encoded};
 use crate::path::ActorPath;
 use crate::service::journal::Transaction;
 use crate::store::WriteOp;
@@ -137,6 +137,31 @@ impl Context {
         self.check_accepts::<M>()?;
         let row = Declared::new(schedule, message)?.row(name, unix_ms(self.now()));
         self.change_reminders(PendingChange::Put(row))
+    }
+
+    /// Like [`set_reminder`](Self::set_reminder), but with an already encoded message.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`set_reminder`](Self::set_reminder).
+    pub fn set_reminder_encoded(
+        &mut self,
+        name: &str,
+        schedule: Schedule,
+        message: Encoded,
+    ) -> Result<(), EffectError> {
+        self.entity_store()?;
+        check_name(name)?;
+        check_size(&message.payload)?;
+        let core = self.core();
+        let path = self.path().local();
+        let codec = core.codec(path, &message.wire_name);
+        if !core.directory.accepts(path, codec, &core.observers, core.peers.local()) {
+            let manifest = codec.map_or("an unregistered type", CodecEntry::manifest);
+            return Err(EffectError::NotAccepted { manifest });
+        }
+        let declared = Declared { schedule, format: message.wire_name, message: message.payload };
+        self.change_reminders(PendingChange::Put(declared.row(name, unix_ms(self.now()))))
     }
 
     /// Cancels a reminder. Once this turn is committed, the reminder's message is not handled, even

@@ -11,7 +11,6 @@ use super::reference::{EntityRef, check_key};
 use super::runtime::{Admission, EntityRuntime, Wrap};
 use super::service::KindRegistry;
 use super::shard_of;
-use crate::codec::RemoteMessage;
 use crate::compat::phrase::NO_ENTITY_KEY;
 use crate::event::Reason;
 use crate::membership::Phase;
@@ -19,6 +18,7 @@ use crate::node::core::Core;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::{Actor, Delivery, Envelope, Mailbox, Refused, TellError};
 use crate::service::routing::RouteError;
+use crate::service::routing::message::Message;
 
 /// The mailbox for messages `M` to entities that handle `T`.
 pub(super) struct Inbox<M, T, A> {
@@ -28,7 +28,9 @@ pub(super) struct Inbox<M, T, A> {
     pub(super) wrap: Wrap<M, T>,
 }
 
-impl<M: RemoteMessage + Sync, T: Send + 'static, A: Actor<T>> Mailbox<M> for Inbox<M, T, A> {
+impl<M: Message + Send + Sync + 'static, T: Send + 'static, A: Actor<T>> Mailbox<M>
+    for Inbox<M, T, A>
+{
     fn try_deliver(&self, delivery: Delivery<M>) -> Result<(), Refused<M>> {
         let Delivery { message, mut envelope, .. } = delivery;
         let Some(key) = envelope.key.clone() else {
@@ -72,7 +74,7 @@ impl<M: RemoteMessage + Sync, T: Send + 'static, A: Actor<T>> Mailbox<M> for Inb
     }
 }
 
-impl<M: RemoteMessage + Sync, T: Send + 'static, A: Actor<T>> Inbox<M, T, A> {
+impl<M: Message + Send + Sync + 'static, T: Send + 'static, A: Actor<T>> Inbox<M, T, A> {
     fn is_forwarded(&self, from: &crate::path::ActorPath) -> bool {
         from.local() == self.kind.path
     }

@@ -27,8 +27,10 @@ mod dispatcher;
 mod durable_options;
 #[cfg(feature = "store")]
 mod effects;
+mod encoded;
 mod factory;
 mod failover_log;
+mod gateway;
 mod handoff;
 mod hints;
 mod idle;
@@ -52,6 +54,7 @@ mod service;
 mod standby;
 #[cfg(feature = "store")]
 mod store_clock;
+mod streams;
 mod suspension;
 #[cfg(doctest)]
 mod type_checks;
@@ -70,6 +73,7 @@ use self::dispatcher::Dispatcher;
 use self::durable_options::DurableOptions;
 #[cfg(feature = "store")]
 pub use self::effects::PostTarget;
+pub use self::encoded::EncodedEntity;
 use self::factory::{EntityFactory, Hooks};
 use self::idle::IdleTracker;
 use self::inbox::Inbox;

@@ -107,8 +107,9 @@ impl EntityRef {
         announced.or_else(|| Some(routes.offer()?.store))
     }
 
+    /// Returns whether messages go through a host that forwards them to the owner.
     pub(super) fn is_via(&self) -> bool {
-        self.via.is_some()
+        self.via.is_some() || self.core.address().is_nowhere()
     }
 
     /// Returns the entity's kind.
@@ -125,9 +126,15 @@ impl EntityRef {
 
     /// Returns the address of the node that owns the entity, whether or not the entity has started.
     ///
-    /// Returns `None` while the entity's shard has no owner, for example during a handoff.
+    /// Returns `None` while the entity's shard has no owner, for example during a handoff, and
+    /// always on a client.
     #[must_use]
     pub fn location(&self) -> Option<Address> {
+        self.next_hop().filter(|_| !self.core.address().is_nowhere())
+    }
+
+    /// Returns the owner, or on a client the gateway.
+    fn next_hop(&self) -> Option<Address> {
         let routes = self.kind.as_ref()?.routes.read();
         Some(routes.owner(&self.key)?.node.address().clone())
     }
@@ -172,7 +179,7 @@ impl EntityRef {
 
     /// Routes all messages through `host`, which forwards them to the entity.
     ///
-    /// Clients need this method, because they do not know the shard owners. Forwarded messages
+    /// A client without seeds needs this method, because it knows no hosts. Forwarded messages
     /// arrive without a sender path.
     #[must_use]
     pub fn via(self, host: &Address) -> Self {
@@ -270,7 +277,7 @@ impl EntityRef {
     ///
     /// # Cancel safety
     ///
-    /// This method is cancel safe. Dropping the future releases the pending ask and stops any
+    /// This method is cancel safe. Dropping the future cancels the ask and stops any
     /// retries, but the entity may still process the message.
     ///
     /// # Errors
@@ -297,9 +304,9 @@ impl EntityRef {
             return Err(AskError::SelfAsk.into());
         }
         let deadline = deadline_after(wait);
-        // A client is not notified of changes, and each failed attempt is a dead letter at its
+        // A client is not notified of handoffs, and each failed attempt is a dead letter at its
         // host, so only a client backs off.
-        let max_delay = if self.via.is_some() { MAX_RETRY_DELAY } else { MIN_RETRY_DELAY };
+        let max_delay = if self.is_via() { MAX_RETRY_DELAY } else { MIN_RETRY_DELAY };
         let mut backoff = Backoff::new(MIN_RETRY_DELAY, max_delay);
         let mut last_error = None;
         let mut lost = IndeterminateAsk::default();
@@ -363,14 +370,14 @@ impl EntityRef {
     }
 
     /// Forwards an incoming message as soon as the entity has an owner.
-    pub(super) async fn forward<M: RemoteMessage + Sync>(
+    pub(super) async fn forward<M: Message + Sync>(
         &self,
         sender: &str,
         message: &M,
         mut envelope: Envelope,
     ) {
         let Some(asker) = envelope.reply.take() else {
-            let sent = self.send(message).await;
+            let sent = self.send_message(message).await;
             if let (Err(_), Some(source)) = (sent, envelope.source.take()) {
                 source.reject(Reason::MailboxGone, envelope);
             }
@@ -378,7 +385,7 @@ impl EntityRef {
         };
         let deadline = now() + asker.wait().unwrap_or(DEFAULT_FORWARD_TIMEOUT);
         match self.wait_for_route(deadline).await {
-            Ok(Some(route)) => drop(route.relay(sender, message, asker)),
+            Ok(Some(route)) => drop(message.relay(&route, sender, asker)),
             Ok(None) | Err(_) => asker.fail(Reason::MailboxGone),
         }
     }
@@ -439,7 +446,7 @@ impl EntityRef {
             !route.is_unreachable() && kind.routes.read().host(address).is_some()
         };
         while route.path().address().is_none_or(is_live_host)
-            || self.location().is_none_or(|owner| Some(&owner) == route.path().address())
+            || self.next_hop().is_none_or(|owner| Some(&owner) == route.path().address())
         {
             drop(timeout(Duration::from_secs(1), changes.changed()).await);
         }

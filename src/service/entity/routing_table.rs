@@ -68,6 +68,11 @@ pub(super) struct HostRoute {
 }
 
 impl HostRoute {
+    fn new(core: &Arc<Core>, path: &str, node: &UniqueAddress) -> Option<Arc<Self>> {
+        let remote = RemoteRef::to_service(core, path, node.address())?;
+        Some(Arc::new(Self { node: node.clone(), remote, is_lost: AtomicBool::new(false) }))
+    }
+
     /// Returns whether messages should be buffered until the host is reachable or its shards have a
     /// new owner.
     pub(super) fn is_unreachable(&self) -> bool {
@@ -119,6 +124,37 @@ impl RoutingTable {
     /// Returns the host at an address.
     pub(super) fn host(&self, node: &Address) -> Option<&Arc<HostRoute>> {
         self.hosts.get(node).map(|host| &host.route)
+    }
+
+    /// Returns the host to which a client sends all messages.
+    pub(super) fn gateway(&self) -> Option<&UniqueAddress> {
+        Some(&self.rows.first()?.owner.as_ref()?.node)
+    }
+
+    /// Sets the table of a client, in which `gateway` owns a single shard with all keys. Returns
+    /// whether the table has changed.
+    pub(super) fn set_gateway(
+        &mut self,
+        core: &Arc<Core>,
+        path: &str,
+        hosts: &[&UniqueAddress],
+        gateway: Option<&UniqueAddress>,
+    ) -> bool {
+        let has_changed = self.gateway() != gateway;
+        let has_lost_host = self.retain(|node| hosts.contains(&node));
+        // Only gateways are added, because a route keeps its peer in the table of peers.
+        let route = gateway.and_then(|node| {
+            if let Some(host) = self.hosts.get(node.address()) {
+                return Some(Arc::clone(&host.route));
+            }
+            let route = HostRoute::new(core, path, node)?;
+            let status = HostStatus::new(node.uid().get(), Offer { of: 1, store: 0 }, false);
+            let host = Host { route: Arc::clone(&route), status, version: 0 };
+            self.hosts.insert(node.address().clone(), host);
+            Some(route)
+        });
+        self.rows = vec![Row { epoch: 0, owner: route }];
+        has_changed || has_lost_host
     }
 
     /// Returns whether any host can own shards, now or soon.
@@ -237,10 +273,7 @@ impl RoutingTable {
         };
         let route = match known.filter(|host| host.route.node == *node) {
             Some(known) => Arc::clone(&known.route),
-            None => {
-                let remote = RemoteRef::to_service(core, path, node.address())?;
-                Arc::new(HostRoute { node: node.clone(), remote, is_lost: AtomicBool::new(false) })
-            }
+            None => HostRoute::new(core, path, node)?,
         };
         let shards = status.shards();
         self.update_rows(&route, status.of, &shards);

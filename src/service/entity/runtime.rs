@@ -59,10 +59,10 @@ use super::suspension::MembershipGuard;
 use super::watchers::Watchers;
 use crate::codec::RemoteMessage;
 use crate::event::Reason;
-use crate::node::Actor;
 use crate::node::actor::staged::EntityHost;
 use crate::node::core::Core;
 use crate::node::mailbox::directory::RegistrationState;
+use crate::node::{Actor, Received};
 use crate::path::ActorPath;
 use crate::service::watch::Terminated;
 
@@ -209,6 +209,11 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
             self.wrap_terminated.get_or_init(|| Arc::clone(wrap));
         }
         self.decoders.write().add(Arc::clone(wrap));
+    }
+
+    /// Registers the wire names that the entities accept in encoded form.
+    pub(super) fn accept_encoded(&self, wire_names: Vec<String>, wrap: Wrap<Received, T>) {
+        self.decoders.write().add_encoded(wire_names, wrap);
     }
 
     /// Returns how many shards the kind has.

@@ -16,7 +16,7 @@ use super::handoff::wait_for_handoffs;
 use super::kind::{Kind, PREFIX};
 use super::members::{Members, allowed_queries};
 use super::suspension::{MembershipGuard, UNCONFIRMED, is_member};
-use super::watch_list;
+use super::{gateway, watch_list};
 use crate::address::{Address, UniqueAddress};
 use crate::codec::{Bincode, RemoteMessage};
 use crate::diagnostic::{Code, Diagnostic};
@@ -30,6 +30,7 @@ use crate::node::cluster::recently_removed::RecentlyRemoved;
 use crate::node::core::Core;
 use crate::node::hooks;
 use crate::node::mailbox::route::Acceptor;
+use crate::service::catalog::{Replica, Server};
 use crate::service::state::service::StateService;
 use crate::service::watch::entity::EntityWatchesSlot;
 
@@ -38,6 +39,8 @@ pub(super) struct KindRegistry {
     core: Weak<Core>,
     pub(super) cluster: Cluster,
     states: Arc<StateService>,
+    /// The hosts of all kinds, if this node is a client with seeds.
+    catalog: Option<Arc<Replica>>,
     by_name: RwLock<HashMap<Box<str>, Arc<Kind>>>,
     /// The membership view from the latest poll.
     pub(super) members: watch::Sender<Arc<Members>>,
@@ -84,6 +87,7 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
         core: Arc::downgrade(core),
         cluster: cluster.clone(),
         states: Arc::clone(&states),
+        catalog: core.slots.get(),
         by_name: RwLock::default(),
         members: watch::Sender::default(),
         lost: Mutex::default(),
@@ -108,6 +112,12 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
             listener.upgrade().into_iter().for_each(|kinds| kinds.host_changed.notify_one());
         }
     });
+    core.slots.get::<Server>().iter().for_each(|server| server.publish(PREFIX, gateway::summarize));
+    if let Some(catalog) = &kinds.catalog {
+        let listener = Arc::downgrade(&kinds);
+        catalog
+            .listen(move |_| listener.upgrade().iter().for_each(|kinds| kinds.choose_gateways()));
+    }
     let weak = Arc::downgrade(&kinds);
     cluster.add_diagnostics(move || {
         weak.upgrade().map(|kinds| kinds.diagnostics()).unwrap_or_default()
@@ -149,7 +159,16 @@ impl KindRegistry {
 
     /// Updates a kind immediately, without waiting for the next poll.
     pub(super) fn poll_kind(&self, core: &Arc<Core>, kind: &Arc<Kind>) {
-        kind.poll(core, &self.refresh_view(core));
+        match &self.catalog {
+            Some(catalog) => kind.choose_gateway(core, catalog),
+            None => kind.poll(core, &self.refresh_view(core)),
+        }
+    }
+
+    /// Updates all kinds of a client.
+    fn choose_gateways(&self) {
+        let Some(core) = self.core.upgrade() else { return };
+        self.all().iter().for_each(|kind| self.poll_kind(&core, kind));
     }
 
     pub(super) fn all(&self) -> Vec<Arc<Kind>> {
@@ -158,7 +177,9 @@ impl KindRegistry {
 
     /// Returns the problems of all kinds.
     fn diagnostics(&self) -> Vec<Diagnostic> {
-        let Some(core) = self.core.upgrade() else { return Vec::new() };
+        let Some(core) = self.core.upgrade().filter(|_| self.catalog.is_none()) else {
+            return Vec::new();
+        };
         let members = Arc::clone(&self.members.borrow());
         let mut problems = Vec::new();
         for kind in self.all() {
@@ -252,6 +273,11 @@ impl KindRegistry {
                 _ = tick.tick() => {}
             }
             let Some(core) = self.core.upgrade() else { return };
+            if self.catalog.is_some() {
+                // The link to a gateway may have broken.
+                self.choose_gateways();
+                continue;
+            }
             let members = self.refresh_view(&core);
             self.check_pause(&core, &members.view);
             for kind in self.all() {

@@ -38,7 +38,7 @@ impl EntityRef {
     ///
     /// # Cancel safety
     ///
-    /// This method is cancel safe. Dropping the future releases the pending ask and stops any
+    /// This method is cancel safe. Dropping the future cancels the ask and stops any
     /// retries, but the entity may still process the message.
     ///
     /// # Errors

@@ -15,9 +15,9 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
-use tokio::time::{timeout, timeout_at};
+use tokio::time::{sleep_until, timeout, timeout_at};
 
-use super::topic::{GroupMember, View};
+use super::topic::{GroupMember, PendingAskGuard, View};
 use super::{Group, RouteAskError, RouteError};
 use crate::event::Reason;
 use crate::node::clock::{deadline_after, now};
@@ -31,6 +31,8 @@ struct Candidates<'a> {
     group: &'a Group,
     deadline: Instant,
     tried: Vec<Arc<GroupMember>>,
+    /// The member that was chosen last, if its link has come up since.
+    connected: Option<Arc<GroupMember>>,
     /// The error of the latest attempt.
     last_error: Option<AskError>,
     changes: watch::Receiver<()>,
@@ -105,12 +107,13 @@ async fn send_to_first_ready<M: Message + Sync>(
     }
 }
 
-/// Tries the members one after another, until a member accepts the ask.
+/// Tries the members one after another, until a member accepts the ask. Returns the reply, and a
+/// guard that still counts the ask against that member.
 pub(super) async fn ask<M, R>(
     group: &Group,
     message: &M,
     wait: Duration,
-) -> Result<R, RouteAskError>
+) -> Result<(R, PendingAskGuard), RouteAskError>
 where
     M: Askable<R>,
 {
@@ -120,11 +123,12 @@ where
     loop {
         let member = candidates.next().await.map_err(|error| lost.or(error))?;
         let remaining = deadline.saturating_duration_since(now());
-        match ask_one(group, &member, message, remaining).await {
-            Ok(reply) => return Ok(reply),
+        let asking = member.track_ask();
+        match ask_one(group, asking.member(), message, remaining).await {
+            Ok(reply) => return Ok((reply, asking)),
             Err(error) if !remaining.is_zero() && may_retry(&error, group.repeats_lost_asks) => {
                 lost.record(&error);
-                candidates.skip(member, error);
+                candidates.skip(Arc::clone(asking.member()), error);
             }
             // Report the caller's full timeout, because earlier attempts used part of the time.
             Err(AskError::Timeout(_)) => return Err(AskError::Timeout(wait).into()),
@@ -143,7 +147,6 @@ where
     M: Askable<R>,
 {
     let actor = group.actor(member)?;
-    let _asking = member.track_ask();
     let named = |sender: &Arc<str>| actor.clone().sent_by_local(Arc::clone(sender));
     let named = group.sender.as_ref().map(named);
     let actor = named.as_ref().unwrap_or(actor);
@@ -181,7 +184,7 @@ pub(super) fn buffer<M: Message>(
 /// Waits until a node that has just joined its cluster has learned the members of the group.
 async fn wait_for_sync(group: &Group, deadline: Instant) {
     if let Some(groups) = &group.groups {
-        drop(timeout_at(deadline.into(), groups.states.wait_for_sync(&group.core)).await);
+        drop(timeout_at(deadline.into(), groups.wait_for_sync(&group.core)).await);
     }
 }
 
@@ -192,6 +195,7 @@ impl<'a> Candidates<'a> {
             group,
             deadline,
             tried: Vec::new(),
+            connected: None,
             last_error: None,
             changes,
             is_synchronized: false,
@@ -208,22 +212,61 @@ impl<'a> Candidates<'a> {
             }
             self.changes.borrow_and_update();
             let view = self.group.view();
-            if let Some(member) = self.choose(&view) {
-                return Ok(member);
-            }
-            if !self.wait_for_member(&view).await {
-                return Err(self.unanswered_error(&view));
+            match self.connected.take().or_else(|| self.choose(&view)) {
+                Some(member) if self.may_ask(&member, &view) => return Ok(member),
+                Some(member) => Box::pin(self.connect(member, &view)).await?,
+                None if self.wait_for_member(&view).await => {}
+                None => return Err(self.unanswered_error(&view)),
             }
         }
+    }
+
+    /// Returns whether an ask may be queued for `member`. A queued ask cannot go to another member,
+    /// so the member needs a link unless there is no alternative.
+    fn may_ask(&self, member: &GroupMember, view: &View) -> bool {
+        let is_last = || {
+            !view.has_standby_nodes
+                && view.members.iter().filter(|other| self.is_new(other)).count() < 2
+        };
+        self.group.actor(member).map_or(true, |actor| actor.peer().is_linked() || is_last())
+    }
+
+    /// Waits until `member` has a link, its dial has failed, or the group has changed.
+    #[cold]
+    async fn connect(
+        &mut self,
+        member: Arc<GroupMember>,
+        view: &View,
+    ) -> Result<(), RouteAskError> {
+        let actor = self.group.actor(&member).map_err(AskError::from)?;
+        let has_failed = tokio::select! { biased;
+            () = self.group.core.tasks.closing.cancelled() => {
+                return Err(AskError::from(TellError::Stopped).into());
+            }
+            is_linked = actor.peer().connect() => !is_linked,
+            _ = self.changes.changed() => false,
+            () = sleep_until(self.deadline.into()) => {
+                return Err(AskError::Failed(Reason::Unreachable).into());
+            }
+        };
+        // The only member of a singleton is dialled until the singleton moves.
+        if has_failed && !view.has_standby_nodes {
+            self.skip(member, AskError::Failed(Reason::Unreachable));
+        } else if !has_failed && actor.peer().is_linked() {
+            self.connected = Some(member);
+        }
+        Ok(())
+    }
+
+    fn is_new(&self, member: &Arc<GroupMember>) -> bool {
+        !self.tried.iter().any(|tried| Arc::ptr_eq(tried, member))
     }
 
     fn choose(&self, view: &View) -> Option<Arc<GroupMember>> {
         let turn = self.group.round_robin.fetch_add(1, Ordering::Relaxed);
         let first = view.next(turn).unwrap_or_default();
         let indices = view.candidates(first).chain(0..view.members.len());
-        let is_new =
-            |member: &&Arc<GroupMember>| !self.tried.iter().any(|tried| Arc::ptr_eq(tried, member));
-        indices.map(|index| &view.members[index]).find(is_new).cloned()
+        indices.map(|index| &view.members[index]).find(|member| self.is_new(member)).cloned()
     }
 
     /// Waits for another member. Returns `false` if no further member is expected.

@@ -13,6 +13,7 @@ mod balance;
 mod changes;
 pub(super) mod rendezvous;
 pub(super) mod service;
+mod streams;
 pub(super) mod topic;
 mod typed;
 
@@ -147,8 +148,9 @@ debug_in_words!(GroupError, BroadcastError);
 impl Node {
     /// Returns a handle to the group with this name.
     ///
-    /// A name refers to the same group on every member of the cluster. On a node outside a cluster,
-    /// the group contains only local actors.
+    /// A name refers to the same group on every member of the cluster, and on every
+    /// [client](crate::NodeBuilder::client) with seeds. On any other node, the group contains only
+    /// local actors.
     #[must_use]
     pub fn group(&self, name: &str) -> Group {
         Group::named(self.core(), name)
@@ -341,7 +343,7 @@ impl Group {
     ///
     /// # Cancel safety
     ///
-    /// This method is cancel safe. Dropping the future releases the pending ask and stops any
+    /// This method is cancel safe. Dropping the future cancels the ask and stops any
     /// retries, but a member may still process the message.
     ///
     /// # Errors
@@ -352,7 +354,7 @@ impl Group {
         M: RemoteMessage,
         R: RemoteMessage,
     {
-        balance::ask(self, message, wait).await
+        Ok(balance::ask(self, message, wait).await?.0)
     }
 
     /// Like [`tell_any`](Self::tell_any), but sends an already encoded message. See
@@ -388,7 +390,7 @@ impl Group {
     ///
     /// # Cancel safety
     ///
-    /// This method is cancel safe. Dropping the future releases the pending ask and stops any
+    /// This method is cancel safe. Dropping the future cancels the ask and stops any
     /// retries, but a member may still process the message.
     ///
     /// # Errors
@@ -400,7 +402,7 @@ impl Group {
         payload: &[u8],
         wait: Duration,
     ) -> Result<Encoded, RouteAskError> {
-        balance::ask(self, &Untyped { wire_name, payload }, wait).await
+        Ok(balance::ask(self, &Untyped { wire_name, payload }, wait).await?.0)
     }
 
     /// Like [`tell_all`](Self::tell_all), but sends an already encoded message.

@@ -83,7 +83,7 @@ pub(crate) struct Selector {
 }
 
 /// A guard that counts as a pending ask until it is dropped.
-pub(super) struct PendingAskGuard<'a>(&'a GroupMember);
+pub(super) struct PendingAskGuard(Arc<GroupMember>);
 
 impl Topic {
     pub(super) fn new(name: &str) -> Self {
@@ -174,13 +174,19 @@ impl GroupMember {
     }
 
     /// Counts a pending ask until the returned guard is dropped.
-    pub(super) fn track_ask(&self) -> PendingAskGuard<'_> {
+    pub(super) fn track_ask(self: Arc<Self>) -> PendingAskGuard {
         self.asks.fetch_add(1, Ordering::Relaxed);
         PendingAskGuard(self)
     }
 }
 
-impl Drop for PendingAskGuard<'_> {
+impl PendingAskGuard {
+    pub(super) fn member(&self) -> &Arc<GroupMember> {
+        &self.0
+    }
+}
+
+impl Drop for PendingAskGuard {
     fn drop(&mut self) {
         self.0.asks.fetch_sub(1, Ordering::Relaxed);
     }
@@ -272,10 +278,11 @@ mod tests {
         let view = view(3);
         let next = |cursor| view.next(cursor).unwrap();
         assert_eq!([next(0), next(1), next(2), next(3)], [0, 1, 2, 0]);
-        let first = view.members[0].track_ask();
-        let second = view.members[1].track_ask();
+        let first = Arc::clone(&view.members[0]).track_ask();
+        let second = Arc::clone(&view.members[1]).track_ask();
         assert_eq!([next(0), next(1), next(2), next(3)], [2, 2, 2, 2]);
-        let third = [view.members[2].track_ask(), view.members[2].track_ask()];
+        let third =
+            [Arc::clone(&view.members[2]).track_ask(), Arc::clone(&view.members[2]).track_ask()];
         assert_eq!([next(0), next(1), next(2)], [0, 1, 0], "the least loaded member is chosen");
         drop((first, second, third));
         assert_eq!(next(1), 1);
@@ -323,7 +330,7 @@ mod tests {
         let topic = Topic::new("t");
         let path: ActorPath = "tcp://Test@127.0.0.1:1/user/a".parse().unwrap();
         let first = topic.members(vec![(path.clone(), incarnation(1, 1))]);
-        let _guard = first[0].track_ask();
+        let _guard = Arc::clone(&first[0]).track_ask();
         let again = topic.members(vec![(path.clone(), incarnation(1, 1))]);
         assert!(Arc::ptr_eq(&first[0], &again[0]));
         assert_eq!(topic.members(vec![(path, incarnation(1, 2))])[0].load(), 0);

@@ -84,7 +84,7 @@ impl<A> TypedGroup<A> {
     ///
     /// # Cancel safety
     ///
-    /// This method is cancel safe. Dropping the future releases the pending ask and stops any
+    /// This method is cancel safe. Dropping the future cancels the ask and stops any
     /// retries, but a member may still process the message.
     ///
     /// # Errors

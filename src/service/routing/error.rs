@@ -116,7 +116,7 @@ fn no_host_message(kind: &str) -> String {
     let kind = crate::event::OneLine(kind);
     format!(
         "no known member hosts entities of the kind `{kind}`; this node must be in the hosts' \
-         cluster, or send `via` a node that hosts them"
+         cluster, be a client with its seeds, or send `via` a node that hosts them"
     )
 }
 

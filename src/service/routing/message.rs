@@ -9,6 +9,8 @@ use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::observers::Counters;
 use crate::node::{AskError, Encoded, RemoteRef, TellError};
+#[cfg(feature = "entities")]
+use crate::node::{Received, ReplyTo};
 
 /// A message that can be sent to a receiver chosen later.
 pub(in crate::service) trait Message {
@@ -18,6 +20,10 @@ pub(in crate::service) trait Message {
 
     /// Makes an owned, encoded copy of the message that can be sent later.
     fn buffer(&self, sender: Option<&str>) -> Result<BufferedTell, TellError>;
+
+    /// Forwards the message to `to` as an ask, whose reply goes to `reply_to`.
+    #[cfg(feature = "entities")]
+    fn relay(&self, to: &RemoteRef, sender: &str, reply_to: ReplyTo) -> Result<(), AskError>;
 }
 
 /// A message with a reply of type `R`.
@@ -84,6 +90,11 @@ impl<M: RemoteMessage> Message for M {
         };
         Ok(BufferedTell { name: M::MANIFEST.to_owned(), size, since: now(), tell: Box::new(tell) })
     }
+
+    #[cfg(feature = "entities")]
+    fn relay(&self, to: &RemoteRef, sender: &str, reply_to: ReplyTo) -> Result<(), AskError> {
+        to.relay(sender, self, reply_to)
+    }
 }
 
 impl<M: RemoteMessage, R: RemoteMessage> Askable<R> for M {
@@ -107,6 +118,26 @@ impl Message for Untyped<'_> {
             to.tell_encoded_as(sender.as_deref(), (name.as_str(), payload.as_slice()), false)
         };
         Ok(BufferedTell { name: manifest, size, since: now(), tell: Box::new(tell) })
+    }
+
+    #[cfg(feature = "entities")]
+    fn relay(&self, to: &RemoteRef, sender: &str, reply_to: ReplyTo) -> Result<(), AskError> {
+        to.relay_encoded(sender, (self.wire_name, self.payload), reply_to)
+    }
+}
+
+#[cfg(feature = "entities")]
+impl Message for Received {
+    fn tell(&self, to: &RemoteRef, sender: Option<&str>, if_ready: bool) -> Result<(), TellError> {
+        Untyped { wire_name: &self.wire_name(), payload: &self.payload }.tell(to, sender, if_ready)
+    }
+
+    fn buffer(&self, sender: Option<&str>) -> Result<BufferedTell, TellError> {
+        Untyped { wire_name: &self.wire_name(), payload: &self.payload }.buffer(sender)
+    }
+
+    fn relay(&self, to: &RemoteRef, sender: &str, reply_to: ReplyTo) -> Result<(), AskError> {
+        Untyped { wire_name: &self.wire_name(), payload: &self.payload }.relay(to, sender, reply_to)
     }
 }
 

@@ -40,8 +40,8 @@ impl ReplyTo {
             return Ok(());
         }
         let mut payload = Vec::new();
-        let encoded = self.choose::<R>().and_then(|chosen| {
-            encode_within(reply, &chosen, self.0.peer.max_message(), &mut payload)?;
+        let encoded = self.0.caller.choose::<R>().and_then(|chosen| {
+            encode_within(reply, &chosen, self.0.caller.peer.max_message(), &mut payload)?;
             Ok(chosen.wire_name())
         });
         let name = encoded.map_err(TellError::from);
@@ -64,6 +64,8 @@ impl ReplyTo {
         }
         let format = || wire_name.split(':').take(1).collect();
         let name = self
+            .0
+            .caller
             .resolve_name(wire_name)
             .inspect_err(|error| self.record_reply_result(Err(error), format))?;
         self.stage_payload(name, payload.to_vec());
@@ -72,7 +74,7 @@ impl ReplyTo {
 
     fn stage_payload(self, name: WireName, payload: Vec<u8>) {
         self.after_commit(move |mut handle| {
-            let sent = handle.0.peer.reply(handle.0.correlation, name, &payload);
+            let sent = handle.0.caller.peer.reply(handle.0.caller.correlation, name, &payload);
             let sent = sent
                 .map_err(|error| TellError::from(SendFailure::from_offer(error, payload.len())));
             handle.record_reply_result(sent.as_ref().map(drop), BTreeSet::new);

@@ -7,10 +7,10 @@ use super::EntityRuntime;
 use super::queue::{Message, Wrap};
 use crate::codec::{DecodeError, RemoteMessage};
 use crate::format;
-use crate::node::Actor;
 use crate::node::actor::effect_error::encode_payload;
 use crate::node::actor::timers::TimerMessage;
 use crate::node::core::Core;
+use crate::node::{Actor, Received};
 
 /// One decoder for each accepted message type.
 pub(super) struct Decoders<T>(Vec<Decoder<T>>);
@@ -39,6 +39,26 @@ impl<T: 'static> Decoders<T> {
             transcode: |core, format, bytes| {
                 encode_payload(&decode::<M>(core, format, bytes)?.ok()?).ok()
             },
+        });
+    }
+
+    /// Adds the types with these wire names, whose messages stay encoded.
+    pub(super) fn add_encoded(&mut self, wire_names: Vec<String>, wrap: Wrap<Received, T>) {
+        self.0.push(Decoder {
+            message_type: TypeId::of::<Received>(),
+            format: String::new(),
+            decode: Box::new(move |core, format, bytes| {
+                let (wire_name, _) = format::split(format);
+                wire_names.iter().find(|accepted| *accepted == wire_name)?;
+                let entry = core.registry.find(wire_name)?;
+                let message = Received {
+                    codec: entry.codec(),
+                    manifest: entry.manifest(),
+                    payload: bytes.to_vec(),
+                };
+                Some(format::check(&core.registry, "", format).map(|()| wrap(message)))
+            }),
+            transcode: |_, _, _| None,
         });
     }
 

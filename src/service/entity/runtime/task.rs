@@ -189,15 +189,15 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
 
     /// Handles a message from the queue, unless it has to be rejected or requeued.
     async fn handle(&mut self, cx: &mut Context, queued: Queued<T>) {
-        if !self.is_ready() && !queued.envelope.is_expired() {
+        if !self.is_ready() && !queued.envelope.is_cancelled() {
             match Box::pin(self.activate(cx)).await {
                 Ok(()) => {}
                 Err(ActivationError::Interrupted) => return self.requeue(queued),
                 Err(error) => return error.refuse(queued.envelope),
             }
         }
-        if queued.envelope.is_expired() {
-            return queued.envelope.drop_expired();
+        if queued.envelope.is_cancelled() {
+            return queued.envelope.skip();
         }
         // Other entities may have filled the outbox to the ask's caller since this turn was
         // admitted.

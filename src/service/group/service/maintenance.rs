@@ -59,6 +59,8 @@ impl Groups {
     /// Refreshes the cached cluster membership, and invalidates the views of all groups if the
     /// membership has changed.
     pub(super) fn refresh_members(&self, core: &Core) {
+        // Keeps a concurrent call from storing an older membership afterwards.
+        let _refreshing = self.refreshing.lock();
         let state = self.cluster.state();
         let local = core.local();
         let is_staying = |status| !matches!(status, MemberStatus::Leaving | MemberStatus::Exiting);
@@ -107,7 +109,7 @@ impl Groups {
                 },
             )
         });
-        let mut live_nodes: HashMap<_, _> = members.collect();
+        let mut live_nodes: HashMap<_, _> = members.chain(self.listed_nodes()).collect();
         let profile = Arc::clone(self.cluster.profile());
         let has_left = self.cluster.will_not_rejoin();
         let local_node = || LiveNode {

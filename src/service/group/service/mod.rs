@@ -5,6 +5,7 @@
 //! node has changed. The entries of departed nodes are ignored immediately, and later removed by
 //! the leader.
 
+mod catalog;
 mod entry;
 mod maintenance;
 mod singletons;
@@ -16,7 +17,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::{Mutex, RwLock};
 use tokio::time::timeout;
 
-use self::entry::{EntryId, GROUP_ENTRY, GroupEntry, PREFIX, is_about, state_of};
+use self::entry::{EntryId, GROUP_ENTRY, GroupEntry, PREFIX, is_about};
 use super::GroupError;
 use super::topic::{Incarnation, Selector, Topic, View};
 use crate::address::{Address, Uid};
@@ -26,6 +27,7 @@ use crate::node::core::Core;
 use crate::node::hooks;
 use crate::node::mailbox::route::Acceptor;
 use crate::path::ActorPath;
+use crate::service::catalog::Replica;
 use crate::service::state::Write;
 use crate::service::state::pdu::{Content, Entry};
 use crate::service::state::service::StateService;
@@ -34,7 +36,9 @@ use crate::service::state::service::StateService;
 pub(crate) struct Groups {
     core: Weak<Core>,
     cluster: Cluster,
-    pub(super) states: Arc<StateService>,
+    states: Arc<StateService>,
+    /// The cluster's entries, if this node is a client with seeds.
+    catalog: Option<Arc<Replica>>,
     local: Mutex<LocalEntries>,
     topics: Mutex<HashMap<Box<str>, Weak<Topic>>>,
     /// Recently used groups, retained briefly even without a handle. Many programs create a new
@@ -43,6 +47,7 @@ pub(crate) struct Groups {
     /// The round-robin counters, by group name and selector.
     round_robins: Mutex<HashMap<String, Arc<AtomicUsize>>>,
     live_nodes: RwLock<Arc<LiveNodes>>,
+    refreshing: Mutex<()>,
     /// The changed entries with this node's address, regardless of which node wrote the change.
     dirty: Mutex<HashSet<EntryId>>,
     is_polling: AtomicBool,
@@ -101,10 +106,13 @@ impl Groups {
             recent: Mutex::default(),
             round_robins: Mutex::default(),
             live_nodes: RwLock::default(),
+            refreshing: Mutex::default(),
             dirty: Mutex::default(),
             is_polling: AtomicBool::new(false),
             states: Arc::clone(&states),
+            catalog: core.slots.get(),
         });
+        groups.connect_catalog(core);
         groups.refresh_members(core);
         let listener = Arc::downgrade(&groups);
         states.listen(move |entry| {
@@ -163,8 +171,9 @@ impl Groups {
     /// Returns the sorted names of the groups that have members.
     pub(super) fn names(&self) -> Vec<String> {
         let entries = self.states.entries_with_prefix(PREFIX);
-        let mut names: Vec<_> =
-            entries.iter().filter_map(|entry| entry.state.strip_prefix(PREFIX)).collect();
+        let listed: Vec<_> = self.catalog.iter().flat_map(|catalog| catalog.states()).collect();
+        let states = entries.iter().map(|entry| &entry.state).chain(&listed);
+        let mut names: Vec<_> = states.filter_map(|state| state.strip_prefix(PREFIX)).collect();
         names.retain(|name| !name.starts_with(INTERNAL_SINGLETON_PREFIX));
         names.sort_unstable();
         names.dedup();
@@ -180,7 +189,7 @@ impl Groups {
         let mut members = Vec::new();
         let mut unavailable = Vec::new();
         let mut has_standby = false;
-        for entry in self.states.entries(&state_of(&topic.name)) {
+        for entry in self.entries(&topic.name) {
             let Some((path, value)) = GroupEntry::read(&entry) else { continue };
             let address = path
                 .as_ref()
@@ -251,7 +260,7 @@ impl Groups {
             let node = live_nodes.0.get(&address)?;
             (node.uid.get() == value.uid && !node.is_available).then_some(address)
         };
-        self.states.entries(&state_of(name)).iter().find_map(unavailable)
+        self.entries(name).iter().find_map(unavailable)
     }
 
     fn put(
@@ -319,11 +328,15 @@ impl Groups {
         Ok(Write::new(Arc::clone(core), entry))
     }
 
+    fn invalidate(&self, name: &str) {
+        let topic = self.topics.lock().get(name).and_then(Weak::upgrade);
+        topic.into_iter().for_each(|topic| topic.invalidate());
+    }
+
     /// Handles a new entry in the shared state table. Called under the table's lock.
     fn on_entry(self: &Arc<Self>, entry: &Entry) {
         let Some(name) = entry.state.strip_prefix(PREFIX) else { return };
-        let topic = self.topics.lock().get(name).and_then(Weak::upgrade);
-        topic.into_iter().for_each(|topic| topic.invalidate());
+        self.invalidate(name);
         let Some(core) = self.core.upgrade() else { return };
         self.ensure_started(&core);
         if is_about(core.address(), entry) {

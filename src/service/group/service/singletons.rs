@@ -85,7 +85,7 @@ impl Groups {
             let address = entry.key.parse().ok().filter(|_| can_run)?;
             Some(UniqueAddress::new(address, Uid::new(value.uid)))
         };
-        self.states.entries(&state_of(name)).iter().filter_map(node).collect()
+        self.entries(name).iter().filter_map(node).collect()
     }
 
     /// Waits until no tells are buffered for any singleton that another member can run. Members

@@ -1,0 +1,229 @@
+//! The client's side of the catalog: a task that follows one member, and moves to another member
+//! when that member fails.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::SERVICE_PATH;
+use super::pdu::{CatalogPdu, CatalogReply, Cursor, Page};
+use super::replica::{Replica, Tables};
+use crate::address::Address;
+use crate::backoff::Backoff;
+use crate::event::Reason;
+use crate::node::clock::now;
+use crate::node::cluster::client_seeds::ClientSeeds;
+use crate::node::core::Core;
+use crate::node::{AskError, RemoteRef, TellError};
+
+/// The connection to one member's catalog.
+struct Session<'a> {
+    replica: &'a Replica,
+    service: RemoteRef,
+    /// `None` until the member's whole catalog has arrived.
+    cursor: Option<Cursor>,
+}
+
+/// The reason why a node cannot be followed.
+#[derive(Debug, thiserror::Error)]
+enum FollowError {
+    #[error("this node cannot connect to the address")]
+    Address,
+    #[error("the node runs an earlier release, which does not list groups for clients")]
+    Unsupported,
+    #[error("the node is not a cluster member at present")]
+    Unavailable,
+    #[error("the node lists more than `state.max_bytes` allows")]
+    TooLarge,
+    #[error(transparent)]
+    Ask(#[from] AskError),
+}
+
+/// Keeps the replica up to date until the node stops.
+pub(super) async fn run(core: Arc<Core>, replica: Arc<Replica>, seeds: Arc<ClientSeeds>) {
+    let follow = async {
+        let mut rng = fastrand::Rng::with_seed(core.entropy.next_u64());
+        let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
+        let mut failing_since = now();
+        loop {
+            let nodes = replica.nodes();
+            let members = nodes.iter().map(|member| member.node.address().clone());
+            let mut candidates = seeds.current(&core).await;
+            candidates.extend(members);
+            candidates.sort_unstable();
+            candidates.dedup();
+            // A random order spreads the clients over the members.
+            rng.shuffle(&mut candidates);
+            match follow_any(&core, &replica, candidates).await {
+                Ok(()) => {
+                    backoff.reset();
+                    failing_since = now();
+                }
+                Err(failure) if now() >= failing_since + WARNING_DELAY => warn(&core, &failure),
+                Err(_) => {}
+            }
+            sleep(backoff.next_jittered(&mut rng)).await;
+        }
+    };
+    let reconnect = async {
+        loop {
+            sleep(POLL_INTERVAL).await;
+            redial_members(&core, &replica);
+        }
+    };
+    core.tasks.closing.run_until_cancelled(async { tokio::join!(follow, reconnect) }).await;
+}
+
+/// Follows the first candidate that serves its catalog, until that member fails. If no candidate
+/// does, returns a description of the failures.
+async fn follow_any(
+    core: &Arc<Core>,
+    replica: &Replica,
+    mut candidates: Vec<Address>,
+) -> Result<(), String> {
+    let mut failures = Vec::new();
+    let mut redirects = candidates.len();
+    while let Some(address) = candidates.pop() {
+        let mut session = match Session::open(core, replica, &address).await {
+            Ok(session) => session,
+            Err(error) => {
+                // A seed such as `localhost` may be an alias, at which a node states its address.
+                let actual =
+                    core.peers.view(&address, |peer| peer.view().failure.replaced_by.clone());
+                match actual.flatten().filter(|_| redirects > 0) {
+                    Some(actual) => {
+                        redirects -= 1;
+                        candidates.push(actual);
+                    }
+                    None => failures.push(format!("{address}: {error}")),
+                }
+                continue;
+            }
+        };
+        tracing::info!(member = %address, "client is following a cluster member");
+        let error = session.follow().await;
+        tracing::info!(member = %address, %error, "client has stopped following a cluster member");
+        return Ok(());
+    }
+    failures.truncate(MAX_LOGGED_FAILURES);
+    Err(if failures.is_empty() { "there are no seeds".to_owned() } else { failures.join("; ") })
+}
+
+fn warn(core: &Core, failures: &str) {
+    if let Some(held_back) = core.log.admit_once("client without a member") {
+        tracing::warn!(failures, held_back, "client cannot reach any cluster member");
+    }
+}
+
+/// Dials the available members whose links have broken. Load balancing avoids such members, so no
+/// message would ever restore the link.
+fn redial_members(core: &Core, replica: &Replica) {
+    let nodes = replica.nodes();
+    let available = nodes.iter().filter(|member| member.is_available);
+    let peers = available.filter_map(|member| core.peers.get(member.node.address()));
+    let broken = peers.filter(|peer| peer.is_disconnected.load(Ordering::Relaxed));
+    broken.for_each(|peer| peer.request_dial());
+}
+
+impl<'a> Session<'a> {
+    /// Connects to a member, and fetches its whole catalog.
+    async fn open(
+        core: &Arc<Core>,
+        replica: &'a Replica,
+        member: &Address,
+    ) -> Result<Self, FollowError> {
+        let service =
+            RemoteRef::to_service(core, SERVICE_PATH, member).ok_or(FollowError::Address)?;
+        // A slow dial continues in the background, and the next round finds its link.
+        if timeout(CONNECT_WAIT, service.peer().connect()).await != Ok(true) {
+            return Err(service.unreached_error().into());
+        }
+        let mut session = Self { replica, service, cursor: None };
+        session.catch_up().await?;
+        Ok(session)
+    }
+
+    /// Fetches each change, until the member fails.
+    async fn follow(&mut self) -> FollowError {
+        loop {
+            self.wait_for_change().await;
+            if let Err(error) = self.catch_up().await {
+                return error;
+            }
+            sleep(MIN_RETRY_DELAY).await;
+        }
+    }
+
+    /// Waits for a hint, or until a hint may have been lost.
+    async fn wait_for_change(&self) {
+        let link = || self.service.peer().view().link.up_since;
+        let first_link = link();
+        let refresh_at = now() + REFRESH_INTERVAL;
+        while first_link.is_some() && link() == first_link && now() < refresh_at {
+            if timeout(POLL_INTERVAL, self.replica.hint.notified()).await.is_ok() {
+                return;
+            }
+        }
+    }
+
+    /// Fetches pages until the replica is up to date.
+    async fn catch_up(&mut self) -> Result<(), FollowError> {
+        let max_bytes = self.service.core().settings.state.max_bytes.saturating_mul(2);
+        let mut cursor = self.cursor;
+        // A new log is collected separately, so that senders never see an incomplete catalog.
+        let mut replacement: Option<Tables> = None;
+        loop {
+            let Page { entries, next, is_last } = self.fetch(cursor.unwrap_or_default()).await?;
+            if cursor.replace(next).is_none_or(|previous| previous.log != next.log) {
+                replacement = Some(Tables::default());
+            }
+            let bytes = match &mut replacement {
+                Some(tables) => tables.apply(entries),
+                None => self.replica.apply(entries),
+            };
+            if bytes > max_bytes {
+                return Err(FollowError::TooLarge);
+            }
+            if is_last {
+                replacement.into_iter().for_each(|tables| self.replica.replace(tables));
+                self.cursor = cursor;
+                return Ok(());
+            }
+        }
+    }
+
+    async fn fetch(&self, cursor: Cursor) -> Result<Page, FollowError> {
+        let deadline = now() + FETCH_TIMEOUT;
+        while now() < deadline {
+            if !self.service.peer().is_linked() {
+                return Err(self.service.unreached_error().into());
+            }
+            match self.service.ask_if_up(&CatalogPdu::Fetch(cursor), FETCH_TIMEOUT).await {
+                Ok(CatalogReply::Page(page)) => return Ok(page),
+                Ok(CatalogReply::Starting) => sleep(MIN_RETRY_DELAY).await,
+                Ok(CatalogReply::Unavailable) => break,
+                Err(
+                    AskError::Tell(TellError::UnknownToPeer { .. })
+                    | AskError::Failed(Reason::UnknownManifest | Reason::UnknownPath),
+                ) => return Err(FollowError::Unsupported),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Err(FollowError::Unavailable)
+    }
+}
+
+/// How long a candidate may take to connect before the next candidate is tried.
+const CONNECT_WAIT: Duration = Duration::from_secs(1);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often the client checks its links, without any traffic.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How often the client asks for changes without a hint.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(10);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long the client may be without a member before it logs a warning.
+const WARNING_DELAY: Duration = Duration::from_secs(2);
+const MAX_LOGGED_FAILURES: usize = 4;

@@ -1,0 +1,108 @@
+//! Untyped entities, whose states and messages stay encoded. Language bindings build on them.
+
+use std::any::TypeId;
+use std::future::Future;
+use std::sync::Arc;
+
+use super::factory::{EntityFactory, Hooks, StateCodec};
+use super::inbox::Inbox;
+use super::runtime::{Message, Wrap};
+use super::{EntitiesBuilder, InboxTarget};
+use crate::codec::DecodeError;
+use crate::format;
+use crate::node::core::Core;
+use crate::node::mailbox::received;
+use crate::node::{Actor, Context, Encoded, Node, Received};
+
+/// The handler of an entity kind whose states and messages have no Rust types.
+///
+/// One value handles all entities of the kind on a node, so calls for different keys run
+/// concurrently. Start the kind with [`Node::entities_encoded`].
+pub trait EncodedEntity: Send + Sync + 'static {
+    /// Handles a message as one turn, like [`PersistentEntity::handle`](super::PersistentEntity).
+    ///
+    /// Reply through [`Context::take_reply`]. An error rolls the turn back, and an ask fails with
+    /// the text of the error.
+    fn handle(
+        &self,
+        state: &mut Encoded,
+        message: Received,
+        cx: &mut Context,
+    ) -> impl Future<Output = Result<(), String>> + Send;
+}
+
+/// The actor that runs an [`EncodedEntity`].
+struct Hosted<H> {
+    /// The wire name is a plain wire name, without schema hashes.
+    state: Encoded,
+    handler: Arc<H>,
+}
+
+impl Node {
+    /// Returns a builder for a kind of entities that accept the messages with these wire names in
+    /// encoded form. A new entity starts with the state `initial`.
+    ///
+    /// The names must be in the node's registry; see
+    /// [`CodecRegistry::with_names`](crate::codec::CodecRegistry::with_names). Turns roll back on
+    /// errors and share commits, as for a [`PersistentEntity`](super::PersistentEntity).
+    pub fn entities_encoded<H: EncodedEntity>(
+        &self,
+        kind: &str,
+        initial: Encoded,
+        wire_names: Vec<String>,
+        handler: H,
+    ) -> EntitiesBuilder<Received, impl Actor<Received> + use<H>> {
+        let handler = Arc::new(handler);
+        let new = move |state| Hosted { state, handler: Arc::clone(&handler) };
+        let factory = EntityFactory {
+            codec: Some(state_codec(new.clone())),
+            create: Box::new(move |_| new(initial.clone())),
+            hooks: Hooks::None,
+            stop: None,
+            has_stopped: None,
+        };
+        let accept = move |target: &InboxTarget<Received, Hosted<H>>| {
+            let wrap: Wrap<Received, Received> = Arc::new(|message| {
+                Message::Native(message, |_, message| {
+                    Ok(Encoded { wire_name: message.wire_name(), payload: message.payload.clone() })
+                })
+            });
+            target.runtime.accept_encoded(wire_names.clone(), Arc::clone(&wrap));
+            let core = Arc::downgrade(&target.core);
+            let kind = Arc::clone(&target.kind);
+            let inbox = Inbox { core, kind, runtime: Arc::clone(&target.runtime), wrap };
+            received::acceptor(wire_names, Arc::new(inbox))
+        };
+        let mut builder = EntitiesBuilder::with_defaults(self, kind, factory);
+        builder.accepted.push((TypeId::of::<Received>(), Box::new(accept)));
+        builder.rollback_on_error().group_commit()
+    }
+}
+
+impl<H: EncodedEntity> Actor<Received> for Hosted<H> {
+    async fn receive(&mut self, message: Received, cx: &mut Context) {
+        let result = self.handler.handle(&mut self.state, message, cx).await;
+        cx.log_failure(result.err());
+    }
+}
+
+fn state_codec<H: 'static>(
+    new: impl Fn(Encoded) -> Hosted<H> + Send + Sync + 'static,
+) -> StateCodec<Hosted<H>> {
+    StateCodec {
+        pack: Box::new(|actor, _| Ok(actor.state.clone())),
+        unpack: Box::new(move |core, stored| read_state(core, stored).map(&new)),
+        encode_stored: Box::new(|actor| Ok(actor.state.clone())),
+        restore: Box::new(|actor, _, state| {
+            actor.state.clone_from(state);
+            Ok(())
+        }),
+    }
+}
+
+/// Checks and removes the schema hashes of a state that a typed entity may have written.
+fn read_state(core: &Core, stored: &Encoded) -> Result<Encoded, DecodeError> {
+    format::check(&core.registry, "", &stored.wire_name)?;
+    let (wire_name, _) = format::split(&stored.wire_name);
+    Ok(Encoded { wire_name: wire_name.to_owned(), payload: stored.payload.clone() })
+}

@@ -1,0 +1,65 @@
+//! Groups and the catalog: a member publishes the group entries, and a client reads them.
+
+use std::sync::Arc;
+
+use super::entry::{GroupEntry, PREFIX, state_of};
+use super::{Groups, LiveNode};
+use crate::address::Address;
+use crate::node::core::Core;
+use crate::service::catalog::{NODES, Server};
+use crate::service::state::pdu::Entry;
+
+impl Groups {
+    pub(super) fn connect_catalog(self: &Arc<Self>, core: &Core) {
+        if let Some(server) = core.slots.get::<Server>() {
+            server.publish(PREFIX, |entry| GroupEntry::read(entry).map(|_| entry.content.clone()));
+        }
+        let Some(catalog) = &self.catalog else { return };
+        let listener = Arc::downgrade(self);
+        catalog.listen(move |changed| {
+            let Some(groups) = listener.upgrade() else { return };
+            if let Some(core) = groups.core.upgrade().filter(|_| changed.contains(NODES)) {
+                groups.refresh_members(&core);
+            }
+            let names = changed.iter().filter_map(|state| state.strip_prefix(PREFIX));
+            names.for_each(|name| groups.invalidate(name));
+        });
+    }
+
+    /// Returns the entries of a group, sorted by key.
+    pub(super) fn entries(&self, name: &str) -> Vec<Arc<Entry>> {
+        let state = state_of(name);
+        let mut entries = self.states.entries(&state);
+        if let Some(catalog) = &self.catalog {
+            entries.extend(catalog.entries(&state));
+            entries.sort_by(|one, other| one.key.cmp(&other.key));
+        }
+        entries
+    }
+
+    /// Returns the cluster members that a client knows from the catalog.
+    pub(super) fn listed_nodes(&self) -> Vec<(Address, LiveNode)> {
+        let listed = self.catalog.as_ref().map(|catalog| catalog.nodes()).unwrap_or_default();
+        let nodes = listed.iter().map(|listed| {
+            let node = LiveNode {
+                uid: listed.node.uid(),
+                profile: Arc::clone(&listed.profile),
+                is_available: listed.is_available,
+                knows_local_node: true,
+                has_left: false,
+            };
+            (listed.node.address().clone(), node)
+        });
+        nodes.collect()
+    }
+
+    /// Waits until this node has learned the cluster's groups for the first time.
+    pub(in crate::service::group) async fn wait_for_sync(&self, core: &Arc<Core>) {
+        match &self.catalog {
+            Some(catalog) => {
+                _ = core.tasks.closing.run_until_cancelled(catalog.wait_for_sync()).await
+            }
+            None => self.states.wait_for_sync(core).await,
+        }
+    }
+}
