@@ -1,14 +1,16 @@
-//! Python bindings for references to entities, which are hosted by Rust nodes.
+//! Python bindings for references to entities.
 
 use std::time::Duration;
 
 use pyo3::prelude::*;
+use pyo3::types::PyBytes;
 use tellwire::address::Address;
 use tellwire::service::entity::EntityRef;
 
 use crate::failure::{Failure, snake_case_name};
-use crate::port::{Port, Success, run};
+use crate::port::{Payload, Port, Success, run};
 use crate::runtime::{ProcessLocal, runtime};
+use crate::stream::Stream;
 
 #[pyclass(frozen)]
 pub(crate) struct Entity(ProcessLocal<EntityRef>);
@@ -43,9 +45,10 @@ impl Entity {
         py: Python<'_>,
         port: Option<&Port>,
         wire_name: String,
-        payload: Vec<u8>,
+        payload: Bound<'_, PyBytes>,
     ) -> PyResult<Py<PyAny>> {
         let entity = self.0.get()?.clone();
+        let payload = Payload::new(payload);
         run(py, port, async move {
             entity.send_encoded(&wire_name, &payload).await?;
             Ok(Success::Nothing)
@@ -57,12 +60,28 @@ impl Entity {
         py: Python<'_>,
         port: Option<&Port>,
         wire_name: String,
-        payload: Vec<u8>,
+        payload: Bound<'_, PyBytes>,
         wait: Duration,
     ) -> PyResult<Py<PyAny>> {
         let entity = self.0.get()?.clone();
+        let payload = Payload::new(payload);
         run(py, port, async move {
             Ok(Success::Reply(entity.ask_encoded(&wire_name, &payload, wait).await?))
+        })
+    }
+
+    fn ask_stream(
+        &self,
+        py: Python<'_>,
+        port: Option<&Port>,
+        wire_name: String,
+        payload: Bound<'_, PyBytes>,
+        wait: Duration,
+    ) -> PyResult<Py<PyAny>> {
+        let entity = self.0.get()?.clone();
+        let payload = Payload::new(payload);
+        run(py, port, async move {
+            Ok(Stream::opened(entity.ask_stream_encoded(&wire_name, &payload, wait).await?))
         })
     }
 

@@ -6,6 +6,7 @@ use pyo3::prelude::*;
 use tellwire::event::Reason;
 use tellwire::node::{AskError, RegisterError, ResolveError, StartError, TellError};
 use tellwire::service::group::{BroadcastError, GroupError, RouteAskError, RouteError};
+use tellwire::service::stream::StreamError;
 
 /// An error that can be converted to a Python exception.
 #[derive(Debug, Clone)]
@@ -115,6 +116,16 @@ impl From<RouteAskError> for Failure {
             RouteAskError::Key { .. } => Self::new("ResolveError", error),
             error => Self::new("EmptyGroup", error),
         }
+    }
+}
+
+impl From<StreamError> for Failure {
+    fn from(error: StreamError) -> Self {
+        let (class, reason, text) = match error {
+            StreamError::Failed(message) => ("ActorFailed", "actor_failed", message),
+            error => ("StreamLost", "stream_lost", error.to_string()),
+        };
+        Self { reason: reason.to_owned(), may_have_run: true, ..Self::new(class, text) }
     }
 }
 

@@ -4,14 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pyo3::prelude::*;
+use pyo3::types::PyBytes;
 use tellwire::path::ActorPath;
 use tellwire::service::group::{self, GroupChange};
 use tokio::sync::Mutex;
 
 use crate::failure::Failure;
-use crate::port::{Port, Success, run};
+use crate::port::{Payload, Port, Success, run};
 use crate::refs::Ref;
 use crate::runtime::{ProcessLocal, runtime};
+use crate::stream::Stream;
 
 #[pyclass(frozen)]
 pub(crate) struct Group(ProcessLocal<group::Group>);
@@ -88,9 +90,10 @@ impl Group {
         py: Python<'_>,
         port: Option<&Port>,
         wire_name: String,
-        payload: Vec<u8>,
+        payload: Bound<'_, PyBytes>,
     ) -> PyResult<Py<PyAny>> {
         let group = self.0.get()?.clone();
+        let payload = Payload::new(payload);
         run(py, port, async move {
             group.send_any_encoded(&wire_name, &payload).await?;
             Ok(Success::Nothing)
@@ -102,12 +105,28 @@ impl Group {
         py: Python<'_>,
         port: Option<&Port>,
         wire_name: String,
-        payload: Vec<u8>,
+        payload: Bound<'_, PyBytes>,
         wait: Duration,
     ) -> PyResult<Py<PyAny>> {
         let group = self.0.get()?.clone();
+        let payload = Payload::new(payload);
         run(py, port, async move {
             Ok(Success::Reply(group.ask_any_encoded(&wire_name, &payload, wait).await?))
+        })
+    }
+
+    fn ask_stream(
+        &self,
+        py: Python<'_>,
+        port: Option<&Port>,
+        wire_name: String,
+        payload: Bound<'_, PyBytes>,
+        wait: Duration,
+    ) -> PyResult<Py<PyAny>> {
+        let group = self.0.get()?.clone();
+        let payload = Payload::new(payload);
+        run(py, port, async move {
+            Ok(Stream::opened(group.ask_stream_encoded(&wire_name, &payload, wait).await?))
         })
     }
 

@@ -4,26 +4,29 @@
 //! tokio:   queue (id, outcome) in the port; set `is_signalled`; write 1 byte if the flag was clear
 //! asyncio: when the port is readable, read the byte, clear `is_signalled`, THEN drain the queue
 //! ```
-//! Tokio threads never acquire the GIL or hold a Python object. A node therefore keeps responding
-//! to its peers while Python computes for a minute, and the process does not crash at interpreter
-//! exit. Tokio receives only numeric ids, which Python maps to its futures and actors.
+//! Tokio threads never acquire the GIL. A node therefore keeps responding to its peers while Python
+//! computes for a minute, and the process does not crash at interpreter exit. Tokio receives only
+//! immutable bytes and numeric ids, which Python maps to its futures and actors.
 
 mod actor;
 mod cluster;
 mod entity;
 mod failure;
 mod group;
+mod host;
+mod letter;
 mod log;
 mod node;
 mod plain;
 mod port;
 mod refs;
 mod runtime;
+mod stream;
 
 #[pyo3::pymodule(gil_used = false)]
 mod _native {
     #[pymodule_export]
-    use crate::actor::{Inbox, Letter};
+    use crate::actor::Inbox;
     #[pymodule_export]
     use crate::cluster::{ClusterEvents, DeadLetters};
     #[pymodule_export]
@@ -31,13 +34,21 @@ mod _native {
     #[pymodule_export]
     use crate::group::{Group, GroupChanges};
     #[pymodule_export]
+    use crate::host::{Schedule, Store, Turn, open_store};
+    #[pymodule_export]
+    use crate::letter::Letter;
+    #[pymodule_export]
     use crate::log::{log_to, take_log};
     #[pymodule_export]
     use crate::node::{Network, Node, start};
+    #[pymodule_export]
+    use crate::plain::composite_hash;
     #[pymodule_export]
     use crate::port::{Port, Running};
     #[pymodule_export]
     use crate::refs::Ref;
     #[pymodule_export]
     use crate::runtime::{forked, shutdown_all};
+    #[pymodule_export]
+    use crate::stream::Stream;
 }

@@ -4,16 +4,18 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use pyo3::prelude::*;
-use tellwire::codec::CodecRegistry;
+use tellwire::Endpoint;
+use tellwire::codec::{CodecRegistry, MADE_IN_JSON};
 use tellwire::node::{NodeBuilder, Peers};
 use tellwire::settings::Preset;
 use tellwire::transport::{Identity, InProcessNetwork, Tls};
 
-use crate::actor::Inbox;
+use crate::actor::{Inbox, Limits};
 use crate::cluster::{ClusterEvents, DeadLetters, MemberParts, parts};
 use crate::entity::Entity;
 use crate::failure::Failure;
 use crate::group::Group;
+use crate::host::{KindOptions, start_kind};
 use crate::port::{Port, Success, run};
 use crate::refs::Ref;
 use crate::runtime::{ProcessLocal, runtime, shutdown_at_exit};
@@ -70,8 +72,9 @@ pub(crate) fn start(py: Python<'_>, port: Option<&Port>, options: Options) -> Py
 
 fn builder(options: Options) -> Result<NodeBuilder, Failure> {
     let start_error = |error: &dyn ToString| Failure::new("StartError", error.to_string());
-    let registry =
-        CodecRegistry::from_tables(&[]).and_then(|registry| registry.with_names(options.names));
+    // Rust sends a `Result`, `Option` or `Vec` as JSON to a node that lists this name.
+    let names = options.names.into_iter().chain([(format!("json:{MADE_IN_JSON}"), None)]);
+    let registry = CodecRegistry::from_tables(&[]).and_then(|registry| registry.with_names(names));
     let mut builder = tellwire::Node::builder(options.system)
         .registry(registry.map_err(|error| start_error(&error))?)
         .replies_in(["messagepack", "json"])
@@ -125,6 +128,18 @@ fn builder(options: Options) -> Result<NodeBuilder, Failure> {
 #[pyclass(frozen)]
 pub(crate) struct Node(ProcessLocal<tellwire::Node>);
 
+type HostAndPort = (String, u16);
+
+impl Node {
+    pub(crate) fn get(&self) -> PyResult<&tellwire::Node> {
+        self.0.get()
+    }
+}
+
+fn wire_names(names: &[(String, String)]) -> Vec<String> {
+    names.iter().map(|(codec, manifest)| format!("{codec}:{manifest}")).collect()
+}
+
 #[pymethods]
 impl Node {
     #[getter]
@@ -147,17 +162,44 @@ impl Node {
         path: &str,
         names: Vec<(String, String)>,
         port: Option<&Port>,
-        max_messages: usize,
-        max_bytes: usize,
+        limits: Limits,
     ) -> PyResult<Inbox> {
         let node = self.0.get()?;
         let _guard = runtime()?.enter();
-        let wire_names: Vec<_> =
-            names.iter().map(|(codec, name)| format!("{codec}:{name}")).collect();
-        let (inbox, mailbox) = Inbox::new(names, port, max_messages, max_bytes);
+        let wire_names = wire_names(&names);
+        let (inbox, mailbox) = Inbox::new(names, port, limits);
         let registration = node.registration(path).accept_encoded(wire_names, mailbox);
         registration.register().map_err(Failure::from)?;
         Ok(inbox)
+    }
+
+    /// Starts an entity kind, whose turns arrive in the returned mailbox as for `register`.
+    fn host(
+        &self,
+        kind: KindOptions,
+        names: Vec<(String, String)>,
+        port: Option<&Port>,
+        limits: Limits,
+    ) -> PyResult<Inbox> {
+        let node = self.0.get()?;
+        let _guard = runtime()?.enter();
+        let wire_names = wire_names(&names);
+        let (inbox, mailbox) = Inbox::new(names, port, limits);
+        start_kind(node, kind, wire_names, mailbox)?;
+        Ok(inbox)
+    }
+
+    /// Returns the hosts and ports on which the node listens, and those of the peers that it dials.
+    fn endpoints(&self) -> PyResult<(Vec<HostAndPort>, Vec<HostAndPort>)> {
+        let node = self.0.get()?;
+        let split = |endpoint: Endpoint| (endpoint.host().to_owned(), endpoint.port());
+        let bound = node.also_listens_on().into_iter().chain([node.listens_on()]).map(split);
+        let page = node.page_address().map(|page| (page.ip().to_string(), page.port()));
+        let peers = node.associations().into_iter().filter(|peer| !peer.address.is_nowhere());
+        Ok((
+            bound.chain(page).collect(),
+            peers.map(|peer| split(peer.address.endpoint())).collect(),
+        ))
     }
 
     fn unregister(&self, path: &str) -> PyResult<bool> {

@@ -4,8 +4,7 @@
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyFloat, PyInt, PyString};
-use tellwire::codec::{Bincode, Codec, MADE, RemoteMessage};
-use tellwire::node::{ReplyTo, TellError};
+use tellwire::codec::{Bincode, Codec, RemoteMessage, spelled};
 
 use crate::failure::Failure;
 
@@ -17,17 +16,13 @@ macro_rules! plain {
     };
 }
 
-/// Decodes a primitive reply, or returns `None` if `wire_name` denotes a user-defined message. A
-/// composite reply yields an error.
+/// Decodes a primitive reply, or returns `None` if `wire_name` denotes any other type.
 pub(crate) fn read(py: Python<'_>, wire_name: &str, payload: &[u8]) -> Option<PyResult<Py<PyAny>>> {
     if is::<()>(wire_name) {
         return Some(Ok(py.None()));
     }
     plain!(py wire_name payload: bool, String, i8, i16, i32, i64, u8, u16, u32, u64, f32, f64);
-    let is_composite = wire_name.split_once(':').is_some_and(|(_, name)| name.starts_with(MADE));
-    let text = "a `Result`, `Option` or `Vec` reply cannot be decoded in Python; wrap the reply \
-                in a struct that is registered with `remote_messages!`";
-    is_composite.then(|| Err(Failure::new("UnexpectedReply", text).into_error(py)))
+    None
 }
 
 fn is<M: RemoteMessage>(wire_name: &str) -> bool {
@@ -43,31 +38,34 @@ where
     value.map_err(|error| Failure::new("UnexpectedReply", error).into_error(py))?.into_py_any(py)
 }
 
-/// Replies with a primitive value. If `value` has another type, returns the unused reply handle as
-/// the error.
-pub(crate) fn reply(
-    reply: ReplyTo,
-    value: &Bound<'_, PyAny>,
-) -> Result<Result<(), TellError>, ReplyTo> {
-    if value.is_none() || reply.is_of_record() {
-        return Ok(reply.reply(&()));
+/// Returns the wire name and the payload of a primitive value, or `None` for any other value.
+pub(crate) fn encode(value: &Bound<'_, PyAny>) -> Option<(String, Vec<u8>)> {
+    if value.is_none() {
+        return encode_as(&());
     }
     // Check `bool` first, because `bool` is a subclass of `int` in Python.
     if let Ok(value) = value.cast::<PyBool>() {
-        return Ok(reply.reply(&value.is_true()));
+        return encode_as(&value.is_true());
     }
     if value.is_instance_of::<PyInt>() {
-        if let Ok(value) = value.extract::<i64>() {
-            return Ok(reply.reply(&value));
-        }
+        return encode_as(&value.extract::<i64>().ok()?);
     }
     if let Ok(value) = value.cast::<PyFloat>() {
-        return Ok(reply.reply(&value.value()));
+        return encode_as(&value.value());
     }
-    if let Some(value) =
-        value.cast::<PyString>().ok().and_then(|text| text.extract::<String>().ok())
-    {
-        return Ok(reply.reply(&value));
-    }
-    Err(reply)
+    encode_as(&value.cast::<PyString>().ok()?.extract::<String>().ok()?)
+}
+
+fn encode_as<M: RemoteMessage>(value: &M) -> Option<(String, Vec<u8>)> {
+    let mut payload = Vec::new();
+    tellwire::codec::encode(value, &mut payload).ok()?;
+    Some((["bincode:", M::MANIFEST].concat(), payload))
+}
+
+/// Returns the hash in the manifest of a composite type that is written as in Rust, such as
+/// `Vec<shop.v1.Item>`. Returns `None` if the type is not a valid composite.
+#[pyfunction]
+pub(crate) fn composite_hash(expression: &str) -> Option<String> {
+    let wire_name = spelled(&format!("json:{expression}"))?;
+    Some(wire_name.rsplit_once('.')?.1.to_owned())
 }

@@ -3,6 +3,7 @@
 
 use std::future::Future;
 use std::io::{ErrorKind, Read, Write};
+use std::ops::Deref;
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use parking_lot::Mutex;
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
+use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::PyBytes;
 use tellwire::node::Encoded;
 use tokio::task::AbortHandle;
@@ -43,7 +45,7 @@ impl Success {
         Self::Value(Box::new(move |py| value.into_py_any(py)))
     }
 
-    fn into_object(self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+    pub(crate) fn into_object(self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         match self {
             Self::Nothing => Ok(py.None()),
             Self::Reply(Encoded { wire_name, payload }) => {
@@ -53,6 +55,33 @@ impl Success {
                 }
             }
             Self::Value(convert) => convert(py),
+        }
+    }
+}
+
+/// The payload of a message that a Tokio task sends.
+pub(crate) enum Payload {
+    Copied(Vec<u8>),
+    /// A large payload, which stays in its Python object to save a copy.
+    Shared(PyBackedBytes),
+}
+
+impl Payload {
+    pub(crate) fn new(bytes: Bound<'_, PyBytes>) -> Self {
+        match bytes.as_bytes() {
+            small if small.len() <= MAX_COPIED_BYTES => Self::Copied(small.to_vec()),
+            _ => Self::Shared(bytes.into()),
+        }
+    }
+}
+
+impl Deref for Payload {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Copied(bytes) => bytes,
+            Self::Shared(bytes) => bytes,
         }
     }
 }
@@ -192,3 +221,5 @@ fn wait(
 
 /// The interval at which a blocked thread checks for signals such as Ctrl-C.
 const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The size up to which copying a payload is cheaper than releasing its object on another thread.
+const MAX_COPIED_BYTES: usize = 64 * 1024;

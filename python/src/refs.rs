@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use pyo3::prelude::*;
+use pyo3::types::PyBytes;
 use tellwire::RemoteRef;
 
 use crate::failure::{Failure, snake_case_name};
-use crate::port::{Port, Success, run};
+use crate::port::{Payload, Port, Success, run};
 use crate::runtime::{ProcessLocal, runtime};
+use crate::stream::Stream;
 
 #[pyclass(frozen)]
 pub(crate) struct Ref(ProcessLocal<RemoteRef>);
@@ -36,9 +38,10 @@ impl Ref {
         py: Python<'_>,
         port: Option<&Port>,
         wire_name: String,
-        payload: Vec<u8>,
+        payload: Bound<'_, PyBytes>,
     ) -> PyResult<Py<PyAny>> {
         let actor = self.0.get()?.clone();
+        let payload = Payload::new(payload);
         run(py, port, async move {
             actor.send_encoded(&wire_name, &payload).await?;
             Ok(Success::Nothing)
@@ -50,12 +53,28 @@ impl Ref {
         py: Python<'_>,
         port: Option<&Port>,
         wire_name: String,
-        payload: Vec<u8>,
+        payload: Bound<'_, PyBytes>,
         wait: Duration,
     ) -> PyResult<Py<PyAny>> {
         let actor = self.0.get()?.clone();
+        let payload = Payload::new(payload);
         run(py, port, async move {
             Ok(Success::Reply(actor.ask_encoded(&wire_name, &payload, wait).await?))
+        })
+    }
+
+    fn ask_stream(
+        &self,
+        py: Python<'_>,
+        port: Option<&Port>,
+        wire_name: String,
+        payload: Bound<'_, PyBytes>,
+        wait: Duration,
+    ) -> PyResult<Py<PyAny>> {
+        let actor = self.0.get()?.clone();
+        let payload = Payload::new(payload);
+        run(py, port, async move {
+            Ok(Stream::opened(actor.ask_stream_encoded(&wire_name, &payload, wait).await?))
         })
     }
 

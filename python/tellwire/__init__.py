@@ -1,16 +1,17 @@
 """Python bindings for tellwire, a library for remote actors and clustering.
 
 A `Node` joins a cluster or connects as a client. Declare message classes with `message`, register
-handlers with `Node.actor` or `Node.spawn`, and send messages through a `Ref`, a `Group` or an
-`Entity`. The library's exception classes derive from `Error`, and the logger is named `tellwire`.
+handlers with `Node.actor`, `Node.spawn` or `Node.entities`, and send messages through a `Ref`, a
+`Group` or an `Entity`. The exception classes derive from `Error`, and the logger is named `tellwire`.
 """
 
 import atexit
 import os
 
 from tellwire import _native
-from tellwire._actor import Context, Reply, on
 from tellwire._cluster import Cluster, ClusterEvent, DeadLetter, Member
+from tellwire._context import Context
+from tellwire._entities import EntityContext, Reminder
 from tellwire._errors import (
     ActorFailed,
     AskError,
@@ -22,13 +23,17 @@ from tellwire._errors import (
     NoHost,
     ResolveError,
     StartError,
+    StreamLost,
     TellError,
     UnexpectedReply,
     Unreached,
 )
-from tellwire._messages import message
-from tellwire._node import Node, Tls, forked
+from tellwire._handlers import on
+from tellwire._messages import message, model
+from tellwire._node import Node, Tls, before_fork, forked
 from tellwire._refs import Entity, Group, GroupChange, Ref, Terminated
+from tellwire._replies import Reply
+from tellwire._values import Err, Ok, Result
 
 __all__ = [
     "ActorFailed",
@@ -40,6 +45,8 @@ __all__ = [
     "DeadLetter",
     "EmptyGroup",
     "Entity",
+    "EntityContext",
+    "Err",
     "Error",
     "Full",
     "Group",
@@ -48,18 +55,23 @@ __all__ = [
     "MessageError",
     "NoHost",
     "Node",
+    "Ok",
     "Ref",
+    "Reminder",
     "Reply",
     "ResolveError",
+    "Result",
     "StartError",
+    "StreamLost",
     "TellError",
     "Terminated",
     "Tls",
     "UnexpectedReply",
     "Unreached",
     "message",
+    "model",
     "on",
 ]
 
 atexit.register(_native.shutdown_all)
-os.register_at_fork(after_in_child=forked)
+os.register_at_fork(before=before_fork, after_in_child=forked)

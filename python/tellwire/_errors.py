@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import sys
 from typing import Final
 
@@ -63,8 +64,19 @@ class AskTimeout(AskError, _Timeout):
 class ActorFailed(AskError):
     """The actor reported a failure, for example because the handler raised an exception.
 
-    The exception's message is the actor's description of the failure.
+    The exception's message is the actor's description of the failure. A Python actor describes an
+    exception as `Type: message`.
     """
+
+    @property
+    def exception_type(self) -> str | None:
+        """The class name of the exception, such as `ValueError`, if the message starts with one."""
+        match = re.match(r"(_*[A-Z]\w*)(: |$)", str(self))
+        return match[1] if match else None
+
+
+class StreamLost(AskError):
+    """A stream ended early, because the producer stopped or its node was lost."""
 
 
 class Unreached(AskError):
@@ -103,6 +115,20 @@ def make(name: str, text: str, reason: str, may_have_run: bool, formats: list[st
     return error
 
 
+def describe(error: BaseException) -> str:
+    """Format an exception as `Type: message`, for transmission to the caller."""
+    text = safe_str(error)
+    return f"{type(error).__name__}: {text}" if text else type(error).__name__
+
+
+def safe_str(value: object) -> str:
+    """Return `str(value)` as valid UTF-8, or a placeholder if `__str__` raises."""
+    try:
+        return str(value).encode(errors="backslashreplace").decode()
+    except Exception:
+        return "<str() failed>"
+
+
 _HINTS: Final[dict[str, str]] = {
     "call `transport(Tls::new(identity))`, which requires the `tls` feature": (
         "pass `tls=Tls(certificate, key, authorities)`"
@@ -125,6 +151,7 @@ _CLASSES: Final[dict[str, type[Error]]] = {
         AskError,
         AskTimeout,
         ActorFailed,
+        StreamLost,
         Unreached,
         UnexpectedReply,
         EmptyGroup,

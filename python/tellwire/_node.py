@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 import os
 import sys
@@ -11,16 +12,19 @@ import weakref
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from datetime import timedelta
+from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
-from tellwire import _native
+from tellwire import _fork, _native
 from tellwire._actor import Actor, ActorOptions
 from tellwire._cluster import Cluster, DeadLetter
+from tellwire._entities import EntityKind, KindOptions, store_arguments
 from tellwire._errors import Error, MessageError, StartError
 from tellwire._messages import declared
 from tellwire._port import current, flush_log, start_log, wait, wait_blocking
 from tellwire._refs import Entity, Group, Ref
 from tellwire._shutdown import Signals, Watchdog
+from tellwire._timers import Timers, check_times
 
 F = TypeVar("F", bound=Callable[..., Any])
 _logger = logging.getLogger("tellwire")
@@ -37,10 +41,10 @@ class Tls(NamedTuple):
 class Node:
     """An endpoint that hosts actors and connects to peers, as a cluster member or as a client.
 
-    Creating a node does not start the node. Use `run` in a worker program, `async with` or `start`
-    on an existing event loop, and `with` or `start_blocking` without asyncio. An invalid
-    configuration raises `StartError` at startup. `address`, `cluster`, `resolve`, `group`, `entity`
-    and `dead_letters` raise `RuntimeError` unless the node is running.
+    Creating a node does not start the node. Use `run` or `serve` in a worker program, `async with`
+    or `start` beside other work on an event loop, and `with` or `start_blocking` without asyncio.
+    An invalid configuration raises `StartError` at startup. `address`, `cluster`, `resolve`,
+    `group`, `entity` and `dead_letters` raise `RuntimeError` unless the node is running.
 
     Args:
         system: The system name. Nodes communicate only with nodes of the same system.
@@ -48,7 +52,10 @@ class Node:
             loopback port, which is allowed only if all seeds are on this machine.
         advertise: The endpoint that peers dial, if different from `listen`.
         seeds: The addresses through which the node joins a cluster.
-        client: Whether the node only dials out and never joins a cluster.
+        client: Whether the node only dials out and never joins a cluster. With `seeds`, a client
+            can use groups and entities.
+        downing: The downing strategy, such as `keep-oldest` or `static-quorum=3`. The default is
+            `keep-majority`.
         roles: The node's role labels.
         data_centre: The name of the node's data center.
         app_version: The application version shown to other members.
@@ -73,6 +80,7 @@ class Node:
         advertise: str | None = None,
         seeds: Iterable[str] = (),
         client: bool = False,
+        downing: str | None = None,
         roles: Iterable[str] = (),
         data_centre: str | None = None,
         app_version: str | None = None,
@@ -86,6 +94,10 @@ class Node:
         page: str | None = None,
         messages: Iterable[Any] | None = None,
     ) -> None:
+        settings = {
+            **(settings or {}),
+            **({} if downing is None else {"downing.strategy": downing}),
+        }
         self._options: dict[str, Any] = {
             "system": system,
             "listen": listen,
@@ -98,9 +110,7 @@ class Node:
             "secret": secret,
             "allow_plaintext": allow_plaintext,
             "preset": preset,
-            "settings": [
-                (name, _format_setting(value)) for name, value in (settings or {}).items()
-            ],
+            "settings": [(name, _format_setting(value)) for name, value in settings.items()],
             "env": env,
             "tls": tls and tuple(tls),
             "admin": admin,
@@ -108,7 +118,14 @@ class Node:
             "network": None,
         }
         self._messages = None if messages is None else list(messages)
-        self._actors: list[Actor] = []
+        self._actors: dict[str, Actor] = {}
+        self._actors_lock = threading.RLock()
+        self._stores: dict[tuple[str | None, str | None], _native.Store] = {}
+        self._start_hooks: list[Callable[[], Any]] = []
+        self._stop_hooks: list[Callable[[], Any]] = []
+        self._periodic: dict[str, tuple[Callable[[], Any], float]] = {}
+        self._timers = Timers()
+        self._loop: asyncio.AbstractEventLoop | None = None
         self._native: _native.Node | None = None
         self._names: set[str] = set()
         self._thread: int | None = None
@@ -127,6 +144,7 @@ class Node:
         gather: float = 0.0,
         concurrency: int = 1,
         capacity: int = 1024,
+        max_bytes: int | None = None,
     ) -> Callable[[F], F]:
         """Return a decorator that registers a function as the actor at `path`.
 
@@ -134,9 +152,10 @@ class Node:
         optional second parameter receives a `Context`. An `async def` handler runs on the event
         loop, and a `def` handler runs on dedicated threads.
 
-        The return value is the reply. If the handler raises or returns an exception, the exception
-        is logged, the caller receives `ActorFailed`, and the actor continues. On a running node,
-        the new actor replaces any actor at the same path.
+        The return value is the reply, and a handler that uses `yield` answers `ask_stream`. If the
+        handler raises or returns an exception, the exception is logged, the caller receives
+        `ActorFailed`, and the actor continues. On a running node, the new actor replaces any actor
+        at the same path, with a warning.
 
         Args:
             path: The actor's path on this node, such as `/user/embed`.
@@ -144,22 +163,21 @@ class Node:
             batch: If set, the handler receives a list of at most `batch` queued messages, and
                 returns a list of replies of the same length.
             gather: The time, in seconds, to wait for more messages if a batch is incomplete.
-            concurrency: The maximum number of concurrent handler calls.
+            concurrency: The maximum number of concurrent handler calls, including streams.
             capacity: The number of queued messages at which backpressure starts.
+            max_bytes: The size of the queued messages at which backpressure starts, which also
+                limits a batch. The default is 8 MiB, or 256 MiB with `batch`.
 
         Raises:
             TypeError: `path` is not a string.
+            ValueError: An option is out of range.
             MessageError: The handler's signature is invalid, or the node is running and does not
                 accept one of the handler's message types.
             Error: The node has not started, and a handler with a different name is already
                 registered at `path`.
         """
-        if not isinstance(path, str):
-            raise TypeError('an actor requires a path, as in `@node.actor("/user/embed")`')
-        options, local_names = (
-            ActorOptions(path, group, batch, gather, concurrency, capacity),
-            _caller_locals(),
-        )
+        options = ActorOptions(path, group, batch, gather, concurrency, capacity, max_bytes)
+        local_names = _caller_locals()
 
         def decorate(function: F) -> F:
             self._add(Actor(options, function, local_names))
@@ -177,6 +195,7 @@ class Node:
         gather: float = 0.0,
         concurrency: int = 1,
         capacity: int = 1024,
+        max_bytes: int | None = None,
     ) -> None:
         """Register `handler` as the actor at `path`.
 
@@ -189,43 +208,171 @@ class Node:
             Error: The node has not started, and a handler with a different name is already
                 registered at `path`.
         """
-        options = ActorOptions(path, group, batch, gather, concurrency, capacity)
+        options = ActorOptions(path, group, batch, gather, concurrency, capacity, max_bytes)
         self._add(Actor(options, handler, _caller_locals()))
 
+    def get_or_spawn(self, path: str, factory: Callable[[], Any], **options: Any) -> Ref:
+        """Return a reference to the local actor at `path`, and spawn `factory()` if there is none.
+
+        The options and the errors are the same as for `spawn`. The node must be running.
+        """
+        local_names = _caller_locals()
+        ref = self.resolve(path)
+        with self._actors_lock:
+            if path not in self._actors:
+                self._add(Actor(ActorOptions(path, **options), factory(), local_names))
+        return ref
+
+    def entities(
+        self,
+        kind: str,
+        *,
+        store: str | os.PathLike[str] | None = None,
+        idle_after: float | None = None,
+        role: str | None = None,
+        concurrency: int | None = None,
+    ) -> Callable[[F], F]:
+        """Return a decorator that makes this node a host of an entity kind.
+
+        The handler takes the entity's state, the message, and optionally an `EntityContext`. The
+        state is an instance of a message class whose fields all have defaults, and the handler
+        changes it in place. When the handler returns, the state and the reminders are committed,
+        and then the reply is sent. If the handler raises, the changes are discarded.
+
+        Each entity handles one message at a time. The decorator also accepts an object whose
+        methods are marked with `tellwire.on`.
+
+        Args:
+            kind: The name of the kind, as passed to `entity`.
+            store: Where the states and reminders are persisted: a `postgres://` URL, the path of a
+                file on the only host, or `:memory:` for tests. Without a store, the states move
+                between hosts, but are lost in a crash.
+            idle_after: The time, in seconds, after which an idle entity leaves memory. The default
+                is two minutes with a store, and never without.
+            role: The role that a member needs in order to host the entities.
+            concurrency: The maximum number of entities that run at once. The default is 1,024 for
+                `async def`, and 8 threads for `def`.
+
+        Raises:
+            MessageError: The handler's signature or its state class is invalid.
+            StartError: The node is running, and the store cannot be opened.
+            Error: The node is a client, or is running and already hosts the kind.
+        """
+        if self._options["client"]:
+            raise Error("a client cannot host entities")
+        options, local_names = (
+            KindOptions(kind, store, idle_after, role, concurrency),
+            _caller_locals(),
+        )
+
+        def decorate(handler: F) -> F:
+            self._add(EntityKind(options, handler, local_names))
+            return handler
+
+        return decorate
+
     def _add(self, actor: Actor) -> None:
-        for other in self._actors:
-            if (
-                self._native is None
-                and other.path == actor.path
-                and other.handler_name != actor.handler_name
-            ):
+        with self._actors_lock:
+            other, native = self._actors.get(actor.path), self._native
+            may_replace = not isinstance(other, EntityKind) if native else _is_rerun(other, actor)
+            if other is not None and not may_replace:
                 raise Error(
                     f"cannot register {actor.handler_name}: "
                     f"{actor.path} is already used by {other.handler_name}"
                 )
-        if self._native is not None:
-            # Replace the existing actor, so that a notebook cell can be rerun.
-            for replaced in [other for other in self._actors if other.path == actor.path]:
-                replaced.stop()
-            self._start_actor(actor, self._native)
-            self._join_group(actor)
-        self._actors = [other for other in self._actors if other.path != actor.path]
-        self._actors.append(actor)
+            if native is not None:
+                self._check_actor(actor)
+                if (arguments := self._missing_store(actor)) is not None:
+                    self._stores[arguments] = wait_blocking(_native.open_store, *arguments)
+                if other is not None:
+                    # Replace the existing actor, so that a notebook cell can be rerun.
+                    _logger.warning("replacing the running actor at %s", actor.path)
+                    other.stop()
+                self._start_actor(actor, native)
+            self._actors[actor.path] = actor
+            if native is not None:
+                self._join_group(actor)
 
-    def _start_actor(self, actor: Actor, native: _native.Node) -> None:
+    def _check_actor(self, actor: Actor) -> None:
+        """Raise if the actor cannot start on this node."""
         undeclared = actor.names - self._names
         if undeclared:
             names = ", ".join(f"`{name}`" for name in sorted(undeclared))
             raise MessageError(f"{names}: declare messages before the node starts")
+        if actor.is_async and not _has_loop():
+            raise RuntimeError("an `async def` actor must be started on an event loop")
+
+    def _missing_store(self, actor: Actor) -> tuple[str | None, str | None] | None:
+        """Return the arguments for opening the store of an entity kind, unless it is open."""
+        if not isinstance(actor, EntityKind) or actor.kind.store is None:
+            return None
+        arguments = store_arguments(actor.kind.store)
+        return None if arguments in self._stores else arguments
+
+    def _start_actor(self, actor: Actor, native: _native.Node) -> None:
+        if isinstance(actor, EntityKind) and actor.kind.store is not None:
+            actor.store = self._stores[store_arguments(actor.kind.store)]
         actor.start(self, native)
 
     def _join_group(self, actor: Actor) -> None:
         if actor.options.group is not None:
-            self.group(actor.options.group).join(actor.path)
+            self._running.group(actor.options.group).join(actor.path)
 
     def _remove(self, actor: Actor) -> None:
-        self._actors = [other for other in self._actors if other is not actor]
-        self._running.unregister(actor.path)
+        with self._actors_lock:
+            # An actor that was replaced must not unregister its successor.
+            if self._actors.get(actor.path) is actor:
+                del self._actors[actor.path]
+                self._running.unregister(actor.path)
+
+    # Hooks and timers
+
+    def on_start(self, function: F) -> F:
+        """Register a function or coroutine function to run at each start of the node.
+
+        The hooks run in order, before the node accepts peers or joins its cluster, so they suit
+        loading a model. If a hook raises, the node does not start.
+        """
+        self._start_hooks.append(function)
+        return function
+
+    def on_stop(self, function: F) -> F:
+        """Register a function or coroutine function to run after the node has shut down.
+
+        The hooks run in reverse order, after the last handler. An exception is logged.
+        """
+        self._stop_hooks.append(function)
+        return function
+
+    def every(self, seconds: float) -> Callable[[F], F]:
+        """Return a decorator that runs a function periodically while the node is running.
+
+        A `def` function runs on a thread. Runs never overlap, and an exception is logged.
+
+        Raises:
+            ValueError: `seconds` is not positive.
+        """
+        check_times(None, seconds)
+
+        def decorate(function: F) -> F:
+            name = f"{function.__module__}.{getattr(function, '__qualname__', id(function))}"
+            self._periodic[name] = (function, seconds)
+            if self._native is not None:
+                self._start_periodic(name)
+            return function
+
+        return decorate
+
+    def _start_periodic(self, name: str) -> None:
+        function, seconds = self._periodic[name]
+        is_async = inspect.iscoroutinefunction(function)
+        action = function if is_async else partial(asyncio.to_thread, function)
+        self._timers.start(self._timer_loop(), name, action, None, seconds)
+
+    def _timer_loop(self) -> asyncio.AbstractEventLoop:
+        if self._loop is None:
+            raise RuntimeError("timers require a node that was started on an event loop")
+        return self._loop
 
     # Lifecycle
 
@@ -246,19 +393,37 @@ class Node:
         if _has_loop():
             text = "an event loop is already running; call `await node.start()` instead"
             raise RuntimeError(text)
-        if not 0 <= deadline <= _MAX_DEADLINE_SECONDS:
-            raise ValueError(
-                f"invalid deadline {deadline}; expected 0 to {_MAX_DEADLINE_SECONDS} seconds"
-            )
-        with Watchdog(deadline, lambda: self._shutdown_from_watchdog(deadline)) as self._watchdog:
+        with self._watch(deadline):
             asyncio.run(self._run(deadline))
         if self._has_unfinished_work:
             raise SystemExit(1)
 
-    def stop(self) -> None:
-        """Make `run` shut the node down and return. This method may be called from any thread.
+    async def serve(self, deadline: float = 20.0) -> bool:
+        """Run the node on the current event loop like `run`, until SIGTERM, Ctrl-C or `stop`.
 
-        The call does not wait for the shutdown, and has no effect unless `run` is active.
+        The node may already be started. Cancelling the call also shuts the node down. Return
+        whether all work was finished before the deadline.
+
+        Raises:
+            StartError: The node could not start.
+            ValueError: `deadline` is not between zero and a year.
+        """
+        with self._watch(deadline):
+            await self._run(deadline)
+        return not self._has_unfinished_work
+
+    def _watch(self, deadline: float) -> Watchdog:
+        if not 0 <= deadline <= _MAX_DEADLINE_SECONDS:
+            raise ValueError(
+                f"invalid deadline {deadline}; expected 0 to {_MAX_DEADLINE_SECONDS} seconds"
+            )
+        self._watchdog = Watchdog(deadline, lambda: self._shutdown_from_watchdog(deadline))
+        return self._watchdog
+
+    def stop(self) -> None:
+        """Make `run` or `serve` shut the node down and return. Any thread may call this method.
+
+        The call does not wait for the shutdown, and has no effect unless either is active.
         """
         if self._notify_stop is not None:
             self._notify_stop()
@@ -276,7 +441,8 @@ class Node:
         with Signals(self._request_shutdown) as signals:
             try:
                 if not self._is_shutdown_requested:
-                    await self.start()
+                    if self._native is None:
+                        await self.start()
                     await stopped.wait()
             finally:
                 self._notify_stop, self._is_shutdown_requested = None, False
@@ -303,29 +469,43 @@ class Node:
         """
         options = self._prepare()
         start_log(current())
+        for actor in list(self._actors.values()):
+            self._check_actor(actor)
         native = await wait(lambda port: _native.start(port, options))
-        self._thread = threading.get_ident()
+        self._thread, self._loop = threading.get_ident(), asyncio.get_running_loop()
         try:
-            for actor in self._actors:
-                self._start_actor(actor, native)
+            await self._start_all(native)
         except BaseException:
             await wait(lambda port: native.shutdown(port, timedelta(0)))
             self._finish_shutdown((0, 0, True))
             raise
-        native.open()
+
+    async def _start_all(self, native: _native.Node) -> None:
+        """Start the actors, run the start hooks, and open the node to its peers."""
+        for actor in list(self._actors.values()):
+            if (arguments := self._missing_store(actor)) is not None:
+                self._stores[arguments] = await wait(_native.open_store, *arguments)
+        actors = list(self._actors.values())
+        for actor in actors:
+            self._start_actor(actor, native)
         self._native = native
         _started.add(self)
-        for actor in self._actors:
+        for hook in self._start_hooks:
+            await _call(hook)
+        native.open()
+        for actor in actors:
             self._join_group(actor)
+        for name in self._periodic:
+            self._start_periodic(name)
 
     def start_blocking(self) -> None:
         """Start a node without actors, in a program without an event loop.
 
         Raises:
             StartError: The configuration is invalid, or the node cannot listen.
-            RuntimeError: The node has actors, or is already running.
+            RuntimeError: The node has actors, hooks or timers, or is already running.
         """
-        if self._actors:
+        if self._actors or self._start_hooks or self._stop_hooks or self._periodic:
             text = "a node with actors requires an event loop; call `run()` or `await start()`"
             raise RuntimeError(text)
         options = self._prepare()
@@ -347,10 +527,19 @@ class Node:
         native, limit = self._native, timedelta(seconds=deadline)
         with self._draining(deadline):
             report = await wait(lambda port: native.shutdown(port, limit))
-        self._finish_shutdown(report)
+        if self._native is native:
+            self._finish_shutdown(report)
+            await self._run_stop_hooks()
+
+    async def _run_stop_hooks(self) -> None:
+        for hook in reversed(self._stop_hooks):
+            try:
+                await _call(hook)
+            except Exception:
+                _logger.exception("stop hook failed")
 
     def shutdown_blocking(self, deadline: float = 20.0) -> None:
-        """Shut the node down like `shutdown`, but block the calling thread."""
+        """Shut the node down like `shutdown`, but block the calling thread and skip the hooks."""
         if self._native is None:
             return
         native, limit = self._native, timedelta(seconds=deadline)
@@ -362,6 +551,8 @@ class Node:
     def _draining(self, deadline: float) -> Iterator[None]:
         """Abandon unfinished messages before the deadline, while senders can still be notified."""
         self._is_shutting_down = True
+        for timers in (self._timers, *(actor.timers for actor in list(self._actors.values()))):
+            timers.cancel_all()
         timer = threading.Timer(deadline * _ACTOR_DEADLINE_FRACTION, self._abandon_actors)
         timer.daemon = True
         if self._actors:
@@ -373,8 +564,8 @@ class Node:
 
     def _abandon_actors(self) -> None:
         native = self._native
-        for actor in self._actors:
-            if native is not None:
+        for actor in list(self._actors.values()):
+            if native is not None and not isinstance(actor, EntityKind):
                 # Unregistering notifies the senders of messages that are waiting for mailbox
                 # capacity.
                 with suppress(Error):
@@ -391,10 +582,18 @@ class Node:
         elif self._has_unfinished_work:
             text = "node shut down with unfinished work: actors or links missed the deadline"
             _logger.warning(text)
-        for actor in self._actors:
+        for actor in list(self._actors.values()):
             actor.cancel()
-        self._native = self._thread = None
+        self._forget_run()
         flush_log()
+
+    def _forget_run(self) -> None:
+        """Drop everything that belongs to a run of the node, which closes its stores."""
+        self._native = self._thread = self._loop = None
+        self._stores.clear()
+        for actor in self._actors.values():
+            if isinstance(actor, EntityKind):
+                actor.store = None
 
     async def __aenter__(self) -> Node:
         await self.start()
@@ -474,18 +673,19 @@ class Node:
         """Return a handle to the named group, whose members may be on any node of the cluster.
 
         Raises:
-            Error: This node is a client. Only cluster members can use groups.
+            Error: This node is a client without seeds, which knows no groups.
         """
-        if self._options["client"]:
-            text = "a client cannot use groups; resolve the actor by path instead"
+        variables = (self._variable(name) for name in ("SEEDS", "SEEDS_FILE"))
+        if self._options["client"] and not self._options["seeds"] and not any(variables):
+            text = "a client cannot use groups without `seeds`; pass the cluster's seeds"
             raise Error(text)
         return Group(self, self._running.group(name), name)
 
     def entity(self, kind: str, key: str) -> Entity:
         """Return a reference to the entity with the given kind and key.
 
-        Rust nodes host the entity. An unknown kind or an invalid key is reported when a message is
-        sent. A client must also call `Entity.via`.
+        An unknown kind or an invalid key is reported when a message is sent. A client without seeds
+        must also call `Entity.via`.
         """
         return Entity(self, self._running.entity(kind, key), kind, key)
 
@@ -538,11 +738,37 @@ def _format_setting(value: object) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
+def _is_rerun(registered: Actor | None, actor: Actor) -> bool:
+    """Return whether `actor` is a new definition of the same handler, as in a rerun notebook cell."""
+    return registered is not None and registered.handler_name == actor.handler_name
+
+
+async def _call(hook: Callable[[], Any]) -> None:
+    result = hook()
+    if inspect.isawaitable(result):
+        await result
+
+
+def before_fork() -> None:
+    """Record which sockets and files belong to the running nodes."""
+    resources = []
+    for node in list(_started):
+        if (native := node._native) is not None:
+            files = [path for _, path in list(node._stores) if path is not None]
+            resources.append(_fork.Resources(*native.endpoints(), files))
+    _inherited[:] = resources
+
+
 def forked() -> None:
     """Mark the parent's nodes as not running, in a newly forked child process."""
     _native.forked()
+    _fork.release(_inherited)
     for node in list(_started):
-        node._native = node._thread = None
+        node._forget_run()
+        # Another thread may have held the locks, and the timers belong to the parent's loop.
+        node._actors_lock, node._timers = threading.RLock(), Timers()
+        for actor in node._actors.values():
+            actor.timers = Timers()
     _started.clear()
 
 
@@ -553,3 +779,4 @@ _ACTOR_DEADLINE_FRACTION = 0.7
 The value must be below 3/4, the point at which the Rust node stops waiting for actors.
 """
 _started: weakref.WeakSet[Node] = weakref.WeakSet()
+_inherited: list[_fork.Resources] = []

@@ -12,6 +12,8 @@ from typing import Any
 from tellwire import _native
 
 _logger = logging.getLogger("tellwire")
+TIME_SLICE = 0.005
+"""The time, in seconds, after which a busy actor yields to other tasks on the event loop."""
 
 
 class Port:
@@ -70,6 +72,8 @@ async def wait(operation: Callable[..., Any], *arguments: object) -> Any:
         raise
     finally:
         port.waiting.pop(number, None)
+        # A traceback keeps this frame alive. An unread result, such as a stream, must be released.
+        del future
 
 
 def wait_blocking(operation: Callable[..., Any], *arguments: object) -> Any:

@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+import logging
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, overload
 
 from tellwire import _native
-from tellwire._errors import AskError, TellError
-from tellwire._messages import Kind, kind_of, read_reply
+from tellwire._errors import AskError, TellError, UnexpectedReply
+from tellwire._formats import Format
+from tellwire._messages import Kind, kind_of
 from tellwire._port import wait, wait_blocking
+from tellwire._values import read_reply
 
 if TYPE_CHECKING:
     from tellwire._node import Node
 
 R = TypeVar("R")
+_logger = logging.getLogger("tellwire")
 _Operation = Callable[..., Any]
 """A native method that takes a port, a wire name, a payload and any further arguments."""
 
@@ -37,12 +41,78 @@ class GroupChange(NamedTuple):
 class _Target:
     """The base class of references and groups, which selects and caches the message format."""
 
-    def __init__(self, node: Node) -> None:
-        self._node = node
+    def __init__(self, node: Node, ask_stream: _Operation) -> None:
+        self._node, self._ask_stream = node, ask_stream
         self._format_index: dict[str, int] = {}
 
+    @overload
+    def ask_stream(
+        self, message: object, item: type[R], *, timeout: float | None = 5.0
+    ) -> AsyncGenerator[R, None]: ...
+    @overload
+    def ask_stream(
+        self, message: object, item: Any = None, *, timeout: float | None = 5.0
+    ) -> AsyncGenerator[Any, None]: ...
+    async def ask_stream(
+        self, message: object, item: Any = None, *, timeout: float | None = 5.0
+    ) -> AsyncGenerator[Any, None]:
+        """Send a message, and yield the items with which the actor replies.
+
+        The message is sent when the iteration starts. Leaving the loop, or cancelling its task,
+        cancels the stream and stops the actor's generator. For a group, an open stream counts as
+        load on its member.
+
+        Args:
+            message: An instance of a declared message class.
+            item: The expected type of the items, as for the reply of `Ref.ask`.
+            timeout: The time, in seconds, to wait until the actor starts to handle the message, or
+                `None` for no limit. There is no timeout between two items.
+
+        Raises:
+            ActorFailed: The actor's generator raised an exception.
+            StreamLost: The actor or its node stopped before the end of the stream.
+            AskError: The stream could not be opened, as described in `Ref.ask`.
+        """
+        try:
+            stream = await self._call(self._ask_stream, message, _duration(timeout))
+        except UnexpectedReply:
+            raise UnexpectedReply(_NOT_A_STREAM) from None
+        try:
+            while answers := await wait(stream.next):
+                for answer in answers:
+                    yield read_reply(answer, item)
+        finally:
+            stream.close()
+
+    @overload
+    def ask_stream_blocking(
+        self, message: object, item: type[R], *, timeout: float | None = 5.0
+    ) -> Generator[R, None, None]: ...
+    @overload
+    def ask_stream_blocking(
+        self, message: object, item: Any = None, *, timeout: float | None = 5.0
+    ) -> Generator[Any, None, None]: ...
+    def ask_stream_blocking(
+        self, message: object, item: Any = None, *, timeout: float | None = 5.0
+    ) -> Generator[Any, None, None]:
+        """Yield the items of a streamed reply like `ask_stream`, but block the calling thread.
+
+        In addition to the errors of `ask_stream`, the method raises `RuntimeError` if called on the
+        node's event loop.
+        """
+        try:
+            stream = self._call_blocking(self._ask_stream, message, _duration(timeout))
+        except UnexpectedReply:
+            raise UnexpectedReply(_NOT_A_STREAM) from None
+        try:
+            while answers := wait_blocking(stream.next):
+                for answer in answers:
+                    yield read_reply(answer, item)
+        finally:
+            stream.close()
+
     def _tell(self, tell: Callable[[str, bytes], R], message: object) -> R:
-        kind = kind_of(message)
+        kind = _checked_kind(message)
         tried: tuple[int, ...] = (self._format_index.get(kind.name, 0),)
         while True:
             fmt = kind.formats[tried[-1]]
@@ -53,7 +123,7 @@ class _Target:
                     raise
 
     async def _call(self, operation: _Operation, message: object, *arguments: object) -> Any:
-        kind = kind_of(message)
+        kind = _checked_kind(message)
         tried: tuple[int, ...] = (self._format_index.get(kind.name, 0),)
         while True:
             fmt = kind.formats[tried[-1]]
@@ -61,11 +131,12 @@ class _Target:
                 return await wait(operation, fmt.wire_name, fmt.encode(message), *arguments)
             except (TellError, AskError) as error:
                 if not (tried := self._next_format(kind, tried, error)):
+                    _name_wrong_field(error, fmt, message)
                     raise
 
     def _call_blocking(self, operation: _Operation, message: object, *arguments: object) -> Any:
         self._node._check_may_block()
-        kind = kind_of(message)
+        kind = _checked_kind(message)
         tried: tuple[int, ...] = (self._format_index.get(kind.name, 0),)
         while True:
             fmt = kind.formats[tried[-1]]
@@ -73,6 +144,7 @@ class _Target:
                 return wait_blocking(operation, fmt.wire_name, fmt.encode(message), *arguments)
             except (TellError, AskError) as error:
                 if not (tried := self._next_format(kind, tried, error)):
+                    _name_wrong_field(error, fmt, message)
                     raise
 
     def _next_format(
@@ -125,17 +197,21 @@ class _SingleTarget(_Target):
         self._call_blocking(self._actor.send, message)
 
     @overload
-    async def ask(self, message: object, reply: type[R], *, timeout: float = 5.0) -> R: ...
+    async def ask(self, message: object, reply: type[R], *, timeout: float | None = 5.0) -> R: ...
     @overload
-    async def ask(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any: ...
-    async def ask(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any:
+    async def ask(
+        self, message: object, reply: Any = None, *, timeout: float | None = 5.0
+    ) -> Any: ...
+    async def ask(self, message: object, reply: Any = None, *, timeout: float | None = 5.0) -> Any:
         """Send a message, and return the reply.
+
+        Cancelling the call removes the message from the actor's queue.
 
         Args:
             message: An instance of a declared message class.
-            reply: The expected reply type, or a union of types. By default, any declared message or
-                primitive value is accepted.
-            timeout: The time, in seconds, to wait for the reply.
+            reply: The expected reply type, such as `Text`, `list[Text]` or `Text | None`. By
+                default, any declared message or primitive value is accepted.
+            timeout: The time, in seconds, to wait for the reply, or `None` for no limit.
 
         Raises:
             AskTimeout: No reply arrived in time.
@@ -144,20 +220,26 @@ class _SingleTarget(_Target):
             AskError: The ask failed for another reason; see `reason` and `may_have_run`.
             MessageError: `message` is not an instance of a declared message class.
         """
-        answer = await self._call(self._actor.ask, message, timedelta(0, timeout))
+        answer = await self._call(self._actor.ask, message, _duration(timeout))
         return read_reply(answer, reply)
 
     @overload
-    def ask_blocking(self, message: object, reply: type[R], *, timeout: float = 5.0) -> R: ...
+    def ask_blocking(
+        self, message: object, reply: type[R], *, timeout: float | None = 5.0
+    ) -> R: ...
     @overload
-    def ask_blocking(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any: ...
-    def ask_blocking(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any:
+    def ask_blocking(
+        self, message: object, reply: Any = None, *, timeout: float | None = 5.0
+    ) -> Any: ...
+    def ask_blocking(
+        self, message: object, reply: Any = None, *, timeout: float | None = 5.0
+    ) -> Any:
         """Send a message and return the reply like `ask`, but block the calling thread.
 
         In addition to the errors of `ask`, the method raises `RuntimeError` if called on the node's
         event loop.
         """
-        answer = self._call_blocking(self._actor.ask, message, timedelta(0, timeout))
+        answer = self._call_blocking(self._actor.ask, message, _duration(timeout))
         return read_reply(answer, reply)
 
     async def watch(self) -> Terminated:
@@ -176,7 +258,7 @@ class Ref(_SingleTarget):
     """
 
     def __init__(self, node: Node, native: _native.Ref) -> None:
-        super().__init__(node)
+        super().__init__(node, native.ask_stream)
         self._actor, self._path = native, native.path
 
     @property
@@ -200,21 +282,21 @@ class Ref(_SingleTarget):
 class Entity(_SingleTarget):
     """A reference to an entity, returned by `Node.entity`.
 
-    An entity is an actor identified by a kind and a key, and started on demand on a Rust node.
-    Messages are routed to the entity's current host. Sending raises `NoHost` if no known member
-    hosts the kind, and `ResolveError` if the key is invalid.
+    An entity is an actor identified by a kind and a key, and started on demand on one of the
+    kind's hosts. Sending raises `NoHost` if no known member hosts the kind, and `ResolveError` if
+    the key is invalid.
     """
 
     _actor: _native.Entity
 
     def __init__(self, node: Node, native: _native.Entity, kind: str, key: str) -> None:
-        super().__init__(node)
+        super().__init__(node, native.ask_stream)
         self._actor, self.kind, self.key = native, kind, key
 
     def via(self, host: str) -> Entity:
         """Return a reference that routes messages through `host`, a node that hosts the kind.
 
-        Clients need this method, because a client does not know where entities run.
+        A client without seeds needs this method, because it knows no hosts.
 
         Raises:
             ResolveError: `host` is not a valid node address.
@@ -243,7 +325,7 @@ class Group(_Target):
     """
 
     def __init__(self, node: Node, native: _native.Group, name: str) -> None:
-        super().__init__(node)
+        super().__init__(node, native.ask_stream)
         self._native, self.name = native, name
 
     def role(self, role: str) -> Group:
@@ -334,10 +416,16 @@ class Group(_Target):
         await self._call(self._native.send, message)
 
     @overload
-    async def ask_any(self, message: object, reply: type[R], *, timeout: float = 5.0) -> R: ...
+    async def ask_any(
+        self, message: object, reply: type[R], *, timeout: float | None = 5.0
+    ) -> R: ...
     @overload
-    async def ask_any(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any: ...
-    async def ask_any(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any:
+    async def ask_any(
+        self, message: object, reply: Any = None, *, timeout: float | None = 5.0
+    ) -> Any: ...
+    async def ask_any(
+        self, message: object, reply: Any = None, *, timeout: float | None = 5.0
+    ) -> Any:
         """Send a message to a single member, and return the reply.
 
         If the member has definitely not started to process the message, the ask is retried at
@@ -347,23 +435,67 @@ class Group(_Target):
             EmptyGroup: The group has no members.
             AskError: The ask failed, as described in `Ref.ask`.
         """
-        answer = await self._call(self._native.ask, message, timedelta(0, timeout))
+        answer = await self._call(self._native.ask, message, _duration(timeout))
         return read_reply(answer, reply)
 
     @overload
-    def ask_any_blocking(self, message: object, reply: type[R], *, timeout: float = 5.0) -> R: ...
+    def ask_any_blocking(
+        self, message: object, reply: type[R], *, timeout: float | None = 5.0
+    ) -> R: ...
     @overload
     def ask_any_blocking(
-        self, message: object, reply: Any = None, *, timeout: float = 5.0
+        self, message: object, reply: Any = None, *, timeout: float | None = 5.0
     ) -> Any: ...
-    def ask_any_blocking(self, message: object, reply: Any = None, *, timeout: float = 5.0) -> Any:
+    def ask_any_blocking(
+        self, message: object, reply: Any = None, *, timeout: float | None = 5.0
+    ) -> Any:
         """Ask a single member like `ask_any`, but block the calling thread.
 
         In addition to the errors of `ask_any`, the method raises `RuntimeError` if called on the
         node's event loop.
         """
-        answer = self._call_blocking(self._native.ask, message, timedelta(0, timeout))
+        answer = self._call_blocking(self._native.ask, message, _duration(timeout))
         return read_reply(answer, reply)
 
     def __repr__(self) -> str:
         return f"<Group {self.name}>"
+
+
+def _duration(timeout: float | None) -> timedelta:
+    if timeout is None or timeout > _NO_TIMEOUT_SECONDS:
+        return timedelta(0, _NO_TIMEOUT_SECONDS)
+    return timedelta(0, timeout)
+
+
+def _checked_kind(message: object) -> Kind:
+    """Return the type of a message, and warn if the first message of the type has a wrong field.
+
+    Checking every message would double its cost.
+    """
+    kind = kind_of(message)
+    if kind.name not in _checked:
+        _checked.add(kind.name)
+        if problem := _wrong_field(kind.formats[0], message):
+            _logger.warning("message does not match its class: %s", problem)
+    return kind
+
+
+def _wrong_field(fmt: Format, message: object) -> str | None:
+    payload = fmt.encode(message)
+    try:
+        fmt.decode(payload)
+    except Exception as error:
+        return f"{type(message).__name__}: {error}"
+    return None
+
+
+def _name_wrong_field(error: TellError | AskError, fmt: Format, message: object) -> None:
+    """Add the cause to the error for an undecodable message, if the cause is on this side."""
+    is_undecodable = isinstance(error, AskError) and error.reason == "undecodable"
+    if is_undecodable and (problem := _wrong_field(fmt, message)):
+        error.args = (f"the message does not match its class: {problem}",)
+
+
+_checked: set[str] = set()
+_NO_TIMEOUT_SECONDS = 365 * 86_400
+_NOT_A_STREAM = "the actor sent a single reply instead of a stream; use `ask`"

@@ -38,3 +38,13 @@ async def cluster(count: int, system: str = "Test", **options: Any) -> AsyncIter
         for node in nodes[1:]:
             await node.cluster.when_up()
         yield nodes
+
+
+@contextlib.asynccontextmanager
+async def client(member: Node, **options: Any) -> AsyncIterator[Node]:
+    """Start a client whose seed is `member`, a node of `cluster`, and shut it down on exit."""
+    options = {"preset": "local", **options}
+    node = Node(member._options["system"], client=True, seeds=[member.address], **options)
+    node._options["network"] = member._options["network"]
+    async with node:
+        yield node

@@ -67,6 +67,17 @@ class Program:
             if text in line:
                 return line
 
+    def poll(self, text: str) -> str | None:
+        """Return the next output line that contains `text`, if such a line has already arrived."""
+        while not self._lines.empty():
+            if (line := self._lines.get()) is None:
+                self._lines.put(None)
+                return None
+            self.seen.append(line)
+            if text in line:
+                return line
+        return None
+
     def wait(self, timeout: float = TIMEOUT) -> int:
         """Wait for the process to exit, collect the remaining output, and return the exit code."""
         code = self.process.wait(timeout)

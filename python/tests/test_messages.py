@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-import datetime
-import uuid
+import pathlib
 from typing import Any
 
 import pytest
@@ -25,7 +24,8 @@ from programs.shared import (
 )
 
 import tellwire
-from tellwire._messages import kind_of, read_reply
+from tellwire._messages import kind_of
+from tellwire._values import read_reply
 
 
 async def ask(rust: str, path: str, message: object, reply: Any = None) -> Any:
@@ -89,12 +89,8 @@ def test_rust_replies_decode_to_python_values(rust: str, body: str, value: objec
             "the caller does not accept the reply `embed.v1.Secret`, which is available only as "
             "bincode",
         ),
-        (
-            "echo",
-            Text("option"),
-            tellwire.UnexpectedReply,
-            "a `Result`, `Option` or `Vec` reply cannot be decoded in Python",
-        ),
+        ("echo", Text("ok"), tellwire.UnexpectedReply, "pass its type to `ask`"),
+        ("words", Text("x"), tellwire.UnexpectedReply, "use `ask_stream`"),
         ("nobody", Text("x"), tellwire.AskError, "the ask failed: "),
     ],
 )
@@ -140,7 +136,7 @@ def test_rust_caller_gets_errors_for_messages_python_rejects(programs: Programs)
     assert wrong.line("fields") == "fields: the ask failed: undecodable payload"
 
 
-@pytest.mark.parametrize("kind", [datetime.datetime, uuid.UUID, set[str], dict[int, str], object])
+@pytest.mark.parametrize("kind", [object, complex, list[pathlib.Path]])
 def test_unsupported_field_type_is_rejected_at_declaration(kind: Any) -> None:
     with pytest.raises(tellwire.MessageError, match=r"Wrong.field has the unsupported type \w+"):
 

@@ -9,11 +9,12 @@
 //! load PATH COUNT CONCURRENCY [SEED]  Asks repeatedly, and prints the rate and the failures.
 //! watch SEED                          Joins the cluster, and prints membership events.
 //! journal PATH COUNT                  Delivers a journal to an actor, and reports completion.
+//! client SEED                         Calls Python actors and entities, and prints the results.
 //! wrong PATH                          Sends incompatible messages, and prints the errors.
 //! ```
 //!
 //! If `ask` or `load` is given a seed, `PATH` is the name of a group.
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::Read;
 use std::time::{Duration, Instant};
 
@@ -21,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use tellwire::Node;
 use tellwire::codec::Bincode;
 use tellwire::node::cluster::ClusterUpdate;
-use tellwire::node::{Context, ReplyTo};
+use tellwire::node::{Context, ReplyError, ReplyTo};
 use tellwire::service::journal::Store;
 use tellwire_json::Json;
 use tellwire_messagepack::MessagePack;
@@ -70,6 +71,33 @@ struct Raw {
     content: Vec<u8>,
 }
 
+/// The counterpart of a numpy array.
+#[derive(Debug, Serialize, Deserialize)]
+struct Array {
+    dtype: String,
+    shape: Vec<u64>,
+    #[serde(with = "serde_bytes")]
+    data: Vec<u8>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Image {
+    pixels: Array,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Everyday {
+    time: String,
+    id: String,
+    price: String,
+    pair: (i32, String),
+    tags: BTreeSet<String>,
+    names: BTreeMap<i64, String>,
+    rank: u8,
+    extra: BTreeMap<String, serde_json::Value>,
+    children: Vec<Everyday>,
+}
+
 /// A message that is registered only with bincode.
 #[derive(Debug, Serialize, Deserialize)]
 struct Secret {
@@ -95,6 +123,8 @@ tellwire::remote_messages! {
     "embed.v1.All" => All,
     "embed.v1.Shape" => Shape,
     "embed.v1.Raw" => Raw,
+    "embed.v1.Image" => Image,
+    "embed.v1.Everyday" => Everyday,
 }
 tellwire::remote_messages! {
     table RUST, codec = Bincode;
@@ -137,6 +167,7 @@ async fn main() -> Result<(), Error> {
         }
         ["watch", seed] => watch(seed).await,
         ["journal", path, count] => journal(path, count.parse()?).await,
+        ["client", seed] => client(seed).await,
         ["wrong", path] => wrong(path).await,
         _ => Err("invalid arguments; see the usage in peer/src/main.rs".into()),
     }
@@ -167,6 +198,10 @@ async fn serve(seeds: &[&str]) -> Result<(), Error> {
         "bool" => cx.reply(&true),
         "string" => cx.reply(&"seven".to_owned()),
         "option" => cx.reply(&Some(7_u32)),
+        "none" => cx.reply(&None::<Text>),
+        "list" => cx.reply(&vec![text.clone(), text]),
+        "ok" => cx.reply(&Ok::<_, String>(vec![1_u8, 2])),
+        "err" => cx.reply(&Err::<Text, _>("refused".to_owned())),
         body => cx.reply(&Vector { values: vec![body.len() as f32] }),
     })?;
     let never = async |replies: &mut Vec<ReplyTo>, _: Text, cx: &mut Context| {
@@ -176,6 +211,14 @@ async fn serve(seeds: &[&str]) -> Result<(), Error> {
     node.spawn("/user/all", async |all: All, cx: &mut Context| cx.reply(&all))?;
     node.spawn("/user/shape", async |shape: Shape, cx: &mut Context| cx.reply(&shape))?;
     node.spawn("/user/raw", async |raw: Raw, cx: &mut Context| cx.reply(&raw))?;
+    node.spawn("/user/everyday", async |all: Everyday, cx: &mut Context| cx.reply(&all))?;
+    node.spawn("/user/double", async |mut image: Image, cx: &mut Context| {
+        for bytes in image.pixels.data.as_chunks_mut().0 {
+            *bytes = (2.0 * f32::from_le_bytes(*bytes)).to_le_bytes();
+        }
+        cx.reply(&image)
+    })?;
+    node.spawn("/user/words", words)?;
     node.spawn("/user/script", async |script: Script, cx: &mut Context| {
         cx.reply(&format!("ran {}", script.body))
     })?;
@@ -183,6 +226,47 @@ async fn serve(seeds: &[&str]) -> Result<(), Error> {
     node.group("echoes").join("/user/echo")?;
     println!("{}", node.address());
     std::future::pending().await
+}
+
+/// Streams the words of a text. After the word `forever`, waits for the cancellation and prints it.
+async fn words(text: Text, cx: &mut Context) -> Result<(), ReplyError> {
+    let mut out = cx.reply_stream::<Text>()?;
+    tokio::spawn(async move {
+        for word in text.body.split(' ') {
+            match word {
+                "fail" => return out.fail("requested failure"),
+                "forever" => {
+                    out.closed().await;
+                    return println!("cancelled");
+                }
+                _ => drop(out.send(&Text { body: word.to_owned() }).await),
+            }
+        }
+        out.finish();
+    });
+    Ok(())
+}
+
+async fn client(seed: &str) -> Result<(), Error> {
+    let node = Node::builder("Search").codecs(SEARCH).client().seeds([seed]).start().await?;
+    let wait = Duration::from_secs(20);
+    let text = |body: &str| Text { body: body.to_owned() };
+    let mut stream = node.group("spellers").ask_stream::<_, String>(&text("tea"), wait).await?;
+    while let Some(letter) = stream.next().await {
+        println!("{letter:?}");
+    }
+    let splitters = node.group("splitters");
+    for body in ["green tea", ""] {
+        println!("{:?}", splitters.ask_any::<_, Vec<Text>>(&text(body), wait).await);
+        println!("{:?}", node.group("finders").ask_any::<_, Option<Text>>(&text(body), wait).await);
+        let checkers = node.group("checkers");
+        println!("{:?}", checkers.ask_any::<_, Result<i64, String>>(&text(body), wait).await);
+    }
+    for _ in 0..2 {
+        println!("{:?}", node.entity("notes", "ada").ask::<_, i64>(&text("tea"), wait).await);
+    }
+    node.shutdown(wait).await;
+    Ok(())
 }
 
 async fn host(seeds: &[&str]) -> Result<(), Error> {

@@ -1,6 +1,10 @@
 """The message types of the test programs, matching the declarations in the Rust peer."""
 
+import datetime
+import decimal
 import enum
+import uuid
+from typing import Any
 
 import msgspec
 
@@ -66,3 +70,20 @@ class Script:
 @tellwire.message("embed.v1.Nope")
 class Nope:
     body: str
+
+
+class Rank(enum.IntEnum):
+    FIRST = 1
+
+
+@tellwire.message("embed.v1.Everyday")
+class Everyday:
+    time: datetime.datetime
+    id: uuid.UUID
+    price: decimal.Decimal
+    pair: tuple[int, str]
+    tags: set[str]
+    names: dict[int, str]
+    rank: Rank
+    extra: dict[str, Any]
+    children: list["Everyday"]

@@ -1,0 +1,254 @@
+//! The envelope of a message that Python handles: its sender, and its reply or stream.
+
+use std::future::Future;
+use std::pin::{Pin, pin};
+use std::task::{Context, Waker};
+
+use parking_lot::{Mutex, MutexGuard};
+use pyo3::prelude::*;
+use tellwire::event::Reason;
+use tellwire::node::{Delivery, Received, ReplyTo};
+use tellwire::service::stream::{EncodedStreamSender, StreamSendError};
+
+use crate::failure::Failure;
+use crate::host::Turn;
+use crate::node::Node;
+use crate::plain;
+use crate::port::{Port, Success, run};
+use crate::runtime::{ProcessLocal, runtime};
+
+/// The envelope of a message.
+#[pyclass(frozen)]
+pub(crate) struct Letter {
+    state: ProcessLocal<Mutex<State>>,
+    /// The size of the payload, in bytes.
+    pub(crate) size: usize,
+}
+
+struct State {
+    /// `None` once the message has been rejected.
+    delivery: Option<Delivery<Received>>,
+    /// The stream that has replaced the reply handle. Replies then become its items.
+    stream: Option<EncodedStreamSender>,
+    /// The turn of an entity, until Python starts to handle it.
+    turn: Option<Box<Turn>>,
+}
+
+impl Letter {
+    pub(crate) fn new(delivery: Delivery<Received>, turn: Option<Box<Turn>>) -> Self {
+        let size = delivery.message.payload.len();
+        let state = State { delivery: Some(delivery), stream: None, turn };
+        Self { state: ProcessLocal::new(Mutex::new(state)), size }
+    }
+
+    /// Takes the format, the manifest and the payload of the message.
+    pub(crate) fn take_message(&self) -> PyResult<(&'static str, &'static str, Vec<u8>)> {
+        let mut state = self.lock()?;
+        let message = state.delivery.as_mut().map(|delivery| &mut delivery.message);
+        Ok(message.map_or_else(Default::default, |message| {
+            (message.codec, message.manifest, std::mem::take(&mut message.payload))
+        }))
+    }
+
+    fn lock(&self) -> PyResult<MutexGuard<'_, State>> {
+        Ok(self.state.get()?.lock())
+    }
+
+    fn reject(&self, reason: Reason, detail: &str) {
+        let Ok(mut state) = self.lock() else { return };
+        if let Some(turn) = state.turn.take() {
+            // The entity service has no route for the message any more, and only logs a failed
+            // tell.
+            state.take_reply().into_iter().for_each(|reply| reply.fail(reason));
+            drop(turn.fail(detail.to_owned()));
+        }
+        state.delivery.take().into_iter().for_each(|delivery| delivery.reject(reason, detail));
+    }
+}
+
+impl State {
+    fn reply(&self) -> Option<&ReplyTo> {
+        self.delivery.as_ref()?.envelope.reply.as_ref()
+    }
+
+    fn take_reply(&mut self) -> Option<ReplyTo> {
+        self.delivery.as_mut()?.envelope.reply.take()
+    }
+
+    /// Sends the reply, or the next item of the stream.
+    fn send(&mut self, wire_name: &str, payload: &[u8]) -> Result<(), Failure> {
+        if let Some(reply) = self.take_reply() {
+            return Ok(reply.reply_encoded(wire_name, payload)?);
+        }
+        match self.stream.as_ref().map(|stream| stream.try_send(wire_name, payload)) {
+            None | Some(Ok(()) | Err(StreamSendError::Closed)) => Ok(()),
+            Some(Err(error)) => Err(Failure::new("TellError", error)),
+        }
+    }
+}
+
+#[pymethods]
+impl Letter {
+    /// Returns whether a caller is waiting for a reply or for items, or a journal is waiting for
+    /// the record to be acknowledged.
+    #[getter]
+    fn is_ask(&self) -> PyResult<bool> {
+        let state = self.lock()?;
+        Ok(state.reply().is_some() || state.stream.is_some())
+    }
+
+    /// Returns whether the caller has stopped waiting for the reply or the stream.
+    #[getter]
+    fn is_cancelled(&self) -> PyResult<bool> {
+        let state = self.lock()?;
+        Ok(state.reply().is_some_and(ReplyTo::is_cancelled)
+            || state.stream.as_ref().is_some_and(EncodedStreamSender::is_closed))
+    }
+
+    /// Returns the path of the sending actor, if known.
+    #[getter]
+    fn sender(&self) -> PyResult<Option<String>> {
+        let state = self.lock()?;
+        let sender = state.delivery.as_ref().and_then(|delivery| delivery.envelope.sender.as_ref());
+        Ok(sender.map(|sender| sender.to_string()))
+    }
+
+    /// Waits until the caller stops waiting. For a tell, the operation never completes.
+    fn cancelled(&self, py: Python<'_>, port: Option<&Port>) -> PyResult<Py<PyAny>> {
+        let state = self.lock()?;
+        let cancelled: Pin<Box<dyn Future<Output = ()> + Send>> =
+            match (state.reply(), &state.stream) {
+                (Some(reply), _) => Box::pin(reply.cancelled()),
+                (None, Some(stream)) => Box::pin(stream.closed()),
+                (None, None) => Box::pin(std::future::pending()),
+            };
+        drop(state);
+        run(py, port, async move {
+            cancelled.await;
+            Ok(Success::Nothing)
+        })
+    }
+
+    /// Takes the turn, if the message is for an entity.
+    fn take_turn(&self) -> PyResult<Option<Turn>> {
+        Ok(self.lock()?.turn.take().map(|turn| *turn))
+    }
+
+    /// Replies with an encoded message.
+    ///
+    /// Returns `false` and leaves the ask pending if the caller does not accept this format, so
+    /// that Python can try the next format. If `is_last` is set, the reply is attempted regardless.
+    fn reply(&self, wire_name: &str, payload: &[u8], is_last: bool) -> PyResult<bool> {
+        let mut state = self.lock()?;
+        let is_refused = || {
+            state.reply().is_some_and(|reply| !reply.takes(wire_name))
+                || state.stream.as_ref().is_some_and(|stream| !stream.takes(wire_name))
+        };
+        if !is_last && is_refused() {
+            return Ok(false);
+        }
+        let sent = state.send(wire_name, payload);
+        drop(state);
+        Ok(sent.map(|()| true)?)
+    }
+
+    /// Replies with a primitive value. Returns `false` and leaves the ask pending if `value` has
+    /// another type. Any value is accepted for a tell or a journal record.
+    fn reply_plain(&self, value: &Bound<'_, PyAny>) -> PyResult<bool> {
+        let mut state = self.lock()?;
+        if state.stream.is_none() && state.reply().is_none_or(ReplyTo::is_of_record) {
+            state.take_reply().into_iter().for_each(ReplyTo::confirm);
+            return Ok(true);
+        }
+        let Some((wire_name, payload)) = plain::encode(value) else { return Ok(false) };
+        let sent = state.send(&wire_name, &payload);
+        drop(state);
+        Ok(sent.map(|()| true)?)
+    }
+
+    /// Answers the ask with a stream. Returns `false` if the message is a tell or a journal record.
+    fn open_stream(&self, node: &Node) -> PyResult<bool> {
+        let node = node.get()?;
+        let _guard = runtime()?.enter();
+        let mut state = self.lock()?;
+        let is_ask = state.reply().is_some_and(|reply| !reply.is_of_record());
+        let Some(reply) = is_ask.then(|| state.take_reply()).flatten() else { return Ok(false) };
+        let opened = node.reply_stream_encoded(reply).map(|stream| state.stream = Some(stream));
+        drop(state);
+        opened.map_err(|error| Failure::new("TellError", error))?;
+        Ok(true)
+    }
+
+    /// Returns whether the stream accepts another item without waiting.
+    fn has_room(&self) -> PyResult<bool> {
+        let ready = self.lock()?.stream.as_ref().map(EncodedStreamSender::ready);
+        Ok(ready.is_none_or(|ready| {
+            pin!(ready).poll(&mut Context::from_waker(Waker::noop())).is_ready()
+        }))
+    }
+
+    /// Waits until the stream accepts another item, or is closed.
+    fn room(&self, py: Python<'_>, port: Option<&Port>) -> PyResult<Py<PyAny>> {
+        let ready = self.lock()?.stream.as_ref().map(EncodedStreamSender::ready);
+        run(py, port, async move {
+            if let Some(ready) = ready {
+                ready.await;
+            }
+            Ok(Success::Nothing)
+        })
+    }
+
+    /// Ends the stream successfully.
+    fn finish(&self) -> PyResult<()> {
+        self.lock()?.stream.take().into_iter().for_each(EncodedStreamSender::finish);
+        Ok(())
+    }
+
+    /// Fails the ask or the stream with the given error message.
+    fn fail(&self, message: &str) -> PyResult<()> {
+        let mut state = self.lock()?;
+        state.take_reply().into_iter().for_each(|reply| reply.fail_with(message));
+        state.stream.take().into_iter().for_each(|stream| stream.fail(message));
+        Ok(())
+    }
+
+    /// Reports the message as a dead letter, because the actor has stopped before handling the
+    /// message.
+    pub(crate) fn unhandled(&self) {
+        self.reject(Reason::ActorStopped, "the actor has stopped");
+    }
+
+    /// Abandons a message whose handler was interrupted by the node's shutdown. An ask fails, and a
+    /// tell becomes a dead letter.
+    fn interrupted(&self) -> PyResult<()> {
+        const INTERRUPTED: &str = "the actor's node shut down before the handler finished";
+        // Without `finish`, the consumer learns that the stream was cut short by the producer.
+        if self.lock()?.stream.take().is_some() {
+            return Ok(());
+        }
+        if self.is_ask()? {
+            return self.fail(INTERRUPTED);
+        }
+        self.reject(Reason::ActorStopped, INTERRUPTED);
+        Ok(())
+    }
+
+    /// Reports the message as a dead letter if the message is an ask whose caller has stopped
+    /// waiting. Returns whether the message was skipped.
+    pub(crate) fn skip_if_cancelled(&self) -> bool {
+        let is_expired = self.lock().ok().and_then(|state| {
+            state.reply().filter(|reply| reply.is_cancelled()).map(ReplyTo::is_expired)
+        });
+        match is_expired {
+            Some(true) => self.reject(Reason::Expired, "the ask timed out while queued"),
+            Some(false) => self.reject(Reason::Cancelled, "the ask was cancelled while queued"),
+            None => {}
+        }
+        is_expired.is_some()
+    }
+
+    /// Reports the message as a dead letter, because Python cannot decode the payload.
+    fn undecodable(&self, detail: &str) {
+        self.reject(Reason::Undecodable, detail);
+    }
+}

@@ -1,0 +1,280 @@
+"""Formats: how the fields of a message class are validated, encoded and decoded.
+
+A value must arrive equal, or be refused. For most classes, the field types guarantee this. For the
+others, each message is decoded again and compared before it is sent.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+import math
+import sys
+import typing
+from collections.abc import Callable, Iterable
+from typing import Any, NamedTuple
+
+import msgspec
+from msgspec import inspect as shapes
+
+from tellwire._errors import MessageError
+
+
+class Format(NamedTuple):
+    """The wire name, encoder and decoder of a message type for a single codec."""
+
+    codec: str
+    wire_name: str
+    encode: Callable[[Any], bytes]
+    decode: Callable[[Any], Any]
+
+
+class _Needs(enum.Flag):
+    """What the fields of a class require of its formats."""
+
+    NOTHING = 0
+    BINARY = 1
+    """JSON cannot represent the fields."""
+    ARRAYS = 2
+    TIMES_AS_TEXT = 4
+    """MessagePack would use its timestamp extension, which drops the offset and serde lacks."""
+    COMPARISON = 8
+    """Only a round trip shows whether a value arrives unchanged."""
+
+
+def formats_of(name: str, cls: Any) -> tuple[Format, ...]:
+    """Return the formats of a message class, or raise `MessageError` for an unsupported field."""
+    if is_pydantic(cls):
+        needs = _Needs.COMPARISON
+        needs |= _Needs.BINARY if _has_binary(cls.__pydantic_core_schema__) else _Needs.NOTHING
+        make = _pydantic_format
+    else:
+        try:
+            needs = _needs_of(shapes.type_info(cls), type_name(cls), ())
+        except MessageError:
+            raise
+        except (TypeError, NameError) as error:
+            raise MessageError(f"{type_name(cls)}: {error}") from error
+        make = _msgspec_format
+    codecs = [codec for codec in MODULES if codec == "messagepack" or _Needs.BINARY not in needs]
+    formats = [Format(codec, f"{codec}:{name}", *make(cls, codec, needs)) for codec in codecs]
+    return tuple(_compared(fmt) if _Needs.COMPARISON in needs else fmt for fmt in formats)
+
+
+def is_pydantic(cls: Any) -> bool:
+    """Return whether `cls` is a pydantic model class."""
+    return hasattr(cls, "model_validate") and hasattr(cls, "model_dump")
+
+
+def is_numpy(value: object, class_name: str) -> bool:
+    """Return whether `value` is an instance of a numpy class, without importing numpy."""
+    numpy = sys.modules.get("numpy")
+    return numpy is not None and isinstance(value, getattr(numpy, class_name))
+
+
+def type_name(annotation: Any) -> str:
+    """Return the name of a class or an annotation, for an error message."""
+    is_class = isinstance(annotation, type) and not typing.get_args(annotation)
+    return annotation.__name__ if is_class else str(annotation)
+
+
+_Coders = tuple[Callable[[Any], bytes], Callable[[Any], Any]]
+
+
+def _msgspec_format(cls: Any, codec: str, needs: _Needs) -> _Coders:
+    hook = _encode_with_arrays if _Needs.ARRAYS in needs else _encode_numpy
+    encode = MODULES[codec].Encoder(enc_hook=hook).encode
+    decode = MODULES[codec].Decoder(cls, dec_hook=_decode_array).decode
+    if codec == "json" or _Needs.TIMES_AS_TEXT not in needs:
+        return encode, decode
+
+    def encode_with_times(message: Any) -> Any:
+        return encode(msgspec.to_builtins(message, builtin_types=_BUFFERS, enc_hook=hook))
+
+    return encode_with_times, decode
+
+
+def _pydantic_format(cls: Any, codec: str, needs: _Needs) -> _Coders:
+    encode, decode = MODULES[codec].Encoder().encode, MODULES[codec].Decoder().decode
+
+    def encode_model(model: Any) -> Any:
+        # The output must pass validation again, so use aliases and omit computed fields.
+        is_binary = _Needs.BINARY in needs
+        mode = "python" if is_binary else "json"
+        fields = model.model_dump(mode=mode, by_alias=True, round_trip=True)
+        if is_binary:
+            fields = msgspec.to_builtins(fields, builtin_types=_BUFFERS, enc_hook=_encode_or_str)
+        return encode(fields)
+
+    return encode_model, lambda payload: cls.model_validate(decode(payload), strict=False)
+
+
+def _has_binary(schema: Any) -> bool:
+    """Return whether a pydantic core schema contains a `bytes` field at any depth."""
+    if isinstance(schema, dict):
+        return schema.get("type") == "bytes" or any(map(_has_binary, schema.values()))
+    return isinstance(schema, (list, tuple)) and any(map(_has_binary, schema))
+
+
+def _needs_of(shape: Any, location: str, ancestors: tuple[Any, ...]) -> _Needs:
+    """Return what a type requires of its formats, or raise `MessageError` if it is unsupported."""
+    if any(shape is ancestor for ancestor in ancestors):
+        return _Needs.NOTHING
+    needs = _own_needs(shape, location)
+    parts = [(f"{location}.{field.name}", field.type) for field in getattr(shape, "fields", ())]
+    for name in ("type", "item_type", "key_type", "value_type"):
+        parts += [(location, getattr(shape, name))] if hasattr(shape, name) else []
+    for name in ("types", "item_types"):
+        parts += [(location, part) for part in getattr(shape, name, ())]
+    for part_location, part in parts:
+        needs |= _needs_of(part, part_location, (*ancestors, shape))
+    return needs
+
+
+def _own_needs(shape: Any, location: str) -> _Needs:
+    if isinstance(shape, (shapes.BytesType, shapes.ByteArrayType)):
+        return _Needs.BINARY
+    if isinstance(shape, shapes.DateTimeType):
+        return _Needs.TIMES_AS_TEXT
+    if isinstance(shape, shapes.AnyType):
+        return _Needs.COMPARISON
+    if isinstance(shape, shapes.CustomType) and _is_array_class(shape.cls):
+        return _Needs.BINARY | _Needs.ARRAYS
+    if isinstance(shape, shapes.DataclassType):
+        # msgspec omits the private fields of an attrs class.
+        has_private = any(field.name.startswith("_") for field in shape.fields)
+        return _Needs.COMPARISON if has_private else _Needs.NOTHING
+    if isinstance(shape, _UNSUPPORTED):
+        name = type_name(shape.cls) if hasattr(shape, "cls") else type(shape).__name__
+        text = f"{location} has the unsupported type {name.removesuffix('Type')}; "
+        raise MessageError(text + "use `str` or a dataclass of supported types")
+    return _Needs.NOTHING
+
+
+def _is_array_class(annotation: Any) -> bool:
+    numpy = sys.modules.get("numpy")
+    return numpy is not None and (typing.get_origin(annotation) or annotation) is numpy.ndarray
+
+
+def _encode_numpy(value: Any) -> Any:
+    """Convert a numpy scalar to a number, and an array in a `list` field to a list."""
+    if is_numpy(value, "generic") or is_numpy(value, "ndarray"):
+        return value.tolist()
+    raise MessageError(f"cannot send a value of type {type(value).__name__} in a message")
+
+
+def _encode_or_str(value: Any) -> Any:
+    """Convert a value of a pydantic type, most of which are read back from their text."""
+    return value.tolist() if is_numpy(value, "generic") else str(value)
+
+
+def _encode_with_arrays(value: Any) -> Any:
+    """Convert an array to its wire form, which refers to the array's memory if possible."""
+    if not is_numpy(value, "ndarray"):
+        return _encode_numpy(value)
+    if value.dtype.name not in _DTYPES or hasattr(value, "mask"):
+        text = f"cannot send a {type(value).__name__} of {value.dtype}; "
+        raise MessageError(text + "use an ndarray of booleans, integers or floats")
+    flat = sys.modules["numpy"].ascontiguousarray(value, value.dtype.newbyteorder("<")).reshape(-1)
+    return {"dtype": value.dtype.name, "shape": value.shape, "data": flat.view("uint8").data}
+
+
+def _decode_array(_: Any, fields: Any) -> Any:
+    """Create a read-only array on the decoded bytes. Arrays are the only custom type."""
+    array = msgspec.convert(fields, _Array, builtin_types=_BUFFERS)
+    if array.dtype not in _DTYPES:
+        raise ValueError("unsupported dtype of an array")
+    numpy = sys.modules["numpy"]
+    dtype = numpy.dtype(array.dtype).newbyteorder("<")
+    return numpy.frombuffer(array.data, dtype).reshape(array.shape)
+
+
+@dataclasses.dataclass
+class _Array:
+    dtype: str
+    shape: list[typing.Annotated[int, msgspec.Meta(ge=0)]]
+    data: bytes
+
+
+def _compared(fmt: Format) -> Format:
+    """Return a format whose encoder raises `MessageError` if the message would arrive changed."""
+
+    def encode(message: Any) -> bytes:
+        name = type(message).__name__
+        try:
+            payload = fmt.encode(message)
+            changed = _first_difference(message, fmt.decode(payload), name)
+        except MessageError:
+            raise
+        except Exception as error:
+            raise MessageError(f"cannot send this {name}: {_without_values(error)}") from None
+        if changed is not None:
+            text = f"{changed} would not arrive as it is; give the field a type that is sent "
+            raise MessageError(text + "unchanged, and the same name for reading and writing")
+        return payload
+
+    return fmt._replace(encode=encode)
+
+
+def _without_values(error: Any) -> str:
+    """Describe an error. The text of a pydantic error would include the values of the fields."""
+    if not callable(getattr(error, "errors", None)):
+        return str(error)
+    return "; ".join(f"{'.'.join(map(str, item['loc']))}: {item['msg']}" for item in error.errors())
+
+
+def _first_difference(sent: Any, received: Any, location: str) -> str | None:
+    """Return the location of the first difference between two values, or `None` if they are equal."""
+    if is_numpy(sent, "ndarray"):
+        is_array = is_numpy(received, "ndarray")
+        return None if is_array else location
+    try:
+        if sent == received:
+            return None
+    except ValueError:
+        pass  # The values contain arrays, whose comparison has no truth value.
+    pairs = _pairs(sent, received)
+    if pairs is None:
+        is_nan = [isinstance(value, float) and math.isnan(value) for value in (sent, received)]
+        return None if all(is_nan) else location
+    differences = (_first_difference(one, other, location + step) for step, one, other in pairs)
+    return next(filter(None, differences), None)
+
+
+def _pairs(sent: Any, received: Any) -> Iterable[tuple[str, Any, Any]] | None:
+    """Return the corresponding parts of two containers, or `None` if there are none."""
+    if isinstance(sent, dict) and isinstance(received, dict):
+        if sent.keys() != received.keys():
+            return None
+        return (("[…]", value, received[key]) for key, value in sent.items())
+    if type(sent) is not type(received):
+        return None
+    if isinstance(sent, (list, tuple)) and len(sent) == len(received):
+        return (("[…]", one, other) for one, other in zip(sent, received, strict=True))
+    names = _field_names(sent)
+    if names is None:
+        return None
+    return ((f".{name}", getattr(sent, name), getattr(received, name, None)) for name in names)
+
+
+def _field_names(value: Any) -> Iterable[str] | None:
+    """Return the fields of a record, except those that its class excludes from sending."""
+    cls = type(value)
+    if is_pydantic(cls):
+        names = [name for name, field in cls.model_fields.items() if not field.exclude]
+        return [*names, *(value.model_extra or ())]
+    if hasattr(cls, "__attrs_attrs__"):
+        return [field.name for field in cls.__attrs_attrs__ if field.eq]
+    if dataclasses.is_dataclass(cls):
+        return [field.name for field in dataclasses.fields(cls) if field.compare]
+    return getattr(cls, "__struct_fields__", None)
+
+
+MODULES: dict[str, Any] = {"messagepack": msgspec.msgpack, "json": msgspec.json}
+"""The codecs by name, in order of preference."""
+_BUFFERS = (bytes, bytearray, memoryview)
+_UNSUPPORTED = (shapes.CustomType, shapes.ExtType, shapes.RawType, shapes.MemoryViewType)
+_DTYPES = frozenset(
+    ["bool", "float16", "float32", "float64"]
+    + [f"{sign}int{bits}" for sign in ("", "u") for bits in (8, 16, 32, 64)]
+)

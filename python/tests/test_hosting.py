@@ -1,0 +1,170 @@
+"""Entities that are written in Python."""
+
+import asyncio
+import glob
+import os
+import shutil
+import signal
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from conftest import TIMEOUT, Programs
+from programs.carts import Cart, Command, cart
+from programs.shared import Text
+from test_main import free_ports
+
+import tellwire
+from tellwire import testing
+
+
+def items_when(entity: tellwire.Entity, count: int) -> list[str]:
+    """Wait until a cart has at least `count` items, and return them."""
+    deadline = time.monotonic() + TIMEOUT
+    while len(items := entity.ask_blocking(Command("get"), list[str], timeout=30)) < count:
+        assert time.monotonic() < deadline, items
+        time.sleep(0.1)
+    return items
+
+
+def test_state_and_reminders_survive_a_kill(programs: Programs, tmp_path: Path) -> None:
+    host = programs.python("carts.py", str(tmp_path / "carts.db"))
+    with tellwire.Node("Shop", client=True, seeds=[host.line("tcp://")]) as node:
+        ada = node.entity("cart", "ada")
+        assert ada.ask_blocking(Command("add", "tea"), timeout=30) == ["tea"]
+        with pytest.raises(tellwire.ActorFailed, match="out of stock") as raised:
+            ada.ask_blocking(Command("fail", "rolled back"), timeout=30)
+        assert raised.value.exception_type == "ValueError"
+        ada.ask_blocking(Command("cancel", "cancelled"), timeout=30)
+        ada.ask_blocking(Command("remind", "gift"), timeout=30)
+        host.kill()
+    host = programs.python("carts.py", str(tmp_path / "carts.db"))
+    with tellwire.Node("Shop", client=True, seeds=[host.line("tcp://")]) as node:
+        ada = node.entity("cart", "ada")
+        assert items_when(ada, 2) == ["tea", "gift of ada"]
+        assert list(ada.ask_stream_blocking(Command("stream"), str)) == ["tea", "gift of ada"]
+        with pytest.raises(tellwire.ActorFailed, match="cannot change the state"):
+            list(ada.ask_stream_blocking(Command("change in stream")))
+        assert len(ada.ask_blocking(Command("forget"), timeout=30)) == 2
+        assert ada.ask_blocking(Command("get"), list[str], timeout=30) == []
+    host.process.send_signal(signal.SIGTERM)
+    assert host.wait() == 0, host.seen
+
+
+@pytest.fixture
+def postgres() -> Iterator[str]:
+    """Provide the URL of a PostgreSQL server that runs for the duration of the test."""
+    found = sorted(glob.glob("/usr/lib/postgresql/*/bin/initdb")) or [shutil.which("initdb")]  # noqa: PTH207
+    if found[-1] is None:
+        pytest.skip("PostgreSQL is not installed")
+    binaries, port = Path(found[-1]).parent, free_ports(1)
+    # PostgreSQL refuses to run as root.
+    user = "nobody" if os.getuid() == 0 else None
+    with tempfile.TemporaryDirectory() as folder:
+        if user:
+            shutil.chown(folder, user)
+        setup = [binaries / "initdb", "--no-sync", "-A", "trust", "-U", "test", folder]
+        subprocess.run(setup, user=user, cwd=folder, check=True, capture_output=True)
+        command = [
+            binaries / "postgres",
+            "-F",
+            "-D",
+            folder,
+            "-p",
+            str(port),
+            "-k",
+            "",
+            "-h",
+            "127.0.0.1",
+        ]
+        with subprocess.Popen(
+            command, user=user, cwd=folder, stderr=subprocess.PIPE, text=True
+        ) as server:
+            try:
+                assert server.stderr
+                assert any("ready to accept connections" in line for line in server.stderr)
+                yield f"postgres://test@127.0.0.1:{port}/postgres?sslmode=disable"
+            finally:
+                server.send_signal(signal.SIGQUIT)
+
+
+def test_carts_fail_over_between_hosts_on_postgres(postgres: str, programs: Programs) -> None:
+    hosts = [programs.python("carts.py", postgres)]
+    seed = hosts[0].line("tcp://")
+    hosts += [programs.python("carts.py", postgres, seed) for _ in range(2)]
+
+    async def wait_for_hosts() -> None:
+        async with tellwire.Node("Shop", seeds=[seed]) as observer:
+            while [member.status for member in observer.cluster.members()] != ["up"] * 4:
+                await asyncio.sleep(0.1)
+
+    asyncio.run(asyncio.wait_for(wait_for_hosts(), TIMEOUT))
+    with tellwire.Node("Shop", client=True, seeds=[seed]) as node:
+        carts = [node.entity("cart", str(key)).repeat_lost_asks() for key in range(20)]
+        for entity in carts:
+            entity.ask_blocking(Command("add", "tea"), timeout=30)
+            entity.ask_blocking(Command("remind", "gift"), timeout=30)
+        hosts[0].kill()
+        for entity in carts:
+            assert items_when(entity, 2) == ["tea", f"gift of {entity.key}"]
+
+
+def test_states_and_queued_tells_move_when_a_host_leaves() -> None:
+    async def add(state: Cart, text: Text) -> int:
+        await asyncio.sleep(0.001)
+        state.items += text.body.split()
+        return len(state.items) if state.items == sorted(state.items) else -1
+
+    async def main() -> None:
+        async with testing.cluster(2) as (a, b):
+            b.entities("cart")(add)
+            carts = [a.entity("cart", str(key)) for key in range(10)]
+            for number in range(200):
+                if number == 100:
+                    a.entities("cart")(add)
+                for entity in carts:
+                    await entity.send(Text(f"{number:03}"))
+            await b.shutdown()
+            assert [await entity.ask(Text(""), timeout=30) for entity in carts] == [200] * 10
+
+    asyncio.run(main())
+
+
+def test_file_store_is_released_by_a_shutdown(tmp_path: Path) -> None:
+    node = tellwire.Node("Shop")
+    node.entities("cart", store=tmp_path / "carts.db")(cart)
+
+    async def main() -> None:
+        for count in (1, 2):
+            async with node:
+                added = await node.entity("cart", "ada").ask(Command("add", "tea"), timeout=30)
+                assert added == ["tea"] * count
+
+    asyncio.run(main())
+
+
+def test_invalid_entity_declarations_are_rejected(tmp_path: Path) -> None:
+    def no_defaults(state: Text, text: Text) -> None: ...
+    def no_state(text: Text) -> None: ...
+
+    node = tellwire.Node("Shop")
+    with pytest.raises(tellwire.MessageError, match="Text needs a default for each field"):
+        node.entities("cart")(no_defaults)
+    with pytest.raises(tellwire.MessageError, match="state: Cart, message: Text"):
+        node.entities("cart")(no_state)
+    with pytest.raises(tellwire.Error, match="a client cannot host entities"):
+        tellwire.Node("Shop", client=True).entities("cart")
+    node.entities("cart", store=tmp_path)(cart)
+    with pytest.raises(tellwire.StartError):
+        asyncio.run(node.start())
+
+    async def remind_without_store() -> None:
+        async with testing.cluster(1) as (host,):
+            host.entities("cart")(cart)
+            await host.entity("cart", "ada").ask(Command("remind", "gift"), timeout=30)
+
+    with pytest.raises(tellwire.ActorFailed, match="reminders require a store"):
+        asyncio.run(remind_without_store())
