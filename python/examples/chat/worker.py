@@ -1,0 +1,26 @@
+"""A worker that streams the tokens of a language model. `web.py` explains how to run it."""
+
+import logging
+from collections.abc import Iterator
+
+from messages import Prompt, Token
+from smollm import SmolLm
+
+import tellwire
+
+SEED = "tcp://127.0.0.1:2551"
+node = tellwire.Node("Chat", listen=SEED, seeds=[SEED], env="CHAT")
+logging.basicConfig(level="INFO", format="%(process)d %(message)s")
+model = SmolLm()
+
+
+@node.actor("/user/generate", group="generators", concurrency=2)
+def generate(prompt: Prompt) -> Iterator[Token]:
+    count = 0
+    try:
+        for count, text in enumerate(model.generate(prompt.text, prompt.max_tokens), 1):
+            if count > prompt.skip:
+                yield Token(text)
+    finally:
+        # When the caller goes away, the generator is closed at its next `yield`.
+        logging.info("generated %d tokens for %r", count, prompt.text)

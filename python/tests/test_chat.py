@@ -1,0 +1,80 @@
+"""Runs the chat example with a real model, and kills its processes."""
+
+import json
+import re
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import closing
+
+import httpx
+import pytest
+from conftest import HERE, TIMEOUT, Program, Programs
+from test_main import free_ports
+
+EXAMPLE = str(HERE.parent / "examples" / "chat")
+STORY = "Tell a long story about a fox."
+
+
+def answer(port: int, text: str, max_tokens: int) -> Iterator[str]:
+    """Yield the tokens of an answer, which must end successfully."""
+    query = {"text": text, "max_tokens": max_tokens}
+    url = f"http://127.0.0.1:{port}/chat"
+    with httpx.stream("GET", url, params=query, timeout=180, trust_env=False) as response:
+        for line in response.iter_lines():
+            if line.startswith("event: "):
+                assert line == "event: done", list(response.iter_lines())
+                return
+            if line.startswith("data: "):
+                yield json.loads(line.removeprefix("data: "))
+    raise AssertionError("the response ended early")
+
+
+def generated(workers: list[Program], text: str) -> tuple[Program, int]:
+    """Wait until a worker has stopped generating for `text`. Return the worker and its count."""
+    deadline = time.monotonic() + TIMEOUT
+    while time.monotonic() < deadline:
+        for worker in workers:
+            if line := worker.poll(f"tokens for {text!r}"):
+                return worker, int(re.findall(r"generated (\d+)", line)[0])
+        time.sleep(0.05)
+    raise AssertionError("the generation did not stop")
+
+
+def test_chat_example_survives_closed_tabs_and_killed_processes(programs: Programs) -> None:
+    hub = pytest.importorskip("huggingface_hub")
+    try:
+        hub.hf_hub_download("HuggingFaceTB/SmolLM2-135M-Instruct", "model.safetensors")
+    except OSError as error:
+        pytest.skip(f"cannot download the model: {error}")
+    first_port = free_ports(5)
+    seeds = [f"tcp://127.0.0.1:{first_port + number}" for number in range(3)]
+    env = {"PYTHONPATH": EXAMPLE, "CHAT_SEEDS": ",".join(seeds), "OPENBLAS_NUM_THREADS": "1"}
+    workers = [programs.tellwire("run", "worker:node", CHAT_LISTEN=seed, **env) for seed in seeds]
+    port, doomed_port = first_port + 3, first_port + 4
+    web, doomed_web = (
+        programs.run(sys.executable, "-m", "uvicorn", "web:app", "--port", str(port), **env)
+        for port in (port, doomed_port)
+    )
+    for server in (web, doomed_web):
+        server.line("Uvicorn running")
+    for worker in workers:
+        for _ in workers:
+            worker.line("is up", 180)
+    assert "Paris" in "".join(answer(port, "What is the capital of France?", 10))
+    expected = list(answer(port, STORY, 30))
+
+    with closing(answer(port, f"{STORY} Make it sad.", 1000)) as closed_tab:
+        next(closed_tab)
+    assert generated(workers, f"{STORY} Make it sad.")[1] < 50
+
+    # Each of three concurrent answers runs on a different worker, so one loses its worker.
+    answers = [answer(port, STORY, 30) for _ in workers]
+    beginnings = [next(tokens) for tokens in answers]
+    workers[0].kill()
+    with closing(answer(doomed_port, f"{STORY} Make it short.", 30)) as doomed:
+        next(doomed)
+        doomed_web.kill()
+    for beginning, tokens in zip(beginnings, answers, strict=True):
+        assert [beginning, *tokens] == expected
+    assert list(answer(port, STORY, 5)) == expected[:5]
