@@ -1,13 +1,16 @@
-"""Runs the programs in the Python guide."""
+"""Runs the programs in the Python guides."""
 
 import re
 import signal
+import sys
 from pathlib import Path
 
-from conftest import HERE, Programs
+import httpx
+from conftest import HERE, TIMEOUT, Programs
 from test_main import free_ports
 
 GUIDE = HERE.parent.parent / "docs" / "guides" / "python.md"
+SERVICES = GUIDE.with_name("python-services.md")
 
 
 def guide_programs(port: str) -> tuple[str, str]:
@@ -31,5 +34,34 @@ def test_guide_worker_answers_guide_client_and_rust(programs: Programs, tmp_path
     assert running.wait() == 0, running.seen
 
 
-def test_guide_has_at_most_1500_words() -> None:
-    assert len(GUIDE.read_text().split()) <= 1500
+def write_services(directory: Path, port: int) -> None:
+    """Write the programs of the second guide, changed to use the given port."""
+    sources = re.findall(r"```python\n(.*?)```", SERVICES.read_text(), re.DOTALL)
+    for name, source in zip(("worker", "web", "shop"), sources, strict=True):
+        source = source.replace("2551", str(port)).replace("shop.db", str(directory / "shop.db"))
+        (directory / f"{name}.py").write_text(source)
+
+
+def test_guide_web_app_streams_from_guide_worker(programs: Programs, tmp_path: Path) -> None:
+    port = free_ports(2)
+    write_services(tmp_path, port)
+    programs.tellwire("run", "worker:node", PYTHONPATH=str(tmp_path))
+    command = (sys.executable, "-m", "uvicorn", "web:app", "--port", str(port + 1))
+    programs.run(*command, PYTHONPATH=str(tmp_path)).line("Uvicorn running")
+    url = f"http://127.0.0.1:{port + 1}/chat?text=green+tea"
+    assert (
+        httpx.get(url, timeout=TIMEOUT, trust_env=False).text == 'data: "green"\n\ndata: "tea"\n\n'
+    )
+
+
+def test_guide_entity_keeps_its_state_between_runs(programs: Programs, tmp_path: Path) -> None:
+    write_services(tmp_path, free_ports(1))
+    for expected in ("['tea']", "['tea', 'tea']"):
+        shop = programs.file(tmp_path / "shop.py")
+        assert shop.wait() == 0, shop.seen
+        assert shop.seen == [expected]
+
+
+def test_guides_have_at_most_1500_words() -> None:
+    for guide in (GUIDE, SERVICES):
+        assert len(guide.read_text().split()) <= 1500
