@@ -202,9 +202,10 @@ fn failure_has_its_golden_bytes_and_bounded_text() {
 #[test]
 fn cancel_has_its_golden_bytes() {
     let mut bytes = Vec::new();
-    tellwire::frame::encode_cancel(0x0102, &mut bytes).unwrap();
+    tellwire_proto::frame::encode_cancel(0x0102, &mut bytes).unwrap();
     assert_eq!(bytes, [0, 0, 0, 9, 15, 0, 0, 0, 0, 0, 0, 1, 2]);
-    let parse = |body| tellwire::frame::cancelled_ask(RawFrame { kind: FrameKind::CANCEL, body });
+    let parse =
+        |body| tellwire_proto::frame::cancelled_ask(RawFrame { kind: FrameKind::CANCEL, body });
     assert_eq!(parse(&bytes[5..]), Some(0x0102));
     assert_eq!(parse(&bytes[5..12]), None);
 }

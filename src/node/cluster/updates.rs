@@ -134,6 +134,7 @@ mod tests {
     use crate::address::{Uid, UniqueAddress};
     use crate::node::builder::cluster_plan::ClusterPlan;
     use crate::node::clock::WallClock;
+    use crate::node::cluster::seeds::SeedRules;
     use crate::node::cluster::{Cluster, TaskChannels};
     use crate::settings::Settings;
 
@@ -142,8 +143,9 @@ mod tests {
     fn handle() -> (Cluster, TaskChannels) {
         let local = UniqueAddress::new("mem://Test@ada:1".parse().unwrap(), Uid::new(1));
         let start = WallClock::default().moment();
+        let rules = SeedRules { own_address: local.address().clone(), schemes: vec!["mem"] };
         let prepared =
-            ClusterPlan::default().prepare(&local, vec!["mem"], &Settings::default(), start, 1);
+            ClusterPlan::default().prepare(&local, rules, &Settings::default(), start, 1);
         let prepared = prepared.unwrap();
         (prepared.cluster, prepared.tasks.unwrap().0.channels)
     }
