@@ -139,13 +139,38 @@ async fn ask_that_is_dropped_before_reading_its_reply_closes_the_sender() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn sender_is_closed_thirty_seconds_after_the_consumer_crashes() {
+async fn sender_is_closed_soon_after_the_consumer_crashes() {
     let network = start(2).await;
     let (sender, _stream) = open::<u64>(&network, 1).await;
-    let crashed_at = Instant::now();
+    sleep(SECOND).await;
     network.crash(1).await.unwrap();
-    sender.closed().await;
-    assert!((25 * SECOND..32 * SECOND).contains(&crashed_at.elapsed()));
+    timeout(4 * SECOND, sender.closed()).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn sender_is_closed_if_the_caller_has_timed_out_or_wanted_a_single_reply() {
+    let network = start(2).await;
+    let mut senders = spawn_producer::<u64>(&network.node(0).unwrap());
+    let producer = producer(&network, 1);
+    assert!(matches!(producer.ask::<(), u64>(&(), WAIT).await, Err(AskError::Reply(_))));
+    timeout(6 * SECOND, senders.recv().await.unwrap().closed()).await.unwrap();
+    // A round trip takes 2 ms.
+    let late = producer.ask_stream::<(), u64>(&(), Duration::from_millis(1)).await;
+    assert!(matches!(late, Err(AskError::Timeout(_))));
+    timeout(SECOND / 2, senders.recv().await.unwrap().closed()).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn consumer_that_is_behind_restores_a_broken_link() {
+    let network = start(2).await;
+    let (sender, mut stream) = open::<u64>(&network, 1).await;
+    count_to(sender, 5_000);
+    sleep(SECOND).await;
+    network.reset(0, 1).unwrap();
+    sleep(WAIT).await;
+    for number in 0..5_000 {
+        assert_eq!(stream.next().await, Some(Ok(number)));
+    }
 }
 
 #[tokio::test(start_paused = true)]

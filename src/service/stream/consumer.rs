@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_core::Stream;
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout, timeout_at};
+use tokio::time::{sleep, timeout_at};
 
 use super::pdu::{Batch, End, PullReply, Run, StreamOpened, StreamPdu};
 use super::service::SERVICE_PATH;
@@ -187,17 +187,31 @@ impl Remote {
     /// Pulls one batch ahead of the reader, until the stream ends.
     async fn pull_all(&self, batches: &mpsc::Sender<Result<Batch, StreamError>>) {
         for number in 0.. {
-            let slot = loop {
-                match timeout(HEARTBEAT_INTERVAL, batches.reserve()).await {
-                    Ok(Ok(slot)) => break slot,
-                    Ok(Err(_)) => return,
-                    Err(_) => self.notify(&StreamPdu::KeepAlive { id: self.id }),
-                }
+            let slot = tokio::select! { biased;
+                slot = batches.reserve() => slot,
+                () = self.keep_alive() => batches.reserve().await,
             };
+            let Ok(slot) = slot else { return };
             match self.pull(number).await {
                 Ok(Batch { runs, end: None }) if runs.is_empty() => {}
                 Ok(batch) if batch.end.is_none() => slot.send(Ok(batch)),
                 last => return slot.send(last),
+            }
+        }
+    }
+
+    /// Keeps the link and the stream open while the reader is behind. Returns when the producer's
+    /// node has been unreachable for so long that it has closed the stream.
+    async fn keep_alive(&self) {
+        let peer = self.service.peer();
+        let mut last_sent = now();
+        while !peer.has_been_disconnected_for(IDLE_TIMEOUT) {
+            sleep(LINK_CHECK_INTERVAL).await;
+            if !peer.is_linked() {
+                peer.request_dial();
+            } else if now() >= last_sent + HEARTBEAT_INTERVAL {
+                last_sent = now();
+                self.notify(&StreamPdu::KeepAlive { id: self.id });
             }
         }
     }
@@ -244,4 +258,5 @@ impl Remote {
 
 /// How long a consumer keeps dialling after the producer's node has refused a connection.
 const REFUSAL_GRACE: Duration = Duration::from_secs(1);
+const LINK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_millis(10);

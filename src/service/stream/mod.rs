@@ -66,8 +66,8 @@ pub enum StreamError {
     /// The sender was dropped without a call to `finish`, or the producer's node is stopping.
     #[error("the producer stopped before finishing the stream")]
     Aborted,
-    /// The producer's node no longer has the stream, because that node has restarted or has not
-    /// heard from this node for 30 s.
+    /// The producer's node no longer has the stream, because that node has restarted or has lost
+    /// contact with this node.
     #[error("the stream no longer exists: its node restarted, or lost contact with this node")]
     Expired,
     /// The producer's node has stopped or is unreachable, or this node has stopped.
@@ -82,7 +82,7 @@ pub enum StreamError {
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum StreamSendError {
-    /// The consumer has dropped the stream or been silent for 30 s, or this node has stopped. Stop
+    /// The consumer has dropped the stream or is unreachable, or this node has stopped. Stop
     /// producing items.
     #[error("the stream has no consumer any more")]
     Closed,

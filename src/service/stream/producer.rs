@@ -1,7 +1,8 @@
 //! The producer's side of a stream: buffers items until the consumer has acknowledged them.
 
 use std::collections::VecDeque;
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -10,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::pdu::{Batch, End, PullReply, Run};
 use super::{HEARTBEAT_INTERVAL, IDLE_TIMEOUT, StreamSendError};
 use crate::node::clock::now;
+use crate::node::peer::Peer;
 use crate::node::peer::caller::Caller;
 use crate::node::{ReplyTo, TellError};
 
@@ -39,8 +41,16 @@ struct Buffer {
     end: Option<End>,
     /// The pull that is waiting for items.
     waiting: Option<ReplyTo>,
-    has_been_pulled: bool,
+    consumer: Consumer,
     last_heard: Instant,
+}
+
+enum Consumer {
+    /// No pull has arrived yet. A caller that has timed out, or did not expect a stream, never
+    /// pulls.
+    Expected { until: Instant },
+    /// The node that sent the latest pull.
+    On(Arc<Peer>),
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -50,7 +60,10 @@ struct Usage {
 }
 
 impl Producer {
-    pub(super) fn new(caller: Caller) -> Self {
+    pub(super) fn new(asker: &ReplyTo) -> Self {
+        let caller = asker.caller().clone();
+        let latest = now() + FIRST_PULL_TIMEOUT;
+        let until = asker.expires_at().map_or(latest, |at| latest.min(at + FIRST_PULL_GRACE));
         let buffer = Buffer {
             max_batch: caller.peer.max_message().saturating_sub(BATCH_OVERHEAD),
             caller: Some(caller),
@@ -61,7 +74,7 @@ impl Producer {
             usage: Usage::default(),
             end: None,
             waiting: None,
-            has_been_pulled: false,
+            consumer: Consumer::Expected { until },
             last_heard: now(),
         };
         Self {
@@ -118,7 +131,7 @@ impl Producer {
     /// Handles the consumer's request for the batch with this number.
     pub(super) fn pull(&self, number: u64, asker: ReplyTo) {
         let mut buffer = self.buffer.lock();
-        (buffer.has_been_pulled, buffer.last_heard) = (true, now());
+        (buffer.consumer, buffer.last_heard) = (Consumer::On(Arc::clone(asker.peer())), now());
         if number == buffer.number + 1 {
             buffer.acknowledge();
             self.capacity_freed.notify_waiters();
@@ -146,10 +159,14 @@ impl Producer {
         if silence >= HEARTBEAT_INTERVAL {
             buffer.flush();
         }
-        // The caller may have dropped its ask before the reply arrived, and never learned the id.
-        let is_cancelled =
-            !buffer.has_been_pulled && buffer.caller.as_ref().is_some_and(Caller::has_cancelled);
-        silence < IDLE_TIMEOUT && !is_cancelled
+        match &buffer.consumer {
+            Consumer::Expected { until } => {
+                now() < *until && !buffer.caller.as_ref().is_some_and(Caller::has_cancelled)
+            }
+            Consumer::On(peer) => {
+                silence < IDLE_TIMEOUT && !peer.has_been_disconnected_for(RECONNECT_TIMEOUT)
+            }
+        }
     }
 
     /// Discards the items, and makes the sender fail.
@@ -234,6 +251,12 @@ impl Buffer {
     }
 }
 
+/// How long after the reply the first pull may arrive, which leaves time to dial.
+const FIRST_PULL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long after the timeout of the ask the first pull may arrive.
+const FIRST_PULL_GRACE: Duration = Duration::from_millis(200);
+/// How long a consumer may be without a link. A live consumer dials again immediately.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The number of unacknowledged items at which the sender waits.
 const WINDOW_ITEMS: usize = 1_024;
 /// The size of the unacknowledged items at which the sender waits, in bytes.

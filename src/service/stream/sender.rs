@@ -115,8 +115,8 @@ impl<T: RemoteMessage> StreamSender<T> {
         self.encoded.is_closed()
     }
 
-    /// Returns a future that completes when the consumer has dropped the stream or been silent for
-    /// 30 s, or when this node stops. The future is cancel safe, and does not borrow the sender.
+    /// Returns a future that completes when the consumer has dropped the stream or is unreachable,
+    /// or when this node stops. The future is cancel safe, and does not borrow the sender.
     pub fn closed(&self) -> impl Future<Output = ()> + Send + use<T> {
         self.encoded.closed()
     }

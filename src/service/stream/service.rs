@@ -42,7 +42,7 @@ pub(super) fn start(core: &Arc<Core>, _: &Cluster) -> Option<Box<dyn Acceptor>> 
 pub(super) fn open(core: &Core, asker: ReplyTo) -> Result<Arc<Producer>, ReplyError> {
     let streams: Arc<Streams> = core.slots.get().ok_or(TellError::Stopped)?;
     let id = u128::from(core.entropy.next_u64()) << 64 | u128::from(core.entropy.next_u64());
-    let producer = Arc::new(Producer::new(asker.caller().clone()));
+    let producer = Arc::new(Producer::new(&asker));
     let peer = &asker.peer().address;
     let mut table = streams.0.lock();
     let count = table.counts.entry(peer.clone()).or_default();
@@ -132,4 +132,4 @@ impl Drop for SweepGuard {
 /// The path of this service on each node.
 pub(super) const SERVICE_PATH: &str = "/system/stream";
 const MAX_STREAMS_PER_PEER: usize = 4_096;
-const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_millis(200);
