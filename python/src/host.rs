@@ -12,10 +12,10 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use tellwire::membership::Phase;
 use tellwire::node::{Context, Delivery, Encoded, Envelope, Received};
-use tellwire::service::entity::{EncodedEntity, StoredMessage};
+use tellwire::service::entity::{EncodedEntity, LeaseGate, StoredMessage};
 use tellwire::service::journal;
 use tellwire::time;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use crate::actor::Sender;
 use crate::failure::Failure;
@@ -90,8 +90,12 @@ impl EncodedEntity for Bridge {
         cx: &mut Context,
     ) -> Result<(), String> {
         let (done, outcome) = oneshot::channel();
+        let (_awaiting, is_awaited) = watch::channel(());
         let turn = Turn {
             key: cx.entity().map(|entity| entity.key.to_string()).unwrap_or_default(),
+            number: cx.entity().map_or(0, |entity| entity.number),
+            gate: cx.lease_gate(),
+            is_awaited,
             state: (state.wire_name.clone(), state.payload.clone()),
             stored: cx.stored().cloned(),
             done: ProcessLocal::new(Mutex::new(Some(done))),
@@ -134,6 +138,11 @@ impl Commit {
 pub(crate) struct Turn {
     #[pyo3(get)]
     key: String,
+    #[pyo3(get)]
+    number: u64,
+    gate: LeaseGate,
+    /// Closed when the entity no longer waits for this turn.
+    is_awaited: watch::Receiver<()>,
     /// The wire name and the payload of the state before the turn.
     #[pyo3(get)]
     state: (String, Vec<u8>),
@@ -156,6 +165,25 @@ impl Turn {
             stored.attempt,
             stored.token,
         ))
+    }
+
+    /// Returns whether the handler may run now: the node has a lease, and the entity has not been
+    /// interrupted.
+    #[getter]
+    fn may_run(&self) -> bool {
+        self.gate.is_open() && self.is_awaited.has_changed().is_ok()
+    }
+
+    /// Waits until the handler may run, and returns `False` if it never will.
+    fn resumed(&self, py: Python<'_>, port: Option<&Port>) -> PyResult<Py<PyAny>> {
+        let gate = self.gate.clone();
+        let mut is_awaited = self.is_awaited.clone();
+        run(py, port, async move {
+            Ok(Success::value(tokio::select! { biased;
+                _ = is_awaited.changed() => false,
+                () = gate.opened() => true,
+            }))
+        })
     }
 
     /// Ends the turn successfully.

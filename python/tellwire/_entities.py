@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import os
+import types
+from collections.abc import Callable, Generator
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any, NamedTuple
 
 from tellwire import _native
@@ -12,9 +16,11 @@ from tellwire._actor import Actor, ActorOptions
 from tellwire._calls import Call
 from tellwire._context import MessageContext
 from tellwire._errors import Error, MessageError, describe
-from tellwire._formats import type_name
+from tellwire._formats import has_excluded_field, type_name
 from tellwire._handlers import Shape, functions_of
 from tellwire._messages import kind_of, kinds_of
+from tellwire._port import wait, wait_blocking
+from tellwire._unknown_fields import keep_unknown_fields
 
 
 class Reminder(NamedTuple):
@@ -59,6 +65,11 @@ class EntityContext(MessageContext):
         return self._turn.key
 
     @property
+    def number(self) -> int:
+        """A fencing token for external writes, which grows whenever the entity changes hosts."""
+        return self._turn.number
+
+    @property
     def reminder(self) -> Reminder | None:
         """The details of the reminder that is being handled, or `None` for any other message."""
         stored = self._turn.stored
@@ -96,7 +107,10 @@ class EntityContext(MessageContext):
         self._reminders().append((name, None))
 
     def forget(self) -> None:
-        """Stop the entity after the current message, and delete its state and reminders."""
+        """Stop the entity after the current message, and delete its state and reminders.
+
+        This includes the changes and the reminders of the current turn.
+        """
         self._open_effects()["forgets"] = True
 
     def _reminders(self) -> Any:
@@ -126,6 +140,9 @@ class EntityKind(Actor):
         self.store: _native.Store | None = None
         if any(each.state_type is not self.state_type for each in self.handlers):
             raise MessageError(f"{self.handler_name}: all handlers must take the same state class")
+        if has_excluded_field(self.state_type):
+            text = "has a field with `exclude=True`, which an entity's state would lose"
+            raise MessageError(f"{type_name(self.state_type)} {text}")
         self.state_kind = kinds_of(self.state_type)[0]
         try:
             self.initial = self.encode_state(self.state_type())
@@ -173,13 +190,15 @@ class EntityKind(Actor):
 class _EntityCall(Call):
     """The turn of an entity."""
 
-    __slots__ = ("_encoded", "_kind", "_state", "_turn")
+    __slots__ = ("_encoded", "_kind", "_state", "_stored", "_turn")
 
     context: EntityContext
 
     def __init__(self, kind: EntityKind, call: Call, turn: _native.Turn) -> None:
         super().__init__(call.node)
-        self.handler, self.letter, self._kind, self._turn = call.handler, call.letter, kind, turn
+        run = _run_gated if call.handler.is_async else _run_gated_blocking
+        self.handler = call.handler._replace(function=partial(run, turn, call.handler.function))
+        self.letter, self._kind, self._turn = call.letter, kind, turn
         self.context = EntityContext(kind, call.letter, turn)
 
     def load(self, message: object) -> None:
@@ -187,7 +206,8 @@ class _EntityCall(Call):
         kind, stored = self._kind, self._turn.state
         is_new = stored == _NEW_ENTITY
         self._state = kind.state_type() if is_new else kind.decode_state(stored)
-        self._encoded = kind.initial if is_new else stored
+        self._stored = kind.initial if is_new else stored
+        self._encoded = kind.initial if is_new else kind.encode_state(self._state)
         self.arguments = (self._state, message, self.context)[: 2 + self.handler.wants_context]
 
     def complete(self, result: object) -> bool:
@@ -195,9 +215,16 @@ class _EntityCall(Call):
         # Rust sends the reply after the commit.
         is_stream = super().complete(result)
         effects, self.context._effects = self.context._open_effects(), None
-        self._turn.commit({**effects, "state": None if encoded == self._encoded else encoded})
+        self._turn.commit({**effects, "state": self._to_store(encoded)})
         self._encoded = encoded
         return is_stream
+
+    def _to_store(self, encoded: tuple[str, bytes]) -> tuple[str, bytes] | None:
+        """Return the state to write, or `None` if the stored state is still current."""
+        (stored_name, stored), (wire_name, payload) = self._stored, encoded
+        if stored_name == wire_name and self._stored != self._encoded:
+            payload = keep_unknown_fields(stored, self._encoded[1], payload)
+        return None if (wire_name, payload) == self._stored else (wire_name, payload)
 
     def finish(self) -> None:
         if self._kind.encode_state(self._state) != self._encoded:
@@ -207,6 +234,43 @@ class _EntityCall(Call):
     def fail(self, error: BaseException) -> None:
         super().fail(error)
         self._turn.fail(describe(error))
+
+
+@types.coroutine
+def _run_gated(
+    turn: _native.Turn, function: Callable[..., Any], *arguments: object
+) -> Generator[Any, Any, Any]:
+    """Run an `async def` handler, but resume it after an `await` only while the node has a lease.
+
+    If the entity has been interrupted, for example by an eviction, the `await` is cancelled.
+    """
+    steps = function(*arguments).__await__()
+    resume, value = steps.send, None
+    while True:
+        try:
+            while not turn.may_run:
+                if not (yield from wait(turn.resumed).__await__()):
+                    raise asyncio.CancelledError(_INTERRUPTED)
+        except BaseException as error:
+            resume, value = steps.throw, error
+        try:
+            awaited = resume(value)
+        except StopIteration as stop:
+            return stop.value
+        try:
+            resume, value = steps.send, (yield awaited)
+        except BaseException as error:
+            resume, value = steps.throw, error
+
+
+def _run_gated_blocking(
+    turn: _native.Turn, function: Callable[..., Any], *arguments: object
+) -> Any:
+    """Start a `def` handler once the node has a lease. A thread cannot be suspended later."""
+    while not turn.may_run:
+        if not wait_blocking(turn.resumed):
+            raise Error(_INTERRUPTED)
+    return function(*arguments)
 
 
 def store_arguments(store: str | os.PathLike[str]) -> tuple[str | None, str | None]:
@@ -248,6 +312,7 @@ _NEW_ENTITY = ("", b"")
 """The state of an entity that has none yet. Python creates the defaults, which may be random."""
 _ASYNC_CONCURRENCY = 1024
 _THREADS = 8
+_INTERRUPTED = "the entity was stopped on this node before the handler finished"
 _AFTER_COMMIT = (
     "an entity's generator runs after the turn is committed, and cannot change the state or the "
     "reminders; make the changes in a handler that then returns the generator"

@@ -44,13 +44,14 @@ class _Needs(enum.Flag):
 
 def formats_of(name: str, cls: Any) -> tuple[Format, ...]:
     """Return the formats of a message class, or raise `MessageError` for an unsupported field."""
+    nested: set[type] = set()
     if is_pydantic(cls):
         needs = _Needs.COMPARISON
-        needs |= _Needs.BINARY if _has_binary(cls.__pydantic_core_schema__) else _Needs.NOTHING
+        needs |= _Needs.BINARY if _has_entry(cls, "type", "bytes") else _Needs.NOTHING
         make = _pydantic_format
     else:
         try:
-            needs = _needs_of(shapes.type_info(cls), type_name(cls), ())
+            needs = _needs_of(shapes.type_info(cls), type_name(cls), (), nested)
         except MessageError:
             raise
         except (TypeError, NameError) as error:
@@ -58,12 +59,19 @@ def formats_of(name: str, cls: Any) -> tuple[Format, ...]:
         make = _msgspec_format
     codecs = [codec for codec in MODULES if codec == "messagepack" or _Needs.BINARY not in needs]
     formats = [Format(codec, f"{codec}:{name}", *make(cls, codec, needs)) for codec in codecs]
-    return tuple(_compared(fmt) if _Needs.COMPARISON in needs else fmt for fmt in formats)
+    if _Needs.COMPARISON in needs:
+        return tuple(map(_compared, formats))
+    return tuple(_compared_if_subclassed(fmt, nested) if nested else fmt for fmt in formats)
 
 
 def is_pydantic(cls: Any) -> bool:
     """Return whether `cls` is a pydantic model class."""
     return hasattr(cls, "model_validate") and hasattr(cls, "model_dump")
+
+
+def has_excluded_field(cls: Any) -> bool:
+    """Return whether `cls` is a pydantic model that omits a field when it is encoded."""
+    return is_pydantic(cls) and _has_entry(cls, "serialization_exclude", True)
 
 
 def is_numpy(value: object, class_name: str) -> bool:
@@ -109,15 +117,24 @@ def _pydantic_format(cls: Any, codec: str, needs: _Needs) -> _Coders:
     return encode_model, lambda payload: cls.model_validate(decode(payload), strict=False)
 
 
-def _has_binary(schema: Any) -> bool:
-    """Return whether a pydantic core schema contains a `bytes` field at any depth."""
-    if isinstance(schema, dict):
-        return schema.get("type") == "bytes" or any(map(_has_binary, schema.values()))
-    return isinstance(schema, (list, tuple)) and any(map(_has_binary, schema))
+def _has_entry(cls: Any, key: str, value: object) -> bool:
+    """Return whether the core schema of a pydantic model has this entry at any depth."""
+
+    def search(schema: Any) -> bool:
+        if isinstance(schema, dict):
+            return schema.get(key) == value or any(map(search, schema.values()))
+        return isinstance(schema, (list, tuple)) and any(map(search, schema))
+
+    return search(cls.__pydantic_core_schema__)
 
 
-def _needs_of(shape: Any, location: str, ancestors: tuple[Any, ...]) -> _Needs:
-    """Return what a type requires of its formats, or raise `MessageError` if it is unsupported."""
+def _needs_of(shape: Any, location: str, ancestors: tuple[Any, ...], nested: set[type]) -> _Needs:
+    """Return what a type requires of its formats, or raise `MessageError` if it is unsupported.
+
+    The classes with fields that occur inside the type are added to `nested`.
+    """
+    if hasattr(shape, "fields") and any(hasattr(outer, "fields") for outer in ancestors):
+        nested.add(typing.get_origin(shape.cls) or shape.cls)
     if any(shape is ancestor for ancestor in ancestors):
         return _Needs.NOTHING
     needs = _own_needs(shape, location)
@@ -127,7 +144,7 @@ def _needs_of(shape: Any, location: str, ancestors: tuple[Any, ...]) -> _Needs:
     for name in ("types", "item_types"):
         parts += [(location, part) for part in getattr(shape, name, ())]
     for part_location, part in parts:
-        needs |= _needs_of(part, part_location, (*ancestors, shape))
+        needs |= _needs_of(part, part_location, (*ancestors, shape), nested)
     return needs
 
 
@@ -147,6 +164,8 @@ def _own_needs(shape: Any, location: str) -> _Needs:
     if isinstance(shape, _UNSUPPORTED):
         name = type_name(shape.cls) if hasattr(shape, "cls") else type(shape).__name__
         text = f"{location} has the unsupported type {name.removesuffix('Type')}; "
+        if is_pydantic(getattr(shape, "cls", None)):
+            raise MessageError(text + "a pydantic model can be a field only of another such model")
         raise MessageError(text + "use `str` or a dataclass of supported types")
     return _Needs.NOTHING
 
@@ -210,8 +229,18 @@ def _compared(fmt: Format) -> Format:
             raise MessageError(f"cannot send this {name}: {_without_values(error)}") from None
         if changed is not None:
             text = f"{changed} would not arrive as it is; give the field a type that is sent "
-            raise MessageError(text + "unchanged, and the same name for reading and writing")
+            raise MessageError(text + "unchanged (not a subclass), and one name to read and write")
         return payload
+
+    return fmt._replace(encode=encode)
+
+
+def _compared_if_subclassed(fmt: Format, nested: set[type]) -> Format:
+    """Return a format that refuses a subclass in a field, which would arrive as its base class."""
+    plain, compared = fmt.encode, _compared(fmt).encode
+
+    def encode(message: Any) -> bytes:
+        return compared(message) if any(map(type.__subclasses__, nested)) else plain(message)
 
     return fmt._replace(encode=encode)
 

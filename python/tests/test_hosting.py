@@ -1,6 +1,7 @@
 """Entities that are written in Python."""
 
 import asyncio
+import dataclasses
 import glob
 import os
 import shutil
@@ -10,11 +11,14 @@ import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
+import pydantic
 import pytest
 from conftest import TIMEOUT, Programs
 from programs.carts import Cart, Command, cart
 from programs.shared import Text
+from programs.ticker import Ticks
 from test_main import free_ports
 
 import tellwire
@@ -150,7 +154,15 @@ def test_invalid_entity_declarations_are_rejected(tmp_path: Path) -> None:
     def no_defaults(state: Text, text: Text) -> None: ...
     def no_state(text: Text) -> None: ...
 
+    @tellwire.model("cart.v1.Hidden")
+    class Hidden(pydantic.BaseModel):
+        prompt: str = pydantic.Field("", exclude=True)
+
+    def hidden(state: Hidden, text: Text) -> None: ...
+
     node = tellwire.Node("Shop")
+    with pytest.raises(tellwire.MessageError, match="exclude=True"):
+        node.entities("cart")(hidden)
     with pytest.raises(tellwire.MessageError, match="Text needs a default for each field"):
         node.entities("cart")(no_defaults)
     with pytest.raises(tellwire.MessageError, match="state: Cart, message: Text"):
@@ -168,3 +180,70 @@ def test_invalid_entity_declarations_are_rejected(tmp_path: Path) -> None:
 
     with pytest.raises(tellwire.ActorFailed, match="reminders require a store"):
         asyncio.run(remind_without_store())
+
+
+def test_older_state_class_preserves_newer_fields(tmp_path: Path) -> None:
+    def run_version(is_new: bool, change: Any) -> Any:
+        extra = [("note", str, "")] if is_new else []
+        line = dataclasses.make_dataclass("Line", [("count", int), *extra])
+        lines = ("lines", list[line], dataclasses.field(default_factory=list))
+        order = tellwire.message("cart.v1.Order")(
+            dataclasses.make_dataclass("Order", [lines, *extra])
+        )
+        seen = []
+
+        def handle(state: order, text: Text) -> None:
+            change(state, line)
+            seen.append(dataclasses.astuple(state))
+
+        async def main() -> None:
+            node = tellwire.Node("Shop")
+            node.entities("order", store=tmp_path / "orders.db")(handle)
+            async with node:
+                await node.entity("order", "ada").ask(Text(""), timeout=30)
+
+        asyncio.run(main())
+        return seen[0]
+
+    def fill(state: Any, line: Any) -> None:
+        state.lines, state.note = [line(1, "a"), line(2, "b"), line(3, "c")], "gift"
+
+    def slide(state: Any, line: Any) -> None:
+        state.lines = [*state.lines[1:], line(4)]
+
+    run_version(True, fill)
+    run_version(False, lambda *_: None)
+    run_version(False, lambda state, _: setattr(state.lines[1], "count", 20))
+    run_version(False, slide)
+    assert run_version(True, lambda *_: None) == ([(20, "b"), (3, "c"), (4, "")], "gift")
+
+
+def test_evicted_async_handler_is_not_resumed(programs: Programs) -> None:
+    hosts = [programs.python("ticker.py")]
+    seed = hosts[0].line("tcp://")
+    hosts += [programs.python("ticker.py", seed) for _ in range(2)]
+    victim, address = hosts[2], hosts[2].line("tcp://")
+
+    async def main() -> None:
+        async with tellwire.Node("Shop", seeds=[seed], preset="local") as node:
+            while "failover: active" not in await node.cluster.explain():
+                await asyncio.sleep(0.1)
+            for key in range(100_000):
+                entity = node.entity("ticker", str(key)).repeat_lost_asks()
+                host, number = (await entity.ask(Ticks(), str, timeout=30)).split()
+                if host == address:
+                    break
+            entity.tell(Ticks(1000))
+            await asyncio.to_thread(victim.line, "tick")
+            victim.process.send_signal(signal.SIGSTOP)
+            host, new_number = (await entity.ask(Ticks(), str, timeout=60)).split()
+            assert host != address
+            assert int(new_number) > int(number)
+            while victim.poll("tick"):
+                pass
+            printed = len(victim.seen)
+            victim.process.send_signal(signal.SIGCONT)
+            await asyncio.to_thread(victim.line, "cancelled")
+            assert "tick" not in victim.seen[printed:]
+
+    asyncio.run(asyncio.wait_for(main(), 120))

@@ -115,9 +115,25 @@ class Private:
     _tenant: str = "public"
 
 
+@dataclasses.dataclass
+class Line:
+    text: str
+
+
+@dataclasses.dataclass
+class ToolLine(Line):
+    tool: str
+
+
+@tellwire.message("test.v1.Lines")
+class Lines:
+    lines: list[Line]
+
+
 @pytest.mark.parametrize(
     ("message", "field"),
     [
+        (Lines([Line("hi"), ToolLine("hi", "search")]), "Lines.lines"),
         (Changing(key="sk-1"), "Changing.key"),
         (Changing(readAlias="acme"), "Changing.read"),
         (Changing(write="acme"), "Changing.write"),

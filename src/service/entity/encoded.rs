@@ -11,6 +11,7 @@ use super::{EntitiesBuilder, InboxTarget};
 use crate::codec::DecodeError;
 use crate::format;
 use crate::node::core::Core;
+use crate::node::gate::{Gate, Pass};
 use crate::node::mailbox::received;
 use crate::node::{Actor, Context, Encoded, Node, Received};
 
@@ -29,6 +30,37 @@ pub trait EncodedEntity: Send + Sync + 'static {
         message: Received,
         cx: &mut Context,
     ) -> impl Future<Output = Result<(), String>> + Send;
+}
+
+/// Tells code outside an entity's task when the entity is suspended, because its node has no
+/// failover lease. Created by [`Context::lease_gate`].
+#[derive(Debug, Clone)]
+pub struct LeaseGate {
+    gate: Arc<Gate>,
+    pass: Pass,
+}
+
+impl Context {
+    /// Returns a handle for suspending a handler that runs outside this task, such as in another
+    /// language. That code must also stop when the future of the current turn is dropped.
+    #[must_use]
+    pub fn lease_gate(&self) -> LeaseGate {
+        let gate = Arc::clone(&self.core().gate);
+        LeaseGate { pass: gate.pass(), gate }
+    }
+}
+
+impl LeaseGate {
+    /// Returns whether the entity may run now. After an eviction, the gate stays closed.
+    #[must_use]
+    pub fn is_open(&self) -> bool {
+        self.gate.is_open(self.pass)
+    }
+
+    /// Waits until the gate is open. This method is cancel safe.
+    pub async fn opened(&self) {
+        self.gate.opened(self.pass).await;
+    }
 }
 
 /// The actor that runs an [`EncodedEntity`].

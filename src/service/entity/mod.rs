@@ -73,7 +73,7 @@ use self::dispatcher::Dispatcher;
 use self::durable_options::DurableOptions;
 #[cfg(feature = "store")]
 pub use self::effects::PostTarget;
-pub use self::encoded::EncodedEntity;
+pub use self::encoded::{EncodedEntity, LeaseGate};
 use self::factory::{EntityFactory, Hooks};
 use self::idle::IdleTracker;
 use self::inbox::Inbox;
