@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 /// A backend for leases: named locks with an expiry time, held in a store that all nodes can reach.
 ///
@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 /// [`take`](Self::take) again. Pass a backend to [`NodeBuilder::lease`](crate::NodeBuilder::lease)
 /// to resolve even cluster splits and to run
 /// [leased](crate::service::singleton::SingletonBuilder::leased) singletons. `Store::leases`
-/// provides a backend for PostgreSQL.
+/// provides a backend for PostgreSQL, and `kubernetes::Api::leases` for Kubernetes.
 ///
 /// An implementation must check and grant a lease atomically, and must keep the fencing token
 /// unchanged when a holder renews its lease.
@@ -126,6 +126,17 @@ impl fmt::Debug for LeaseError {
 /// The lease backend that a node's services use.
 pub(crate) struct NodeLease(pub(crate) Arc<dyn Lease>);
 
+/// Checks that a backend is reachable, and lets this node acquire and release a lease.
+pub(crate) async fn check_backend(lease: &dyn Lease, system: &str) -> Result<(), LeaseError> {
+    // All nodes use the same holder, so that a lease left by a failed check skips no later check.
+    let name = format!("start/{system}");
+    let check = async {
+        lease.take(&name, "start", TTL).await?;
+        lease.give_back(&name, "start").await
+    };
+    timeout(CONNECT_TIMEOUT, check).await.unwrap_or(Err(LeaseError::timed_out(CONNECT_TIMEOUT)))
+}
+
 /// A holder of a lease, or a candidate. Each holder gets a unique name, so that a former holder
 /// cannot extend its successor's lease.
 #[derive(Debug, Clone)]
@@ -174,12 +185,6 @@ impl Holder {
     /// Makes a single attempt to acquire the lease. Returns `None` if another holder has the lease.
     pub(crate) async fn try_acquire(&self) -> Result<Option<Held>, LeaseError> {
         self.try_acquire_until(Instant::now() + REQUEST_TIMEOUT).await
-    }
-
-    /// Makes a first attempt to acquire the lease. The timeout is longer than for `try_acquire`,
-    /// because the attempt may have to connect to the backend.
-    pub(crate) async fn try_acquire_first(&self) -> Result<Option<Held>, LeaseError> {
-        self.try_acquire_until(Instant::now() + 5 * REQUEST_TIMEOUT).await
     }
 
     async fn try_acquire_until(&self, deadline: Instant) -> Result<Option<Held>, LeaseError> {
@@ -255,6 +260,8 @@ const STOP_AFTER: Duration = Duration::from_secs(10);
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout of a request, and the interval between retries of a failed renewal.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout of a first request, which may have to connect to the backend.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests {

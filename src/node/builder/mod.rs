@@ -19,7 +19,7 @@ use crate::association::control::{Identity, Limits};
 use crate::codec::{
     ANY_FORMAT, ANY_JSON, ANY_REPLY, CodecEntry, CodecRegistry, PLAIN, RegistryError, RemoteMessage,
 };
-use crate::lease::{Holder, Lease, NodeLease};
+use crate::lease::{Lease, NodeLease, check_backend};
 use crate::membership::downing::DowningStrategy;
 use crate::membership::profile::Profile;
 use crate::membership::settings::ClusterSettings;
@@ -545,12 +545,8 @@ impl NodeBuilder {
         if let Some(lease) = &lease {
             // Tests the backend now, so that a failure does not first appear when a lease is
             // needed.
-            let holder = Holder::new(Arc::clone(lease), format!("start/{}", self.system), "start");
-            holder
-                .try_acquire_first()
-                .await
-                .map_err(|error| StartError::Lease { why: error.to_string() })?;
-            drop(holder.release().await);
+            let checked = check_backend(&**lease, &self.system).await;
+            checked.map_err(|error| StartError::Lease { why: error.to_string() })?;
         }
         self.cluster.lease.clone_from(&lease);
         self.cluster.advertises = self.listen_plan.advertise.is_some();
