@@ -52,6 +52,7 @@
 //! | Send messages | [`RemoteRef`] |
 //! | Stream a reply, or notice a cancellation | [`service::stream`], [`node::Context::cancelled`] |
 //! | Join or leave a cluster, list members | [`node::NodeBuilder::seeds`], [`node::cluster`] |
+//! | Run as a Kubernetes Deployment | `kubernetes` |
 //! | Register message types and codecs | [`remote_messages!`], [`codec`] |
 //! | Use existing actors | `adapter` for kameo, ractor, actix and tower; [`node::Mailbox`], [`node::RemoteMessageSink`] |
 //! | Balance load across actors, or broadcast | [`Node::group`], [`service::group`] |
@@ -80,6 +81,7 @@
 //! | `unix` | Unix domain socket transport |
 //! | `lz4` | Compression on links |
 //! | `dns` | Seed discovery through SRV records |
+//! | `kubernetes` | Seeds, leases and pod deletion costs through the Kubernetes API |
 //! | `derive` | `#[derive(RemoteMessage)]` |
 //! | `entities` | Sharded entities |
 //! | `store` | Journals, entity persistence and reminders in a file |
@@ -129,6 +131,8 @@ mod format;
 #[cfg(feature = "testkit")]
 #[doc(hidden)]
 pub mod fuzzing;
+#[cfg(feature = "kubernetes")]
+pub mod kubernetes;
 pub mod lease;
 mod logging;
 pub mod node;
@@ -210,11 +214,16 @@ mod manual {
     struct GuidesTesting;
     #[doc = include_str!("../docs/guides/python.md")]
     struct GuidesPython;
+    #[doc = include_str!("../docs/guides/python-services.md")]
+    struct GuidesPythonServices;
     #[doc = include_str!("../docs/guides/streams.md")]
     struct GuidesStreams;
     #[cfg(feature = "page")]
     #[doc = include_str!("../docs/operations/deployment.md")]
     struct OperationsDeployment;
+    #[cfg(all(feature = "kubernetes", feature = "page"))]
+    #[doc = include_str!("../docs/operations/kubernetes.md")]
+    struct OperationsKubernetes;
     #[cfg(all(feature = "otel", feature = "page"))]
     #[doc = include_str!("../docs/operations/monitoring.md")]
     struct OperationsMonitoring;

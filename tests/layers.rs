@@ -57,6 +57,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("service", 5),
     ("adapter", 6),
     ("admin", 6),
+    ("kubernetes", 6),
     ("testkit", 6),
     ("fuzzing", 6),
     ("deprecated", 7),

@@ -331,3 +331,9 @@ const STABLE_PERIOD: Duration = Duration::from_secs(2);
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of bytes shown from a node's output.
 const MAX_OUTPUT_BYTES: usize = 4_000;
+
+/// Returns `hosts` new hosts if the named test is running in its own namespaces; see
+/// [`isolate`](crate::namespaces::isolate).
+pub(crate) async fn isolated_hosts(test: &str, hosts: usize) -> Option<Hosts> {
+    crate::namespaces::isolate(test).await.map(|()| Hosts::new(hosts))
+}

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use crate::driver::Hosts;
-use crate::namespaces::isolated_hosts;
+use crate::driver::isolated_hosts;
 use crate::network::address;
 use crate::workload::{OBSERVER, Records, SINGLETON};
 

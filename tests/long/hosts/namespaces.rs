@@ -14,19 +14,17 @@ use tellwire::testkit::Process;
 use tellwire::testkit::processes::{self, ProcessBuilder};
 use tokio::process::Command;
 
-use crate::driver::Hosts;
-
-/// Returns `hosts` new hosts if the named test is already running in its own namespaces.
+/// Returns `Some` if the named test is already running in its own namespaces.
 ///
 /// Otherwise, reruns the whole test in new namespaces and returns `None`. Panics if the rerun
 /// fails.
 #[expect(clippy::print_stdout, reason = "prints the output of the namespaced process")]
-pub(crate) async fn isolated_hosts(test: &str, hosts: usize) -> Option<Hosts> {
+pub(crate) async fn isolate(test: &str) -> Option<()> {
     if env::var_os(INSIDE_ENV).is_some() {
         // No commands are sent. Reading standard input makes this process exit together with its
         // parent.
         drop(processes::orders());
-        return Some(Hosts::new(hosts));
+        return Some(());
     }
     let mut process = namespaced_process(test).await?.start().unwrap();
     let timeout =

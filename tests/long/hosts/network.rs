@@ -42,6 +42,16 @@ impl Network {
         network
     }
 
+    /// Connects the test's own namespace to the network, as the host with this number.
+    #[allow(dead_code, reason = "only the Kubernetes tests talk to their hosts")]
+    pub(crate) fn attach_test(&self, host: usize) {
+        ip("link set lo up");
+        ip("link add eth0 type veth peer test netns switch");
+        ip("-n switch link set test master bridge up");
+        ip(&format!("addr add {}/24 dev eth0", address(host)));
+        ip("link set eth0 up");
+    }
+
     /// Returns the numbers of all hosts.
     pub(crate) fn hosts(&self) -> impl Iterator<Item = usize> + use<> {
         1..=self.hosts

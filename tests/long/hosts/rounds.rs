@@ -8,8 +8,9 @@ use std::{env, thread};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
+use crate::driver::isolated_hosts;
 use crate::faults;
-use crate::namespaces::{has_run, isolated_hosts, namespaced_process};
+use crate::namespaces::{has_run, namespaced_process};
 
 /// The result of a round.
 #[derive(Debug)]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::namespaces::isolated_hosts;
+use crate::driver::isolated_hosts;
 
 #[tokio::test]
 async fn short_partition_is_detected_by_both_sides_and_downs_no_member() {
