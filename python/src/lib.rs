@@ -14,6 +14,7 @@ mod entity;
 mod failure;
 mod group;
 mod host;
+mod kubernetes;
 mod letter;
 mod log;
 mod node;

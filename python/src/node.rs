@@ -16,6 +16,7 @@ use crate::entity::Entity;
 use crate::failure::Failure;
 use crate::group::Group;
 use crate::host::{KindOptions, start_kind};
+use crate::kubernetes::{Kubernetes, KubernetesOptions};
 use crate::port::{Port, Success, run};
 use crate::refs::Ref;
 use crate::runtime::{ProcessLocal, runtime, shutdown_at_exit};
@@ -28,6 +29,8 @@ pub(crate) struct Options {
     listen: Option<String>,
     advertise: Option<String>,
     seeds: Vec<String>,
+    members_file: Option<PathBuf>,
+    kubernetes: Option<KubernetesOptions>,
     client: bool,
     roles: Vec<String>,
     data_centre: Option<String>,
@@ -59,10 +62,20 @@ impl Network {
 
 /// Starts a node that accepts no peers until `open` is called.
 #[pyfunction]
-pub(crate) fn start(py: Python<'_>, port: Option<&Port>, options: Options) -> PyResult<Py<PyAny>> {
-    let builder = builder(options)?;
+pub(crate) fn start(
+    py: Python<'_>,
+    port: Option<&Port>,
+    mut options: Options,
+) -> PyResult<Py<PyAny>> {
+    let kubernetes = options.kubernetes.take().map(Kubernetes::new).transpose();
+    let kubernetes = kubernetes.map_err(|error| Failure::new("StartError", error))?;
+    let mut builder = builder(options)?;
+    if let Some(kubernetes) = &kubernetes {
+        builder = kubernetes.configure(builder);
+    }
     run(py, port, async move {
         let node = builder.closed().start().await?;
+        kubernetes.iter().for_each(|kubernetes| kubernetes.on_started(&node));
         shutdown_at_exit(&node);
         Ok(Success::Value(Box::new(move |py| {
             Ok(Py::new(py, Node(ProcessLocal::new(node)))?.into_any())
@@ -109,7 +122,7 @@ fn builder(options: Options) -> Result<NodeBuilder, Failure> {
             })*
         };
     }
-    set!(listen, advertise, data_centre, app_version, page);
+    set!(listen, advertise, members_file, data_centre, app_version, page);
     if let Some(secret) = options.secret {
         builder = builder.shared_secret(secret.as_str());
     }

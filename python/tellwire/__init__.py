@@ -29,6 +29,7 @@ from tellwire._errors import (
     Unreached,
 )
 from tellwire._handlers import on
+from tellwire._kubernetes import Kubernetes
 from tellwire._messages import message, model
 from tellwire._node import Node, Tls, before_fork, forked
 from tellwire._refs import Entity, Group, GroupChange, Ref, Terminated
@@ -51,6 +52,7 @@ __all__ = [
     "Full",
     "Group",
     "GroupChange",
+    "Kubernetes",
     "Member",
     "MessageError",
     "NoHost",

@@ -20,6 +20,7 @@ from tellwire._actor import Actor, ActorOptions
 from tellwire._cluster import Cluster, DeadLetter
 from tellwire._entities import EntityKind, KindOptions, store_arguments
 from tellwire._errors import Error, MessageError, StartError
+from tellwire._kubernetes import Kubernetes
 from tellwire._messages import declared
 from tellwire._port import current, flush_log, start_log, wait, wait_blocking
 from tellwire._refs import Entity, Group, Ref
@@ -52,6 +53,8 @@ class Node:
             loopback port, which is allowed only if all seeds are on this machine.
         advertise: The endpoint that peers dial, if different from `listen`.
         seeds: The addresses through which the node joins a cluster.
+        members_file: A file in which the node remembers its cluster across restarts.
+        kubernetes: How the node finds seeds and holds leases through the Kubernetes API.
         client: Whether the node only dials out and never joins a cluster. With `seeds`, a client
             can use groups and entities.
         downing: The downing strategy, such as `keep-oldest` or `static-quorum=3`. The default is
@@ -79,6 +82,8 @@ class Node:
         listen: str | None = None,
         advertise: str | None = None,
         seeds: Iterable[str] = (),
+        members_file: str | os.PathLike[str] | None = None,
+        kubernetes: Kubernetes | None = None,
         client: bool = False,
         downing: str | None = None,
         roles: Iterable[str] = (),
@@ -103,6 +108,8 @@ class Node:
             "listen": listen,
             "advertise": advertise,
             "seeds": [seeds] if isinstance(seeds, str) else list(seeds),
+            "members_file": members_file,
+            "kubernetes": kubernetes and kubernetes._options(client),
             "client": client,
             "roles": [roles] if isinstance(roles, str) else list(roles),
             "data_centre": data_centre,
@@ -625,12 +632,19 @@ class Node:
         options = self._options
         if options["client"] or options["listen"] or self._variable("LISTEN"):
             return options["listen"] or None
+        if self._finds_pods:
+            raise StartError("a member in a pod needs `listen` and `advertise`, with the pod's IP")
         seeds = [*options["seeds"], *(self._variable("SEEDS") or "").replace(",", " ").split()]
         for seed in seeds:
             if not _is_local(seed):
                 text = f"seed {seed} is on another machine; set `listen` to a reachable endpoint"
                 raise StartError(text)
         return "tls://127.0.0.1:0" if options["tls"] else "tcp://127.0.0.1:0"
+
+    @property
+    def _finds_pods(self) -> bool:
+        kubernetes = self._options["kubernetes"]
+        return kubernetes is not None and kubernetes["selector"] is not None
 
     def _offset_ports(self, offset: int) -> None:
         """Add `offset` to each fixed port, so that sibling processes use different ports."""
@@ -676,7 +690,8 @@ class Node:
             Error: This node is a client without seeds, which knows no groups.
         """
         variables = (self._variable(name) for name in ("SEEDS", "SEEDS_FILE"))
-        if self._options["client"] and not self._options["seeds"] and not any(variables):
+        has_seeds = self._options["seeds"] or any(variables) or self._finds_pods
+        if self._options["client"] and not has_seeds:
             text = "a client cannot use groups without `seeds`; pass the cluster's seeds"
             raise Error(text)
         return Group(self, self._running.group(name), name)
