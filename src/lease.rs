@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 /// A backend for leases: named locks with an expiry time, held in a store that all nodes can reach.
 ///
@@ -103,13 +103,20 @@ pub enum Taken {
 #[error("{reason}")]
 pub struct LeaseError {
     reason: String,
+    /// Whether a starting node should wait for the backend to recover.
+    is_transient: bool,
 }
 
 impl LeaseError {
     /// Creates an error from the backend's message, or from the reason why the backend is
     /// unreachable. The message must never contain a password.
     pub fn new(reason: impl Into<String>) -> Self {
-        Self { reason: reason.into() }
+        Self { reason: reason.into(), is_transient: false }
+    }
+
+    #[cfg(feature = "kubernetes")]
+    pub(crate) fn transient(reason: impl Into<String>) -> Self {
+        Self { reason: reason.into(), is_transient: true }
     }
 
     pub(crate) fn timed_out(timeout: Duration) -> Self {
@@ -130,11 +137,21 @@ pub(crate) struct NodeLease(pub(crate) Arc<dyn Lease>);
 pub(crate) async fn check_backend(lease: &dyn Lease, system: &str) -> Result<(), LeaseError> {
     // All nodes use the same holder, so that a lease left by a failed check skips no later check.
     let name = format!("start/{system}");
-    let check = async {
-        lease.take(&name, "start", TTL).await?;
-        lease.give_back(&name, "start").await
-    };
-    timeout(CONNECT_TIMEOUT, check).await.unwrap_or(Err(LeaseError::timed_out(CONNECT_TIMEOUT)))
+    let retry_until = Instant::now() + START_RETRY_TIME;
+    loop {
+        let check = async {
+            lease.take(&name, "start", TTL).await?;
+            lease.give_back(&name, "start").await
+        };
+        match timeout(CONNECT_TIMEOUT, check).await {
+            Ok(Err(error)) if error.is_transient && Instant::now() < retry_until => {
+                tracing::info!(%error, "lease backend is unavailable; retrying before the start");
+                sleep(RETRY_INTERVAL).await;
+            }
+            Ok(result) => return result,
+            Err(_) => return Err(LeaseError::timed_out(CONNECT_TIMEOUT)),
+        }
+    }
 }
 
 /// A holder of a lease, or a candidate. Each holder gets a unique name, so that a former holder
@@ -262,6 +279,8 @@ pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout of a first request, which may have to connect to the backend.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a starting node retries after transient errors of the backend.
+const START_RETRY_TIME: Duration = Duration::from_secs(30);
 
 #[cfg(test)]
 mod tests {

@@ -127,7 +127,7 @@ impl Client {
             verb: request.verb,
             resource: request.resource,
             namespace: self.namespace.clone(),
-            cause,
+            cause: Box::new(cause),
         })
     }
 
@@ -305,13 +305,13 @@ impl Server {
 }
 
 const JSON: &str = "application/json";
-/// Slightly below the 2 s after which a node abandons a lease request, so that the node reports
-/// this client's more specific error.
-const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_900);
+/// Leaves time for a TLS handshake in a starting container, whose CPU is often throttled.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 const MAX_RESPONSE_BYTES: usize = 4 << 20;
 /// The maximum length of a server's message in an error, in characters.
 const MAX_MESSAGE: usize = 400;
-/// How often the files are read again. Kubernetes replaces a token at least 2 minutes before expiry.
+/// How often the files are read again. Kubernetes replaces a token at least 2 minutes before
+/// expiry.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Pod deletion cost: a ReplicaSet deletes its pods with the lowest cost first. Singletons run on
-//! the oldest member, so a higher cost for older members makes them move once instead of repeatedly.
+//! the oldest member, so a higher cost for older members makes them move once instead of
+//! repeatedly.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -77,7 +77,7 @@ pub(super) struct RequestError {
     pub(super) verb: Verb,
     pub(super) resource: Resource,
     pub(super) namespace: String,
-    pub(super) cause: Cause,
+    pub(super) cause: Box<Cause>,
 }
 
 /// The reason why a request failed.
@@ -118,7 +118,7 @@ pub(super) enum Cause {
 impl RequestError {
     /// Returns the server's time if the object does not exist.
     pub(super) fn missing_at(&self) -> Option<u64> {
-        match self.cause {
+        match *self.cause {
             Cause::Status { code: 404, date, .. } => date,
             _ => None,
         }
@@ -127,7 +127,7 @@ impl RequestError {
     /// Returns whether another client has created, changed or deleted the object in the meantime.
     pub(super) fn is_conflict(&self) -> bool {
         // For `create`, 404 means that the namespace does not exist.
-        matches!(self.cause, Cause::Status { code: 409, .. })
+        matches!(*self.cause, Cause::Status { code: 409, .. })
             || self.missing_at().is_some() && self.verb != Verb::Create
     }
 }
@@ -136,10 +136,10 @@ impl fmt::Display for RequestError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { verb, resource: Resource { group, name }, namespace, cause } = self;
         write!(f, "cannot {verb} {name} in the Kubernetes namespace `{namespace}`: {cause}")?;
-        if matches!(cause, Cause::Forbidden { .. }) {
+        if matches!(**cause, Cause::Forbidden { .. }) {
             write!(
                 f,
-                "; the Role of the service account needs the rule \
+                "; in that namespace, the service account needs a Role with the rule \
                  {{ apiGroups: [\"{group}\"], resources: [{name}], verbs: [{verb}] }}"
             )?;
         }
@@ -162,7 +162,12 @@ impl fmt::Display for Verb {
 
 impl From<RequestError> for LeaseError {
     fn from(error: RequestError) -> Self {
-        Self::new(error.to_string())
+        match *error.cause {
+            Cause::Connection { .. }
+            | Cause::Timeout { .. }
+            | Cause::Status { code: 429 | 500.., .. } => Self::transient(error.to_string()),
+            _ => Self::new(error.to_string()),
+        }
     }
 }
 

@@ -181,7 +181,9 @@ fn unless_conflict(result: Result<Reply<IgnoredAny>, RequestError>) -> Result<bo
 }
 
 fn contended() -> LeaseError {
-    LeaseError::new("cannot update the Kubernetes lease, because other nodes keep changing it")
+    LeaseError::transient(
+        "cannot update the Kubernetes lease, because other nodes keep changing it",
+    )
 }
 
 const LEASES: Resource = Resource { group: "coordination.k8s.io", name: "leases" };

@@ -38,7 +38,7 @@ use crate::lease::Lease;
 
 /// A client for one namespace of a Kubernetes API server.
 ///
-/// Creating the client contacts nothing. Each request is limited to 2 s and 4 MiB. The token and CA
+/// Creating the client contacts nothing. Each request is limited to 4 s and 4 MiB. The token and CA
 /// files are read again every minute, and when the server rejects the token.
 #[derive(Debug, Clone)]
 pub struct Api(Arc<Client>);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use super::client::{Client, Page, Request};
 use super::error::{Resource, Verb};
@@ -13,10 +14,10 @@ use crate::seeds::{Seeds, SeedsError};
 
 /// A source of seeds, created by [`Api::pods`](super::Api::pods).
 ///
-/// The seeds are the 64 oldest pods that match the selector, have an IP address, and are neither
-/// terminating nor finished. Pods need not be ready, because a node is not ready before it has
-/// joined. Each node must advertise its pod's IP address, and with TLS its certificate must name
-/// that address.
+/// The seeds are the 64 oldest pods that match the selector, have an IP address, are not
+/// terminating, and whose container is running. Pods need not be ready, because a node is not ready
+/// before it has joined. Each node must advertise its pod's IP address, and with TLS its
+/// certificate must name that address.
 #[derive(Debug, Clone)]
 pub struct Pods {
     client: Arc<Client>,
@@ -52,6 +53,8 @@ struct Spec {
 #[derive(Deserialize)]
 struct Container {
     #[serde(default)]
+    name: String,
+    #[serde(default)]
     ports: Vec<Port>,
 }
 
@@ -67,6 +70,20 @@ struct Status {
     phase: Option<String>,
     #[serde(rename = "podIP")]
     pod_ip: Option<std::net::IpAddr>,
+    #[serde(rename = "containerStatuses", default)]
+    containers: Vec<ContainerStatus>,
+}
+
+#[derive(Deserialize)]
+struct ContainerStatus {
+    name: String,
+    #[serde(default)]
+    state: ContainerState,
+}
+
+#[derive(Default, Deserialize)]
+struct ContainerState {
+    running: Option<IgnoredAny>,
 }
 
 impl Pods {
@@ -89,7 +106,7 @@ impl Pods {
             let list = Request::new(Verb::List, PODS).query("labelSelector", &self.selector);
             let list = list.query("limit", PAGE_SIZE).query("continue", &next);
             let page: Page<Pod> = self.client.send(list).await?.body;
-            pods.extend(page.items.into_iter().filter(Pod::is_live));
+            pods.extend(page.items.into_iter().filter(|pod| pod.is_live() && self.is_running(pod)));
             // Pods without the port go last. They are kept only to explain an empty result.
             pods.sort_by(|one, other| self.rank(one).cmp(&self.rank(other)));
             pods.truncate(MAX_SEEDS);
@@ -106,9 +123,26 @@ impl Pods {
     }
 
     fn port_of(&self, pod: &Pod) -> Option<u16> {
-        let mut ports = pod.spec.containers.iter().flat_map(|container| &container.ports);
-        let named = ports.find(|port| port.name.as_ref() == Some(&self.port));
-        named.map(|port| port.container_port).or_else(|| self.port.parse().ok())
+        self.declared_port(pod).map(|(_, port)| port).or_else(|| self.port.parse().ok())
+    }
+
+    /// Returns the name of the container that declares the port, and the number of the port.
+    fn declared_port<'a>(&self, pod: &'a Pod) -> Option<(&'a str, u16)> {
+        let is_match = |port: &&Port| {
+            port.name.as_ref() == Some(&self.port) || self.port.parse() == Ok(port.container_port)
+        };
+        pod.spec.containers.iter().find_map(|container| {
+            Some((&*container.name, container.ports.iter().find(is_match)?.container_port))
+        })
+    }
+
+    /// Returns whether the node's container may be running. Only the first seed forms a cluster, so
+    /// a pod with a broken image would block the rollout that replaces it.
+    fn is_running(&self, pod: &Pod) -> bool {
+        let name = self.declared_port(pod).map(|(container, _)| container);
+        let statuses = pod.status.containers.iter();
+        let mut own = statuses.filter(|own| name.is_none_or(|name| own.name == name)).peekable();
+        own.peek().is_none() || own.any(|status| status.state.running.is_some())
     }
 
     fn seed_of(&self, pod: &Pod) -> Option<String> {

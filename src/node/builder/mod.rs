@@ -389,8 +389,8 @@ impl NodeBuilder {
 
     /// Sets the seeds through which the node joins a cluster at startup. A seed is an address, or
     /// an endpoint in the node's own system (`tcp://host:port`). All nodes should list the seeds in
-    /// the same order. A [client](Self::client) does not join, and uses the seeds to find groups and
-    /// entities.
+    /// the same order. A [client](Self::client) does not join, and uses the seeds to find groups
+    /// and entities.
     ///
     /// A node may form a new cluster only if it is the first seed in its own list, and no other
     /// seed reports being in a cluster.

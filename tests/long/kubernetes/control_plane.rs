@@ -35,7 +35,8 @@ impl ControlPlane {
     pub(crate) async fn start(test: &str) -> Option<Self> {
         let Some(programs) = env::var_os("TELLWIRE_KUBERNETES").map(PathBuf::from) else {
             // Avoid `eprintln`, because the test harness hides its output when a test passes.
-            writeln!(io::stderr(), "{test} SKIPPED: TELLWIRE_KUBERNETES is not set").unwrap();
+            let notice = format!("{test} SKIPPED: TELLWIRE_KUBERNETES is not set\n");
+            io::stderr().write_all(notice.as_bytes()).unwrap();
             return None;
         };
         let _permit = CONTROL_PLANES.acquire().await.unwrap();

@@ -2,8 +2,10 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use serde_json::{Value, json};
+use tellwire::Node;
 use tellwire::kubernetes::{Api, ConfigError};
 use tellwire::lease::Lease;
 use tellwire::seeds::Seeds;
@@ -61,15 +63,19 @@ async fn seeds_are_the_oldest_live_pods_of_all_pages() {
     let pod = |name: &str, second: u32, ip: &str| {
         json!({
             "metadata": { "name": name, "creationTimestamp": format!("2026-01-01T00:00:0{second}Z") },
-            "spec": { "containers": [{}, { "ports": [{ "name": "cluster", "containerPort": 7 }] }] },
+            "spec": { "containers": [{}, { "name": "shop", "ports": [{ "name": "cluster", "containerPort": 7 }] }] },
             "status": { "phase": "Pending", "podIP": ip },
         })
     };
-    let mut excluded = vec![pod("old", 0, "10.0.0.9"); 4];
+    let mut excluded = vec![pod("old", 0, "10.0.0.9"); 5];
     excluded[0]["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:01:00Z");
     excluded[1]["status"]["phase"] = json!("Failed");
     excluded[2]["status"] = json!({});
     excluded[3]["spec"]["containers"] = json!([{}]);
+    excluded[4]["status"]["containerStatuses"] = json!([
+        { "name": "sidecar", "state": { "running": {} } },
+        { "name": "shop", "state": { "waiting": { "reason": "CrashLoopBackOff" } } },
+    ]);
     let young = (0..100).map(|index| pod("young", 9, &format!("10.0.1.{index}")));
     let first: Vec<_> = young.chain([pod("b", 2, "10.0.0.3")]).chain(excluded).collect();
     let second = [pod("a", 2, "fd00::2"), pod("c", 1, "10.0.0.1")];
@@ -84,6 +90,20 @@ async fn seeds_are_the_oldest_live_pods_of_all_pages() {
     assert_eq!(seeds.len(), 64);
     assert_eq!(pods("2551").scheme("tls").find().await.unwrap()[0], "tls://10.0.0.9:2551");
     assert!(pods("clustr").find().await.unwrap_err().to_string().contains("`clustr`"));
+}
+
+#[tokio::test]
+async fn start_waits_for_an_overloaded_server() {
+    let requests = AtomicUsize::new(0);
+    let mock = Mock::start(move |request| match requests.fetch_add(1, Ordering::Relaxed) {
+        0 => String::new(),
+        1 => response("429 Too Many Requests", ""),
+        _ if request.starts_with("GET") => response("404 Not Found", ""),
+        _ => response("201 Created", "{}"),
+    })
+    .await;
+    let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0");
+    builder.lease(mock.api.leases()).start().await.unwrap();
 }
 
 #[tokio::test]
