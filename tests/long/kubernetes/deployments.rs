@@ -33,7 +33,11 @@ async fn five_pods_that_start_at_once_form_one_cluster() {
             shop.cut_off(&first);
             shop.until_members(4).await;
             shop.kubelet.withheld = None;
-            assert!(!shop.observe_for(10).await.contains_key(&first));
+            let log = async || {
+                assert!(!shop.views().await.contains_key(&first));
+                shop.kubelet.pods[&first].process.output()
+            };
+            until("the refusal of the lease", log, |log| log.contains("the lease is held")).await;
             shop.plane.network.heal();
             shop.until_members(5).await;
         } else {
