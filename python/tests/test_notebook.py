@@ -45,7 +45,10 @@ class Notebook:
 
 
 @pytest.fixture
-def notebook() -> Iterator[Notebook]:
+def notebook(monkeypatch: pytest.MonkeyPatch) -> Iterator[Notebook]:
+    # The cells declare shared messages again, which must not affect later tests.
+    for table in ("_by_name", "_by_type", "_by_wire_name"):
+        monkeypatch.setattr(tellwire._messages, table, dict(getattr(tellwire._messages, table)))
     notebook = Notebook()
     sys.modules["notebook"] = notebook.module
     yield notebook

@@ -34,17 +34,16 @@ def test_generators_stream_their_items_and_their_exception() -> None:
         return items(text)
 
     async def test(a: tellwire.Node, b: tellwire.Node) -> None:
-        # Another test module declares `Text` again, so the items are compared as text.
-        expected = repr(list(items(Text(""))))
+        expected = list(items(Text("")))
         for handler in (items, async_items, returned_items):
             a.spawn(f"/user/{handler.__name__}", handler)
             ref = remote_ref(a, b, f"/user/{handler.__name__}")
-            assert repr(await collect(ref.ask_stream(Text("")))) == expected
+            assert await collect(ref.ask_stream(Text(""))) == expected
             received = []
             with pytest.raises(tellwire.ActorFailed) as raised:
                 async for item in ref.ask_stream(Text("fail")):
                     received.append(item)
-            assert (repr(received), raised.value.exception_type) == (expected, "KeyError")
+            assert (received, raised.value.exception_type) == (expected, "KeyError")
 
     run(test)
 
