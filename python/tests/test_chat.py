@@ -1,7 +1,9 @@
 """Runs the chat example with a real model, and kills its processes."""
 
 import json
+import os
 import re
+import signal
 import sys
 import time
 from collections.abc import Iterator
@@ -41,7 +43,9 @@ def generated(workers: list[Program], text: str) -> tuple[Program, int]:
     raise AssertionError("the generation did not stop")
 
 
-def test_chat_example_survives_closed_tabs_and_killed_processes(programs: Programs) -> None:
+def test_chat_example_survives_closed_tabs_and_killed_processes(
+    programs: Programs, request: pytest.FixtureRequest
+) -> None:
     hub = pytest.importorskip("huggingface_hub")
     try:
         hub.hf_hub_download("HuggingFaceTB/SmolLM2-135M-Instruct", "model.safetensors")
@@ -52,12 +56,13 @@ def test_chat_example_survives_closed_tabs_and_killed_processes(programs: Progra
     env = {"PYTHONPATH": EXAMPLE, "CHAT_SEEDS": ",".join(seeds), "OPENBLAS_NUM_THREADS": "1"}
     workers = [programs.tellwire("run", "worker:node", CHAT_LISTEN=seed, **env) for seed in seeds]
     port, doomed_port = first_port + 3, first_port + 4
-    web, doomed_web = (
-        programs.run(sys.executable, "-m", "uvicorn", "web:app", "--port", str(port), **env)
-        for port in (port, doomed_port)
-    )
-    for server in (web, doomed_web):
-        server.line("Uvicorn running")
+    uvicorn = (sys.executable, "-m", "uvicorn", "web:app", "--port")
+    web = programs.run(*uvicorn, str(port), "--workers", "2", **env)
+    request.addfinalizer(lambda: os.killpg(web.process.pid, signal.SIGKILL))
+    doomed_web = programs.run(*uvicorn, str(doomed_port), **env)
+    doomed_web.line("Uvicorn running")
+    for _ in range(2):
+        web.line("Application startup complete")
     for worker in workers:
         for _ in workers:
             worker.line("is up", 180)
@@ -78,3 +83,9 @@ def test_chat_example_survives_closed_tabs_and_killed_processes(programs: Progra
     for beginning, tokens in zip(beginnings, answers, strict=True):
         assert [beginning, *tokens] == expected
     assert list(answer(port, STORY, 5)) == expected[:5]
+
+    # uvicorn replaces a killed web process, and the other one keeps serving meanwhile.
+    os.kill(int(re.findall(r"server process \[(\d+)", " ".join(web.seen))[0]), signal.SIGKILL)
+    web.line("died")
+    for _ in range(3):
+        assert list(answer(port, STORY, 5)) == expected[:5]
