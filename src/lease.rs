@@ -103,20 +103,30 @@ pub enum Taken {
 #[error("{reason}")]
 pub struct LeaseError {
     reason: String,
-    /// Whether a starting node should wait for the backend to recover.
-    is_transient: bool,
+    kind: ErrorKind,
+}
+
+/// What a [`LeaseError`] means for a starting node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
+pub(crate) enum ErrorKind {
+    /// The backend may recover soon, so the node retries.
+    Transient,
+    /// The backend rejects the request until an operator changes its configuration.
+    Rejected,
+    /// The backend has not classified the error.
+    Unknown,
 }
 
 impl LeaseError {
     /// Creates an error from the backend's message, or from the reason why the backend is
     /// unreachable. The message must never contain a password.
     pub fn new(reason: impl Into<String>) -> Self {
-        Self { reason: reason.into(), is_transient: false }
+        Self::with_kind(ErrorKind::Unknown, reason)
     }
 
-    #[cfg(feature = "kubernetes")]
-    pub(crate) fn transient(reason: impl Into<String>) -> Self {
-        Self { reason: reason.into(), is_transient: true }
+    pub(crate) fn with_kind(kind: ErrorKind, reason: impl Into<String>) -> Self {
+        Self { reason: reason.into(), kind }
     }
 
     pub(crate) fn timed_out(timeout: Duration) -> Self {
@@ -133,24 +143,30 @@ impl fmt::Debug for LeaseError {
 /// The lease backend that a node's services use.
 pub(crate) struct NodeLease(pub(crate) Arc<dyn Lease>);
 
-/// Checks that a backend is reachable, and lets this node acquire and release a lease.
+/// Checks that a backend is reachable and permits this node's requests. Retries transient errors.
 pub(crate) async fn check_backend(lease: &dyn Lease, system: &str) -> Result<(), LeaseError> {
-    // All nodes use the same holder, so that a lease left by a failed check skips no later check.
     let name = format!("start/{system}");
     let retry_until = Instant::now() + START_RETRY_TIME;
     loop {
-        let check = async {
-            lease.take(&name, "start", TTL).await?;
-            lease.give_back(&name, "start").await
-        };
-        match timeout(CONNECT_TIMEOUT, check).await {
-            Ok(Err(error)) if error.is_transient && Instant::now() < retry_until => {
+        match acquire_and_release(lease, &name).await {
+            Err(error) if error.kind == ErrorKind::Transient && Instant::now() < retry_until => {
                 tracing::info!(%error, "lease backend is unavailable; retrying before the start");
                 sleep(RETRY_INTERVAL).await;
             }
-            Ok(result) => return result,
-            Err(_) => return Err(LeaseError::timed_out(CONNECT_TIMEOUT)),
+            result => return result,
         }
+    }
+}
+
+async fn acquire_and_release(lease: &dyn Lease, name: &str) -> Result<(), LeaseError> {
+    // All nodes use the same holder. With another holder's lease in place, the backend would only
+    // be read, and a missing permission to write would go unnoticed.
+    let acquired = timeout(CONNECT_TIMEOUT, lease.take(name, "start", TTL)).await;
+    acquired.unwrap_or(Err(LeaseError::timed_out(CONNECT_TIMEOUT)))?;
+    match timeout(CONNECT_TIMEOUT, lease.give_back(name, "start")).await {
+        Ok(Err(error)) if error.kind == ErrorKind::Rejected => Err(error),
+        // A release may fail, because the lease then expires.
+        _ => Ok(()),
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::event::OneLine;
 use crate::files::display_path;
-use crate::lease::LeaseError;
+use crate::lease::{ErrorKind, LeaseError};
 use crate::seeds::SeedsError;
 
 /// The error returned when an [`Api`](super::Api) cannot be created. Nothing was contacted.
@@ -162,12 +162,13 @@ impl fmt::Display for Verb {
 
 impl From<RequestError> for LeaseError {
     fn from(error: RequestError) -> Self {
-        match *error.cause {
+        let kind = match *error.cause {
             Cause::Connection { .. }
             | Cause::Timeout { .. }
-            | Cause::Status { code: 429 | 500.., .. } => Self::transient(error.to_string()),
-            _ => Self::new(error.to_string()),
-        }
+            | Cause::Status { code: 429 | 500.., .. } => ErrorKind::Transient,
+            _ => ErrorKind::Rejected,
+        };
+        Self::with_kind(kind, error.to_string())
     }
 }
 

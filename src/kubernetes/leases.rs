@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 use super::client::{Client, Page, Reply, Request};
 use super::error::{RequestError, Resource, Verb};
 use super::lease_object::{LABEL, LeaseObject, object_name, whole_seconds};
-use crate::lease::{Lease, LeaseError, Taken};
+use crate::lease::{ErrorKind, Lease, LeaseError, Taken};
 
 #[derive(Debug)]
 pub(super) struct Leases {
@@ -181,9 +181,8 @@ fn unless_conflict(result: Result<Reply<IgnoredAny>, RequestError>) -> Result<bo
 }
 
 fn contended() -> LeaseError {
-    LeaseError::transient(
-        "cannot update the Kubernetes lease, because other nodes keep changing it",
-    )
+    let reason = "cannot update the Kubernetes lease, because other nodes keep changing it";
+    LeaseError::with_kind(ErrorKind::Transient, reason)
 }
 
 const LEASES: Resource = Resource { group: "coordination.k8s.io", name: "leases" };

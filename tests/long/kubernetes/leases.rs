@@ -1,10 +1,10 @@
 //! The same cases for every lease backend, and the rules that only Kubernetes has.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use serde_json::json;
-use tellwire::lease::{Lease, Taken};
+use tellwire::lease::{Lease, LeaseError, Taken};
 use tellwire::service::journal::Store;
 use tellwire::testkit::{Leases, Postgres};
 use tokio::task::JoinSet;
@@ -23,6 +23,26 @@ async fn postgres_passes_the_lease_cases() {
     let Some(server) = Postgres::start().unwrap() else { return };
     let store = Store::connect(&server.database().unwrap()).await.unwrap();
     check_cases(Arc::new(store.leases())).await;
+}
+
+#[tokio::test]
+async fn node_starts_with_a_custom_backend_that_cannot_release() {
+    #[derive(Debug)]
+    struct OnlyExpires(Leases);
+
+    #[async_trait::async_trait]
+    impl Lease for OnlyExpires {
+        async fn take(&self, name: &str, holder: &str, ttl: Duration) -> Result<Taken, LeaseError> {
+            self.0.take(name, holder, ttl).await
+        }
+
+        async fn give_back(&self, _: &str, _: &str) -> Result<(), LeaseError> {
+            Err(LeaseError::new("not supported"))
+        }
+    }
+
+    let builder = tellwire::Node::builder("Shop").listen("tcp://127.0.0.1:0");
+    builder.lease(OnlyExpires(Leases::new())).start().await.unwrap();
 }
 
 #[tokio::test]
@@ -130,4 +150,4 @@ async fn token(lease: &dyn Lease, name: &str, holder: &str) -> u64 {
     }
 }
 
-const TTL: std::time::Duration = std::time::Duration::from_secs(120);
+const TTL: Duration = Duration::from_secs(120);
