@@ -19,6 +19,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
+use crate::deterministic::random_u64;
+
 /// A backend for leases: named locks with an expiry time, held in a store that all nodes can reach.
 ///
 /// A lease has at most one holder at a time, and expires unless the holder renews it by calling
@@ -190,7 +192,7 @@ pub(crate) struct Held {
 impl Holder {
     /// Creates a holder with a unique name. `label` is the human-readable part of the name.
     pub(crate) fn new(lease: Arc<dyn Lease>, name: impl Into<Arc<str>>, label: &str) -> Self {
-        let holder = format!("{label}#{:016x}", fastrand::u64(..)).into();
+        let holder = format!("{label}#{:016x}", random_u64()).into();
         Self { lease, name: name.into(), holder }
     }
 

@@ -92,6 +92,7 @@
 //! | `otel` | OpenTelemetry trace propagation |
 //! | `cli` | The `tellwire` command |
 //! | `testkit` | Simulated networks, fault injection and conformance tests |
+//! | `simulation` | Deterministic simulation of whole applications; enables `testkit`, `entities` and `store` |
 #![forbid(unsafe_code)]
 
 #[macro_use(debug_in_words)]
@@ -125,6 +126,7 @@ pub mod adapter;
 #[cfg(feature = "admin")]
 pub mod admin;
 mod deprecated;
+mod deterministic;
 mod files;
 #[cfg(any(feature = "entities", feature = "store"))]
 mod format;
@@ -209,7 +211,7 @@ mod manual {
     #[cfg(feature = "tls")]
     #[doc = include_str!("../docs/guides/security.md")]
     struct GuidesSecurity;
-    #[cfg(feature = "testkit")]
+    #[cfg(feature = "simulation")]
     #[doc = include_str!("../docs/guides/testing.md")]
     struct GuidesTesting;
     #[doc = include_str!("../docs/guides/python.md")]

@@ -27,6 +27,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("address", 0),
     ("backoff", 0),
     ("compat", 0),
+    ("deterministic", 0),
     ("diagnostic", 0),
     ("files", 0),
     ("path", 0),
@@ -204,11 +205,43 @@ fn tasks_are_spawned_only_by_node_and_testkit() {
         let is_store_runtime = file.ends_with("postgres/target/connect.rs");
         // A blocking task keeps paused time from advancing while a store's thread is working.
         let is_store_wait = file.ends_with("store/blocking.rs");
+        // In a simulated run, tasks replace the writer thread.
+        let is_simulated_store =
+            file.ends_with("redb/inline_writer.rs") || file.ends_with("store/simulated.rs");
         let may_spawn = is_quic
+            || is_simulated_store
             || is_store_runtime
             || is_store_wait
-            || ["node", "testkit"].contains(&module.as_str());
+            || ["deterministic", "node", "testkit"].contains(&module.as_str());
         if !may_spawn && ["tokio::spawn(", "spawn_blocking("].iter().any(|call| code.contains(call))
+        {
+            violations.push(file);
+        }
+    }
+    assert!(violations.is_empty(), "{violations:#?}");
+}
+
+/// A simulated run depends only on its seed, so the code that it runs uses `crate::deterministic`.
+#[test]
+fn simulated_code_has_no_source_of_random_order() {
+    let forbidden = ["std::collections::Hash", "getrandom::", "fastrand::u", "dashmap::DashMap"];
+    let mut violations = Vec::new();
+    for (module, file, code) in library() {
+        let name = file.to_string_lossy().replace('\\', "/");
+        let is_real_io =
+            ["store/postgres", "redb/io", "signals"].iter().any(|io| name.contains(io));
+        if is_real_io || !["lease", "node", "service", "store"].contains(&module.as_str()) {
+            continue;
+        }
+        let imports = [paths_in(&code, "std::collections::"), paths_in(&code, "tokio::sync::")];
+        let is_random = |item: &String| ["HashMap", "HashSet", "watch"].contains(&item.as_str());
+        let has_fixed_hasher = code.contains("BuildHasherDefault");
+        let has_unbiased_select =
+            code.split("select! {").skip(1).any(|rest| !rest.trim_start().starts_with("biased;"));
+        if has_unbiased_select
+            || !has_fixed_hasher
+                && (imports.iter().flatten().any(is_random)
+                    || forbidden.iter().any(|item| code.contains(item)))
         {
             violations.push(file);
         }

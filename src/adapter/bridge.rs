@@ -8,7 +8,6 @@
 //! link ─▶ node's mailbox ─▶ bridge ─▶ framework's mailbox ─▶ actor
 //! ```
 
-use std::collections::HashMap;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -24,6 +23,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::codec::{CodecEntry, RemoteMessage};
+use crate::deterministic::HashMap;
 use crate::event::{DeadLetter, OneLine, Reason};
 use crate::node::core::Core;
 use crate::node::mailbox::decode::Convert;

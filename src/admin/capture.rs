@@ -4,7 +4,7 @@
 //!   link ── frames ─▶ Tap ─▶ Recorder ── messages ─▶ EntryBuffer ◀── queries
 //! ```
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -15,6 +15,7 @@ use super::query::PATH;
 use super::recording::{Direction, MessageKind, RecordedMessage};
 use crate::address::Address;
 use crate::association::control::ControlPdu;
+use crate::deterministic::HashMap;
 use crate::frame::ClusterFrame;
 use crate::node::clock::WallClock;
 use crate::node::peer::tap::{CapturedFrame, Listener};
@@ -158,7 +159,7 @@ impl Recorder {
         let state = State {
             last_query: Instant::now(),
             last_payload_query: None,
-            callers: HashMap::new(),
+            callers: HashMap::default(),
             received,
             sent,
             admin_queries,

@@ -1,9 +1,10 @@
 //! Concurrency limit for admin queries, in total and per caller; see [`RequestQuota`].
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+
+use crate::deterministic::HashMap;
 
 /// A pool of permits for the queries that are running or waiting.
 ///

@@ -3,13 +3,13 @@
 //! An actor is unresponsive if asks from this node to the actor have timed out, or if the actor is
 //! local and stays busy with earlier messages while new messages are queued.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
 use crate::address::Address;
+use crate::deterministic::HashMap;
 use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind};
 use crate::membership::Phase;
 use crate::node::Node;

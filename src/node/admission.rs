@@ -7,7 +7,7 @@
 //! connections of that host. Otherwise, a host that dials fast enough would evict other connections
 //! before they could send anything.
 
-use std::hash::{BuildHasher, RandomState};
+use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -15,6 +15,7 @@ use litemap::LiteMap;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
+use crate::deterministic::HashKeys;
 use crate::logging::Throttle;
 
 /// A bounded pool of connection slots.
@@ -26,7 +27,7 @@ pub(crate) struct ConnectionSlots {
     /// The name of the limit that determines `capacity`, for the log.
     limit: &'static str,
     occupancy: Mutex<Occupancy>,
-    hasher: RandomState,
+    hasher: HashKeys,
     log: Throttle,
 }
 
@@ -73,7 +74,7 @@ impl ConnectionSlots {
             capacity,
             limit,
             occupancy: Mutex::default(),
-            hasher: RandomState::new(),
+            hasher: HashKeys::default(),
             log,
         })
     }

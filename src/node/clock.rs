@@ -4,10 +4,16 @@
 //! depends on the wall clock alone. Ages are measured on the monotonic clock, from the time at
 //! which this node learned of the item.
 
+#[cfg(feature = "testkit")]
+pub(crate) mod test_clock;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
+
+#[cfg(feature = "testkit")]
+pub(crate) use self::test_clock::TestClock;
 
 /// Returns the current time of tokio's clock.
 pub(crate) fn now() -> Instant {
@@ -99,6 +105,24 @@ impl WallClock {
         u64::try_from(self.since_1970().as_millis()).unwrap_or(u64::MAX)
     }
 
+    /// Returns the monotonic time, plus the time that a test clock has skipped.
+    #[cfg(all(feature = "entities", feature = "store"))]
+    pub(crate) fn instant(&self) -> Instant {
+        match &self.source {
+            Source::System => now(),
+            #[cfg(feature = "testkit")]
+            Source::Test(clock) => now() + clock.skipped(),
+        }
+    }
+
+    #[cfg(all(feature = "entities", feature = "store", feature = "testkit"))]
+    pub(crate) fn test_clock(&self) -> Option<&TestClock> {
+        match &self.source {
+            Source::System => None,
+            Source::Test(clock) => Some(clock),
+        }
+    }
+
     /// Reads both clocks.
     pub(crate) fn moment(&self) -> Moment {
         Moment { instant: now(), since_1970: self.since_1970() }
@@ -116,7 +140,7 @@ impl Source {
                 (Instant::now(), since_1970.unwrap_or_default())
             }
             #[cfg(feature = "testkit")]
-            Self::Test(clock) => (now(), clock.since_1970()),
+            Self::Test(clock) => (now() + clock.skipped(), clock.since_1970()),
         }
     }
 }
@@ -148,111 +172,6 @@ const MAX_IMMEDIATE_STEP: Duration = Duration::from_secs(60);
 /// How long a larger jump must persist before being adopted.
 const STEP_CONFIRMATION_TIME: Duration = Duration::from_secs(60);
 
-/// A wall clock for tests, which can be set, stepped and made to drift.
-///
-/// Between changes, the clock advances with tokio's time, which may be paused. A node adopts a step
-/// of more than a minute only after the step has persisted for a minute. Clones share the same
-/// clock.
-///
-/// Each node of a [`Network`](crate::testkit::Network) has its own test clock. For other nodes, use
-/// [`NodeBuilder::wall_clock`](crate::node::NodeBuilder::wall_clock).
-///
-/// ```
-/// use std::time::{Duration, SystemTime};
-/// use tellwire::testkit::TestClock;
-///
-/// let clock = TestClock::new(SystemTime::UNIX_EPOCH);
-/// clock.step_ahead(Duration::from_secs(86_400));
-/// assert!(clock.time() >= SystemTime::UNIX_EPOCH + Duration::from_secs(86_400));
-/// ```
-#[cfg(feature = "testkit")]
-#[derive(Debug, Clone)]
-pub struct TestClock {
-    state: Arc<Mutex<TestClockState>>,
-}
-
-/// The state of a test clock at its latest change.
-#[cfg(feature = "testkit")]
-#[derive(Debug, Clone, Copy)]
-struct TestClockState {
-    at: Instant,
-    since_1970: Duration,
-    /// The drift in parts per million. A negative value makes the clock run slow.
-    drift: i32,
-}
-
-#[cfg(feature = "testkit")]
-impl TestClock {
-    /// Creates a clock that starts at `time`.
-    #[must_use]
-    pub fn new(time: SystemTime) -> Self {
-        let state = TestClockState { at: now(), since_1970: since_1970(time), drift: 0 };
-        Self { state: Arc::new(Mutex::new(state)) }
-    }
-
-    /// Returns the clock's current time, which is never before the Unix epoch.
-    #[must_use]
-    pub fn time(&self) -> SystemTime {
-        SystemTime::UNIX_EPOCH + self.since_1970()
-    }
-
-    /// Sets the clock to `time`.
-    pub fn set(&self, time: SystemTime) {
-        self.update(|state| state.since_1970 = since_1970(time));
-    }
-
-    /// Moves the clock forward.
-    pub fn step_ahead(&self, by: Duration) {
-        self.update(|state| state.since_1970 = state.since_1970.saturating_add(by).min(MAX_TIME));
-    }
-
-    /// Moves the clock back, but not before the Unix epoch.
-    pub fn step_back(&self, by: Duration) {
-        self.update(|state| state.since_1970 = state.since_1970.saturating_sub(by));
-    }
-
-    /// Makes the clock gain `per_million` microseconds per second from now on, or lose time if the
-    /// value is negative.
-    ///
-    /// A quartz clock drifts by up to 100 parts per million. A value of -1,000,000 stops the clock.
-    pub fn drift(&self, per_million: i32) {
-        self.update(|state| state.drift = per_million.max(-1_000_000));
-    }
-
-    fn update(&self, change: impl FnOnce(&mut TestClockState)) {
-        let mut state = self.state.lock();
-        let at = now();
-        *state = TestClockState { at, since_1970: state.read(at), drift: state.drift };
-        change(&mut state);
-    }
-
-    fn since_1970(&self) -> Duration {
-        self.state.lock().read(now())
-    }
-}
-
-#[cfg(feature = "testkit")]
-impl TestClockState {
-    fn read(&self, now: Instant) -> Duration {
-        let elapsed = now.saturating_duration_since(self.at);
-        let drift = elapsed.mul_f64(f64::from(self.drift.unsigned_abs()) / 1e6);
-        let elapsed = match self.drift {
-            ..0 => elapsed.saturating_sub(drift),
-            0.. => elapsed.saturating_add(drift),
-        };
-        self.since_1970.saturating_add(elapsed).min(MAX_TIME)
-    }
-}
-
-#[cfg(feature = "testkit")]
-fn since_1970(time: SystemTime) -> Duration {
-    time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().min(MAX_TIME)
-}
-
-/// The upper limit of a test clock: the year 9999, which every platform can represent.
-#[cfg(feature = "testkit")]
-const MAX_TIME: Duration = Duration::from_secs(253_370_764_800);
-
 #[cfg(all(test, feature = "testkit"))]
 mod tests {
     use super::*;
@@ -278,26 +197,5 @@ mod tests {
         assert_eq!(seconds(SECOND).await, 1_000_055);
         assert_eq!(seconds(59 * SECOND).await, 1_000_114);
         assert_eq!(seconds(SECOND).await, 2_000_115, "a persistent step is adopted");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn test_clock_can_be_set_stepped_and_made_to_drift() {
-        let clock = TestClock::new(SystemTime::UNIX_EPOCH + 100 * SECOND);
-        let seconds = || clock.since_1970().as_secs();
-        tokio::time::sleep(5 * SECOND).await;
-        assert_eq!(seconds(), 105);
-        clock.step_ahead(1_000 * SECOND);
-        clock.step_back(100 * SECOND);
-        assert_eq!(seconds(), 1_005);
-        clock.drift(500_000);
-        tokio::time::sleep(10 * SECOND).await;
-        clock.drift(-1_000_000);
-        tokio::time::sleep(10 * SECOND).await;
-        assert_eq!(seconds(), 1_020);
-        clock.step_back(5_000 * SECOND);
-        assert_eq!(seconds(), 0);
-        clock.set(SystemTime::UNIX_EPOCH + Duration::MAX / 4_000_000_000);
-        clock.step_ahead(Duration::MAX);
-        assert_eq!(clock.since_1970(), MAX_TIME);
     }
 }

@@ -1,17 +1,16 @@
 //! Shared node state: `Core` holds the state that all tasks of a node share.
 
-use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use tokio::runtime::Handle;
 
 use crate::address::{Address, Endpoint, Uid, UniqueAddress};
 use crate::association::control::Identity;
 use crate::codec::{CodecEntry, CodecRegistry};
+use crate::deterministic::HashMap;
 use crate::diagnostic::{Code, Diagnostic, deduplicate};
 use crate::event::{NodeEvent, OneLine, RegistryDifference, SchemaMismatch};
 use crate::logging::Throttle;
@@ -107,7 +106,7 @@ pub(crate) struct CoreParts {
 
 impl Core {
     /// Creates the core and the loopback peer. Must be called inside a tokio runtime.
-    pub(crate) fn new(parts: CoreParts, runtime: Handle) -> Arc<Self> {
+    pub(crate) fn new(parts: CoreParts, tasks: Tasks) -> Arc<Self> {
         let address = parts.identity.local.address().clone();
         let loopback = Peer::new(address.clone(), &parts.settings, None, parts.entropy.next_u64());
         let observers = Arc::new(Observers::new(address, &parts.settings.observe));
@@ -135,7 +134,7 @@ impl Core {
             sink: parts.sink,
             gossip: parts.gossip,
             peers: PeerTable::new(loopback),
-            tasks: Tasks::new(runtime),
+            tasks,
         })
     }
 

@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::Instant;
 
-use dashmap::DashMap;
 use tokio::sync::Notify;
 
+use crate::deterministic::{DashMap, HashKeys};
 use crate::node::clock::{now, wall_clock_lead_ms};
 
 /// Decides whether the singletons and entities of a node may be polled.
@@ -49,7 +49,7 @@ impl Gate {
             pass: AtomicU64::new(1),
             clock_lead_ms: AtomicI64::new(wall_clock_lead_ms()),
             extended: Notify::new(),
-            reserved: DashMap::with_shard_amount(2),
+            reserved: DashMap::with_hasher_and_shard_amount(HashKeys::default(), 2),
         }
     }
 

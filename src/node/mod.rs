@@ -21,10 +21,10 @@ mod link;
 pub(crate) mod losses;
 pub(crate) mod mailbox;
 pub(crate) mod observers;
-mod outbox;
+pub(crate) mod outbox;
 pub(crate) mod peer;
 mod remote_ref;
-mod schedule;
+pub(crate) mod schedule;
 mod shutdown;
 #[cfg(feature = "signal")]
 mod signals;
@@ -584,6 +584,12 @@ impl Node {
     #[cfg(feature = "testkit")]
     pub(crate) fn settings(&self) -> &crate::settings::Settings {
         &self.core().settings
+    }
+
+    /// Makes all handles to this node fail, after its simulated process has been killed.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn close_after_kill(&self) {
+        shutdown::begin(self.core(), false);
     }
 
     fn local_path(&self, path: impl IntoActorPath) -> Result<ActorPath, RegisterError> {

@@ -14,10 +14,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::task;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::deterministic::watch;
 use crate::event::Reason;
 use crate::node::core::Core;
 

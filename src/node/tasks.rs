@@ -6,10 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::runtime::Handle;
+use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::node::mailbox::deferred::{DecodeJob, Decoders};
+#[cfg(feature = "simulation")]
+use crate::node::schedule::process::Process;
 
 /// A boxed task. Using one type for all tasks avoids instantiating the runtime's generic code for
 /// each caller.
@@ -33,6 +36,9 @@ pub(crate) struct Tasks {
     others: TaskTracker,
     decoders: Arc<Decoders>,
     pub(crate) runtime: Handle,
+    /// The simulated process that can pause and kill the tasks.
+    #[cfg(feature = "simulation")]
+    process: Option<Arc<Process>>,
 }
 
 impl Tasks {
@@ -49,7 +55,14 @@ impl Tasks {
             others: TaskTracker::new(),
             decoders: Arc::new(Decoders::new()),
             runtime,
+            #[cfg(feature = "simulation")]
+            process: None,
         }
+    }
+
+    #[cfg(feature = "simulation")]
+    pub(crate) fn in_process(self, process: Option<Arc<Process>>) -> Self {
+        Self { process, ..self }
     }
 
     /// Spawns a task that is cancelled when the node stops.
@@ -77,8 +90,28 @@ impl Tasks {
         self.start(Box::pin(task));
     }
 
+    /// Spawns a task that `set` owns.
+    pub(crate) fn spawn_in<T: Send + 'static>(
+        &self,
+        set: &mut JoinSet<T>,
+        task: impl Future<Output = T> + Send + 'static,
+    ) {
+        let task: Pin<Box<dyn Future<Output = T> + Send>> = Box::pin(task);
+        #[cfg(feature = "simulation")]
+        if let Some(process) = &self.process {
+            set.spawn_on(Arc::clone(process).schedule(task), &self.runtime);
+            return;
+        }
+        set.spawn_on(task, &self.runtime);
+    }
+
     /// Decodes a message on a blocking thread. A shutdown waits for the decoding.
     pub(crate) fn decode(&self, decoding: DecodeJob) {
+        // A thread would finish at an unpredictable point of a simulated run.
+        #[cfg(feature = "testkit")]
+        if crate::deterministic::run::current().is_some() {
+            return self.spawn_uncancelled(async move { decoding() });
+        }
         if self.decoders.add(decoding) {
             let decoders = Arc::clone(&self.decoders);
             self.others.spawn_blocking_on(move || decoders.work(), &self.runtime);
@@ -126,6 +159,11 @@ impl Tasks {
     }
 
     fn start(&self, task: Task) {
+        // The tasks that close a killed node run outside its process.
+        #[cfg(feature = "simulation")]
+        if let Some(process) = self.process.as_ref().filter(|process| !process.is_killed()) {
+            return process.spawn(task);
+        }
         self.runtime.spawn(task);
     }
 }

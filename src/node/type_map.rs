@@ -3,7 +3,7 @@
 use std::any::{Any, TypeId};
 use std::sync::{Arc, OnceLock};
 
-use dashmap::DashMap;
+use crate::deterministic::DashMap;
 
 /// A map with one value per type, in which services store their per-node state.
 #[derive(Default)]

@@ -5,7 +5,6 @@
 //! The methods of [`JournalCache`], and methods documented as cached, read from memory and never
 //! block. All other methods may perform I/O and must run on a blocking thread.
 
-use std::collections::HashMap;
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -22,6 +21,7 @@ use super::{
     RecordStamp, RedbBackend, SharedPosition, Snapshot, StoreError, StoredRecord, Term,
     VersionEntry,
 };
+use crate::deterministic::HashMap;
 use crate::lease::Lease;
 
 /// A follower that has not confirmed the last record of its journal.

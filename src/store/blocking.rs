@@ -3,16 +3,15 @@
 //! The blocking pool belongs to the application. An unresponsive store must not exhaust the pool,
 //! so each read needs a [`ReadPermit`].
 
-use std::hint::spin_loop;
 use std::sync::Arc;
 use std::time::Instant;
 use std::{io, thread};
 
-use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::task::spawn_blocking;
 
 use super::Store;
+use crate::deterministic::is_clock_paused;
 
 /// A permit to occupy one blocking thread with a read.
 pub(crate) struct ReadPermit {
@@ -40,6 +39,10 @@ impl Store {
         name: &str,
         work: impl FnOnce(&Store, &dyn Fn() -> bool) -> T + Send + 'static,
     ) -> io::Result<Option<T>> {
+        #[cfg(feature = "testkit")]
+        if self.is_inline() {
+            return Ok(Some(work(self, &|| true)));
+        }
         let (sender, receiver) = oneshot::channel();
         let store = self.clone();
         thread::Builder::new().name(name.to_owned()).spawn(move || {
@@ -74,25 +77,10 @@ pub(super) fn requested_at() -> Instant {
 pub(super) async fn recv_from_thread<T: Send + 'static>(
     receiver: oneshot::Receiver<T>,
 ) -> Option<T> {
-    if !is_paused() {
+    if !is_clock_paused() {
         return receiver.await.ok();
     }
     spawn_blocking(|| receiver.blocking_recv().ok()).await.ok().flatten()
-}
-
-/// Returns whether tokio's clock is paused.
-fn is_paused() -> bool {
-    let runtime = Handle::try_current().map(|runtime| runtime.runtime_flavor());
-    // Only a current-thread runtime can pause its clock.
-    if !matches!(runtime, Ok(RuntimeFlavor::CurrentThread)) {
-        return false;
-    }
-    let before = tokio::time::Instant::now();
-    let real = Instant::now();
-    while Instant::now() == real {
-        spin_loop();
-    }
-    tokio::time::Instant::now() == before
 }
 
 /// The maximum number of concurrent blocking reads per store. This is enough to keep a disk busy,

@@ -1,12 +1,19 @@
 //! Clocks of the writer thread: the wall clock, which may be temporarily wrong, and monotonic
-//! clocks.
+//! clocks. The writer of a simulated run has no thread, and uses the virtual time of the run.
 
 use std::fs;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime};
 
+#[cfg(feature = "testkit")]
+use crate::deterministic::run;
+
 /// Returns the wall clock time in microseconds since the Unix epoch.
 pub(super) fn wall_micros() -> u64 {
+    #[cfg(feature = "testkit")]
+    if let Some(run) = run::current() {
+        return micros(run::START_TIME.saturating_add(run.elapsed()));
+    }
     let time = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, micros);
     #[cfg(test)]
     let time = time.saturating_add_signed(testing::wall_offset_micros());
@@ -15,6 +22,10 @@ pub(super) fn wall_micros() -> u64 {
 
 /// Returns the monotonic time, for scheduling delays.
 pub(super) fn now() -> Instant {
+    #[cfg(feature = "testkit")]
+    if run::current().is_some() {
+        return tokio::time::Instant::now().into_std();
+    }
     let now = Instant::now();
     #[cfg(test)]
     let now = now + testing::elapsed();
@@ -28,6 +39,10 @@ pub(super) fn now() -> Instant {
 pub(super) fn uptime() -> Option<Duration> {
     static PROCESS_ORIGIN: LazyLock<Option<Instant>> =
         LazyLock::new(|| system_uptime().is_none().then(Instant::now));
+    #[cfg(feature = "testkit")]
+    if let Some(run) = run::current() {
+        return Some(run.elapsed());
+    }
     let uptime = PROCESS_ORIGIN.map_or_else(system_uptime, |origin| Some(origin.elapsed()));
     #[cfg(test)]
     let uptime = uptime.map(|uptime| uptime + testing::elapsed());

@@ -55,7 +55,7 @@ impl Store {
     /// Returns whether several nodes can use the store at the same time.
     pub(crate) fn is_shared(&self) -> bool {
         #[cfg(feature = "testkit")]
-        if self.0.simulation.is_some() {
+        if self.0.link.is_some() {
             return true;
         }
         self.backend().shared().is_some()
@@ -124,7 +124,7 @@ impl Store {
         let backend = self.backend();
         let Some(shared) = backend.shared() else {
             #[cfg(feature = "testkit")]
-            timeout(PROBE_TIMEOUT, self.cross_simulated_link())
+            timeout(PROBE_TIMEOUT, self.cross_link(super::Leg::Request))
                 .await
                 .map_err(|_| backend.store_error("the simulated connection is down"))??;
             return backend.health().error().map_or(Ok(()), Err);

@@ -4,19 +4,21 @@
 //! grow with the number of journals that were ever opened.
 
 use std::any::TypeId;
-use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{RecordStamp, StoreError, StoredRecord};
+use crate::deterministic::{HashMap, watch};
 
 /// The journals of a store that are open in this process.
 #[derive(Default)]
 pub(crate) struct Journals {
     registry: Arc<Mutex<Registry>>,
+    /// In a simulated database, the journals of each connection, which stands for a process.
+    #[cfg(feature = "testkit")]
+    connections: Mutex<Vec<Weak<Journals>>>,
 }
 
 #[derive(Default)]
@@ -63,6 +65,21 @@ pub(crate) struct RetentionHold {
 }
 
 impl Journals {
+    /// Returns the journals of a new connection to a simulated database.
+    #[cfg(feature = "testkit")]
+    pub(super) fn connect(&self) -> Arc<Self> {
+        let journals = Arc::<Self>::default();
+        let mut connections = self.connections.lock();
+        connections.retain(|connection| connection.strong_count() > 0);
+        connections.push(Arc::downgrade(&journals));
+        journals
+    }
+
+    #[cfg(feature = "testkit")]
+    fn connections(&self) -> Vec<Arc<Self>> {
+        self.connections.lock().iter().filter_map(Weak::upgrade).collect()
+    }
+
     /// Opens a journal. Returns `None` if the journal is already open with another message type.
     pub(crate) fn open(
         &self,
@@ -142,6 +159,8 @@ impl Journals {
 
     /// Wakes the tails of a journal if its last record has changed.
     pub(super) fn announce(&self, journal: &str, last: u64) {
+        #[cfg(feature = "testkit")]
+        self.connections().iter().for_each(|connection| connection.announce(journal, last));
         let tailed = self.registry.lock().tailed.get(journal).and_then(Weak::upgrade);
         if let Some(tailed) = tailed {
             tailed.last.send_if_modified(|known| std::mem::replace(known, last) != last);
@@ -177,7 +196,12 @@ impl Journals {
 
     /// Returns the followers that have a hold on a journal.
     pub(super) fn holders(&self, journal: &str) -> Vec<Arc<str>> {
-        self.registry.lock().holds.get(journal).cloned().unwrap_or_default()
+        let holders = self.registry.lock().holds.get(journal).cloned().unwrap_or_default();
+        #[cfg(feature = "testkit")]
+        let holders = (self.connections().iter().flat_map(|other| other.holders(journal)))
+            .chain(holders)
+            .collect();
+        holders
     }
 
     /// Releases all holds of a follower.

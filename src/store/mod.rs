@@ -37,7 +37,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 
 pub(crate) use self::backend::{Backend, DELETED_FORMAT, LaggingFollower, SharedBackend};
 use self::blocking::{MAX_THREADS, recv_from_thread};
@@ -61,7 +61,8 @@ pub(crate) use self::redb::RedbBackend;
 #[cfg(test)]
 pub(crate) use self::redb::excess_positions;
 #[cfg(feature = "testkit")]
-pub(crate) use self::simulated::SimulatedLink;
+pub(crate) use self::simulated::{CommitFault, Leg, SimulatedLink};
+use crate::deterministic::watch;
 use crate::files::display_path;
 use crate::lease::{Lease, LeaseError, Taken};
 
@@ -107,7 +108,7 @@ pub(crate) struct WeakStore(Weak<Inner>);
 
 struct Inner {
     backend: Arc<dyn Backend>,
-    /// The queue of the writer thread, or `None` while the store is closing.
+    /// The queue of the writer thread, or `None` if the store is closing or has no such thread.
     writes: Option<mpsc::Sender<Write>>,
     writer: Option<JoinHandle<()>>,
     /// A counter that increases with each commit.
@@ -116,8 +117,12 @@ struct Inner {
     journals: Arc<Journals>,
     /// Limits the number of threads that reads may occupy.
     readers: Arc<Semaphore>,
+    /// The writer that replaces the thread in a simulated run.
     #[cfg(feature = "testkit")]
-    simulation: Option<simulated::Simulation>,
+    inline_writer: Option<Arc<redb::InlineWriter>>,
+    /// The connection through which this handle reaches a simulated database.
+    #[cfg(feature = "testkit")]
+    link: Option<Arc<dyn SimulatedLink>>,
 }
 
 /// The error returned when a store cannot be opened, read or written. Previously acknowledged
@@ -219,6 +224,10 @@ impl Store {
     /// Creates a store in memory. The data is lost when the store is closed or the process exits.
     #[must_use]
     pub fn in_memory() -> Self {
+        #[cfg(feature = "testkit")]
+        if crate::deterministic::run::enter().is_some() {
+            return Self::inline();
+        }
         Self::new(RedbBackend::in_memory())
     }
 
@@ -289,30 +298,43 @@ impl Store {
     /// Applies the operations atomically, and waits until the write is durable.
     pub(crate) async fn write(&self, ops: Vec<WriteOp>) -> Result<Outcome, StoreError> {
         #[cfg(feature = "testkit")]
-        self.cross_simulated_link().await?;
+        if let Some(link) = &self.0.link {
+            return self.write_across(link, ops).await;
+        }
+        self.write_directly(ops).await
+    }
+
+    async fn write_directly(&self, ops: Vec<WriteOp>) -> Result<Outcome, StoreError> {
         let mut journals: Vec<_> = ops.iter().filter_map(WriteOp::appends_to).collect();
         journals.dedup();
         let journals: Vec<_> = journals.into_iter().cloned().collect();
         let check = || journals.iter().try_for_each(|journal| self.check_not_deleted(journal));
         check()?;
-        let (done, written) = oneshot::channel();
-        let write = Write { ops, done: Some(done) };
-        if let Some(writes) = &self.0.writes {
-            // Sending fails only if the writer has ended, which `written` also reports.
-            drop(writes.send(write).await);
-        }
         let writer_stopped = || self.0.backend.store_error("the writer thread has stopped");
-        let outcome = recv_from_thread(written).await.unwrap_or_else(|| Err(writer_stopped()));
+        let outcome = self.submit(ops).await.unwrap_or_else(|| Err(writer_stopped()));
         if matches!(outcome, Err(_) | Ok(Outcome::Stale)) {
             check()?;
         }
-        let outcome = outcome?;
-        #[cfg(feature = "testkit")]
-        self.cross_simulated_link().await?;
-        match outcome {
+        match outcome? {
             Outcome::Refused { highest } => Err(StoreError::Refused { highest }),
             outcome => Ok(outcome),
         }
+    }
+
+    /// Passes a write to the writer, and returns the result, or `None` if the writer has stopped.
+    async fn submit(&self, ops: Vec<WriteOp>) -> Option<Result<Outcome, StoreError>> {
+        let (done, written) = oneshot::channel();
+        let write = Write { ops, done: Some(done) };
+        #[cfg(feature = "testkit")]
+        if let Some(writer) = &self.0.inline_writer {
+            writer.write(write);
+            // Other tasks run during a real commit, too.
+            tokio::task::yield_now().await;
+            return written.await.ok();
+        }
+        // Sending fails only if the writer has ended, which `written` also reports.
+        drop(self.0.writes.as_ref()?.send(write).await);
+        recv_from_thread(written).await
     }
 
     /// Fails if the journal is known to be deleted.
@@ -327,6 +349,11 @@ impl Store {
     /// the write queue is full.
     pub(crate) fn try_write(&self, op: WriteOp) -> bool {
         let write = Write { ops: vec![op], done: None };
+        #[cfg(feature = "testkit")]
+        if let Some(writer) = &self.0.inline_writer {
+            let is_connected = self.0.link.as_ref().is_none_or(|link| link.is_up());
+            return is_connected.then(|| writer.write(write)).is_some();
+        }
         self.0.writes.as_ref().is_some_and(|writes| writes.try_send(write).is_ok())
     }
 
@@ -365,6 +392,15 @@ impl Store {
         Ok(was_running || is_known || matches!(forgotten, Outcome::Written(1..)))
     }
 
+    /// Returns the time of a simulated database that has its own clock, in Unix milliseconds.
+    pub(crate) fn simulated_time(&self) -> Option<u64> {
+        #[cfg(feature = "testkit")]
+        if let Some(link) = &self.0.link {
+            return link.server_time();
+        }
+        None
+    }
+
     pub(crate) fn downgrade(&self) -> WeakStore {
         WeakStore(Arc::downgrade(&self.0))
     }
@@ -394,8 +430,8 @@ struct Leases(Store);
 impl Leases {
     fn shared(&self) -> Result<Arc<dyn Lease>, LeaseError> {
         #[cfg(feature = "testkit")]
-        if let Some(simulation) = &self.0.0.simulation {
-            return Ok(simulation.link.leases());
+        if let Some(link) = &self.0.0.link {
+            return Ok(link.leases());
         }
         let shared = self.0.backend().shared();
         let unsupported = || {
@@ -457,7 +493,9 @@ impl Inner {
             journals,
             readers: Arc::new(Semaphore::new(MAX_THREADS)),
             #[cfg(feature = "testkit")]
-            simulation: None,
+            inline_writer: None,
+            #[cfg(feature = "testkit")]
+            link: None,
         }
     }
 }

@@ -4,19 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::Leases;
-use crate::lease::Lease;
-use crate::store::{SimulatedLink, Store};
+use super::{Leases, TestClock};
+use crate::deterministic::{random_u64, run, watch};
+use crate::lease::{Lease, LeaseError, Taken};
+use crate::store::{CommitFault, Leg, SimulatedLink, Store, WriteOp};
 
 /// An in-memory database that the nodes of a test share, in place of PostgreSQL.
 ///
-/// Each node gets its own [connection](Self::connect), which the test can cut. Entity states and
-/// leases behave as with a real database: calls wait up to 30 s for an outage to end, and a write
-/// can be committed although its response is lost. To test shared journals, use a real server
-/// instead.
+/// Each node gets its own [connection](Self::connect), which the test can cut. Entity states,
+/// leases and followers behave as with a real database: calls wait up to 30 s for an outage to end,
+/// and a write can be committed although its response is lost.
 ///
 /// ```
 /// use tellwire::testkit::SimulatedDatabase;
@@ -33,6 +33,8 @@ pub struct SimulatedDatabase {
     store: Store,
     leases: Leases,
     latency: Duration,
+    /// The server's clock. Without one, each node uses its own clock, as with a file.
+    clock: Option<TestClock>,
 }
 
 /// A node's connection to a [`SimulatedDatabase`].
@@ -42,18 +44,41 @@ pub struct DatabaseConnection {
     link: Arc<Link>,
 }
 
-#[derive(Debug)]
+/// A callback that sees each write as it arrives at the database, and may make the write fail.
+pub(super) type CommitHook = Box<dyn Fn(&[WriteOp]) -> Option<CommitFault> + Send + Sync>;
+
 struct Link {
     is_up: watch::Sender<bool>,
-    latency: Duration,
+    delay: Arc<Mutex<Delay>>,
+    /// Held by the oldest write in transit, so that no write is overtaken.
+    writes: tokio::sync::Mutex<()>,
     leases: Leases,
+    clock: Option<TestClock>,
+    hook: Option<CommitHook>,
+}
+
+/// The one-way delay of a connection.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Delay {
+    pub(super) latency: Duration,
+    /// The maximum random addition to the latency, in milliseconds.
+    pub(super) jitter_ms: u64,
+}
+
+/// The leases of the database, behind the delay of a connection.
+#[derive(Debug)]
+struct DelayedLeases {
+    leases: Leases,
+    delay: Arc<Mutex<Delay>>,
 }
 
 impl SimulatedDatabase {
     /// Creates an empty database without latency.
     #[must_use]
     pub fn new() -> Self {
-        Self { store: Store::in_memory(), leases: Leases::new(), latency: Duration::ZERO }
+        // In a simulated run, the ID of the store must not be random.
+        run::enter();
+        Self { store: Store::inline(), leases: Leases::new(), latency: Duration::ZERO, clock: None }
     }
 
     /// Sets the one-way latency of subsequently opened connections.
@@ -65,13 +90,28 @@ impl SimulatedDatabase {
     /// Opens a connection.
     #[must_use]
     pub fn connect(&self) -> DatabaseConnection {
-        let is_up = watch::Sender::new(true);
-        let link =
-            Arc::new(Link { is_up, latency: self.latency, leases: self.leases.another_way() });
+        self.connect_with(None)
+    }
+
+    pub(super) fn connect_with(&self, hook: Option<CommitHook>) -> DatabaseConnection {
+        let link = Arc::new(Link {
+            is_up: watch::Sender::new(true),
+            delay: Arc::new(Mutex::new(Delay { latency: self.latency, jitter_ms: 0 })),
+            writes: tokio::sync::Mutex::default(),
+            leases: self.leases.another_way(),
+            clock: self.clock.clone(),
+            hook,
+        });
         DatabaseConnection {
             store: self.store.with_simulated_link(Arc::<Link>::clone(&link)),
             link,
         }
+    }
+
+    /// Gives the database a clock, which stored messages then follow.
+    #[cfg(feature = "simulation")]
+    pub(super) fn with_clock(self, clock: TestClock) -> Self {
+        Self { clock: Some(clock), ..self }
     }
 }
 
@@ -99,19 +139,74 @@ impl DatabaseConnection {
         self.link.is_up.send_replace(true);
         self.link.leases.set_away(false);
     }
+
+    #[cfg(feature = "simulation")]
+    pub(super) fn set_delay(&self, delay: Delay) {
+        *self.link.delay.lock() = delay;
+    }
 }
 
 #[async_trait]
 impl SimulatedLink for Link {
-    async fn transmit(&self) -> bool {
-        if !self.latency.is_zero() {
-            sleep(self.latency).await;
-        }
-        timeout(OUTAGE_TIMEOUT, self.is_up.subscribe().wait_for(|is_up| *is_up)).await.is_ok()
+    async fn transmit(&self, leg: Leg) -> bool {
+        let delay = self.delay.lock().draw();
+        let arrival = Instant::now() + delay;
+        let transmission = async {
+            let _oldest = if leg == Leg::Write { Some(self.writes.lock().await) } else { None };
+            if Instant::now() < arrival {
+                sleep_until(arrival).await;
+            }
+            self.is_up.subscribe().wait_for(|is_up| *is_up).await.is_ok()
+        };
+        timeout(delay + OUTAGE_TIMEOUT, transmission).await.is_ok()
+    }
+
+    fn is_up(&self) -> bool {
+        *self.is_up.borrow()
+    }
+
+    fn before_commit(&self, ops: &[WriteOp]) -> Option<CommitFault> {
+        self.hook.as_ref()?(ops)
     }
 
     fn leases(&self) -> Arc<dyn Lease> {
-        Arc::new(self.leases.clone())
+        Arc::new(DelayedLeases { leases: self.leases.clone(), delay: Arc::clone(&self.delay) })
+    }
+
+    fn server_time(&self) -> Option<u64> {
+        self.clock.as_ref().map(|clock| crate::time::unix_ms(clock.time()))
+    }
+}
+
+debug_by!(Link, |link| is_up: link.is_up(), delay: *link.delay.lock());
+
+impl Delay {
+    fn draw(self) -> Duration {
+        self.latency + Duration::from_millis(random_u64() % (self.jitter_ms + 1))
+    }
+}
+
+impl DelayedLeases {
+    async fn round_trip<T>(&self, call: impl Future<Output = T>) -> T {
+        let delay = self.delay.lock().draw();
+        if delay.is_zero() {
+            return call.await;
+        }
+        sleep(delay).await;
+        let result = call.await;
+        sleep(delay).await;
+        result
+    }
+}
+
+#[async_trait]
+impl Lease for DelayedLeases {
+    async fn take(&self, name: &str, holder: &str, time: Duration) -> Result<Taken, LeaseError> {
+        self.round_trip(self.leases.take(name, holder, time)).await
+    }
+
+    async fn give_back(&self, name: &str, holder: &str) -> Result<(), LeaseError> {
+        self.round_trip(self.leases.give_back(name, holder)).await
     }
 }
 

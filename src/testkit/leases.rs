@@ -1,6 +1,5 @@
 //! In-memory leases, shared by the nodes of a test.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -9,6 +8,7 @@ use async_trait::async_trait;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
+use crate::deterministic::HashMap;
 use crate::lease::{Lease, LeaseError, Taken};
 
 /// An in-memory lease store for tests. Give a clone to each node.

@@ -64,6 +64,7 @@
 //!
 //! | Goal | Tool |
 //! |---|---|
+//! | Run a whole application under seeded crashes, deploys and slowness | `Simulation`, with the `simulation` feature |
 //! | Run nodes in a single process, and cut, break or slow down their links | [`network`] |
 //! | Check invariants after every step | [`network::invariants`] |
 //! | Cut, break or slow down the links of nodes in separate processes | [`proxy`] |
@@ -110,6 +111,8 @@ pub mod processes;
 pub mod proxy;
 #[doc(hidden)]
 pub mod raw;
+#[cfg(feature = "simulation")]
+pub mod simulation;
 pub mod transport;
 
 use std::sync::Arc;
@@ -133,7 +136,9 @@ pub use self::postgres::Postgres;
 pub use self::probe::{DeadLetters, Probe, eventually};
 pub use self::processes::Process;
 pub use self::proxy::FaultProxy;
-pub use crate::node::clock::TestClock;
+#[cfg(feature = "simulation")]
+pub use self::simulation::{Faults, Simulation, World};
+pub use crate::node::clock::test_clock::{Overdue, TestClock};
 pub use crate::service::state::simulation::Spread;
 
 /// A sink that records a node's incoming tells in encoded form, instead of delivering them to

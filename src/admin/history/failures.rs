@@ -1,13 +1,14 @@
 //! Tracking of recent failures: downed members and panicked actors, which are reported until they
 //! are resolved.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
 use crate::address::Address;
 use crate::association::AssociationState;
+use crate::deterministic::{HashMap, HashSet};
 use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind};
 use crate::membership::cluster_id::ClusterId;
 use crate::membership::event::ClusterEvent;

@@ -1,11 +1,11 @@
 //! Metrics of unanswered asks, and tracking of the actors whose asks time out.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 #[cfg(any(test, feature = "admin"))]
 use std::time::Duration;
 use std::time::Instant;
 
+use crate::deterministic::HashMap;
 use crate::event::Reason;
 use crate::node::ask::Answer;
 use crate::node::clock::now;

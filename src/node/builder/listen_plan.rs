@@ -1,11 +1,11 @@
 //! Listener configuration: validates the builder's endpoints, binds the listeners, and determines
 //! the advertised address.
 
-use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use crate::address::{Address, Endpoint, tidy, with_scheme};
+use crate::deterministic::HashMap;
 use crate::node::StartError;
 use crate::node::builder::client::ClientListener;
 use crate::node::core::Entropy;
@@ -108,7 +108,7 @@ impl ListenPlan {
 }
 
 fn by_scheme(given: Vec<Arc<dyn Transport>>) -> Result<Transports, StartError> {
-    let mut transports = Transports::new();
+    let mut transports = Transports::default();
     for transport in given {
         let scheme = transport.scheme();
         if transports.insert(scheme, transport).is_some() {

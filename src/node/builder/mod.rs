@@ -37,8 +37,11 @@ use crate::node::hooks::{self, ServicePlan};
 use crate::node::inbound::loopback;
 use crate::node::mailbox::directory::RegisterError;
 use crate::node::mailbox::sink::{GossipSink, RemoteMessageSink};
+#[cfg(feature = "simulation")]
+use crate::node::schedule::process::Process;
 use crate::node::startup::PendingStartup;
 use crate::node::stateful::{Stateful, StatefulFn};
+use crate::node::tasks::Tasks;
 use crate::path::IntoActorPath;
 use crate::secret::SharedSecret;
 use crate::seeds::Seeds;
@@ -128,6 +131,8 @@ pub struct NodeBuilder {
     cluster: ClusterPlan,
     entropy: Entropy,
     clock: WallClock,
+    #[cfg(feature = "simulation")]
+    process: Option<Arc<Process>>,
     lease: Option<Arc<dyn Lease>>,
     /// Callbacks that run before any peer can connect, mainly to start actors.
     startup_hooks: Vec<StartupHook>,
@@ -162,6 +167,8 @@ impl NodeBuilder {
             cluster: ClusterPlan::default(),
             entropy: Entropy::System,
             clock: WallClock::default(),
+            #[cfg(feature = "simulation")]
+            process: None,
             lease: None,
             startup_hooks: Vec::new(),
             is_closed: false,
@@ -536,6 +543,13 @@ impl NodeBuilder {
         self
     }
 
+    /// Runs the node's tasks in a simulated process.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn process(mut self, process: &Arc<Process>) -> Self {
+        self.process = Some(Arc::clone(process));
+        self
+    }
+
     /// Starts the node with the given services.
     pub(crate) async fn start_with(mut self, services: &[ServicePlan]) -> Result<Node, StartError> {
         self.check()?;
@@ -609,7 +623,10 @@ impl NodeBuilder {
             sink: self.sink,
             gossip,
         };
-        let core = Core::new(parts, runtime);
+        let tasks = Tasks::new(runtime);
+        #[cfg(feature = "simulation")]
+        let tasks = tasks.in_process(self.process);
+        let core = Core::new(parts, tasks);
         client_seeds.into_iter().for_each(|seeds| core.slots.insert(Arc::new(seeds)));
         hooks::start_services(&core, &cluster, services);
         core.tasks.spawn_driver(loopback::run(Arc::clone(&core)));

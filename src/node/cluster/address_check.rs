@@ -12,12 +12,13 @@
 //!                                                          └─ no answer ─▶ dropped, with a warning
 //! ```
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use tokio::task::JoinSet;
 
 use crate::address::{Address, UniqueAddress};
+use crate::deterministic::HashMap;
 use crate::membership::explain::JoinProgress;
 use crate::membership::pdu::MembershipPdu;
 use crate::node::core::Core;
@@ -105,7 +106,7 @@ impl PendingJoiners {
                 let result = task_core.verify_address(&node).await;
                 (node, result)
             };
-            self.dials.spawn_on(dialling, &core.tasks.runtime);
+            core.tasks.spawn_in(&mut self.dials, dialling);
         }
     }
 }

@@ -85,7 +85,7 @@ impl DialBackCheck {
                 let result = task_core.verify_address(&node).await;
                 (node, result)
             };
-            self.dials.spawn_on(dialling, &core.tasks.runtime);
+            core.tasks.spawn_in(&mut self.dials, dialling);
         }
     }
 

@@ -17,10 +17,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::address::Address;
+use crate::deterministic::watch;
 use crate::diagnostic::{Code, Diagnostic};
 use crate::event::NodeEvent;
 use crate::membership::machine::Phase;
@@ -178,7 +179,7 @@ impl SeedDiscovery {
         if let Some(source) = self.parts.source.clone().filter(|_| !self.is_querying_source) {
             self.is_querying_source = true;
             let lookup = async move { LookupResult::Source(source.look_up().await) };
-            self.lookups.spawn_on(lookup, &self.core.tasks.runtime);
+            self.core.tasks.spawn_in(&mut self.lookups, lookup);
         }
     }
 
@@ -213,7 +214,7 @@ impl SeedDiscovery {
             let addresses = tokio::time::timeout(LOOKUP_TIMEOUT, transport.places(&name)).await;
             LookupResult::Addresses(name, addresses.unwrap_or_default())
         };
-        self.lookups.spawn_on(lookup, &self.core.tasks.runtime);
+        self.core.tasks.spawn_in(&mut self.lookups, lookup);
     }
 
     fn handle_addresses(&mut self, name: Address, addresses: Vec<Address>) {

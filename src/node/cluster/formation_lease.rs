@@ -118,7 +118,7 @@ impl FormationGuard {
             };
             CheckResult { id, is_member, conflict, lease_result }
         };
-        self.requests.spawn_on(request, &core.tasks.runtime);
+        core.tasks.spawn_in(&mut self.requests, request);
     }
 
     /// Restarts the timeout for a new join command, even if the command repeats the previous

@@ -1,11 +1,11 @@
 //! Handshake failure diagnostics: determines which failures are resolved, and which to show first.
 
-use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use super::join_diagnostics::differs_only_in_scheme;
 use crate::address::{Address, Uid, UniqueAddress};
+use crate::deterministic::HashMap;
 use crate::membership::member::MemberStatus;
 use crate::membership::state::ClusterState;
 use crate::node::core::Core;
@@ -50,7 +50,7 @@ pub(super) fn by_relevance(
     known: &[&Address],
 ) -> Vec<HandshakeFailure> {
     failures.sort_by_cached_key(|failure| failure.diagnostic().to_string());
-    let mut occurrences = HashMap::<String, usize>::new();
+    let mut occurrences = HashMap::<String, usize>::default();
     failures.sort_by_cached_key(|failure| {
         let Some(origin) = failure.origin() else { return (0, 1) };
         let rank = if known.iter().any(|node| node.as_str() == origin) {

@@ -4,13 +4,14 @@
 //! The links' readers fill the queue without waiting. A PDU that does not fit is dropped and
 //! counted, and the next gossip round repairs the loss.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::address::UniqueAddress;
+use crate::deterministic::HashMap;
 use crate::settings::ClusterTaskSettings;
 
 /// The queue of encoded membership PDUs between the links' readers and the gossiper.

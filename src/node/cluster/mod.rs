@@ -54,13 +54,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use tokio::sync::{broadcast, mpsc, oneshot, watch};
+use tokio::sync::{broadcast, mpsc, oneshot};
 
 #[cfg(feature = "admin")]
 pub(crate) use self::join_diagnostics::link_error;
 pub use self::updates::{ClusterUpdate, ClusterUpdates};
 pub(crate) use self::view::ClusterView;
 use crate::address::{Address, UniqueAddress};
+use crate::deterministic::watch;
 use crate::diagnostic::{Code, Diagnostic};
 use crate::event::OneLine;
 use crate::membership::event::{ClusterEvent, JoinRefusal, StopCause};

@@ -53,7 +53,7 @@ impl TieBreaker {
         }
         if self.poll_timeout(machine).is_some_and(|due| due <= now()) {
             if let Some((_, halves)) = machine.poll_halves() {
-                self.requests.spawn_on(acquire_all(lease, halves.clone()), &core.tasks.runtime);
+                core.tasks.spawn_in(&mut self.requests, acquire_all(lease, halves.clone()));
             }
         }
     }

@@ -9,10 +9,11 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
+use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::{broadcast, watch};
 
 use super::{ClusterView, NumberedEvent};
+use crate::deterministic::watch;
 use crate::membership::event::ClusterEvent;
 use crate::membership::state::ClusterState;
 use crate::node::observers::Subscription;

@@ -2,13 +2,13 @@
 //! number.
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::HandshakeFailure;
+use crate::deterministic::HashMap;
 use crate::diagnostic::{Code, Diagnostic, Subject};
 use crate::logging::{Condition, Throttle};
 use crate::node::clock::{now, sleep_until};
@@ -193,7 +193,7 @@ fn reserve_capacity(entries: &mut Vec<Entry>, code: Code, origin: Option<&str>) 
         return false;
     }
     if competitors().count() >= MAX_PER_CODE {
-        let mut counts = HashMap::<&str, usize>::new();
+        let mut counts = HashMap::<&str, usize>::default();
         competitors()
             .for_each(|(_, entry)| *counts.entry(&entry.diagnostic().message).or_default() += 1);
         let evicted = competitors().max_by_key(|(_, entry)| {

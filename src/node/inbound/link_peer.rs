@@ -1,12 +1,12 @@
 //! Per-link peer state: the peer's incarnation, and the dictionary that maps the peer's ids to
 //! strings.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::address::UniqueAddress;
 use crate::association::LinkId;
+use crate::deterministic::HashMap;
 use crate::event::Reason;
 use crate::frame::{FrameFault, deadline, reply_formats, trace};
 use crate::node::inbound::routes::RouteKey;
@@ -45,7 +45,7 @@ impl LinkPeer {
         names: Option<PeerNames>,
     ) -> Self {
         let dictionary = Dictionary::new();
-        Self { peer, link, node, names, dictionary, senders: HashMap::new(), deadline: None }
+        Self { peer, link, node, names, dictionary, senders: HashMap::default(), deadline: None }
     }
 
     /// Returns whether the gate allows this link to deliver frames. On the first success, copies

@@ -11,6 +11,7 @@ use super::hello::{HelloError, read_frame};
 use super::{LinkContext, LinkControl};
 use crate::address::{Address, UniqueAddress};
 use crate::association::control::{Hello, Refusal};
+use crate::deterministic::fill_random;
 use crate::frame::{self, ClusterFrame, FrameFault};
 use crate::node::core::Core;
 use crate::node::peer::input::{LinkReader, LinkWriter, SecretProof};
@@ -146,6 +147,6 @@ impl LinkControl {
 
 fn random_nonce() -> std::io::Result<Number> {
     let mut nonce = Number::default();
-    getrandom::fill(&mut nonce).map_err(std::io::Error::other)?;
+    fill_random(&mut nonce)?;
     Ok(nonce)
 }

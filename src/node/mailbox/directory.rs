@@ -6,11 +6,11 @@
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use dashmap::DashMap;
 use dashmap::mapref::entry::Entry as Slot;
 use tokio::task;
 
 use crate::codec::CodecEntry;
+use crate::deterministic::{DashMap, dash_map};
 use crate::event::Reason;
 use crate::node::mailbox::access::Peers;
 use crate::node::mailbox::backlog::Backlog;
@@ -133,11 +133,11 @@ debug_in_words!(RegisterError);
 impl Default for Directory {
     fn default() -> Self {
         Self {
-            entries: DashMap::default(),
+            entries: dash_map(),
             is_closed_to_peers: AtomicBool::new(false),
             has_ended: AtomicBool::new(false),
             last_number: AtomicU64::new(0),
-            default_rules: DashMap::default(),
+            default_rules: dash_map(),
             services: Arc::default(),
             placeholder: Arc::new(RegistrationState::new("/system", 0, None, None)),
         }

@@ -4,11 +4,12 @@
 //! A message stays in the lane until its last chunk is taken, so that the message can be resent
 //! from its first chunk if the link breaks during the transfer.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::{Deref, Range};
 use std::sync::Arc;
 
 use super::{OfferError, QUANTUM};
+use crate::deterministic::HashMap;
 use crate::wire::{self, ChunkHeader, ChunkStart, FrameKind};
 
 /// The queue of the bulk lane.
@@ -259,7 +260,7 @@ impl BulkLane {
     /// Releases memory left over from an earlier burst, if the lane is empty.
     pub(super) fn shrink(&mut self) {
         if self.is_empty() {
-            (self.items, self.targets) = (VecDeque::new(), HashMap::new());
+            (self.items, self.targets) = (VecDeque::new(), HashMap::default());
         }
     }
 

@@ -19,6 +19,12 @@ pub(crate) fn yield_soon() {
     SENDS.set(SENDS_PER_YIELD - 1);
 }
 
+/// Gives this thread a full budget, so that a simulated run does not depend on earlier runs.
+#[cfg(feature = "testkit")]
+pub(crate) fn reset() {
+    SENDS.set(0);
+}
+
 thread_local! {
     static SENDS: Cell<u32> = const { Cell::new(0) };
 }

@@ -4,7 +4,7 @@
 //! correlation numbers instead, and an actor looks an ask up when the ask leaves the mailbox. This
 //! also covers a `CANCEL` frame that overtakes its ask.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::Peer;
+use crate::deterministic::HashMap;
 
 /// The cancelled asks of one peer.
 #[derive(Default)]

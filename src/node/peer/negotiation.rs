@@ -20,7 +20,6 @@
 //! accepts.
 
 use std::any::TypeId;
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::RwLock;
@@ -30,6 +29,7 @@ use crate::codec::{
     ANY_REPLY, ANYTHING, Accepted, AreTaken, Bincode, Codec, CodecEntry, CodecRegistry, Encoding,
     MADE, MADE_IN_JSON, Mismatch, RemoteMessage,
 };
+use crate::deterministic::HashMap;
 use crate::event::{RegistryDifference, SchemaMismatch};
 use crate::frame::FrameFault;
 use crate::node::error::TellError;
@@ -154,7 +154,7 @@ impl Negotiation {
         let mismatches: Vec<_> = registry.mismatches(&accepted).collect();
         let difference = difference(registry, &accepted, accepts_unlisted, &mismatches);
         self.has_mismatches.store(!mismatches.is_empty(), Ordering::Release);
-        let choices = HashMap::new();
+        let choices = HashMap::default();
         let is_untyped_caller = accepted.iter().any(|(_, manifest, _)| manifest == ANYTHING);
         let reply_formats = ReplyFormats::from_accepted(&accepted);
         *known =

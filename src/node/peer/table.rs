@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use dashmap::DashMap;
 use dashmap::mapref::entry::Entry;
 use dashmap::mapref::multiple::RefMulti;
 use parking_lot::{Mutex, MutexGuard};
@@ -12,6 +11,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::Peer;
 use crate::address::{Address, Uid, UniqueAddress};
 use crate::association::AssociationState;
+use crate::deterministic::{DashMap, dash_map};
 use crate::node::ask::unanswered::Unanswered;
 use crate::node::observers::Counters;
 
@@ -45,12 +45,12 @@ impl PeerTable {
     /// Creates a table that contains only `local`, the entry for this node itself.
     pub(crate) fn new(local: Peer) -> Self {
         let local = Arc::new(local);
-        let by_address = DashMap::new();
+        let by_address = dash_map();
         by_address.insert(local.address.clone(), Arc::clone(&local));
         Self {
             local,
             by_address,
-            uids: DashMap::new(),
+            uids: dash_map(),
             identity_checks: Mutex::default(),
             evicted: EvictedMetrics::default(),
             reply_overflow: Arc::default(),

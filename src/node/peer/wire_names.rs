@@ -1,7 +1,7 @@
 //! Wire names of untyped messages: validation and interning.
 
 use std::any::TypeId;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 
@@ -42,9 +42,8 @@ pub(crate) fn resolve_reply_name(peer: &Peer, wire_name: &str) -> Result<WireNam
 /// Interns a wire name. The names of typed messages are `'static`, so interned names are leaked,
 /// and their number is limited.
 pub(crate) fn intern_name(wire_name: &str) -> Result<WireName, TellError> {
-    static NAMES: Mutex<Option<HashMap<&'static str, u16>>> = Mutex::new(None);
+    static NAMES: Mutex<BTreeMap<&'static str, u16>> = Mutex::new(BTreeMap::new());
     let mut names = NAMES.lock();
-    let names = names.get_or_insert_with(HashMap::new);
     let (text, form) = match names.get_key_value(wire_name) {
         Some((text, form)) => (*text, *form),
         None => {

@@ -1,8 +1,9 @@
 //! The change log: the latest value of each catalog entry, in the order of the changes.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use super::pdu::{Cursor, Page};
+use crate::deterministic::HashMap;
 use crate::service::state::pdu::{Content, Entry};
 
 /// The state and the key of an entry.
@@ -19,7 +20,7 @@ pub(super) struct ChangeLog {
 impl ChangeLog {
     pub(super) fn new(id: u64) -> Self {
         let head = Cursor { log: id, version: 0 };
-        Self { head, versions: HashMap::new(), by_version: BTreeMap::new(), tombstones: 0 }
+        Self { head, versions: HashMap::default(), by_version: BTreeMap::new(), tombstones: 0 }
     }
 
     pub(super) fn head(&self) -> Cursor {

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 use super::log::{is_tombstone, size_of_entry};
 use super::pdu::{NODE_ENTRY, NodeEntry};
 use crate::address::{Uid, UniqueAddress};
+use crate::deterministic::watch;
 use crate::membership::profile::Profile;
 use crate::service::state::pdu::Entry;
 

@@ -1,6 +1,6 @@
 //! The member's side of the catalog: keeps the change log, and answers clients.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -13,6 +13,7 @@ use super::log::{ChangeLog, EntryId};
 use super::pdu::{CatalogPdu, CatalogReply, Cursor, NODE_ENTRY, NodeEntry};
 use super::{NODES, SERVICE_PATH};
 use crate::address::Address;
+use crate::deterministic::HashSet;
 use crate::membership::{MemberStatus, Phase};
 use crate::node::cluster::Cluster;
 use crate::node::core::Core;
@@ -122,7 +123,7 @@ impl Server {
             }
             self.update(&core).iter().for_each(|client| send_hint(&core, client));
             sleep(MIN_UPDATE_INTERVAL).await;
-            tokio::select! {
+            tokio::select! { biased;
                 Ok(()) = view.changed() => {}
                 () = self.entry_changed.notified() => {}
             }
@@ -150,13 +151,13 @@ impl Server {
         let served = served.get_or_insert_with(|| Served {
             log: ChangeLog::new(core.entropy.next_u64()),
             nodes: BTreeSet::new(),
-            waiting: HashSet::new(),
+            waiting: HashSet::default(),
         });
         let before = served.log.head();
         served.set_nodes(nodes);
         changes.into_iter().for_each(|(value, id)| served.log.record(id, value));
         if served.log.head() == before {
-            HashSet::new()
+            HashSet::default()
         } else {
             std::mem::take(&mut served.waiting)
         }

@@ -8,10 +8,10 @@
 //! A scan clears the due times of its ranges when it begins, and everything that is learned later
 //! only lowers them. A hint that arrives during a scan is therefore never lost.
 
-use std::collections::{HashMap, HashSet};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
+use crate::deterministic::{HashMap, HashSet};
 use crate::store::pending::{BUCKET_SHIFT, DueKey, IMMEDIATE};
 use crate::store::slot_of;
 
@@ -65,7 +65,7 @@ impl Agenda {
             ranges_per_shard: count / usize::from(shard_count),
             shift,
             cursor: 0,
-            busy: HashMap::new(),
+            busy: HashMap::default(),
             max_busy,
         }
     }
@@ -118,7 +118,7 @@ impl Agenda {
     /// passed to [`finish`](Self::finish) or [`fail`](Self::fail).
     pub(super) fn complete(&mut self, scan: &Scan, found: Vec<DueKey>, now: u64) -> Vec<Arc<str>> {
         let mut woken = Vec::new();
-        let mut counts = HashMap::<(usize, bool), usize>::new();
+        let mut counts = HashMap::<(usize, bool), usize>::default();
         for DueKey { key, due } in found {
             let range = usize::from(slot_of(&key) >> self.shift);
             let count = counts.entry((range, due == IMMEDIATE)).or_default();

@@ -3,7 +3,7 @@
 //! The monitor polls every store that the node uses, and covers all kinds that have rows there. A
 //! kind without hosts has no dispatcher, so nothing else would notice its messages.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::kind::Kind;
 use super::pending::{PendingMessages, kinds_in};
 use super::service::KindRegistry;
+use crate::deterministic::HashMap;
 use crate::diagnostic::{Code, Diagnostic, Subject};
 use crate::node::clock::now;
 use crate::node::core::Core;
@@ -103,7 +104,7 @@ impl Monitor {
         kinds: &Arc<KindRegistry>,
     ) -> Vec<(Arc<str>, Diagnostic)> {
         let mut parked = BTreeMap::<Arc<str>, u64>::new();
-        let mut overdue_since = HashMap::new();
+        let mut overdue_since = HashMap::default();
         let mut problems = Vec::new();
         for finding in self.findings.values().flatten() {
             // The lookup also adds a kind that this node has never used to the node's metrics.

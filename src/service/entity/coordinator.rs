@@ -98,10 +98,11 @@ async fn coordinate(
         for ask in asks {
             tracing::trace!(kind = %kind.name, ?ask, "sending shard coordinator request");
             let request = send(Arc::clone(&core), kind.name.to_string(), run, ask);
-            answers.spawn_on(request, &core.tasks.runtime);
+            core.tasks.spawn_in(&mut answers, request);
         }
         *kind.missing.lock() = coordinator.waits_for().cloned().collect();
-        tokio::select! {
+        tokio::select! { biased;
+            _ = tick.tick() => kind.remove_orphans(&core, &members.view, &mut orphans),
             Some(Ok((to, order, answer))) = answers.join_next() => {
                 let answer: Option<EntityAnswer> = answer;
                 if let Some(answer) = answer {
@@ -111,7 +112,6 @@ async fn coordinate(
             _ = changes.changed() => {}
             _ = snapshots.changed() => {}
             () = sleep_until(hold_until) => {}
-            _ = tick.tick() => kind.remove_orphans(&core, &members.view, &mut orphans),
         }
     }
 }

@@ -9,7 +9,6 @@
 //! The dispatcher handles only keys. Each entity reads its own rows between its commits, so no
 //! message is ever queued in memory, and a cancelled reminder cannot reach the handler.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -24,6 +23,7 @@ use super::persistence::{Commit, EntityStore, PersistError};
 use super::runtime::RuntimeControl;
 use super::store_clock::StoreClock;
 use super::{Entity, shard_of};
+use crate::deterministic::HashMap;
 use crate::node::clock::{deadline_after, now};
 use crate::node::core::Core;
 use crate::service::journal::DEFAULT_MAX_ATTEMPTS;
@@ -116,6 +116,19 @@ impl Dispatcher {
         if self.agenda.lock().hint(slot, due) {
             self.changed.notify_one();
         }
+    }
+
+    /// Returns whether the declared schedules of the open shards are in the store.
+    #[cfg(feature = "testkit")]
+    pub(super) fn has_stored_schedules(&self) -> bool {
+        self.unstored.lock().is_empty()
+    }
+
+    /// Scans all ranges again, because the clock has skipped ahead.
+    #[cfg(feature = "testkit")]
+    pub(super) fn refresh(&self) {
+        self.agenda.lock().refresh();
+        self.changed.notify_one();
     }
 
     /// Scans the store and wakes entities, until the node shuts down.
@@ -224,7 +237,11 @@ impl Drop for Ticket {
 
 impl Default for DeliveryOptions {
     fn default() -> Self {
-        Self { max_attempts: DEFAULT_MAX_ATTEMPTS, max_in_flight: 256, schedules: HashMap::new() }
+        Self {
+            max_attempts: DEFAULT_MAX_ATTEMPTS,
+            max_in_flight: 256,
+            schedules: HashMap::default(),
+        }
     }
 }
 

@@ -198,7 +198,7 @@ impl Kind {
             if shards.is_empty() {
                 return;
             }
-            tokio::select! {
+            tokio::select! { biased;
                 () = changed => {}
                 () = sleep_until(deadline) => {}
             }

@@ -4,13 +4,12 @@
 mod readiness;
 mod store_selection;
 
-use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use tokio_util::sync::DropGuard;
 
@@ -26,6 +25,7 @@ use super::runtime::RuntimeControl;
 use super::shard_of;
 use crate::address::{Address, UniqueAddress};
 use crate::codec::Bytes;
+use crate::deterministic::{HashMap, HashSet, watch};
 use crate::diagnostic::Code;
 use crate::entity::pdu::{Cargo, EntityAnswer, Order};
 use crate::entity::{Host, HostStep, Offer, View};
@@ -151,8 +151,8 @@ impl Kind {
             local,
             hosted: None,
             commands: Vec::new(),
-            incoming: HashMap::new(),
-            outgoing: HashSet::new(),
+            incoming: HashMap::default(),
+            outgoing: HashSet::default(),
             published: None,
             is_closed: false,
             synchronized_uid: Arc::default(),
@@ -556,7 +556,7 @@ impl Kind {
                     return;
                 }
                 let mut changes = kind.changes.subscribe();
-                tokio::select! {
+                tokio::select! { biased;
                     _ = changes.changed() => {}
                     // The outbox may have capacity again, or the link may have recovered.
                     () = sleep(FLUSH_RETRY_INTERVAL) => {}

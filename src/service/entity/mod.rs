@@ -50,12 +50,16 @@ mod reference;
 mod routing_table;
 mod runtime;
 mod service;
+#[cfg(feature = "simulation")]
+pub(crate) mod simulation;
 #[cfg(feature = "store")]
 mod standby;
 #[cfg(feature = "store")]
 mod store_clock;
 mod streams;
 mod suspension;
+#[cfg(all(feature = "store", feature = "testkit"))]
+mod timetable;
 #[cfg(doctest)]
 mod type_checks;
 mod typed;
@@ -775,6 +779,8 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         #[cfg(feature = "store")]
         if let Some(dispatcher) = runtime.dispatcher() {
             let delivery = Arc::clone(dispatcher).run(Arc::clone(&core), Arc::clone(&runtime));
+            #[cfg(feature = "testkit")]
+            let delivery = timetable::register_during(&core, kind, delivery);
             let stopped = stopped.clone();
             core.tasks.spawn(async move { _ = stopped.run_until_cancelled(delivery).await });
         }

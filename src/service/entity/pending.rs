@@ -181,8 +181,7 @@ impl PendingMessages {
         if let Some(shared) = self.store.backend().shared() {
             return shared.backlog(&kind).await;
         }
-        let value = self.store.read_local(&self.core, move |tables| tables.backlog(&kind)).await?;
-        Ok(Timed { value, server_time: None })
+        self.store.read_timed(&self.core, move |tables, _| tables.backlog(&kind)).await
     }
 
     async fn list(&self, selection: Selection) -> Result<Vec<ListedRow>, StoreError> {

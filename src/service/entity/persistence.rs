@@ -4,7 +4,6 @@
 mod writes;
 
 use std::any::TypeId;
-use std::collections::HashMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -14,8 +13,8 @@ pub(super) use self::writes::Writes;
 use super::Entity;
 use super::agenda::Scan;
 use super::store_clock::StoreClock;
+use crate::deterministic::HashMap;
 use crate::node::Encoded;
-use crate::node::clock::now;
 use crate::node::core::Core;
 pub(super) use crate::service::journal::Version;
 use crate::service::journal::{Emitter, Store, StoreError};
@@ -73,6 +72,11 @@ impl EntityStore {
         self.store.id()
     }
 
+    #[cfg(feature = "testkit")]
+    pub(super) fn store(&self) -> &Store {
+        &self.store
+    }
+
     pub(super) fn journal(&self, event_type: TypeId) -> Option<&Emitter> {
         self.journals.iter().find(|journal| journal.event_type == event_type)
     }
@@ -123,7 +127,7 @@ impl EntityStore {
         let Scan { ranges, limit, except } = scan;
         let kind = Arc::clone(&self.kind);
         let scan = DueScan { kind, ranges: ranges.clone(), limit: *limit, except: except.clone() };
-        let requested_at = now();
+        let requested_at = clock.instant();
         let found = self.store.due_keys(core, scan).await.map_err(PersistError::from_store)?;
         clock.observe(requested_at, found.server_time);
         Ok(found.value)
@@ -137,7 +141,7 @@ impl EntityStore {
         clock: &StoreClock,
     ) -> Result<DueRows, PersistError> {
         self.claim(shard, entity.number).await?;
-        let requested_at = now();
+        let requested_at = clock.instant();
         let rows = self.store.due_rows(core, &self.kind, &entity.key, clock.now()).await;
         let rows = rows.map_err(PersistError::from_store)?;
         clock.observe(requested_at, rows.server_time);

@@ -403,7 +403,7 @@ impl EntityRef {
         let kind = self.known_kind()?;
         let mut changes = kind.changes.subscribe();
         while now() < deadline && !self.core.tasks.closing.is_cancelled() {
-            changes.borrow_and_update();
+            changes.mark_unchanged();
             // Earlier buffered tells must be sent first.
             if !kind.pending.contains(&self.key) {
                 let is_caller_entity = HANDLING.try_with(|_| ()).is_ok();
@@ -427,7 +427,7 @@ impl EntityRef {
         let linked = peer.linked.notified();
         if !peer.is_linked() {
             peer.request_dial();
-            tokio::select! {
+            tokio::select! { biased;
                 () = linked => {}
                 () = self.changed() => {}
                 () = sleep_until(Some(deadline.min(now() + POLL_INTERVAL))) => {}
@@ -454,7 +454,7 @@ impl EntityRef {
 
     async fn changed(&self) {
         if let Some(kind) = &self.kind {
-            drop(kind.changes.subscribe().changed().await);
+            kind.changes.subscribe().changed().await.ok();
         }
     }
 

@@ -3,7 +3,7 @@
 //! Each host publishes its own shards in the shared state table, and is the authority only for that
 //! entry. If two hosts claim a shard, the host with the higher epoch is the owner.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::shard_of;
 use crate::address::{Address, UniqueAddress};
+use crate::deterministic::HashMap;
 use crate::entity::{Duty, Offer};
 use crate::node::RemoteRef;
 use crate::node::core::Core;
@@ -372,7 +373,7 @@ impl HostStatus {
     }
 
     pub(super) fn with_shards(mut self, shards: impl Iterator<Item = (u16, u64)>) -> Self {
-        let mut by_epoch = HashMap::<u64, Vec<u16>>::new();
+        let mut by_epoch = HashMap::<u64, Vec<u16>>::default();
         shards.for_each(|(shard, epoch)| by_epoch.entry(epoch).or_default().push(shard));
         self.shards = by_epoch.into_iter().collect();
         self.shards.sort_unstable();

@@ -1,14 +1,13 @@
 //! Entity service: a node's registry of entity kinds, its protocol endpoint, and its view of the
 //! cluster.
 
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout_at};
 
 use super::failover_log::FailoverLog;
@@ -19,6 +18,7 @@ use super::suspension::{MembershipGuard, UNCONFIRMED, is_member};
 use super::{gateway, watch_list};
 use crate::address::{Address, UniqueAddress};
 use crate::codec::{Bincode, RemoteMessage};
+use crate::deterministic::{HashMap, watch};
 use crate::diagnostic::{Code, Diagnostic};
 use crate::entity::View;
 use crate::entity::pdu::{Body, EntityAnswer, EntityPdu, Order};
@@ -265,9 +265,9 @@ impl KindRegistry {
         let mut has_cluster = true;
         let mut tick = interval(TICK_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut failovers = HashMap::<Arc<str>, FailoverLog>::new();
+        let mut failovers = HashMap::<Arc<str>, FailoverLog>::default();
         loop {
-            tokio::select! {
+            tokio::select! { biased;
                 changed = view.changed(), if has_cluster => has_cluster = changed.is_ok(),
                 () = self.host_changed.notified() => {}
                 _ = tick.tick() => {}

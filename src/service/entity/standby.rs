@@ -67,7 +67,7 @@ impl Monitor {
         let mut changes = self.kind.changes.subscribe();
         let mut renew_at = Instant::now();
         loop {
-            tokio::select! {
+            tokio::select! { biased;
                 _ = changes.changed() => {}
                 () = sleep_until(renew_at) => {}
             }
@@ -144,7 +144,7 @@ impl Monitor {
             let check = StoreCheck { kind: self.kind.name.to_string() };
             let ask =
                 async move { service?.ask::<_, EntityAnswer>(&check, CHECK_TIMEOUT).await.ok() };
-            answers.spawn_on(ask, &self.core.tasks.runtime);
+            self.core.tasks.spawn_in(&mut answers, ask);
         }
         while let Some(answer) = answers.join_next().await {
             if matches!(answer, Ok(Some(EntityAnswer::Done))) {

@@ -33,8 +33,13 @@ impl StoreClock {
     }
 
     pub(super) fn now(&self) -> u64 {
-        let estimate = self.state.lock().estimate();
+        let estimate = self.state.lock().estimate(self.instant());
         estimate.unwrap_or_else(|| self.wall.ms())
+    }
+
+    /// Returns the monotonic time from which this clock is extrapolated.
+    pub(super) fn instant(&self) -> Instant {
+        self.wall.instant()
     }
 
     /// Returns the difference between the clocks in milliseconds, if it suspends timed messages.
@@ -42,10 +47,12 @@ impl StoreClock {
         self.state.lock().skew
     }
 
-    /// Takes the server's time from the reply to a query that was sent at `requested_at`.
+    /// Takes the server's time from the reply to a query that was sent at the
+    /// [`instant`](Self::instant) `requested_at`.
     pub(super) fn observe(&self, requested_at: Instant, server_time: Option<u64>) {
         let Some(earliest) = server_time else { return };
-        let latest = earliest.saturating_add(elapsed_ms(requested_at) + 1);
+        let instant = self.instant();
+        let latest = earliest.saturating_add(ms_between(requested_at, instant) + 1);
         let host = self.wall.ms();
         let skew = signed(host.clamp(earliest, latest)) - signed(host);
         let mut state = self.state.lock();
@@ -55,23 +62,27 @@ impl StoreClock {
         }
         state.has_agreed |= state.skew.is_none();
         // A slow reply says little about the time, so keep an estimate that is consistent with it.
-        let estimate = state.estimate();
+        let estimate = state.estimate(instant);
         let corrected = estimate.unwrap_or(host).clamp(earliest, latest);
         if estimate != Some(corrected) {
-            state.anchor = Some((now(), corrected));
+            state.anchor = Some((instant, corrected));
         }
     }
 }
 
 impl State {
-    fn estimate(&self) -> Option<u64> {
-        self.anchor.map(|(at, time)| time.saturating_add(elapsed_ms(at)))
+    fn estimate(&self, instant: Instant) -> Option<u64> {
+        self.anchor.map(|(at, time)| time.saturating_add(ms_between(at, instant)))
     }
 }
 
 /// Returns the time since `instant` in milliseconds.
 pub(super) fn elapsed_ms(instant: Instant) -> u64 {
-    u64::try_from(now().saturating_duration_since(instant).as_millis()).unwrap_or(u64::MAX / 2)
+    ms_between(instant, now())
+}
+
+fn ms_between(earlier: Instant, later: Instant) -> u64 {
+    u64::try_from(later.saturating_duration_since(earlier).as_millis()).unwrap_or(u64::MAX / 2)
 }
 
 fn signed(time: u64) -> i64 {

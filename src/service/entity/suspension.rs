@@ -100,7 +100,7 @@ pub(super) async fn is_member(core: &Arc<Core>, others: Vec<UniqueAddress>) -> b
                 answer => answer.ok(),
             }
         };
-        answers.spawn_on(ask, &core.tasks.runtime);
+        core.tasks.spawn_in(&mut answers, ask);
     }
     while let Some(answer) = answers.join_next().await {
         match answer {

@@ -5,7 +5,6 @@
 //! is lost. The watches are therefore stored in the entity's shard. Each watch has a task that
 //! notifies the entity of the termination.
 
-use std::collections::HashMap;
 use std::future::IntoFuture;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +18,7 @@ use super::reference::EntityRef;
 use super::runtime::RuntimeControl;
 use super::service::KindRegistry;
 use crate::codec::{Bincode, Codec};
+use crate::deterministic::HashMap;
 use crate::node::core::Core;
 use crate::node::{Context, Encoded, RemoteRef};
 use crate::service::watch::entity::{EntityWatches, TargetName, deliver_terminated};

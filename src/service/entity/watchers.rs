@@ -1,6 +1,5 @@
 //! Death watch on entities: notifies watchers when an entity terminates.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -9,6 +8,7 @@ use parking_lot::Mutex;
 
 use super::reference::EntityRef;
 use super::service::SERVICE_PATH;
+use crate::deterministic::HashMap;
 use crate::entity::pdu::{Body, EntityAnswer, EntityPdu};
 use crate::node::clock::now;
 use crate::node::{AskError, RemoteRef, ReplyTo};
@@ -123,7 +123,7 @@ impl EntityRef {
                 }
             }
         };
-        tokio::select! {
+        tokio::select! { biased;
             cause = ended => Ok(with_key(Terminated { path, key: None, cause })),
             terminated = owner.watch() => terminated.map(with_key),
         }

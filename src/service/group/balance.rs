@@ -14,11 +14,11 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use tokio::sync::watch;
 use tokio::time::{sleep_until, timeout, timeout_at};
 
 use super::topic::{GroupMember, PendingAskGuard, View};
 use super::{Group, RouteAskError, RouteError};
+use crate::deterministic::watch;
 use crate::event::Reason;
 use crate::node::clock::{deadline_after, now};
 use crate::node::{AskError, TellError};
@@ -210,7 +210,7 @@ impl<'a> Candidates<'a> {
                 // Earlier buffered tells must be sent first.
                 drop(timeout_at(self.deadline.into(), pending.wait_until_empty()).await);
             }
-            self.changes.borrow_and_update();
+            self.changes.mark_unchanged();
             let view = self.group.view();
             match self.connected.take().or_else(|| self.choose(&view)) {
                 Some(member) if self.may_ask(&member, &view) => return Ok(member),

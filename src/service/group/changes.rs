@@ -6,11 +6,11 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
-use tokio::sync::watch;
 use tokio_util::sync::ReusableBoxFuture;
 
 use super::Group;
 use super::topic::Incarnation;
+use crate::deterministic::watch;
 use crate::path::ActorPath;
 
 /// A change in the members of a group.
@@ -81,7 +81,7 @@ impl GroupChanges {
 
 async fn changed(mut changes: watch::Receiver<()>) -> watch::Receiver<()> {
     // An error would mean that the topic was dropped, but this stream keeps the topic alive.
-    drop(changes.changed().await);
+    changes.changed().await.ok();
     changes
 }
 

@@ -286,14 +286,14 @@ impl Group {
     pub async fn when_members(&self, count: usize) -> Result<Vec<ActorPath>, GroupError> {
         let mut changes = self.topic.changes.subscribe();
         loop {
-            changes.borrow_and_update();
+            changes.mark_unchanged();
             let members = self.members();
             if members.len() >= count {
                 return Ok(members);
             }
-            tokio::select! {
-                _ = changes.changed() => {}
+            tokio::select! { biased;
                 () = self.core.tasks.closing.cancelled() => return Err(GroupError::Stopped),
+                _ = changes.changed() => {}
             }
         }
     }

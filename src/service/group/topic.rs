@@ -1,16 +1,15 @@
 //! Group routing state: this node's cached views of a group's members, and the selection of a
 //! member by round-robin, load or key.
 
-use std::collections::HashMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
 
 use super::rendezvous::{KeyMap, spread};
 use crate::address::Uid;
+use crate::deterministic::{HashMap, watch};
 use crate::hash::fnv1a;
 use crate::membership::profile::Profile;
 use crate::node::core::Core;

@@ -20,7 +20,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -32,6 +31,7 @@ use super::status::{DeliveryMode, DeliveryStatus};
 use super::worker_group::GroupScheduler;
 use crate::address::UniqueAddress;
 use crate::backoff::Backoff;
+use crate::deterministic::watch;
 use crate::event::Reason;
 use crate::node::clock::{now, sleep_until};
 use crate::node::core::Core;
@@ -284,7 +284,7 @@ impl Scheduler for SingleFollower {
                 Ok(records) if records.is_empty() => {
                     source.save();
                     source.mark_idle();
-                    tokio::select! {
+                    tokio::select! { biased;
                         changed = commits.changed() => if changed.is_err() { return },
                         () = sleep_until(source.parked_retries.backoff_until) => {}
                     }

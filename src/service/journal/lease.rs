@@ -35,7 +35,7 @@ pub(super) struct FollowerLease {
 impl FollowerLease {
     /// Creates the candidacy, or returns `None` if the store is not shared and no lease is needed.
     pub(super) fn new(source: &Source) -> Option<Self> {
-        let lease = source.store.backend().shared()?.leases();
+        let lease = Arc::new(source.store.is_shared().then(|| source.store.leases())?);
         let Source { core, store, journal, follower, .. } = source;
         let name = format!("follow/{journal}/{follower}");
         let holder = Holder::new(lease, name, &core.address().to_string());
@@ -57,10 +57,7 @@ impl FollowerLease {
                 .holder
                 .acquire(|error| source.enter_standby(error.map(|error| describe(&error))))
                 .await;
-            match self
-                .query(|shared, journal, follower| shared.register_follower(journal, follower))
-                .await
-            {
+            match self.register().await {
                 Ok(number) => source.restart_after(number),
                 Err(error) => {
                     source.enter_standby(Some(error.to_string()));
@@ -69,7 +66,7 @@ impl FollowerLease {
                 }
             }
             let status = Arc::clone(&source.status);
-            tokio::select! {
+            tokio::select! { biased;
                 () = scheduler.run(source) => return,
                 () = self.holder.renew_until_lost(held) => continue,
                 () = self.wait_until_forgotten() => return,
@@ -107,14 +104,36 @@ impl FollowerLease {
     /// Waits until the follower's offset is deleted from the store, which happens if any node calls
     /// `forget`.
     async fn wait_until_forgotten(&self) {
+        // A simulated database stores no follower until the journal has a record.
+        let mut was_stored = self.store.backend().shared().is_some();
         loop {
             sleep(POLL_INTERVAL).await;
-            let confirmed =
-                self.query(|shared, journal, follower| shared.read_confirmed(journal, follower));
-            if confirmed.await == Ok(None) {
-                return;
+            match self.read_confirmed().await {
+                Ok(None) if was_stored => return,
+                confirmed => was_stored |= matches!(confirmed, Ok(Some(_))),
             }
         }
+    }
+
+    /// Stores the follower if it is new, and returns the last record that it has confirmed.
+    async fn register(&self) -> Result<u64, StoreError> {
+        if self.store.backend().shared().is_some() {
+            return self
+                .query(|shared, journal, follower| shared.register_follower(journal, follower))
+                .await;
+        }
+        // All connections of a simulated database share its cache, which is therefore current.
+        let number = self.read_confirmed().await?.unwrap_or(0);
+        let (journal, follower) = (Arc::clone(&self.journal), Arc::clone(&self.follower));
+        self.store.write(vec![WriteOp::Confirm { journal, follower, number, time: 0 }]).await?;
+        Ok(number)
+    }
+
+    async fn read_confirmed(&self) -> Result<Option<u64>, StoreError> {
+        if self.store.backend().shared().is_none() {
+            return Ok(self.store.backend().confirmed(&self.journal, &self.follower));
+        }
+        self.query(|shared, journal, follower| shared.read_confirmed(journal, follower)).await
     }
 
     async fn query<T: Default + Send + 'static>(

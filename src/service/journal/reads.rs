@@ -15,6 +15,12 @@ impl Store {
         core: &Core,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
+        #[cfg(feature = "testkit")]
+        if self.is_inline() {
+            // The callers have no error for a lost request, so the read waits for the outage to end.
+            while self.cross_link(crate::store::Leg::Request).await.is_err() {}
+            return Some(read());
+        }
         let permit = self.read_permit().await?;
         // The thread holds the permit, because it continues if the caller is cancelled.
         core.tasks.run_blocking(move || permit.run(read)).await
@@ -67,8 +73,7 @@ impl Store {
         if let Some(shared) = self.backend().shared() {
             return shared.due_keys(scan).await;
         }
-        let value = self.read_local(core, move |tables| tables.due_keys(&scan)).await?;
-        Ok(Timed { value, server_time: None })
+        self.read_timed(core, move |tables, _| tables.due_keys(&scan)).await
     }
 
     /// Returns the due messages of an entity. A database uses its own clock instead of `now`.
@@ -84,8 +89,22 @@ impl Store {
         if let Some(shared) = self.backend().shared() {
             return shared.due_rows(kind, key).await;
         }
-        let value = self.read_local(core, move |tables| tables.due_rows(&kind, &key, now)).await?;
-        Ok(Timed { value, server_time: None })
+        self.read_timed(core, move |tables, time| tables.due_rows(&kind, &key, time.unwrap_or(now)))
+            .await
+    }
+
+    /// Like [`read_local`](Self::read_local), and also reads the clock of a simulated database.
+    pub(in crate::service) async fn read_timed<T: Send + 'static>(
+        &self,
+        core: &Core,
+        read: impl FnOnce(&RedbBackend, Option<u64>) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<Timed<T>, StoreError> {
+        let store = self.clone();
+        self.read_local(core, move |tables| {
+            let server_time = store.simulated_time();
+            Ok(Timed { value: read(tables, server_time)?, server_time })
+        })
+        .await
     }
 
     pub(in crate::service) async fn read_local<T: Send + 'static>(
@@ -94,7 +113,9 @@ impl Store {
         read: impl FnOnce(&RedbBackend) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
         #[cfg(feature = "testkit")]
-        self.cross_simulated_link().await?;
+        if let Some(tables) = self.backend().local().filter(|_| self.is_inline()) {
+            return self.read_across(|| read(tables)).await;
+        }
         let store = self.clone();
         let read = self.run_blocking(core, move || store.backend().local().map(read)).await;
         read.flatten()

@@ -1,13 +1,14 @@
 //! The journal reader. Records are read in chunks, so memory use does not depend on the length of
 //! the journal.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use super::{Journal, JournalError};
 use crate::codec::RemoteMessage;
+use crate::deterministic::HashMap;
 use crate::format;
 use crate::store::{ReadLimit, RecordStamp, Store, StoreError, StoredRecord, TailedJournal};
 

@@ -15,7 +15,6 @@
 //! The check is repeated for each new incarnation of the journal's node. That node may now run from
 //! a newer file, with records that the restored store lacks.
 
-use std::collections::HashMap;
 use std::future::Future;
 use std::sync::Arc;
 
@@ -24,6 +23,7 @@ use tokio::time::Instant;
 use super::pdu::{Batch, BatchResult, Failure};
 use super::source::Source;
 use crate::address::Uid;
+use crate::deterministic::HashMap;
 use crate::event::Reason;
 use crate::path::ActorPath;
 use crate::store::{Store, Term, WriteOp, key_without_term};

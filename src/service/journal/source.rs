@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -32,6 +31,7 @@ use super::retry::RetryPolicy;
 use super::status::{
     DeliveryMode, DeliveryRegistry, DeliveryStatus, MIN_STALL_DURATION, StallKind,
 };
+use crate::deterministic::watch;
 use crate::event::Reason;
 use crate::format;
 use crate::membership::Phase;

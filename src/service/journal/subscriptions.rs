@@ -8,7 +8,7 @@
 //!
 //! After an entry is evicted, the actor may again receive records whose confirmation was lost.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 #[cfg(feature = "admin")]
@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use super::receive::Subscription;
 use crate::address::Address;
+use crate::deterministic::HashMap;
 use crate::store::{Position, Record, RecordStamp, eq_ignoring_term, key_without_term};
 
 /// The subscriptions of all actors on a node.

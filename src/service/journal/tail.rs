@@ -7,11 +7,11 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_core::Stream;
-use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::{Journal, JournalError, Record, Records};
 use crate::codec::RemoteMessage;
+use crate::deterministic::watch;
 use crate::store::StoreError;
 
 /// A reader that returns the records of a journal in order, and waits for new records. Created by

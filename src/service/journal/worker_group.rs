@@ -8,7 +8,7 @@
 //!            └───────────────────────────────────────────────┘
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -26,6 +26,7 @@ use super::retry::Verdict;
 use super::source::{Scheduler, Source};
 use super::status::DeliveryMode;
 use crate::backoff::Backoff;
+use crate::deterministic::HashMap;
 use crate::node::clock::sleep_until;
 use crate::node::{AskError, RemoteRef};
 use crate::path::ActorPath;
@@ -123,7 +124,7 @@ impl Scheduler for GroupScheduler {
             if self.answers.is_empty() {
                 source.mark_idle();
             }
-            tokio::select! {
+            tokio::select! { biased;
                 Some(Ok((member, answer))) = self.answers.join_next() => {
                     self.on_answer(source, &member, batch_result(answer)).await;
                 }
@@ -139,7 +140,7 @@ impl Scheduler for GroupScheduler {
 impl GroupScheduler {
     pub(super) fn new(group: Group) -> Self {
         let queue = Queue::default();
-        let members = HashMap::new();
+        let members = HashMap::default();
         let answers = JoinSet::new();
         Self {
             group,
@@ -365,7 +366,7 @@ impl GroupScheduler {
             };
             (path, answer)
         };
-        self.answers.spawn_on(answer, &source.core.tasks.runtime);
+        source.core.tasks.spawn_in(&mut self.answers, answer);
     }
 
     /// Processes a member's answer: requeues or parks the unhandled records, and advances the

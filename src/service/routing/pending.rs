@@ -2,7 +2,7 @@
 //! being handed over or an entity whose shard is moving.
 
 use std::borrow::Borrow;
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::hash::Hash;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::message::BufferedTell;
+use crate::deterministic::HashMap;
 use crate::event::Reason;
 use crate::node::core::Core;
 use crate::node::{RemoteRef, TellError};

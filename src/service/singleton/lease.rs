@@ -119,7 +119,7 @@ impl SingletonLease {
         let lost_signal = lost.clone();
         let renewal = self.holder.renew_until_lost(held);
         self.core.tasks.spawn(async move {
-            tokio::select! {
+            tokio::select! { biased;
                 () = stop_requested.cancelled() => {}
                 () = renewal => lost_signal.cancel(),
             }

@@ -11,13 +11,13 @@ mod lease;
 mod run;
 mod service;
 
-use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use self::election::{Answer, Claim};
 pub use self::run::Run;
 use self::service::{SingletonConfig, Singletons};
 use crate::codec::RemoteMessage;
+use crate::deterministic::watch;
 use crate::lease::NodeLease;
 use crate::node::hooks::ServicePlan;
 use crate::node::{Actor, LocalActor, Node, Peers, RegisterError};

@@ -4,13 +4,12 @@
 mod diagnostics;
 mod runs;
 
-use std::collections::HashMap;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use litemap::LiteMap;
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -22,6 +21,7 @@ use super::election::{
 use super::lease::{LeaseEvent, SingletonLease};
 use super::{SingletonError, StartRun};
 use crate::address::{Address, UniqueAddress};
+use crate::deterministic::{HashMap, watch};
 use crate::diagnostic::{Code, Diagnostic};
 use crate::event::Reason;
 use crate::lease::NodeLease;
@@ -195,7 +195,7 @@ impl Singletons {
             starting: None,
             started_at: now(),
             pauses: PauseDetector::start(),
-            waiting_claimants: HashMap::new(),
+            waiting_claimants: HashMap::default(),
             failure: None,
             answers: JoinSet::new(),
         };
@@ -316,7 +316,7 @@ impl Task {
                 started.cancelled().await;
                 *number
             };
-            tokio::select! {
+            tokio::select! { biased;
                 () = self.config.stop.cancelled() => break,
                 event = SingletonLease::next_event(&mut self.lease) => {
                     self.on_lease_event(event).await
@@ -466,7 +466,7 @@ impl Task {
                 };
                 (member, round, answer)
             };
-            self.answers.spawn_on(ask, &self.core.tasks.runtime);
+            self.core.tasks.spawn_in(&mut self.answers, ask);
         }
     }
 

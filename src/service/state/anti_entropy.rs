@@ -13,7 +13,6 @@
 //!     │ ── Missing ──────────────▶ │   the requested entries
 //! ```
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -21,6 +20,7 @@ use super::StateError;
 use super::pdu::{Content, Entry, SharedEntry, StatePdu, SyncStatus};
 use super::table::{BUCKETS, Difference, Merged, Table};
 use crate::address::Address;
+use crate::deterministic::HashMap;
 use crate::node::clock::Moment;
 use crate::settings::{PushTo, StateSettings};
 
@@ -59,7 +59,7 @@ impl Replicator {
         Self {
             unpushed: Vec::new(),
             busy_until: None,
-            pending: HashMap::new(),
+            pending: HashMap::default(),
             max_pending: settings.max_entries,
             table: Table::new(settings),
         }

@@ -6,11 +6,12 @@
 //! again. Each node therefore remembers expired tombstones for some minutes, and corrects any
 //! member that sends either kind of entry.
 
-use std::collections::{HashMap, VecDeque};
-use std::hash::{BuildHasher, RandomState};
+use std::collections::VecDeque;
+use std::hash::BuildHasher;
 use std::time::{Duration, Instant};
 
 use super::pdu::{Content, Entry};
+use crate::deterministic::{HashKeys, HashMap};
 
 /// Recently expired tombstones, indexed by the hash of the state name and key.
 #[derive(Debug, Default)]
@@ -18,7 +19,7 @@ pub(super) struct ExpiredTombstones {
     tombstones: HashMap<u64, Tombstone>,
     /// The expiries, oldest first.
     order: VecDeque<Expiry>,
-    hasher: RandomState,
+    hasher: HashKeys,
 }
 
 #[derive(Debug, Clone, Copy)]

@@ -5,7 +5,7 @@
 //! only just compared its table. The next comparison may be seconds away, and until then the member
 //! cannot find a new group member or an entity's host.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,6 +13,7 @@ use super::anti_entropy::MAX_PUSH_BYTES;
 use super::pdu::{Entry, SharedEntry, StatePdu};
 use super::table::Table;
 use crate::address::UniqueAddress;
+use crate::deterministic::HashSet;
 
 /// The latest writes of this node, and the members to which the writes were offered.
 #[derive(Debug, Default)]
@@ -62,7 +63,7 @@ impl RecentWrites {
             is_up(node) && self.up.insert(node.clone()) && !were_up.contains(node)
         };
         let local_came_up = has_come_up(local);
-        let mut missed = HashSet::new();
+        let mut missed = HashSet::default();
         for member in members {
             if has_come_up(&member) || local_came_up || !known.contains(&member) {
                 missed.insert(member.clone());

@@ -1,6 +1,5 @@
 //! Shared state service: guards the `Replicator` state machine with a lock and performs its I/O.
 
-use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -16,6 +15,7 @@ use super::recent::RecentWrites;
 use super::{Members, NotReached, Reached, StateError};
 use crate::address::{Address, UniqueAddress};
 use crate::backoff::Backoff;
+use crate::deterministic::HashSet;
 use crate::membership::{MemberStatus, Phase};
 use crate::node::clock::{WallClock, now};
 use crate::node::cluster::{Cluster, ClusterView};
@@ -135,7 +135,7 @@ impl StateService {
         wait: Duration,
     ) -> Result<Reached, NotReached> {
         let start = now();
-        let mut acknowledged = HashSet::from([core.local()]);
+        let mut acknowledged = HashSet::from_iter([core.local()]);
         loop {
             let members = self.other_members(&[]).into_iter();
             let (confirmed, unconfirmed): (Vec<_>, Vec<_>) =
@@ -370,10 +370,10 @@ impl StateService {
         let mut recent = RecentWrites::default();
         view.mark_changed();
         loop {
-            let (mut is_round, has_changed) = tokio::select! {
-                () = self.written.notified() => (false, false),
+            let (mut is_round, has_changed) = tokio::select! { biased;
                 _ = round.tick() => (true, false),
                 Ok(()) = view.changed() => (false, true),
+                () = self.written.notified() => (false, false),
             };
             let Some(core) = self.core.upgrade() else { return };
             if has_changed {
@@ -476,7 +476,7 @@ async fn store_on(
             let status = to?.ask::<_, SyncStatus>(&store, wait).await;
             status.is_ok_and(|status| status.remote_has_all).then_some(member)
         };
-        asks.spawn_on(ask, &core.tasks.runtime);
+        core.tasks.spawn_in(&mut asks, ask);
     }
     let deadline = tokio::time::Instant::now() + wait;
     while acknowledged.len() < wanted {

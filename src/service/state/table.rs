@@ -7,13 +7,14 @@
 //! entry hashes in the buckets that differ. Comparing identical tables therefore costs a single
 //! number, and finding a missed write costs a few kilobytes.
 
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::StateError;
 use super::expired::ExpiredTombstones;
 use super::pdu::{COUNTER_BITS, Content, Entry};
+use crate::deterministic::{HashMap, HashSet};
 use crate::hash::fnv1a;
 use crate::node::clock::Moment;
 use crate::settings::StateSettings;
@@ -59,7 +60,7 @@ pub(super) struct Difference {
 impl Table {
     pub(super) fn new(limits: StateSettings) -> Self {
         Self {
-            states: HashMap::new(),
+            states: HashMap::default(),
             by_hash: BTreeMap::new(),
             checksums: vec![0; BUCKETS],
             tombstones: VecDeque::new(),

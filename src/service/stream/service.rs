@@ -1,6 +1,5 @@
 //! Stream service: the table of the streams that this node produces.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +9,7 @@ use tokio::time::sleep;
 use super::pdu::{PullReply, StreamOpened, StreamPdu};
 use super::producer::Producer;
 use crate::address::Address;
+use crate::deterministic::HashMap;
 use crate::node::cluster::Cluster;
 use crate::node::core::Core;
 use crate::node::mailbox::route::Acceptor;

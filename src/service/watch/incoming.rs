@@ -1,9 +1,9 @@
 //! Incoming watches: tracks which watchers to notify when a local actor terminates.
 
-use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use crate::address::Address;
+use crate::deterministic::{HashMap, HashSet};
 use crate::node::mailbox::directory::RegistrationState;
 use crate::path::ActorPath;
 

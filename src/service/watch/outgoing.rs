@@ -1,7 +1,7 @@
 //! Outgoing watches: tracks the actors that this node watches, and derives terminations from link
 //! state and cluster membership.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 use super::pdu::WatchPdu;
 use super::{Cause, Terminated};
 use crate::address::{Address, Uid, UniqueAddress};
+use crate::deterministic::HashMap;
 use crate::path::ActorPath;
 
 /// The outgoing watches of this node.

@@ -1,11 +1,11 @@
 //! Metadata cache for the journals that this node uses. The server may have newer values.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
 
 use super::PostgresBackend;
+use crate::deterministic::HashMap;
 use crate::store::backend::{JournalCache, JournalInfo};
 
 /// The metadata most recently received from the server.
@@ -105,7 +105,7 @@ impl MetadataCache {
                 return true;
             }
             // Only the followers of open journals are refreshed.
-            journal.confirmed = HashMap::new();
+            journal.confirmed = HashMap::default();
             closed += 1;
             closed <= MAX_CLOSED
         });

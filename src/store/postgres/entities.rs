@@ -71,7 +71,7 @@ impl PostgresBackend {
         let backend = Arc::clone(self);
         // The timeout runs on the store's runtime, because the caller's clock may be paused.
         self.runtime.spawn(async move {
-            let result = tokio::select! {
+            let result = tokio::select! { biased;
                 result = timeout(OUTAGE_TIMEOUT, R::queue(&backend).submit(request)) => result,
                 () = sender.closed() => return,
             };

@@ -1,6 +1,5 @@
 //! Leases stored in PostgreSQL. Expiry is based on the server's clock.
 
-use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +14,7 @@ use super::batch::escape;
 use super::link::{Arg, Failure, number};
 use super::pool::Connection;
 use super::reads::unescape;
+use crate::deterministic::HashMap;
 use crate::lease::{Lease, LeaseError, Taken};
 use crate::store::{StoreError, recv_from_thread};
 

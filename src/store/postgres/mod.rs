@@ -42,7 +42,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle};
-use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio::time::{sleep, timeout_at};
 use tokio_postgres::Row;
 
@@ -60,6 +60,7 @@ use super::health::Health;
 use super::pending::DueScan;
 use super::{Inner, Journals, Store, StoreError, WRITE_QUEUE_CAPACITY};
 use crate::backoff::Backoff;
+use crate::deterministic::watch;
 use crate::store::recv_from_thread;
 
 /// The state of a PostgreSQL store in this process, shared by the store's tasks.
@@ -200,7 +201,7 @@ fn run(
                 backend.closed.notified().await;
                 sleep(CLOSE_TIMEOUT).await;
             };
-            tokio::select! {
+            tokio::select! { biased;
                 () = Writer::new(Arc::clone(&backend), writes, commits, journals, link).run() => {}
                 // The remaining writes are best-effort, and their data can be reconstructed.
                 () = closed => {}

@@ -63,7 +63,7 @@ impl PostgresBackend {
         let (mut sender, receiver) = oneshot::channel();
         let backend = Arc::clone(self);
         self.runtime.spawn(async move {
-            let _permit = tokio::select! {
+            let _permit = tokio::select! { biased;
                 permit = backend.read_permits.acquire() => permit,
                 () = sender.closed() => return,
             };

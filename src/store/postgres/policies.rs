@@ -3,11 +3,12 @@
 //! A policy outlives the handles of its journal, and other nodes may still append to that journal.
 //! Each check costs a query, so closed journals are checked round-robin, a fixed number per round.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::mem;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use crate::deterministic::HashSet;
 use crate::store::Retention;
 
 /// The policies other than [`Retention::All`], by journal.
@@ -83,7 +84,7 @@ mod tests {
         }
         let open = || vec![Arc::clone(&names[0])];
         assert_eq!(policies.next_round(open()).len(), 100, "all journals were recently in use");
-        let mut checked = HashSet::new();
+        let mut checked = HashSet::default();
         for _ in 0..names.len().div_ceil(CLOSED_PER_ROUND) {
             let round = policies.next_round(open());
             assert_eq!(round.len(), 1 + CLOSED_PER_ROUND);

@@ -1,10 +1,8 @@
 //! Change polling: detects writes by other nodes to the journals that are in use on this node.
 
-use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::PostgresBackend;
@@ -12,6 +10,7 @@ use super::batch::escape;
 use super::link::{Arg, number};
 use super::reads::unescape;
 use super::target::QUERY_TIMEOUT;
+use crate::deterministic::{HashMap, watch};
 use crate::store::Journals;
 use crate::store::backend::{DELETED_FORMAT, JournalCache};
 
@@ -24,7 +23,7 @@ pub(super) async fn run(
 ) {
     let mut last_poll = None::<Instant>;
     let mut last_eviction = Instant::now();
-    let mut lasts = HashMap::new();
+    let mut lasts = HashMap::default();
     while let Some(registry) = journals.upgrade() {
         let followed = registry.followed();
         if !followed.is_empty() && backend.poll_records(&followed, &registry, &mut lasts).await {
@@ -121,7 +120,7 @@ impl PostgresBackend {
         }
         let Ok(rows) = self.rows(FOLLOWERS, vec![names_arg(journals)]).await else { return };
         let mut confirmed: HashMap<String, HashMap<Arc<str>, u64>> =
-            firsts.iter().map(|row| (unescape(row.get(0)), HashMap::new())).collect();
+            firsts.iter().map(|row| (unescape(row.get(0)), HashMap::default())).collect();
         for row in &rows {
             let followers = confirmed.entry(unescape(row.get(0))).or_default();
             followers.insert(unescape(row.get(1)).into(), number(row, 2));

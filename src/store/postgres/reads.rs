@@ -1,6 +1,5 @@
 //! Read queries of the PostgreSQL backend. Each read is a single call to the server.
 
-use std::collections::HashMap;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
@@ -17,6 +16,7 @@ use super::polling::names_arg;
 use super::target::QUERY_TIMEOUT;
 use super::{OUTAGE_TIMEOUT, PostgresBackend};
 use crate::codec::Bytes;
+use crate::deterministic::HashMap;
 use crate::lease::Lease;
 use crate::store::backend::{Backend, LogStorage, OffsetStorage, SharedBackend};
 use crate::store::health::Health;
@@ -190,11 +190,11 @@ impl LogStorage for Arc<PostgresBackend> {
 impl OffsetStorage for Arc<PostgresBackend> {
     fn positions(&self) -> HashMap<Arc<str>, Position> {
         // Positions are read individually, when an actor receives its first records.
-        HashMap::new()
+        HashMap::default()
     }
 
     fn exact_positions(&self) -> HashMap<String, u64> {
-        HashMap::new()
+        HashMap::default()
     }
 
     fn retry_generation(&self) -> u64 {

@@ -80,7 +80,7 @@ pub(super) async fn run(backend: Arc<PostgresBackend>, journals: Weak<Journals>)
             next_round = Instant::now() + interval;
         }
         next_round = next_round.min(Instant::now() + interval);
-        tokio::select! {
+        tokio::select! { biased;
             () = sleep_until(next_round) => {}
             () = backend.retention.changed.notified() => {}
         }

@@ -4,7 +4,6 @@
 //! `tables.sql` represents the parts of a journal in the same way as `redb/version_vector.rs` does
 //! for files.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use tokio_postgres::Row;
@@ -13,6 +12,7 @@ use super::PostgresBackend;
 use super::batch::escape;
 use super::link::{Arg, number};
 use crate::codec::Bytes;
+use crate::deterministic::HashMap;
 use crate::store::backend::SyncStorage;
 use crate::store::delta::DeltaRecord;
 use crate::store::delta::{MAX_RECORD_NUMBER, RecordId};
@@ -65,7 +65,7 @@ impl SyncStorage for Arc<PostgresBackend> {
             Arg::count(max_bytes),
         ];
         let mut deltas = Vec::<PartDelta>::new();
-        let mut last_ids = HashMap::new();
+        let mut last_ids = HashMap::default();
         for row in self.query(DELTAS, args)? {
             let part = parse_part(&row);
             let id = RecordId { number: number(&row, 3), time: number(&row, 4) };

@@ -12,13 +12,13 @@
 //! call on the server before sending the next call. Otherwise an old entity state could overwrite a
 //! newer state.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TryRecvError;
-use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout, timeout_at};
 
 use super::batch::{Batch, QueuedWrite};
@@ -26,6 +26,7 @@ use super::link::{Arg, Failure};
 use super::pool::Connection;
 use super::target::QUERY_TIMEOUT;
 use super::{BACKOFF, OUTAGE_TIMEOUT, PostgresBackend};
+use crate::deterministic::{HashMap, watch};
 use crate::store::backend::JournalCache;
 use crate::store::op::CoalescingKey;
 use crate::store::{Journals, Outcome, StoreError, WRITE_QUEUE_CAPACITY, Write, WriteOp};
@@ -79,7 +80,7 @@ impl Writer {
             id,
             call_number: 0,
             abandoned: None,
-            deferred: HashMap::new(),
+            deferred: HashMap::default(),
         }
     }
 
@@ -106,7 +107,7 @@ impl Writer {
             if !self.is_open {
                 return false;
             }
-            tokio::select! {
+            tokio::select! { biased;
                 write = self.writes.recv() => self.enqueue(write),
                 () = sleep(IDLE_RETRY_INTERVAL), if !self.deferred.is_empty() => return true,
                 () = revoke_until_writable(&self.backend, &self.id, self.abandoned) => {

@@ -9,6 +9,7 @@ use super::schema::{DbError, RecordHeader, SNAPSHOTS};
 use super::schema_hashes::{AnnotatedValue, SNAPSHOT_SCHEMAS};
 use super::skipped::SKIPPED;
 use super::writer::{Tail, WriteTables, Writer};
+use crate::deterministic::random_u64;
 use crate::store::clock::wall_micros;
 use crate::store::{FormatName, Outcome, Position, RecordStamp, WriteOp, snapshot_follower};
 
@@ -286,7 +287,7 @@ impl Writer {
         let is_ahead = warn_if_clock_behind(journal, clock_lag, false);
         // Copies of a file are distinguished by their timestamps. While the clock is behind, all
         // copies would choose the same next timestamp, so add a random offset.
-        let jitter = if clock_lag > 0 { fastrand::u64(..MAX_TIMESTAMP_JITTER_MICROS) } else { 0 };
+        let jitter = if clock_lag > 0 { random_u64() % MAX_TIMESTAMP_JITTER_MICROS } else { 0 };
         let tail = Tail {
             journal: number,
             last,

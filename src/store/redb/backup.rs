@@ -1,6 +1,5 @@
 //! Online backups: copying a store while the store remains in use.
 
-use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
@@ -12,6 +11,7 @@ use super::copy::{next_batch, write_batch};
 use super::io::disk::{Disk, fsync_parent, with_suffix};
 use super::recovery::State;
 use super::schema::RedbBackend;
+use crate::deterministic::HashMap;
 use crate::files::private_options;
 use crate::store::StoreError;
 
@@ -43,7 +43,7 @@ impl RedbBackend {
     }
 
     fn copy_to(&self, copy: &Self, is_wanted: &dyn Fn() -> bool) -> Result<(), StoreError> {
-        let mut last_copied = HashMap::new();
+        let mut last_copied = HashMap::default();
         let mut copy_all = || {
             // Read from a snapshot, so that concurrent appends cannot prolong the backup forever.
             let source = self.begin_verified_read()?;

@@ -1,6 +1,5 @@
 //! In-memory metadata cache, which answers queries without blocking on the disk.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -15,6 +14,7 @@ use super::schema::{
     RedbBackend, journal_number,
 };
 use super::schema_hashes::read_format;
+use crate::deterministic::HashMap;
 use crate::store::backend::{DELETED_FORMAT, JournalCache, JournalInfo};
 use crate::store::{Position, RecordStamp, WriteOp, snapshot_follower};
 
@@ -228,7 +228,7 @@ impl JournalInfo {
         let last = range.next_back().transpose()?.map(|(key, _)| key.value().1);
         let last = last.or(first).unwrap_or(0);
         let first = first.unwrap_or(1);
-        let mut confirmed = HashMap::new();
+        let mut confirmed = HashMap::default();
         for entry in read.open_table(CONFIRMED)?.range((number, "")..(number + 1, ""))? {
             let (key, number) = entry?;
             confirmed.insert(key.value().1.into(), number.value());

@@ -7,7 +7,6 @@
 //! record batches ─▶ sibling file ─ other tables ─▶ replaces the current file
 //! ```
 
-use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 
 use redb::{Database, ReadTransaction, ReadableTable, ReadableTableMetadata};
@@ -18,6 +17,7 @@ use super::parked::{PARKED, open_optional};
 use super::pending::PENDING;
 use super::schema::{DbError, JOURNALS, RECORDS, RecordHeader, RedbBackend};
 use super::writer::{RESERVE_BYTES, Writer};
+use crate::deterministic::HashMap;
 use crate::store::StoreError;
 
 /// The schedule and progress of compaction.
@@ -110,7 +110,7 @@ impl Writer {
         backend.begin_verified_read()?;
         // The new file may need the reserved space.
         backend.release_reserve()?;
-        Ok(Some(Compaction { target: backend.create_sibling()?, last_copied: HashMap::new() }))
+        Ok(Some(Compaction { target: backend.create_sibling()?, last_copied: HashMap::default() }))
     }
 }
 

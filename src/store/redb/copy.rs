@@ -6,8 +6,6 @@
 //! record batches ─▶ copy ◀─ other tables, with the last batch
 //! ```
 
-use std::collections::HashMap;
-
 use redb::{Key, ReadTransaction, ReadableTable, TableDefinition, Value, WriteTransaction};
 
 use super::ages::{AGE_MARKS, CLOCK_SAMPLES};
@@ -24,6 +22,7 @@ use super::schema_hashes::{SNAPSHOT_SCHEMAS, STATE_SCHEMAS};
 use super::skipped::SKIPPED;
 use super::terms::TERMS;
 use super::version_vector::{PARTS, RUNS};
+use crate::deterministic::HashMap;
 use crate::store::StoreError;
 
 /// A batch of raw records, keyed by journal and record number.

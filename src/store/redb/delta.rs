@@ -10,13 +10,14 @@
 //! ```
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, HashMap};
+use std::collections::BinaryHeap;
 
 use redb::Range;
 
 use super::schema::{DbError, RecordHeader, check_contiguous, corrupted};
 use super::version_vector::{JournalView, Run};
 use crate::codec::Bytes;
+use crate::deterministic::HashMap;
 use crate::store::delta::{DeltaRecord, RecordId};
 use crate::store::{PartDelta, VersionEntry};
 

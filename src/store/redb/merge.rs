@@ -26,7 +26,7 @@
 //! copy:     A1 A2 A3 F4 A4 A5       {A: 5, F: 4}, continues with F5
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use redb::{ReadableTable, Table, WriteTransaction};
@@ -34,6 +34,7 @@ use redb::{ReadableTable, Table, WriteTransaction};
 use super::schema::DbError;
 use super::version_vector::{LOCAL_PART, PARTS, Part, RUNS, Run, read_parts, time_of};
 use super::writer::{Tail, WriteTables, Writer};
+use crate::deterministic::{HashMap, HashSet};
 use crate::store::delta::{MAX_RECORD_NUMBER, RecordId};
 use crate::store::{Outcome, PartDelta, fork_part_id, fork_start};
 

@@ -15,6 +15,8 @@ mod delta;
 mod entities;
 mod exact;
 mod gaps;
+#[cfg(feature = "testkit")]
+mod inline_writer;
 mod integrity;
 mod io;
 mod log;
@@ -38,6 +40,8 @@ mod version_vector;
 mod watchdog;
 mod writer;
 
+#[cfg(feature = "testkit")]
+pub(super) use self::inline_writer::InlineWriter;
 #[cfg(test)]
 pub(crate) use self::positions::tests::excess_positions;
 pub(crate) use self::schema::RedbBackend;

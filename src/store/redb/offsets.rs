@@ -1,7 +1,6 @@
 //! Consumer offsets: reads of the followers' offsets, their parked records, and the positions of
 //! local actors.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -11,6 +10,7 @@ use super::parked::{ACKS, PARKED, RETRIES, open_optional};
 use super::schema::{DbError, RedbBackend, journal_number};
 use super::skipped::SKIPPED;
 use crate::codec::Bytes;
+use crate::deterministic::HashMap;
 use crate::store::backend::{JournalCache, LogStorage, OffsetStorage};
 use crate::store::{
     LaggingFollower, ParkedEntry, ParkedRun, Position, Progress, ReadLimit, Record, RecordStamp,
@@ -24,7 +24,7 @@ impl OffsetStorage for RedbBackend {
 
     fn exact_positions(&self) -> HashMap<String, u64> {
         let metadata = self.cache.read();
-        let mut latest = HashMap::<String, (u64, &Arc<str>, u64)>::new();
+        let mut latest = HashMap::<String, (u64, &Arc<str>, u64)>::default();
         for (key, Position { last: RecordStamp { time, number }, .. }) in &metadata.positions {
             let Some(base_key) = key_without_term(key) else { continue };
             let last = latest.entry(base_key).or_insert((*time, key, *number));

@@ -9,7 +9,6 @@
 //! Earlier releases would drop these tables when they compact or back up the file. The first row
 //! therefore raises the format version, and a file without rows stays at format 2.
 
-use std::collections::HashSet;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
@@ -18,6 +17,7 @@ use redb::{ReadableTable, Table, TableDefinition, WriteTransaction};
 use super::parked::open_optional;
 use super::schema::{ABOUT, DbError, FORMAT_VERSION, RedbBackend, corrupted};
 use super::writer::WriteTables;
+use crate::deterministic::HashSet;
 use crate::store::pending::{
     BUCKET_SHIFT, DueKey, DueRows, DueScan, IMMEDIATE, PARKED, PendingChange, PendingRow,
     RowStatus, SCHEDULE_NAME, bucket_of,

@@ -43,6 +43,18 @@ impl RedbBackend {
         self.read_pending(|tables| tables.backlog(kind))
     }
 
+    /// Returns every stored message, with its kind.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn all_pending(&self) -> Result<Vec<(String, ListedRow)>, StoreError> {
+        self.read_pending(|tables| {
+            let rows = tables.rows.range::<RowKey<'_>>(..)?.map(|entry| {
+                let (row_key, value) = entry?;
+                Ok((row_key.value().0.to_owned(), listed(row_key.value(), value.value())))
+            });
+            rows.collect()
+        })
+    }
+
     /// Runs `read`, or returns the default if the file has never held a stored message.
     fn read_pending<T: Default>(
         &self,

@@ -8,12 +8,12 @@
 //! transactions are never evicted, just like the data committed with them.
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
 
 use redb::ReadableTable;
 
 use super::schema::DbError;
 use super::writer::{WriteTables, Writer};
+use crate::deterministic::HashMap;
 use crate::store::clock::wall_micros;
 use crate::store::position::{MAX_POSITION_BYTES_PER_ACTOR, POSITION_OVERHEAD_BYTES, warn_evicted};
 
@@ -28,7 +28,7 @@ impl Writer {
         // Evict future timestamps first, or such positions would never be evicted.
         let now = wall_micros();
         positions.sort_by_key(|(_, time)| (*time > now, Reverse(*time)));
-        let mut used_bytes = HashMap::<_, usize>::new();
+        let mut used_bytes = HashMap::<_, usize>::default();
         let mut count = 0;
         for (key, _) in &positions {
             if tables.exact_table()?.get(&**key)?.is_some() {

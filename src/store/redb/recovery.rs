@@ -35,6 +35,7 @@ use super::schema::{
     RECORDS, RedbBackend, SNAPSHOTS,
 };
 use super::version_vector::{PARTS, RUNS};
+use crate::deterministic::fill_random;
 use crate::files::private_options;
 use crate::store::StoreError;
 
@@ -512,9 +513,8 @@ fn initialize(database: &Database) -> Result<(), DbError> {
         about.insert("version", &BASE_FORMAT_VERSION.to_le_bytes()[..])?;
         let has_id = about.get("id")?.is_some_and(|id| id.value().iter().any(|byte| *byte != 0));
         if !has_id {
-            // The ID distinguishes stores, so use the operating system's random source.
             let mut id = [0; 16];
-            getrandom::fill(&mut id).map_err(io::Error::other)?;
+            fill_random(&mut id)?;
             about.insert("id", &id[..])?;
         }
         write.open_table(JOURNALS)?;

@@ -1,6 +1,5 @@
 //! Journal retention: deletes expired records incrementally, during commits and on a timer.
 
-use std::collections::HashSet;
 use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,6 +8,7 @@ use redb::ReadableTable;
 
 use super::schema::{DbError, RecordHeader};
 use super::writer::{RetentionCheckpoint, Tail, WriteTables, Writer};
+use crate::deterministic::HashSet;
 use crate::store::{Retention, Write, WriteOp, clock};
 
 impl Writer {
@@ -63,7 +63,7 @@ impl Writer {
         }
         // Any other write, such as a confirmation, may have made records removable.
         self.schedule_retention_check(now, RETENTION_INTERVAL);
-        let mut written = HashSet::new();
+        let mut written = HashSet::default();
         for op in writes.iter().flat_map(|write| &write.ops) {
             if let WriteOp::Append { journal, .. }
             | WriteOp::Merge { journal, .. }

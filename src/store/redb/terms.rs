@@ -10,12 +10,11 @@
 //!
 //! Records before the first term use the store ID as their term ID.
 
-use std::io;
-
 use redb::{ReadableTable, TableDefinition};
 
 use super::schema::DbError;
 use super::writer::{Tail, WriteTables, Writer};
+use crate::deterministic::fill_random;
 
 pub(super) const TERMS: TableDefinition<'_, (u32, u64), u128> = TableDefinition::new("terms");
 
@@ -28,7 +27,7 @@ impl Writer {
     ) -> Result<(), DbError> {
         if self.term == 0 {
             let mut random = [0; 8];
-            getrandom::fill(&mut random).map_err(io::Error::other)?;
+            fill_random(&mut random)?;
             self.term = self.store & STORE_ID_MASK | u128::from(u64::from_le_bytes(random));
         }
         let mut terms = tables.transaction.open_table(TERMS)?;

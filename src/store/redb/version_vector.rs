@@ -13,12 +13,13 @@
 //! All records after the last run implicitly belong to the local part, so an append need not update
 //! either table.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use redb::{Database, ReadOnlyTable, ReadableTable, TableDefinition};
 
 use super::delta::DeltaRange;
 use super::schema::{DbError, RECORDS, RecordHeader, RedbBackend, journal_number};
+use crate::deterministic::HashMap;
 use crate::store::backend::SyncStorage;
 use crate::store::delta::RecordId;
 use crate::store::{PartDelta, StoreError, VersionEntry};

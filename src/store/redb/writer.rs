@@ -1,7 +1,6 @@
 //! Writer thread with group commit: all writes queued since the previous commit share a
 //! transaction.
 
-use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,7 +8,7 @@ use std::time::{Duration, Instant};
 use std::{mem, slice, thread};
 
 use redb::{Database, Table, WriteTransaction};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 use super::ages::{Ages, WallClockBounds};
 use super::compaction::CompactionState;
@@ -22,6 +21,7 @@ use super::schema::{
     RedbBackend,
 };
 use super::watchdog::StallWatchdog;
+use crate::deterministic::{HashMap, HashSet, watch};
 use crate::store::clock::now;
 use crate::store::op::CoalescingKey;
 use crate::store::{
@@ -142,7 +142,7 @@ pub(in crate::store) fn run(
     mut writes: mpsc::Receiver<Write>,
     commits: watch::Sender<u64>,
 ) {
-    let mut writer = Writer { store: backend.id, registry, commits, ..Writer::default() };
+    let mut writer = Writer::new(backend, registry, commits);
     let mut batch = Vec::new();
     let mut previous_len = 0;
     let stall_reason = "a write has taken more than 10 s; the disk is unresponsive or very slow";
@@ -185,13 +185,21 @@ fn gather(writes: &mut mpsc::Receiver<Write>, batch: &mut Vec<Write>, previous_l
 }
 
 impl Writer {
+    pub(super) fn new(
+        backend: &RedbBackend,
+        registry: Arc<Journals>,
+        commits: watch::Sender<u64>,
+    ) -> Self {
+        Self { store: backend.id, registry, commits, ..Self::default() }
+    }
+
     /// Schedules the sealing commit.
     pub(super) fn schedule_seal(&mut self, backend: &RedbBackend) {
         self.seal_at = backend.disk.seal_delay().map(|delay| now() + delay);
     }
 
     /// Returns the deadline of the next retention check or sealing commit.
-    fn next_deadline(&self) -> Option<Instant> {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.next_retention_check.into_iter().chain(self.seal_at).min()
     }
 

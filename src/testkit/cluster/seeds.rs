@@ -25,8 +25,18 @@ impl Seeds {
     /// Panics if a variable is not a valid number or range.
     #[must_use]
     pub fn from_environment(count: u64) -> Self {
+        Self::from_environment_or(0..count)
+    }
+
+    pub(in crate::testkit) fn from_environment_or(default: Range<u64>) -> Self {
         let seeds = env_value("TELLWIRE_SEEDS").map(|text| parse_range("TELLWIRE_SEEDS", &text));
-        Self::select(count, seeds, env_number("TELLWIRE_SEED"))
+        Self::select(default, seeds, env_number("TELLWIRE_SEED"))
+    }
+
+    /// Returns the seeds as a range.
+    #[must_use]
+    pub fn range(self) -> Range<u64> {
+        self.0
     }
 
     /// Returns the number of trace lines to show in a failure report.
@@ -35,10 +45,10 @@ impl Seeds {
         lines.unwrap_or(DEFAULT_TRACE_LINES)
     }
 
-    fn select(count: u64, seeds: Option<Range<u64>>, single_seed: Option<u64>) -> Self {
+    fn select(default: Range<u64>, seeds: Option<Range<u64>>, single_seed: Option<u64>) -> Self {
         match single_seed {
             Some(seed) => Self(seed..seed.saturating_add(1)),
-            None => Self(seeds.unwrap_or(0..count)),
+            None => Self(seeds.unwrap_or(default)),
         }
     }
 
@@ -75,7 +85,9 @@ fn parse_range(variable: &str, text: &str) -> Range<u64> {
 }
 
 fn parse_number(variable: &str, text: &str) -> u64 {
-    text.parse().unwrap_or_else(|_| panic!("invalid {variable} value {text:?}; expected a number"))
+    text.trim()
+        .parse()
+        .unwrap_or_else(|_| panic!("invalid {variable} value {text:?}; expected a number"))
 }
 
 /// The default number of trace lines in a failure report.
@@ -87,9 +99,9 @@ mod tests {
 
     #[test]
     fn single_seed_overrides_range_and_range_overrides_default() {
-        assert_eq!(Seeds::select(3, None, None), Seeds(0..3));
-        assert_eq!(Seeds::select(3, Some(0..9), None), Seeds(0..9));
-        assert_eq!(Seeds::select(3, Some(0..9), Some(7)), Seeds(7..8));
+        assert_eq!(Seeds::select(0..3, None, None), Seeds(0..3));
+        assert_eq!(Seeds::select(0..3, Some(0..9), None), Seeds(0..9));
+        assert_eq!(Seeds::select(0..3, Some(0..9), Some(7)), Seeds(7..8));
     }
 
     #[test]

@@ -13,6 +13,8 @@ use super::invariants::{self, Invariant, Look};
 use super::trace::NetworkTrace;
 use super::{Network, NetworkError, NetworkState};
 use crate::address::{Address, AddressError};
+use crate::deterministic::run::{self, START_TIME};
+use crate::node::outbox::send_budget;
 use crate::node::{NodeBuilder, StartError};
 use crate::testkit::TestClock;
 use crate::wire::FrameKind;
@@ -155,6 +157,15 @@ impl NetworkBuilder {
     /// a seed does not exist, [`NetworkError::OutOfRange`] if a condition is invalid, or the error
     /// of a node that failed to start. No node is left running after an error.
     pub async fn start(self) -> Result<Network, NetworkError> {
+        let network = self.build()?;
+        for node in 0..network.size() {
+            network.start(node).await?;
+        }
+        Ok(network)
+    }
+
+    /// Creates the network without starting its nodes.
+    pub(in crate::testkit) fn build(self) -> Result<Network, NetworkError> {
         if !(1..=MAX_NODES).contains(&self.nodes) {
             return Err(NetworkError::Size { nodes: self.nodes });
         }
@@ -182,8 +193,9 @@ impl NetworkBuilder {
         };
         let network = Network { inner: Arc::new(inner) };
         network.fabric().checker.attach(Arc::downgrade(&network.inner));
-        for node in 0..self.nodes {
-            network.start(node).await?;
+        if let Some(run) = run::enter() {
+            run.mix_in(self.seed);
+            send_budget::reset();
         }
         Ok(network)
     }
@@ -206,8 +218,6 @@ impl std::fmt::Debug for NetworkBuilder {
 
 /// The maximum number of nodes in a network.
 pub const MAX_NODES: usize = 1_024;
-/// The initial wall clock time of every node, since the Unix epoch: 2026-01-01 00:00:00 UTC.
-const START_TIME: Duration = Duration::from_secs(1_767_225_600);
 /// The system name of every node.
 pub(super) const SYSTEM: &str = "Test";
 /// The port of every node. Nodes differ only in their host names.

@@ -31,6 +31,8 @@ mod forward;
 mod frame_splitter;
 pub mod invariants;
 mod shared_rules;
+#[cfg(feature = "simulation")]
+mod supervision;
 mod trace;
 
 use std::fmt;
@@ -46,7 +48,7 @@ use self::fabric::{Fabric, NodeTransport};
 use self::invariants::{Broken, Step};
 use crate::address::Address;
 use crate::membership::settings::ClusterSettings;
-use crate::node::Node;
+use crate::node::{Node, NodeBuilder};
 use crate::settings::Settings;
 use crate::testkit::{Members, TestClock};
 use crate::transport::Transport;
@@ -433,13 +435,10 @@ impl Network {
     }
 
     async fn start(&self, node: usize) -> Result<Node, NetworkError> {
-        let fabric = Arc::clone(self.fabric());
-        let builder = Node::builder(SYSTEM)
+        let builder = self
+            .node_builder(node)?
             .listen(self.address(node)?.endpoint())
-            .settings(Settings::local())
-            .random_seed(fabric.next_random())
-            .wall_clock(self.clock(node)?)
-            .transport(NodeTransport { fabric, node });
+            .settings(Settings::local());
         let builder = match self.inner.seeds.as_slice() {
             [] => builder,
             seeds => builder.cluster_settings(ClusterSettings::local()).seeds(seeds),
@@ -450,6 +449,13 @@ impl Network {
         }
         self.fabric().checker.step(Step::Fault);
         Ok(started)
+    }
+
+    /// Returns a builder with the transport, the clock and the random numbers of a node.
+    pub(super) fn node_builder(&self, node: usize) -> Result<NodeBuilder, NetworkError> {
+        let fabric = Arc::clone(self.fabric());
+        let builder = Node::builder(SYSTEM).random_seed(fabric.next_random());
+        Ok(builder.wall_clock(self.clock(node)?).transport(NodeTransport { fabric, node }))
     }
 
     fn cut_directions(&self, directions: &[Direction]) {
@@ -491,7 +497,7 @@ impl Network {
         self.fabric().checker.step(Step::Fault);
     }
 
-    fn record(&self, event: fmt::Arguments<'_>) {
+    pub(super) fn record(&self, event: fmt::Arguments<'_>) {
         self.fabric().trace.record(event);
     }
 

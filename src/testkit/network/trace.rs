@@ -21,6 +21,9 @@ struct TraceText {
     text: String,
     count: usize,
     omitted: u64,
+    /// The checksum of the omitted lines, so that long traces can be compared too.
+    #[cfg(feature = "simulation")]
+    omitted_digest: Digest,
 }
 
 impl NetworkTrace {
@@ -34,6 +37,9 @@ impl NetworkTrace {
         let mut lines = self.lines.lock();
         if lines.count >= self.limit {
             lines.omitted += 1;
+            // Adding to a digest cannot fail.
+            #[cfg(feature = "simulation")]
+            write!(lines.omitted_digest, "{micros} {event}").ok();
             return;
         }
         lines.count += 1;
@@ -52,6 +58,13 @@ impl NetworkTrace {
         let mut tail: Vec<_> = lines.text.lines().rev().take(count).map(str::to_owned).collect();
         tail.reverse();
         tail
+    }
+
+    /// Returns a checksum of all lines, including the omitted lines.
+    #[cfg(feature = "simulation")]
+    pub(super) fn checksum(&self) -> u64 {
+        let lines = self.lines.lock();
+        hash::add(lines.omitted_digest.0, lines.text.as_bytes())
     }
 
     /// Returns all retained lines, followed by the number of omitted lines if the limit was
@@ -77,6 +90,19 @@ impl Digest {
 
     pub(super) fn add(&mut self, bytes: &[u8]) {
         self.0 = hash::add(self.0, bytes);
+    }
+}
+
+impl Default for Digest {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Write for Digest {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        self.add(text.as_bytes());
+        Ok(())
     }
 }
 

@@ -1,7 +1,6 @@
 //! The state that the links and the services share with the failover driver.
 
-use tokio::sync::watch;
-
+use crate::deterministic::watch;
 use crate::node::cluster::inbox::GossipInbox;
 use crate::roster::Config;
 use crate::settings::Settings;

@@ -2,8 +2,7 @@
 
 use std::time::Instant;
 
-use tokio::sync::watch;
-
+use crate::deterministic::watch;
 use crate::membership::machine::{Membership, Phase};
 use crate::membership::member::{Member, MemberStatus};
 use crate::membership::state::{ClusterState, Convergence};

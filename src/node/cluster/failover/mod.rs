@@ -10,7 +10,6 @@ mod requests;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use self::handle::Demand;
@@ -20,6 +19,7 @@ use self::requests::Outcome;
 use super::ClusterView;
 use crate::address::{Address, UniqueAddress};
 use crate::association::AssociationState;
+use crate::deterministic::watch;
 use crate::diagnostic::{Code, Diagnostic};
 use crate::membership::failover::FailoverStatus;
 use crate::membership::machine::{Membership, Phase};

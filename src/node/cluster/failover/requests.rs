@@ -24,7 +24,7 @@ impl FailoverDriver {
             let result = core.probe_liveness(&node, timeout).await;
             Outcome::Probe(node, result)
         };
-        self.requests.spawn_on(probe, &self.core.tasks.runtime);
+        self.core.tasks.spawn_in(&mut self.requests, probe);
     }
 
     /// Requests a lease that only one half can ever hold for this epoch.
@@ -33,7 +33,7 @@ impl FailoverDriver {
         let half = fnv1a(request.half.iter().flat_map(|uid| uid.get().to_be_bytes()));
         let Some(holder) = self.holder(&name, half) else { return };
         let acquire = async move { Outcome::Tie(request, holder.acquire_for(TIE_TTL).await) };
-        self.requests.spawn_on(acquire, &self.core.tasks.runtime);
+        self.core.tasks.spawn_in(&mut self.requests, acquire);
     }
 
     pub(super) fn renew_anchor(&mut self, roster: u64) {
@@ -43,7 +43,7 @@ impl FailoverDriver {
         let acquire = async move {
             Outcome::Anchor { roster, requested_at, result: holder.acquire_for(ANCHOR_TTL).await }
         };
-        self.requests.spawn_on(acquire, &self.core.tasks.runtime);
+        self.core.tasks.spawn_in(&mut self.requests, acquire);
     }
 
     fn holder(&self, name: &str, holder: u64) -> Option<Holder> {

@@ -11,11 +11,11 @@ mod diagnostics;
 mod links;
 mod output;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
 
 use crate::address::{Address, UniqueAddress};
+use crate::deterministic::HashMap;
 use crate::diagnostic::Code;
 use crate::membership::event::StopCause;
 use crate::membership::machine::{Membership, Phase};
@@ -106,7 +106,7 @@ impl Gossiper {
             founding,
             introduced_by: None,
             quarantines,
-            last_traffic: HashMap::new(),
+            last_traffic: HashMap::default(),
             recently_removed: RecentlyRemoved::default(),
             redial: Redial::default(),
             report_schedule: ReportSchedule::default(),

@@ -77,6 +77,9 @@ pub(in crate::service::entity) trait RuntimeControl:
     fn volatile_state_count(&self) -> usize;
     /// Passivates idle entities, and restarts remembered entities.
     fn maintain(&self);
+    /// Passivates the idle persistent entities, as if their idle timeout had expired.
+    #[cfg(feature = "simulation")]
+    fn passivate_early(&self);
     /// Returns whether the actors need a graceful stop instead of just being dropped.
     fn needs_graceful_stop(&self) -> bool;
     /// Returns whether a shard accepts messages on this node.
@@ -287,9 +290,16 @@ impl<T: Send + 'static, A: Actor<T>> RuntimeControl for EntityRuntime<T, A> {
     }
 
     fn maintain(&self) {
-        self.passivate_due();
+        self.passivate_due(now());
         #[cfg(feature = "store")]
         self.restart_remembered();
+    }
+
+    #[cfg(feature = "simulation")]
+    fn passivate_early(&self) {
+        if let Some(timeout) = self.idle.timeout.filter(|_| self.store.is_some()) {
+            self.passivate_due(now().checked_add(timeout).unwrap_or_else(now));
+        }
     }
 
     fn take_overtaken(&self) -> Vec<(u16, u64)> {

@@ -1,17 +1,18 @@
 //! Passivation: removes entities from memory after the idle timeout, or when the entity limit is
 //! exceeded.
 
+use std::time::Instant;
+
 use super::EntityRuntime;
 use super::shard::{EntityState, Step};
 use super::task::Task;
 use crate::node::Actor;
-use crate::node::clock::now;
 use crate::service::entity::idle::IdleEntry;
 
 impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
-    /// Passivates the entities whose idle timeout has expired.
-    pub(super) fn passivate_due(&self) {
-        while let Some(entry) = self.idle.pop_expired(now()) {
+    /// Passivates the entities whose idle timeout has expired by `time`.
+    pub(super) fn passivate_due(&self, time: Instant) {
+        while let Some(entry) = self.idle.pop_expired(time) {
             self.passivate(entry);
         }
     }

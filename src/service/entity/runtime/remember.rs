@@ -1,7 +1,6 @@
 //! Remembered entities: activates stored entities without a message, and restarts entities that
 //! stop.
 
-use std::collections::HashMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,6 +13,7 @@ use super::EntityRuntime;
 use super::shard::{EntityState, Step};
 use super::task::{Absence, Task};
 use crate::backoff::Backoff;
+use crate::deterministic::HashMap;
 use crate::diagnostic::Code;
 use crate::node::Actor;
 use crate::node::clock::now;
@@ -121,7 +121,7 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
                 let task_core = Arc::clone(&core);
                 let limiter = Arc::clone(&limiter);
                 let task = Arc::clone(&self).activate_shard(task_core, *shard, *epoch, limiter);
-                tasks.spawn_on(task, &core.tasks.runtime);
+                core.tasks.spawn_in(&mut tasks, task);
             }
             while tasks.join_next().await.is_some() {}
         }

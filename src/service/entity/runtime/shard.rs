@@ -4,7 +4,6 @@
 //! on the same node. A state that was read from a store is dropped with the epoch. Queues outlive
 //! both, and move to the next owner.
 
-use std::collections::HashMap;
 use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -15,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::gate::Gate;
 use super::queue::{Queue, Queued};
 use super::timers::ShardTimers;
+use crate::deterministic::HashMap;
 use crate::event::Reason;
 use crate::node::clock::now;
 use crate::node::core::Core;
@@ -57,7 +57,7 @@ pub(super) struct Shard<T, A> {
     /// The IDs of the stored messages whose takeover this node has counted, and that have no
     /// outcome yet. A failure of the store must not count a takeover again.
     #[cfg(feature = "store")]
-    pub(super) marked: std::collections::HashSet<u64>,
+    pub(super) marked: crate::deterministic::HashSet<u64>,
     /// The time at which diagnostics first saw a backlog for an entity. The entry is removed when
     /// the entity takes a message.
     pub(super) backlog_since: HashMap<Arc<str>, Instant>,
@@ -149,16 +149,16 @@ impl<T, A> Shard<T, A> {
             cancel: parent.child_token(),
             wake: parent.child_token(),
             tasks: 0,
-            rows: HashMap::new(),
+            rows: HashMap::default(),
             queued_bytes,
             transfer: None,
-            watches: HashMap::new(),
+            watches: HashMap::default(),
             timers: ShardTimers::default(),
             #[cfg(feature = "store")]
             opened_at: now(),
             #[cfg(feature = "store")]
             marked: Default::default(),
-            backlog_since: HashMap::new(),
+            backlog_since: HashMap::default(),
         }
     }
 

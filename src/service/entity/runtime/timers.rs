@@ -7,7 +7,7 @@
 //! The alarm only makes sure that an entity with a due timer has a task. That task takes the tick
 //! from the entity's own list, so a cancelled timer is never handled.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -22,6 +22,7 @@ use super::activation::ActivationError;
 use super::task::Task;
 use super::turn::{Input, TurnEnd};
 use crate::codec::{Bincode, Bytes, RemoteMessage};
+use crate::deterministic::HashMap;
 use crate::event::{DeadLetter, OneLine, Reason};
 use crate::node::actor::effect_error::check_name;
 use crate::node::actor::timers::{MAX_TIMERS, Repeat, Timer, TimerChange, Timers};

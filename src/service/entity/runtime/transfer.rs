@@ -5,7 +5,6 @@
 //! tell therefore reaches the new owner before the shard opens there, and is handled before any
 //! message that its sender has buffered in the meantime.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -17,6 +16,7 @@ use super::shard::{Shard, Transfer};
 use super::timers::{MovedTimers, ShardTimers, TIMERS};
 use crate::address::Address;
 use crate::codec::{Bincode, Bytes, DecodeError, RemoteMessage, decode_reply};
+use crate::deterministic::HashMap;
 use crate::event::{DeadLetter, Reason};
 use crate::node::actor::timers::Timer;
 use crate::node::core::Core;
@@ -145,7 +145,7 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
         from: &Address,
         entries: Vec<(String, Encoded)>,
     ) -> Result<Arrivals<A>, DecodeError> {
-        let mut arrivals = Arrivals::new();
+        let mut arrivals = Arrivals::default();
         for (key, entry) in entries {
             let arrival =
                 arrivals.entry(shard_of(&key, self.shard_count())).or_insert_with(|| Arrival {

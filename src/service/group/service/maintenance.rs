@@ -1,7 +1,6 @@
 //! Group maintenance: a background task that tracks cluster membership and reconciles the group
 //! entries in the shared state table.
 
-use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -11,6 +10,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use super::entry::{EntryId, GroupEntry, PREFIX, is_about};
 use super::{Groups, LiveNode, LiveNodes, MAX_DIRTY};
 use crate::address::UniqueAddress;
+use crate::deterministic::HashMap;
 use crate::membership::{MemberStatus, Phase};
 use crate::node::clock::now;
 use crate::node::core::Core;
@@ -34,14 +34,14 @@ impl Groups {
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut has_cluster = true;
         let mut ticks = 0_u64;
-        let mut orphans = OrphanedEntries::new();
+        let mut orphans = OrphanedEntries::default();
         loop {
-            let is_tick = tokio::select! {
+            let is_tick = tokio::select! { biased;
+                _ = tick.tick() => true,
                 changed = view.changed(), if has_cluster => {
                     has_cluster = changed.is_ok();
                     false
                 }
-                _ = tick.tick() => true,
             };
             let Some(core) = self.core.upgrade() else { return };
             self.refresh_members(&core);

@@ -10,7 +10,6 @@ mod entry;
 mod maintenance;
 mod singletons;
 
-use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -21,6 +20,7 @@ use self::entry::{EntryId, GROUP_ENTRY, GroupEntry, PREFIX, is_about};
 use super::GroupError;
 use super::topic::{Incarnation, Selector, Topic, View};
 use crate::address::{Address, Uid};
+use crate::deterministic::{HashMap, HashSet};
 use crate::membership::profile::Profile;
 use crate::node::cluster::Cluster;
 use crate::node::core::Core;

@@ -1,7 +1,6 @@
 //! Singleton support for groups: standby nodes, handover markers, and tells that are buffered until
 //! the singleton runs.
 
-use std::collections::HashSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -10,6 +9,7 @@ use tokio::time::{sleep, sleep_until};
 use super::Groups;
 use super::entry::{EntryId, GroupEntry, state_of};
 use crate::address::{Uid, UniqueAddress};
+use crate::deterministic::HashSet;
 use crate::event::Reason;
 use crate::membership::{MemberStatus, Phase};
 use crate::node::clock::now;
@@ -125,7 +125,7 @@ impl Groups {
             let mut changes = topic.changes.subscribe();
             let mut last_handover = None;
             while let Some(since) = topic.pending.oldest() {
-                changes.borrow_and_update();
+                changes.mark_unchanged();
                 let view = groups.view(topic, &Selector::default());
                 let first = view.members.first().and_then(|member| member.actor(core).ok());
                 let first = first.filter(|actor| !actor.is_unreachable());
@@ -148,7 +148,7 @@ impl Groups {
                 let in_handover = groups.handover_source(core, &topic.name).is_some();
                 last_handover = in_handover.then(now).or(last_handover);
                 let since = last_handover.map_or(since, |until| since.max(until));
-                tokio::select! {
+                tokio::select! { biased;
                     _ = changes.changed() => {}
                     // The link to the member may have been restored.
                     () = sleep(LINK_POLL_INTERVAL) => {}

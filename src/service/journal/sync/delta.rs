@@ -1,12 +1,11 @@
 //! Sync deltas: selects as many records as fit into a byte budget, and encodes them, with LZ4
 //! compression if available.
 
-use std::collections::HashMap;
-
 use serde::{Deserialize, Serialize};
 
 use super::pdu::EncodedDelta;
 use crate::codec::{Bincode, Codec, CodecEntry, CodecFault, CodecRegistry};
+use crate::deterministic::HashMap;
 use crate::format;
 use crate::service::journal::pdu::Bytes;
 use crate::service::journal::records::Formats;
@@ -81,7 +80,7 @@ impl Delta {
     /// Replaces the store's format numbers with indices into `formats`.
     fn index_formats(&mut self, store: &Store) -> Result<(), StoreError> {
         let mut names = Formats::default();
-        let mut indices = HashMap::<u16, u16>::new();
+        let mut indices = HashMap::<u16, u16>::default();
         for record in self.passed.iter_mut().flat_map(|part_delta| &mut part_delta.records) {
             let index = match indices.get(&record.format) {
                 Some(index) => *index,

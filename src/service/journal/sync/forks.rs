@@ -6,9 +6,9 @@
 //! record of the branch, so all stores compute the same ID. From the ID alone, a store can also
 //! tell that it has the same records under the old ID.
 
-use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use crate::deterministic::{HashMap, HashSet};
 use crate::store::{Store, StoreError, VersionEntry, WriteOp, fork_part_id, fork_start};
 
 /// Returns the forked parts that this side can detect: the parts for which the local store has the

@@ -1,7 +1,6 @@
 //! The server side of a sync: answers each request from the store, and keeps no state about
 //! callers.
 
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -14,6 +13,7 @@ use super::pdu::{MissingRange, Refusal, Request, SyncAnswer, SyncPdu};
 use super::tracker::{MissedCounts, warn_of_missed};
 use crate::address::Address;
 use crate::codec::{CodecEntry, encode};
+use crate::deterministic::HashMap;
 use crate::event::Reason;
 use crate::node::cluster::Cluster;
 use crate::node::core::Core;

@@ -1,7 +1,6 @@
 //! The client side of a sync: compares version vectors, and exchanges the missing records until
 //! both sides are complete or the byte limit is reached.
 
-use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +15,7 @@ use super::tracker::{MissedCounts, SyncTracker, warn_of_missed};
 use super::{SyncError, Synced};
 use crate::address::Address;
 use crate::codec::{CodecEntry, RemoteMessage, encode};
+use crate::deterministic::HashMap;
 use crate::node::core::Core;
 use crate::node::{AskError, RemoteRef};
 use crate::service::journal::follow::{SERVICE_PATH, missing_service_reason};

@@ -1,10 +1,10 @@
 //! The part of a batch that appends to journals: `appends_3` in `writes.sql`.
 
-use std::collections::HashMap;
 use std::mem;
 use std::sync::Arc;
 
 use super::{escape, sql_index};
+use crate::deterministic::HashMap;
 use crate::store::FormatName;
 use crate::store::postgres::link::Arg;
 

@@ -1,9 +1,9 @@
 //! The part of a batch that concerns entity states and shard epochs: `entities_3` in `writes.sql`.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
 use super::escape;
+use crate::deterministic::HashSet;
 use crate::format;
 use crate::store::postgres::link::Arg;
 use crate::store::{EncodedState, Version, WriteOp, slot_of};

@@ -1,9 +1,9 @@
 //! The part of a batch that stores the positions of local actors: `positions_3` in `writes.sql`.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
 use super::escape;
+use crate::deterministic::HashSet;
 use crate::store::WriteOp;
 use crate::store::postgres::link::Arg;
 

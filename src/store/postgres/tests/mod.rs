@@ -2,6 +2,7 @@
 //! sync conflicts, position limits and schema upgrades.
 
 mod batches;
+mod differential;
 mod outages;
 mod settings;
 mod standby;

@@ -65,7 +65,7 @@ impl Pair {
             self.poll_until(waiting, |xid| !xid.is_empty() && xid != first).await;
         };
         let mut call = pin!(call);
-        tokio::select! {
+        tokio::select! { biased;
             _ = &mut call => panic!("{name} was acknowledged without the standby"),
             () = retry_waits => {}
         }

@@ -1,12 +1,12 @@
 //! Tests of online backups.
 
 use std::cell::Cell;
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::{fs, thread};
 
 use super::{Fixture, SimDisk};
 use crate::codec::Bytes;
+use crate::deterministic::HashMap;
 use crate::store::backend::{Backend, JournalCache};
 use crate::store::redb::copy::{next_batch, write_batch};
 use crate::store::redb::integrity::FileImage;
@@ -190,7 +190,7 @@ fn replace_file(backend: &RedbBackend, from: &RedbBackend) {
     let old = from.begin_verified_read().unwrap();
     let sibling = backend.create_sibling().unwrap();
     let (records, _) =
-        next_batch(&old, &HashMap::new()).map_err(|error| backend.db_error(error)).unwrap();
+        next_batch(&old, &HashMap::default()).map_err(|error| backend.db_error(error)).unwrap();
     write_batch(&sibling, &records, Some(&old)).unwrap();
     backend.switch_to(sibling).unwrap();
 }

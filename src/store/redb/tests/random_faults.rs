@@ -1,12 +1,13 @@
 //! Randomized durability test: acknowledged writes survive any seeded sequence of disk faults.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::thread;
 use std::time::Duration;
 
 use super::sim_disk::DiskState;
 use super::{Fixture, open};
+use crate::deterministic::HashSet;
 use crate::store::{Outcome, Retention, StoreError};
 use crate::testkit::cluster::Seeds;
 

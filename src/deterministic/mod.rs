@@ -1,0 +1,55 @@
+//! Reproducible replacements for hash tables, watch channels and random numbers.
+//!
+//! A simulated run must depend on its seed alone. The hash tables of `std` iterate in a random
+//! order, and tokio's watch channel wakes its receivers in a random order, so nodes, services and
+//! stores use the types of this module instead. For the same reason, every `select!` is `biased`.
+//!
+//! Outside a [simulated run](run), hash keys and random numbers come from the operating system.
+
+mod hash_tables;
+#[cfg(feature = "testkit")]
+pub(crate) mod run;
+pub(crate) mod watch;
+
+use std::io;
+
+pub(crate) use self::hash_tables::{DashMap, HashKeys, HashMap, HashSet, dash_map};
+
+/// Fills `bytes` with random data from the operating system, or from the seed of a simulated run.
+pub(crate) fn fill_random(bytes: &mut [u8]) -> io::Result<()> {
+    #[cfg(feature = "testkit")]
+    if let Some(run) = run::current() {
+        run.fill(bytes);
+        return Ok(());
+    }
+    getrandom::fill(bytes).map_err(io::Error::other)
+}
+
+/// Returns a random number that need not be secret.
+pub(crate) fn random_u64() -> u64 {
+    #[cfg(feature = "testkit")]
+    if let Some(run) = run::current() {
+        return run.next_u64();
+    }
+    fastrand::u64(..)
+}
+
+/// Returns whether tokio's clock is paused.
+#[cfg(any(feature = "store", feature = "testkit"))]
+pub(crate) fn is_clock_paused() -> bool {
+    use std::time::Instant;
+
+    use tokio::runtime::{Handle, RuntimeFlavor};
+
+    let runtime = Handle::try_current().map(|runtime| runtime.runtime_flavor());
+    // Only a current-thread runtime can pause its clock.
+    if !matches!(runtime, Ok(RuntimeFlavor::CurrentThread)) {
+        return false;
+    }
+    let before = tokio::time::Instant::now();
+    let real = Instant::now();
+    while Instant::now() == real {
+        std::hint::spin_loop();
+    }
+    tokio::time::Instant::now() == before
+}

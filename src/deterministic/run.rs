@@ -1,0 +1,120 @@
+//! The simulated run of the current thread: its random numbers and its wall clock.
+//!
+//! A run begins when a simulated network or an in-memory store is created on a runtime whose clock
+//! is paused, and ends with that runtime. Production code never pauses the clock, so it never gets
+//! predictable random numbers, even if another crate enables the `testkit` feature.
+
+use std::cell::RefCell;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use super::is_clock_paused;
+
+/// The state of a simulated run.
+#[derive(Debug)]
+pub(crate) struct Run {
+    rng: Mutex<fastrand::Rng>,
+    /// The key of all hash tables. A table draws no random number, because a process-wide cache
+    /// creates its table only in the first run.
+    hash_seed: AtomicU64,
+    #[cfg(feature = "store")]
+    started_at: tokio::time::Instant,
+    /// The time that the wall clock has skipped.
+    #[cfg(feature = "store")]
+    skipped: Mutex<Duration>,
+}
+
+thread_local! {
+    static CURRENT: RefCell<Weak<Run>> = const { RefCell::new(Weak::new()) };
+}
+
+/// Returns the run of this thread, if any.
+pub(crate) fn current() -> Option<Arc<Run>> {
+    CURRENT.try_with(|current| current.borrow().upgrade()).ok().flatten()
+}
+
+/// Returns the run of this thread, and begins a run if necessary. Returns `None` unless tokio's
+/// clock is paused.
+pub(crate) fn enter() -> Option<Arc<Run>> {
+    is_clock_paused().then(|| current().unwrap_or_else(begin))
+}
+
+/// Begins a new run on this thread. Must be called inside the run's runtime.
+pub(crate) fn begin() -> Arc<Run> {
+    let run = Arc::new(Run {
+        rng: Mutex::new(fastrand::Rng::with_seed(0)),
+        hash_seed: AtomicU64::new(0),
+        #[cfg(feature = "store")]
+        started_at: tokio::time::Instant::now(),
+        #[cfg(feature = "store")]
+        skipped: Mutex::default(),
+    });
+    CURRENT.set(Arc::downgrade(&run));
+    let owned = Arc::clone(&run);
+    // The runtime drops this task when it shuts down, which ends the run.
+    tokio::spawn(async move {
+        let _run = owned;
+        std::future::pending::<()>().await;
+    });
+    run
+}
+
+impl Run {
+    /// Makes all further random numbers depend on `seed`, without repeating earlier numbers.
+    pub(crate) fn mix_in(&self, seed: u64) {
+        let mut rng = self.rng.lock();
+        let mixed = rng.u64(..) ^ seed;
+        rng.seed(mixed);
+        self.hash_seed.store(mixed, Ordering::Relaxed);
+    }
+
+    pub(super) fn hash_seed(&self) -> u64 {
+        self.hash_seed.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn next_u64(&self) -> u64 {
+        self.rng.lock().u64(..)
+    }
+
+    pub(super) fn fill(&self, bytes: &mut [u8]) {
+        self.rng.lock().fill(bytes);
+    }
+
+    /// Returns the time since the run began, including skipped time.
+    #[cfg(feature = "store")]
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.started_at.elapsed().saturating_add(*self.skipped.lock())
+    }
+
+    /// Moves the wall clock forward.
+    #[cfg(feature = "store")]
+    pub(crate) fn skip(&self, time: Duration) {
+        let mut skipped = self.skipped.lock();
+        *skipped = skipped.saturating_add(time);
+    }
+}
+
+/// The time at which simulated wall clocks start, since the Unix epoch: 2026-01-01 00:00:00 UTC.
+pub(crate) const START_TIME: Duration = Duration::from_secs(1_767_225_600);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn runtime(is_paused: bool) -> tokio::runtime::Runtime {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        builder.enable_time().start_paused(is_paused).build().unwrap()
+    }
+
+    #[test]
+    fn run_needs_a_paused_clock_and_ends_with_its_runtime() {
+        assert!(enter().is_none());
+        assert!(runtime(false).block_on(async { enter().is_none() }));
+        let draw = || runtime(true).block_on(async { enter().unwrap().next_u64() });
+        assert_eq!(draw(), draw());
+        assert!(current().is_none());
+    }
+}

@@ -1,0 +1,23 @@
+//! The access that a simulation needs to the entities of a node.
+
+use std::sync::Arc;
+
+use super::service::KindRegistry;
+use super::timetable;
+use crate::node::Node;
+
+/// Passivates the idle persistent entities of a node, as if their idle timeout had expired.
+pub(crate) fn passivate_early(node: &Node) {
+    let kinds = kinds(node).into_iter().flat_map(|kinds| kinds.all());
+    kinds.filter_map(|kind| kind.runtime()).for_each(|runtime| runtime.passivate_early());
+}
+
+/// Returns whether all kinds that a node hosts are ready for messages.
+pub(crate) fn is_ready(node: &Node) -> bool {
+    let mut kinds = kinds(node).into_iter().flat_map(|kinds| kinds.all());
+    kinds.all(|kind| kind.runtime().is_none() || timetable::is_complete(&kind))
+}
+
+fn kinds(node: &Node) -> Option<Arc<KindRegistry>> {
+    node.core().slots.get()
+}

@@ -1,0 +1,259 @@
+//! The hosts of a run, and the supervisor that starts, stops and kills their processes.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tokio::time::{sleep, timeout};
+
+use super::BoxError;
+use super::failure::{Cause, Seconds};
+use super::scenario::Pace;
+use super::state::{CLIENT, State};
+use super::world::{Place, World};
+use crate::membership::MemberStatus;
+use crate::node::schedule::process::Process;
+use crate::node::{Node, NodeBuilder, StartError};
+use crate::seeds::{Seeds, SeedsError};
+use crate::store::Store;
+use crate::testkit::DatabaseConnection;
+
+/// The hosts that should be running.
+#[derive(Default)]
+pub(super) struct Deployment {
+    /// The hosts by number, and therefore oldest first.
+    pub(super) hosts: BTreeMap<usize, Host>,
+    /// The highest number that has been used.
+    pub(super) last_number: usize,
+    /// The version of new hosts.
+    pub(super) version: Version,
+    pub(super) client: Option<Node>,
+}
+
+pub(super) struct Host {
+    pub(super) version: Version,
+    pub(super) running: Option<Running>,
+}
+
+#[derive(Clone)]
+pub(super) struct Running {
+    pub(super) process: Arc<Process>,
+    pub(super) connection: DatabaseConnection,
+    /// `None` until the node has started.
+    pub(super) node: Option<Node>,
+    is_stopping: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Version {
+    #[default]
+    First,
+    Second,
+}
+
+/// The addresses of all hosts of the deployment, as DNS or Kubernetes would list them.
+#[derive(Debug)]
+struct DeploymentSeeds(Weak<State>);
+
+impl State {
+    pub(super) fn hosts(&self) -> Vec<usize> {
+        self.deployment.lock().hosts.keys().copied().collect()
+    }
+
+    /// Returns up to `count` hosts, starting with `first` or its successor.
+    pub(super) fn hosts_from(&self, first: usize, count: usize) -> Vec<usize> {
+        let (earlier, later): (Vec<_>, _) =
+            self.hosts().into_iter().partition(|host| *host < first);
+        later.into_iter().chain(earlier).take(count).collect()
+    }
+
+    pub(super) fn running(&self, host: usize) -> Option<Running> {
+        self.deployment.lock().hosts.get(&host)?.running.clone()
+    }
+
+    pub(super) fn node(&self, host: usize) -> Option<Node> {
+        self.running(host)?.node
+    }
+
+    pub(super) fn nodes(&self) -> Vec<Node> {
+        self.hosts().into_iter().filter_map(|host| self.node(host)).collect()
+    }
+
+    /// Adds a host without starting it. Returns `None` if no address is left.
+    pub(super) fn add_host(&self) -> Option<usize> {
+        let mut deployment = self.deployment.lock();
+        let number = Some(deployment.last_number + 1).filter(|next| *next < self.network.size())?;
+        let host = Host { version: deployment.version, running: None };
+        deployment.last_number = number;
+        deployment.hosts.insert(number, host);
+        Some(number)
+    }
+
+    pub(super) fn remove_host(&self, host: usize) {
+        self.kill(host);
+        self.deployment.lock().hosts.remove(&host);
+    }
+
+    /// Starts the process of a host, unless the host is running or has been removed.
+    pub(super) fn start(self: &Arc<Self>, host: usize) {
+        let mut deployment = self.deployment.lock();
+        let entry = deployment.hosts.get_mut(&host).filter(|entry| entry.running.is_none());
+        let Some(entry) = entry else { return };
+        let process = Process::new(tracing::error_span!(parent: None, "host", number = host));
+        let connection = self.database.connect_with(Some(self.commit_hook(host)));
+        let store = connection.store();
+        let place = Place { host, version: entry.version, process: Arc::clone(&process) };
+        entry.running = Some(Running { process, connection, node: None, is_stopping: false });
+        drop(deployment);
+        self.power_on(host);
+        let state = Arc::clone(self);
+        Arc::clone(&place.process).spawn(Box::pin(async move {
+            if let Err(error) = state.run_process(place, store).await {
+                state.fail(Cause::Start { host, error: error.to_string() });
+            }
+        }));
+    }
+
+    /// Kills the process of a host. Its peers see their connections close, unless the host has been
+    /// [powered off](Self::power_off).
+    pub(super) fn kill(&self, host: usize) {
+        let running =
+            self.deployment.lock().hosts.get_mut(&host).and_then(|host| host.running.take());
+        let Some(Running { process, connection, node, .. }) = running else { return };
+        process.kill();
+        connection.cut();
+        if !self.is_powered_off(host) {
+            self.network.take_down(host);
+        }
+        node.inspect(Node::close_after_kill);
+    }
+
+    /// Shuts a host down gracefully, and kills it if the grace period ends first.
+    pub(super) async fn stop(&self, host: usize, pace: Pace) {
+        let Some(Running { process, node, .. }) = self.running(host) else { return };
+        self.update(host, &process, |running| running.is_stopping = true);
+        if let Some(node) = node {
+            let grace_period = pace.grace_period.unwrap_or(pace.deadline + EXIT_TIME);
+            match timeout(grace_period, node.shutdown(pace.deadline)).await {
+                _ if process.is_killed() => {}
+                Ok(report) if report.is_whole() => {}
+                Ok(report) => self.report(format_args!("  host {host}: {report}")),
+                Err(_) => self.report(format_args!(
+                    "  host {host} is killed at the end of its grace period of {}",
+                    Seconds(grace_period)
+                )),
+            }
+        }
+        if !process.is_killed() {
+            self.kill(host);
+        }
+    }
+
+    /// Waits until a host is `Up`, as a readiness probe would, or has been removed.
+    pub(super) async fn wait_until_ready(&self, host: usize) {
+        let is_up = |node: Node| {
+            node.cluster().self_member().is_some_and(|member| member.status() == MemberStatus::Up)
+        };
+        let is_done = || !self.hosts().contains(&host) || self.node(host).is_some_and(is_up);
+        self.wait_for_recovery(is_done).await;
+    }
+
+    pub(super) async fn start_client(self: &Arc<Self>) -> Result<Node, BoxError> {
+        let builder = self.builder(CLIENT)?.client();
+        let client = (self.simulation.configure)(builder, &World::new(self, None))?.start().await?;
+        self.deployment.lock().client = Some(client.clone());
+        Ok(client)
+    }
+
+    /// Starts the node and the application, and restarts the host if the node stops by itself.
+    async fn run_process(self: &Arc<Self>, place: Place, store: Store) -> Result<(), BoxError> {
+        let world = World::new(self, Some(place.clone()));
+        let Place { host, version, process } = place;
+        // The previous process must release its address first.
+        tokio::task::yield_now().await;
+        let node = loop {
+            let builder =
+                (self.simulation.configure)(self.host_builder(host, version, &store)?, &world);
+            match builder?.process(&process).start().await {
+                Err(StartError::Lease { .. }) => sleep(RESTART_DELAY).await,
+                started => break started?,
+            }
+        };
+        self.update(host, &process, |running| running.node = Some(node.clone()));
+        let upgrade = self.simulation.upgrade.as_ref().filter(|_| version == Version::Second);
+        upgrade.unwrap_or(&self.simulation.start)(&node, &store, &world)?;
+        node.core().tasks.cancel.cancelled().await;
+        sleep(RESTART_DELAY).await;
+        if self.running(host).is_some_and(|running| !running.is_stopping) {
+            self.report(format_args!("host {host} has shut down by itself, and is restarted"));
+            self.kill(host);
+            self.start(host);
+        }
+        Ok(())
+    }
+
+    fn host_builder(
+        self: &Arc<Self>,
+        host: usize,
+        version: Version,
+        store: &Store,
+    ) -> Result<NodeBuilder, BoxError> {
+        let mut builder = self.builder(host)?.listen(self.network.address(host)?.endpoint());
+        if self.simulation.upgrade.is_some() {
+            builder = builder.app_version(version.number().to_string());
+        }
+        if self.simulation.has_lease_backend {
+            builder = builder.lease(store.leases());
+        }
+        Ok(builder)
+    }
+
+    fn builder(self: &Arc<Self>, index: usize) -> Result<NodeBuilder, BoxError> {
+        Ok(self.network.node_builder(index)?.seeds_from(DeploymentSeeds(Arc::downgrade(self))))
+    }
+
+    /// Changes the entry of a process, unless the process has ended.
+    fn update(&self, host: usize, process: &Process, change: impl FnOnce(&mut Running)) {
+        let mut deployment = self.deployment.lock();
+        let running = deployment.hosts.get_mut(&host).and_then(|host| host.running.as_mut());
+        running.filter(|_| !process.is_killed()).map(change);
+    }
+}
+
+impl Version {
+    pub(super) fn number(self) -> u8 {
+        match self {
+            Self::First => 1,
+            Self::Second => 2,
+        }
+    }
+
+    pub(super) fn other(self) -> Self {
+        match self {
+            Self::First => Self::Second,
+            Self::Second => Self::First,
+        }
+    }
+}
+
+#[async_trait]
+impl Seeds for DeploymentSeeds {
+    async fn find(&self) -> Result<Vec<String>, SeedsError> {
+        let Some(state) = self.0.upgrade() else { return Ok(Vec::new()) };
+        let addresses =
+            state.hosts().into_iter().filter_map(|host| state.network.address(host).ok());
+        Ok(addresses.map(|address| address.to_string()).collect())
+    }
+
+    fn describe(&self) -> String {
+        "the hosts of the simulation".to_owned()
+    }
+}
+
+/// How long after its deadline a process is killed, for example because it is paused.
+const EXIT_TIME: Duration = Duration::from_secs(5);
+/// The delay before a process that has exited is started again.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+/// The interval of readiness probes.
+pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(50);

@@ -1,0 +1,124 @@
+//! What the client was promised and what the handlers have seen, outside all simulated processes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard};
+use std::time::{Duration, SystemTime};
+
+use tellwire::membership::ClusterId;
+
+use super::probes::Target;
+use super::properties::Property;
+
+#[derive(Default)]
+pub(super) struct Ledger(Mutex<Entries>);
+
+#[derive(Default)]
+pub(super) struct Entries {
+    /// The first violation of each property.
+    violations: BTreeMap<Property, String>,
+    /// The first violation of each property that holds only under ordinary operations.
+    pub(super) costs: BTreeMap<Property, String>,
+    /// The instance that was polled last, by name and cluster.
+    polled: BTreeMap<(String, Option<ClusterId>), Instance>,
+    /// The idempotency token of each credit.
+    tokens: BTreeMap<u64, u128>,
+    /// The longest time from the due time of a credit to its first attempt.
+    pub(super) lateness: Duration,
+    /// The events that the follower has delivered.
+    pub(super) events: BTreeSet<u64>,
+    /// The longest time for which each target did not answer.
+    pub(super) gaps: BTreeMap<Target, Duration>,
+    pub(super) promises: Promises,
+    pub(super) has_finished_work: bool,
+    /// Whether the deployment has ever had a single host, whose restart must interrupt the service.
+    pub(super) has_had_one_host: bool,
+}
+
+/// The requests that were acknowledged, and the tells that were accepted.
+#[derive(Default, Clone)]
+pub(super) struct Promises {
+    pub(super) appends: BTreeSet<u64>,
+    pub(super) told_appends: BTreeSet<u64>,
+    pub(super) transfers: BTreeSet<u64>,
+    pub(super) reminders: BTreeSet<u64>,
+    pub(super) increments: u64,
+    /// The orders whose payment was stored before their deadline.
+    pub(super) paid_orders: Vec<String>,
+    pub(super) forgotten_orders: Vec<String>,
+}
+
+/// An instance of an entity or a singleton.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Instance {
+    pub(super) host: usize,
+    pub(super) token: u64,
+}
+
+impl Ledger {
+    pub(super) fn entries(&self) -> MutexGuard<'_, Entries> {
+        self.0.lock().unwrap()
+    }
+
+    pub(super) fn violate(&self, property: Property, text: String) {
+        self.entries().violations.entry(property).or_insert(text);
+    }
+
+    /// Records something that violates `property` if the run has only ordinary operations.
+    pub(super) fn add_cost(&self, property: Property, text: String) {
+        self.entries().costs.entry(property).or_insert(text);
+    }
+
+    pub(super) fn violations(&self) -> BTreeMap<Property, String> {
+        self.entries().violations.clone()
+    }
+
+    pub(super) fn is_working(&self) -> bool {
+        !self.entries().has_finished_work
+    }
+
+    /// Checks a poll. The guarantee holds within a cluster.
+    pub(super) fn add_poll(&self, name: String, cluster: Option<ClusterId>, instance: Instance) {
+        let last = self.entries().polled.insert((name.clone(), cluster), instance);
+        if let Some(last) = last.filter(|last| *last != instance && last.token >= instance.token) {
+            let text = format!("`{name}` was polled as {instance:?} after {last:?}");
+            self.violate(Property::Exclusivity, text);
+        }
+    }
+
+    /// Checks an attempt to handle a stored message.
+    pub(super) fn add_attempt(&self, id: u64, token: u128, due: SystemTime, now: SystemTime) {
+        let earlier = self.entries().tokens.insert(id, token);
+        if earlier.is_some_and(|earlier| earlier != token) {
+            self.violate(Property::Durability, format!("credit {id} got a second token"));
+        }
+        match now.duration_since(due) {
+            Ok(lateness) if earlier.is_none() => {
+                let mut entries = self.entries();
+                entries.lateness = entries.lateness.max(lateness);
+            }
+            Err(early) if early.duration() > CLOCK_ERROR => {
+                let text = format!("credit {id} was handled {:?} early", early.duration());
+                self.violate(Property::NeverEarly, text);
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn add_event(&self, id: u64) {
+        self.entries().events.insert(id);
+    }
+
+    pub(super) fn add_gap(&self, target: Target, gap: Duration) {
+        let mut entries = self.entries();
+        let longest = entries.gaps.entry(target).or_default();
+        *longest = gap.max(*longest);
+    }
+
+    pub(super) fn longest_gap(&self) -> (Target, Duration) {
+        let gaps = self.entries().gaps.clone();
+        gaps.into_iter().max_by_key(|(_, gap)| *gap).unwrap()
+    }
+}
+
+/// The largest error of a host's estimate of the database's time, which is the slowest round trip.
+const CLOCK_ERROR: Duration = Duration::from_millis(1_600);
