@@ -167,6 +167,7 @@ impl Dispatcher {
         store: &EntityStore,
         runtime: &dyn RuntimeControl,
     ) -> Result<bool, PersistError> {
+        store.synchronize(core, &self.clock).await?;
         // A changed schedule must replace its old row before that row can be delivered.
         self.store_schedules(core, store).await?;
         let scan = {

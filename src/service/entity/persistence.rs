@@ -117,6 +117,21 @@ impl EntityStore {
         Ok(Stored { version: version_of(state.as_ref()), state })
     }
 
+    /// Reads the database's time, unless `clock` already follows it.
+    pub(super) async fn synchronize(
+        &self,
+        core: &Core,
+        clock: &StoreClock,
+    ) -> Result<(), PersistError> {
+        if clock.synchronized.initialized() || !self.store.is_shared() {
+            return Ok(());
+        }
+        let nothing = Scan { ranges: Vec::new(), limit: 0, except: Vec::new() };
+        let scan = async || self.due_keys(core, &nothing, clock).await.map(drop);
+        // Boxed, so that this rare read does not enlarge every activation.
+        Box::pin(clock.synchronized.get_or_try_init(scan)).await.map(drop)
+    }
+
     /// Runs a scan for entities with stored messages.
     pub(super) async fn due_keys(
         &self,

@@ -8,6 +8,7 @@
 use std::time::Instant;
 
 use parking_lot::Mutex;
+use tokio::sync::OnceCell;
 
 use crate::node::clock::{WallClock, now};
 
@@ -16,6 +17,9 @@ use crate::node::clock::{WallClock, now};
 pub(super) struct StoreClock {
     wall: WallClock,
     state: Mutex<State>,
+    /// Set once the store has been asked for its time. Until then, a wrong clock of the host would
+    /// end up in the due times of reminders.
+    pub(super) synchronized: OnceCell<()>,
 }
 
 #[derive(Debug, Default)]
@@ -29,7 +33,7 @@ struct State {
 
 impl StoreClock {
     pub(super) fn new(wall: WallClock) -> Self {
-        Self { wall, state: Mutex::default() }
+        Self { wall, state: Mutex::default(), synchronized: OnceCell::new() }
     }
 
     pub(super) fn now(&self) -> u64 {

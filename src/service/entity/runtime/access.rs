@@ -34,6 +34,10 @@ impl<T: Send + 'static, A: Actor<T>> Access<T, A> {
         let Some(store) = &self.runtime.store else {
             return Ok(Stored { state: None, version: Version::NONE });
         };
+        #[cfg(feature = "store")]
+        if let Some(dispatcher) = &self.runtime.dispatcher {
+            store.synchronize(&self.core, &dispatcher.clock).await?;
+        }
         let mut entity = self.entity.clone();
         loop {
             match store.read(&self.core, (self.shard, &entity)).await {
