@@ -61,7 +61,9 @@ fn measure(name: &str, hosts: usize, test: impl AsyncFn(World) -> Result<(), Box
     let simulation = Simulation::new(hosts, start).faults(Faults::NONE);
     let time = |seed| {
         let began = Instant::now();
-        simulation.failures([seed], test).for_each(|failure| panic!("{failure}"));
+        if let Some(failure) = simulation.failures([seed], test).next() {
+            panic!("{failure}");
+        }
         began.elapsed()
     };
     let mut times: Vec<_> = (0..RUNS).map(time).collect();

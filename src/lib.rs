@@ -258,6 +258,8 @@ mod manual {
     struct InternalsEntities;
     #[doc = include_str!("../docs/internals/storage.md")]
     struct InternalsStorage;
+    #[doc = include_str!("../docs/internals/simulation.md")]
+    struct InternalsSimulation;
     #[doc = include_str!("../docs/internals/wire-format.md")]
     struct InternalsWireFormat;
 }

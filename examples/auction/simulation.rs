@@ -4,7 +4,6 @@
 //! cargo test -p tellwire-examples --features simulation --test auction_simulation
 //! ```
 
-#[expect(dead_code, reason = "some items are used only by the HTTP routes")]
 mod auction;
 
 use std::num::NonZeroU32;

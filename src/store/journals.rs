@@ -239,8 +239,8 @@ impl Journals {
     }
 
     /// Returns the journal and follower name of each current delivery task.
-    #[cfg(feature = "admin")]
-    pub(super) fn followers(&self) -> Vec<(Arc<str>, String)> {
+    #[cfg(any(feature = "admin", feature = "simulation"))]
+    pub(crate) fn followers(&self) -> Vec<(Arc<str>, String)> {
         self.registry.lock().followers.keys().cloned().collect()
     }
 

@@ -18,7 +18,7 @@ fn observe(seed: u64) -> (String, Vec<String>, Vec<u128>) {
     let simulation = Simulation::new(3, start_shop).configure(|builder, _| {
         Ok(builder.shared_secret("the nonces of a handshake are random, too"))
     });
-    let failures = simulation.failures([seed], async |world| {
+    let mut failures = simulation.failures([seed], async |world| {
         pay_orders(world.client(), "pay", 10).await;
         world.settle().await;
         let mut states = Vec::new();
@@ -29,8 +29,10 @@ fn observe(seed: u64) -> (String, Vec<String>, Vec<u128>) {
         observed.replace((world.trace(), states, world.shared::<Provider>().keys()));
         Ok(())
     });
-    failures.for_each(|failure| panic!("{failure}"));
-    observed.into_inner()
+    if let Some(failure) = failures.next() {
+        panic!("{failure}");
+    }
+    observed.take()
 }
 
 #[test]

@@ -20,7 +20,9 @@ fn calm(hosts: usize) -> Simulation {
 }
 
 fn passes(simulation: &Simulation, test: impl AsyncFn(World) -> Result<(), BoxError>) {
-    simulation.failures([0], test).for_each(|failure| panic!("{failure}"));
+    if let Some(failure) = simulation.failures([0], test).next() {
+        panic!("{failure}");
+    }
 }
 
 fn fails(simulation: &Simulation, test: impl AsyncFn(World) -> Result<(), BoxError>) -> Failure {
@@ -185,6 +187,69 @@ fn stuck_test_and_failed_start_are_reported() {
 }
 
 #[test]
+fn crash_of_an_unknown_host_fails_the_run() {
+    for host in [0, 2] {
+        let failure = fails(&calm(1), async |world| {
+            world.crash(host);
+            Ok(())
+        });
+        assert_eq!(failure.kind(), FailureKind::Panic);
+    }
+}
+
+#[test]
+fn stuck_test_names_an_unknown_kind_or_the_last_dead_letter() {
+    for (kind, cause) in [("ordr", "`ordr`"), ("order", "dead letter")] {
+        let failure = fails(&Simulation::new(1, start_shop).time_limit(WAIT), async |world| {
+            let entity = world.client().entity(kind, "1");
+            while entity.ask::<bool, String>(&true, WAIT / 5).await.is_err() {
+                sleep(WAIT / 10).await;
+            }
+            Ok(())
+        });
+        assert_eq!(failure.kind(), FailureKind::TimeLimit);
+        assert!(failure.to_string().contains(cause));
+    }
+}
+
+#[test]
+fn settle_reports_a_follower_that_keeps_failing() {
+    let start = |node: &Node, store: &Store, _: &World| {
+        node.spawn("/user/reader", async |_: u64, _: &mut Context| Err::<(), _>("no disk"))?;
+        let reader = node.resolve(node.path("/user/reader")?)?;
+        node.journal::<u64>("log", store)?.follow(&reader).start()?;
+        Ok(())
+    };
+    let simulation = Simulation::new(1, start).faults(Faults::NONE).settle_timeout(WAIT);
+    let failure = fails(&simulation, async |world| {
+        world.client().journal::<u64>("log", world.store())?.append(&0).await?;
+        world.settle().await;
+        Ok(())
+    });
+    assert_eq!(failure.kind(), FailureKind::StoredMessage);
+}
+
+#[test]
+fn wrong_clock_of_a_starting_host_does_not_shift_its_schedules() {
+    let simulation = calm(1).configure(|builder, world| {
+        Ok(builder.wall_clock(&TestClock::new(world.now() + 3 * WAIT)))
+    });
+    passes(&simulation, async |world| {
+        let jobs = world.node(1).unwrap().entities_with(
+            "other",
+            (),
+            async |_: &mut (), (): (), _: &mut Context| {},
+        );
+        let jobs = jobs.shards(16).persist_in(world.store());
+        let jobs = jobs.schedule("daily", Schedule::every(DAY), &()).start()?;
+        sleep(WAIT).await;
+        let due = jobs.pending("daily").await?[0].due.unwrap();
+        assert!(due < world.now() + DAY, "the first occurrence follows the host's clock");
+        Ok(())
+    });
+}
+
+#[test]
 fn run_that_depends_on_a_static_is_reported_as_not_reproducible() {
     static RUNS: AtomicU64 = AtomicU64::new(0);
     let failure = fails(&calm(1), async |world| {
@@ -262,7 +327,7 @@ fn follower_that_each_host_starts_runs_once_and_survives_a_crash() {
         let seen = || world.shared::<Seen>().lock().unwrap().clone();
         sleep(3 * WAIT).await;
         journal.append(&0).await?;
-        sleep(WAIT).await;
+        world.settle().await;
         assert_eq!(seen(), [0]);
         for host in world.hosts() {
             world.crash(host);

@@ -412,7 +412,7 @@ impl Scenario {
             header = format!("{header}, strategy {strategy}, {chosen:?}");
         }
         // The checker counts instances, and with a roster, a suspended instance outlives the start
-        // of its successor. `failover::random_faults` checks the polls instead.
+        // of its successor. The simulation suite checks the polls instead.
         settings.failover.enabled = false;
         let minimum = settings.minimum.members;
         let each = move |number: usize, node: NodeBuilder| {

@@ -18,6 +18,18 @@ pub(crate) fn is_ready(node: &Node) -> bool {
     kinds.all(|kind| kind.runtime().is_none() || timetable::is_complete(&kind))
 }
 
+/// Returns the kinds that a node hosts.
+pub(crate) fn hosted_kinds(node: &Node) -> Vec<Arc<str>> {
+    let kinds = kinds(node).into_iter().flat_map(|kinds| kinds.all());
+    kinds.filter(|kind| kind.runtime().is_some()).map(|kind| Arc::clone(&kind.name)).collect()
+}
+
+/// Returns the kinds that a node hosts or has sent to.
+pub(crate) fn used_kinds(node: &Node) -> Vec<Arc<str>> {
+    let kinds = kinds(node).into_iter().flat_map(|kinds| kinds.all());
+    kinds.map(|kind| Arc::clone(&kind.name)).collect()
+}
+
 fn kinds(node: &Node) -> Option<Arc<KindRegistry>> {
     node.core().slots.get()
 }

@@ -315,7 +315,7 @@ mod tests {
     }
 
     fn stored_positions() -> StoredPositions {
-        StoredPositions(HashMap::from([(
+        StoredPositions(HashMap::from_iter([(
             key_without_term(&key(1)).unwrap(),
             ExactPosition::new(5),
         )]))

@@ -433,7 +433,7 @@ mod tests {
         subscriptions.remove_actor(1);
         assert_eq!(subscriptions.cached_position("3").last, RecordStamp::NONE);
         let stored = RecordStamp { time: 5, number: 6 };
-        subscriptions.init_cache(Positions::from([("4".into(), Position::at(stored))]));
+        subscriptions.init_cache(Positions::from_iter([("4".into(), Position::at(stored))]));
         assert!(add(&mut subscriptions, 1, subscription_id(1, 3)));
         subscriptions.remove_actor(1);
         assert_eq!(

@@ -25,7 +25,7 @@ pub enum FailureKind {
     Start,
     /// The cluster did not recover after [`settle`](super::World::settle).
     NotHealed,
-    /// A stored message was parked, or was not handled in time.
+    /// A stored message or a record was parked, or was not handled in time.
     StoredMessage,
     /// The test exceeded its [time limit](super::Simulation::time_limit).
     TimeLimit,
@@ -66,7 +66,7 @@ pub(super) enum Cause {
     #[error("`settle` found parked messages, which wait for an operator{}", Lines(messages))]
     Parked { messages: Vec<String> },
     #[error(
-        "stored messages were still outstanding {} after `settle`; if they need longer, raise \
+        "stored work was still outstanding {} after `settle`; if it needs longer, raise \
          `settle_timeout`{}",
         Seconds(*timeout),
         Lines(messages)

@@ -162,6 +162,7 @@ impl State {
     pub(super) async fn start_client(self: &Arc<Self>) -> Result<Node, BoxError> {
         let builder = self.builder(CLIENT)?.client();
         let client = (self.simulation.configure)(builder, &World::new(self, None))?.start().await?;
+        tokio::spawn(Arc::clone(self).note_dead_letters(client.dead_letters()));
         self.deployment.lock().client = Some(client.clone());
         Ok(client)
     }
@@ -181,6 +182,7 @@ impl State {
             }
         };
         self.update(host, &process, |running| running.node = Some(node.clone()));
+        world.spawn(Arc::clone(self).note_dead_letters(node.dead_letters()));
         let upgrade = self.simulation.upgrade.as_ref().filter(|_| version == Version::Second);
         upgrade.unwrap_or(&self.simulation.start)(&node, &store, &world)?;
         node.core().tasks.cancel.cancelled().await;

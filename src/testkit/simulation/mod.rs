@@ -33,6 +33,7 @@
 //! });
 //! ```
 
+mod backlog;
 mod disruptions;
 mod events;
 mod failure;
@@ -46,6 +47,7 @@ mod scenario;
 mod settle;
 mod state;
 mod triggers;
+mod watchdog;
 mod world;
 
 use std::error::Error;
@@ -140,7 +142,7 @@ impl Simulation {
         Self { upgrade: Some(Arc::new(start)), ..self }
     }
 
-    /// Sets a callback that customizes the builder of each host and of the client, for example with
+    /// Adds a callback that customizes the builder of each host and of the client, for example with
     /// settings, roles or codecs. The callback must not change the address, transport or seeds.
     ///
     /// [`World::host`] and [`World::is_upgraded`] tell the callback which node is starting.
@@ -148,7 +150,9 @@ impl Simulation {
         self,
         configure: impl Fn(NodeBuilder, &World) -> Result<NodeBuilder, BoxError> + Send + Sync + 'static,
     ) -> Self {
-        Self { configure: Arc::new(configure), ..self }
+        let earlier = Arc::clone(&self.configure);
+        let both = move |builder, world: &World| configure(earlier(builder, world)?, world);
+        Self { configure: Arc::new(both), ..self }
     }
 
     /// Starts the hosts without a [lease backend](NodeBuilder::lease).
@@ -213,11 +217,18 @@ impl Simulation {
         seeds: impl IntoIterator<Item = u64>,
         test: impl AsyncFn(World) -> Result<(), BoxError>,
     ) -> impl Iterator<Item = Failure> {
-        let mut horizon = None;
+        let mut pilot = None;
         seeds.into_iter().filter_map(move |seed| {
             let test = run::erase(&test);
-            let horizon = *horizon.get_or_insert_with(|| run::measure(self, &test));
-            let scenario = Scenario::generate(self, seed, horizon);
+            let pilot = *pilot.get_or_insert_with(|| run::measure(self, &test));
+            let scenario = Scenario::generate(self, seed, pilot.horizon);
+            if pilot.has_failed {
+                // Shrinking would repeat the failure once per event, only to remove them all.
+                let without_events = Scenario { events: Vec::new(), ..scenario };
+                if let Err(failure) = run::execute_and_shrink(self, without_events, &test) {
+                    return Some(failure);
+                }
+            }
             run::execute_and_shrink(self, scenario, &test).err()
         })
     }

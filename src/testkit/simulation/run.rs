@@ -13,6 +13,7 @@ use super::failure::{Cause, Entry, Failure};
 use super::panics::Capture;
 use super::scenario::{Horizon, Scenario};
 use super::state::State;
+use super::watchdog::Watchdog;
 use super::{BoxError, Faults, Simulation, World};
 use crate::deterministic;
 use crate::node::clock::test_clock::Timetable;
@@ -31,18 +32,26 @@ pub(super) struct Outcome {
     checksum: u64,
 }
 
+/// The result of the run without events.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Pilot {
+    pub(super) horizon: Horizon,
+    pub(super) has_failed: bool,
+}
+
 pub(super) fn erase(test: &impl AsyncFn(World) -> Result<(), BoxError>) -> Test<'_> {
     Box::new(move |world| Box::pin(test(world)))
 }
 
 /// Runs the test without events, to learn over how much time and how many commits to spread them.
 /// The seed is fixed, so that a single seed replays as it ran in a range.
-pub(super) fn measure(simulation: &Simulation, test: &Test<'_>) -> Horizon {
+pub(super) fn measure(simulation: &Simulation, test: &Test<'_>) -> Pilot {
     if simulation.faults == Faults::NONE {
-        return Horizon::default();
+        return Pilot::default();
     }
     let scenario = Scenario { seed: 0, hosts: *simulation.hosts.start(), events: Vec::new() };
-    execute(simulation, scenario, test).horizon
+    let outcome = execute(simulation, scenario, test);
+    Pilot { horizon: outcome.horizon, has_failed: outcome.failure.is_some() }
 }
 
 /// Runs a scenario. After a failure, removes each event that the failure does not need.
@@ -52,8 +61,13 @@ pub(super) fn execute_and_shrink(
     test: &Test<'_>,
 ) -> Result<(), Failure> {
     let first = execute(simulation, scenario, test);
-    if first.failure.is_none() {
-        return Ok(());
+    match first.failure {
+        None => return Ok(()),
+        // Such a run is long, and a repetition would add nothing to the report.
+        Some((_, Cause::TimeLimit { .. })) if first.scenario.events.is_empty() => {
+            return first.into_result();
+        }
+        Some(_) => {}
     }
     let mut smallest = execute(simulation, first.scenario.clone(), test);
     if smallest.checksum != first.checksum || !smallest.fails_like(&first) {
@@ -67,7 +81,7 @@ pub(super) fn execute_and_shrink(
             smallest = candidate;
         }
     }
-    if tracing::enabled!(tracing::Level::WARN) {
+    if tracing::enabled!(tracing::Level::WARN) && !first.scenario.events.is_empty() {
         // The log then ends with the run that the report describes.
         execute(simulation, smallest.scenario.clone(), test);
     }
@@ -114,9 +128,11 @@ pub(super) fn execute(simulation: &Simulation, scenario: Scenario, test: &Test<'
 
 /// Runs the test until it ends or the run fails.
 async fn drive(state: &Arc<State>, test: &Test<'_>, panics: &Capture) {
+    let watchdog = Watchdog::start(state.scenario.seed);
     let panicked = async {
         while state.simulation.allows_panics || panics.first().is_none() {
-            sleep(PANIC_POLL_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
+            watchdog.beat();
         }
     };
     tokio::select! { biased;
@@ -173,5 +189,5 @@ impl Outcome {
     }
 }
 
-/// How often a run checks for a panic in a handler or a task.
-const PANIC_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a run checks for a panic in a handler or a task, and feeds the watchdog.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);

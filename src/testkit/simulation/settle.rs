@@ -1,20 +1,17 @@
 //! Waits for a run to become quiet: at its start, and when the test calls `settle`.
 
-use std::fmt::Write;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use tokio::time::{sleep, timeout};
 
 use super::failure::Cause;
 use super::hosts::PROBE_INTERVAL;
 use super::state::State;
-use crate::event::OneLine;
 use crate::membership::MemberStatus;
 use crate::node::Node;
-use crate::node::clock::test_clock::Timetable;
-use crate::service::entity::simulation::is_ready;
-use crate::store::pending::{IMMEDIATE, PARKED};
+use crate::node::clock::{deadline_after, now};
+use crate::service::entity::simulation::{is_ready, used_kinds};
+use crate::store::pending::IMMEDIATE;
 use crate::store::pending_listing::ListedRow;
 use crate::time::unix_ms;
 
@@ -38,19 +35,26 @@ impl State {
         self.hosts().into_iter().for_each(|host| self.start(host));
         self.events.wait().await;
         let timeout = self.simulation.settle_timeout;
-        let deadline = tokio::time::Instant::now() + timeout;
+        let deadline = deadline_after(timeout);
         self.wait_for_recovery(|| self.is_healthy()).await;
         let healed_at = unix_ms(self.clock.time());
+        let mut targets = None;
         loop {
             // Tells in transit get time to arrive, and to store their posts.
             sleep(PROBE_INTERVAL).await;
-            let parked = self.describe_rows(|row| row.status.due == PARKED);
-            let outstanding = self.describe_rows(|row| is_outstanding(row, healed_at));
+            let parked = self.describe_parked();
+            let mut outstanding = self.describe_rows(|row| is_outstanding(row, healed_at));
+            if outstanding.is_empty() {
+                // The targets are fixed, because a recurring job may append forever.
+                let targets = targets.get_or_insert_with(|| self.follower_targets());
+                outstanding = self.describe_lagging(targets);
+            }
             if !parked.is_empty() {
                 return self.abort(Cause::Parked { messages: parked }).await;
             } else if outstanding.is_empty() {
                 return;
-            } else if tokio::time::Instant::now() >= deadline {
+            } else if now() >= deadline {
+                outstanding.extend(self.problems().await);
                 return self.abort(Cause::Outstanding { timeout, messages: outstanding }).await;
             }
         }
@@ -90,9 +94,15 @@ impl State {
             && nodes.iter().all(|node| sees_all(node) && is_ready(node))
     }
 
-    /// Returns what `explain` reports on each host.
+    /// Returns the likely reasons why a run is stuck, including what `explain` reports on each host.
     pub(super) async fn problems(&self) -> Vec<String> {
-        let mut lines = Vec::new();
+        let client = self.deployment.lock().client.clone();
+        let unhosted = client.iter().flat_map(used_kinds).filter(|kind| !self.is_hosted(kind));
+        let mut lines: Vec<_> = unhosted
+            .map(|kind| format!("the client sends to `{kind}`, but no running host has this kind"))
+            .collect();
+        let last = self.record.lock().last_dead_letter.clone();
+        lines.extend(last.map(|letter| format!("the last dead letter: {letter}")));
         for host in self.hosts() {
             let Some(node) = self.node(host) else {
                 lines.push(format!("host {host} has not started"));
@@ -105,27 +115,6 @@ impl State {
         }
         lines
     }
-
-    fn rows(&self) -> Vec<(String, ListedRow)> {
-        let rows = self.store.backend().local().and_then(|tables| tables.all_pending().ok());
-        rows.unwrap_or_default()
-    }
-
-    fn describe_rows(&self, is_selected: impl Fn(&ListedRow) -> bool) -> Vec<String> {
-        let rows = self.rows().into_iter().filter(|(_, row)| is_selected(row));
-        rows.take(MAX_DESCRIBED_ROWS).map(|(kind, row)| describe(&kind, &row)).collect()
-    }
-}
-
-#[async_trait]
-impl Timetable for State {
-    async fn earliest_due(&self) -> Option<u64> {
-        let tables = self.store.backend().local()?;
-        let kinds = tables.pending_kinds().ok()?;
-        kinds.iter().filter_map(|kind| tables.backlog(kind).ok()?.earliest_due).min()
-    }
-
-    fn wake(&self) {}
 }
 
 async fn poll_until(condition: impl Fn() -> bool) {
@@ -140,24 +129,4 @@ fn is_outstanding(row: &ListedRow, time: u64) -> bool {
     row.status.due == IMMEDIATE || row.status.attempts > 0 || row.status.due <= time
 }
 
-fn describe(kind: &str, row: &ListedRow) -> String {
-    let mut text = match row.name.as_deref() {
-        None => "a post to".to_owned(),
-        Some("") => "the declared schedule of".to_owned(),
-        Some(name) => format!("the reminder `{}` of", OneLine(name)),
-    };
-    // Writing to a `String` cannot fail.
-    write!(text, " entity `{kind}/{}`", OneLine(&row.key)).ok();
-    match &row.status.error {
-        Some(error) => {
-            let attempts = row.status.attempts;
-            write!(text, "; failed attempts: {attempts}; last error: {}", OneLine(error)).ok()
-        }
-        None => write!(text, "; no attempt has finished; does a host run this kind?").ok(),
-    };
-    text
-}
-
-/// The maximum number of stored messages in a report.
-const MAX_DESCRIBED_ROWS: usize = 10;
 const MAX_PROBLEMS_PER_HOST: usize = 3;

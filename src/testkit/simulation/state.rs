@@ -17,6 +17,8 @@ use super::hosts::Deployment;
 use super::scenario::{Horizon, Scenario};
 use super::{BoxError, Simulation};
 use crate::deterministic::run::START_TIME;
+use crate::event::DeadLetter;
+use crate::node::{DeadLetterStream, Observed};
 use crate::store::Store;
 use crate::testkit::{Network, SimulatedDatabase, TestClock};
 
@@ -45,6 +47,8 @@ pub(super) struct State {
     pub(super) orchestrator: tokio::sync::Mutex<()>,
     /// Held during a crash loop, so that only one host loops at a time.
     pub(super) crash_loop: tokio::sync::Mutex<()>,
+    /// Held during `advance`, so that concurrent calls add up.
+    pub(super) advancing: tokio::sync::Mutex<()>,
 }
 
 /// What has happened in a run.
@@ -57,6 +61,7 @@ pub(super) struct Record {
     /// The length of the test up to its first call of `settle`.
     pub(super) horizon: Option<Horizon>,
     pub(super) timeline: Vec<Entry>,
+    pub(super) last_dead_letter: Option<DeadLetter>,
     pub(super) failure: Option<(Duration, Cause)>,
 }
 
@@ -82,6 +87,7 @@ impl State {
             failed: CancellationToken::new(),
             orchestrator: tokio::sync::Mutex::default(),
             crash_loop: tokio::sync::Mutex::default(),
+            advancing: tokio::sync::Mutex::default(),
         }))
     }
 
@@ -106,6 +112,15 @@ impl State {
         let mut record = self.record.lock();
         if record.began.is_some() && record.timeline.len() < MAX_TIMELINE_ENTRIES {
             record.timeline.push(entry);
+        }
+    }
+
+    /// Keeps the latest dead letter of a node, which may explain why a test is stuck.
+    pub(super) async fn note_dead_letters(self: Arc<Self>, mut letters: DeadLetterStream) {
+        while let Some(observed) = letters.next().await {
+            if let Observed::Item(letter) = observed {
+                self.record.lock().last_dead_letter = Some(letter);
+            }
         }
     }
 

@@ -62,18 +62,23 @@ impl World {
     /// external systems.
     #[must_use]
     pub fn shared<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
-        let mut shared = self.state.shared.lock();
-        let value = shared.entry(TypeId::of::<T>()).or_insert_with(|| Arc::new(T::default()));
-        Arc::clone(value).downcast().unwrap_or_else(|_| unreachable!("values are keyed by type"))
+        let existing = self.state.shared.lock().get(&TypeId::of::<T>()).cloned();
+        let value = existing.unwrap_or_else(|| {
+            // The constructor is the application's code, so it runs without the lock.
+            let created = Arc::new(T::default());
+            Arc::clone(self.state.shared.lock().entry(TypeId::of::<T>()).or_insert(created))
+        });
+        value.downcast().unwrap_or_else(|_| unreachable!("values are keyed by type"))
     }
 
     /// Ends all faults, and waits until the application is quiet.
     ///
     /// Planned events are dropped, a deploy in progress is completed, and crashed hosts start
-    /// again. The method returns once all hosts form one cluster, and no post, retry or overdue
-    /// reminder is left. No further events happen in this run.
+    /// again. The method returns once all hosts form one cluster, no post, retry or overdue
+    /// reminder is left, and the followers of journals have caught up. It does not wait for tells.
+    /// No further events happen in this run.
     ///
-    /// The run fails if a stored message is parked, or after the
+    /// The run fails if a stored message or a record is parked, or after the
     /// [timeout](super::Simulation::settle_timeout).
     pub async fn settle(&self) {
         self.state.settle().await;
@@ -86,7 +91,8 @@ impl World {
     /// handled. The run fails if that takes more than five virtual minutes. Timers, timeouts and
     /// passivation follow tokio's clock instead; use `tokio::time::sleep` for them.
     pub async fn advance(&self, duration: Duration) {
-        let State { network, clock, .. } = &*self.state;
+        let State { network, clock, advancing, .. } = &*self.state;
+        let _turn = advancing.lock().await;
         self.state.report(format_args!("the test advances the clocks by {}", Seconds(duration)));
         let clocks = (0..network.size()).filter_map(|node| network.clock(node).ok().cloned());
         if clock.advance_with(&clocks.collect::<Vec<_>>(), duration).await.is_err() {
@@ -139,13 +145,22 @@ impl World {
 
     /// Kills the process of a host, until [`restart`](Self::restart) or [`settle`](Self::settle).
     /// Does nothing if the host is not running.
+    ///
+    /// # Panics
+    /// Panics if no host has ever had this number.
+    #[track_caller]
     pub fn crash(&self, host: usize) {
+        self.check_number(host);
         self.state.report(format_args!("the test kills host {host}"));
         self.state.kill(host);
     }
 
     /// Shuts a host down gracefully if it is running, starts it again, and waits until it is `Up`.
+    ///
+    /// # Panics
+    /// Panics if no host has ever had this number.
     pub async fn restart(&self, host: usize) {
+        self.check_number(host);
         let _turn = self.state.orchestrator.lock().await;
         self.state.report(format_args!("the test restarts host {host}"));
         self.state.replace_each(vec![host], Pace::default()).await;
@@ -185,6 +200,12 @@ impl World {
     #[must_use]
     pub fn trace(&self) -> String {
         self.state.network.trace()
+    }
+
+    #[track_caller]
+    fn check_number(&self, host: usize) {
+        let last = self.state.deployment.lock().last_number;
+        assert!((1..=last).contains(&host), "there is no host {host}; the numbers are 1 to {last}");
     }
 
     async fn roll_out(&self, version: Version) {

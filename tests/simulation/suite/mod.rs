@@ -103,7 +103,9 @@ fn seeds_give_the_same_trace_twice() {
             traces.borrow_mut().push((world.scenario().clone(), world.trace()));
             Ok(())
         };
-        simulation.failures([seed], test).for_each(|failure| panic!("{failure}"));
+        if let Some(failure) = simulation.failures([seed], test).next() {
+            panic!("{failure}");
+        }
         let (scenario, first) = traces.borrow_mut().pop().unwrap();
         simulation.replay(&scenario, test).unwrap();
         let (_, second) = traces.borrow_mut().pop().unwrap();

@@ -8,7 +8,6 @@ mod crashes;
 mod exclusive;
 mod modes;
 mod partitions;
-mod random_faults;
 mod workload;
 
 use std::time::Duration;
