@@ -1,6 +1,7 @@
 //! The part of a batch that changes stored messages: `messages_3` in `writes.sql`.
 
 use super::escape;
+use crate::deterministic::HashSet;
 use crate::store::pending::{PendingChange, RowStatus};
 use crate::store::postgres::link::Arg;
 use crate::store::slot_of;
@@ -23,9 +24,17 @@ pub(super) struct Messages {
     texts: Vec<Option<String>>,
     formats: Vec<Option<String>>,
     messages: Vec<Option<Vec<u8>>>,
+    /// The IDs of the rows that the batch updates or deletes.
+    settled: HashSet<u64>,
 }
 
 impl Messages {
+    /// Returns whether `change` settles a row that the batch already settles. The server checks all
+    /// rows before it changes any, so both writes would succeed.
+    pub(super) fn conflicts_with(&self, change: &PendingChange) -> bool {
+        matches!(change, PendingChange::Settle { id, .. } if self.settled.contains(id))
+    }
+
     pub(super) fn push(&mut self, write: i32, kind: &str, key: &str, change: PendingChange) {
         let (mut name, mut text, mut format, mut message) = Default::default();
         let (mut id, mut old_due) = (0, 0);
@@ -44,6 +53,7 @@ impl Messages {
             PendingChange::CancelAll => ("cancel all", RowStatus::default()),
             PendingChange::Settle { id: settled, due, mut status } => {
                 id = settled;
+                self.settled.insert(id);
                 old_due = due;
                 text = status.as_mut().and_then(|status| status.error.take());
                 (if status.is_some() { "update" } else { "delete" }, status.unwrap_or_default())

@@ -75,6 +75,7 @@ impl Batch {
         write.ops.iter().all(|op| match op {
             WriteOp::SetPosition { key, .. } => !self.positions.contains(key),
             WriteOp::Expect { journal, .. } => !self.appends.contains(journal),
+            WriteOp::Pending { change, .. } => !self.messages.conflicts_with(change),
             op => !self.entities.conflicts_with(op),
         })
     }

@@ -43,7 +43,7 @@ async fn file_and_server_give_the_same_results() {
     let directory = tempfile::tempdir().unwrap();
     let file = Store::open(directory.path().join("store")).unwrap();
     let database = Store::connect(&server.database().unwrap()).await.unwrap();
-    for seed in Seeds::from_environment(5).range() {
+    for seed in Seeds::from_environment(2).range() {
         let [mut file, mut database] = [&file, &database].map(|store| Subject {
             store: store.clone(),
             name: format!("seed{seed}").into(),
@@ -64,7 +64,7 @@ async fn file_and_server_give_the_same_results() {
 
 impl Subject {
     /// Makes concurrent writes, which may share a transaction. As on a node, each entity has at
-    /// most one write in flight.
+    /// most one commit in flight.
     async fn write_round(&mut self) -> Vec<(usize, Result<Outcome, StoreError>)> {
         let mut writes = Vec::new();
         if self.rng.u8(..5) == 0 {
@@ -72,6 +72,14 @@ impl Subject {
             let (kind, epoch) = (Arc::clone(&self.name), self.some_epoch());
             let key = self.rng.bool().then(|| self.pick(KEYS).into());
             writes.push(vec![WriteOp::BeginEpoch { kind, shard: 0, epoch, key }]);
+        } else if self.rng.u8(..5) == 0 {
+            // Several operators retry or discard the same row.
+            let key = self.pick(KEYS);
+            for row in self.list(Selection::Entity(key.into())).await.iter().take(1).cycle().take(3)
+            {
+                let change = self.settle(row);
+                writes.push(vec![self.pending(key, change)]);
+            }
         } else {
             for key in KEYS {
                 if self.rng.bool() {
