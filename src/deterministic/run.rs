@@ -1,8 +1,8 @@
 //! The simulated run of the current thread: its random numbers and its wall clock.
 //!
 //! A run begins when a simulated network or an in-memory store is created on a runtime whose clock
-//! is paused, and ends with that runtime. Production code never pauses the clock, so it never gets
-//! predictable random numbers, even if another crate enables the `testkit` feature.
+//! is paused, and ends with the last of them or with the runtime. Production code never pauses the
+//! clock, so it never gets predictable random numbers, even if another crate enables `testkit`.
 
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,12 +10,14 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::mpsc;
 
 use super::is_clock_paused;
 
 /// The state of a simulated run.
 #[derive(Debug)]
 pub(crate) struct Run {
+    participants: mpsc::WeakSender<()>,
     rng: Mutex<fastrand::Rng>,
     /// The key of all hash tables. A table draws no random number, because a process-wide cache
     /// creates its table only in the first run.
@@ -27,6 +29,12 @@ pub(crate) struct Run {
     skipped: Mutex<Duration>,
 }
 
+/// A guard that keeps the run of this thread from ending.
+#[derive(Debug)]
+pub(crate) struct Participant {
+    _alive: mpsc::Sender<()>,
+}
+
 thread_local! {
     static CURRENT: RefCell<Weak<Run>> = const { RefCell::new(Weak::new()) };
 }
@@ -36,15 +44,18 @@ pub(crate) fn current() -> Option<Arc<Run>> {
     CURRENT.try_with(|current| current.borrow().upgrade()).ok().flatten()
 }
 
-/// Returns the run of this thread, and begins a run if necessary. Returns `None` unless tokio's
-/// clock is paused.
-pub(crate) fn enter() -> Option<Arc<Run>> {
-    is_clock_paused().then(|| current().unwrap_or_else(begin))
+/// Joins the run of this thread, and begins a run if necessary. Returns `None` unless tokio's clock
+/// is paused.
+pub(crate) fn enter() -> Option<Participant> {
+    let join = || Some(Participant { _alive: current()?.participants.upgrade()? });
+    is_clock_paused().then(|| join().unwrap_or_else(begin))
 }
 
 /// Begins a new run on this thread. Must be called inside the run's runtime.
-pub(crate) fn begin() -> Arc<Run> {
+pub(crate) fn begin() -> Participant {
+    let (alive, mut all_gone) = mpsc::channel(1);
     let run = Arc::new(Run {
+        participants: alive.downgrade(),
         rng: Mutex::new(fastrand::Rng::with_seed(0)),
         hash_seed: AtomicU64::new(0),
         #[cfg(feature = "store")]
@@ -53,13 +64,12 @@ pub(crate) fn begin() -> Arc<Run> {
         skipped: Mutex::default(),
     });
     CURRENT.set(Arc::downgrade(&run));
-    let owned = Arc::clone(&run);
-    // The runtime drops this task when it shuts down, which ends the run.
+    // A task owns the run, so that the run ends with the runtime even if a participant is leaked.
     tokio::spawn(async move {
-        let _run = owned;
-        std::future::pending::<()>().await;
+        all_gone.recv().await;
+        drop(run);
     });
-    run
+    Participant { _alive: alive }
 }
 
 impl Run {
@@ -113,8 +123,9 @@ mod tests {
     fn run_needs_a_paused_clock_and_ends_with_its_runtime() {
         assert!(enter().is_none());
         assert!(runtime(false).block_on(async { enter().is_none() }));
-        let draw = || runtime(true).block_on(async { enter().unwrap().next_u64() });
-        assert_eq!(draw(), draw());
+        let draw = || runtime(true).block_on(async { (enter(), current().unwrap().next_u64()) });
+        let (first, second) = (draw(), draw());
+        assert_eq!(first.1, second.1);
         assert!(current().is_none());
     }
 }

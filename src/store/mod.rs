@@ -225,7 +225,7 @@ impl Store {
     #[must_use]
     pub fn in_memory() -> Self {
         #[cfg(feature = "testkit")]
-        if crate::deterministic::run::enter().is_some() {
+        if crate::deterministic::is_clock_paused() {
             return Self::inline();
         }
         Self::new(RedbBackend::in_memory())

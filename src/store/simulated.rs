@@ -7,7 +7,7 @@ use async_trait::async_trait;
 
 use super::redb::InlineWriter;
 use super::{Inner, Journals, Outcome, RedbBackend, Store, StoreError, WriteOp};
-use crate::deterministic::watch;
+use crate::deterministic::{run, watch};
 use crate::lease::Lease;
 
 /// A node's connection to a simulated database.
@@ -48,10 +48,12 @@ pub(crate) enum CommitFault {
 impl Store {
     /// Creates an in-memory store that reads and writes on the caller's thread.
     pub(crate) fn inline() -> Self {
+        // Enter the run first, so that the ID of the store is not random.
+        let run = run::enter();
         let tables = Arc::new(RedbBackend::in_memory());
         let (commits, committed) = watch::channel(0);
         let journals = Arc::<Journals>::default();
-        let writer = InlineWriter::new(Arc::clone(&tables), Arc::clone(&journals), commits);
+        let writer = InlineWriter::new(Arc::clone(&tables), Arc::clone(&journals), commits, run);
         let mut inner = Inner::new(tables, None, None, committed, journals);
         inner.inline_writer = Some(Arc::new(writer));
         Self(Arc::new(inner))

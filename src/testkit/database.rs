@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{Leases, TestClock};
-use crate::deterministic::{random_u64, run, watch};
+use crate::deterministic::{random_u64, watch};
 use crate::lease::{Lease, LeaseError, Taken};
 use crate::store::{CommitFault, Leg, SimulatedLink, Store, WriteOp};
 
@@ -76,8 +76,6 @@ impl SimulatedDatabase {
     /// Creates an empty database without latency.
     #[must_use]
     pub fn new() -> Self {
-        // In a simulated run, the ID of the store must not be random.
-        run::enter();
         Self { store: Store::inline(), leases: Leases::new(), latency: Duration::ZERO, clock: None }
     }
 

@@ -141,7 +141,7 @@ fn settle_reports_a_parked_message_with_its_error() {
         world.settle().await;
         Ok(())
     });
-    assert_eq!(failure.kind(), FailureKind::StoredMessage);
+    assert_eq!(failure.kind(), FailureKind::Parked);
     assert!(
         ["order/1", "the provider is down"].iter().all(|part| failure.to_string().contains(part))
     );
@@ -160,7 +160,7 @@ fn settle_and_advance_report_a_post_that_no_host_handles() {
             }
             Ok(())
         });
-        assert_eq!(failure.kind(), FailureKind::StoredMessage);
+        assert_eq!(failure.kind(), FailureKind::Overdue);
         assert!(failure.to_string().contains("misspelled/1"));
     }
 }
@@ -226,7 +226,7 @@ fn settle_reports_a_follower_that_keeps_failing() {
         world.settle().await;
         Ok(())
     });
-    assert_eq!(failure.kind(), FailureKind::StoredMessage);
+    assert_eq!(failure.kind(), FailureKind::Overdue);
 }
 
 #[test]

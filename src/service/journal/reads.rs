@@ -17,7 +17,7 @@ impl Store {
     ) -> Option<T> {
         #[cfg(feature = "testkit")]
         if self.is_inline() {
-            // The callers have no error for a lost request, so the read waits for the outage to end.
+            // The callers have no error for a lost request, so the read outlasts an outage.
             while self.cross_link(crate::store::Leg::Request).await.is_err() {}
             return Some(read());
         }

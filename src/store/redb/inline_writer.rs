@@ -11,6 +11,7 @@ use tokio::task::AbortHandle;
 
 use super::schema::RedbBackend;
 use super::writer::Writer;
+use crate::deterministic::run::Participant;
 use crate::deterministic::watch;
 use crate::store::{Journals, Write};
 
@@ -18,6 +19,7 @@ use crate::store::{Journals, Write};
 pub(in crate::store) struct InlineWriter {
     backend: Arc<RedbBackend>,
     state: Mutex<State>,
+    _run: Option<Participant>,
 }
 
 struct State {
@@ -31,9 +33,10 @@ impl InlineWriter {
         backend: Arc<RedbBackend>,
         journals: Arc<Journals>,
         commits: watch::Sender<u64>,
+        run: Option<Participant>,
     ) -> Self {
         let writer = Writer::new(&backend, journals, commits);
-        Self { backend, state: Mutex::new(State { writer, timer: None }) }
+        Self { backend, state: Mutex::new(State { writer, timer: None }), _run: run }
     }
 
     pub(in crate::store) fn write(self: &Arc<Self>, write: Write) {

@@ -190,10 +190,11 @@ impl NetworkBuilder {
                 .collect(),
             customise: self.customise,
             seeds,
+            _run: run::enter(),
         };
         let network = Network { inner: Arc::new(inner) };
         network.fabric().checker.attach(Arc::downgrade(&network.inner));
-        if let Some(run) = run::enter() {
+        if let Some(run) = run::current() {
             run.mix_in(self.seed);
             send_budget::reset();
         }

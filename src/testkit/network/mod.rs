@@ -47,6 +47,7 @@ use self::conditions::{Direction, NetworkRules};
 use self::fabric::{Fabric, NodeTransport};
 use self::invariants::{Broken, Step};
 use crate::address::Address;
+use crate::deterministic::run::Participant;
 use crate::membership::settings::ClusterSettings;
 use crate::node::{Node, NodeBuilder};
 use crate::settings::Settings;
@@ -123,6 +124,7 @@ struct NetworkState {
     customise: Arc<Customise>,
     /// The addresses of the seed nodes. Empty if the nodes join no cluster.
     seeds: Vec<Address>,
+    _run: Option<Participant>,
 }
 
 impl Network {

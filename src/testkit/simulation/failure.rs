@@ -25,8 +25,10 @@ pub enum FailureKind {
     Start,
     /// The cluster did not recover after [`settle`](super::World::settle).
     NotHealed,
-    /// A stored message or a record was parked, or was not handled in time.
-    StoredMessage,
+    /// A stored message or a record was parked.
+    Parked,
+    /// A stored message or a record was not handled in time.
+    Overdue,
     /// The test exceeded its [time limit](super::Simulation::time_limit).
     TimeLimit,
 }
@@ -107,9 +109,8 @@ impl Failure {
             Cause::Panic { .. } => FailureKind::Panic,
             Cause::Start { .. } | Cause::Client(_) | Cause::NotFormed { .. } => FailureKind::Start,
             Cause::NotHealed { .. } => FailureKind::NotHealed,
-            Cause::Parked { .. } | Cause::Outstanding { .. } | Cause::Overdue { .. } => {
-                FailureKind::StoredMessage
-            }
+            Cause::Parked { .. } => FailureKind::Parked,
+            Cause::Outstanding { .. } | Cause::Overdue { .. } => FailureKind::Overdue,
             Cause::TimeLimit { .. } => FailureKind::TimeLimit,
         }
     }
@@ -225,7 +226,7 @@ const NOT_REPRODUCIBLE: &str = "\
 A second run of this seed was different, so the seed may not reproduce the failure, and no events
 were removed. Look for these causes in the application and the test:
   - iteration over a `HashMap` or `HashSet`; use a `BTreeMap`
-  - `SystemTime::now()` or `std::time::Instant::now()`; use `cx.now()` or `tokio::time::Instant`
+  - `SystemTime` or `std::time::Instant` as a clock; use `cx.now()` or `tokio::time::Instant`
   - random numbers or UUIDs that do not derive from `world.seed()`
   - `tokio::select!` without `biased;`, or a `tokio::sync::watch` channel with several receivers
   - threads, `spawn_blocking`, files or sockets

@@ -99,7 +99,7 @@ pub(super) fn execute(simulation: &Simulation, scenario: Scenario, test: &Test<'
     let (seed, events) = (scenario.seed, scenario.events.len());
     tracing::info!(seed, events, "simulation run begins");
     let state = runtime.block_on(async {
-        deterministic::run::begin();
+        let _run = deterministic::run::begin();
         fastrand::seed(scenario.seed);
         State::new(simulation, scenario)
     });

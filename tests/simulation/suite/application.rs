@@ -104,6 +104,7 @@ struct Worker(Host);
 
 pub(super) fn start(node: &Node, store: &Store, world: &World) -> Result<(), BoxError> {
     let host = Host { world: world.clone(), node: node.downgrade(), ledger: world.shared() };
+    host.ledger.entries().hosts.extend(world.host());
     let transfers = node.journal::<u64>("transfers", store)?;
     let accounts = node.entities_of(host.factory(Account)).shards(16).persist_in(store);
     let accounts = if world.seed() % 3 == 0 { accounts.commit_each_turn() } else { accounts };
@@ -138,7 +139,7 @@ pub(super) fn start(node: &Node, store: &Store, world: &World) -> Result<(), Box
     Ok(())
 }
 
-/// Returns whether a run has handlers that outlast a handoff, and that a shutdown therefore cancels.
+/// Returns whether a run has handlers that are so long that a shutdown cancels them.
 pub(super) fn has_long_work(world: &World) -> bool {
     fastrand::Rng::with_seed(!world.seed()).bool()
 }

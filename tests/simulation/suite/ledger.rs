@@ -29,6 +29,8 @@ pub(super) struct Entries {
     /// The longest time for which each target did not answer.
     pub(super) gaps: BTreeMap<Target, Duration>,
     pub(super) promises: Promises,
+    /// The hosts that have ever started.
+    pub(super) hosts: BTreeSet<usize>,
     pub(super) has_finished_work: bool,
     /// Whether the deployment has ever had a single host, whose restart must interrupt the service.
     pub(super) has_had_one_host: bool,

@@ -22,7 +22,7 @@ use tellwire::testkit::simulation::{BoxError, Failure, FailureKind, Scenario};
 use tellwire::testkit::{Faults, Simulation, World};
 
 use self::ledger::Ledger;
-use self::properties::{GRACEFUL, Property};
+use self::properties::{GRACEFUL, KNOWN_FAILURES, Property};
 
 /// The configuration of a run. Consecutive seeds take the configurations in turn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,8 +32,17 @@ struct Configuration {
     has_roster: bool,
 }
 
-/// The seeds that have violated each property in a known way.
-type Tally = RefCell<BTreeMap<Property, BTreeSet<u64>>>;
+/// What the suite has seen so far.
+#[derive(Default)]
+struct Tally {
+    /// The seeds that have violated each property in a known way.
+    known: RefCell<BTreeMap<Property, BTreeSet<u64>>>,
+    /// The seeds in which a host was removed, or replaced at another address.
+    with_lost_hosts: RefCell<BTreeSet<u64>>,
+}
+
+/// Notes whether a run has lost a host, also if `settle` ends the run.
+struct LostHosts<'a>(&'a World, &'a Tally);
 
 /// The kinds of events that a run may have. Some properties hold only within one of these groups.
 const FAULT_GROUPS: [Faults; 7] = [
@@ -86,11 +95,17 @@ fn properties_hold_apart_from_known_failures() {
             }
         }
     }
-    for (property, seeds) in tally.into_inner() {
+    let known = tally.known.take();
+    for (property, seeds) in &known {
         let examples: Vec<_> = seeds.iter().take(12).collect();
         eprintln!("known failure of {property:?} in {} seeds, such as {examples:?}", seeds.len());
     }
     assert!(failed.is_empty(), "failed seeds: {failed:?}");
+    if seeds.end - seeds.start >= SEEDS_TO_FIND_ALL {
+        let missing: Vec<_> =
+            KNOWN_FAILURES.iter().filter(|each| !known.contains_key(each)).collect();
+        assert!(missing.is_empty(), "no seed violates {missing:?}; update `KNOWN_FAILURES`");
+    }
 }
 
 #[test]
@@ -130,7 +145,9 @@ async fn check(world: &World, tally: &Tally) -> Result<(), BoxError> {
     verdict()?;
     properties::check_gaps(world, || longest_gap_without_roster(world.scenario()));
     verdict()?;
+    let lost_hosts = LostHosts(world, tally);
     world.settle().await;
+    drop(lost_hosts);
     properties::check_end(world).await;
     verdict()
 }
@@ -155,7 +172,8 @@ fn is_unexpected(failure: &Failure, tally: &Tally) -> bool {
     let property = match failure.kind() {
         _ if !failure.is_reproducible() => return true,
         FailureKind::NotHealed => Property::Healing,
-        FailureKind::StoredMessage => Property::Progress,
+        FailureKind::Parked => Property::NeverParked,
+        FailureKind::Overdue => Property::Progress,
         _ => return true,
     };
     is_reported(property, failure.scenario(), tally)
@@ -165,13 +183,28 @@ fn is_unexpected(failure: &Failure, tally: &Tally) -> bool {
 fn is_reported(property: Property, scenario: &Scenario, tally: &Tally) -> bool {
     let is_reported = match std::env::var("TELLWIRE_PROPERTY") {
         Ok(name) => Property::named(&name) == property,
-        Err(_) => !property.is_known_to_fail(scenario.faults()),
+        Err(_) => {
+            let has_lost_hosts = tally.with_lost_hosts.borrow().contains(&scenario.seed());
+            !KNOWN_FAILURES.contains(&property) || property == Property::Healing && !has_lost_hosts
+        }
     };
     if !is_reported {
-        tally.borrow_mut().entry(property).or_default().insert(scenario.seed());
+        tally.known.borrow_mut().entry(property).or_default().insert(scenario.seed());
     }
     is_reported
 }
 
+impl Drop for LostHosts<'_> {
+    fn drop(&mut self) {
+        let Self(world, tally) = self;
+        let current = BTreeSet::from_iter(world.hosts());
+        if !world.shared::<Ledger>().entries().hosts.is_subset(&current) {
+            tally.with_lost_hosts.borrow_mut().insert(world.seed());
+        }
+    }
+}
+
+/// The number of seeds within which the suite must find each known failure.
+const SEEDS_TO_FIND_ALL: u64 = 1_000;
 /// How long the cluster may take to serve again after the faults have ended.
 const HEALING_TIME: Duration = Duration::from_secs(60);

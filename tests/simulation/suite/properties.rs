@@ -27,11 +27,14 @@ pub(super) enum Property {
     Healing,
     /// While a single host of three or more keeps crashing, the others take over its work.
     Takeover,
-    /// A healthy stored message is handled soon after it is due, and is never parked.
+    /// A healthy stored message is handled soon after it is due.
     Progress,
-    /// Ordinary operations lose no tell and no in-memory state, fail no request, and pause no key
-    /// for more than 2 s.
+    /// A healthy stored message is never parked.
+    NeverParked,
+    /// Ordinary operations lose no tell and no in-memory state, and fail no request.
     GracefulIsFree,
+    /// Ordinary operations pause no key for more than 2 s.
+    GracefulIsFast,
     /// Ordinary operations log no warning.
     GracefulIsQuiet,
     /// Under degradation, the longest gap is at most 5 s longer than without a roster.
@@ -43,23 +46,23 @@ pub(super) enum Property {
 /// The operations that must cost nothing.
 pub(super) const GRACEFUL: Faults = Faults::ORDINARY.without(Faults::EXPIRED_GRACE_PERIODS);
 
-/// The faults that tellwire still has: a property, and the kinds of events that can violate it. A
-/// violation in a run without any of these kinds fails the suite. `Faults::NONE` matches every run.
-const KNOWN_FAILURES: &[(Property, Faults)] = &[
-    (Property::NeverEarly, Faults::NONE),
-    (Property::Order, Faults::NONE),
-    (Property::Deletion, Faults::NONE),
-    (Property::Healing, Faults::NONE),
-    (Property::Takeover, Faults::NONE),
-    (Property::Progress, Faults::NONE),
-    (Property::GracefulIsFree, Faults::NONE),
-    (Property::GracefulIsQuiet, Faults::NONE),
-    (Property::SlowIsNotDown, Faults::NONE),
-    (Property::Honesty, Faults::NONE),
+/// The properties that tellwire still violates. `docs/internals/simulation.md` describes how.
+///
+/// [`Property::Healing`] is excused only in runs in which a host is gone for good.
+pub(super) const KNOWN_FAILURES: &[Property] = &[
+    Property::Order,
+    Property::Deletion,
+    Property::Healing,
+    Property::Takeover,
+    Property::NeverParked,
+    Property::GracefulIsFast,
+    Property::GracefulIsQuiet,
+    Property::SlowIsNotDown,
+    Property::Honesty,
 ];
 
 impl Property {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 14] = [
         Self::Exclusivity,
         Self::Durability,
         Self::NeverEarly,
@@ -68,7 +71,9 @@ impl Property {
         Self::Healing,
         Self::Takeover,
         Self::Progress,
+        Self::NeverParked,
         Self::GracefulIsFree,
+        Self::GracefulIsFast,
         Self::GracefulIsQuiet,
         Self::SlowIsNotDown,
         Self::Honesty,
@@ -82,11 +87,6 @@ impl Property {
         found
             .unwrap_or_else(|| panic!("unknown property {name:?}; expected one of {:?}", Self::ALL))
     }
-
-    pub(super) fn is_known_to_fail(self, faults: Faults) -> bool {
-        let applies = |causes: Faults| causes == Faults::NONE || faults.without(causes) != faults;
-        KNOWN_FAILURES.iter().any(|(property, causes)| *property == self && applies(*causes))
-    }
 }
 
 /// Checks the gaps that the client has seen while the events happened.
@@ -96,7 +96,7 @@ pub(super) fn check_gaps(world: &World, gap_without_roster: impl FnOnce() -> Dur
     let (target, gap) = ledger.longest_gap();
     let text = format!("{target:?} did not answer for {gap:?}");
     if gap > GRACEFUL_GAP {
-        ledger.add_cost(Property::GracefulIsFree, text.clone());
+        ledger.add_cost(Property::GracefulIsFast, text.clone());
     }
     if faults == Faults::CRASH_LOOPS && world.scenario().hosts() >= 3 && gap > TAKEOVER_GAP {
         ledger.violate(Property::Takeover, text.clone());
