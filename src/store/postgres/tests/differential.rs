@@ -3,6 +3,8 @@
 //! A simulation runs the file store's code in place of PostgreSQL's, so its findings hold for
 //! PostgreSQL only if the two agree. `TELLWIRE_SEEDS` runs more sequences.
 
+#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+
 use std::sync::Arc;
 
 use fastrand::Rng;
