@@ -67,10 +67,11 @@ impl FollowerLease {
             }
             let status = Arc::clone(&source.status);
             tokio::select! { biased;
-                () = scheduler.run(source) => return,
                 () = self.holder.renew_until_lost(held) => continue,
                 () = self.wait_until_forgotten() => return,
                 () = self.wait_until_stranded(&status) => {}
+                // Last, so that a busy scheduler cannot starve the renewal.
+                () = scheduler.run(source) => return,
             }
             source.save_all().await;
             self.release().await;
