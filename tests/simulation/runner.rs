@@ -250,6 +250,18 @@ fn wrong_clock_of_a_starting_host_does_not_shift_its_schedules() {
 }
 
 #[test]
+fn rollout_that_settle_completes_does_not_use_up_the_time_limit() {
+    let simulation = Simulation::new(3, start_shop).faults(Faults::DEPLOYS).time_limit(WAIT / 2);
+    passes(&simulation, async |world| {
+        let began = Instant::now();
+        sleep(WAIT / 10).await;
+        world.settle().await;
+        assert!(began.elapsed() > WAIT / 2 || world.scenario().faults() == Faults::NONE);
+        Ok(())
+    });
+}
+
+#[test]
 fn run_that_depends_on_a_static_is_reported_as_not_reproducible() {
     static RUNS: AtomicU64 = AtomicU64::new(0);
     let failure = fails(&calm(1), async |world| {

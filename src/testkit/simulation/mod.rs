@@ -183,7 +183,7 @@ impl Simulation {
     }
 
     /// Sets how long the test may take, in virtual time. The default is 10 minutes. Time that
-    /// [`World::advance`] skips does not count.
+    /// [`World::advance`] skips does not count, nor does a rollout that `settle` completes.
     pub fn time_limit(self, time_limit: Duration) -> Self {
         Self { time_limit, ..self }
     }

@@ -155,9 +155,23 @@ async fn start_and_test(state: &Arc<State>, test: &Test<'_>) -> Result<(), Cause
         tokio::spawn(Arc::clone(state).restart_stranded_hosts());
     }
     let limit = state.simulation.time_limit;
-    match tokio::time::timeout(limit, test(World::new(state, None))).await {
-        Ok(result) => result.map_err(|error| Cause::from_error(&*error)),
-        Err(_) => Err(Cause::TimeLimit { limit, problems: state.problems().await }),
+    tokio::select! { biased;
+        result = test(World::new(state, None)) => result.map_err(|error| Cause::from_error(&*error)),
+        () = use_up(state, limit) => {
+            Err(Cause::TimeLimit { limit, problems: state.problems().await })
+        }
+    }
+}
+
+/// Waits until the test has run for `limit`. A rollout that `settle` completes does not count,
+/// because the test has no influence on its length.
+async fn use_up(state: &State, mut limit: Duration) {
+    while !limit.is_zero() {
+        let step = limit.min(Duration::from_secs(1));
+        sleep(step).await;
+        if !state.calm.is_cancelled() || state.events.is_empty() {
+            limit -= step;
+        }
     }
 }
 

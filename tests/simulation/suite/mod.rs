@@ -185,7 +185,10 @@ fn is_reported(property: Property, scenario: &Scenario, tally: &Tally) -> bool {
         Ok(name) => Property::named(&name) == property,
         Err(_) => {
             let has_lost_hosts = tally.with_lost_hosts.borrow().contains(&scenario.seed());
-            !KNOWN_FAILURES.contains(&property) || property == Property::Healing && !has_lost_hosts
+            let may_stay_down = has_lost_hosts
+                || !Configuration::of(scenario.seed()).has_lease_backend
+                    && scenario.faults().contains(Faults::CRASHES);
+            !KNOWN_FAILURES.contains(&property) || property == Property::Healing && !may_stay_down
         }
     };
     if !is_reported {

@@ -48,7 +48,8 @@ pub(super) const GRACEFUL: Faults = Faults::ORDINARY.without(Faults::EXPIRED_GRA
 
 /// The properties that tellwire still violates. `docs/internals/simulation.md` describes how.
 ///
-/// [`Property::Healing`] is excused only in runs in which a host is gone for good.
+/// [`Property::Healing`] is excused only if a host is gone for good, or after crashes in a cluster
+/// without a lease backend.
 pub(super) const KNOWN_FAILURES: &[Property] = &[
     Property::Order,
     Property::Deletion,
