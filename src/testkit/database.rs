@@ -16,7 +16,8 @@ use crate::store::{CommitFault, Leg, SimulatedLink, Store, WriteOp};
 ///
 /// Each node gets its own [connection](Self::connect), which the test can cut. Entity states,
 /// leases and followers behave as with a real database: calls wait up to 30 s for an outage to end,
-/// and a write can be committed although its response is lost.
+/// and a write can be committed although its response is lost. A read of a journal waits for the
+/// whole outage instead of failing.
 ///
 /// ```
 /// use tellwire::testkit::SimulatedDatabase;

@@ -1,4 +1,4 @@
-//! Runs an application that uses every feature under all kinds of events, and checks [`Property`].
+//! Runs a whole application under all kinds of events, and checks [`Property`].
 //!
 //! | Variable | Effect |
 //! |---|---|
