@@ -473,7 +473,16 @@ async fn downed_member_stays_reported_when_its_address_leads_to_another_member()
     drop(first.cluster().down(&lost).await);
     until("the member's removal", || first.cluster().members().len() == 2).await;
 
-    let listener = TcpListener::bind(("127.0.0.1", lost.port())).await.unwrap();
+    // The stopped runtime may still hold the port, and another test may briefly use it.
+    let bind = async {
+        loop {
+            match TcpListener::bind(("127.0.0.1", lost.port())).await {
+                Ok(listener) => return listener,
+                Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
+            }
+        }
+    };
+    let listener = within("the port", bind).await;
     let port = other.address().port();
     let forwarding = tokio::spawn(async move {
         while let Ok((mut from, _)) = listener.accept().await {
