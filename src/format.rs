@@ -19,9 +19,31 @@ use parking_lot::RwLock;
 
 use crate::codec::{Codec, CodecRegistry, DecodeError, RemoteMessage, decode_reply};
 
-/// Returns the format in which this program stores an `M`.
+/// Returns the format of an `M` that is encoded with the type's own codec.
 pub(crate) fn of<M: RemoteMessage>() -> String {
-    format!("{}:{}", M::Codec::NAME, manifest_with_hashes::<M>())
+    with_codec::<M>(M::Codec::NAME)
+}
+
+/// Returns the format of an `M` that is encoded with `codec`.
+pub(crate) fn with_codec<M: RemoteMessage>(codec: &str) -> String {
+    [codec, ":", manifest_with_hashes::<M>()].concat()
+}
+
+/// Returns the wire names of `M` or its parts whose stored values would be misread after a change
+/// of the type: their format does not name its fields, and they have no schema hash.
+#[cfg(feature = "store")]
+pub(crate) fn unguarded<M: RemoteMessage>() -> Vec<String> {
+    let names = RefCell::new(Vec::new());
+    let visit = |codec: &str, manifest: &str, hash: Option<u64>| {
+        let is_builtin = manifest.starts_with("tellwire.v");
+        if matches!(codec, "bincode" | "postcard") && hash.is_none() && !is_builtin {
+            names.borrow_mut().push(format!("{codec}:{manifest}"));
+        }
+        true
+    };
+    visit(M::Codec::NAME, M::MANIFEST, M::SCHEMA);
+    visit_parts::<M>(&visit);
+    names.into_inner()
 }
 
 /// Returns the format of `M` without the codec and its colon.
@@ -94,12 +116,17 @@ fn hashes(format: &str) -> impl Iterator<Item = (&str, u64)> {
 fn describe<M: RemoteMessage>() -> String {
     let type_hash = M::SCHEMA.map(|hash| format!("{hash:016x}"));
     let words = RefCell::new(Vec::from_iter([M::MANIFEST.to_owned()].into_iter().chain(type_hash)));
+    visit_parts::<M>(&|codec, manifest, hash| {
+        words.borrow_mut().extend(hash.map(|hash| format!("{codec}:{manifest} {hash:016x}")));
+        true
+    });
+    words.into_inner().join(" ")
+}
+
+/// Calls `visit` with the codec, the manifest and the schema hash of each part of a composite.
+fn visit_parts<M: RemoteMessage>(visit: &dyn Fn(&str, &str, Option<u64>) -> bool) {
     let newest = M::ENCODINGS.first().and_then(|formats| formats.first());
     if let Some(visit_parts) = newest.and_then(|encoding| encoding.are_taken()) {
-        visit_parts(&|codec, manifest, hash| {
-            words.borrow_mut().extend(hash.map(|hash| format!("{codec}:{manifest} {hash:016x}")));
-            true
-        });
+        visit_parts(visit);
     }
-    words.into_inner().join(" ")
 }

@@ -105,7 +105,7 @@ def _read_other(wire_name: str, payload: bytes, expected: Any) -> Any:
     if prefix in _PREFIXES:
         annotation = _annotation_with(digest) if expected is None else expected
         return _decode(_PREFIXES[prefix], payload, annotation)
-    if prefix == _BINCODE_PREFIX:
+    if prefix in _RUST_PREFIXES:
         text = "the actor's node cannot send a `Result`, `Option` or `Vec` as JSON; "
         raise UnexpectedReply(text + "upgrade that node, or wrap the reply in a struct")
     if expected is not None:
@@ -260,6 +260,6 @@ _PRIMITIVES: dict[Any, str] = {
 """The Rust types as which Python sends primitive values."""
 _PREFIXES = {"messagepack:tellwire.v1.python.": "messagepack", "json:tellwire.v1.made.": "json"}
 """The wire names of composites without their hashes, and their codecs, in order of preference."""
-_BINCODE_PREFIX = "bincode:tellwire.v1.made."
+_RUST_PREFIXES = ("bincode:tellwire.v1.made.", "parts:tellwire.v1.made.")
 _HASH_DIGITS = 16
 _STREAM_OPENED = "bincode:tellwire.v1.StreamOpened"

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use crate::address::{Address, Endpoint, Uid, UniqueAddress};
 use crate::association::control::Identity;
-use crate::codec::{CodecEntry, CodecRegistry};
+use crate::codec::{self, CodecEntry, CodecError, CodecRegistry, RemoteMessage};
 use crate::deterministic::HashMap;
 use crate::diagnostic::{Code, Diagnostic, deduplicate};
 use crate::event::{NodeEvent, OneLine, RegistryDifference, SchemaMismatch};
@@ -169,6 +169,23 @@ impl Core {
             peer.rejoin(self.identity()).await;
         }
         self.local()
+    }
+
+    /// Returns whether a cluster member runs an earlier release. Such a member may have to read
+    /// what this node stores.
+    pub(crate) fn has_earlier_members(&self) -> bool {
+        self.peers.has_earlier_release(|address| self.gossip.has_member_at(address))
+    }
+
+    /// Encodes a value for a store or a timer, in a format that all members can read. Returns the
+    /// name of the codec and the bytes.
+    pub(crate) fn encode_stored<M: RemoteMessage>(
+        &self,
+        value: &M,
+    ) -> Result<(&'static str, Vec<u8>), CodecError> {
+        let mut bytes = Vec::new();
+        let codec = codec::encode_stored(value, &mut bytes, || !self.has_earlier_members())?;
+        Ok((codec, bytes))
     }
 
     pub(crate) fn diagnostics(&self) -> &Registry {

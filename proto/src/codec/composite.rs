@@ -7,6 +7,14 @@
 //! Each part may be sent in an older version, so a composite has a version for each combination of
 //! part versions. The sender uses the first version whose parts the peer accepts. The receiver can
 //! decode every version whose parts the program can convert.
+//!
+//! A composite whose parts all prefer bincode is plain bincode. Any other composite is
+//! [framed](super::framed), except for peers of earlier releases, which decode only bincode.
+
+mod container;
+mod name;
+#[cfg(test)]
+mod tests;
 
 use std::any::{Any, TypeId, type_name};
 use std::collections::BTreeMap;
@@ -17,18 +25,25 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use self::container::{Container, Formats, Part};
+pub use self::name::{MADE, spelled};
+use self::name::{NAME_BYTES, Name, composite_name, name_as_str};
 use super::bincode::{ReadError, Values};
 use super::encoding::Accepts;
+use super::framed::{FRAMED, Reader, Writer};
+#[cfg(feature = "json")]
+use super::json::{self, CompositeJson};
 use super::macros::Linked;
 use super::part::Write;
+use super::shape::Shape;
+use super::wildcard::FRAMED_PARTS;
 use super::{
     Bincode, Codec, CodecEntry, CodecError, CodecFault, Encoding, Origin, RemoteMessage,
     catch_panic, decode_reply,
 };
-use crate::hash;
 
 /// A composite message type with one or two part types.
-trait Composite: RemoteMessage + Serialize + DeserializeOwned {
+trait Composite: Part + Container {
     /// The number of versions in which each part can be sent; 1 for an absent second part.
     const PART_VERSIONS: [usize; 2];
     /// The manifests of the versions that can be sent, newest first. Unused slots are zeroed.
@@ -36,12 +51,16 @@ trait Composite: RemoteMessage + Serialize + DeserializeOwned {
 
     /// Builds the composite from a reply that has the type of a part.
     const FROM_PART: FromPart<Self>;
+    const FORMATS: Formats;
 
     /// Appends the message to `out`, with the parts encoded in the given versions.
     fn write(&self, versions: [usize; 2], out: &mut Vec<u8>) -> Result<(), CodecFault>;
 
     /// Returns whether a peer accepts the parts in the given versions.
     fn parts_accepted(versions: [usize; 2], accepts: Accepts<'_>) -> bool;
+
+    /// Returns whether a peer accepts the parts in their preferred formats.
+    fn framed_parts_accepted(versions: [usize; 2], accepts: Accepts<'_>) -> bool;
 
     /// Returns the versions that can be decoded.
     fn decodable_versions() -> Vec<DecodableVersion<Self>>;
@@ -88,6 +107,7 @@ macro_rules! composite {
             };
 
             const FROM_PART: FromPart<Self> = $from_part;
+            const FORMATS: Formats = Formats::Builtin$(.and(Formats::of::<$part>()))*;
 
             fn write(&self, versions: [usize; 2], out: &mut Vec<u8>) -> Result<(), CodecFault> {
                 let write: fn(&Self, [usize; 2], &mut Vec<u8>) -> Result<(), CodecFault> = $write;
@@ -96,6 +116,10 @@ macro_rules! composite {
 
             fn parts_accepted(versions: [usize; 2], accepts: Accepts<'_>) -> bool {
                 $(is_accepted::<$part>(versions[$index], accepts))&&*
+            }
+
+            fn framed_parts_accepted(versions: [usize; 2], accepts: Accepts<'_>) -> bool {
+                $(is_preferred_accepted::<$part>(versions[$index], accepts))&&*
             }
 
             fn decodable_versions() -> Vec<DecodableVersion<Self>> {
@@ -123,9 +147,10 @@ composite!(
         let with_each = |ok: DecodableVersion<T>| {
             let with = move |err: &DecodableVersion<E>| {
                 let names = [&*ok.name, &*err.name];
+                let shape = Shape::Result(Arc::clone(&ok.shape), Arc::clone(&err.shape));
                 let ok = ok.clone();
                 let err = err.clone();
-                DecodableVersion::new(kind, &names, move |values| {
+                DecodableVersion::new(kind, &names, shape, move |values| {
                     if values.read()? {
                         (err.read)(values).map(Err)
                     } else {
@@ -151,7 +176,8 @@ composite!(
     },
     |kind| {
         let with = |part: DecodableVersion<T>| {
-            DecodableVersion::new(kind, &[&*part.name.clone()], move |values| {
+            let shape = Shape::Option(Arc::clone(&part.shape));
+            DecodableVersion::new(kind, &[&*part.name.clone()], shape, move |values| {
                 if values.read()? { (part.read)(values).map(Some) } else { Ok(None) }
             })
         };
@@ -175,7 +201,8 @@ composite!(
     },
     |kind| {
         let with = |part: DecodableVersion<T>| {
-            DecodableVersion::new(kind, &[&*part.name.clone()], move |values| {
+            let shape = Shape::Vec(Arc::clone(&part.shape));
+            DecodableVersion::new(kind, &[&*part.name.clone()], shape, move |values| {
                 values.list(&*part.read)
             })
         };
@@ -197,6 +224,12 @@ pub struct MadeOf<M: 'static> {
     decodable_versions: fn() -> Vec<DecodableVersion<M>>,
     decode: DecodeNamed<M>,
     pub(super) from_part: FromPart<M>,
+    formats: Formats,
+    /// Appends the framed content of the version with the given index.
+    pub(super) write_framed: fn(&M, usize, &mut Writer<'_>) -> Result<(), CodecFault>,
+    pub(super) read_framed: fn(&mut Reader<'_>) -> Result<M, CodecFault>,
+    #[cfg(feature = "json")]
+    fits_json: fn(&M) -> bool,
     /// The JSON encoding for untyped callers, if the `json` feature is enabled.
     #[doc(hidden)]
     pub in_json: Option<&'static Encoding<M>>,
@@ -211,8 +244,67 @@ const fn composite_support<M: Composite>() -> MadeOf<M> {
         decodable_versions: M::decodable_versions,
         decode: decode_named,
         from_part: M::FROM_PART,
+        formats: M::FORMATS,
+        write_framed: |message, index, out| {
+            message.write_framed(part_versions(index, M::PART_VERSIONS), out)
+        },
+        read_framed: M::read_framed,
+        #[cfg(feature = "json")]
+        fits_json: M::fits_json,
         in_json,
     }
+}
+
+impl<M: RemoteMessage> MadeOf<M> {
+    /// Returns whether any part prefers a format other than bincode.
+    pub(super) fn is_framed(&self) -> bool {
+        self.formats.is_framed()
+    }
+
+    /// Makes errors show the parts of this type.
+    #[cold]
+    pub(super) fn publish_shapes(&self) {
+        // The first lookup builds the type's cache, which publishes the shapes.
+        M::ENTRY("");
+    }
+}
+
+/// Encodes a value that outlives this process or this build, and returns the name of the format.
+///
+/// The result differs from that of [`encode`](super::encode) only for a composite, whose parts get
+/// their own formats. Earlier releases can read a composite in JSON, but not a framed composite, so
+/// `may_frame` is asked first.
+///
+/// # Errors
+/// Returns the same errors as [`encode`](super::encode).
+#[doc(hidden)]
+pub fn encode_stored<M: RemoteMessage>(
+    message: &M,
+    out: &mut Vec<u8>,
+    may_frame: impl FnOnce() -> bool,
+) -> Result<&'static str, CodecError> {
+    let Some(composite) = M::MADE.filter(MadeOf::is_framed) else {
+        return super::encode(message, out).map(|()| M::Codec::NAME);
+    };
+    #[cfg(feature = "json")]
+    let fits_json = || catch_panic(|| Ok((composite.fits_json)(message))) == Ok(true);
+    #[cfg(not(feature = "json"))]
+    let fits_json = || false;
+    let in_json = composite.in_json.filter(|_| composite.formats == Formats::Json && fits_json());
+    match in_json.or_else(|| M::ENCODINGS.first()?.first().filter(|_| may_frame())) {
+        Some(encoding) => encoding.encode(message, out).map(|()| encoding.codec()),
+        None => super::encode(message, out).map(|()| M::Codec::NAME),
+    }
+}
+
+/// Decodes a value that this build has encoded with [`encode_stored`], in the format `codec`.
+/// Returns `None` if the value cannot be decoded.
+#[doc(hidden)]
+pub fn decode_stored<M: RemoteMessage>(codec: &str, bytes: &[u8]) -> Option<M> {
+    if codec == M::Codec::NAME {
+        return catch_panic(|| M::Codec::decode(bytes)).ok();
+    }
+    decode(&format!("{codec}:{}", M::MANIFEST), bytes)?.ok()
 }
 
 impl<M: 'static> fmt::Debug for MadeOf<M> {
@@ -232,22 +324,24 @@ pub(super) fn decode<M: RemoteMessage>(
 
 fn decode_named<M: Composite>(wire_name: &str, bytes: &[u8]) -> Option<Result<M, CodecError>> {
     let (codec, manifest) = wire_name.split_once(':')?;
-    #[cfg(feature = "json")]
-    if (codec, manifest) == (<CompositeJson as Codec<M>>::NAME, M::MANIFEST) {
-        let decoded = catch_panic(|| CompositeJson::decode(bytes));
-        let to_error = |fault| CodecError { manifest: M::MANIFEST, codec: "json", fault };
-        return Some(decoded.map_err(to_error));
-    }
-    let codec = Some(<Bincode as Codec<M>>::NAME).filter(|bincode| *bincode == codec)?;
-    let version =
-        version_cache::<M>()?.versions.iter().find(|version| *version.name == *manifest)?;
-    let decoded = catch_panic(|| Values::decode(bytes, &*version.read));
+    let versions = &version_cache::<M>()?.versions;
+    let (index, version) =
+        versions.iter().enumerate().find(|(_, version)| *version.name == *manifest)?;
+    let (codec, decoded) = match codec {
+        BINCODE => (BINCODE, catch_panic(|| decode_version(index, bytes))),
+        FRAMED => (FRAMED, catch_panic(|| Framed::<0>::decode(bytes))),
+        #[cfg(feature = "json")]
+        json::NAME => (json::NAME, catch_panic(|| decode_json_version(index, bytes))),
+        _ => return None,
+    };
     Some(decoded.map_err(|fault| CodecError { manifest: &version.name, codec, fault }))
 }
 
 /// A decodable version of a message: the manifest and the decoder.
 struct DecodableVersion<M> {
     name: Arc<str>,
+    shape: Arc<Shape>,
+    /// The decoder for bincode.
     read: Arc<ReadPart<M>>,
 }
 
@@ -257,15 +351,22 @@ impl<M> DecodableVersion<M> {
     fn new(
         kind: &str,
         parts: &[&str],
+        shape: Shape,
         read: impl Fn(&mut Values<'_>) -> Result<M, ReadError> + Send + Sync + 'static,
     ) -> Self {
-        Self { name: name_as_str(&composite_name(kind, parts)).into(), read: Arc::new(read) }
+        let name = name_as_str(&composite_name(kind, parts)).into();
+        Self { name, shape: Arc::new(shape), read: Arc::new(read) }
+    }
+
+    fn plain(manifest: &'static str, read: Arc<ReadPart<M>>) -> Self {
+        Self { name: manifest.into(), shape: Arc::new(Shape::Plain(manifest)), read }
     }
 }
 
 impl<M> Clone for DecodableVersion<M> {
     fn clone(&self) -> Self {
-        Self { name: Arc::clone(&self.name), read: Arc::clone(&self.read) }
+        let Self { name, shape, read } = self;
+        Self { name: Arc::clone(name), shape: Arc::clone(shape), read: Arc::clone(read) }
     }
 }
 
@@ -274,12 +375,13 @@ fn decodable_part_versions<T: RemoteMessage + DeserializeOwned>() -> Vec<Decodab
     if let Some(composite) = T::MADE {
         return (composite.decodable_versions)();
     }
-    let mut versions: Vec<DecodableVersion<T>> =
-        vec![DecodableVersion { name: T::MANIFEST.into(), read: Arc::new(|values| values.read()) }];
+    let mut versions = vec![DecodableVersion::plain(T::MANIFEST, Arc::new(|values| values.read()))];
     for entry in inventory::iter::<Linked>().flat_map(|table| (table.0)()) {
         let is_new = versions.iter().all(|version| *version.name != *entry.manifest());
-        if let Some(read) = entry.part().filter(|_| is_new) {
-            versions.push(DecodableVersion { name: entry.manifest().into(), read: Arc::new(read) });
+        if is_new && entry.decodes::<T>() {
+            // A version without an encoding as a bincode part can still be framed.
+            let read = entry.part().unwrap_or(|_| Err(ReadError));
+            versions.push(DecodableVersion::plain(entry.manifest(), Arc::new(read)));
         }
     }
     versions
@@ -301,6 +403,7 @@ fn version_cache<M: Composite>() -> Option<&'static VersionCache<M>> {
             versions: M::decodable_versions(),
             entries: OnceLock::new(),
         });
+        cache.versions.iter().for_each(|version| version.shape.publish(&version.name));
         // The leak is bounded, because there is a single value per composite type in the program.
         let mut caches = CACHES.write().unwrap_or_else(PoisonError::into_inner);
         *caches.entry(type_id).or_insert_with(|| Box::leak(cache))
@@ -312,14 +415,14 @@ fn version_cache<M: Composite>() -> Option<&'static VersionCache<M>> {
 fn entry<M: Composite>(wire_name: &str) -> Option<&'static CodecEntry> {
     let cache = version_cache::<M>()?;
     let entries = cache.entries.get_or_init(|| {
-        let to_entry = |(entry, version): (fn(&'static str) -> _, &'static DecodableVersion<M>)| {
-            entry(&version.name)
-        };
-        let entries = AllVersions::<M>::ENTRIES.into_iter().zip(&cache.versions).map(to_entry);
-        #[cfg(feature = "json")]
-        let entries =
-            entries.chain([CodecEntry::reading::<M, CompositeJson, ()>(M::MANIFEST, ORIGIN)]);
-        entries.collect()
+        let mut entries = Vec::new();
+        for (index, version) in cache.versions.iter().enumerate() {
+            entries.push(CodecEntry::reading::<M, Framed<0>, ()>(&version.name, ORIGIN));
+            entries.extend(AllVersions::<M>::ENTRIES.get(index).map(|new| new(&version.name)));
+            #[cfg(feature = "json")]
+            entries.extend(AllVersions::<M>::JSON_ENTRIES.get(index).map(|new| new(&version.name)));
+        }
+        entries
     });
     let name = wire_name.split_once(':')?;
     entries.iter().find(|entry| entry.key() == name)
@@ -349,30 +452,53 @@ fn encode<M: Composite>(message: &M, index: usize, out: &mut Vec<u8>) -> Result<
 }
 
 fn decode_version<M: Composite>(index: usize, bytes: &[u8]) -> Result<M, CodecFault> {
-    let version = version_cache::<M>().and_then(|cache| cache.versions.get(index));
-    let version =
-        version.ok_or_else(|| CodecFault::decode("unknown version of the composite message"))?;
-    Values::decode(bytes, &*version.read)
+    Values::decode(bytes, &*version::<M>(index)?.read)
 }
 
-/// The codec for composites in serde's standard JSON representation, for untyped callers.
-#[cfg(feature = "json")]
-struct CompositeJson;
+fn version<M: Composite>(index: usize) -> Result<&'static DecodableVersion<M>, CodecFault> {
+    let version = version_cache::<M>().and_then(|cache| cache.versions.get(index));
+    version.ok_or_else(|| CodecFault::decode("unknown version of the composite message"))
+}
 
-#[cfg(feature = "json")]
-impl<M: Serialize + DeserializeOwned> Codec<M> for CompositeJson {
-    const NAME: &'static str = "json";
+/// The codec for the framed format. `AT` indexes the sendable versions, and the decoder reads all
+/// versions.
+struct Framed<const AT: usize>;
+
+impl<M: Composite, const AT: usize> Codec<M> for Framed<AT> {
+    const NAME: &'static str = FRAMED;
 
     fn encode(message: &M, out: &mut Vec<u8>) -> Result<(), CodecFault> {
-        serde_json::to_writer(out, message).map_err(CodecFault::encode)
+        message.write_framed(part_versions(AT, M::PART_VERSIONS), &mut Writer::new(out))
     }
 
     fn decode(bytes: &[u8]) -> Result<M, CodecFault> {
-        let mut json = serde_json::Deserializer::from_slice(bytes);
-        let message = super::guard::deserialize(&mut json, bytes.len())?;
-        json.end().map_err(CodecFault::decode)?;
-        Ok(message)
+        Reader::decode(bytes, M::read_framed)
     }
+}
+
+/// The decoder for the JSON of the decodable version at index `AT`.
+#[cfg(feature = "json")]
+struct JsonVersion<const AT: usize>;
+
+#[cfg(feature = "json")]
+impl<M: Composite, const AT: usize> Codec<M> for JsonVersion<AT> {
+    const NAME: &'static str = json::NAME;
+
+    fn encode(_: &M, _: &mut Vec<u8>) -> Result<(), CodecFault> {
+        Err(CodecFault::encode("older versions are not encoded in JSON"))
+    }
+
+    fn decode(bytes: &[u8]) -> Result<M, CodecFault> {
+        decode_json_version(AT, bytes)
+    }
+}
+
+#[cfg(feature = "json")]
+fn decode_json_version<M: Composite>(index: usize, bytes: &[u8]) -> Result<M, CodecFault> {
+    if index == 0 {
+        return json::decode(bytes);
+    }
+    Framed::<0>::decode(&json::to_framed(&version::<M>(index)?.shape, bytes)?)
 }
 
 /// The constants of the composite version at index `AT` among the sendable versions.
@@ -391,6 +517,17 @@ impl<M: Composite, const AT: usize> SendableVersion<M, AT> {
             M::parts_accepted(part_versions(AT, M::PART_VERSIONS), accepts)
         })
     };
+    const FRAMED: Encoding<M> =
+        Encoding::new::<Framed<AT>>(Self::NAME, None).into_framed(|accepts| {
+            accepts(FRAMED, FRAMED_PARTS, None)
+                && M::framed_parts_accepted(part_versions(AT, M::PART_VERSIONS), accepts)
+        });
+    /// The formats of the version in order of preference. Every release decodes the last format.
+    const FORMATS: &'static [Encoding<M>] =
+        if M::FORMATS.is_framed() { &[Self::FRAMED, Self::ENCODING] } else { &[Self::ENCODING] };
+    #[cfg(feature = "json")]
+    const JSON_ENTRY: fn(&'static str) -> CodecEntry =
+        |name| CodecEntry::reading::<M, JsonVersion<AT>, ()>(name, ORIGIN);
     const ENTRY: fn(&'static str) -> CodecEntry = |name| match AT {
         0 => CodecEntry::reading::<M, Bincode, ()>(name, ORIGIN),
         _ => CodecEntry::reading::<M, Version<AT>, ()>(name, ORIGIN),
@@ -406,24 +543,15 @@ struct AllVersions<M>(PhantomData<M>);
 
 impl<M: Composite> AllVersions<M> {
     const ENTRIES: [fn(&'static str) -> CodecEntry; MAX_VERSIONS] = each_version!(ENTRY);
-    const ENCODINGS: [Encoding<M>; MAX_VERSIONS] = each_version!(ENCODING);
-    const LISTS: [&'static [Encoding<M>]; MAX_VERSIONS] = {
-        let mut rest: &'static [Encoding<M>] = &Self::ENCODINGS;
-        let mut lists: [&'static [Encoding<M>]; MAX_VERSIONS] = [&[]; MAX_VERSIONS];
-        let mut index = 0;
-        while index < MAX_VERSIONS {
-            (lists[index], rest) = rest.split_at(1);
-            index += 1;
-        }
-        lists
-    };
+    #[cfg(feature = "json")]
+    const JSON_ENTRIES: [fn(&'static str) -> CodecEntry; MAX_VERSIONS] = each_version!(JSON_ENTRY);
+    const LISTS: [&'static [Encoding<M>]; MAX_VERSIONS] = each_version!(FORMATS);
     const ALL: &'static [&'static [Encoding<M>]] = &Self::LISTS;
     #[cfg(feature = "json")]
     const IN_JSON: &'static Encoding<M> = &Encoding::new::<CompositeJson>(M::MANIFEST, None);
     /// The encodings of a type without older versions. Most types have none, and this constant
     /// avoids compiling code for the unused versions.
-    const SINGLE_VERSION: &'static [&'static [Encoding<M>]] =
-        &[&[SendableVersion::<M, 0>::ENCODING]];
+    const SINGLE_VERSION: &'static [&'static [Encoding<M>]] = &[SendableVersion::<M, 0>::FORMATS];
 }
 
 const fn encodings<M: Composite>() -> &'static [&'static [Encoding<M>]] {
@@ -468,6 +596,11 @@ fn is_accepted<T: RemoteMessage>(version: usize, accepts: Accepts<'_>) -> bool {
     formats.iter().any(|format| format.is_accepted(accepts))
 }
 
+fn is_preferred_accepted<T: RemoteMessage>(version: usize, accepts: Accepts<'_>) -> bool {
+    let preferred = T::ENCODINGS.get(version).and_then(|formats| formats.first());
+    preferred.is_some_and(|format| format.is_accepted(accepts))
+}
+
 const fn manifest<T: RemoteMessage>(version: usize) -> &'static str {
     if version == 0 { T::MANIFEST } else { T::ENCODINGS[version][0].manifest() }
 }
@@ -483,190 +616,7 @@ const fn part_versions(index: usize, counts: [usize; 2]) -> [usize; 2] {
     [index / counts[1], index % counts[1]]
 }
 
-/// Builds a composite's manifest: the `MADE` prefix, followed by a hash of the container kind and
-/// the parts' manifests.
-const fn composite_name(kind: &str, parts: &[&str]) -> Name {
-    let mut hash = hash::add(hash::EMPTY, kind.as_bytes());
-    let mut index = 0;
-    while index < parts.len() {
-        hash = hash::add(hash::add(hash, b":"), parts[index].as_bytes());
-        index += 1;
-    }
-    let mut name = [0; NAME_BYTES];
-    let mut index = 0;
-    while index < name.len() {
-        name[index] = if index < MADE.len() {
-            MADE.as_bytes()[index]
-        } else {
-            let shift = 4 * (name.len() - 1 - index);
-            b"0123456789abcdef"[((hash >> shift) & 0xf) as usize]
-        };
-        index += 1;
-    }
-    name
-}
-
-const fn name_as_str(name: &Name) -> &str {
-    match std::str::from_utf8(name) {
-        Ok(name) => name,
-        Err(_) => panic!("composite manifests are ASCII"),
-    }
-}
-
-/// Converts a composite written in Rust-like syntax, such as `json:Option<shop.v1.AddItem>`, into
-/// its wire name. Returns `None` if the input is not a valid composite.
-#[doc(hidden)]
-pub fn spelled(wire_name: &str) -> Option<String> {
-    let (codec, expression) =
-        wire_name.split_once(':').filter(|_| wire_name.len() <= MAX_TYPE_EXPRESSION_BYTES)?;
-    let (manifest, rest) = parse_type(expression)?;
-    (rest.is_empty() && manifest.starts_with(MADE)).then(|| format!("{codec}:{manifest}"))
-}
-
-/// Parses the first type in `expression`, and returns the type's manifest and the remaining text.
-fn parse_type(expression: &str) -> Option<(String, &str)> {
-    let end = expression.find(['<', ',', '>']).unwrap_or(expression.len());
-    let word = expression[..end].trim();
-    let mut rest = &expression[end..];
-    if !rest.starts_with('<') {
-        let builtin = format!("tellwire.v1.{}", if word == "()" { "unit" } else { word });
-        let is_builtin = super::PLAIN.iter().any(|entry| entry.manifest() == builtin);
-        return Some((if is_builtin { builtin } else { word.to_owned() }, rest));
-    }
-    let mut manifests = Vec::new();
-    while let Some(next) = rest.strip_prefix(if manifests.is_empty() { '<' } else { ',' }) {
-        let (part, after) = parse_type(next)?;
-        manifests.push(part);
-        rest = after;
-    }
-    let parts: Vec<&str> = manifests.iter().map(String::as_str).collect();
-    let is_composite = matches!((word, parts.len()), ("Result", 2) | ("Option" | "Vec", 1));
-    let rest = rest.strip_prefix('>').filter(|_| is_composite)?.trim_start();
-    Some((name_as_str(&composite_name(word, &parts)).to_owned(), rest))
-}
-
-type Name = [u8; NAME_BYTES];
-
-/// The prefix of all composite manifests.
-#[doc(hidden)]
-pub const MADE: &str = "tellwire.v1.made.";
-const NAME_BYTES: usize = MADE.len() + 16;
+const BINCODE: &str = <Bincode as Codec<()>>::NAME;
 /// The maximum number of versions of a composite. Older versions beyond this limit are not sent.
 const MAX_VERSIONS: usize = 16;
-/// The maximum input length of `spelled` in bytes, which also bounds the recursion depth.
-const MAX_TYPE_EXPRESSION_BYTES: usize = 1024;
 const ORIGIN: Origin = Origin::new(file!(), line!(), module_path!());
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::codec::decode_reply;
-
-    #[test]
-    fn composite_types_have_distinct_manifests() {
-        let names = [
-            <Result<(), ()>>::MANIFEST,
-            <Result<u8, String>>::MANIFEST,
-            <Result<String, u8>>::MANIFEST,
-            <Result<Result<u8, u8>, u8>>::MANIFEST,
-            <Option<u8>>::MANIFEST,
-            <Vec<u8>>::MANIFEST,
-        ];
-        assert_eq!(
-            names[0], "tellwire.v1.made.0d537324c82037b6",
-            "the manifest is part of the wire format"
-        );
-        for (index, name) in names.iter().enumerate() {
-            assert!(name.starts_with(MADE) && !names[..index].contains(name), "{name}");
-        }
-    }
-
-    #[test]
-    fn composite_name_is_parsed_from_rust_syntax() {
-        let parse = |text: &str| spelled(&format!("json:{text}"));
-        let wire_name = |manifest: &str| Some(format!("json:{manifest}"));
-        assert_eq!(parse("Result<(), ()>"), wire_name(<Result<(), ()>>::MANIFEST));
-        assert_eq!(parse("Option< Vec<u8> >"), wire_name(<Option<Vec<u8>>>::MANIFEST));
-        assert_eq!(parse("Vec<made.v2.Price>"), wire_name(<Vec<Price>>::MANIFEST));
-        let nested = "Vec<".repeat(100_000);
-        for text in
-            ["made.v2.Price", "", "Vec", "Vec<u8", "Vec<u8>>", "Vec<u8,u8>", "Box<u8>", &nested]
-        {
-            assert_eq!(parse(text), None);
-        }
-    }
-
-    #[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
-    struct Price(u64);
-
-    #[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
-    struct Euros(u8);
-
-    impl From<Euros> for Price {
-        fn from(old: Euros) -> Self {
-            Self(100 * u64::from(old.0))
-        }
-    }
-
-    impl From<&Price> for Euros {
-        fn from(new: &Price) -> Self {
-            Self(u8::try_from(new.0 / 100).unwrap())
-        }
-    }
-
-    crate::remote_messages! {
-        table PRICES, codec = Bincode;
-        "made.v2.Price" => Price { until understood "made.v1.Price" => Euros },
-        "made.v1.Price" => Euros as Price,
-    }
-
-    type Prices = Result<Vec<Option<Price>>, Price>;
-
-    #[test]
-    fn composite_has_version_for_each_combination_of_part_versions() {
-        let name = |kind, parts: &[&str]| name_as_str(&composite_name(kind, parts)).to_owned();
-        let list = |part| name("Vec", &[&name("Option", &[part])]);
-        let new = "made.v2.Price";
-        let old = "made.v1.Price";
-        let versions = [(new, new), (new, old), (old, new), (old, old)];
-        let expected = versions.map(|(ok, err)| name("Result", &[&list(ok), err]));
-        assert_eq!(
-            Prices::ENCODINGS.iter().map(|formats| formats[0].manifest()).collect::<Vec<_>>(),
-            expected
-        );
-        assert_eq!(<Result<u8, String>>::ENCODINGS.len(), 1);
-        assert_eq!(PRICES.len(), 2);
-    }
-
-    #[test]
-    fn old_composite_version_encodes_like_old_types_and_round_trips() {
-        let prices = || -> Prices { Ok(vec![None, Some(Price(300))]) };
-        let euros: Result<Vec<Option<Euros>>, Euros> = Ok(vec![None, Some(Euros(3))]);
-        let mut written = Vec::new();
-        let mut expected = Vec::new();
-        Prices::ENCODINGS[3][0].encode(&prices(), &mut written).unwrap();
-        Bincode::encode(&euros, &mut expected).unwrap();
-        assert_eq!(written, expected);
-        for version in Prices::ENCODINGS {
-            let encoding = &version[0];
-            let mut bytes = Vec::new();
-            encoding.encode(&prices(), &mut bytes).unwrap();
-            let name = format!("bincode:{}", encoding.manifest());
-            assert_eq!(decode_reply(None, &name, &bytes), Ok(prices()), "{name}");
-            let entry = Prices::ENTRY(&name).unwrap();
-            assert_eq!(entry.decode(&bytes), Ok(prices()), "{name}");
-        }
-    }
-
-    #[test]
-    fn old_version_list_rejects_length_that_does_not_match_input() {
-        let name = format!("bincode:{}", <Vec<Price>>::ENCODINGS[1][0].manifest());
-        let decode = |bytes: &[u8]| {
-            decode_reply::<Vec<Price>>(None, &name, bytes).map_err(|error| error.to_string())
-        };
-        assert_eq!(decode(&[2, 1, 2]), Ok(vec![Price(100), Price(200)]));
-        assert!(decode(&[2, 1]).unwrap_err().contains("1 more bytes"));
-        assert!(decode(&[1, 1, 1]).unwrap_err().contains("1 bytes follow"));
-        assert!(decode(&[253, 255, 255, 255, 255, 255, 255, 255, 255]).is_err());
-    }
-}

@@ -68,6 +68,11 @@ impl<M: 'static> Encoding<M> {
         Self { manifest, codec, schema, encode, part, parts_accepted }
     }
 
+    /// Marks this encoding as the framed encoding of a composite, which cannot be a bincode part.
+    pub(super) const fn into_framed(self, parts_accepted: AreTaken) -> Self {
+        Self { part: None, ..self.into_composite(parts_accepted) }
+    }
+
     /// Returns the encoder for the message as a part of a composite.
     pub(super) const fn part(&self) -> Option<Write<M>> {
         self.part

@@ -116,6 +116,30 @@ impl Budget {
     }
 }
 
+/// Runs `decode` for a part of `part_len` bytes within an input of `input_len` bytes, and limits its
+/// guards to the part's share of the input's budget. Otherwise every small part would get the fixed
+/// allowance of a whole message.
+pub(super) fn with_share<T>(part_len: usize, input_len: usize, decode: impl FnOnce() -> T) -> T {
+    /// Restores the previous share, also after a panic.
+    struct Restore((usize, usize));
+
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            SHARE.set(self.0);
+        }
+    }
+
+    let whole = Budget::for_input(input_len);
+    let share = |total: usize| (total / input_len.max(1)).saturating_mul(part_len + 1);
+    let _restore = Restore(SHARE.replace((share(whole.elements), share(whole.memory))));
+    decode()
+}
+
+thread_local! {
+    /// The limits on elements and memory for the part that this thread is decoding.
+    static SHARE: Cell<(usize, usize)> = const { Cell::new((usize::MAX, usize::MAX)) };
+}
+
 /// Tracks the resource usage of a single decoding against a budget.
 ///
 /// A format that exposes a `Deserializer` needs only [`deserialize`]. Other formats can use
@@ -147,6 +171,12 @@ impl Guard {
     #[must_use]
     #[inline]
     pub fn new(budget: Budget) -> Self {
+        let (elements, memory) = SHARE.get();
+        let budget = Budget {
+            elements: budget.elements.min(elements),
+            memory: budget.memory.min(memory),
+            ..budget
+        };
         Self {
             budget,
             elements: Cell::new(budget.elements),

@@ -26,15 +26,17 @@ pub use self::bincode::Bincode;
 pub use self::builtin::PLAIN;
 #[doc(hidden)]
 pub use self::bytes::Bytes;
-#[doc(hidden)]
-pub use self::composite::MadeOf;
 pub use self::composite::{MADE, spelled};
+#[doc(hidden)]
+pub use self::composite::{MadeOf, decode_stored, encode_stored};
 #[doc(hidden)]
 pub use self::encoding::AreTaken;
 pub use self::encoding::Encoding;
 #[doc(hidden)]
 pub use self::entry::Decode;
 pub use self::entry::{CodecEntry, Origin};
+#[doc(hidden)]
+pub use self::framed::FRAMED;
 pub use self::part::Part;
 pub use self::registry::{CodecRegistry, DecodeError, RegistryError};
 #[doc(hidden)]
@@ -43,7 +45,9 @@ pub use self::registry::{Mismatch, decode_reply};
 #[doc(hidden)]
 pub use self::reply::RemoteReply;
 #[doc(hidden)]
-pub use self::wildcard::{ANY_FORMAT, ANY_JSON, ANY_REPLY, ANYTHING, MADE_IN_JSON};
+pub use self::wildcard::{
+    ANY_FORMAT, ANY_FRAMED, ANY_JSON, ANY_REPLY, ANYTHING, FRAMED_PARTS, MADE_IN_JSON,
+};
 
 pub mod guard;
 pub mod schema;
@@ -58,11 +62,15 @@ mod bytes;
 mod composite;
 mod encoding;
 mod entry;
+mod framed;
 mod grammar;
+#[cfg(feature = "json")]
+mod json;
 mod part;
 mod registry;
 #[cfg(feature = "kameo")]
 mod reply;
+mod shape;
 mod untyped;
 mod wildcard;
 
@@ -119,6 +127,9 @@ pub trait RemoteMessage: Sized + Send + 'static {
     /// such as `shop.v1.AddItem`.
     const MANIFEST: &'static str;
     /// The preferred format, used for every peer that accepts the format.
+    ///
+    /// A `Result`, `Option` or `Vec` names bincode here. Nodes and stores nevertheless encode each
+    /// of its parts in that part's own format.
     type Codec: Codec<Self>;
     /// The schema hash, which lets two nodes detect that they have different types under the same
     /// manifest. `None` disables the comparison.
@@ -318,7 +329,7 @@ impl CodecFault {
 /// The message was not sent or delivered. The [`CodecFault`] identifies the cause. Retrying does
 /// not help.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("{codec}:{manifest}: {fault}")]
+#[error("{codec}:{manifest}{}: {fault}", describe_parts(manifest))]
 pub struct CodecError {
     manifest: &'static str,
     codec: &'static str,
@@ -363,6 +374,11 @@ pub fn catch_panic<T>(convert: impl FnOnce() -> Result<T, CodecFault>) -> Result
     // Unwinding is safe here: a panic can leave behind only a partial value that is never observed,
     // or bytes that `encode` truncates.
     catch_unwind(AssertUnwindSafe(convert)).unwrap_or(Err(CodecFault::Panicked))
+}
+
+/// Returns the parts of a composite in parentheses, or an empty string for another manifest.
+fn describe_parts(manifest: &str) -> String {
+    shape::Shape::find(manifest).map(|shape| format!(" ({shape})")).unwrap_or_default()
 }
 
 /// Shortens text to a single line of about `MAX_ERROR_TEXT_BYTES` bytes.

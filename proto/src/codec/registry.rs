@@ -353,7 +353,10 @@ pub fn decode_reply<R: RemoteMessage>(
 ) -> Result<R, DecodeError> {
     let decoded = decode_exactly(found, wire_name, bytes);
     let Some(composite) = R::MADE else { return decoded };
-    decoded.or_else(|error| (composite.from_part)(found, wire_name, bytes).ok_or(error))
+    decoded.or_else(|error| {
+        composite.publish_shapes();
+        (composite.from_part)(found, wire_name, bytes).ok_or(error)
+    })
 }
 
 #[inline]

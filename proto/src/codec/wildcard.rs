@@ -1,6 +1,7 @@
 //! Wildcard manifests. A node that makes untyped asks lists these names to announce that it accepts
 //! replies of any type in a format.
 
+use super::framed::FRAMED;
 use super::{Codec, CodecEntry, CodecFault, Origin, RemoteMessage};
 
 /// A placeholder message type for the wildcard at index `FORMAT` of [`NAMES`]. No message is ever
@@ -49,6 +50,11 @@ pub static ANY_FORMAT: &[CodecEntry] = &[
     wildcard_entry::<4>(),
     wildcard_entry::<5>(),
 ];
+/// The registry entry by which every node of this release announces that it decodes framed
+/// composites.
+pub static ANY_FRAMED: &[CodecEntry] = &[wildcard_entry::<7>()];
+/// The wildcard manifest that matches all framed composites.
+pub const FRAMED_PARTS: &str = "tellwire.v1.Parts";
 /// The wildcard manifest that matches every manifest in its format.
 pub const ANYTHING: &str = "tellwire.v1.Anything";
 /// The wildcard manifest that matches replies of any type in its format, but not tells.
@@ -57,7 +63,7 @@ pub const ANY_REPLY: &str = "tellwire.v1.Reply";
 /// only from bincode, and do not list this manifest.
 pub const MADE_IN_JSON: &str = "tellwire.v1.made";
 /// The wildcard names, as pairs of a tellwire format and a wildcard manifest.
-const NAMES: [(&str, &str); 7] = [
+const NAMES: [(&str, &str); 8] = [
     ("json", ANYTHING),
     ("bincode", ANYTHING),
     ("cbor", ANYTHING),
@@ -65,4 +71,5 @@ const NAMES: [(&str, &str); 7] = [
     ("postcard", ANYTHING),
     ("protobuf", ANYTHING),
     ("json", MADE_IN_JSON),
+    (FRAMED, FRAMED_PARTS),
 ];

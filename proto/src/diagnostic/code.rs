@@ -126,6 +126,11 @@ codes! {
     AuthFailed "auth.failed" "authentication failed",
     AuthSecretMismatch "auth.secret_mismatch" "nodes have different optional shared secrets",
     Truncated "truncated" "further diagnostics were omitted",
+    MessageUndecodable "message.undecodable" "replies cannot be decoded",
+    MessageUnguarded "message.unguarded" "type is stored in a positional format without a schema hash",
+    EntityMessagesFailing "entity.messages_failing" "stored messages cannot be delivered",
+    EntitySchedulesDiffer "entity.schedules_differ" "entity hosts declare different schedules",
+    EntityOtherSystem "entity.other_system" "entity store belongs to another system",
 }
 
 impl Code {

@@ -1,6 +1,7 @@
 //! The errors and limits of timers, reminders, posts and events.
 
-use crate::codec::{CodecError, RemoteMessage, encode};
+use crate::codec::{CodecError, RemoteMessage};
+use crate::node::core::Core;
 
 /// The error returned when a handler cannot start a timer, or stage a reminder, a post or an event.
 ///
@@ -85,12 +86,14 @@ pub(crate) fn check_name(name: &str) -> Result<(), EffectError> {
     }
 }
 
-/// Encodes the message of an effect, and checks its size.
-pub(crate) fn encode_payload<M: RemoteMessage>(message: &M) -> Result<Vec<u8>, EffectError> {
-    let mut payload = Vec::new();
-    encode(message, &mut payload)?;
+/// Encodes the message of an effect, and checks its size. Returns the codec's name and the bytes.
+pub(crate) fn encode_payload<M: RemoteMessage>(
+    core: &Core,
+    message: &M,
+) -> Result<(&'static str, Vec<u8>), EffectError> {
+    let (codec, payload) = core.encode_stored(message)?;
     check_size(&payload)?;
-    Ok(payload)
+    Ok((codec, payload))
 }
 
 /// Checks the size of an effect's encoded message.

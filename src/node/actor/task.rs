@@ -145,7 +145,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         let Some(tick) = timers.pop_due(&core.clock) else { return Envelope::default() };
         let decoder =
             self.decoders.iter().find(|decoder| decoder.message_type == tick.message_type);
-        *message = decoder.and_then(|decoder| decoder.decode(&tick.payload));
+        *message = decoder.and_then(|decoder| decoder.decode(&tick));
         if message.is_none() {
             core.observers.dead_letter(Reason::Undecodable, 1, || {
                 let mut letter = DeadLetter::new(Reason::Undecodable);

@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 
 use super::Context;
 use super::effect_error::{EffectError, check_name, encode_payload};
-use crate::codec::{Codec, RemoteMessage};
+use crate::codec::{RemoteMessage, decode_stored};
 use crate::node::clock::{WallClock, deadline_after, now};
+use crate::node::core::Core;
 use crate::node::mailbox::decode::Convert;
 use crate::time::{Recurrence, Schedule, Timing};
 
@@ -43,6 +44,7 @@ pub(crate) struct Repeat {
 #[derive(Debug, Clone)]
 pub(crate) struct TimerMessage {
     pub(crate) message_type: TypeId,
+    pub(crate) codec: &'static str,
     pub(crate) payload: Box<[u8]>,
 }
 
@@ -59,7 +61,7 @@ pub(super) struct TimerDecoder<T> {
     decode: Box<Decode<T>>,
 }
 
-type Decode<T> = dyn Fn(&[u8]) -> Option<T> + Send + Sync;
+type Decode<T> = dyn Fn(&TimerMessage) -> Option<T> + Send + Sync;
 
 impl Context {
     /// Sends `message` to this actor according to `schedule`. Starting a timer with the same name
@@ -111,8 +113,7 @@ impl Context {
         if self.other_timer_count(name) >= MAX_TIMERS {
             return Err(EffectError::TooMany { limit: MAX_TIMERS });
         }
-        let payload = encode_payload(message)?.into();
-        let message = TimerMessage { message_type: TypeId::of::<M>(), payload };
+        let message = TimerMessage::new(&self.core, message)?;
         let timer = Timer::new(name, &schedule, message, &self.core.clock);
         self.change_timers(TimerChange::Start(timer));
         Ok(())
@@ -246,6 +247,13 @@ impl Repeat {
     }
 }
 
+impl TimerMessage {
+    pub(crate) fn new<M: RemoteMessage>(core: &Core, message: &M) -> Result<Self, EffectError> {
+        let (codec, payload) = encode_payload(core, message)?;
+        Ok(Self { message_type: TypeId::of::<M>(), codec, payload: payload.into() })
+    }
+}
+
 impl TimerChange {
     fn name(&self) -> &str {
         match self {
@@ -257,13 +265,14 @@ impl TimerChange {
 
 impl<T> TimerDecoder<T> {
     pub(super) fn new<M: RemoteMessage>(convert: impl Convert<M, T>) -> Self {
-        let decode = move |payload: &[u8]| M::Codec::decode(payload).ok().map(&convert);
+        let decode =
+            move |tick: &TimerMessage| decode_stored(tick.codec, &tick.payload).map(&convert);
         Self { message_type: TypeId::of::<M>(), decode: Box::new(decode) }
     }
 
     /// Returns `None` if the application's decoder or conversion fails or panics.
-    pub(super) fn decode(&self, payload: &[u8]) -> Option<T> {
-        catch_unwind(AssertUnwindSafe(|| (self.decode)(payload))).ok().flatten()
+    pub(super) fn decode(&self, tick: &TimerMessage) -> Option<T> {
+        catch_unwind(AssertUnwindSafe(|| (self.decode)(tick))).ok().flatten()
     }
 }
 

@@ -17,7 +17,8 @@ use tokio::runtime::Handle;
 
 use crate::association::control::{Identity, Limits};
 use crate::codec::{
-    ANY_FORMAT, ANY_JSON, ANY_REPLY, CodecEntry, CodecRegistry, PLAIN, RegistryError, RemoteMessage,
+    ANY_FORMAT, ANY_FRAMED, ANY_JSON, ANY_REPLY, CodecEntry, CodecRegistry, PLAIN, RegistryError,
+    RemoteMessage,
 };
 use crate::lease::{Lease, NodeLease, check_backend};
 use crate::membership::downing::DowningStrategy;
@@ -157,7 +158,7 @@ impl NodeBuilder {
             listen_plan: ListenPlan::default(),
             registry: RegistryChoice::Linked,
             required: Vec::new(),
-            builtin_codecs: vec![PLAIN],
+            builtin_codecs: vec![PLAIN, ANY_FRAMED],
             reply_formats: Vec::new(),
             settings: Settings::default(),
             secret: None,

@@ -336,6 +336,7 @@ impl Dispatcher {
         };
         let LinkPeer { peer, node, .. } = &self.from;
         let learned = peer.negotiation.set_list(&self.core.registry, listed, accepts_unlisted);
+        self.core.peers.note_release(peer);
         peer.decide_forms();
         let learned = learned.filter(|difference| *difference != RegistryDifference::default());
         if let (Some(difference), Some(peer)) = (learned, node.clone()) {

@@ -39,8 +39,9 @@ impl Caller {
     /// Picks the encoding of a reply. The choice is never provisional, because the reply is for the
     /// known incarnation that sent the ask.
     pub(crate) fn choose<R: RemoteMessage>(&self) -> Result<ChosenEncoding<R>, SendFailure> {
-        let preferred = self.formats.as_ref().and_then(ReplyFormats::choose);
-        preferred.map_or_else(|| self.peer.negotiation.choose_reply(), Ok)
+        let Some(formats) = &self.formats else { return self.peer.negotiation.choose_reply() };
+        let chosen = formats.choose().map_or_else(|| self.peer.negotiation.choose_reply(), Ok)?;
+        Ok(if formats.needs_unframed() { chosen.unframed() } else { chosen })
     }
 
     /// Resolves the wire name of an already encoded reply. Fails if the caller does not accept the

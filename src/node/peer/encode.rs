@@ -43,12 +43,18 @@ pub(crate) fn encode_forms<M: RemoteMessage>(
     message: &M,
     limit: usize,
 ) -> Result<Vec<(Form, Vec<u8>)>, SendFailure> {
-    let mut encoded = Vec::new();
+    let mut encoded: Vec<(Form, _)> = Vec::new();
     for (chosen, form) in forms::<M>() {
         let mut bytes = Vec::new();
         match encode_within(message, &chosen, limit, &mut bytes) {
             Ok(()) => encoded.push((form, bytes)),
-            Err(error) if form.is_fallback => return Err(error),
+            // Bincode cannot encode every part that the framed format can.
+            Err(error) if form.is_fallback => {
+                match encoded.last_mut().filter(|_| M::MADE.is_some()) {
+                    Some((framed, _)) => framed.is_fallback = true,
+                    None => return Err(error),
+                }
+            }
             // Skip this form, because the peer may accept another.
             Err(_) => {}
         }

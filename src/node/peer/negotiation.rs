@@ -20,6 +20,7 @@
 //! accepts.
 
 use std::any::TypeId;
+use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::RwLock;
@@ -27,7 +28,7 @@ use parking_lot::RwLock;
 use crate::association::control::Rest;
 use crate::codec::{
     ANY_REPLY, ANYTHING, Accepted, AreTaken, Bincode, Codec, CodecEntry, CodecRegistry, Encoding,
-    MADE, MADE_IN_JSON, Mismatch, RemoteMessage,
+    FRAMED, FRAMED_PARTS, MADE, MADE_IN_JSON, Mismatch, RemoteMessage,
 };
 use crate::deterministic::HashMap;
 use crate::event::{RegistryDifference, SchemaMismatch};
@@ -212,6 +213,12 @@ impl Negotiation {
         self.known.read().as_ref()?.reply_formats.clone()
     }
 
+    /// Returns whether the peer is known to run a release without framed composites.
+    pub(crate) fn is_earlier_release(&self) -> bool {
+        !self.has_same_registry.load(Ordering::Acquire)
+            && self.known.read().as_ref().is_some_and(|known| !known.supports_framing())
+    }
+
     /// Returns whether the peer accepts replies of any type in the format `codec`.
     pub(crate) fn accepts_replies_in(&self, codec: &str) -> bool {
         let known = self.known.read();
@@ -330,12 +337,33 @@ impl KnownRegistry {
             }
         }
         match refusal {
-            Choice::Unknown
-                if self.accepts_unlisted || (M::MADE.is_some() && self.supports_composites()) =>
-            {
-                Choice::Send(fallback_form::<M>())
+            Choice::Unknown if self.accepts_unlisted => Choice::Send(fallback_form::<M>()),
+            Choice::Unknown if M::MADE.is_some() && self.supports_composites() => {
+                self.choose_for_unlisted_parts::<M>()
             }
             refusal => refusal,
+        }
+    }
+
+    /// Returns the choice for a composite whose parts the peer does not all accept. A peer that
+    /// merely does not list a part may still have its type.
+    fn choose_for_unlisted_parts<M: RemoteMessage>(&self) -> Choice {
+        let mismatch = Cell::new(None);
+        let visit_parts = encodings::<M>().next().and_then(Encoding::are_taken);
+        visit_parts.map(|visit_parts| {
+            visit_parts(&|codec, name, schema| {
+                if let Err(Rejection::SchemaMismatch { here, there }) =
+                    self.check_listed(codec, name, schema)
+                {
+                    mismatch.set(Some((here, there)));
+                }
+                true
+            })
+        });
+        match mismatch.get() {
+            Some((here, there)) => Choice::SchemaMismatch { manifest: M::MANIFEST, here, there },
+            None if self.supports_framing() => Choice::Send(0),
+            None => Choice::Send(fallback_form::<M>()),
         }
     }
 
@@ -384,6 +412,10 @@ impl KnownRegistry {
         self.accepted.find(<Bincode as Codec<()>>::NAME, <()>::MANIFEST).is_some()
     }
 
+    fn supports_framing(&self) -> bool {
+        self.accepted.find(FRAMED, FRAMED_PARTS).is_some()
+    }
+
     fn mismatch(&self, codec: &str, manifest: &str) -> Option<&Mismatch> {
         self.mismatches.iter().find(|found| found.codec == codec && found.manifest == manifest)
     }
@@ -426,6 +458,14 @@ impl<M: RemoteMessage> ChosenEncoding<M> {
         let mut forms = (0..=u8::MAX).zip(encodings::<M>());
         let (form, encoding) = forms.find(|(_, encoding)| is_accepted(encoding.codec()))?;
         Some(Self { encoding, form, is_provisional: false })
+    }
+
+    /// Replaces a framed composite by the same version in bincode.
+    #[cold]
+    pub(crate) fn unframed(self) -> Self {
+        let next = self.form.checked_add(1).filter(|_| self.encoding.codec() == FRAMED);
+        let next = next.and_then(|form| Some((form, encodings::<M>().nth(form.into())?)));
+        next.map_or(Self { ..self }, |(form, encoding)| Self { encoding, form, ..self })
     }
 
     /// Picks JSON if the message is a composite that can be encoded as JSON.
@@ -477,9 +517,9 @@ const fn has_alternatives<M>(versions: &[&[Encoding<M>]]) -> bool {
 /// fallback is the oldest version in its first format.
 fn fallback_form<M: RemoteMessage>() -> u8 {
     // A peer that lists none of a composite's parts uses its own types for the parts, and has
-    // always been sent the newest version.
+    // always been sent the newest version in bincode.
     if M::MADE.is_some() {
-        return 0;
+        return u8::from(M::ENCODINGS.first().is_some_and(|formats| formats.len() > 1));
     }
     let newer = M::ENCODINGS.split_last().map_or(&[][..], |(_, newer)| newer);
     let before: usize = newer.iter().map(|version| version.len()).sum();

@@ -57,7 +57,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         } else if options.delivery.schedules.contains_key(key) {
             Err("the key already has a schedule; use a separate key for each job".to_owned())
         } else {
-            Declared::new(schedule, message).map_err(|error| error.to_string())
+            Declared::new(self.node.core(), schedule, message).map_err(|error| error.to_string())
         };
         match declared {
             Ok(declared) => _ = options.delivery.schedules.insert(key.into(), declared),

@@ -9,9 +9,10 @@ use super::{EntityRef, PersistentEntity, TypedEntityRef, hints};
 use crate::codec::{CodecEntry, RemoteMessage};
 use crate::format;
 use crate::node::actor::effect_error::{check_name, check_size, encode_payload};
+use crate::node::core::Core;
 use crate::node::{Context, EffectError, Encoded};
 use crate::path::ActorPath;
-use crate::service::journal::Transaction;
+use crate::service::journal::{Transaction, check_stored_format};
 use crate::store::WriteOp;
 use crate::store::pending::{IMMEDIATE, PendingChange, PendingRow, RowStatus};
 use crate::time::{Schedule, unix_ms};
@@ -61,11 +62,11 @@ impl Context {
         if journal.is_deleted() {
             return Err(EffectError::JournalDeleted { journal: journal.name().to_string() });
         }
-        let payload = encode_payload(event)?;
+        let (codec, payload) = encode_payload(self.core(), event)?;
         if payload.len() > journal.max_bytes {
             return Err(EffectError::TooLarge { size: payload.len(), limit: journal.max_bytes });
         }
-        let op = journal.append_op(payload);
+        let op = journal.append_op(codec, payload);
         self.stage(op)
     }
 
@@ -135,7 +136,7 @@ impl Context {
         self.entity_store()?;
         check_name(name)?;
         self.check_accepts::<M>()?;
-        let row = Declared::new(schedule, message)?.row(name, unix_ms(self.now()));
+        let row = Declared::new(self.core(), schedule, message)?.row(name, unix_ms(self.now()));
         self.change_reminders(PendingChange::Put(row))
     }
 
@@ -228,10 +229,12 @@ impl Transaction {
 
 impl Declared {
     pub(super) fn new<M: RemoteMessage>(
+        core: &Core,
         schedule: Schedule,
         message: &M,
     ) -> Result<Self, EffectError> {
-        Ok(Self { schedule, format: format::of::<M>(), message: encode_payload(message)? })
+        let (format, message) = encode_message(core, message)?;
+        Ok(Self { schedule, format, message })
     }
 
     /// Returns the row of a reminder that is set at the time `now`.
@@ -266,11 +269,20 @@ fn post_op<M: RemoteMessage>(
         None if is_valid_kind().is_err() => return Err(EffectError::Kind { kind: kind() }),
         _ => {}
     }
-    let format = format::of::<M>();
-    let message = encode_payload(message)?;
+    let (format, message) = encode_message(to.core(), message)?;
     let row = PendingRow { id: 0, name: None, status, recurrence: None, format, message };
     let change = PendingChange::Put(row);
     Ok(WriteOp::Pending { kind: to.kind().into(), key: to.key().into(), change })
+}
+
+/// Returns the format and the bytes of a stored message.
+fn encode_message<M: RemoteMessage>(
+    core: &Core,
+    message: &M,
+) -> Result<(String, Vec<u8>), EffectError> {
+    check_stored_format::<M>(core);
+    let (codec, bytes) = encode_payload(core, message)?;
+    Ok((format::with_codec::<M>(codec), bytes))
 }
 
 /// The maximum number of effects in one turn.

@@ -124,7 +124,9 @@ fn state_codec<H: 'static>(
     StateCodec {
         pack: Box::new(|actor, _| Ok(actor.state.clone())),
         unpack: Box::new(move |core, stored| read_state(core, stored).map(&new)),
-        encode_stored: Box::new(|actor| Ok(actor.state.clone())),
+        encode_stored: Box::new(|actor, _| Ok(actor.state.clone())),
+        #[cfg(feature = "store")]
+        check_format: |_| {},
         restore: Box::new(|actor, _, state| {
             actor.state.clone_from(state);
             Ok(())

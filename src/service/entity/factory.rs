@@ -8,7 +8,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::Entity;
-use crate::codec::{CodecError, DecodeError, RemoteMessage, encode};
+use crate::codec::{CodecError, DecodeError, RemoteMessage};
 use crate::format;
 use crate::node::core::Core;
 use crate::node::stateful::Stateful;
@@ -79,11 +79,14 @@ pub(super) struct StateCodec<A> {
     pub(super) encode_stored: Box<EncodeStored<A>>,
     /// Replaces the state of an actor with an earlier state, and keeps the rest of the actor.
     pub(super) restore: Box<Restore<A>>,
+    /// Reports the type of the state if it is unsafe to store.
+    #[cfg(feature = "store")]
+    pub(super) check_format: fn(&Core),
 }
 
 type Pack<A> = dyn Fn(&A, &RemoteRef) -> Result<Encoded, TellError> + Send + Sync;
 type Unpack<A> = dyn Fn(&Core, &Encoded) -> Result<A, DecodeError> + Send + Sync;
-type EncodeStored<A> = dyn Fn(&A) -> Result<Encoded, CodecError> + Send + Sync;
+type EncodeStored<A> = dyn Fn(&A, &Core) -> Result<Encoded, CodecError> + Send + Sync;
 type Restore<A> = dyn Fn(&mut A, &Core, &Encoded) -> Result<(), DecodeError> + Send + Sync;
 
 impl<A: 'static> StateCodec<A> {
@@ -96,15 +99,16 @@ impl<A: 'static> StateCodec<A> {
         let decode = |core: &Core, state: &Encoded| {
             format::decode::<S>(&core.registry, &state.wire_name, &state.payload)
         };
-        let format = format::of::<S>();
+        let manifest = format::manifest_with_hashes::<S>();
         Self {
             pack: Box::new(move |actor, to| to.encode_value(state(actor))),
             unpack: Box::new(move |core, state| decode(core, state).map(&new)),
-            encode_stored: Box::new(move |actor| {
-                let mut payload = Vec::new();
-                encode(state(actor), &mut payload)?;
-                Ok(Encoded { wire_name: format.clone(), payload })
+            encode_stored: Box::new(move |actor, core| {
+                let (codec, payload) = core.encode_stored(state(actor))?;
+                Ok(Encoded { wire_name: [codec, ":", manifest].concat(), payload })
             }),
+            #[cfg(feature = "store")]
+            check_format: crate::service::journal::check_stored_format::<S>,
             restore: Box::new(move |actor, core, state| {
                 *state_mut(actor) = decode(core, state)?;
                 Ok(())

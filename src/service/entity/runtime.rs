@@ -315,7 +315,7 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
 
 impl<T: Send + 'static, A: Actor<T>> EntityHost for EntityRuntime<T, A> {
     fn accepts(&self, message_type: TypeId) -> bool {
-        self.decoders.read().format(message_type).is_some()
+        self.decoders.read().accepts(message_type)
     }
 
     fn count_timers(&self, key: &str, filter: &dyn Fn(&str) -> bool) -> usize {

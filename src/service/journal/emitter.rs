@@ -4,7 +4,7 @@ use std::any::TypeId;
 use std::sync::Arc;
 
 use super::{FRAMING_BYTES, Journal, JournalError, check_type, stored_format};
-use crate::codec::{Codec, RemoteMessage};
+use crate::codec::RemoteMessage;
 use crate::format;
 use crate::node::core::Core;
 use crate::store::{FormatName, OpenJournal, Store, WriteOp};
@@ -17,7 +17,8 @@ pub(crate) struct Emitter {
     pub(crate) max_bytes: usize,
     store: Store,
     open: Arc<OpenJournal>,
-    format: FormatName,
+    /// The manifest of the events, with its schema hashes.
+    manifest: &'static str,
     check_type: CheckType,
 }
 
@@ -31,7 +32,7 @@ impl Emitter {
             max_bytes: journal.core.settings.inbound.max_message.saturating_sub(FRAMING_BYTES),
             store: journal.store.clone(),
             open: Arc::clone(&journal.open),
-            format: FormatName { codec: M::Codec::NAME, manifest },
+            manifest,
             check_type: check_type::<M>,
         }
     }
@@ -48,8 +49,9 @@ impl Emitter {
         self.store.check_not_deleted(self.name()).is_err()
     }
 
-    pub(crate) fn append_op(&self, message: Vec<u8>) -> WriteOp {
-        WriteOp::Append { journal: Arc::clone(self.name()), format: self.format, message }
+    pub(crate) fn append_op(&self, codec: &'static str, message: Vec<u8>) -> WriteOp {
+        let format = FormatName { codec, manifest: self.manifest };
+        WriteOp::Append { journal: Arc::clone(self.name()), format, message }
     }
 
     /// Fails if the journal's records are of another type.

@@ -55,6 +55,7 @@ impl<M: RemoteMessage> Journal<M> {
         F: FnMut(&mut S, Record<M>),
     {
         let name: Arc<str> = format!("{}:{}", S::Codec::NAME, S::MANIFEST).into();
+        super::check_stored_format::<S>(&self.core);
         let hold = Some(self.store.journals().hold(&self.name, &snapshot_follower(&name)));
         let journal = self.clone();
         let records = None;
@@ -182,7 +183,7 @@ where
     /// Fails if a snapshot with the format `stored` would be decoded with a different schema than
     /// it was written with.
     fn check_schema(&self, stored: &str) -> Result<(), DecodeError> {
-        let current = Self::format();
+        let current = Self::format(S::Codec::NAME);
         // Without a converter, the state is decoded as an `S` whatever its wire name is.
         let decoded_as = if self.converter(stored).is_some() { stored } else { &current };
         let stored = format::join(format::wire_name(decoded_as), format::split(stored).1);
@@ -192,7 +193,8 @@ where
     /// Returns the registered decoder from a snapshot's format to `S`. A named fold may find an
     /// earlier version of its type.
     fn converter(&self, stored: &str) -> Option<&'static CodecEntry> {
-        let entry = self.journal.core.registry.find(format::wire_name(stored));
+        let wire_name = format::wire_name(stored);
+        let entry = self.journal.core.registry.find(wire_name).or_else(|| S::ENTRY(wire_name));
         entry.filter(|entry| entry.decodes::<S>())
     }
 
@@ -214,8 +216,8 @@ where
 
     /// Returns the format of a snapshot. The format of the records is included, because a program
     /// with another record schema skips records that this program reads.
-    fn format() -> String {
-        format!("{} {}", format::of::<S>(), format::of::<M>())
+    fn format(codec: &str) -> String {
+        format!("{} {}", format::with_codec::<S>(codec), format::of::<M>())
     }
 
     fn rename(&mut self, name: Arc<str>) {
@@ -239,13 +241,20 @@ where
     }
 
     async fn save_snapshot(&mut self) -> Result<(), JournalError> {
-        let mut state = Vec::new();
-        encode(&self.state, &mut state)?;
+        let core = &self.journal.core;
+        // Earlier releases decode a snapshot with the type's own codec, whatever its format is.
+        let (codec, state) = if core.has_earlier_members() {
+            let mut state = Vec::new();
+            encode(&self.state, &mut state)?;
+            (S::Codec::NAME, state)
+        } else {
+            core.encode_stored(&self.state)?
+        };
         let journal = Arc::clone(&self.journal.name);
         let name = Arc::clone(&self.name);
         let size = state.len() as u64;
         let number = self.last_applied;
-        let format = Self::format();
+        let format = Self::format(codec);
         self.journal
             .store
             .write(vec![WriteOp::Snapshot { journal, name, number, format, state }])

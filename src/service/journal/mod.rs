@@ -35,6 +35,7 @@ mod subscriptions;
 mod sync;
 mod tail;
 mod transaction;
+mod unguarded;
 mod versions;
 mod worker_group;
 
@@ -64,6 +65,7 @@ pub(super) use self::sync::SERVICE as SYNC_SERVICE;
 pub use self::sync::{SyncError, Synced, Syncing};
 pub use self::tail::Tail;
 pub use self::transaction::{Committed, Transaction};
+pub(crate) use self::unguarded::check_stored_format;
 use crate::codec::{
     Codec, CodecEntry, CodecError, CodecFault, DecodeError, Origin, RemoteMessage, encode,
 };
@@ -251,6 +253,7 @@ impl Node {
         let journal = Journal { core, store: store.clone(), name, open, message: PhantomData };
         DeliveryRegistry::of(&journal.core).add_store(store);
         abandoned::start_monitor(&journal.core);
+        check_stored_format::<M>(&journal.core);
         Ok(journal)
     }
 }
@@ -370,14 +373,12 @@ impl<M: RemoteMessage> Journal<M> {
     }
 
     fn append_op(&self, message: &M) -> Result<WriteOp, JournalError> {
-        let mut bytes = Vec::new();
-        encode(message, &mut bytes)?;
+        let (codec, bytes) = self.core.encode_stored(message)?;
         let limit = self.core.settings.inbound.max_message.saturating_sub(FRAMING_BYTES);
         if bytes.len() > limit {
             return Err(JournalError::TooLarge { size: bytes.len(), limit });
         }
-        let format =
-            FormatName { codec: M::Codec::NAME, manifest: format::manifest_with_hashes::<M>() };
+        let format = FormatName { codec, manifest: format::manifest_with_hashes::<M>() };
         Ok(WriteOp::Append { journal: Arc::clone(&self.name), format, message: bytes })
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::JournalError;
-use crate::codec::{RemoteMessage, encode};
+use crate::codec::{RemoteMessage, encode_stored};
 use crate::format;
 use crate::store::{EncodedState, Store, StoreError, Version};
 
@@ -102,8 +102,8 @@ impl StoredState {
     /// replaced.
     pub async fn replace<S: RemoteMessage>(self, state: &S) -> Result<bool, JournalError> {
         let mut bytes = Vec::new();
-        encode(state, &mut bytes)?;
-        Ok(self.write(Some((format::of::<S>(), bytes))).await?)
+        let codec = encode_stored(state, &mut bytes, || true)?;
+        Ok(self.write(Some((format::with_codec::<S>(codec), bytes))).await?)
     }
 
     /// Deletes the state, so that the entity starts from its initial state and is not remembered.

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::codec::{Codec, RemoteMessage, decode_reply, encode};
+use crate::codec::{RemoteMessage, decode_reply, encode_stored};
 use crate::event::{DeadLetter, Reason};
 use crate::node::clock::now;
 use crate::node::core::Core;
@@ -77,11 +77,11 @@ impl<M: RemoteMessage> Message for M {
     fn buffer(&self, sender: Option<&str>) -> Result<BufferedTell, TellError> {
         let mut bytes = Vec::new();
         let sender = sender.map(str::to_owned);
-        encode(self, &mut bytes)?;
+        let codec = encode_stored(self, &mut bytes, || true)?;
         let size = bytes.len();
         let tell = move |to: &RemoteRef| {
             let registry = &to.core().registry;
-            let name = format!("{}:{}", <M::Codec as Codec<M>>::NAME, M::MANIFEST);
+            let name = format!("{codec}:{}", M::MANIFEST);
             match decode_reply::<M>(registry.find(&name), &name, &bytes) {
                 Ok(message) => to.tell_as(sender.as_deref(), &message),
                 // The codec cannot decode its own output.

@@ -35,7 +35,7 @@ use futures_core::Stream;
 use self::pdu::{Content, Entry, StatePdu, SyncStatus};
 use self::service::StateService;
 use crate::address::UniqueAddress;
-use crate::codec::{Codec, CodecError, DecodeError, Encoding, RemoteMessage, decode_reply, encode};
+use crate::codec::{CodecError, DecodeError, Encoding, RemoteMessage, decode_reply};
 use crate::event::OneLine;
 use crate::node::core::Core;
 use crate::node::hooks::ServicePlan;
@@ -318,15 +318,15 @@ impl<V: RemoteMessage> State<V> {
     }
 
     fn encode(&self, value: &V) -> Result<Content, CodecError> {
-        let mut bytes = Vec::new();
-        let (codec, manifest) = match self.older_format() {
+        let (codec, manifest, bytes) = match self.older_format() {
             Some(format) => {
+                let mut bytes = Vec::new();
                 format.encode(value, &mut bytes)?;
-                (format.codec(), format.manifest())
+                (format.codec(), format.manifest(), bytes)
             }
             None => {
-                encode(value, &mut bytes)?;
-                (V::Codec::NAME, V::MANIFEST)
+                let (codec, bytes) = self.core.encode_stored(value)?;
+                (codec, V::MANIFEST, bytes)
             }
         };
         Ok(Content::Value { wire_name: format!("{codec}:{manifest}"), bytes })

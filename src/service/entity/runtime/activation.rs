@@ -104,7 +104,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         // Store the key before the first turn, so that the entity is remembered even after a crash
         // during that turn.
         if stored.state.is_none() && runtime.stores_keys() {
-            let state = runtime.encode_state(&actor).map_err(|error| {
+            let state = runtime.encode_state(&access.core, &actor).map_err(|error| {
                 PersistError::Failed(format!("failed to persist the state: {error}"))
             })?;
             let commit = Commit { base: Some(version), state: Some(state.as_ref()), ops: &[] };
@@ -122,10 +122,14 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
     /// Returns the state of an actor in its stored form, or `None` if the kind neither stores nor
     /// rolls back states. For a custom actor type, the state is empty, because only the key is
     /// stored.
-    pub(super) fn encode_state(&self, actor: &A) -> Result<Option<Encoded>, CodecError> {
+    pub(super) fn encode_state(
+        &self,
+        core: &Core,
+        actor: &A,
+    ) -> Result<Option<Encoded>, CodecError> {
         match &self.factory.codec {
             _ if self.store.is_none() && !self.turns.rolls_back => Ok(None),
-            Some(codec) => (codec.encode_stored)(actor).map(Some),
+            Some(codec) => (codec.encode_stored)(actor, core).map(Some),
             None => Ok(Some(Encoded { wire_name: String::new(), payload: Vec::new() })),
         }
     }

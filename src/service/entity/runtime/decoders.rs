@@ -7,7 +7,6 @@ use super::EntityRuntime;
 use super::queue::{Message, Wrap};
 use crate::codec::{DecodeError, RemoteMessage};
 use crate::format;
-use crate::node::actor::effect_error::encode_payload;
 use crate::node::actor::timers::TimerMessage;
 use crate::node::core::Core;
 use crate::node::{Actor, Received};
@@ -17,11 +16,11 @@ pub(super) struct Decoders<T>(Vec<Decoder<T>>);
 
 struct Decoder<T> {
     message_type: TypeId,
-    /// The [format](crate::format) in which this node encodes the type.
-    format: String,
+    /// The manifest of the type, with its schema hashes.
+    manifest: &'static str,
     decode: Box<Decode<T>>,
-    /// Converts any readable format into `format`.
-    transcode: fn(&Core, &str, &[u8]) -> Option<Vec<u8>>,
+    /// Converts any readable format into the current version.
+    transcode: fn(&Core, &str, &[u8]) -> Option<TimerMessage>,
 }
 
 /// Returns `None` if the format is known to belong to another type.
@@ -32,12 +31,12 @@ impl<T: 'static> Decoders<T> {
     pub(super) fn add<M: RemoteMessage>(&mut self, wrap: Wrap<M, T>) {
         self.0.push(Decoder {
             message_type: TypeId::of::<M>(),
-            format: format::of::<M>(),
+            manifest: format::manifest_with_hashes::<M>(),
             decode: Box::new(move |core, format, bytes| {
                 Some(decode::<M>(core, format, bytes)?.map(&*wrap))
             }),
             transcode: |core, format, bytes| {
-                encode_payload(&decode::<M>(core, format, bytes)?.ok()?).ok()
+                TimerMessage::new(core, &decode::<M>(core, format, bytes)?.ok()?).ok()
             },
         });
     }
@@ -46,7 +45,7 @@ impl<T: 'static> Decoders<T> {
     pub(super) fn add_encoded(&mut self, wire_names: Vec<String>, wrap: Wrap<Received, T>) {
         self.0.push(Decoder {
             message_type: TypeId::of::<Received>(),
-            format: String::new(),
+            manifest: "",
             decode: Box::new(move |core, format, bytes| {
                 let (wire_name, _) = format::split(format);
                 wire_names.iter().find(|accepted| *accepted == wire_name)?;
@@ -62,10 +61,14 @@ impl<T: 'static> Decoders<T> {
         });
     }
 
-    /// Returns the format in which this node encodes a type, if the kind accepts the type.
-    pub(super) fn format(&self, message_type: TypeId) -> Option<&str> {
-        let decoder = self.0.iter().find(|decoder| decoder.message_type == message_type);
-        decoder.map(|decoder| &*decoder.format)
+    pub(super) fn accepts(&self, message_type: TypeId) -> bool {
+        self.0.iter().any(|decoder| decoder.message_type == message_type)
+    }
+
+    /// Returns the [format](crate::format) of a timer's message, if the kind accepts its type.
+    pub(super) fn format(&self, tick: &TimerMessage) -> Option<String> {
+        let decoder = self.0.iter().find(|decoder| decoder.message_type == tick.message_type);
+        decoder.map(|decoder| [tick.codec, ":", decoder.manifest].concat())
     }
 
     pub(super) fn decode(
@@ -92,10 +95,7 @@ impl<T: 'static> Decoders<T> {
         format: &str,
         bytes: &[u8],
     ) -> Option<TimerMessage> {
-        self.0.iter().find_map(|decoder| {
-            let payload = (decoder.transcode)(core, format, bytes)?.into();
-            Some(TimerMessage { message_type: decoder.message_type, payload })
-        })
+        self.0.iter().find_map(|decoder| (decoder.transcode)(core, format, bytes))
     }
 }
 
@@ -114,7 +114,7 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
     }
 
     pub(super) fn decode_tick(&self, core: &Core, tick: &TimerMessage) -> Result<T, String> {
-        let format = self.decoders.read().format(tick.message_type).unwrap_or_default().to_owned();
+        let format = self.decoders.read().format(tick).unwrap_or_default();
         self.decode(core, &format, &tick.payload)
     }
 }

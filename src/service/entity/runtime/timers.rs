@@ -187,7 +187,7 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
                 name: timer.name.to_string(),
                 remaining: timer.due.saturating_duration_since(now),
                 repeat: repeat.map(|repeat| (repeat.recurrence.to_string(), repeat.scheduled)),
-                format: self.decoders.read().format(timer.message.message_type)?.to_owned(),
+                format: self.decoders.read().format(&timer.message)?,
                 payload: Bytes(timer.message.payload.to_vec()),
             })
         };

@@ -56,7 +56,10 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         let runtime = &self.access.runtime;
         let must_succeed = runtime.turns.rolls_back || consume.is_some() || message.is_none();
         if self.snapshot.is_none() {
-            self.snapshot = runtime.encode_state(&cached.actor).unwrap_or_default().map(Arc::new);
+            self.snapshot = runtime
+                .encode_state(&self.access.core, &cached.actor)
+                .unwrap_or_default()
+                .map(Arc::new);
         }
         let handling = cx.handle(&mut cached.actor, message, envelope);
         let mut has_begun = false;
@@ -104,7 +107,8 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     ) -> Result<TurnEnd, Failure> {
         let runtime = &self.access.runtime;
         let forgets = handled == Handled::Stops { deletes_state: true };
-        let state = if forgets { Ok(None) } else { runtime.encode_state(&cached.actor) };
+        let state =
+            if forgets { Ok(None) } else { runtime.encode_state(&self.access.core, &cached.actor) };
         let state = state.map_err(|error| {
             let message = "a state cannot be persisted";
             report(&self.access.core, &runtime.kind, Code::EntityStateFailed, message, &error);
