@@ -102,6 +102,7 @@ const NODE_LAYERS: &[(&str, u8)] = &[
 
 /// The layer of each module within `service/`. A module imports only from lower layers.
 const SERVICE_LAYERS: &[(&str, u8)] = &[
+    ("first_contact", 0),
     ("pause", 0),
     ("routing", 0),
     ("takeover", 0),

@@ -29,6 +29,16 @@ pub mod phrase {
     pub const ABOUT_TO_MERGE: &str = "the two are about to become one";
     /// At the end of such a line: the clusters are configured not to merge.
     pub const KEPT_APART: &str = "`Islands::KeepApart`";
+    /// In the error of an entity: the commit of the turn has an unknown outcome.
+    pub const MAY_BE_STORED: &str = "; the change may be stored";
+    /// In the error of a store: the write has an unknown outcome.
+    pub const MAY_BE_COMMITTED: &str = "; the write may still have been committed";
+
+    /// Returns whether an error contains [`MAY_BE_STORED`] or [`MAY_BE_COMMITTED`].
+    #[must_use]
+    pub fn says_outcome_is_unknown(error: &str) -> bool {
+        error.contains(MAY_BE_STORED) || error.contains(MAY_BE_COMMITTED)
+    }
 }
 
 /// Returns an error message without the suffixes that change between occurrences.

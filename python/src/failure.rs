@@ -99,6 +99,7 @@ impl From<RouteError> for Failure {
         match error {
             RouteError::Tell(error) => error.into(),
             RouteError::NoHost { .. } => Self::new("NoHost", error),
+            RouteError::NoContact { .. } => Self::new("NoContact", error),
             RouteError::Key { .. } => Self::new("ResolveError", error),
             error => Self::new("EmptyGroup", error),
         }
@@ -110,6 +111,7 @@ impl From<RouteAskError> for Failure {
         match error {
             RouteAskError::Ask(error) => error.into(),
             RouteAskError::NoHost { .. } => Self::new("NoHost", error),
+            RouteAskError::NoContact { .. } => Self::new("NoContact", error),
             RouteAskError::NoHome { .. } => {
                 Self { reason: "no_home".to_owned(), ..Self::new("Unreached", error) }
             }

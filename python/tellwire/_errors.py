@@ -102,6 +102,12 @@ class NoHost(TellError, AskError):
     reason = "no_host"
 
 
+class NoContact(EmptyGroup, NoHost):
+    """The node has not reached its cluster since it started, so the message was not sent."""
+
+    reason = "no_contact"
+
+
 def make(name: str, text: str, reason: str, may_have_run: bool, formats: list[str]) -> Error:
     """Create the exception for a Rust error. The extension calls this function by name."""
     if name == "StartError":
@@ -155,6 +161,7 @@ _CLASSES: Final[dict[str, type[Error]]] = {
         Unreached,
         UnexpectedReply,
         EmptyGroup,
+        NoContact,
         NoHost,
     )
 }

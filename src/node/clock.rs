@@ -83,7 +83,7 @@ enum Source {
 
 /// The latest reading of a wall clock, and the monotonic time of the reading.
 #[derive(Debug, Clone, Copy)]
-struct Reading {
+pub(crate) struct Reading {
     since_1970: Duration,
     at: Instant,
     /// The time since which the source has disagreed with the expected time.
@@ -93,11 +93,16 @@ struct Reading {
 impl WallClock {
     /// Returns the time since the Unix epoch, or zero for an earlier time.
     pub(crate) fn since_1970(&self) -> Duration {
+        self.reading().since_1970
+    }
+
+    /// Reads the clock, so that a later reading can tell whether the clock has been set.
+    pub(crate) fn reading(&self) -> Reading {
         let (now, source) = self.source.read();
         let mut reading = self.reading.lock();
         let next = Reading::next(*reading, now, source);
         *reading = Some(next);
-        next.since_1970
+        next
     }
 
     /// Returns the time since the Unix epoch, in milliseconds.
@@ -146,6 +151,20 @@ impl Source {
 }
 
 impl Reading {
+    /// Returns the instant at which the wall clock now reaches the time that `deadline` stood for
+    /// at an `earlier` reading. Returns `None` unless the clock has been set or suspended since.
+    pub(crate) fn translate(&self, earlier: &Self, deadline: Instant) -> Option<Instant> {
+        let expected = earlier.since_1970 + self.at.saturating_duration_since(earlier.at);
+        let step = self.since_1970.abs_diff(expected);
+        if step < Duration::from_secs(1) {
+            None
+        } else if self.since_1970 > expected {
+            Some(deadline.checked_sub(step).unwrap_or_else(now))
+        } else {
+            deadline.checked_add(step)
+        }
+    }
+
     fn next(last: Option<Self>, now: Instant, source: Duration) -> Self {
         let adopted = Self { since_1970: source, at: now, diverged_since: None };
         let Some(last) = last else { return adopted };

@@ -209,6 +209,20 @@ impl AskError {
             Self::Failed(reason) => reason.may_have_run(),
         }
     }
+
+    /// Returns whether the ask may have succeeded, so that a persistent entity may have stored its
+    /// change.
+    ///
+    /// Unlike [`may_have_run`](Self::may_have_run), the result is `false` if the handler has
+    /// returned an error or panicked, or if the store has refused the commit.
+    #[must_use]
+    pub fn may_have_succeeded(&self) -> bool {
+        match self {
+            Self::ActorFailed(error) => crate::compat::phrase::says_outcome_is_unknown(error),
+            Self::Failed(Reason::Panicked) => false,
+            _ => self.may_have_run(),
+        }
+    }
 }
 
 /// Returns a hint on where to find the underlying cause, for reasons that cannot carry the details.

@@ -558,6 +558,7 @@ impl Node {
         // Run in a detached task, because the shutdown stops all actors, which may include the
         // caller.
         self.core().tasks.spawn_detached(async move {
+            shutdown.send_first_tells(&core).await;
             // Hand off first, because the cluster removes a leaving node as soon as any member
             // cannot reach the node.
             if cluster.view().borrow().may_run_exclusive_work() {

@@ -14,6 +14,8 @@ use tokio::sync::futures::Notified;
 use crate::address::Address;
 use crate::association::AssociationState;
 use crate::codec::RemoteMessage;
+use crate::diagnostic::{Code, Diagnostic};
+use crate::event::OneLine;
 use crate::node::ask::reply_slot::ReplySlot;
 use crate::node::ask::{Completion, watch};
 use crate::node::clock::deadline_after;
@@ -247,7 +249,7 @@ impl RemoteRef {
                 let offered = Box::pin(self.offer_again(message, ask, unsent));
                 // Biased, so that an ask that has timed out is not sent.
                 tokio::select! { biased;
-                    reply = slot.recv() => return reply.map_err(|error| self.refine_timeout(error)),
+                    reply = slot.recv() => return reply.map_err(|error| self.examine_error(error)),
                     offered = offered => offered,
                 }
             }
@@ -260,7 +262,7 @@ impl RemoteRef {
         // The completed ask has already been removed from the table, so the guard has nothing to
         // do.
         std::mem::forget(open);
-        reply.map_err(|error| self.refine_timeout(error))
+        reply.map_err(|error| self.examine_error(error))
     }
 
     /// Like [`ask`](Self::ask), but fails as soon as the peer is known to be unreachable, instead
@@ -301,12 +303,20 @@ impl RemoteRef {
     }
 
     /// Converts a timeout into `Unreached` if there was no link for the whole wait, because the
-    /// peer cannot have received the ask.
+    /// peer cannot have received the ask. Reports a reply that cannot be decoded.
     #[cold]
-    pub(super) fn refine_timeout(&self, error: AskError) -> AskError {
+    pub(super) fn examine_error(&self, error: AskError) -> AskError {
         match error {
             AskError::Timeout(wait) if self.peer.has_been_disconnected_for(wait) => {
                 self.unreached_error()
+            }
+            AskError::Reply(cause) => {
+                let message = "replies of this peer cannot be decoded";
+                let problem =
+                    Diagnostic::new(Code::MessageUndecodable, &self.peer.address, message);
+                let detail = format!("from {}: {cause}", self.path().local());
+                self.core().diagnostics().report(problem.with_detail(OneLine(&detail)));
+                AskError::Reply(cause)
             }
             error => error,
         }

@@ -180,6 +180,12 @@ impl Shutdown {
         Self { started_at, deadline, requester, unhandled_before, is_handed_over, shared }
     }
 
+    /// Gives the tells of a node that has only just started a chance to find their receivers.
+    pub(crate) async fn send_first_tells(&self, core: &Core) {
+        core.tasks.first_tells.close();
+        drop(timeout_at(self.started_at + self.deadline / 4, core.tasks.first_tells.wait()).await);
+    }
+
     /// Lets the services hand off what only this node holds. The services get most of the deadline,
     /// because anything that is not handed off is lost.
     pub(crate) async fn hand_over(&self, core: &Core) {

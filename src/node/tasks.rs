@@ -33,6 +33,9 @@ pub(crate) struct Tasks {
     pub(crate) drivers: TaskTracker,
     /// Tracks the final writes that are due when the node closes, such as the release of a lease.
     pub(crate) final_writes: TaskTracker,
+    /// The tells that were buffered before the first contact with the cluster. A shutdown waits for
+    /// them before anything else.
+    pub(crate) first_tells: TaskTracker,
     others: TaskTracker,
     decoders: Arc<Decoders>,
     pub(crate) runtime: Handle,
@@ -52,6 +55,7 @@ impl Tasks {
             actors: TaskTracker::new(),
             drivers: TaskTracker::new(),
             final_writes: TaskTracker::new(),
+            first_tells: TaskTracker::new(),
             others: TaskTracker::new(),
             decoders: Arc::new(Decoders::new()),
             runtime,

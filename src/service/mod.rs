@@ -16,6 +16,7 @@ macro_rules! codecs {
 mod catalog;
 #[cfg(feature = "entities")]
 pub mod entity;
+mod first_contact;
 pub mod group;
 #[cfg(feature = "store")]
 pub mod journal;
@@ -45,10 +46,16 @@ const SERVICES: &[ServicePlan] = &[
     entity::STORE_CHECKS,
     #[cfg(feature = "entities")]
     entity::DUE_HINTS,
+    #[cfg(all(feature = "entities", feature = "store"))]
+    entity::SCHEDULES,
+    #[cfg(all(feature = "entities", feature = "store"))]
+    entity::RELAYED_HINTS,
     #[cfg(feature = "store")]
     journal::SERVICE,
     #[cfg(feature = "store")]
     journal::SYNC_SERVICE,
+    #[cfg(feature = "store")]
+    journal::NAMED_SERVICE,
 ];
 
 impl NodeBuilder {

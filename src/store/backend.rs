@@ -14,7 +14,7 @@ use async_trait::async_trait;
 use parking_lot::MappedRwLockReadGuard;
 
 use super::health::Health;
-use super::pending::{DueKey, DueRows, DueScan, Timed};
+use super::pending::{DueKeys, DueRows, DueScan, Timed};
 use super::pending_listing::{Backlog, ListedRow, Selection};
 use super::{
     EncodedState, ParkedEntry, ParkedRun, PartDelta, Position, Progress, ReadLimit, Record,
@@ -119,7 +119,6 @@ pub(crate) trait JournalCache {
     }
 
     /// Returns the followers for which the journal retains records.
-    #[cfg(feature = "admin")]
     fn followers(&self, journal: &str) -> Vec<String> {
         let Some(info) = self.journal(journal) else { return Vec::new() };
         info.confirmed.keys().map(ToString::to_string).collect()
@@ -241,10 +240,16 @@ pub(crate) trait SharedBackend: Send + Sync {
     ) -> Result<Vec<Arc<str>>, StoreError>;
     /// Runs a scan of the stored messages.
     #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used by entities"))]
-    async fn due_keys(&self, scan: DueScan) -> Result<Timed<Vec<DueKey>>, StoreError>;
-    /// Returns the stored messages of an entity that are due by the server's clock.
+    async fn due_keys(&self, scan: DueScan) -> Result<Timed<DueKeys>, StoreError>;
+    /// Returns the stored messages of an entity that are due by the server's clock, without the
+    /// immediate rows up to the ID `posts_after`.
     #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used by entities"))]
-    async fn due_rows(&self, kind: Arc<str>, key: Arc<str>) -> Result<Timed<DueRows>, StoreError>;
+    async fn due_rows(
+        &self,
+        kind: Arc<str>,
+        key: Arc<str>,
+        posts_after: u64,
+    ) -> Result<Timed<DueRows>, StoreError>;
     /// Returns the kinds that have stored messages.
     #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used by entities"))]
     async fn pending_kinds(&self) -> Result<Vec<Arc<str>>, StoreError>;
@@ -271,6 +276,11 @@ pub(crate) trait SharedBackend: Send + Sync {
     /// Returns the last record that a follower has confirmed, or `None` if the follower was
     /// forgotten.
     fn read_confirmed(&self, journal: &str, follower: &str) -> Result<Option<u64>, StoreError>;
+    /// Stores a follower with the offset `number`, unless the follower exists.
+    fn insert_follower(&self, journal: &str, follower: &str, number: u64)
+    -> Result<(), StoreError>;
+    /// Returns the names of all followers of a journal, including those that the cache lacks.
+    fn read_followers(&self, journal: &str) -> Result<Vec<String>, StoreError>;
     /// Returns the last record that survived a failover, among the records up to the number and the
     /// time in `up_to`. Returns 0 if there is no such record. A time of 0 matches every record.
     fn last_surviving(&self, journal: &str, up_to: RecordStamp) -> Result<u64, StoreError>;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 
+use super::pending::PendingChange;
 use super::{Outcome, RedbBackend, Store, StoreError, WriteOp};
 use crate::format;
 use crate::hash::{fnv1a, spread};
@@ -89,8 +90,8 @@ impl Store {
         }
     }
 
-    /// Writes or removes the state of an entity, and returns the new version. Returns `None` and
-    /// writes nothing if the stored state is not at the version `base`.
+    /// Writes the state of an entity, or removes the state and the entity's own stored messages.
+    /// Returns the new version, or `None` if the stored state is not at the version `base`.
     ///
     /// Fails with [`StoreError::Refused`] unless `epoch` is the shard's current epoch.
     pub(crate) async fn write_entity(
@@ -106,8 +107,13 @@ impl Store {
             state.as_ref().map_or(Version::NONE, |(format, state)| Version::of(format, state));
         let kind = Arc::clone(kind);
         let key = Arc::clone(key);
+        let cancel = state.is_none().then(|| {
+            let (kind, key) = (Arc::clone(&kind), Arc::clone(&key));
+            WriteOp::Pending { kind, key, change: PendingChange::CancelAll }
+        });
         let op = WriteOp::WriteEntity { kind, shard, epoch, key, base, state };
-        Ok((self.write(vec![op]).await? != Outcome::Stale).then_some(version))
+        Ok((self.write([op].into_iter().chain(cancel).collect()).await? != Outcome::Stale)
+            .then_some(version))
     }
 
     /// Returns whether this is a local store that holds states of this kind. May block on the disk.

@@ -8,6 +8,8 @@
 //! PostgreSQL database (`postgres`). An acknowledged write is durable. If the disk is full or
 //! fails, the write is refused, earlier writes are unaffected, and the next write tries again.
 
+#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities receive messages"))]
+mod attributes;
 mod backend;
 mod blocking;
 mod clock;
@@ -47,7 +49,7 @@ pub(crate) use self::journals::{
     DeliveryTask, Journals, OpenJournal, RetentionHold, TailedJournal,
 };
 pub(crate) use self::op::{
-    FormatName, Outcome, Write, WriteOp, is_snapshot_follower, new_follower_marker,
+    FormatName, Outcome, Write, WriteError, WriteOp, is_snapshot_follower, new_follower_marker,
     snapshot_follower,
 };
 pub(crate) use self::position::{
@@ -297,6 +299,11 @@ impl Store {
 
     /// Applies the operations atomically, and waits until the write is durable.
     pub(crate) async fn write(&self, ops: Vec<WriteOp>) -> Result<Outcome, StoreError> {
+        self.write_or_reject(ops).await.map_err(|failure| failure.error)
+    }
+
+    /// Like [`write`](Self::write), but distinguishes a rejection from an outage.
+    pub(crate) async fn write_or_reject(&self, ops: Vec<WriteOp>) -> Result<Outcome, WriteError> {
         #[cfg(feature = "testkit")]
         if let Some(link) = &self.0.link {
             return self.write_across(link, ops).await;
@@ -304,25 +311,25 @@ impl Store {
         self.write_directly(ops).await
     }
 
-    async fn write_directly(&self, ops: Vec<WriteOp>) -> Result<Outcome, StoreError> {
+    async fn write_directly(&self, ops: Vec<WriteOp>) -> Result<Outcome, WriteError> {
         let mut journals: Vec<_> = ops.iter().filter_map(WriteOp::appends_to).collect();
         journals.dedup();
         let journals: Vec<_> = journals.into_iter().cloned().collect();
         let check = || journals.iter().try_for_each(|journal| self.check_not_deleted(journal));
         check()?;
         let writer_stopped = || self.0.backend.store_error("the writer thread has stopped");
-        let outcome = self.submit(ops).await.unwrap_or_else(|| Err(writer_stopped()));
+        let outcome = self.submit(ops).await.unwrap_or_else(|| Err(writer_stopped().into()));
         if matches!(outcome, Err(_) | Ok(Outcome::Stale)) {
             check()?;
         }
         match outcome? {
-            Outcome::Refused { highest } => Err(StoreError::Refused { highest }),
+            Outcome::Refused { highest } => Err(StoreError::Refused { highest }.into()),
             outcome => Ok(outcome),
         }
     }
 
     /// Passes a write to the writer, and returns the result, or `None` if the writer has stopped.
-    async fn submit(&self, ops: Vec<WriteOp>) -> Option<Result<Outcome, StoreError>> {
+    async fn submit(&self, ops: Vec<WriteOp>) -> Option<Result<Outcome, WriteError>> {
         let (done, written) = oneshot::channel();
         let write = Write { ops, done: Some(done) };
         #[cfg(feature = "testkit")]

@@ -13,7 +13,21 @@ use super::{EncodedState, Gaps, PartDelta, Progress, Record, Retention, StoreErr
 pub(crate) struct Write {
     pub(crate) ops: Vec<WriteOp>,
     /// The channel for the outcome, or `None` for a best-effort write that no caller awaits.
-    pub(crate) done: Option<oneshot::Sender<Result<Outcome, StoreError>>>,
+    pub(crate) done: Option<oneshot::Sender<Result<Outcome, WriteError>>>,
+}
+
+/// The failure of a write.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct WriteError {
+    pub(crate) error: StoreError,
+    /// Whether the store has rejected this particular write, and has stored nothing of it.
+    pub(crate) is_rejected: bool,
+}
+
+impl From<StoreError> for WriteError {
+    fn from(error: StoreError) -> Self {
+        Self { is_rejected: matches!(error, StoreError::Deleted { .. }), error }
+    }
 }
 
 /// A single operation within a write.
@@ -157,6 +171,12 @@ pub(crate) enum Outcome {
 }
 
 impl Write {
+    /// Returns whether the caller has stopped waiting for the outcome.
+    #[cfg(feature = "postgres")]
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.done.as_ref().is_some_and(oneshot::Sender::is_closed)
+    }
+
     /// Returns whether this write adds data to the file.
     pub(super) fn adds_data(&self) -> bool {
         self.ops.iter().any(|op| match op {

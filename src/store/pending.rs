@@ -15,6 +15,7 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+pub(crate) use super::attributes::Attributes;
 use super::slot_of;
 
 /// A stored message, without the kind and key of its entity.
@@ -29,14 +30,16 @@ pub(crate) struct PendingRow {
     /// The [format](crate::format) of the message.
     pub(crate) format: String,
     pub(crate) message: Vec<u8>,
+    pub(crate) attributes: Attributes,
 }
 
 /// The part of a row that changes with each attempt.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct RowStatus {
     /// The time of the next attempt, [`IMMEDIATE`] or [`PARKED`].
     pub(crate) due: u64,
     /// The occurrence that the row stands for. For an immediate post, the time of its creation.
+    /// PostgreSQL replaces 0 in a new immediate post by the server's time.
     pub(crate) scheduled: u64,
     /// The number of failed attempts.
     pub(crate) attempts: u32,
@@ -49,12 +52,13 @@ pub(crate) struct RowStatus {
 /// A change to the stored messages of one entity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum PendingChange {
-    /// Adds the row with a new ID, and replaces a reminder of the same name. If that reminder has
-    /// the same recurrence, only its message is replaced.
+    /// Adds the row with a new ID, and replaces a reminder of the same name unless that reminder is
+    /// only [set again](PendingRow::set_again).
     Put(PendingRow),
     /// Deletes a reminder, if it exists.
     Cancel { name: Arc<str> },
-    /// Deletes all reminders, except for the [declared schedule](SCHEDULE_NAME).
+    /// Deletes the work that the entity has scheduled for itself: its reminders and its own posts,
+    /// but not the [declared schedule](SCHEDULE_NAME).
     CancelAll,
     /// Updates a row, or deletes the row if `status` is `None`. Unless the row exists with this due
     /// time, the whole write is [stale](super::Outcome::Stale).
@@ -62,15 +66,33 @@ pub(crate) enum PendingChange {
 }
 
 /// A query for the entities that have the earliest rows in some ranges of slots.
-#[derive(Debug)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct DueScan {
     pub(crate) kind: Arc<str>,
-    /// Each range lies within one [bucket](bucket_of).
-    pub(crate) ranges: Vec<RangeInclusive<u16>>,
+    pub(crate) ranges: Vec<ScanRange>,
     /// The maximum number of immediate rows per range, and also of timed rows.
     pub(crate) limit: usize,
     /// The keys whose rows are skipped.
     pub(crate) except: Vec<Arc<str>>,
+    /// The horizon of the previous scan.
+    #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "a file commits in order"))]
+    pub(crate) horizon: Horizon,
+}
+
+/// A range of slots within one [bucket](bucket_of), and the rows to read from it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ScanRange {
+    pub(crate) slots: RangeInclusive<u16>,
+    /// The ID after which to read immediate rows, or `None` to read no immediate rows.
+    pub(crate) posts_after: Option<u64>,
+    pub(crate) reads_timed: bool,
+}
+
+/// The result of a [`DueScan`].
+#[derive(Debug, Default)]
+pub(crate) struct DueKeys {
+    pub(crate) keys: Vec<DueKey>,
+    pub(crate) horizon: Horizon,
 }
 
 /// A row that a [`DueScan`] has found. The row may be due in the future, but is not parked.
@@ -78,6 +100,17 @@ pub(crate) struct DueScan {
 pub(crate) struct DueKey {
     pub(crate) key: Arc<str>,
     pub(crate) due: u64,
+    pub(crate) id: u64,
+}
+
+/// The IDs that a later read may skip. A database assigns IDs before the commit, so a row can
+/// appear after rows with higher IDs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Horizon {
+    /// Every row up to this ID was committed before the scan, or is never committed.
+    pub(crate) settled: u64,
+    /// A later ID, and the number of the first transaction that cannot have a row up to that ID.
+    pub(super) next: Option<(u64, u64)>,
 }
 
 /// The earliest due rows of one entity: up to [`MAX_ROWS`] immediate rows and as many timed rows.
@@ -98,7 +131,63 @@ pub(crate) struct Timed<T> {
     pub(crate) server_time: Option<u64>,
 }
 
+impl PendingRow {
+    /// Returns this reminder after `new` has been set under the same name, or `None` if `new`
+    /// replaces it. `write_messages_3` in `writes.sql` applies the same rule.
+    ///
+    /// A reminder with the same schedule keeps its ID, and thus its token and its attempts. A
+    /// recurring reminder that is waiting after crashes returns to its schedule if the message has
+    /// changed.
+    pub(super) fn set_again(self, new: &Self) -> Option<Self> {
+        let is_same_message = (&self.format, &self.message) == (&new.format, &new.message);
+        if self.recurrence != new.recurrence {
+            return None;
+        } else if self.recurrence.is_none() {
+            let is_same_time = self.status.scheduled == new.status.scheduled;
+            return (is_same_time && is_same_message).then_some(self);
+        }
+        let mut status = self.status;
+        if status.due == PARKED {
+            status.attempts = 0;
+            status.takeovers = status.takeovers.min(TRIAL_TAKEOVERS);
+        }
+        if status.due == PARKED || !is_same_message {
+            status.due = status.due.min(new.status.due);
+        }
+        Some(Self { id: self.id, status, ..new.clone() })
+    }
+
+    /// Returns whether [`PendingChange::CancelAll`] deletes the row.
+    pub(crate) fn is_own_work(&self) -> bool {
+        self.name.as_deref().map_or(self.attributes.is_own, |name| name != SCHEDULE_NAME)
+    }
+}
+
+impl Horizon {
+    /// Returns the horizon of a scan in a database. Before the scan, `last_id` was the last ID in
+    /// use, and `running` covered the numbers of all unfinished transactions.
+    #[cfg(feature = "postgres")]
+    pub(super) fn advance(self, last_id: u64, running: std::ops::Range<u64>) -> Self {
+        let current = Some((last_id, running.end));
+        match self.next {
+            _ if running.is_empty() => Self { settled: last_id, next: None },
+            // A restore has moved the sequence back.
+            next if next.map_or(self.settled, |(id, _)| id) > last_id => {
+                Self { settled: 0, next: current }
+            }
+            Some((id, end)) if end <= running.start => Self { settled: id, next: current },
+            next => Self { settled: self.settled, next: next.or(current) },
+        }
+    }
+}
+
 impl DueRows {
+    /// Returns whether one of the two lists has reached a limit, so that more rows may follow it.
+    pub(crate) fn is_full(list: &[PendingRow]) -> bool {
+        let bytes: usize = list.iter().map(|row| row.message.len()).sum();
+        list.len() >= MAX_ROWS || bytes >= MAX_ROW_BYTES
+    }
+
     /// Adds one of the two lists, given the first rows of its range in order. `rows` must extend
     /// beyond [`MAX_ROWS`] if the range does.
     pub(super) fn extend<E>(
@@ -137,6 +226,8 @@ pub(crate) const BUCKET_SHIFT: u32 = 6;
 pub(crate) const IMMEDIATE: u64 = 0;
 /// The due time of a parked row: the largest `bigint`.
 pub(crate) const PARKED: u64 = i64::MAX.unsigned_abs();
+/// The takeovers of a reminder that gets one more trial after it has crashed its hosts.
+pub(crate) const TRIAL_TAKEOVERS: u32 = 2;
 /// The name of the reminder that implements a declared schedule. Users cannot choose this name.
 pub(crate) const SCHEDULE_NAME: &str = "";
 /// The maximum number of rows in each list of [`DueRows`].

@@ -16,6 +16,8 @@ pub(crate) enum Selection {
     Parked,
     /// The row with this ID, if it is parked.
     ParkedWithId(u64),
+    /// The rows after the row with this key, due time and ID, in that order.
+    After(Arc<str>, u64, u64),
 }
 
 /// A stored message without its payload.
@@ -26,6 +28,7 @@ pub(crate) struct ListedRow {
     /// The name of a reminder, or `None` for a post.
     pub(crate) name: Option<String>,
     pub(crate) status: RowStatus,
+    pub(crate) recurrence: Option<String>,
     /// The [format](crate::format) of the message.
     pub(crate) format: String,
 }

@@ -41,7 +41,7 @@ pub enum Retention {
     /// journal has never had a follower.
     ///
     /// A [sync](crate::service::journal::Journal::sync) does not count as a follower, so no records
-    /// are retained for the other node.
+    /// are retained for the other node. The node reports that combination as a problem.
     UntilConfirmed,
     /// Retains records for the given duration. Older records are deleted even if a follower has not
     /// handled them.

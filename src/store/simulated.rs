@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use super::redb::InlineWriter;
-use super::{Inner, Journals, Outcome, RedbBackend, Store, StoreError, WriteOp};
+use super::{Inner, Journals, Outcome, RedbBackend, Store, StoreError, WriteError, WriteOp};
 use crate::deterministic::{run, watch};
 use crate::lease::Lease;
 
@@ -101,25 +101,27 @@ impl Store {
         &self,
         link: &Arc<dyn SimulatedLink>,
         ops: Vec<WriteOp>,
-    ) -> Result<Outcome, StoreError> {
+    ) -> Result<Outcome, WriteError> {
         let (store, link) = (self.clone(), Arc::clone(link));
         let write = tokio::spawn(async move { store.round_trip(&*link, ops).await });
-        write.await.unwrap_or_else(|_| Err(away(CONNECTION_LOST)))
+        write.await.unwrap_or_else(|_| Err(away(CONNECTION_LOST).into()))
     }
 
     async fn round_trip(
         &self,
         link: &dyn SimulatedLink,
         ops: Vec<WriteOp>,
-    ) -> Result<Outcome, StoreError> {
+    ) -> Result<Outcome, WriteError> {
         self.cross_link(Leg::Write).await?;
         let result = match link.before_commit(&ops) {
             None => self.write_directly(ops).await,
-            Some(CommitFault::Lost) => Err(away(CONNECTION_LOST)),
-            Some(CommitFault::Refused) => Err(away("the database refused the write")),
+            Some(CommitFault::Lost) => Err(away(CONNECTION_LOST).into()),
+            Some(CommitFault::Refused) => {
+                Err(WriteError { error: away("the database refused the write"), is_rejected: true })
+            }
             Some(CommitFault::Unanswered) => {
                 drop(self.write_directly(ops).await);
-                Err(away(CONNECTION_LOST))
+                Err(away(CONNECTION_LOST).into())
             }
         };
         self.cross_link(Leg::Response).await?;

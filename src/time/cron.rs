@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use jiff::Timestamp;
-use jiff::tz::TimeZone;
+use jiff::tz::{TimeZone, TimeZoneDatabase};
 
 use super::recurrence::Advance;
 use super::{MAX_MS, Recurrence, Schedule, Timing};
@@ -53,6 +53,9 @@ impl Schedule {
     /// The expression has five fields (minute, hour, day of month, month, day of week), or six with
     /// seconds first. Aliases such as `@daily` are accepted too. Requires the `cron` feature.
     ///
+    /// Days of the week are names, or numbers from 0 for Sunday. Quartz counts from 1, so an
+    /// expression with Quartz's `?` has to use names.
+    ///
     /// When daylight saving time begins, a fixed time that is skipped runs at the end of the gap.
     /// When it ends, a fixed time that occurs twice runs once. An expression with a wildcard or a
     /// step in its time fields follows the clock instead, and runs in both passes of a repeated
@@ -70,6 +73,7 @@ impl Schedule {
     /// Returns [`ScheduleError`] if the expression is invalid or never matches, or if the zone is
     /// unknown.
     pub fn cron(expression: &str, zone: &str) -> Result<Self, ScheduleError> {
+        check_dialect(expression)?;
         let cron = Cron::parse(expression, zone)?;
         Ok(Self(Timing::Recurring(Recurrence::Cron(Arc::new(cron)))))
     }
@@ -79,7 +83,10 @@ impl Cron {
     pub(super) fn parse(expression: &str, zone: &str) -> Result<Self, ScheduleError> {
         let syntax_error =
             |reason: String| ScheduleError::Syntax { expression: expression.to_owned(), reason };
-        let normal = Vec::from_iter(expression.split_whitespace()).join(" ").to_uppercase();
+        let mut fields = Vec::from_iter(expression.split_whitespace());
+        // If both day fields restrict the day, either may match. `*/1` restricts nothing.
+        fields.iter_mut().rev().take(3).filter(|field| **field == "*/1").for_each(|f| *f = "*");
+        let normal = fields.join(" ").to_uppercase();
         if normal.len() > MAX_EXPRESSION_BYTES || !normal.is_ascii() {
             let reason = format!("expected at most {MAX_EXPRESSION_BYTES} ASCII characters");
             return Err(syntax_error(reason));
@@ -92,7 +99,7 @@ impl Cron {
         let pattern = parser.build().parse(&normal);
         let pattern = pattern.map_err(|error| syntax_error(error.to_string()))?;
         let unknown_zone = || ScheduleError::Zone { zone: zone.to_owned() };
-        let zone = TimeZone::get(zone.trim()).map_err(|_| unknown_zone())?;
+        let zone = find_zone(jiff::tz::db(), zone.trim()).ok_or_else(unknown_zone)?;
         let text = format!("{} {normal}", zone.iana_name().ok_or_else(unknown_zone)?);
         let cron = Self { text, pattern, zone };
         // Without a year field, an expression that matches once matches again.
@@ -123,6 +130,25 @@ impl Cron {
         };
         next().filter(|next| *next > time).unwrap_or(MAX_MS)
     }
+}
+
+/// Refuses a Quartz expression whose weekdays would be off by one day. Stored schedules are not
+/// checked, because they have to keep running.
+fn check_dialect(expression: &str) -> Result<(), ScheduleError> {
+    let weekdays = expression.split_whitespace().last().unwrap_or_default().split(',');
+    let mut days = weekdays.filter_map(|item| item.split(['#', '/']).next());
+    if !expression.contains('?') || !days.any(|day| day.contains(|c: char| c.is_ascii_digit())) {
+        return Ok(());
+    }
+    let reason = "weekday numbers are ambiguous together with `?`, because Quartz counts from 1 \
+        for Sunday and cron from 0; use names such as `MON-FRI`";
+    Err(ScheduleError::Syntax { expression: expression.to_owned(), reason: reason.to_owned() })
+}
+
+/// Prefers the system's database, which receives updates. Some systems omit older names such as
+/// `Asia/Calcutta`, which the bundled database has.
+fn find_zone(system: &TimeZoneDatabase, name: &str) -> Option<TimeZone> {
+    system.get(name).or_else(|_| TimeZoneDatabase::bundled().get(name)).ok()
 }
 
 impl PartialEq for Cron {
@@ -206,6 +232,35 @@ mod tests {
         assert_eq!(Schedule::cron(" 0  18 * *\tmon-fri\n", " europe/berlin "), Ok(schedule));
         for expression in ["@daily", "0/15 * * * *", "0 0 29 2 *", "0 12 L * ?"] {
             assert!(Schedule::cron(expression, "UTC").is_ok(), "{expression}");
+        }
+    }
+
+    #[test]
+    fn quartz_weekday_numbers_are_refused_unless_already_stored() {
+        for expression in ["0 0 9 ? * 2-6", "0 9 ? * MON,6L"] {
+            let error = Schedule::cron(expression, "UTC").unwrap_err().to_string();
+            assert!(error.contains("use names such as `MON-FRI`"), "{error}");
+            assert!(Cron::parse(expression, "UTC").is_ok());
+        }
+        for expression in ["0 0 9 ? * MON-FRI", "0 9 ? * MON#2", "0 9 15 * ?", "0 9 * * 1-5"] {
+            assert!(Schedule::cron(expression, "UTC").is_ok(), "{expression}");
+        }
+    }
+
+    #[test]
+    fn step_of_one_does_not_restrict_the_day() {
+        let start = "2027-01-01T00:00Z";
+        let monthly = ["01-15 09:00+00:00", "02-15 09:00+00:00"];
+        assert_eq!(occurrences("0 9 15 * */1", "UTC", start), monthly);
+        let mondays = ["01-04 09:00+00:00", "01-11 09:00+00:00"];
+        assert_eq!(occurrences("0 9 */1 * MON", "UTC", start), mondays);
+    }
+
+    #[test]
+    fn zone_that_the_system_lacks_comes_from_the_bundled_database() {
+        for name in ["Asia/Calcutta", "US/Eastern"] {
+            let zone = find_zone(&TimeZoneDatabase::none(), name).unwrap();
+            assert_eq!(zone.iana_name(), Some(name));
         }
     }
 

@@ -94,6 +94,8 @@ fn ceil_ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos().div_ceil(1_000_000)).map_or(MAX_MS, |ms| ms.min(MAX_MS))
 }
 
+/// The difference in milliseconds up to which two clocks count as agreeing.
+pub(crate) const CLOCK_TOLERANCE_MS: u64 = 60_000;
 /// The latest supported time, the end of the year 9999, in milliseconds since the Unix epoch.
 pub(crate) const MAX_MS: u64 = 253_402_300_799_999;
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::MAX_MS;
+use super::{CLOCK_TOLERANCE_MS, MAX_MS};
 
 /// The rule by which a schedule repeats.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,6 +35,22 @@ impl Recurrence {
             #[cfg(feature = "cron")]
             Self::Cron(cron) => cron.advance(scheduled, now),
         }
+    }
+
+    /// Returns the first occurrence after `now`, if `scheduled` lies beyond it and was thus
+    /// computed by a clock that was ahead.
+    pub(crate) fn pull_back(&self, scheduled: u64, now: u64) -> Option<u64> {
+        let latest = now.saturating_add(CLOCK_TOLERANCE_MS);
+        (scheduled > self.advance(latest, latest).next).then(|| match self {
+            Self::Every(period) => now + 1 + (scheduled - now - 1) % period,
+            #[cfg(feature = "cron")]
+            Self::Cron(cron) => cron.advance(now, now).next,
+        })
+    }
+
+    /// Returns whether the occurrences are times of the wall clock.
+    pub(crate) fn is_cron(&self) -> bool {
+        !matches!(self, Self::Every(_))
     }
 
     /// Parses the text form, which is `every <ms>` or `cron <zone> <expression>`.

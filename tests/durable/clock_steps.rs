@@ -3,6 +3,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use tellwire::time::Schedule;
 use tokio::time::sleep;
 
 use crate::deployments::{Deployment, set_server_offset, signed};
@@ -12,6 +13,7 @@ use crate::recorder::{
     HOUR, Observer, Options, SECOND, When, YEAR, assert_consecutive, committed, drained, remind,
     signals, stage, unix_ms,
 };
+use crate::script::{Rig, Step};
 
 const SMALL_STEP: Duration = Duration::from_secs(30);
 const LARGE_STEP: Duration = Duration::from_millis(YEAR);
@@ -41,17 +43,60 @@ async fn file_follows_small_and_lasting_steps_without_repeating_occurrences() {
     assert_eq!(run_for(50).await, 12);
     app.clock.step_back(LARGE_STEP);
     assert_eq!(run_for(10).await, 13);
-    app.clock.step_back(LARGE_STEP);
-    assert_eq!(run_for(50).await, 18);
-    let before_pause = run_for(30).await;
-    assert_eq!(run_for(60).await, before_pause);
-    app.clock.step_ahead(LARGE_STEP);
-    assert_eq!(run_for(80).await, 35);
     assert_eq!(drained(&app.node, "once").await, []);
 
     app.clock.step_ahead(LARGE_STEP);
-    assert_eq!(run_for(80).await, 43 + YEAR / PERIOD);
+    assert_eq!(run_for(80).await, 21 + YEAR / PERIOD);
     assert_eq!(drained(&app.node, "once").await.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn recurring_reminder_resumes_after_the_clock_is_corrected() {
+    const PERIOD: u64 = 10 * SECOND;
+    for restarts in [false, true] {
+        let mut app = Deployment::start(Backend::file(), Options::default()).await;
+        stage(&app.node, "ticks", [remind("tick", When::Every(PERIOD), Note(0))]).await;
+        app.clock.step_ahead(LARGE_STEP);
+        sleep(Duration::from_secs(90)).await;
+        if restarts {
+            app = app.restart_after(0).await;
+        } else {
+            app.clock.step_back(LARGE_STEP);
+        }
+        sleep(Duration::from_secs(90)).await;
+        let before = drained(&app.node, "ticks").await.len();
+        sleep(Duration::from_secs(60)).await;
+        let ticks = drained(&app.node, "ticks").await;
+        assert_eq!(ticks.len() - before, 6);
+        assert_consecutive(&ticks[before..], PERIOD);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn timer_at_a_time_follows_the_wall_clock_and_a_delay_does_not() {
+    const STEP: Duration = Duration::from_secs(600);
+    for is_entity in [false, true] {
+        let (network, [rig]) = Rig::cluster().await;
+        let _actor = (!is_entity).then(|| rig.spawn_actor());
+        rig.typed().start().unwrap();
+        let clock = network.clock(0).unwrap();
+        let at = |steps| Schedule::at(clock.time() + STEP * steps);
+        let timers = [
+            rig.timer("at", at(1), &[Step::Note(1)]),
+            rig.timer("later", at(2), &[Step::Note(2)]),
+            rig.timer("after", Schedule::after(STEP), &[Step::Note(3)]),
+        ];
+        rig.ask(&timers).await.unwrap();
+        // A machine that resumes from a suspend sees this step.
+        clock.step_ahead(STEP);
+        sleep(Duration::from_secs(200)).await;
+        assert_eq!(rig.trace.notes(), [1]);
+        clock.step_back(STEP);
+        sleep(STEP + STEP / 2).await;
+        assert_eq!(rig.trace.notes(), [1, 3]);
+        sleep(STEP / 2).await;
+        assert_eq!(rig.trace.notes(), [1, 3, 2]);
+    }
 }
 
 #[tokio::test]

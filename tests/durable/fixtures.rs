@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use tellwire::Node;
+use tellwire::diagnostic::{Code, Diagnostic};
 use tellwire::service::journal::Store;
 use tellwire::settings::Preset;
 use tellwire::testkit::Postgres;
@@ -72,4 +73,10 @@ pub(crate) async fn eventually<T>(mut check: impl AsyncFnMut() -> Option<T>) -> 
         assert!(Instant::now() < deadline, "the condition did not hold within {WAIT:?}");
         sleep(Duration::from_millis(10)).await;
     }
+}
+
+/// Returns the node's diagnostic with this code, if any.
+pub(crate) async fn problem(node: &Node, code: Code) -> Option<Diagnostic> {
+    let explanation = node.cluster().explain().await.unwrap();
+    explanation.diagnostics().into_iter().find(|problem| problem.code == code)
 }

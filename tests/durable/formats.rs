@@ -324,7 +324,7 @@ fn path(backend: &Backend) -> PathBuf {
     folder.path().join("store")
 }
 
-fn unpack(golden: &str) -> Backend {
+pub(crate) fn unpack(golden: &str) -> Backend {
     let backend = Backend::file();
     let bytes = lz4_flex::decompress_size_prepended(&fs::read(golden).unwrap()).unwrap();
     fs::write(path(&backend), bytes).unwrap();

@@ -312,7 +312,8 @@ pub(crate) async fn committed(node: &Node, key: &str, count: usize) -> Vec<Deliv
 
 /// Returns an entity's committed deliveries, once it has handled the messages that are due now.
 ///
-/// A post serves as the barrier, because an entity handles its due reminders before its posts.
+/// A post serves as the barrier, because an entity handles its messages in the order of their
+/// times.
 pub(crate) async fn drained(node: &Node, key: &str) -> Vec<Delivery> {
     let is_barrier = |delivery: &Delivery| delivery.signal == BARRIER;
     let barriers = |all: &[Delivery]| all.iter().filter(|delivery| is_barrier(delivery)).count();

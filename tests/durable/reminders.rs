@@ -94,14 +94,18 @@ async fn forget_with_due_and_future_reminders(app: Deployment) {
         stage(&app.node, key, future()).await;
     }
     let later = Effect::PostAt { key: "asked".to_owned(), time, signal: Note(3) };
-    stage(&app.node, "asked", [later]).await;
+    stage(&app.node, "sender", [later]).await;
     stage(&app.node, "asked", [remind("same turn", When::At(1), Note(4)), Effect::Forget]).await;
     let due = [remind("forget", When::At(1), Signal::Forget), remind("due", When::At(2), Note(5))];
     stage(&app.node, "reminded", due).await;
     eventually(async || app.observer.attempts("reminded").pop()).await;
 
     let app = app.restart_after(2 * HOUR).await;
-    assert_eq!(signals(&drained(&app.node, "asked").await), [Note(3)], "only the post remains");
+    assert_eq!(
+        signals(&drained(&app.node, "asked").await),
+        [Note(3)],
+        "only the post of another entity remains"
+    );
     assert_eq!(drained(&app.node, "reminded").await, []);
     assert_eq!(signals(&drained(&app.node, "kept").await), [Note(1), Note(2)]);
     app.assert_rows("true", 1);

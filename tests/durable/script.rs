@@ -66,8 +66,8 @@ pub(crate) struct Numbers(Vec<u64>);
 
 tellwire::remote_messages! {
     table SCRIPT, codec = tellwire::codec::Bincode;
-    "script.v1.Script" => Script,
-    "script.v1.Numbers" => Numbers,
+    "script.v1.Script" => Script { schema = 1 },
+    "script.v1.Numbers" => Numbers { schema = 1 },
 }
 
 /// A lifecycle hook that has run, with the state that it saw.
@@ -293,6 +293,23 @@ impl Rig {
     pub(crate) fn timer(&self, name: &'static str, schedule: Schedule, steps: &[Step]) -> Step {
         let script = script(steps);
         self.step(move |cx| cx.start_timer(name, schedule.clone(), &script).unwrap())
+    }
+
+    /// Returns a step that sets a reminder.
+    pub(crate) fn reminder(&self, name: &'static str, schedule: Schedule, steps: &[Step]) -> Step {
+        let script = script(steps);
+        self.step(move |cx| cx.set_reminder(name, schedule.clone(), &script).unwrap())
+    }
+
+    /// Returns a step that posts to the entity `key`.
+    pub(crate) fn post(&self, key: &str, steps: &[Step]) -> Step {
+        let (key, script) = (key.to_owned(), script(steps));
+        self.step(move |cx| cx.post(&cx.entity_of::<Scripted>(&key), &script).unwrap())
+    }
+
+    /// Runs steps that must succeed in the entity `key`.
+    pub(crate) async fn run_in(&self, key: &str, steps: &[Step]) -> Vec<u64> {
+        self.node.entity_of::<Scripted>(key).ask(&script(steps), WAIT).await.unwrap().0
     }
 
     /// Calls `function` in a turn that must succeed, and returns its result.

@@ -21,7 +21,7 @@ async fn node_sends_registry_after_activate_if_fingerprints_differ() {
         let names: Vec<_> = registry.iter().map(|entry| entry.wire_name()).collect();
         // The list also contains the built-in types that every node accepts.
         let listed = lines.lines().map(|line| line.split(' ').next().unwrap_or_default());
-        let listed = listed.filter(|name| !name.starts_with("bincode:tellwire.v"));
+        let listed = listed.filter(|name| !name.contains(":tellwire.v"));
         assert!(listed.eq(names.iter().map(String::as_str)), "{lines}");
         assert!(lines.contains("bincode:hostile.v1.Note 0000000000000007\n"), "{lines}");
     }

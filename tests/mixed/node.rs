@@ -48,8 +48,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The modes that share a database. Only the new version has the feature `cron`, which therefore
-/// selects the code for reminders, posts and timers.
+/// The modes that share a database. The feature `cron` selects the code for reminders, posts and
+/// timers, because the oldest version lacks it.
 #[cfg(feature = "postgres")]
 #[allow(deprecated, unexpected_cfgs, reason = "the old version must compile this module")]
 mod storage {
@@ -85,6 +85,8 @@ mod storage {
         node.cluster().join([seed]).await?;
         let entities = node.entities_with(KIND, String::new(), handle);
         let entities = entities.shards(16).kept_in(&store).start()?;
+        let visits = node.journal::<String>("visits", &Store::in_memory())?;
+        visits.open_to(tellwire::node::Peers::Any);
         println!("{}", node.address());
 
         while let Some(line) = tokio::task::spawn_blocking(|| io::stdin().lines().next()).await? {
@@ -94,6 +96,10 @@ mod storage {
                 #[cfg(feature = "cron")]
                 ["roster"] => node.cluster().explain().await?.failover.is_active().to_string(),
                 ["lost"] => node.stats().dead_letters_for(Reason::UnknownManifest).to_string(),
+                ["sync", peer] => {
+                    visits.append(&"visit ".repeat(100)).await?;
+                    visits.sync(&peer.parse()?).await?.sent.to_string()
+                }
                 ["ask", key, message] => {
                     let reply = node.entity(KIND, key).ask(&message.to_owned(), TIMEOUT).await;
                     reply.unwrap_or_else(|error| format!("failed {error:?}"))

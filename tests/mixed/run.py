@@ -5,7 +5,7 @@ The old version is built from the git history, and the new version from the work
 command line then operates a cluster with nodes of both versions. The checks rely on exit codes,
 JSON keys and addresses, not on wording. Finally, entity hosts of both versions share a database.
 
-With `--build`, the script only builds the old version.
+With `--build`, the script only builds the old versions.
 """
 
 import json
@@ -21,9 +21,11 @@ from pathlib import Path
 from typing import Any
 
 from processes import ENVIRONMENT, TIMEOUT, CheckError, Node, Version, eventually, start, stop
-from storage import run_storage_scenario
+from storage import run_storage_scenarios
 
 OLD_COMMIT = "61f13a2"
+# The first release with reminders and posts.
+DURABLE_COMMIT = "650af15"
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 
@@ -285,12 +287,12 @@ def address_of(member: dict[str, Any]) -> str:
     return str(member["node"]).partition("#")[0]
 
 
-def extract_old(source: Path) -> None:
+def extract_old(commit: str, source: Path) -> None:
     """Writes the files of the old commit to `source`, which appears only when it is complete."""
-    archive = subprocess.run(["git", "archive", OLD_COMMIT], cwd=ROOT, capture_output=True)
+    archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True)
     if archive.returncode != 0:
         raise CheckError(
-            f"cannot read commit {OLD_COMMIT}: {archive.stderr.decode().strip()}\n"
+            f"cannot read commit {commit}: {archive.stderr.decode().strip()}\n"
             "This test needs the git history. In a shallow clone, run `git fetch --unshallow`."
         )
     partial = source.with_suffix(".partial")
@@ -300,20 +302,20 @@ def extract_old(source: Path) -> None:
     partial.rename(source)
 
 
-def build_old() -> Version:
-    """Builds the old version in its own target directory.
+def build_old(commit: str, features: str) -> Version:
+    """Builds an old version in its own target directory.
 
     Cargo identifies a workspace member by its name, version and relative path, which are the same
     in both versions. In a shared directory, the two builds would overwrite each other.
     """
-    source = TARGET / "mixed" / OLD_COMMIT
+    source = TARGET / "mixed" / commit
     if not source.exists():
-        extract_old(source)
+        extract_old(commit, source)
     # The copy keeps the modification time, so cargo does not rebuild an unchanged node.
     shutil.copy2(ROOT / "tests/mixed/node.rs", source / "src/bin/mixed_node.rs")
-    target = TARGET / "mixed" / "target"
+    target = TARGET / "mixed" / f"{commit}-target"
     programs = ["--bin=tellwire", "--bin=mixed_node"]
-    selection = ["--package=tellwire", "--features=cli,postgres", *programs]
+    selection = ["--package=tellwire", f"--features={features}", *programs]
     command = ["cargo", "build", "--quiet", "--locked", f"--target-dir={target}", *selection]
     subprocess.run(command, cwd=source, check=True)
     return Version("old", target / "debug/tellwire", target / "debug/mixed_node")
@@ -332,14 +334,15 @@ def main() -> None:
         sys.exit("usage: tests/mixed/run.py [--build]")
     # Unwinding stops the nodes.
     signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))
-    old = build_old()
+    old = build_old(OLD_COMMIT, "cli,postgres")
+    durable = build_old(DURABLE_COMMIT, "cli,cron,postgres")
     if sys.argv[1:]:
         return
     new = build_new()
     for own, other in ((old, new), (new, old)):
         with ExitStack() as cleanup:
             Scenario(own, other, cleanup).run()
-    run_storage_scenario(old, new)
+    run_storage_scenarios(old, durable, new)
     print("mixed versions: ok")
 
 

@@ -114,6 +114,48 @@ class StorageScenario:
         return {key: ask(host, key, message) for key in KEYS}
 
 
+class RollbackScenario:
+    """A deploy and a rollback between two versions that both deliver stored messages."""
+
+    def __init__(self, old: Version, new: Version, url: str, cleanup: ExitStack) -> None:
+        self.starts = [partial(start, version, cleanup, "--host", url) for version in (old, new)]
+        self.posts = 0
+
+    def run(self) -> None:
+        """Replaces the only host twice, and posts while both versions run."""
+        print("shared database: stored messages through a deploy and a rollback", flush=True)
+        host = self.starts[0]()
+        for key in KEYS:
+            ask(host, key, "schedule")
+        for start_next in reversed(self.starts):
+            successor = start_next(host.address)
+            eventually(partial(require_shards, successor))
+            self.post_and_check(successor)
+            require_equal([request(node, "unknown") for node in (host, successor)], ["0", "0"])
+            # Only the new version is built with compression.
+            require_equal(request(successor, f"sync {host.address}"), "1")
+            shut_down(host)
+            host = successor
+            self.post_and_check(host)
+        shut_down(host)
+
+    def post_and_check(self, host: Node) -> None:
+        """Makes each entity post to the next and to itself, and waits for posts and reminders."""
+        reminders = {key: ask(host, key, "get").received["reminder"] for key in KEYS}
+        for key, following in zip(KEYS, KEYS[1:] + KEYS[:1], strict=True):
+            ask(host, key, f"post:{following}")
+            ask(host, key, f"post:{key}")
+        self.posts += 2
+
+        def check() -> None:
+            for key in KEYS:
+                received = ask(host, key, "get").received
+                if received["posted"] != self.posts or received["reminder"] <= reminders[key]:
+                    raise CheckError(f"{key} has received {received}")
+
+        eventually(check)
+
+
 def request(host: Node, command: str) -> str:
     """Sends a command to an entity host, and returns the answer."""
     # If the host has exited, the missing answer is reported.
@@ -152,10 +194,12 @@ def require_equal(found: object, expected: object) -> None:
         raise CheckError(f"expected {expected!r}, but found {found!r}")
 
 
-def run_storage_scenario(old: Version, new: Version) -> None:
+def run_storage_scenarios(old: Version, durable: Version, new: Version) -> None:
     with ExitStack() as cleanup:
         url = start(new, cleanup, "--database").address
         if url == "none":
             print("shared database: skipped, because PostgreSQL is not installed")
         else:
             StorageScenario(old, new, url, cleanup).run()
+            url = start(new, cleanup, "--database").address
+            RollbackScenario(durable, new, url, cleanup).run()

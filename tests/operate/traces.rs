@@ -172,3 +172,22 @@ async fn failed_handler_sets_span_status_to_error() {
     let failed = spans.iter().filter(|span| span.status == Status::error(""));
     assert_eq!(failed.count(), 2, "{spans:?}");
 }
+
+#[cfg(all(feature = "entities", feature = "store"))]
+#[tokio::test]
+async fn post_continues_the_trace_of_its_sender() {
+    let collector = Collector::start();
+    let [node, ..] = three_nodes().await;
+    node.cluster().join([node.address()]).await.unwrap();
+    let store = tellwire::service::journal::Store::in_memory();
+    let pay = async |_: &mut u64, cents: u64, cx: &mut Context| {
+        cx.post(&cx.resolve_entity("ledger", "ada"), &cents)
+    };
+    node.entities_with("order", 0, pay).persist_in(&store).start().unwrap();
+    let enter = async |_: &mut u64, _: u64, _: &mut Context| {};
+    node.entities_with("ledger", 0, enter).persist_in(&store).start().unwrap();
+    let order = node.entity("order", "1");
+    order.send(&5_u64).instrument(tracing::info_span!("checkout")).await.unwrap();
+    until("the post", || collector.span_chain("/entity/ledger").len() == 3).await;
+    assert_eq!(collector.span_chain("/entity/ledger")[0], "checkout");
+}

@@ -482,9 +482,15 @@ tellwire::remote_messages! {
 #[test]
 fn composite_keeps_versions_of_its_part_regardless_of_codec() {
     let [_, old] = <Vec<Label>>::ENCODINGS else { panic!("there are two versions") };
-    let mut bytes = Vec::new();
-    old[0].encode(&vec![Label("tea".to_owned(), 2)], &mut bytes).unwrap();
-    assert_eq!((old[0].codec(), bytes), ("bincode", b"\x01\x03tea".to_vec()));
+    let encode = |encoding: &tellwire::codec::Encoding<_>| {
+        let mut bytes = Vec::new();
+        encoding.encode(&vec![Label("tea".to_owned(), 2)], &mut bytes).unwrap();
+        (encoding.codec(), bytes)
+    };
+    let framed = b"\x01\0\0\0\x12json:shop.v1.Label\x05\0\0\0\"tea\"";
+    // Peers of earlier releases decode only the second format.
+    let expected = [("parts", framed.to_vec()), ("bincode", b"\x01\x03tea".to_vec())];
+    assert_eq!(Vec::from_iter(old.iter().map(encode)), expected);
 }
 
 #[test]

@@ -383,3 +383,53 @@ async fn repeated_form_command_restarts_its_timeout() {
     sleep(Duration::from_secs(60)).await;
     assert_eq!(node.cluster().members().len(), 1);
 }
+
+/// A backend that panics in the next call after `is_armed` has been set.
+#[derive(Debug)]
+struct PanickingLeases {
+    leases: Leases,
+    is_armed: Arc<Mutex<bool>>,
+}
+
+#[async_trait::async_trait]
+impl Lease for PanickingLeases {
+    async fn take(&self, name: &str, holder: &str, time: Duration) -> Result<Taken, LeaseError> {
+        let is_armed = std::mem::take(&mut *self.is_armed.lock().unwrap());
+        assert!(!is_armed, "intentional panic");
+        self.leases.take(name, holder, time).await
+    }
+
+    async fn give_back(&self, name: &str, holder: &str) -> Result<(), LeaseError> {
+        self.leases.give_back(name, holder).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn panic_of_the_backend_is_a_failed_call() {
+    let lease = PanickingLeases { leases: Leases::new(), is_armed: Arc::new(Mutex::new(true)) };
+    let builder = Node::builder("Test").transport(tellwire::transport::InProcessNetwork::new());
+    let error = builder.listen("mem://node:1").lease(lease).start().await.unwrap_err();
+    assert!(error.to_string().contains("the lease backend panicked"), "{error}");
+}
+
+#[derive(Debug)]
+struct PanickingStrategy;
+
+impl tellwire::membership::downing::DowningStrategy for PanickingStrategy {
+    fn decide(
+        &self,
+        _: &tellwire::membership::downing::View,
+    ) -> tellwire::membership::downing::Decision {
+        panic!("intentional panic")
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn panic_of_the_downing_strategy_downs_the_node_which_then_rejoins() {
+    let each = |_, builder: NodeBuilder| builder.preset(Preset::Lan).downing(PanickingStrategy);
+    let network = Network::builder(3).seeds([0, 1, 2]).each(each).start().await.unwrap();
+    network.members().all_up(3).await;
+    let before = network.node(2).unwrap().unique_address();
+    network.isolate(2).unwrap();
+    until("the node is downed", || network.node(2).unwrap().unique_address() != before).await;
+}

@@ -116,9 +116,9 @@ impl Budget {
     }
 }
 
-/// Runs `decode` for a part of `part_len` bytes within an input of `input_len` bytes, and limits its
-/// guards to the part's share of the input's budget. Otherwise every small part would get the fixed
-/// allowance of a whole message.
+/// Runs `decode` for a part of `part_len` bytes within an input of `input_len` bytes, and limits
+/// its guards to the part's share of the input's budget. Otherwise every small part would get the
+/// fixed allowance of a whole message.
 pub(super) fn with_share<T>(part_len: usize, input_len: usize, decode: impl FnOnce() -> T) -> T {
     /// Restores the previous share, also after a panic.
     struct Restore((usize, usize));

@@ -131,6 +131,7 @@ codes! {
     EntityMessagesFailing "entity.messages_failing" "stored messages cannot be delivered",
     EntitySchedulesDiffer "entity.schedules_differ" "entity hosts declare different schedules",
     EntityOtherSystem "entity.other_system" "entity store belongs to another system",
+    JournalSyncUnprotected "journal.sync_unprotected" "retention deletes records before they are synced",
 }
 
 impl Code {

@@ -481,15 +481,19 @@ impl Context {
         if let Some(reply) = self.reply.take_if(|reply| reply.callback().is_some()) {
             reply.fail_with(&error);
         }
+        #[cfg(not(feature = "entities"))]
+        let key = None::<&str>;
+        #[cfg(feature = "entities")]
+        let key = self.entity.as_ref().map(|entity| &*entity.key);
         #[cfg(feature = "entities")]
         {
             self.staged.record_failure(Reason::NoReply, &error);
             if self.staged.reports_error() {
-                return tracing::debug!(path = %self.path, error, "entity rejected an ask");
+                return tracing::debug!(path = %self.path, key, error, "entity rejected an ask");
             }
         }
         if let Some(held_back) = self.core.log.admit() {
-            tracing::warn!(path = %self.path, error, held_back, "actor handler returned an error");
+            tracing::warn!(path = %self.path, key, error, held_back, "actor handler returned an error");
         }
     }
 }

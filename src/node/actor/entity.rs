@@ -72,9 +72,10 @@ impl Context {
         self.entity.as_ref()
     }
 
-    /// Stops the entity after the current message, and deletes its state, timers and reminders.
+    /// Stops the entity after the current message, and deletes its state, its timers, its
+    /// reminders, and the posts that it has sent to itself in earlier turns.
     ///
-    /// Posts to the entity remain, and start it again with its initial state.
+    /// Posts from other senders remain, and start the entity again with its initial state.
     pub fn forget(&mut self) {
         (self.is_stopping, self.staged.deletes_state) = (true, true);
     }

@@ -26,8 +26,8 @@ pub struct StoredMessage {
     /// The number of later occurrences that are also due, and that this message stands for. For a
     /// cron schedule, the count stops at 1,000.
     pub missed: u64,
-    /// The number of the attempt, starting at 1. Attempts that ended in a crash or a store failure
-    /// are not counted.
+    /// The number of the attempt, starting at 1. Attempts that ended in a crash or an outage of the
+    /// store are not counted.
     pub attempt: u32,
     /// A number that is the same for all attempts, and different for each message and occurrence.
     /// Use it as an idempotency key for calls to external systems.

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use super::Context;
 use super::effect_error::{EffectError, check_name, encode_payload};
 use crate::codec::{RemoteMessage, decode_stored};
-use crate::node::clock::{WallClock, deadline_after, now};
+use crate::node::clock::{Reading, WallClock, deadline_after, now};
 use crate::node::core::Core;
 use crate::node::mailbox::decode::Convert;
 use crate::time::{Recurrence, Schedule, Timing};
@@ -26,10 +26,22 @@ pub(crate) struct Timers(Box<[Timer]>);
 #[derive(Debug)]
 pub(crate) struct Timer {
     pub(crate) name: Box<str>,
+    /// The time at which the timer fires, or at which it is compared with the wall clock.
     pub(crate) due: Instant,
     /// Boxed, so that the more common one-shot timers stay small.
     pub(crate) repeat: Option<Box<Repeat>>,
+    /// Present if the timer is set to a time of the wall clock.
+    pub(crate) wall: Option<Box<WallTarget>>,
     pub(crate) message: TimerMessage,
+}
+
+/// The deadline of a timer that follows the wall clock. The monotonic clock stands still while the
+/// machine is suspended, and ignores a correction of the wall clock.
+#[derive(Debug)]
+pub(crate) struct WallTarget {
+    deadline: Instant,
+    /// The reading from which `deadline` was computed.
+    reading: Reading,
 }
 
 /// The schedule of a recurring timer.
@@ -193,16 +205,28 @@ impl Timers {
         self.next_due().is_some_and(|due| due <= now())
     }
 
+    /// Compares the due timers with the wall clock, and returns whether a timer has to fire.
+    pub(crate) fn recheck(&mut self, clock: &WallClock) -> bool {
+        while self.is_due() {
+            if self.0.first_mut().is_some_and(|timer| timer.recheck(clock)) {
+                return true;
+            }
+            self.0.sort_by_key(|timer| timer.due);
+        }
+        false
+    }
+
     /// Takes the message of the timer that has been due longest. A one-shot timer is removed, and a
     /// recurring timer moves to its next occurrence.
     pub(crate) fn pop_due(&mut self, clock: &WallClock) -> Option<TimerMessage> {
+        self.recheck(clock).then_some(())?;
         let lateness = now().checked_duration_since(self.next_due()?)?;
         self.edit(|timers| {
             let mut timer = timers.remove(0);
             let Some(repeat) = &mut timer.repeat else { return Some(timer.message) };
             timer.due = repeat.advance(timer.due, lateness, clock);
             let message = timer.message.clone();
-            insert(timers, timer);
+            insert(timers, if timer.wall.is_some() { timer.following(clock) } else { timer });
             Some(message)
         })
     }
@@ -222,16 +246,56 @@ impl Timer {
             _ => scheduled.saturating_sub(wall_time),
         };
         let repeat = schedule.recurrence().cloned();
-        Self {
+        let follows_wall_clock =
+            matches!(schedule.0, Timing::At(_)) || repeat.as_ref().is_some_and(Recurrence::is_cron);
+        let timer = Self {
             name: name.into(),
             due: deadline_after(Duration::from_millis(delay)),
             repeat: repeat.map(|recurrence| Box::new(Repeat { recurrence, scheduled })),
+            wall: None,
             message,
+        };
+        if follows_wall_clock { timer.following(clock) } else { timer }
+    }
+
+    /// Ties the current due time to the wall clock.
+    pub(crate) fn following(mut self, clock: &WallClock) -> Self {
+        self.wall = Some(Box::new(WallTarget { deadline: self.due, reading: clock.reading() }));
+        self.due = self.due.min(deadline_after(RECHECK_INTERVAL));
+        self
+    }
+
+    /// Returns the time at which the timer is expected to fire.
+    pub(crate) fn deadline(&self) -> Instant {
+        self.wall.as_ref().map_or(self.due, |wall| wall.deadline)
+    }
+
+    /// Follows a step of the wall clock. Returns whether the timer has to fire, and otherwise moves
+    /// its due time into the future.
+    fn recheck(&mut self, clock: &WallClock) -> bool {
+        if let Some(wall) = &mut self.wall {
+            let reading = clock.reading();
+            if let Some(deadline) = reading.translate(&wall.reading, wall.deadline) {
+                let repeat = self.repeat.as_mut().and_then(|repeat| repeat.pull_back(clock));
+                **wall = WallTarget { deadline: repeat.unwrap_or(deadline), reading };
+            }
         }
+        let must_fire = self.deadline() <= now();
+        if !must_fire {
+            self.due = self.deadline().min(deadline_after(RECHECK_INTERVAL));
+        }
+        must_fire
     }
 }
 
 impl Repeat {
+    /// Returns to the next occurrence if the wall clock was ahead, and returns the new deadline.
+    fn pull_back(&mut self, clock: &WallClock) -> Option<Instant> {
+        let wall_time = clock.ms();
+        self.scheduled = self.recurrence.pull_back(self.scheduled, wall_time)?;
+        Some(deadline_after(Duration::from_millis(self.scheduled.saturating_sub(wall_time))))
+    }
+
     /// Returns the first occurrence in the future, for a timer that was `due` a time `lateness`
     /// ago.
     fn advance(&mut self, due: Instant, lateness: Duration, clock: &WallClock) -> Instant {
@@ -278,3 +342,5 @@ impl<T> TimerDecoder<T> {
 
 /// The maximum number of timers per actor.
 pub(crate) const MAX_TIMERS: usize = 1_024;
+/// The interval at which a timer that follows the wall clock is compared with that clock.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(60);

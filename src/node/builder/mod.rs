@@ -5,6 +5,7 @@ mod certificate;
 mod client;
 pub(crate) mod cluster_plan;
 mod error;
+mod guarded_lease;
 mod listen_plan;
 mod strategy;
 mod variable;
@@ -15,6 +16,7 @@ use std::sync::Arc;
 
 use tokio::runtime::Handle;
 
+use self::guarded_lease::GuardedLease;
 use crate::association::control::{Identity, Limits};
 use crate::codec::{
     ANY_FORMAT, ANY_FRAMED, ANY_JSON, ANY_REPLY, CodecEntry, CodecRegistry, PLAIN, RegistryError,
@@ -517,7 +519,7 @@ impl NodeBuilder {
     /// The backend is tested once at startup. Startup fails if the backend refuses the request or
     /// does not answer.
     pub fn lease(mut self, lease: impl Lease) -> Self {
-        self.lease = Some(Arc::new(lease));
+        self.lease = Some(Arc::new(GuardedLease(lease)));
         self
     }
 

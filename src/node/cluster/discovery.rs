@@ -36,6 +36,7 @@ use crate::node::cluster::{ClusterCommand, ClusterView};
 use crate::node::core::Core;
 use crate::node::observers::log_error;
 use crate::node::observers::{EventStream, Observed};
+use crate::node::schedule::panics::unless_it_panics;
 
 /// The task that tracks which nodes a node's seeds resolve to.
 pub(crate) struct SeedDiscovery {
@@ -211,7 +212,8 @@ impl SeedDiscovery {
             return;
         }
         let lookup = async move {
-            let addresses = tokio::time::timeout(LOOKUP_TIMEOUT, transport.places(&name)).await;
+            let places = unless_it_panics(async { transport.places(&name).await });
+            let addresses = tokio::time::timeout(LOOKUP_TIMEOUT, places).await.ok().flatten();
             LookupResult::Addresses(name, addresses.unwrap_or_default())
         };
         self.core.tasks.spawn_in(&mut self.lookups, lookup);

@@ -8,6 +8,7 @@ use tokio::time::timeout;
 
 use crate::address::Address;
 use crate::node::cluster::seeds::{SeedError, SeedRules};
+use crate::node::schedule::panics::unless_it_panics;
 use crate::seeds::Seeds;
 
 /// A dynamic source of seeds, with the rules for validating the seeds.
@@ -20,8 +21,10 @@ pub(crate) struct SeedsSource {
 impl SeedsSource {
     /// Looks up the current seeds, with a timeout.
     pub(crate) async fn look_up(self) -> Result<Vec<Address>, SeedError> {
-        let found = match timeout(LOOKUP_TIMEOUT, self.seeds.find()).await {
-            Ok(found) => found.map_err(|error| error.to_string()),
+        let find = unless_it_panics(async { self.seeds.find().await });
+        let found = match timeout(LOOKUP_TIMEOUT, find).await {
+            Ok(Some(found)) => found.map_err(|error| error.to_string()),
+            Ok(None) => Err(format!("{:?} panicked", self.seeds)),
             Err(_) => Err(format!("{:?} did not answer within {LOOKUP_TIMEOUT:?}", self.seeds)),
         };
         self.rules.parse(found.map_err(|reason| SeedError::Source { why: reason })?)

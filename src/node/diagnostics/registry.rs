@@ -72,7 +72,6 @@ impl Registry {
     }
 
     /// Reports a failure, which stays active for a minute after its last occurrence.
-    #[cfg(feature = "entities")]
     pub(crate) fn report(&self, diagnostic: Diagnostic) {
         self.insert(&mut self.entries(), diagnostic, true, None);
     }

@@ -33,6 +33,7 @@ use crate::node::peer::Peer;
 use crate::node::peer::input::{
     AcceptedLink, Input, LinkReader, LinkWriter, NewLink, SecretProof, check_names, truncated_names,
 };
+use crate::node::schedule::panics::unless_it_panics;
 use crate::transport::{Link, LinkError, Listener, PeerNames, TransportError, with_causes};
 use crate::wire::FrameDecoder;
 
@@ -64,9 +65,10 @@ pub(crate) async fn run(
                 core.diagnostics().clear(Code::NodeAcceptFailed, core.address());
                 continue;
             }
-            accepted = listener.accept() => accepted,
+            accepted = unless_it_panics(async { listener.accept().await }) => accepted,
         };
-        match accepted {
+        let source = || std::io::Error::other("the listener panicked");
+        match accepted.unwrap_or_else(|| Err(TransportError::Accept { source: source() })) {
             Ok(link) => {
                 backoff.reset();
                 admit(&core, &handshakes, link);

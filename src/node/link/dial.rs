@@ -5,6 +5,8 @@ use std::time::Duration;
 use crate::address::Address;
 use crate::node::core::Core;
 use crate::node::peer::input::DialError;
+use crate::node::schedule::panics::unless_it_panics;
+use crate::transport::TransportError;
 use crate::transport::{Link, Transport};
 
 /// Opens a link to a peer, with the timeout `limit`.
@@ -19,9 +21,12 @@ pub(super) async fn dial(core: &Core, to: &Address, limit: Duration) -> Result<L
         return Err(DialError::Plaintext(core.plaintext.refusal_message(&to.endpoint())));
     }
     let is_client = transport.why_no_member().is_some();
-    match tokio::time::timeout(limit, transport.dial(to)).await {
+    match tokio::time::timeout(limit, unless_it_panics(async { transport.dial(to).await })).await {
         Ok(dialled) => {
-            let dialled = dialled?;
+            let source = || std::io::Error::other("the transport panicked");
+            let panicked =
+                || TransportError::Unreachable { endpoint: to.endpoint(), source: source() };
+            let dialled = dialled.ok_or_else(panicked)??;
             core.peers.view(to, |peer| peer.view().identity.dialled_as_client = is_client);
             Ok(dialled)
         }
@@ -35,7 +40,8 @@ pub(super) async fn dial(core: &Core, to: &Address, limit: Duration) -> Result<L
 /// Resolves a peer's host name. Returns an empty list unless the lookup finishes within
 /// `LOOKUP_TIMEOUT`.
 pub(super) async fn resolve(transport: &dyn Transport, to: &Address) -> Vec<Address> {
-    tokio::time::timeout(LOOKUP_TIMEOUT, transport.places(to)).await.unwrap_or_default()
+    let places = unless_it_panics(async { transport.places(to).await });
+    tokio::time::timeout(LOOKUP_TIMEOUT, places).await.ok().flatten().unwrap_or_default()
 }
 
 /// Describes how a peer's host name resolves, for an error message. Returns an empty string if the

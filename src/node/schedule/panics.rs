@@ -14,3 +14,10 @@ pub(crate) async fn panics(mut future: Pin<&mut impl Future<Output = ()>>) -> bo
     })
     .await
 }
+
+/// Runs a call into the application, and returns `None` if the call panics.
+pub(crate) async fn unless_it_panics<T>(call: impl Future<Output = T>) -> Option<T> {
+    let mut output = None;
+    panics(std::pin::pin!(async { output = Some(call.await) })).await;
+    output
+}

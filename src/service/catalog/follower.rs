@@ -17,6 +17,7 @@ use crate::node::clock::now;
 use crate::node::cluster::client_seeds::ClientSeeds;
 use crate::node::core::Core;
 use crate::node::{AskError, RemoteRef, TellError};
+use crate::service::first_contact::FirstContact;
 
 /// The connection to one member's catalog.
 struct Session<'a> {
@@ -61,8 +62,12 @@ pub(super) async fn run(core: Arc<Core>, replica: Arc<Replica>, seeds: Arc<Clien
                     backoff.reset();
                     failing_since = now();
                 }
-                Err(failure) if now() >= failing_since + WARNING_DELAY => warn(&core, &failure),
-                Err(_) => {}
+                Err(failure) => {
+                    FirstContact::update(&core, Some(&format!("no seed was reached: {failure}")));
+                    if now() >= failing_since + WARNING_DELAY {
+                        warn(&core, &failure);
+                    }
+                }
             }
             sleep(backoff.next_jittered(&mut rng)).await;
         }
@@ -102,6 +107,7 @@ async fn follow_any(
                 continue;
             }
         };
+        FirstContact::update(core, None);
         tracing::info!(member = %address, "client is following a cluster member");
         let error = session.follow().await;
         tracing::info!(member = %address, %error, "client has stopped following a cluster member");

@@ -26,6 +26,7 @@ use crate::node::cluster::client_seeds::ClientSeeds;
 use crate::node::core::Core;
 use crate::node::hooks::{self, ServicePlan};
 use crate::node::mailbox::route::Acceptor;
+use crate::service::first_contact::FirstContact;
 
 /// The startup definition of the catalog service. Any admitted peer may read the catalog.
 pub(super) const SERVICE: ServicePlan = ServicePlan {
@@ -46,6 +47,7 @@ fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Acceptor>> {
             }
         });
     };
+    FirstContact::expect(core, "no seed has answered yet");
     let replica = Arc::new(Replica::default());
     core.slots.insert(Arc::clone(&replica));
     core.tasks.spawn(follower::run(Arc::clone(core), Arc::clone(&replica), seeds));

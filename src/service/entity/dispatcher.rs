@@ -17,16 +17,20 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout_at};
 
-use super::agenda::Agenda;
+use super::agenda::{Agenda, Plan, Rest, Wakeup};
 use super::effects::Declared;
+use super::kind::Kind;
+use super::marks::Marks;
+use super::pending::PendingMessages;
 use super::persistence::{Commit, EntityStore, PersistError};
 use super::runtime::RuntimeControl;
+use super::schedules::{self, Schedules};
 use super::store_clock::StoreClock;
-use super::{Entity, shard_of};
+use super::{Entity, clock_correction, shard_of};
 use crate::deterministic::HashMap;
 use crate::node::clock::{deadline_after, now};
 use crate::node::core::Core;
-use crate::service::journal::DEFAULT_MAX_ATTEMPTS;
+use crate::service::journal::{DEFAULT_MAX_ATTEMPTS, Store};
 use crate::store::WriteOp;
 use crate::store::pending::{IMMEDIATE, PendingChange, SCHEDULE_NAME};
 
@@ -34,7 +38,9 @@ use crate::store::pending::{IMMEDIATE, PendingChange, SCHEDULE_NAME};
 pub(super) struct Dispatcher {
     kind: Arc<str>,
     shard_count: u16,
-    pub(super) options: DeliveryOptions,
+    pub(super) max_attempts: u32,
+    pub(super) schedules: Schedules,
+    pub(super) marks: Marks,
     pub(super) clock: StoreClock,
     pub(super) counters: DeliveryCounters,
     agenda: Mutex<Agenda>,
@@ -42,8 +48,6 @@ pub(super) struct Dispatcher {
     changed: Notify,
     /// The declared schedules that still have to be stored, by key, each with its shard's epoch.
     unstored: Mutex<HashMap<Arc<str>, u64>>,
-    /// Held by the entity that handles a message which is suspected of crashing its hosts.
-    pub(super) isolation: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// The options of [`EntitiesBuilder`](super::EntitiesBuilder) that concern stored messages.
@@ -69,33 +73,35 @@ pub(super) struct DeliveryCounters {
 /// [`finish`](Self::finish), the entity is woken again after a delay.
 pub(super) struct Ticket {
     dispatcher: Arc<Dispatcher>,
-    key: Arc<str>,
+    wakeup: Wakeup,
     is_finished: bool,
 }
 
 impl Dispatcher {
     pub(super) fn new(
-        core: &Core,
+        core: &Arc<Core>,
+        store: Store,
         kind: Arc<str>,
         shard_count: u16,
         options: DeliveryOptions,
     ) -> Self {
         Self {
+            agenda: Mutex::new(Agenda::new(Arc::clone(&kind), shard_count, options.max_in_flight)),
+            marks: Marks::new(core, store, Arc::clone(&kind)),
             kind,
             shard_count,
-            agenda: Mutex::new(Agenda::new(shard_count, options.max_in_flight)),
-            options,
+            max_attempts: options.max_attempts,
+            schedules: Schedules::new(options.schedules),
             clock: StoreClock::new(core.clock.clone()),
             counters: DeliveryCounters::default(),
             changed: Notify::new(),
             unstored: Mutex::default(),
-            isolation: Arc::default(),
         }
     }
 
     /// Starts delivering to shards that have opened, each in the given epoch.
     pub(super) fn open(&self, shards: &[(u16, u64)]) {
-        for key in self.options.schedules.keys() {
+        for key in self.schedules.local.keys() {
             let shard = shard_of(key, self.shard_count);
             if let Some((_, epoch)) = shards.iter().find(|(opened, _)| *opened == shard) {
                 self.unstored.lock().insert(Arc::clone(key), *epoch);
@@ -109,6 +115,12 @@ impl Dispatcher {
     pub(super) fn end(&self, shard: u16) {
         self.unstored.lock().retain(|key, _| shard_of(key, self.shard_count) != shard);
         self.agenda.lock().set_hosted(shard, false);
+        self.release_marks(shard);
+    }
+
+    /// Withdraws the crash marks in a shard that this host gives up.
+    pub(super) fn release_marks(&self, shard: u16) {
+        self.marks.release(|key| shard_of(key, self.shard_count) == shard);
     }
 
     /// Records that a committed row in `slot` is due at the given time.
@@ -131,16 +143,43 @@ impl Dispatcher {
         self.changed.notify_one();
     }
 
-    /// Scans the store and wakes entities, until the node shuts down.
-    pub(super) async fn run(self: Arc<Self>, core: Arc<Core>, runtime: Arc<dyn RuntimeControl>) {
+    /// Delivers the stored messages of the kind, until the node shuts down.
+    pub(super) async fn run(
+        self: Arc<Self>,
+        core: Arc<Core>,
+        kind: Arc<Kind>,
+        runtime: Arc<dyn RuntimeControl>,
+    ) {
         let Some(store) = runtime.store() else { return };
+        let messages =
+            PendingMessages { core, store: store.store().clone(), kind: Arc::clone(&self.kind) };
+        tokio::select! { biased;
+            () = self.dispatch(&messages.core, store, &*runtime) => {}
+            () = schedules::compare(&kind, &self, &messages) => {}
+            () = clock_correction::run(&messages, &self.clock) => {}
+        }
+    }
+
+    /// Scans the store and wakes entities.
+    async fn dispatch(
+        self: &Arc<Self>,
+        core: &Core,
+        store: &EntityStore,
+        runtime: &dyn RuntimeControl,
+    ) {
         let mut refresh_at = deadline_after(REFRESH_INTERVAL);
+        let mut reset_at = deadline_after(RESET_INTERVAL);
         while !core.is_finishing() {
             if refresh_at <= now() {
                 refresh_at = deadline_after(REFRESH_INTERVAL);
-                self.agenda.lock().refresh();
+                let mut agenda = self.agenda.lock();
+                agenda.refresh();
+                if reset_at <= now() {
+                    reset_at = deadline_after(RESET_INTERVAL);
+                    agenda.reset();
+                }
             }
-            match self.step(&core, store, &*runtime).await {
+            match self.step(core, store, runtime).await {
                 Ok(true) => tokio::task::yield_now().await,
                 Ok(false) => {
                     let due = self.agenda.lock().next_wakeup();
@@ -153,14 +192,14 @@ impl Dispatcher {
                 // Store failures are reported through the store's health status.
                 Err(error) => {
                     tracing::debug!(kind = %self.kind, ?error, "failed to look for due messages");
-                    self.agenda.lock().refresh();
+                    self.agenda.lock().reset();
                     sleep(RETRY_INTERVAL).await;
                 }
             }
         }
     }
 
-    /// Runs one scan, and wakes the entities that it finds. Returns `false` if nothing is due.
+    /// Wakes the queued entities, or those that a scan finds. Returns `false` if nothing is due.
     async fn step(
         self: &Arc<Self>,
         core: &Core,
@@ -170,7 +209,7 @@ impl Dispatcher {
         store.synchronize(core, &self.clock).await?;
         // A changed schedule must replace its old row before that row can be delivered.
         self.store_schedules(core, store).await?;
-        let scan = {
+        let plan = {
             let mut agenda = self.agenda.lock();
             // Another shard may have opened during the write, with schedules to store first.
             if !self.unstored.lock().is_empty() {
@@ -178,14 +217,19 @@ impl Dispatcher {
             }
             agenda.plan(self.clock.now())
         };
-        let Some(scan) = scan else { return Ok(false) };
-        let mut found = store.due_keys(core, &scan, &self.clock).await?;
-        if self.clock.skew().is_some() {
-            found.retain(|row| row.due == IMMEDIATE);
-        }
-        let woken = self.agenda.lock().complete(&scan, found, self.clock.now());
-        for key in woken {
-            runtime.deliver(Ticket { dispatcher: Arc::clone(self), key, is_finished: false });
+        let woken = match plan {
+            None => return Ok(false),
+            Some(Plan::Wake(woken)) => woken,
+            Some(Plan::Scan(scan)) => {
+                let mut found = store.due_keys(core, scan.clone(), &self.clock).await?;
+                if self.clock.skew().is_some() {
+                    found.keys.retain(|row| row.due == IMMEDIATE);
+                }
+                self.agenda.lock().complete(&scan, found, self.clock.now())
+            }
+        };
+        for wakeup in woken {
+            runtime.deliver(Ticket { dispatcher: Arc::clone(self), wakeup, is_finished: false });
         }
         Ok(true)
     }
@@ -193,7 +237,7 @@ impl Dispatcher {
     async fn store_schedules(&self, core: &Core, store: &EntityStore) -> Result<(), PersistError> {
         let unstored = self.unstored.lock().clone();
         for (key, epoch) in unstored {
-            let Some(declared) = self.options.schedules.get(&key) else { continue };
+            let Some(declared) = self.schedules.local.get(&key) else { continue };
             let row = declared.row(SCHEDULE_NAME, self.clock.now());
             let kind = Arc::clone(&self.kind);
             let entity = Entity::new(Arc::clone(&kind), Arc::clone(&key), epoch);
@@ -216,13 +260,35 @@ impl Dispatcher {
 
 impl Ticket {
     pub(super) fn key(&self) -> &Arc<str> {
-        &self.key
+        &self.wakeup.key
     }
 
-    /// Reports that the entity has committed its messages, and when its next message is due.
-    pub(super) fn finish(mut self, next_due: Option<u64>) {
+    /// Returns the ID up to which the entity has no posts.
+    pub(super) fn posts_after(&self) -> u64 {
+        self.wakeup.posts_after
+    }
+
+    /// Reports that the entity has to end another turn first.
+    pub(super) fn wait(&self) {
+        self.dispatcher.agenda.lock().wait(self.key());
+        self.dispatcher.changed.notify_one();
+    }
+
+    /// Begins the delivery. Returns `None` if too many deliveries are running.
+    pub(super) fn start(mut self) -> Option<Self> {
+        self.is_finished = !self.dispatcher.agenda.lock().start(&self.wakeup.key);
+        (!self.is_finished).then_some(self)
+    }
+
+    /// Returns whether the entity may run messages that are suspected of crashing their hosts.
+    pub(super) fn isolate(&self) -> bool {
+        self.dispatcher.agenda.lock().isolate(self.key(), self.dispatcher.clock.now())
+    }
+
+    /// Reports that the entity has committed its messages, including its posts up to `last_post`.
+    pub(super) fn finish(mut self, last_post: u64, rest: Rest) {
         self.is_finished = true;
-        self.dispatcher.agenda.lock().finish(&self.key, next_due);
+        self.dispatcher.agenda.lock().finish(self.key(), last_post, rest);
     }
 }
 
@@ -230,7 +296,7 @@ impl Drop for Ticket {
     fn drop(&mut self) {
         let dispatcher = &self.dispatcher;
         if !self.is_finished {
-            dispatcher.agenda.lock().fail(&self.key, dispatcher.clock.now());
+            dispatcher.agenda.lock().fail(self.key(), dispatcher.clock.now());
         }
         dispatcher.changed.notify_one();
     }
@@ -249,5 +315,8 @@ impl Default for DeliveryOptions {
 /// The interval at which all ranges are scanned. It bounds the delay of a message whose hint was
 /// lost, and the time until a step of the clock is noticed.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval at which a scan starts at the first ID. It bounds the delay of posts after a
+/// restore or a failover of the database that this host has not noticed.
+const RESET_INTERVAL: Duration = Duration::from_secs(60);
 /// The delay after a failure of the store.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

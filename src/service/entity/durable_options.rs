@@ -41,8 +41,8 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// restart keeps the due time. All hosts should declare the same schedules, and each key can
     /// have one.
     ///
-    /// To change or remove a schedule, deploy hosts that declare the new schedule or none. A host
-    /// deletes a schedule that it does not declare when the schedule comes due.
+    /// To change or remove a schedule, deploy hosts that declare the new schedule or none. A
+    /// schedule runs as long as any host declares it, and `explain` reports hosts that differ.
     pub fn schedule<M: RemoteMessage>(
         mut self,
         key: &str,
@@ -71,7 +71,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     ///
     /// The default is 370, which takes about 45 minutes with the backoff of 0.1 s to 10 s. A
     /// recurring reminder skips to its next occurrence instead, unless the host cannot parse its
-    /// schedule. Failures of the store do not count as attempts.
+    /// schedule. A commit that the store refuses counts as an attempt, but an outage does not.
     pub fn max_attempts(mut self, attempts: u32) -> Self {
         self.durable.delivery.max_attempts = attempts.max(1);
         self

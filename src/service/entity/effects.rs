@@ -3,6 +3,7 @@
 use std::any::TypeId;
 use std::sync::Arc;
 
+use super::lifecycle::timed;
 use super::persistence::{EntityStore, Writes};
 use super::reference::check_key;
 use super::{EntityRef, PersistentEntity, TypedEntityRef, hints};
@@ -14,8 +15,9 @@ use crate::node::{Context, EffectError, Encoded};
 use crate::path::ActorPath;
 use crate::service::journal::{Transaction, check_stored_format};
 use crate::store::WriteOp;
-use crate::store::pending::{IMMEDIATE, PendingChange, PendingRow, RowStatus};
+use crate::store::pending::{Attributes, IMMEDIATE, PendingChange, PendingRow, RowStatus};
 use crate::time::{Schedule, unix_ms};
+use crate::trace::Trace;
 
 /// A reference to an entity that can receive a post of type `M`: an [`EntityRef`], or a
 /// [`TypedEntityRef`] whose entity handles `M`.
@@ -92,7 +94,7 @@ impl Context {
         message: &M,
     ) -> Result<(), EffectError> {
         let status = RowStatus { scheduled: unix_ms(self.now()), ..RowStatus::default() };
-        self.stage(post_op(self.entity_store()?.id(), to.entity_ref(), status, message)?)
+        self.stage_post(to.entity_ref(), status, message)
     }
 
     /// Like [`post`](Self::post), but the message is not delivered before `time`. It cannot be
@@ -108,7 +110,7 @@ impl Context {
         message: &M,
     ) -> Result<(), EffectError> {
         let status = timed(unix_ms(time));
-        self.stage(post_op(self.entity_store()?.id(), to.entity_ref(), status, message)?)
+        self.stage_post(to.entity_ref(), status, message)
     }
 
     /// Sends `message` to this entity according to `schedule`, even after passivation, a crash or a
@@ -119,8 +121,9 @@ impl Context {
     /// once. Occurrences that are missed during an outage are coalesced into one message; see
     /// [`stored`](Self::stored).
     ///
-    /// Setting a name again replaces the reminder. If both have the same recurring schedule, the
-    /// due time is kept, so an entity can set such a reminder on every activation.
+    /// Setting a name again replaces the reminder, unless the time and the message are the same. If
+    /// both have the same recurring schedule, the due time is kept. An entity can therefore set its
+    /// reminders on every activation.
     ///
     /// # Errors
     ///
@@ -178,6 +181,17 @@ impl Context {
         self.change_reminders(PendingChange::Cancel { name: name.into() })
     }
 
+    fn stage_post<M: RemoteMessage>(
+        &mut self,
+        to: &EntityRef,
+        status: RowStatus,
+        message: &M,
+    ) -> Result<(), EffectError> {
+        let is_own =
+            self.entity().is_some_and(|own| (&*own.kind, &*own.key) == (to.kind(), to.key()));
+        self.stage(post_op(self.entity_store()?.id(), to, is_own, status, message)?)
+    }
+
     fn change_reminders(&mut self, change: PendingChange) -> Result<(), EffectError> {
         let entity = self.entity().ok_or(EffectError::NotPersistent)?;
         let kind = Arc::clone(&entity.kind);
@@ -221,8 +235,12 @@ impl Transaction {
         message: &M,
     ) -> Result<Self, EffectError> {
         let to = to.entity_ref().clone();
-        let status = RowStatus { scheduled: to.core().clock.ms(), ..RowStatus::default() };
-        let op = post_op(self.store_id(), &to, status, message)?;
+        // The time orders the post among timed messages, so it has to be the store's.
+        let store = self.store();
+        let local_time = || store.simulated_time().unwrap_or_else(|| to.core().clock.ms());
+        let scheduled = if store.backend().shared().is_some() { 0 } else { local_time() };
+        let status = RowStatus { scheduled, ..RowStatus::default() };
+        let op = post_op(store.id(), &to, false, status, message)?;
         Ok(self.with_op(op, move || hints::notify_owner(to.core(), to.kind(), to.key(), IMMEDIATE)))
     }
 }
@@ -243,21 +261,23 @@ impl Declared {
             id: 0,
             name: Some(name.into()),
             status: timed(self.schedule.first(now)),
-            recurrence: self.schedule.recurrence().map(ToString::to_string),
+            recurrence: self.recurrence(),
             format: self.format.clone(),
             message: self.message.clone(),
+            attributes: Attributes::default(),
         }
     }
-}
 
-/// Returns the status of a row whose first attempt is at the time `scheduled`.
-pub(super) fn timed(scheduled: u64) -> RowStatus {
-    RowStatus { due: scheduled.max(IMMEDIATE + 1), scheduled, ..RowStatus::default() }
+    /// Returns the text form of a recurring schedule.
+    pub(super) fn recurrence(&self) -> Option<String> {
+        self.schedule.recurrence().map(ToString::to_string)
+    }
 }
 
 fn post_op<M: RemoteMessage>(
     store_id: u128,
     to: &EntityRef,
+    is_own: bool,
     status: RowStatus,
     message: &M,
 ) -> Result<WriteOp, EffectError> {
@@ -270,7 +290,11 @@ fn post_op<M: RemoteMessage>(
         _ => {}
     }
     let (format, message) = encode_message(to.core(), message)?;
-    let row = PendingRow { id: 0, name: None, status, recurrence: None, format, message };
+    let trace = Trace::current();
+    let trace = trace.bytes().map(|bytes| [bytes, trace.state().as_bytes()].concat());
+    let attributes = Attributes { is_own, token: None, trace: trace.unwrap_or_default() };
+    let row =
+        PendingRow { id: 0, name: None, status, recurrence: None, format, message, attributes };
     let change = PendingChange::Put(row);
     Ok(WriteOp::Pending { kind: to.kind().into(), key: to.key().into(), change })
 }

@@ -26,6 +26,33 @@ impl RemoteMessage for Due {
     type Codec = Bincode;
 }
 
+/// Asks a client's gateway to pass a hint on to the owner. Sent only to peers that list this
+/// manifest.
+#[cfg(feature = "store")]
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct RelayedDue {
+    kind: String,
+    key: String,
+    due: u64,
+}
+
+#[cfg(feature = "store")]
+impl RemoteMessage for RelayedDue {
+    const MANIFEST: &'static str = "tellwire.v1.RelayedDue";
+    type Codec = Bincode;
+}
+
+/// Starts the service that passes on the hints of clients.
+#[cfg(feature = "store")]
+pub(super) fn start_relay(core: &Arc<Core>, _: &Cluster) -> Option<Box<dyn Acceptor>> {
+    let kinds: Arc<KindRegistry> = core.slots.get()?;
+    hooks::service_acceptor(&kinds, |kinds, hint: RelayedDue, _, _| {
+        if let Some(core) = kinds.core.upgrade().filter(|core| !core.address().is_nowhere()) {
+            notify_owner(&core, &hint.kind, &hint.key, hint.due);
+        }
+    })
+}
+
 /// Starts the service that receives hints.
 pub(super) fn start(core: &Arc<Core>, _: &Cluster) -> Option<Box<dyn Acceptor>> {
     let kinds: Arc<KindRegistry> = core.slots.get()?;
@@ -46,16 +73,26 @@ pub(super) fn notify_owner(core: &Arc<Core>, kind: &str, key: &str, due: u64) {
     let Some(owner) = owner.filter(|owner| owner != core.address()) else {
         return kind.runtime().into_iter().for_each(|runtime| runtime.hint(slot, due));
     };
-    let is_listed = core.peers.view(&owner, |peer| peer.negotiation.lists::<Due>());
-    let service = crate::node::RemoteRef::to_service(core, PATH, &owner);
-    if let Some(service) = service.filter(|service| {
-        // Anything else would turn the hint into a dead letter.
-        is_listed == Some(Some(true)) && !service.is_unreachable()
-    }) {
-        drop(service.tell(&Due { kind: kind.name.to_string(), slots: vec![(slot, due)] }));
+    let kind = kind.name.to_string();
+    if core.address().is_nowhere() {
+        send(core, RELAY_PATH, &owner, &RelayedDue { kind, key: key.to_owned(), due });
+    } else {
+        send(core, PATH, &owner, &Due { kind, slots: vec![(slot, due)] });
     }
 }
 
+#[cfg(feature = "store")]
+fn send<M: RemoteMessage>(core: &Arc<Core>, path: &str, to: &crate::address::Address, hint: &M) {
+    let is_listed = core.peers.view(to, |peer| peer.negotiation.lists::<M>());
+    // Anything else would turn the hint into a dead letter.
+    let service = crate::node::RemoteRef::to_service(core, path, to)
+        .filter(|service| is_listed == Some(Some(true)) && !service.is_unreachable());
+    service.into_iter().for_each(|service| drop(service.tell(hint)));
+}
+
+/// The path of the service that passes on the hints of clients.
+#[cfg(feature = "store")]
+pub(super) const RELAY_PATH: &str = "/system/entity-due-relay";
 /// The path of the service that receives hints.
 pub(super) const PATH: &str = "/system/entity-due";
 

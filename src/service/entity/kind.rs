@@ -33,6 +33,7 @@ use crate::event::Reason;
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::{Encoded, ReplyTo};
+use crate::service::first_contact::FirstContact;
 use crate::service::routing::pending::PendingQueue;
 use crate::service::state::pdu::Content;
 use crate::service::state::service::StateService;
@@ -221,7 +222,7 @@ impl Kind {
     pub(super) fn leave(self: &Arc<Self>, core: &Arc<Core>) {
         let mut hosting = self.hosting.lock();
         hosting.machine.leave();
-        hosting.hosted.iter_mut().for_each(|hosted| hosted.is_leaving = true);
+        hosting.hosted.iter_mut().for_each(|hosted| hosted.set_leaving(true));
         self.publish(core, &mut hosting);
     }
 
@@ -533,7 +534,9 @@ impl Kind {
     /// Spawns a task that sends the buffered tells as soon as their shards have reachable owners.
     pub(super) fn flush_buffered(self: &Arc<Self>, core: &Arc<Core>) {
         let guard = FlushGuard { core: Arc::clone(core), kind: Arc::clone(self) };
+        let first_tells = FirstContact::delay_shutdown(core);
         core.tasks.spawn(async move {
+            let _first_tells = first_tells;
             let FlushGuard { core, kind } = &guard;
             let give_up_after = core.settings.association.give_up_after;
             loop {
@@ -549,7 +552,8 @@ impl Kind {
                     routes.has_hosts()
                 };
                 let cutoff = now().checked_sub(give_up_after).filter(|_| !has_hosts);
-                let detail = "no node hosts this entity kind any more";
+                let detail = FirstContact::missing(core);
+                let detail = detail.as_deref().unwrap_or("no node hosts this entity kind any more");
                 if cutoff.is_some()
                     && kind.pending.expire(core, cutoff, Reason::Unreachable, detail)
                 {
@@ -563,6 +567,14 @@ impl Kind {
                 }
             }
         });
+    }
+}
+
+impl Hosted {
+    fn set_leaving(&mut self, is_leaving: bool) {
+        self.is_leaving = is_leaving;
+        #[cfg(feature = "store")]
+        self.runtime.dispatcher().iter().for_each(|due| due.marks.set_leaving(is_leaving));
     }
 }
 
@@ -589,7 +601,7 @@ impl Hosting {
         self.published = None;
         self.commands.clear();
         if let Some(hosted) = &mut self.hosted {
-            hosted.is_leaving = false;
+            hosted.set_leaving(false);
             hosted.readiness.rejoin();
             if !hosted.has_file {
                 hosted.offer_to(&mut self.machine);

@@ -17,6 +17,8 @@
 mod agenda;
 #[cfg(feature = "store")]
 mod backlog;
+#[cfg(feature = "store")]
+mod clock_correction;
 #[cfg(test)]
 mod compat_tests;
 mod coordinator;
@@ -36,6 +38,10 @@ mod hints;
 mod idle;
 mod inbox;
 mod kind;
+#[cfg(feature = "store")]
+mod lifecycle;
+#[cfg(feature = "store")]
+mod marks;
 mod members;
 #[cfg(feature = "admin")]
 pub(crate) mod metrics;
@@ -49,6 +55,8 @@ mod persistence;
 mod reference;
 mod routing_table;
 mod runtime;
+#[cfg(feature = "store")]
+mod schedules;
 mod service;
 #[cfg(feature = "simulation")]
 pub(crate) mod simulation;
@@ -706,8 +714,9 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         #[cfg(feature = "store")]
         let lease = self.store.as_ref().filter(|store| store.is_shared()).map(Store::leases);
         #[cfg(feature = "store")]
-        let dispatcher = self.store.as_ref().map(|_| {
-            Arc::new(Dispatcher::new(&core, Arc::clone(&name), self.shards, self.durable.delivery))
+        let dispatcher = self.store.clone().map(|store| {
+            let options = self.durable.delivery;
+            Arc::new(Dispatcher::new(&core, store, Arc::clone(&name), self.shards, options))
         });
         #[cfg(feature = "store")]
         let storage = match self.store {
@@ -779,7 +788,11 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         kind.host(&core, offer, has_file, Arc::clone(&runtime), stopped.clone().drop_guard());
         #[cfg(feature = "store")]
         if let Some(dispatcher) = runtime.dispatcher() {
-            let delivery = Arc::clone(dispatcher).run(Arc::clone(&core), Arc::clone(&runtime));
+            let delivery = Arc::clone(dispatcher).run(
+                Arc::clone(&core),
+                Arc::clone(kind),
+                Arc::clone(&runtime),
+            );
             #[cfg(feature = "testkit")]
             let delivery = timetable::register_during(&core, kind, delivery);
             let stopped = stopped.clone();
@@ -886,6 +899,24 @@ pub(super) const DUE_HINTS: ServicePlan = ServicePlan {
     codecs: codecs![hints::Due, MovedTimers],
     allowed_senders: Peers::Members,
     start: hints::start,
+};
+
+/// The service that passes on the hints of clients.
+#[cfg(feature = "store")]
+pub(super) const RELAYED_HINTS: ServicePlan = ServicePlan {
+    path: Some(hints::RELAY_PATH),
+    codecs: codecs![hints::RelayedDue],
+    allowed_senders: Peers::Any,
+    start: hints::start_relay,
+};
+
+/// The service through which hosts compare their declared schedules.
+#[cfg(feature = "store")]
+pub(super) const SCHEDULES: ServicePlan = ServicePlan {
+    path: Some(schedules::PATH),
+    codecs: codecs![schedules::ScheduleQuery, schedules::ScheduleList],
+    allowed_senders: Peers::Members,
+    start: schedules::start,
 };
 
 /// The default idle timeout of a persistent entity.

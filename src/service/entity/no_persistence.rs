@@ -40,11 +40,20 @@ pub(super) struct Commit<'a> {
 #[derive(Default)]
 pub(super) struct Writes(Vec<Infallible>);
 
+/// A stand-in for the stored messages that turns have cancelled.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Cancelled {
+    #[default]
+    Nothing,
+}
+
 /// The reason why a state could not be read or written.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum PersistError {
     #[error("{0}")]
     Failed(String),
+    #[error("{0}")]
+    Rejected(String),
     #[error("another node has taken over the entity")]
     Fenced(u64),
 }
@@ -71,10 +80,10 @@ impl Writes {
 
     pub(super) fn append(&mut self, _: Self) {}
 
-    pub(super) fn cancel_reminders(&mut self, _: &Entity) {}
+    pub(super) fn append_effects(&mut self, _: &Core, _: Self, _: Option<&Entity>) {}
 
-    pub(super) fn changes_reminders(&self) -> bool {
-        false
+    pub(super) fn cancelled(&self) -> Cancelled {
+        Cancelled::Nothing
     }
 
     pub(super) fn ops(&self) -> &[Infallible] {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use super::kind::Kind;
+use super::lifecycle::{Event, Life, Transition};
 use super::{Entities, backlog, hints};
 use crate::format;
 use crate::node::core::Core;
@@ -164,16 +165,11 @@ impl PendingMessages {
     }
 
     pub(crate) async fn retry(&self, id: u64) -> Result<(), PendingError> {
-        let row = self.find_parked(id).await?;
-        let due = row.status.scheduled.max(IMMEDIATE + 1);
-        let status = RowStatus { due, attempts: 0, takeovers: 0, ..row.status.clone() };
-        self.settle(&row, Some(status)).await?;
-        hints::notify_owner(&self.core, &self.kind, &row.key, due);
-        Ok(())
+        self.change_parked(id, Event::Retry).await
     }
 
     pub(crate) async fn discard(&self, id: u64) -> Result<(), PendingError> {
-        self.settle(&self.find_parked(id).await?, None).await
+        self.change_parked(id, Event::Cancel).await
     }
 
     pub(super) async fn backlog(&self) -> Result<Timed<Backlog>, StoreError> {
@@ -184,7 +180,7 @@ impl PendingMessages {
         self.store.read_timed(&self.core, move |tables, _| tables.backlog(&kind)).await
     }
 
-    async fn list(&self, selection: Selection) -> Result<Vec<ListedRow>, StoreError> {
+    pub(super) async fn list(&self, selection: Selection) -> Result<Vec<ListedRow>, StoreError> {
         let kind = Arc::clone(&self.kind);
         match self.store.backend().shared() {
             Some(shared) => shared.list_pending(&kind, selection).await,
@@ -195,25 +191,34 @@ impl PendingMessages {
         }
     }
 
-    async fn find_parked(&self, id: u64) -> Result<ListedRow, PendingError> {
-        self.list(Selection::ParkedWithId(id)).await?.pop().ok_or_else(|| self.not_parked(id))
-    }
-
-    /// Updates or deletes a parked row. The write needs no fencing, because no host delivers a
-    /// parked row, and the store refuses the write if the row is no longer parked.
-    async fn settle(&self, row: &ListedRow, status: Option<RowStatus>) -> Result<(), PendingError> {
-        let change = PendingChange::Settle { id: row.id, due: PARKED, status };
-        let kind = Arc::clone(&self.kind);
-        let op = WriteOp::Pending { kind, key: row.key.as_str().into(), change };
-        if self.store.write(vec![op]).await? == Outcome::Stale {
-            return Err(self.not_parked(row.id));
+    async fn change_parked(&self, id: u64, event: Event<'_>) -> Result<(), PendingError> {
+        let not_parked = || PendingError::NotParked { kind: self.kind.to_string(), id };
+        let row = self.list(Selection::ParkedWithId(id)).await?.pop().ok_or_else(not_parked)?;
+        let life = Life { status: &row.status, recurrence: None, is_marked_here: false };
+        if !self.apply(&row, life.after(event, self.core.clock.ms())).await? {
+            return Err(not_parked());
         }
         backlog::request_poll(&self.core);
         Ok(())
     }
 
-    fn not_parked(&self, id: u64) -> PendingError {
-        PendingError::NotParked { kind: self.kind.to_string(), id }
+    /// Stores a transition of a row, and returns whether the row has changed. The write needs no
+    /// fence, because it fails if the row's due time has changed since the listing.
+    pub(super) async fn apply(
+        &self,
+        row: &ListedRow,
+        transition: Transition,
+    ) -> Result<bool, StoreError> {
+        let Some(status) = transition.into_change() else { return Ok(false) };
+        let due = status.as_ref().map(|status| status.due);
+        let change = PendingChange::Settle { id: row.id, due: row.status.due, status };
+        let kind = Arc::clone(&self.kind);
+        let op = WriteOp::Pending { kind, key: row.key.as_str().into(), change };
+        if self.store.write(vec![op]).await? == Outcome::Stale {
+            return Ok(false);
+        }
+        due.into_iter().for_each(|due| hints::notify_owner(&self.core, &self.kind, &row.key, due));
+        Ok(true)
     }
 }
 

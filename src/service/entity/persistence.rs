@@ -9,17 +9,16 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-pub(super) use self::writes::Writes;
+pub(super) use self::writes::{Cancelled, Writes, token_of};
 use super::Entity;
-use super::agenda::Scan;
 use super::store_clock::StoreClock;
 use crate::deterministic::HashMap;
 use crate::node::Encoded;
 use crate::node::core::Core;
 pub(super) use crate::service::journal::Version;
-use crate::service::journal::{Emitter, Store, StoreError};
-use crate::store::pending::{DueKey, DueRows, DueScan};
-use crate::store::{Outcome, WriteOp};
+use crate::service::journal::{Emitter, JournalError, Store, StoreError};
+use crate::store::pending::{DueKeys, DueRows, DueScan};
+use crate::store::{Outcome, WriteError, WriteOp};
 
 /// The store of a kind on this node.
 pub(super) struct EntityStore {
@@ -49,12 +48,15 @@ pub(super) struct Stored {
 }
 
 /// The reason why a state could not be read or written.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum PersistError {
     /// The store failed, with a message for the caller of the ask. A write may have been committed
     /// anyway.
     #[error("{0}")]
     Failed(String),
+    /// The store has rejected the content of a commit. Nothing was written.
+    #[error("{0}")]
+    Rejected(String),
     /// The shard has been claimed with this later epoch.
     #[error("another node has taken over the entity")]
     Fenced(u64),
@@ -72,7 +74,6 @@ impl EntityStore {
         self.store.id()
     }
 
-    #[cfg(feature = "testkit")]
     pub(super) fn store(&self) -> &Store {
         &self.store
     }
@@ -126,8 +127,8 @@ impl EntityStore {
         if clock.synchronized.initialized() || !self.store.is_shared() {
             return Ok(());
         }
-        let nothing = Scan { ranges: Vec::new(), limit: 0, except: Vec::new() };
-        let scan = async || self.due_keys(core, &nothing, clock).await.map(drop);
+        let nothing = DueScan { kind: Arc::clone(&self.kind), ..DueScan::default() };
+        let scan = async || self.due_keys(core, nothing, clock).await.map(drop);
         // Boxed, so that this rare read does not enlarge every activation.
         Box::pin(clock.synchronized.get_or_try_init(scan)).await.map(drop)
     }
@@ -136,12 +137,9 @@ impl EntityStore {
     pub(super) async fn due_keys(
         &self,
         core: &Core,
-        scan: &Scan,
+        scan: DueScan,
         clock: &StoreClock,
-    ) -> Result<Vec<DueKey>, PersistError> {
-        let Scan { ranges, limit, except } = scan;
-        let kind = Arc::clone(&self.kind);
-        let scan = DueScan { kind, ranges: ranges.clone(), limit: *limit, except: except.clone() };
+    ) -> Result<DueKeys, PersistError> {
         let requested_at = clock.instant();
         let found = self.store.due_keys(core, scan).await.map_err(PersistError::from_store)?;
         clock.observe(requested_at, found.server_time);
@@ -153,11 +151,13 @@ impl EntityStore {
         &self,
         core: &Core,
         (shard, entity): (u16, &Entity),
+        posts_after: u64,
         clock: &StoreClock,
     ) -> Result<DueRows, PersistError> {
         self.claim(shard, entity.number).await?;
         let requested_at = clock.instant();
-        let rows = self.store.due_rows(core, &self.kind, &entity.key, clock.now()).await;
+        let rows =
+            self.store.due_rows(core, &self.kind, &entity.key, posts_after, clock.now()).await;
         let rows = rows.map_err(PersistError::from_store)?;
         clock.observe(requested_at, rows.server_time);
         Ok(rows.value)
@@ -196,12 +196,15 @@ impl EntityStore {
     ) -> Result<(), PersistError> {
         for _ in 0..2 {
             let ops = [self.state_op(shard, entity, commit)].into_iter();
-            let error =
-                match self.store.write(ops.chain(commit.ops.iter().cloned()).collect()).await {
-                    Ok(Outcome::Stale) => return Err(PersistError::Stale),
-                    Ok(_) => return Ok(()),
-                    Err(error) => error,
-                };
+            let ops = ops.chain(commit.ops.iter().cloned()).collect();
+            let error = match self.store.write_or_reject(ops).await {
+                Ok(Outcome::Stale) => return Err(PersistError::Stale),
+                Ok(_) => return Ok(()),
+                Err(WriteError { error, is_rejected: true }) => {
+                    return Err(PersistError::Rejected(error.to_string()));
+                }
+                Err(WriteError { error, .. }) => error,
+            };
             // The write may still be in transit to the database. The next read has to claim the
             // epoch again, and the store commits that claim only after this write has arrived or
             // can no longer arrive.
@@ -238,7 +241,10 @@ impl EntityStore {
             let appends = |op: &WriteOp| matches!(op, WriteOp::Append { journal, .. } if journal == emitter.name());
             if ops.iter().any(appends) {
                 let checked = emitter.check_stored_type(core).await;
-                checked.map_err(|error| PersistError::Failed(error.to_string()))?;
+                checked.map_err(|error| match error {
+                    JournalError::Store(_) => PersistError::Failed(error.to_string()),
+                    _ => PersistError::Rejected(error.to_string()),
+                })?;
             }
         }
         Ok(())

@@ -18,6 +18,7 @@ use crate::node::clock::{deadline_after, now, sleep_until};
 use crate::node::core::Core;
 use crate::node::{AskError, Entity, Envelope, RemoteRef, TellError};
 use crate::path::ActorPath;
+use crate::service::first_contact::FirstContact;
 use crate::service::routing::message::{Askable, Message};
 use crate::service::routing::pending::Limits;
 use crate::service::routing::retry::{IndeterminateAsk, is_receiver_gone, may_have_started};
@@ -229,7 +230,9 @@ impl EntityRef {
         let owner = routes.owner(&self.key).filter(|owner| !owner.is_unreachable());
         match owner.filter(|_| !kind.pending.contains(&self.key)) {
             Some(owner) => Ok(tell(&self.route_to(owner))?),
-            None if !routes.has_hosts() => Err(self.no_host()),
+            None if !routes.has_hosts() && !FirstContact::is_imminent(&self.core) => {
+                Err(self.no_host())
+            }
             None => self.buffer(kind, message),
         }
     }
@@ -254,6 +257,11 @@ impl EntityRef {
         loop {
             let route = self.via.clone().or_else(|| self.current_route());
             let capacity = route.as_ref().map(|route| route.capacity_available());
+            // A buffered tell could expire, whereas this method waits for a host.
+            if route.is_none() && self.awaits_first_host() {
+                drop(timeout(POLL_INTERVAL, self.changed()).await);
+                continue;
+            }
             match self.tell_message(message) {
                 Err(RouteError::Tell(TellError::Full)) => {}
                 Err(RouteError::NoHost { .. }) if !self.core.tasks.closing.is_cancelled() => {}
@@ -513,10 +521,18 @@ impl EntityRef {
         }
     }
 
+    fn awaits_first_host(&self) -> bool {
+        FirstContact::missing(&self.core).is_some()
+            && !self.core.tasks.closing.is_cancelled()
+            && self.known_kind().is_ok_and(|kind| !kind.routes.read().has_hosts())
+    }
+
     #[cold]
     fn no_host(&self) -> RouteError {
         if self.core.tasks.closing.is_cancelled() {
             TellError::Stopped.into()
+        } else if let Some(why) = FirstContact::missing(&self.core) {
+            RouteError::NoContact { why }
         } else {
             let kind = self.kind.iter();
             kind.for_each(|kind| kind.is_wanted.store(true, Ordering::Relaxed));

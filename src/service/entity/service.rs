@@ -36,7 +36,7 @@ use crate::service::watch::entity::EntityWatchesSlot;
 
 /// The entity kinds that this node knows, as a host or as a sender.
 pub(super) struct KindRegistry {
-    core: Weak<Core>,
+    pub(super) core: Weak<Core>,
     pub(super) cluster: Cluster,
     states: Arc<StateService>,
     /// The hosts of all kinds, if this node is a client with seeds.

@@ -1,13 +1,16 @@
 //! Host standby: a host of a kind that is persisted in a database accepts shards only while the
 //! host can serve them.
 //!
-//! Two conditions are checked in the background. A host that fails either check reports itself as
+//! Three conditions are checked in the background. A host that fails a check reports itself as
 //! leaving, so the coordinator assigns no shards to the host and moves its current shards away.
 //!
 //! - **The cluster holds the kind's lease.** Without the lease, a second cluster on the same
 //!   database would take shards from a live cluster just by starting. The lease protects
 //!   availability only: the store's epochs and versions keep the data safe if the lease expires. A
 //!   host that finds the lease taken by another cluster stops its entities.
+//! - **The kind belongs to this system.** The first system that holds the kind's lease records its
+//!   name in a lease that never expires. Another system would otherwise take over the states and
+//!   the reminders during a restart.
 //! - **The host reaches the database,** or no other host does. In a general outage, moving shards
 //!   would fail the commits that are waiting for the database to return.
 
@@ -21,7 +24,9 @@ use tokio_util::sync::CancellationToken;
 use super::kind::{Kind, LeaseStatus};
 use super::runtime::RuntimeControl;
 use super::service::{STORE_CHECK_PATH, StoreCheck};
+use crate::diagnostic::{Code, Diagnostic, Subject};
 use crate::entity::pdu::EntityAnswer;
+use crate::event::OneLine;
 use crate::lease::{Lease, Taken};
 use crate::node::RemoteRef;
 use crate::node::cluster::Cluster;
@@ -51,6 +56,9 @@ impl Monitor {
             let mut held = None;
             let checks = async { tokio::join!(self.renew_lease(&mut held), self.check_store()) };
             stopped.run_until_cancelled(checks).await;
+            self.core
+                .diagnostics()
+                .clear(Code::EntityOtherSystem, Subject::entities(&self.kind.name));
             // Releasing the lease lets the next cluster start immediately. If the release fails,
             // the lease expires.
             if let Some(HeldLease { holder, is_last_host: true }) = held {
@@ -66,6 +74,7 @@ impl Monitor {
         let name = self.lease_name();
         let mut changes = self.kind.changes.subscribe();
         let mut renew_at = Instant::now();
+        let mut is_owner = false;
         loop {
             tokio::select! { biased;
                 _ = changes.changed() => {}
@@ -90,15 +99,59 @@ impl Monitor {
             let holder = format!("cluster {cluster}");
             // Without an answer, keep the current lease status. The data stays safe even if the
             // lease expires.
-            let Ok(Ok(outcome)) =
-                timeout(CHECK_TIMEOUT, self.lease.take(&name, &holder, LEASE_DURATION)).await
-            else {
+            let Some(status) = self.take_leases(&name, &holder, &mut is_owner).await else {
                 continue;
             };
-            let is_held = matches!(outcome, Taken::Yours { .. });
-            *held = is_held.then_some(HeldLease { holder, is_last_host });
-            let status = if is_held { LeaseStatus::Held } else { LeaseStatus::HeldByOther };
+            *held = (status == LeaseStatus::Held).then_some(HeldLease { holder, is_last_host });
             self.kind.set_lease_status(&self.core, &local, status);
+        }
+    }
+
+    /// Takes the kind's lease and, unless `is_owner` is set, the kind's ownership. The lease comes
+    /// first, because a running cluster of an earlier release has recorded no ownership.
+    async fn take_leases(
+        &self,
+        name: &str,
+        holder: &str,
+        is_owner: &mut bool,
+    ) -> Option<LeaseStatus> {
+        if self.kind.lease_status() == LeaseStatus::OtherSystem && !self.take_ownership().await? {
+            return Some(LeaseStatus::OtherSystem);
+        } else if self.take(name, holder, LEASE_DURATION).await?.is_err() {
+            return Some(LeaseStatus::HeldByOther);
+        }
+        *is_owner = *is_owner || self.take_ownership().await?;
+        if !*is_owner {
+            drop(timeout(CHECK_TIMEOUT, self.lease.give_back(name, holder)).await);
+        }
+        Some(if *is_owner { LeaseStatus::Held } else { LeaseStatus::OtherSystem })
+    }
+
+    /// Returns whether the kind belongs to this system, and reports another owner.
+    async fn take_ownership(&self) -> Option<bool> {
+        let name = format!("tellwire/systems/{}", self.kind.name);
+        let system = self.core.address().system();
+        let subject = Subject::entities(&self.kind.name);
+        let Err(owner) = self.take(&name, system, OWNERSHIP_DURATION).await? else {
+            self.core.diagnostics().clear(Code::EntityOtherSystem, subject);
+            return Some(true);
+        };
+        let owner = OneLine(&owner);
+        let message = format!(
+            "this node runs no entities, because the database holds this kind for the system \
+             `{owner}`; use another database or kind, or, to rename that system, stop it and run \
+             `UPDATE tellwire.leases SET holder = '{system}' WHERE name = '{}'`",
+            name.replace('\'', "''")
+        );
+        self.core.diagnostics().raise(Diagnostic::new(Code::EntityOtherSystem, subject, message));
+        Some(false)
+    }
+
+    /// Returns the other holder as the error, or `None` if the database has not answered.
+    async fn take(&self, name: &str, holder: &str, time: Duration) -> Option<Result<(), String>> {
+        match timeout(CHECK_TIMEOUT, self.lease.take(name, holder, time)).await.ok()?.ok()? {
+            Taken::Yours { .. } => Some(Ok(())),
+            Taken::Others { holder } => Some(Err(holder)),
         }
     }
 
@@ -170,6 +223,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The lease duration. The duration is short, because a cluster that restarts after a crash of all
 /// its hosts waits this long.
 const LEASE_DURATION: Duration = Duration::from_secs(6);
+/// A century.
+const OWNERSHIP_DURATION: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 /// The timeout for a renewal or for another host's check.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 const MAX_HOSTS_ASKED: usize = 5;

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use crate::node::clock::{WallClock, now};
+use crate::time::CLOCK_TOLERANCE_MS;
 
 /// The clock of one kind. Times are milliseconds since the Unix epoch.
 #[derive(Debug)]
@@ -60,7 +61,7 @@ impl StoreClock {
         let host = self.wall.ms();
         let skew = signed(host.clamp(earliest, latest)) - signed(host);
         let mut state = self.state.lock();
-        state.skew = Some(skew).filter(|skew| skew.unsigned_abs() > MAX_SKEW_MS);
+        state.skew = Some(skew).filter(|skew| skew.unsigned_abs() > CLOCK_TOLERANCE_MS);
         if state.skew.is_some() && state.has_agreed {
             return;
         }
@@ -85,16 +86,13 @@ pub(super) fn elapsed_ms(instant: Instant) -> u64 {
     ms_between(instant, now())
 }
 
-fn ms_between(earlier: Instant, later: Instant) -> u64 {
+pub(super) fn ms_between(earlier: Instant, later: Instant) -> u64 {
     u64::try_from(later.saturating_duration_since(earlier).as_millis()).unwrap_or(u64::MAX / 2)
 }
 
 fn signed(time: u64) -> i64 {
     i64::try_from(time).unwrap_or(i64::MAX)
 }
-
-/// The largest difference between the clocks at which timed messages are delivered.
-const MAX_SKEW_MS: u64 = 60_000;
 
 #[cfg(all(test, feature = "testkit"))]
 mod tests {

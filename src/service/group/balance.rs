@@ -16,12 +16,13 @@ use std::time::{Duration, Instant};
 
 use tokio::time::{sleep_until, timeout, timeout_at};
 
-use super::topic::{GroupMember, PendingAskGuard, View};
+use super::topic::{Choice, GroupMember, PendingAskGuard, View};
 use super::{Group, RouteAskError, RouteError};
 use crate::deterministic::watch;
 use crate::event::Reason;
 use crate::node::clock::{deadline_after, now};
 use crate::node::{AskError, TellError};
+use crate::service::first_contact::FirstContact;
 use crate::service::routing::message::{Askable, Message};
 use crate::service::routing::pending::Limits;
 use crate::service::routing::retry::{IndeterminateAsk, is_receiver_gone, may_have_started};
@@ -47,7 +48,7 @@ pub(super) fn tell<M: Message>(group: &Group, message: &M) -> Result<(), RouteEr
     // A singleton whose link is broken may have crashed, and would then restart elsewhere.
     let is_usable = |first: &usize| !view.has_standby_nodes || !view.members[*first].is_away();
     let first = view.next(turn).filter(is_usable).filter(|_| group.topic.pending.is_empty());
-    let Some(first) = first else { return buffer(group, &view, message) };
+    let Some(first) = first else { return buffer(group, &view, None, message) };
     let sender = group.sender.as_deref();
     let mut last_error = None;
     for index in view.candidates(first) {
@@ -70,11 +71,15 @@ pub(super) fn tell<M: Message>(group: &Group, message: &M) -> Result<(), RouteEr
 
 /// Sends a tell to one member, waiting until any candidate has capacity.
 pub(super) async fn send<M: Message + Sync>(group: &Group, message: &M) -> Result<(), RouteError> {
+    if is_unknown(group) {
+        Box::pin(wait_for_sync(group, now() + MEMBERS_TIMEOUT)).await;
+        let missing = FirstContact::missing(&group.core);
+        if let Some(why) = missing.filter(|_| is_unknown(group)) {
+            return Err(RouteError::NoContact { why });
+        }
+    }
     match tell(group, message) {
         Err(RouteError::Tell(TellError::Full)) => {}
-        Err(RouteError::Empty { .. }) => {
-            Box::pin(wait_for_sync(group, now() + MEMBERS_TIMEOUT)).await;
-        }
         result => return result,
     }
     Box::pin(send_to_first_ready(group, message)).await
@@ -154,31 +159,42 @@ where
     if group.repeats_lost_asks { actor.unless_unreachable(ask).await } else { ask.await }
 }
 
-/// Buffers a tell until a singleton is running again. Returns `Empty` for an ordinary group, which
-/// has no standby nodes to wait for.
+/// Buffers a tell until a singleton is running again, or until this node's first contact with its
+/// cluster. Otherwise returns `Empty`. `key` selects the member, as in `tell_by`.
 #[cold]
 pub(super) fn buffer<M: Message>(
     group: &Group,
     view: &View,
+    key: Option<&str>,
     message: &M,
 ) -> Result<(), RouteError> {
     let core = &group.core;
     let pending = &group.topic.pending;
-    let can_wait = view.has_standby_nodes || !pending.is_empty();
+    let can_wait = view.has_standby_nodes || !pending.is_empty() || FirstContact::is_imminent(core);
     let Some(groups) = group.groups.as_ref().filter(|_| can_wait) else {
-        let name = group.topic.name.to_string();
-        let only = group.selector.to_string();
-        return Err(RouteError::Empty { group: name, only });
+        let (name, only) = (group.topic.name.to_string(), group.selector.to_string());
+        let missing = FirstContact::missing(core).map(|why| RouteError::NoContact { why });
+        return Err(missing.unwrap_or(RouteError::Empty { group: name, only }));
     };
     if core.tasks.closing.is_cancelled() {
         return Err(TellError::Stopped.into());
     }
     let outbox = &core.settings.outbox;
     let limits = Limits { messages: outbox.max_frames, bytes: outbox.max_bytes };
-    if pending.push((), message.buffer(group.sender.as_deref())?, limits)? {
+    let mut tell = message.buffer(group.sender.as_deref())?;
+    if !view.has_standby_nodes {
+        tell.choice =
+            Some(Box::new(Choice { selector: group.selector.clone(), key: key.map(Box::from) }));
+    }
+    if pending.push((), tell, limits)? {
         groups.spawn_flush(core, Arc::clone(&group.topic));
     }
     Ok(())
+}
+
+fn is_unknown(group: &Group) -> bool {
+    let view = group.view();
+    view.members.is_empty() && !view.has_standby_nodes
 }
 
 /// Waits until a node that has just joined its cluster has learned the members of the group.
@@ -305,7 +321,10 @@ impl<'a> Candidates<'a> {
             // instead of that member's error.
             Some(error) if !is_receiver_gone(&error) || may_have_started(&error) => error.into(),
             _ if view.has_standby_nodes => RouteAskError::RunsNowhere { name },
-            _ => RouteAskError::Empty { group: name, only: self.group.selector.to_string() },
+            _ => match FirstContact::missing(&self.group.core) {
+                Some(why) => RouteAskError::NoContact { why },
+                None => RouteAskError::Empty { group: name, only: self.group.selector.to_string() },
+            },
         }
     }
 }

@@ -432,7 +432,7 @@ impl Group {
     pub fn tell_by<M: RemoteMessage>(&self, key: &str, message: &M) -> Result<(), RouteError> {
         let view = self.view();
         let Some(member) = view.by_key(key).filter(|_| self.topic.pending.is_empty()) else {
-            return balance::buffer(self, &view, message);
+            return balance::buffer(self, &view, Some(key), message);
         };
         Ok(self.actor(member)?.tell_as(self.sender.as_deref(), message)?)
     }

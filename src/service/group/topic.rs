@@ -74,6 +74,12 @@ pub(super) struct View {
     keys: OnceLock<KeyMap>,
 }
 
+/// How a buffered tell to an ordinary group chooses its member.
+pub(super) struct Choice {
+    pub(super) selector: Selector,
+    pub(super) key: Option<Box<str>>,
+}
+
 /// A filter that selects group members by the roles and the data centre of their nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Selector {

@@ -20,12 +20,12 @@ impl<M> Journal<M> {
     /// [`keep`](Self::keep) instead.
     ///
     /// In PostgreSQL, another node may take 5 s to notice the deletion. Until then, its readers may
-    /// find no further records instead of an error. Its appends are refused, and fail the writes
-    /// that share their commit, so stop the writers first.
+    /// find no further records instead of an error. Its appends are refused.
     ///
     /// # Errors
     ///
-    /// Returns [`StoreError`] if the store fails. Deleting a deleted journal is not an error.
+    /// Returns [`StoreError`] if the store fails. Deleting a deleted journal is not an error, and
+    /// deleting a journal that never had a record has no effect.
     ///
     /// # Cancel safety
     ///
@@ -46,6 +46,10 @@ impl<M> Journal<M> {
     async fn delete_chunk(&self) -> Result<u64, StoreError> {
         let journal = Arc::clone(&self.name);
         if self.store.backend().shared().is_none() {
+            // The name of a journal that never had a record stays free.
+            if self.store.backend().journal(&journal).is_none() {
+                return Ok(0);
+            }
             let outcome = self.store.write(vec![WriteOp::Delete { journal }]).await?;
             return Ok(if let Outcome::Written(count) = outcome { count } else { 0 });
         }

@@ -24,7 +24,8 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::link::{is_up, unreached_error, wait_for_link};
-use super::pdu::{Batch, BatchResult, Failure};
+use super::naming::Naming;
+use super::pdu::{Batch, BatchResult, Failure, NamedBatch};
 use super::retry::{Crashes, Verdict};
 use super::source::{Scheduler, Source};
 use super::status::{DeliveryMode, DeliveryStatus};
@@ -72,6 +73,7 @@ pub struct Follow {
     pub(super) journal: Arc<OpenJournal>,
     pub(super) target: Target,
     pub(super) max_attempts: u32,
+    pub(super) name: Option<String>,
 }
 
 /// The receiver of a follower's records.
@@ -131,6 +133,12 @@ pub enum FollowError {
     /// This node has stopped.
     #[error("this node has stopped")]
     Stopped,
+    /// The name passed to [`Follow::named`] is invalid. This is a programming error.
+    #[error("invalid follower name {name:?}: expected 1 to 128 bytes without spaces or `/`")]
+    Name {
+        /// The name.
+        name: String,
+    },
 }
 
 debug_in_words!(FollowError);
@@ -139,6 +147,8 @@ debug_in_words!(FollowError);
 struct SingleFollower {
     actor: RemoteRef,
     service: RemoteRef,
+    /// The name that the application has given to the follower.
+    name: Option<String>,
     /// The maximum number of records in the next batch.
     batch_size: usize,
     /// The number of the last record that was sent to the actor. Reset to 0 after a failure.
@@ -173,18 +183,32 @@ impl Follow {
         self
     }
 
+    /// Gives the follower a name that does not depend on the address of the actor's node. Use a
+    /// name wherever a replaced node gets a new address, as a pod does.
+    ///
+    /// The name identifies the offset, the parked records, and the position that detects duplicates
+    /// in a database. If several nodes start a follower of that name, one of them delivers.
+    ///
+    /// A new name adopts the offset that the follower has without a name, or else the highest
+    /// offset of an actor with the same local path. The earlier follower remains for a rollback,
+    /// with its parked records, until you [forget](super::Journal::forget) it.
+    pub fn named(mut self, name: &str) -> Self {
+        self.name = Some(name.to_owned());
+        self
+    }
+
     /// Starts delivering all records that the follower has not handled, and every later record.
     ///
     /// # Errors
     ///
-    /// Returns `FollowError` if the follower is already running or this node has stopped. Nothing
-    /// was started.
+    /// Returns `FollowError` if the name is invalid, the follower is already running or this node
+    /// has stopped. Nothing was started.
     pub fn start(self) -> Result<Follower, FollowError> {
-        let Self { core, store, journal, target, max_attempts } = self;
+        let Self { core, store, journal, target, max_attempts, name } = self;
         let actor = match target {
             Target::Actor(actor) => actor,
             Target::Group(group) => {
-                let follower = format!("group {}", group.name()).into();
+                let follower = Naming::new("group ", group.name(), name.as_deref())?;
                 let scheduler = GroupScheduler::new(group);
                 return Source::spawn(core, store, journal, follower, max_attempts, scheduler);
             }
@@ -192,10 +216,11 @@ impl Follow {
         let node = actor.path().address().unwrap_or(core.address());
         let service =
             RemoteRef::to_service(&core, SERVICE_PATH, node).ok_or(FollowError::Stopped)?;
-        let follower = actor.path().to_string().into();
+        let follower = Naming::new("", &actor.path().to_string(), name.as_deref())?;
         let single = SingleFollower {
             actor,
             service,
+            name,
             batch_size: INITIAL_BATCH_RECORDS,
             last_sent: 0,
             failed_record: 0,
@@ -221,7 +246,7 @@ impl Follower {
     }
 
     /// Returns the follower's name: the full path of the actor, or the word `group` followed by the
-    /// name of the group.
+    /// name of the group. A [given name](Follow::named) replaces the path or the group's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.status.receiver
@@ -346,7 +371,7 @@ impl SingleFollower {
         // A retried parked record is sent alone, so no query is needed to identify the slow record.
         let started = now();
         let mut has_queried_progress = batch.is_shared;
-        let mut answer = pin!(self.service.ask(batch, BATCH_TIMEOUT));
+        let mut answer = pin!(self.send(batch));
         loop {
             tokio::select! { biased;
                 answer = &mut answer => return answer,
@@ -360,11 +385,23 @@ impl SingleFollower {
                 && !has_queried_progress
             {
                 has_queried_progress = true;
-                answer.set(self.service.ask(batch, BATCH_TIMEOUT));
+                answer.set(self.send(batch));
             }
             let peer = self.service.peer();
             source.check_stall(first, "the actor", peer, elapsed, STALL_THRESHOLD, String::new);
         }
+    }
+
+    async fn send(&self, batch: &Batch) -> Result<BatchResult, AskError> {
+        if let Some(name) = self.name.clone() {
+            match self.service.ask(&NamedBatch { name, batch: batch.clone() }, BATCH_TIMEOUT).await
+            {
+                // A node of an earlier release keeps the position under its address.
+                Err(error) if missing_service_reason(&error).is_some() => {}
+                answer => return answer,
+            }
+        }
+        self.service.ask(batch, BATCH_TIMEOUT).await
     }
 
     /// Resets the actor's position on its node if the actor is new to the journal. Returns `false`

@@ -19,6 +19,7 @@ mod follow;
 mod lease;
 mod link;
 mod missed;
+mod naming;
 mod parked;
 mod pdu;
 mod queue;
@@ -66,9 +67,7 @@ pub use self::sync::{SyncError, Synced, Syncing};
 pub use self::tail::Tail;
 pub use self::transaction::{Committed, Transaction};
 pub(crate) use self::unguarded::check_stored_format;
-use crate::codec::{
-    Codec, CodecEntry, CodecError, CodecFault, DecodeError, Origin, RemoteMessage, encode,
-};
+use crate::codec::{CodecEntry, CodecError, CodecFault, DecodeError, Origin, RemoteMessage};
 use crate::format;
 use crate::node::core::Core;
 use crate::node::hooks::ServicePlan;
@@ -224,6 +223,16 @@ pub enum JournalError {
     /// The store returned an error.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// A stored state was to be replaced by a value of another type. Nothing was written.
+    #[error(
+        "the stored state is a `{stored}`, not a `{given}`; use `replace_type` to change its type"
+    )]
+    OtherState {
+        /// The wire name of the stored state.
+        stored: String,
+        /// The manifest of the given value.
+        given: &'static str,
+    },
 }
 
 debug_in_words!(JournalError);
@@ -369,6 +378,7 @@ impl<M: RemoteMessage> Journal<M> {
             journal: Arc::clone(&self.open),
             target,
             max_attempts: DEFAULT_MAX_ATTEMPTS,
+            name: None,
         }
     }
 
@@ -439,6 +449,7 @@ impl<M> Journal<M> {
     ///
     /// Returns [`StoreError`] if the store fails.
     pub async fn keep(&self, retention: Retention) -> Result<(), StoreError> {
+        sync::retention::note_retention(&self.core, &self.store, &self.name, retention);
         let journal = Arc::clone(&self.name);
         self.store.write(vec![WriteOp::SetRetention { journal, retention }]).await.map(drop)
     }
@@ -527,6 +538,14 @@ pub(super) const SERVICE: ServicePlan = ServicePlan {
     codecs: CODECS,
     allowed_senders: Peers::Any,
     start: receive::start,
+};
+
+/// The part of the service that accepts the batches of named followers.
+pub(super) const NAMED_SERVICE: ServicePlan = ServicePlan {
+    path: None,
+    codecs: codecs![pdu::NamedBatch],
+    allowed_senders: Peers::Any,
+    start: receive::start_named,
 };
 
 static CODECS: &[CodecEntry] = &[

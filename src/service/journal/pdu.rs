@@ -34,6 +34,17 @@ pub(super) struct Batch {
     ///
     /// Older versions reject an empty batch as malformed.
     pub(super) records: Vec<Record>,
+    /// The name of the follower, if the batch has arrived as a [`NamedBatch`].
+    #[serde(skip)]
+    pub(super) name: Option<String>,
+}
+
+/// A batch for a [named](super::Follow::named) follower. The actor's node keeps the position under
+/// that name instead of its own address.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct NamedBatch {
+    pub(super) name: String,
+    pub(super) batch: Batch,
 }
 
 /// The result of a batch.
@@ -169,6 +180,11 @@ impl Versioned for Batch {
     }
 }
 
+impl RemoteMessage for NamedBatch {
+    const MANIFEST: &'static str = "tellwire.v1.NamedRecords";
+    type Codec = Bincode;
+}
+
 impl RemoteMessage for BatchResult {
     const MANIFEST: &'static str = "tellwire.v1.Handled";
     type Codec = Bincode;
@@ -187,7 +203,8 @@ mod tests {
         let formats = vec!["b:m".to_owned()];
         let records = vec![record];
         let mut bytes = Vec::new();
-        let batch = Batch { source: 2, journal, follower, is_shared: false, formats, records };
+        let batch =
+            Batch { source: 2, journal, follower, is_shared: false, formats, records, name: None };
         encode(&batch, &mut bytes).unwrap();
         assert_eq!(bytes, b"\x02\x01j\x02/a\x00\x01\x03b:m\x01\x03\x04\x00\x02\x05\x06");
         let failure = Some(Failure { reason: Reason::Panicked, why: Some("w".to_owned()) });

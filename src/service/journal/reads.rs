@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use crate::node::core::Core;
-use crate::store::pending::{DueKey, DueRows, DueScan, Timed};
+use crate::store::pending::{DueKeys, DueRows, DueScan, Timed};
 use crate::store::{EncodedState, RedbBackend, Store, StoreError};
 
 impl Store {
@@ -69,7 +69,7 @@ impl Store {
         &self,
         core: &Core,
         scan: DueScan,
-    ) -> Result<Timed<Vec<DueKey>>, StoreError> {
+    ) -> Result<Timed<DueKeys>, StoreError> {
         if let Some(shared) = self.backend().shared() {
             return shared.due_keys(scan).await;
         }
@@ -82,15 +82,18 @@ impl Store {
         core: &Core,
         kind: &Arc<str>,
         key: &Arc<str>,
+        posts_after: u64,
         now: u64,
     ) -> Result<Timed<DueRows>, StoreError> {
         let kind = Arc::clone(kind);
         let key = Arc::clone(key);
         if let Some(shared) = self.backend().shared() {
-            return shared.due_rows(kind, key).await;
+            return shared.due_rows(kind, key, posts_after).await;
         }
-        self.read_timed(core, move |tables, time| tables.due_rows(&kind, &key, time.unwrap_or(now)))
-            .await
+        self.read_timed(core, move |tables, time| {
+            tables.due_rows(&kind, &key, posts_after, time.unwrap_or(now))
+        })
+        .await
     }
 
     /// Like [`read_local`](Self::read_local), and also reads the clock of a simulated database.

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 pub(super) use self::in_flight::{CommitStatus, InFlightRecord};
 pub(super) use self::subscription::Subscription;
 use super::MAX_NAME_BYTES;
-use super::pdu::{Batch, BatchResult, Failure};
+use super::pdu::{Batch, BatchResult, Failure, NamedBatch};
 use super::restored::StoredPositions;
 use super::subscriptions::{SubscriptionId, Subscriptions};
 #[cfg(feature = "admin")]
@@ -62,6 +62,22 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
     hooks::service_acceptor(&receiver, |receiver, batch, from, reply_to| {
         if let Some((node, reply_to)) = from.address().zip(reply_to) {
             receiver.handle_batch(batch, node, reply_to);
+        }
+    })
+}
+
+/// Starts the part of the service that accepts the batches of named followers.
+pub(super) fn start_named(core: &Arc<Core>, _: &Cluster) -> Option<Box<dyn Acceptor>> {
+    let receiver: Arc<JournalReceiver> = core.slots.get()?;
+    hooks::service_acceptor(&receiver, |receiver, NamedBatch { name, batch }, from, reply_to| {
+        // A file belongs to this node, so its positions need no name and keep their keys.
+        let has_file = receiver.store.get().is_some_and(|store| store.backend().shared().is_none());
+        if let Some((node, reply_to)) = from.address().zip(reply_to) {
+            receiver.handle_batch(
+                Batch { name: (!has_file).then_some(name), ..batch },
+                node,
+                reply_to,
+            );
         }
     })
 }
@@ -323,8 +339,8 @@ impl JournalReceiver {
 
 /// Returns the actor's registration number and the subscription key for a batch.
 fn subscription_id(core: &Core, batch: &Batch) -> Result<SubscriptionId, Failure> {
-    let Batch { source, journal, follower, .. } = batch;
-    if journal.len() > MAX_NAME_BYTES {
+    let Batch { source, journal, follower, name, .. } = batch;
+    if journal.len().max(name.as_ref().map_or(0, String::len)) > MAX_NAME_BYTES {
         return Err(Failure::new(Reason::Malformed));
     }
     let missing = || {
@@ -336,12 +352,14 @@ fn subscription_id(core: &Core, batch: &Batch) -> Result<SubscriptionId, Failure
     };
     let actor = core.directory.registered(follower).ok_or_else(missing)?;
     let key = format!("{source:032x}\0{journal}\0{follower}");
+    let key = name.iter().fold(key, |key, name| format!("{key}{NAME_SEPARATOR}{name}"));
     let key = if batch.is_shared { format!("{SHARED_PREFIX}{key}") } else { key };
     Ok(SubscriptionId { actor: actor.number, key: key.into() })
 }
 
 /// Returns the key under which `store` keeps a position. In a shared store, the key includes the
-/// node's address, because other nodes may have an actor at the same local path.
+/// node's address unless the follower is named, because other nodes may have an actor at the same
+/// local path.
 fn stored_key(store: &Store, key: &Arc<str>, node: &Address) -> Arc<str> {
     match store.backend().shared() {
         Some(_) => key_with_node(key, node).into(),
@@ -350,7 +368,7 @@ fn stored_key(store: &Store, key: &Arc<str>, node: &Address) -> Arc<str> {
 }
 
 fn key_with_node(key: &str, node: &Address) -> String {
-    format!("{key}\0{node}")
+    if key.contains(NAME_SEPARATOR) { key.to_owned() } else { format!("{key}\0{node}") }
 }
 
 fn send_answer(answer: Option<(ReplyTo, BatchResult)>) {
@@ -360,6 +378,8 @@ fn send_answer(answer: Option<(ReplyTo, BatchResult)>) {
     }
 }
 
+/// Precedes the name of a named follower in a key.
+const NAME_SEPARATOR: &str = "\0named ";
 /// The key prefix of a subscription whose records the actor shares with other actors.
 const SHARED_PREFIX: &str = "shared\0";
 /// The number of queued record bytes per peer at which further batches are refused.
@@ -383,7 +403,7 @@ mod tests {
         let record = Record { number: 1, time: 1, format: 0, message: Bytes(vec![5]) };
         let formats = vec![format.to_owned()];
         let records = vec![record];
-        Batch { source: 7, journal, follower, is_shared: false, formats, records }
+        Batch { source: 7, journal, follower, is_shared: false, formats, records, name: None }
     }
 
     #[tokio::test]

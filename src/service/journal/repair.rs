@@ -97,16 +97,35 @@ impl StoredState {
     ///
     /// # Errors
     ///
+    /// Returns [`JournalError::OtherState`] unless `S` is a version of the stored type; see
+    /// [`replace_type`](Self::replace_type).
     /// Returns [`JournalError::Message`] if `state` cannot be encoded. Returns
     /// [`JournalError::Store`] if the store fails, in which case the state may still have been
     /// replaced.
     pub async fn replace<S: RemoteMessage>(self, state: &S) -> Result<bool, JournalError> {
+        let stored = self.wire_name();
+        let manifest = stored.split_once(':').map_or(stored, |(_, manifest)| manifest);
+        if S::ENTRY(stored).is_none() && !without_version(manifest).eq(without_version(S::MANIFEST))
+        {
+            return Err(JournalError::OtherState { stored: stored.to_owned(), given: S::MANIFEST });
+        }
+        self.replace_type(state).await
+    }
+
+    /// Like [`replace`](Self::replace), but accepts any type, as is needed after a rename.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`replace`](Self::replace), except for [`JournalError::OtherState`].
+    pub async fn replace_type<S: RemoteMessage>(self, state: &S) -> Result<bool, JournalError> {
         let mut bytes = Vec::new();
         let codec = encode_stored(state, &mut bytes, || true)?;
         Ok(self.write(Some((format::with_codec::<S>(codec), bytes))).await?)
     }
 
     /// Deletes the state, so that the entity starts from its initial state and is not remembered.
+    /// The entity's reminders and its posts to itself are deleted too.
+    ///
     /// Returns `false` and deletes nothing if the stored state has changed since it was read.
     ///
     /// # Errors
@@ -126,6 +145,12 @@ impl StoredState {
 }
 
 debug_by!(StoredState, |state| kind: state.kind, key: state.key, format: state.format);
+
+/// Returns the segments of a manifest, except for a version such as `v2`.
+fn without_version(manifest: &str) -> impl Iterator<Item = &str> {
+    let is_version = |part: &str| part.strip_prefix('v').is_some_and(|n| n.parse::<u32>().is_ok());
+    manifest.split('.').filter(move |part| !is_version(part))
+}
 
 /// A shard that no host can own, and whose epoch is therefore always 0. A repair neither
 /// needs nor disturbs the owner's epoch. The version check alone orders the repair relative to the

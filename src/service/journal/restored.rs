@@ -226,7 +226,7 @@ impl Source {
         let follower = actor.local().to_owned();
         let formats = Vec::new();
         let records = Vec::new();
-        Batch { source: term.id, journal, follower, is_shared: true, formats, records }
+        Batch { source: term.id, journal, follower, is_shared: true, formats, records, name: None }
     }
 
     /// Rewinds the follower's offset to `number`, the last record known to the follower's store.

@@ -24,6 +24,7 @@ use super::follow::{FollowError, Follower};
 use super::lease::FollowerLease;
 use super::link::is_silent;
 use super::missed::MissedRecords;
+use super::naming::Naming;
 use super::pdu::{Batch, Bytes, Failure};
 use super::receive::JournalReceiver;
 use super::records::Formats;
@@ -103,7 +104,7 @@ impl Source {
         core: Arc<Core>,
         store: Store,
         open: Arc<OpenJournal>,
-        follower: Arc<str>,
+        Naming { name: follower, default }: Naming,
         max_attempts: u32,
         scheduler: impl Scheduler,
     ) -> Result<Follower, FollowError> {
@@ -134,7 +135,7 @@ impl Source {
             if let Some(previous_task) = previous_task {
                 source.wait_for_previous_task(&previous_task).await;
             }
-            source.run(scheduler, stop).await;
+            source.run(scheduler, default, stop).await;
         });
         Ok(handle)
     }
@@ -174,13 +175,21 @@ impl Source {
 
     /// Runs `scheduler` until the follower is stopped or the node shuts down. Then persists the
     /// progress and releases the lease, if any.
-    async fn run(&mut self, mut scheduler: impl Scheduler, stop: CancellationToken) {
+    async fn run(
+        &mut self,
+        mut scheduler: impl Scheduler,
+        default_name: Option<Arc<str>>,
+        stop: CancellationToken,
+    ) {
         let closing = self.core.tasks.closing.clone();
         let lease = FollowerLease::new(self);
         tokio::select! { biased;
             () = stop.cancelled() => {}
             () = closing.cancelled() => {}
             () = async {
+                if let Some(default_name) = default_name {
+                    self.adopt_offset(default_name).await;
+                }
                 match &lease {
                     Some(lease) => lease.run(self, &mut scheduler).await,
                     None => scheduler.run(self).await,
@@ -229,6 +238,12 @@ impl Source {
             Some(reason) => self.record_stall(number + 1, reason),
             None => self.status.clear_stall(|_| true),
         }
+    }
+
+    /// Ends the standby of a follower that the store does not know yet.
+    pub(super) fn leave_standby(&mut self) {
+        self.is_standby = false;
+        self.status.set_delivered(self.confirmed());
     }
 
     /// Returns whether records may be delivered, which is the case until the node begins to stop.
@@ -341,6 +356,7 @@ impl Source {
             is_shared,
             formats,
             records: sent,
+            name: None,
         })
     }
 

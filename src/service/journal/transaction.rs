@@ -113,8 +113,8 @@ impl Transaction {
     }
 
     #[cfg(feature = "entities")]
-    pub(crate) fn store_id(&self) -> u128 {
-        self.store.id()
+    pub(crate) fn store(&self) -> &Store {
+        &self.store
     }
 
     /// Adds an operation, and an action to run after the commit.

@@ -32,6 +32,12 @@ pub enum RouteError {
     /// The tell was refused. If several members were tried, this is the error for the last member.
     #[error(transparent)]
     Tell(#[from] TellError),
+    /// This node has not reached its cluster since it started.
+    #[error("this node has not reached its cluster: {}", crate::event::OneLine(.why))]
+    NoContact {
+        /// The reason, such as the errors of the seeds.
+        why: String,
+    },
 }
 
 /// An error from an ask to a group or an entity.
@@ -86,6 +92,12 @@ pub enum RouteAskError {
     /// The ask failed. If several members were tried, this is the error for the last member.
     #[error(transparent)]
     Ask(#[from] AskError),
+    /// This node has not reached its cluster since it started. The message was not processed.
+    #[error("this node has not reached its cluster: {}", crate::event::OneLine(.why))]
+    NoContact {
+        /// The reason, such as the errors of the seeds.
+        why: String,
+    },
 }
 
 debug_in_words!(RouteError, RouteAskError);
@@ -97,6 +109,13 @@ impl RouteAskError {
     pub fn may_have_run(&self) -> bool {
         matches!(self, Self::Ask(error) if error.may_have_run())
     }
+
+    /// Returns whether the ask may have succeeded, so that a persistent entity may have stored its
+    /// change. See [`AskError::may_have_succeeded`].
+    #[must_use]
+    pub fn may_have_succeeded(&self) -> bool {
+        matches!(self, Self::Ask(error) if error.may_have_succeeded())
+    }
 }
 
 #[cfg(feature = "entities")]
@@ -107,6 +126,7 @@ impl From<RouteError> for RouteAskError {
             RouteError::NoHost { kind } => Self::NoHost { kind },
             RouteError::Key { length } => Self::Key { length },
             RouteError::Tell(error) => Self::Ask(error.into()),
+            RouteError::NoContact { why } => Self::NoContact { why },
         }
     }
 }

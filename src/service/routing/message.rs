@@ -1,6 +1,7 @@
 //! Routable messages: an abstraction over typed and already encoded messages, so that routing is
 //! written once for both.
 
+use std::any::Any;
 use std::time::{Duration, Instant};
 
 use crate::codec::{RemoteMessage, decode_reply, encode_stored};
@@ -44,6 +45,8 @@ pub(in crate::service) struct BufferedTell {
     /// The encoded size in bytes.
     pub(super) size: usize,
     pub(super) since: Instant,
+    /// The sender's rule for choosing among several receivers.
+    pub(in crate::service) choice: Option<Box<dyn Any + Send>>,
     tell: Tell,
 }
 
@@ -88,7 +91,13 @@ impl<M: RemoteMessage> Message for M {
                 Err(_) => Err(TellError::UnknownToPeer { manifest: M::MANIFEST }),
             }
         };
-        Ok(BufferedTell { name: M::MANIFEST.to_owned(), size, since: now(), tell: Box::new(tell) })
+        Ok(BufferedTell {
+            name: M::MANIFEST.to_owned(),
+            size,
+            since: now(),
+            choice: None,
+            tell: Box::new(tell),
+        })
     }
 
     #[cfg(feature = "entities")]
@@ -117,7 +126,7 @@ impl Message for Untyped<'_> {
         let tell = move |to: &RemoteRef| {
             to.tell_encoded_as(sender.as_deref(), (name.as_str(), payload.as_slice()), false)
         };
-        Ok(BufferedTell { name: manifest, size, since: now(), tell: Box::new(tell) })
+        Ok(BufferedTell { name: manifest, size, since: now(), choice: None, tell: Box::new(tell) })
     }
 
     #[cfg(feature = "entities")]

@@ -102,19 +102,30 @@ impl<K: Eq + Hash> PendingQueue<K> {
     /// Sends the tells of each key for which `route` returns a receiver, until that receiver is
     /// full. A tell that fails for another reason becomes a dead letter. Returns whether the queue
     /// is now empty.
+    #[cfg(any(feature = "entities", test))]
     pub(in crate::service) fn flush<R: Borrow<RemoteRef>>(
         &self,
         route: impl Fn(&K) -> Option<R>,
     ) -> bool {
-        self.remove_while(route, |receiver, tell| {
-            let receiver: &RemoteRef = receiver.borrow();
-            match tell.send(receiver) {
-                Ok(()) => {}
-                Err(TellError::Full) => return false,
-                Err(error) => tell.discard(receiver.core(), error.reason(), &error.to_string()),
+        self.remove_while(route, |receiver, tell| try_send(receiver.borrow(), tell))
+    }
+
+    /// Like [`flush`](Self::flush), but routes each tell by itself. The error of `route` describes
+    /// why a tell becomes a dead letter, and `None` keeps the tell and all later tells.
+    pub(in crate::service) fn flush_each(
+        &self,
+        core: &Core,
+        route: impl Fn(&BufferedTell) -> Option<Result<RemoteRef, String>>,
+    ) -> bool {
+        let consume = |(): &(), tell: &BufferedTell| match route(tell) {
+            Some(Ok(receiver)) => try_send(&receiver, tell),
+            Some(Err(detail)) => {
+                tell.discard(core, Reason::Unreachable, &detail);
+                true
             }
-            true
-        })
+            None => false,
+        };
+        self.remove_while(|_| Some(()), consume)
     }
 
     /// Turns the tells that were buffered at or before `cutoff` into dead letters, or all tells if
@@ -162,6 +173,16 @@ impl<K: Eq + Hash> PendingQueue<K> {
         }
         by_key.is_empty()
     }
+}
+
+/// Sends a tell, or turns it into a dead letter. Returns `false` if the receiver is full.
+fn try_send(receiver: &RemoteRef, tell: &BufferedTell) -> bool {
+    match tell.send(receiver) {
+        Ok(()) => {}
+        Err(TellError::Full) => return false,
+        Err(error) => tell.discard(receiver.core(), error.reason(), &error.to_string()),
+    }
+    true
 }
 
 #[cfg(test)]

@@ -24,6 +24,7 @@ use crate::node::hooks;
 use crate::node::mailbox::route::Acceptor;
 use crate::node::observers::Publisher;
 use crate::node::{Peers, RemoteRef, ReplyTo};
+use crate::service::first_contact::FirstContact;
 use crate::settings::{PushTo, StateSettings};
 
 /// The shared state service of a node.
@@ -68,6 +69,10 @@ pub(super) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
         clock: core.clock.clone(),
     });
     core.slots.insert(Arc::clone(&states));
+    if cluster.phase() == Phase::Joining {
+        FirstContact::expect(core, "it is still joining; see `cluster().explain()` for the reason");
+        core.tasks.spawn(Arc::clone(&states).await_first_contact(Arc::clone(core)));
+    }
     hooks::before_leaving(core, &states, |states: Arc<StateService>, timeout| async move {
         states.hand_over(timeout).await;
     });
@@ -354,6 +359,25 @@ impl StateService {
         });
     }
 
+    /// Ends the wait for the first contact once this node has joined, and has fetched the entries.
+    /// A node that does not use them yet fetches nothing, so that it causes no traffic.
+    async fn await_first_contact(self: Arc<Self>, core: Arc<Core>) {
+        drop(self.cluster.view().wait_for(|view| view.phase != Phase::Joining).await);
+        let deadline = now() + FIRST_USE_WAIT;
+        while !self.other_members(&[]).is_empty() && now() < deadline {
+            let is_used = self.is_started.load(Ordering::Acquire);
+            if is_used {
+                self.wait_for_sync(&core).await;
+            }
+            // The listeners of the entries update their routes in the meantime.
+            tokio::time::sleep(FIRST_USE_POLL).await;
+            if is_used {
+                break;
+            }
+        }
+        FirstContact::update(&core, None);
+    }
+
     /// Starts the gossip task, unless the task is already running.
     pub(crate) fn ensure_started(self: &Arc<Self>, core: &Arc<Core>) {
         if !self.is_started.swap(true, Ordering::AcqRel) {
@@ -517,3 +541,7 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 const HEDGE_DELAY: Duration = Duration::from_millis(200);
 /// The delay before retrying a request to members.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// How long after joining a node fetches the entries for its first tells, and how often it checks
+/// whether it has any.
+const FIRST_USE_WAIT: Duration = Duration::from_secs(1);
+const FIRST_USE_POLL: Duration = Duration::from_millis(20);

@@ -47,8 +47,8 @@ struct Buffer {
 
 enum Consumer {
     /// No pull has arrived yet. A caller that has timed out, or did not expect a stream, never
-    /// pulls.
-    Expected { until: Instant },
+    /// pulls. The time limit begins when the reply is sent, which may wait for a commit.
+    Expected { until: Option<Instant> },
     /// The node that sent the latest pull.
     On(Arc<Peer>),
 }
@@ -62,8 +62,6 @@ struct Usage {
 impl Producer {
     pub(super) fn new(asker: &ReplyTo) -> Self {
         let caller = asker.caller().clone();
-        let latest = now() + FIRST_PULL_TIMEOUT;
-        let until = asker.expires_at().map_or(latest, |at| latest.min(at + FIRST_PULL_GRACE));
         let buffer = Buffer {
             max_batch: caller.peer.max_message().saturating_sub(BATCH_OVERHEAD),
             caller: Some(caller),
@@ -74,13 +72,21 @@ impl Producer {
             usage: Usage::default(),
             end: None,
             waiting: None,
-            consumer: Consumer::Expected { until },
+            consumer: Consumer::Expected { until: None },
             last_heard: now(),
         };
         Self {
             buffer: Mutex::new(buffer),
             capacity_freed: Notify::new(),
             closed: CancellationToken::new(),
+        }
+    }
+
+    /// Starts the time limit for the first pull. `expires_at` is the deadline of the ask.
+    pub(super) fn expect_pull(&self, expires_at: Option<Instant>) {
+        if let Consumer::Expected { until } = &mut self.buffer.lock().consumer {
+            let latest = now() + FIRST_PULL_TIMEOUT;
+            *until = Some(expires_at.map_or(latest, |at| latest.min(at + FIRST_PULL_GRACE)));
         }
     }
 
@@ -161,7 +167,8 @@ impl Producer {
         }
         match &buffer.consumer {
             Consumer::Expected { until } => {
-                now() < *until && !buffer.caller.as_ref().is_some_and(Caller::has_cancelled)
+                until.is_none_or(|until| now() < until)
+                    && !buffer.caller.as_ref().is_some_and(Caller::has_cancelled)
             }
             Consumer::On(peer) => {
                 silence < IDLE_TIMEOUT && !peer.has_been_disconnected_for(RECONNECT_TIMEOUT)

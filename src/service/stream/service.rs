@@ -61,7 +61,19 @@ pub(super) fn open(core: &Core, asker: ReplyTo) -> Result<Arc<Producer>, ReplyEr
         core.tasks.spawn(async move { _ = closing.run_until_cancelled(guard.run()).await });
     }
     let opened = StreamOpened { address: core.address().clone(), id };
+    let expires_at = asker.expires_at();
+    #[cfg(feature = "entities")]
+    let turn = asker.awaited_turn();
     asker.reply(&opened).inspect_err(|_| streams.close(id))?;
+    #[cfg(feature = "entities")]
+    if let Some(turn) = turn {
+        turn.stage(move |outcome| match outcome {
+            Ok(()) => streams.get(id).iter().for_each(|producer| producer.expect_pull(expires_at)),
+            Err(_) => streams.close(id),
+        });
+        return Ok(producer);
+    }
+    producer.expect_pull(expires_at);
     Ok(producer)
 }
 

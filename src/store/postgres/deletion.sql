@@ -1,7 +1,8 @@
 -- The migration `deletion`: journal deletion. The row of a deleted journal stays, with the format
 -- `tellwire:deleted`, which released nodes take for an unknown message type.
 
--- Marks a journal as deleted, and removes a bounded number of its rows. Returns their count.
+-- Marks a journal as deleted, and removes a bounded number of its rows. Returns their count, or
+-- NULL if the journal never had a record. The name of such a journal stays free.
 CREATE OR REPLACE FUNCTION tellwire.delete_3(of_name text) RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
     of_journal integer;
@@ -9,9 +10,10 @@ DECLARE
     count bigint;
 BEGIN
     PERFORM tellwire.careful_2('2s');
-    IF NOT EXISTS (SELECT FROM tellwire.journals it WHERE it.name = of_name) THEN
-        PERFORM tellwire.advance_ids_2();
-        INSERT INTO tellwire.journals (name) VALUES (of_name) ON CONFLICT (name) DO NOTHING;
+    IF NOT EXISTS (SELECT FROM tellwire.journals it WHERE it.name = of_name
+        AND (it.format = 'tellwire:deleted'
+            OR (SELECT 1 FROM tellwire.records r WHERE r.journal = it.id LIMIT 1) = 1)) THEN
+        RETURN NULL;
     END IF;
     -- The update locks out appends, and makes a retry wait for the standby: see `again_2`.
     UPDATE tellwire.journals it SET format = 'tellwire:deleted' WHERE it.name = of_name

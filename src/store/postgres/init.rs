@@ -3,6 +3,7 @@
 use tokio_postgres::Row;
 
 use super::link::{Arg, Failure, Link};
+use super::migrations::LOCK_TIMEOUT;
 use super::reads::unescape;
 use super::target::Target;
 use crate::store::{StoreError, slot_of};
@@ -53,7 +54,9 @@ impl Target {
     /// Upgrades the tables from version 1 to the current version in a single transaction. After a
     /// failure, closing the connection rolls the transaction back.
     async fn upgrade_from_v1(&self, link: &Link) -> Result<(), Failure> {
-        link.execute(self, BEGIN_UPGRADE).await?;
+        let begin =
+            format!("{BEGIN_UPGRADE}; SET LOCAL lock_timeout = '{LOCK_TIMEOUT}'; {LOCK_ENTITIES}");
+        self.change_schema(link, "version 2", &begin).await?;
         if !link.rows(self, ABOUT, &[]).await?.iter().any(is_first_version) {
             return link.execute(self, "COMMIT").await;
         }
@@ -146,7 +149,7 @@ const SETTINGS: &str = "SELECT current_setting('server_version_num')::int4, \
     current_setting('server_encoding')";
 /// Checks whether the tables exist. The query fails for a user without access to the schema.
 const TABLES_EXIST: &str = "SELECT to_regclass('tellwire.about') IS NOT NULL";
-pub(super) const ABOUT: &str = "SELECT name, value FROM tellwire.about";
+const ABOUT: &str = "SELECT name, value FROM tellwire.about";
 /// Creates the tables in a single atomic statement. The advisory lock ensures that only one node
 /// creates the tables if several nodes connect concurrently.
 const CREATE_TABLES: &str = concat!(
@@ -160,10 +163,11 @@ const CREATE_TABLES: &str = concat!(
 );
 /// The current schema version.
 const VERSION: u32 = 2;
-/// Starts the upgrade transaction. The table lock waits for entity writes in progress to finish.
-const BEGIN_UPGRADE: &str = "BEGIN; \
-    SELECT pg_advisory_xact_lock(hashtextextended('tellwire tables', 0)); \
-    LOCK TABLE tellwire.entities IN ACCESS EXCLUSIVE MODE";
+const BEGIN_UPGRADE: &str =
+    "BEGIN; SELECT pg_advisory_xact_lock(hashtextextended('tellwire tables', 0))";
+/// Waits for entity writes in progress to finish.
+const LOCK_ENTITIES: &str =
+    "LOCK TABLE tellwire.entities IN ACCESS EXCLUSIVE MODE; SET LOCAL lock_timeout = 0";
 const NEXT_ENTITY_KEYS: &str = "SELECT kind, key FROM tellwire.entities WHERE (kind, key) > ($1, \
     $2) ORDER BY kind, key LIMIT 5000";
 const SET_SLOTS: &str = "UPDATE tellwire.entities it SET slot = new.slot \

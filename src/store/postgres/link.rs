@@ -29,6 +29,8 @@ pub(super) enum Failure {
     Transient(String),
     /// Like [`Self::Transient`], because the response was not complete within this time.
     TimedOut(Duration),
+    /// The call has waited too long for a lock, and was rolled back.
+    Locked(String),
     /// The server has rejected the call, and would reject a retry.
     Refused(String),
     /// Like [`Self::Refused`], because the user lacks a privilege that other calls may not need.
@@ -76,7 +78,9 @@ fn classify(code: &SqlState, reason: String) -> Failure {
     // The SQLSTATE classes for connections, transaction state, conflicts, resources, locks and
     // operator intervention.
     let transient = ["08", "25", "40", "53", "55", "57"];
-    if transient.iter().any(|class| code.code().starts_with(class)) {
+    if *code == SqlState::LOCK_NOT_AVAILABLE {
+        Failure::Locked(reason)
+    } else if transient.iter().any(|class| code.code().starts_with(class)) {
         Failure::Transient(reason)
     } else if *code == SqlState::INSUFFICIENT_PRIVILEGE {
         Failure::Denied(reason)
@@ -214,14 +218,15 @@ impl Drop for Link {
 impl Failure {
     /// Returns whether a retry of the same call may succeed.
     pub(super) fn is_transient(&self) -> bool {
-        matches!(self, Self::Transient(_) | Self::TimedOut(_))
+        matches!(self, Self::Transient(_) | Self::TimedOut(_) | Self::Locked(_))
     }
 
     pub(super) fn reason(&self) -> String {
         match self {
-            Self::Transient(reason) | Self::Refused(reason) | Self::Denied(reason) => {
-                reason.clone()
-            }
+            Self::Transient(reason)
+            | Self::Locked(reason)
+            | Self::Refused(reason)
+            | Self::Denied(reason) => reason.clone(),
             Self::TimedOut(limit) => format!("no response within {limit:?}"),
         }
     }

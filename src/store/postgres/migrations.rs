@@ -4,7 +4,11 @@
 //! nodes must be able to restart during a rolling upgrade. Therefore `version` stays at 2, and each
 //! migration records its revision in a separate row.
 
-use super::init::ABOUT;
+use std::time::{Duration, Instant};
+
+use tokio::time::sleep;
+
+use super::OUTAGE_TIMEOUT;
 use super::link::{Failure, Link};
 use super::target::Target;
 
@@ -19,33 +23,91 @@ struct Migration {
     /// statements must be idempotent, because restoring an older dump removes the marker but not
     /// the created objects.
     sql: &'static str,
+    /// An SQL condition that holds if the migration's objects exist. Logical replication copies
+    /// the marker, but no objects.
+    is_present: &'static str,
 }
 
 /// All migrations, in the order in which they are applied.
 const MIGRATIONS: &[Migration] = &[
-    Migration { marker: "schema_hashes", revision: 1, sql: include_str!("schema_hashes.sql") },
-    Migration { marker: "safe_writes", revision: 1, sql: include_str!("safe_writes.sql") },
-    Migration { marker: "pending", revision: 1, sql: include_str!("pending.sql") },
-    Migration { marker: "deletion", revision: 1, sql: include_str!("deletion.sql") },
-    Migration { marker: "writes", revision: 1, sql: include_str!("writes.sql") },
+    Migration {
+        marker: "schema_hashes",
+        revision: 1,
+        sql: include_str!("schema_hashes.sql"),
+        is_present: "to_regclass('tellwire.formats_label_key') IS NOT NULL",
+    },
+    Migration {
+        marker: "safe_writes",
+        revision: 1,
+        sql: include_str!("safe_writes.sql"),
+        is_present: "to_regproc('tellwire.version_2') IS NOT NULL",
+    },
+    Migration {
+        marker: "pending",
+        revision: 2,
+        sql: include_str!("pending.sql"),
+        is_present: "to_regclass('tellwire.pending') IS NOT NULL \
+            AND to_regproc('tellwire.due_rows_4') IS NOT NULL",
+    },
+    Migration {
+        marker: "deletion",
+        revision: 2,
+        sql: include_str!("deletion.sql"),
+        is_present: "to_regproc('tellwire.delete_3') IS NOT NULL \
+            AND to_regproc('tellwire.refuse_deleted_3') IS NOT NULL \
+            AND EXISTS (SELECT FROM pg_proc WHERE oid = to_regproc('tellwire.delete_3') \
+                AND strpos(prosrc, 'RETURN NULL') > 0)",
+    },
+    Migration {
+        marker: "writes",
+        revision: 2,
+        sql: include_str!("writes.sql"),
+        is_present: "to_regproc('tellwire.write_4') IS NOT NULL",
+    },
 ];
 
 impl Target {
-    /// Applies the migrations that the database lacks. No special privilege is needed if the
-    /// database is up to date.
+    /// Applies the migrations that the database lacks, and advances a stale sequence. No special
+    /// privilege is needed if the database is up to date.
     pub(super) async fn migrate(&self, link: &Link) -> Result<(), Failure> {
-        let metadata = link.rows(self, ABOUT, &[]).await?;
-        for migration in MIGRATIONS {
-            let marker = metadata.iter().find(|row| row.get::<_, &str>(0) == migration.marker);
-            let applied = marker.and_then(|row| row.get::<_, &str>(1).parse::<u32>().ok());
-            if applied < Some(migration.revision) {
-                self.check_may_migrate(link).await?;
-                link.execute(self, &migration.statement()).await?;
+        let conditions = Vec::from_iter(MIGRATIONS.iter().map(Migration::is_applied));
+        let rows = link.rows(self, &format!("SELECT {}", conditions.join(", ")), &[]).await?;
+        for (column, migration) in MIGRATIONS.iter().enumerate() {
+            if !rows.first().is_some_and(|row| row.get(column)) {
                 let Migration { marker, revision, .. } = migration;
+                self.check_may_migrate(link).await?;
+                self.change_schema(link, marker, &migration.statement()).await?;
                 tracing::debug!(store = self.name, marker, revision, "database migrated");
             }
         }
-        Ok(())
+        link.rows(self, CHECK_IDS, &[]).await.map(drop)
+    }
+
+    /// Executes statements that have a short lock timeout, and retries while they time out. All
+    /// queries of running nodes wait behind a statement that waits for a table lock.
+    pub(super) async fn change_schema(
+        &self,
+        link: &Link,
+        migration: &str,
+        sql: &str,
+    ) -> Result<(), Failure> {
+        let deadline = Instant::now() + OUTAGE_TIMEOUT;
+        loop {
+            match link.execute(self, sql).await {
+                // The statements may have opened a transaction.
+                Err(Failure::Locked(_)) => link.execute(self, "ROLLBACK").await?,
+                result => return result,
+            }
+            if Instant::now() >= deadline {
+                let blocker = link.rows(self, OLDEST_LOCK_HOLDER, &[]).await?;
+                let blocker = blocker.first().map_or("another session", |row| row.get(0));
+                return Err(Failure::Locked(format!(
+                    "the migration `{migration}` got no lock within {OUTAGE_TIMEOUT:?}, because \
+                     {blocker} uses the schema `tellwire`; connect again when it has finished"
+                )));
+            }
+            sleep(RETRY_DELAY).await;
+        }
     }
 
     async fn check_may_migrate(&self, link: &Link) -> Result<(), Failure> {
@@ -53,28 +115,41 @@ impl Target {
         let Some(row) = rows.first() else { return Ok(()) };
         let user: &str = row.get(0);
         let owner: &str = row.get(1);
+        let grant = match (row.get(2), row.get(3)) {
+            (true, _) => format!("GRANT CREATE ON SCHEMA tellwire TO {owner}"),
+            (false, true) => format!("GRANT {owner} TO {user} WITH SET TRUE"),
+            (false, false) => format!("GRANT {owner} TO {user}"),
+        };
         Err(Failure::Refused(format!(
             "the schema `tellwire` needs a migration, which requires ownership of its objects and \
-             the `CREATE` privilege on it; connect once as their owner `{owner}`, or run \
-             `GRANT {owner} TO {user}`"
+             the `CREATE` privilege on it; connect once as their owner `{owner}`, or run `{grant}`"
         )))
     }
 }
 
 impl Migration {
+    /// Returns an SQL condition that holds if the database has this migration or a later revision.
+    fn is_applied(&self) -> String {
+        let Self { marker, revision, is_present, .. } = self;
+        format!(
+            "EXISTS (SELECT FROM tellwire.about WHERE CASE WHEN name = '{marker}' \
+             THEN value::bigint >= {revision} END) AND {is_present}"
+        )
+    }
+
     /// Returns the migration as a single statement, which is atomic even through a pooler. The
     /// statement takes the same advisory lock as the creation of the tables.
     fn statement(&self) -> String {
-        let Self { marker, revision, sql } = self;
+        let Self { marker, revision, sql, .. } = self;
+        let is_applied = self.is_applied();
         format!(
             "DO $migrate$ DECLARE template pg_proc; grantee text; BEGIN
             PERFORM pg_advisory_xact_lock(hashtextextended('tellwire tables', 0));
-            IF EXISTS (SELECT FROM tellwire.about WHERE name = '{marker}'
-                AND CASE WHEN name = '{marker}' THEN value::bigint >= {revision} END) THEN
+            IF {is_applied} THEN
                 RETURN;
             END IF;
             SELECT * INTO template FROM pg_proc WHERE oid = 'tellwire.careful_2'::regproc;
-            PERFORM set_config('lock_timeout', '5s', true),
+            PERFORM set_config('lock_timeout', '{LOCK_TIMEOUT}', true),
                 set_config('role', pg_get_userbyid(template.proowner), true);
             {sql}
             -- A role that could call the existing functions can call the new ones.
@@ -91,8 +166,24 @@ impl Migration {
     }
 }
 
-/// A query that returns the current role and the owner, unless the current role may migrate.
-const UNPRIVILEGED: &str = "SELECT quote_ident(current_user), proowner::regrole::text FROM pg_proc \
+/// A query that returns a row unless the current role may migrate: the role, the owner, whether the
+/// role may act as the owner, and whether the server has the option `SET` for memberships.
+///
+/// Since PostgreSQL 16, the creator of a role is its member, but may not act as the role.
+const UNPRIVILEGED: &str = "SELECT quote_ident(current_user), proowner::regrole::text, may_act, \
+    has_set FROM pg_proc, (SELECT current_setting('server_version_num')::int >= 160000) v (has_set), \
+    pg_has_role(proowner, CASE WHEN has_set THEN 'SET' ELSE 'MEMBER' END) may_act \
     WHERE oid = 'tellwire.careful_2'::regproc \
-    AND NOT (pg_has_role(proowner, 'MEMBER') AND has_schema_privilege(proowner, 'tellwire', \
-    'CREATE'))";
+    AND NOT (may_act AND has_schema_privilege(proowner, 'tellwire', 'CREATE'))";
+const CHECK_IDS: &str = "SELECT tellwire.check_ids_4()";
+/// A query that describes the session which has held a lock in the schema for longest.
+const OLDEST_LOCK_HOLDER: &str = "SELECT format('the session %s (%s)', l.pid, \
+    coalesce(nullif(a.application_name, ''), 'unnamed')) \
+    FROM pg_locks l JOIN pg_class c ON c.oid = l.relation JOIN pg_stat_activity a USING (pid) \
+    WHERE c.relnamespace = 'tellwire'::regnamespace AND l.granted AND l.pid <> pg_backend_pid() \
+    AND a.datname = current_database() \
+    ORDER BY a.application_name = 'tellwire', a.xact_start LIMIT 1";
+/// How long a migration may wait for a lock, and thereby stall the running nodes.
+pub(super) const LOCK_TIMEOUT: &str = "200ms";
+/// The time between two attempts of a migration, in which the running nodes work undisturbed.
+const RETRY_DELAY: Duration = Duration::from_secs(1);

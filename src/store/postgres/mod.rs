@@ -2,7 +2,7 @@
 //! node.
 //!
 //! ```text
-//! writes ─▶ Writer ─ one call of `write_3`, in one transaction ─▶ database (writes.sql)
+//! writes ─▶ Writer ─ one call of `write_4`, in one transaction ─▶ database (writes.sql)
 //! reads  ─▶ two read connections ◀───────────────────────────────────┤
 //!           polling for writes by other nodes ◀──────────────────────┘
 //! ```
@@ -32,6 +32,7 @@ mod reads;
 mod retention;
 mod sync;
 mod target;
+mod write_queue;
 mod writer;
 
 use std::fmt;

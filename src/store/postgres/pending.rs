@@ -1,5 +1,6 @@
 //! Reads of [stored messages](crate::store::pending). `pending.sql` defines the table.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use tokio_postgres::Row;
@@ -10,18 +11,36 @@ use super::entities::{Queue, Request};
 use super::link::{Arg, number};
 use super::reads::unescape;
 use crate::store::pending::{
-    DueKey, DueRows, DueScan, MAX_ROW_BYTES, MAX_ROWS, PendingRow, RowStatus, Timed,
+    Attributes, DueKey, DueKeys, DueRows, DueScan, Horizon, MAX_ROW_BYTES, MAX_ROWS, PendingRow,
+    RowStatus, Timed,
 };
 
 /// A request for the due rows of an entity.
 pub(super) struct ReadDue {
     pub(super) kind: Arc<str>,
     pub(super) key: Arc<str>,
+    pub(super) posts_after: u64,
+}
+
+/// The response to a scan.
+pub(super) struct Scanned {
+    server_time: u64,
+    keys: Vec<DueKey>,
+    last_id: u64,
+    /// The numbers of the transactions that may have been unfinished when the scan began.
+    running: Range<u64>,
+}
+
+impl Scanned {
+    pub(super) fn with_horizon(self, previous: Horizon) -> Timed<DueKeys> {
+        let horizon = previous.advance(self.last_id, self.running);
+        Timed { value: DueKeys { keys: self.keys, horizon }, server_time: Some(self.server_time) }
+    }
 }
 
 impl Request for DueScan {
-    type Response = Timed<Vec<DueKey>>;
-    const SQL: &str = "SELECT * FROM tellwire.due_keys_3($1, $2, $3, $4, $5)";
+    type Response = Scanned;
+    const SQL: &str = "SELECT * FROM tellwire.due_keys_4($1, $2, $3, $4, $5, $6, $7)";
     const MAX_BATCH: usize = 1;
 
     fn queue(backend: &PostgresBackend) -> &Queue<Self> {
@@ -30,10 +49,13 @@ impl Request for DueScan {
 
     fn args(batch: &[&Self]) -> Vec<Arg> {
         let args = |scan: &&Self| {
+            let ranges = || scan.ranges.iter();
             [
                 Arg::text(escape(&scan.kind)),
-                Arg::numbers(scan.ranges.iter().map(|slots| (*slots.start()).into()).collect()),
-                Arg::numbers(scan.ranges.iter().map(|slots| (*slots.end()).into()).collect()),
+                Arg::numbers(ranges().map(|range| (*range.slots.start()).into()).collect()),
+                Arg::numbers(ranges().map(|range| (*range.slots.end()).into()).collect()),
+                Arg::maybe_numbers(ranges().map(|range| range.posts_after).collect()),
+                Arg::flags(ranges().map(|range| range.reads_timed).collect()),
                 Arg::count(scan.limit),
                 Arg::texts(scan.except.iter().map(|key| escape(key)).collect()),
             ]
@@ -43,14 +65,19 @@ impl Request for DueScan {
 
     fn parse_row(row: &Row) -> Self::Response {
         let keys = array::<&str>(row, 1).map(|key| unescape(key).into());
-        let found = keys.zip(numbers(row, 2)).map(|(key, due)| DueKey { key, due });
-        Timed { value: found.collect(), server_time: Some(number(row, 0)) }
+        let rows = keys.zip(numbers(row, 2)).zip(numbers(row, 3));
+        Scanned {
+            server_time: number(row, 0),
+            keys: rows.map(|((key, due), id)| DueKey { key, due, id }).collect(),
+            last_id: number(row, 4),
+            running: number(row, 5)..number(row, 6),
+        }
     }
 }
 
 impl Request for ReadDue {
     type Response = Timed<DueRows>;
-    const SQL: &str = "SELECT * FROM tellwire.due_rows_3($1, $2, $3, $4, $5)";
+    const SQL: &str = "SELECT * FROM tellwire.due_rows_4($1, $2, $3, $4, $5, $6)";
     const MAX_BATCH: usize = 1_024;
 
     fn queue(backend: &PostgresBackend) -> &Queue<Self> {
@@ -61,6 +88,7 @@ impl Request for ReadDue {
         vec![
             Arg::texts(batch.iter().map(|read| escape(&read.kind)).collect()),
             Arg::texts(batch.iter().map(|read| escape(&read.key)).collect()),
+            Arg::numbers(batch.iter().map(|read| read.posts_after).collect()),
             Arg::count(MAX_ROWS),
             Arg::count(MAX_ROW_BYTES),
             Arg::count(MAX_RESULT_BYTES),
@@ -74,7 +102,7 @@ impl Request for ReadDue {
     }
 }
 
-/// Parses the arrays that `due_rows_3` returns, each of which has one element per row.
+/// Parses the arrays that `due_rows_4` returns, each of which has one element per row.
 fn parse_rows(row: &Row) -> Option<Vec<PendingRow>> {
     let counter = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
     let mut names = array::<Option<&str>>(row, 3);
@@ -87,6 +115,8 @@ fn parse_rows(row: &Row) -> Option<Vec<PendingRow>> {
     let mut formats = array::<&str>(row, 10);
     let mut messages = array::<Vec<u8>>(row, 11);
     let parse = |id| {
+        let format = unescape(formats.next()?);
+        let (format, attributes) = Attributes::split(&format);
         Some(PendingRow {
             id,
             name: names.next()?.map(|name| unescape(name).into()),
@@ -98,8 +128,9 @@ fn parse_rows(row: &Row) -> Option<Vec<PendingRow>> {
                 error: errors.next()?.map(unescape),
             },
             recurrence: recurrences.next()?.map(unescape),
-            format: unescape(formats.next()?),
+            format: format.to_owned(),
             message: messages.next()?,
+            attributes,
         })
     };
     numbers(row, 2).map(parse).collect()

@@ -3,7 +3,8 @@
 
 -- Restoring an older dump removes the marker of this migration, but may leave the table behind. Its
 -- rows belong to the states that the restore has replaced, and must not be delivered.
-IF NOT EXISTS (SELECT FROM tellwire.about WHERE name = 'pending') THEN
+IF NOT EXISTS (SELECT FROM tellwire.about WHERE name = 'pending')
+    OR to_regclass('tellwire.pending') IS NULL THEN
     DROP TABLE IF EXISTS tellwire.pending;
     -- Times are in milliseconds since the Unix epoch.
     CREATE TABLE tellwire.pending (
@@ -46,7 +47,7 @@ BEGIN
 END;
 
 -- Moves an unused sequence past the IDs of existing rows, as `advance_ids_2` does for journals.
--- Finding the highest ID reads the whole table, so a sequence that is in use is trusted.
+-- Finding the highest ID reads the whole table, so `check_ids_4` covers a sequence that is in use.
 CREATE OR REPLACE FUNCTION tellwire.advance_ids_3() RETURNS void LANGUAGE plpgsql
 SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -59,33 +60,90 @@ BEGIN
     END IF;
 END $$;
 
--- Returns the server's time, and the first `most` new posts and the first `most` timed rows in each
--- range of slots. Each range lies within one bucket. The settings are explained in `careful_2`.
-CREATE OR REPLACE FUNCTION tellwire.due_keys_3(
-    of_kind text, firsts bigint[], lasts bigint[], most bigint, skipped text[],
-    OUT present bigint, OUT keys text[], OUT dues bigint[]
+-- Returns the last ID that was assigned. Runs as its owner, like `advance_ids_3`.
+CREATE OR REPLACE FUNCTION tellwire.last_id_4() RETURNS bigint LANGUAGE sql
+SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+    SELECT coalesce(pg_sequence_last_value(pg_get_serial_sequence('tellwire.pending', 'id')), 0)
+$$;
+
+-- Moves a stale sequence past the IDs that matter: those of new posts, which would otherwise be
+-- overtaken, and those of parked rows, by which operators name them. Called for each new store
+-- and after each reconnection of its writer.
+CREATE OR REPLACE FUNCTION tellwire.check_ids_4() RETURNS void LANGUAGE plpgsql
+SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off
+SET enable_bitmapscan = off SET enable_sort = off SET jit = off AS $$
+DECLARE
+    of_kind text COLLATE "C" := '';
+    highest bigint;
+BEGIN
+    LOOP
+        SELECT it.kind INTO of_kind FROM tellwire.pending it WHERE it.kind > of_kind
+            ORDER BY it.kind LIMIT 1;
+        EXIT WHEN NOT FOUND;
+        SELECT greatest(highest, max(entry.id)) INTO highest
+            FROM generate_series(0, 1023) buckets (bucket),
+                (VALUES (0), (9223372036854775807)) times (due),
+                LATERAL (SELECT it.id FROM tellwire.pending it WHERE it.kind = of_kind
+                    AND it.bucket = buckets.bucket AND it.due = times.due
+                    ORDER BY it.id DESC LIMIT 1) entry;
+    END LOOP;
+    IF highest > tellwire.last_id_4() THEN
+        PERFORM pg_advisory_xact_lock(hashtextextended('tellwire pending ids', 0));
+        PERFORM setval(pg_get_serial_sequence('tellwire.pending', 'id'),
+            greatest((SELECT max(id) FROM tellwire.pending), tellwire.last_id_4()));
+    END IF;
+END $$;
+
+-- Returns the server's time, and for each range of slots the first `most` new posts after the ID
+-- in `afters`, and the first `most` timed rows. Each range lies within one bucket. Every row up to
+-- `last_id` belongs to a transaction before `next_xid`, and all transactions before `oldest_xid`
+-- have ended. The settings are explained in `careful_2`.
+CREATE OR REPLACE FUNCTION tellwire.due_keys_4(
+    of_kind text, firsts bigint[], lasts bigint[], afters bigint[], timed boolean[], most bigint,
+    skipped text[], OUT present bigint, OUT keys text[], OUT dues bigint[], OUT ids bigint[],
+    OUT last_id bigint, OUT oldest_xid bigint, OUT next_xid bigint
 ) LANGUAGE plpgsql SET plan_cache_mode = force_generic_plan SET enable_seqscan = off
 SET enable_bitmapscan = off SET enable_sort = off SET jit = off AS $$
 BEGIN
     present := tellwire.now_2() / 1000;
-    IF NOT EXISTS (SELECT FROM tellwire.pending it WHERE it.kind = of_kind) THEN
-        RETURN;
+    last_id := tellwire.last_id_4();
+    -- `age` gives the distance to the next transaction number, without assigning one.
+    SELECT oldest::text::bigint, oldest::text::bigint + age(oldest::xid) INTO oldest_xid, next_xid
+        FROM pg_snapshot_xmin(pg_current_snapshot()) oldest;
+    -- The shortcut for an idle kind starts at its dead rows, which a scan of few ranges avoids.
+    IF cardinality(firsts) > 16 THEN
+        PERFORM FROM tellwire.pending it WHERE it.kind = of_kind LIMIT 1;
+        IF NOT FOUND THEN
+            RETURN;
+        END IF;
     END IF;
-    SELECT array_agg(entry.key), array_agg(entry.due) INTO keys, dues
-        FROM unnest(firsts, lasts) slots (first, last),
-            (VALUES (0, 0), (1, 9223372036854775806)) times (first, last),
-            LATERAL (SELECT it.key, it.due FROM tellwire.pending it
+    SELECT array_agg(entry.key), array_agg(entry.due), array_agg(entry.id) INTO keys, dues, ids
+        FROM unnest(firsts, lasts, afters, timed) slots (first, last, after, timed),
+            LATERAL (SELECT slots.after, 0 WHERE slots.after IS NOT NULL UNION ALL
+                SELECT 9223372036854775807, 9223372036854775806 WHERE slots.timed) list (after, due),
+            LATERAL (SELECT it.key, it.due, it.id FROM tellwire.pending it
                 WHERE it.kind = of_kind AND it.bucket = slots.first >> 6
-                    AND it.due BETWEEN times.first AND times.last
+                    AND (it.due, it.id) > (0, list.after) AND it.due <= list.due
                     AND it.slot BETWEEN slots.first AND slots.last
                     AND it.key NOT IN (SELECT unnest(skipped))
                 ORDER BY it.due, it.id LIMIT most) entry;
 END $$;
 
+-- Like `due_keys_4`, for nodes of an earlier release.
+CREATE OR REPLACE FUNCTION tellwire.due_keys_3(
+    of_kind text, firsts bigint[], lasts bigint[], most bigint, skipped text[],
+    OUT present bigint, OUT keys text[], OUT dues bigint[]
+) LANGUAGE sql AS $$
+    SELECT present, keys, dues FROM tellwire.due_keys_4(of_kind, firsts, lasts,
+        array_fill(0::bigint, ARRAY[cardinality(firsts)]),
+        array_fill(true, ARRAY[cardinality(firsts)]), most, skipped)
+$$;
+
 -- Returns one row for each entity, with the content of `DueRows` in `store/pending.rs` as arrays.
--- Omits the last entities once the result holds `all_bytes`.
-CREATE OR REPLACE FUNCTION tellwire.due_rows_3(
-    kinds text[], keys text[], most bigint, most_bytes bigint, all_bytes bigint
+-- Skips the new posts up to the ID in `afters`. Omits the last entities once the result holds
+-- `all_bytes`.
+CREATE OR REPLACE FUNCTION tellwire.due_rows_4(
+    kinds text[], keys text[], afters bigint[], most bigint, most_bytes bigint, all_bytes bigint
 ) RETURNS TABLE (
     present bigint, next_due bigint, ids bigint[], names text[], dues bigint[], times bigint[],
     attempts bigint[], takeovers bigint[], errors text[], recurrences text[], formats text[],
@@ -96,7 +154,7 @@ DECLARE
     entry tellwire.pending;
     count bigint;
     bytes bigint;
-    -- The due time from which to read on, or NULL once the entity is complete.
+    -- The ID of the new post after which to read on, or NULL once the entity is complete.
     start bigint;
     is_timed boolean;
 BEGIN
@@ -105,21 +163,21 @@ BEGIN
         next_due := NULL; ids := NULL; names := NULL; dues := NULL; times := NULL;
         attempts := NULL; takeovers := NULL; errors := NULL; recurrences := NULL;
         formats := NULL; messages := NULL;
-        start := 0;
+        start := afters[place];
         -- One pass reads both lists. A second pass skips the new posts that did not fit.
         WHILE start IS NOT NULL LOOP
-            count := 0; bytes := 0; is_timed := start > 0;
+            count := 0; bytes := 0; is_timed := false;
             <<pass>> BEGIN
                 FOR entry IN SELECT * FROM tellwire.pending it
                     WHERE it.kind = kinds[place] AND it.key = keys[place]
-                        AND it.due BETWEEN start AND 9223372036854775806
+                        AND (it.due, it.id) > (0, start) AND it.due <= 9223372036854775806
                     ORDER BY it.due, it.id LOOP
                     IF entry.due > 0 AND NOT is_timed THEN
                         count := 0; bytes := 0; is_timed := true;
                     END IF;
                     IF count = most OR bytes >= most_bytes OR entry.due > present THEN
                         next_due := least(next_due, entry.due);
-                        start := CASE WHEN NOT is_timed THEN 1 END;
+                        start := CASE WHEN NOT is_timed THEN 9223372036854775807 END;
                         EXIT pass;
                     END IF;
                     count := count + 1;
@@ -139,3 +197,15 @@ BEGIN
         EXIT WHEN all_bytes <= 0;
     END LOOP;
 END $$;
+
+-- Like `due_rows_4`, for nodes of an earlier release.
+CREATE OR REPLACE FUNCTION tellwire.due_rows_3(
+    kinds text[], keys text[], most bigint, most_bytes bigint, all_bytes bigint
+) RETURNS TABLE (
+    present bigint, next_due bigint, ids bigint[], names text[], dues bigint[], times bigint[],
+    attempts bigint[], takeovers bigint[], errors text[], recurrences text[], formats text[],
+    messages bytea[]
+) LANGUAGE sql AS $$
+    SELECT * FROM tellwire.due_rows_4(kinds, keys, array_fill(0::bigint, ARRAY[cardinality(keys)]),
+        most, most_bytes, all_bytes)
+$$;

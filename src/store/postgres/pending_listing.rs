@@ -14,7 +14,7 @@ use super::link::{Arg, number};
 use super::reads::unescape;
 use super::target::QUERY_TIMEOUT;
 use super::writer::closed_error;
-use crate::store::pending::{PARKED, RowStatus, Timed};
+use crate::store::pending::{Attributes, PARKED, RowStatus, Timed};
 use crate::store::pending_listing::{
     Backlog, ListedRow, MAX_COUNTED, MAX_KINDS, MAX_LISTED, Selection,
 };
@@ -37,6 +37,9 @@ impl PostgresBackend {
             Selection::Parked => (PARKED_ROWS, ids(0, MAX_ID)),
             Selection::ParkedWithId(id) if id > MAX_ID => return Ok(Vec::new()),
             Selection::ParkedWithId(id) => (PARKED_ROWS, ids(id, id)),
+            Selection::After(key, due, id) => {
+                (AFTER, vec![Arg::text(escape(&key)), Arg::number(due), Arg::number(id)])
+            }
         };
         let args = [Arg::text(escape(kind)), Arg::count(MAX_LISTED)].into_iter().chain(filter);
         Ok(self.inspect(sql, args.collect()).await?.iter().map(listed).collect())
@@ -91,7 +94,8 @@ fn listed(row: &Row) -> ListedRow {
             takeovers: counter(6),
             error: text(7),
         },
-        format: unescape(row.get(8)),
+        recurrence: text(9),
+        format: Attributes::split(&unescape(row.get(8))).0.to_owned(),
     }
 }
 
@@ -101,17 +105,20 @@ const KINDS: &str = "WITH RECURSIVE kinds (kind) AS (\
         SELECT next.kind FROM kinds, LATERAL (SELECT it.kind FROM tellwire.pending it \
             WHERE it.kind > kinds.kind ORDER BY it.kind LIMIT 1) next) \
     SELECT kind FROM kinds LIMIT $1";
-const OF_ENTITY: &str = "SELECT id, key, name, due, scheduled, attempts, takeovers, error, format \
-    FROM tellwire.pending WHERE kind = $1 AND key = $3 ORDER BY due, id LIMIT $2";
-const PARKED_ROWS: &str = "SELECT entry.* FROM (SELECT probe.key, probe.id \
+const OF_ENTITY: &str = "SELECT id, key, name, due, scheduled, attempts, takeovers, error, format, \
+    recurrence FROM tellwire.pending WHERE kind = $1 AND key = $3 ORDER BY due, id LIMIT $2";
+const AFTER: &str = "SELECT id, key, name, due, scheduled, attempts, takeovers, error, format, \
+    recurrence FROM tellwire.pending WHERE kind = $1 AND (key, due, id) > ($3, $4, $5) \
+    ORDER BY key, due, id LIMIT $2";
+const PARKED_ROWS: &str = "SELECT entry.* FROM (SELECT probe.*, buckets.bucket \
         FROM generate_series(0, 1023) buckets (bucket), \
             LATERAL (SELECT it.key, it.id FROM tellwire.pending it \
                 WHERE it.kind = $1 AND it.bucket = buckets.bucket AND it.due = $3 \
                     AND it.id BETWEEN $4 AND $5 ORDER BY it.id LIMIT $2) probe \
         ORDER BY probe.id LIMIT $2) found, \
-    LATERAL (SELECT id, key, name, due, scheduled, attempts, takeovers, error, format \
+    LATERAL (SELECT id, key, name, due, scheduled, attempts, takeovers, error, format, recurrence \
         FROM tellwire.pending it WHERE it.kind = $1 AND it.key = found.key AND it.due = $3 \
-            AND it.id = found.id LIMIT 1) entry ORDER BY entry.id";
+            AND it.id = found.id AND it.bucket = found.bucket LIMIT 1) entry ORDER BY entry.id";
 /// Returns the server's time, the number of parked rows, and the earliest due time.
 const BACKLOG: &str = "SELECT tellwire.now_2() / 1000, \
     (SELECT count(*) FROM (SELECT FROM generate_series(0, 1023) buckets (bucket), \

@@ -20,7 +20,7 @@ use crate::deterministic::HashMap;
 use crate::lease::Lease;
 use crate::store::backend::{Backend, LogStorage, OffsetStorage, SharedBackend};
 use crate::store::health::Health;
-use crate::store::pending::{DueKey, DueRows, DueScan, Timed};
+use crate::store::pending::{DueKeys, DueRows, DueScan, Timed};
 use crate::store::pending_listing::{Backlog, ListedRow, Selection};
 use crate::store::{
     EncodedState, LaggingFollower, ParkedEntry, ParkedRun, Position, Progress, ReadLimit, Record,
@@ -310,12 +310,18 @@ impl SharedBackend for Arc<PostgresBackend> {
         self.request(ListKeys { kind, slots, after, limit }).await
     }
 
-    async fn due_keys(&self, scan: DueScan) -> Result<Timed<Vec<DueKey>>, StoreError> {
-        self.request(scan).await
+    async fn due_keys(&self, scan: DueScan) -> Result<Timed<DueKeys>, StoreError> {
+        let previous = scan.horizon;
+        Ok(self.request(scan).await?.with_horizon(previous))
     }
 
-    async fn due_rows(&self, kind: Arc<str>, key: Arc<str>) -> Result<Timed<DueRows>, StoreError> {
-        self.request(ReadDue { kind, key }).await
+    async fn due_rows(
+        &self,
+        kind: Arc<str>,
+        key: Arc<str>,
+        posts_after: u64,
+    ) -> Result<Timed<DueRows>, StoreError> {
+        self.request(ReadDue { kind, key, posts_after }).await
     }
 
     async fn pending_kinds(&self) -> Result<Vec<Arc<str>>, StoreError> {
@@ -354,8 +360,9 @@ impl SharedBackend for Arc<PostgresBackend> {
 
     fn delete_chunk(&self, journal: &str) -> Result<u64, StoreError> {
         let rows = self.query("SELECT tellwire.delete_3($1)", vec![Arg::text(escape(journal))])?;
-        self.cache.set_deleted(journal);
-        Ok(rows.first().map_or(0, |row| number(row, 0)))
+        // NULL means that the journal never had a record.
+        let count = rows.first().and_then(|row| row.get::<_, Option<i64>>(0));
+        Ok(count.inspect(|_| self.cache.set_deleted(journal)).map_or(0, i64::unsigned_abs))
     }
 
     fn register_follower(&self, journal: &str, follower: &str) -> Result<u64, StoreError> {
@@ -369,6 +376,22 @@ impl SharedBackend for Arc<PostgresBackend> {
     fn read_confirmed(&self, journal: &str, follower: &str) -> Result<Option<u64>, StoreError> {
         let args = vec![Arg::text(escape(journal)), Arg::text(escape(follower))];
         Ok(self.query(READ_CONFIRMED, args)?.first().map(|row| number(row, 0)))
+    }
+
+    fn insert_follower(
+        &self,
+        journal: &str,
+        follower: &str,
+        number: u64,
+    ) -> Result<(), StoreError> {
+        let args =
+            vec![Arg::text(escape(journal)), Arg::text(escape(follower)), Arg::number(number)];
+        self.query(INSERT_FOLLOWER, args).map(drop)
+    }
+
+    fn read_followers(&self, journal: &str) -> Result<Vec<String>, StoreError> {
+        let rows = self.query(READ_FOLLOWERS, vec![Arg::text(escape(journal))])?;
+        Ok(rows.iter().map(|row| unescape(row.get(0))).collect())
     }
 
     fn last_surviving(&self, journal: &str, up_to: RecordStamp) -> Result<u64, StoreError> {
@@ -464,6 +487,10 @@ const FIRST_FORMAT: &str = "SELECT format FROM tellwire.journals WHERE name = $1
 const FOLLOW: &str = "SELECT tellwire.follow_2($1, $2)";
 const READ_CONFIRMED: &str = "SELECT c.number FROM tellwire.confirmed c \
     JOIN tellwire.journals j ON j.id = c.journal WHERE j.name = $1 AND c.follower = $2";
+const INSERT_FOLLOWER: &str = "INSERT INTO tellwire.confirmed (journal, follower, number) \
+    SELECT id, $2, $3 FROM tellwire.journals WHERE name = $1 ON CONFLICT DO NOTHING";
+const READ_FOLLOWERS: &str = "SELECT c.follower FROM tellwire.confirmed c \
+    JOIN tellwire.journals j ON j.id = c.journal WHERE j.name = $1";
 const LAST_SURVIVING: &str = "SELECT number FROM tellwire.records WHERE journal = (SELECT id FROM \
     tellwire.journals WHERE name = $1) AND number <= $2 AND (time <= $3 OR $3 = 0) \
     ORDER BY number DESC LIMIT 1";

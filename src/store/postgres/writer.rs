@@ -4,7 +4,8 @@
 //! ```text
 //! Write ─▶ queue ─▶ Batch 7 ─▶ call ─┬─ answered: reply to the callers
 //!                      ▲             ├─ no caller is still waiting: abandon the call
-//!                      └─────────────┴─ connection lost: resend, deduplicated by the server
+//!                      ├─────────────┼─ connection lost: resend, deduplicated by the server
+//!                      └─────────────┴─ refused, or a row is locked: split the batch
 //! ```
 //!
 //! An abandoned call may still be in flight, because the operating system sends a closed
@@ -12,24 +13,26 @@
 //! call on the server before sending the next call. Otherwise an old entity state could overwrite a
 //! newer state.
 
-use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TryRecvError;
-use tokio::time::{sleep, timeout, timeout_at};
+use tokio::time::{sleep, sleep_until, timeout, timeout_at};
 
-use super::batch::{Batch, QueuedWrite};
+use super::batch::Batch;
 use super::link::{Arg, Failure};
 use super::pool::Connection;
 use super::target::QUERY_TIMEOUT;
+use super::write_queue::WriteQueue;
 use super::{BACKOFF, OUTAGE_TIMEOUT, PostgresBackend};
 use crate::deterministic::{HashMap, watch};
 use crate::store::backend::JournalCache;
 use crate::store::op::CoalescingKey;
-use crate::store::{Journals, Outcome, StoreError, WRITE_QUEUE_CAPACITY, Write, WriteOp};
+use crate::store::{
+    Journals, Outcome, StoreError, WRITE_QUEUE_CAPACITY, Write, WriteError, WriteOp,
+};
 
 /// The state of the writer task.
 pub(super) struct Writer {
@@ -38,7 +41,7 @@ pub(super) struct Writer {
     /// A counter that increases with each commit.
     commits: watch::Sender<u64>,
     journals: Weak<Journals>,
-    waiting: VecDeque<QueuedWrite>,
+    queue: WriteQueue,
     /// The expected queue length once the callers of the previous batch have submitted their next
     /// writes.
     expected_len: usize,
@@ -72,7 +75,7 @@ impl Writer {
             writes,
             commits,
             journals,
-            waiting: VecDeque::new(),
+            queue: WriteQueue::new(),
             expected_len: 0,
             linger_until: Instant::now(),
             is_open: true,
@@ -89,26 +92,34 @@ impl Writer {
         while self.wait_for_writes().await {
             let deferred: Vec<_> = self.deferred.drain().map(|(_, op)| op).collect();
             if !deferred.is_empty() {
-                self.waiting.push_front((Write { ops: deferred, done: None }, Instant::now()));
+                self.queue
+                    .waiting
+                    .push_front((Write { ops: deferred, done: None }, Instant::now()));
             }
-            let batch = Batch::take(&mut self.waiting);
+            let batch = self.queue.take(Instant::now());
+            if batch.callers.is_empty() {
+                continue;
+            }
             let caller_count = batch.callers.iter().filter(|(caller, _)| caller.is_some()).count();
             let start = Instant::now();
             self.write(batch).await;
             self.linger_until = Instant::now() + start.elapsed().min(MAX_LINGER);
-            self.expected_len = (self.waiting.len() + caller_count).min(MAX_LINGER_WRITES);
+            self.expected_len = (self.queue.waiting.len() + caller_count).min(MAX_LINGER_WRITES);
         }
     }
 
     /// Waits until there is a batch to write. Returns `false` if the write queue is closed and
     /// empty.
     async fn wait_for_writes(&mut self) -> bool {
-        while self.waiting.is_empty() {
+        while self.queue.waiting.is_empty() {
             if !self.is_open {
                 return false;
             }
+            let retry_at = self.queue.next_retry();
             tokio::select! { biased;
                 write = self.writes.recv() => self.enqueue(write),
+                () = sleep_until(retry_at.unwrap_or_else(Instant::now).into()),
+                    if retry_at.is_some() => return true,
                 () = sleep(IDLE_RETRY_INTERVAL), if !self.deferred.is_empty() => return true,
                 () = revoke_until_writable(&self.backend, &self.id, self.abandoned) => {
                     self.abandoned = None;
@@ -119,7 +130,10 @@ impl Writer {
         // Otherwise callers split into two groups that alternate, and each write waits for two
         // calls.
         let deadline = self.linger_until;
-        while self.waiting.len() < self.expected_len && self.is_open && Instant::now() < deadline {
+        while self.queue.waiting.len() < self.expected_len
+            && self.is_open
+            && Instant::now() < deadline
+        {
             let Ok(write) = timeout_at(deadline.into(), self.writes.recv()).await else { break };
             self.enqueue(write);
         }
@@ -129,7 +143,7 @@ impl Writer {
 
     /// Queues the writes that have already been sent.
     fn receive_ready(&mut self) {
-        while self.is_open && self.waiting.len() < WRITE_QUEUE_CAPACITY {
+        while self.is_open && self.queue.waiting.len() < WRITE_QUEUE_CAPACITY {
             match self.writes.try_recv() {
                 Ok(write) => self.enqueue(Some(write)),
                 Err(TryRecvError::Empty) => return,
@@ -163,7 +177,7 @@ impl Writer {
                 .into_iter()
                 .for_each(|done| drop(done.send(Ok(Outcome::Written(0)))));
         }
-        self.waiting.push_back((write, Instant::now()));
+        self.queue.waiting.push_back((write, Instant::now()));
     }
 
     /// Sends a batch, and retries transient failures for as long as any caller is waiting.
@@ -171,30 +185,34 @@ impl Writer {
         self.call_number += 1;
         let names = batch.journals();
         let number = self.call_number;
-        let (sql, args) = batch.take_statement(&self.id, number);
+        let (sql, args) = batch.take_statement(&self.id, number, self.queue.lock_timeout());
         let mut backoff = BACKOFF;
         let mut may_be_committed = false;
         loop {
-            let failure = match self.attempt(&mut batch, &sql, &args).await {
-                Ok(outcomes) => {
-                    self.backend.record_write(None);
-                    let (write_outcomes, lasts) = batch.assign_numbers(&outcomes);
-                    self.backend.cache.advance_lasts(&names, &lasts);
-                    self.wake_tails(&names);
-                    self.commits.send_modify(|count| *count += 1);
-                    return batch.reply(&write_outcomes);
-                }
-                Err(failure) => failure,
+            let (failure, was_sent) = match self.ready_connection(&mut batch).await {
+                Ok(link) => match self.attempt(&mut batch, link, &sql, &args).await {
+                    Ok(outcomes) => return self.succeed(batch, &names, &outcomes),
+                    Err(failure) => (failure, true),
+                },
+                Err(failure) => (failure, false),
             };
+            let is_refused = !failure.is_transient();
+            let is_locked = matches!(failure, Failure::Locked(_));
+            let is_rolled_back = was_sent && !may_be_committed && (is_refused || is_locked);
+            if is_rolled_back && batch.callers.len() > 1 {
+                return self.queue.split(batch);
+            } else if is_rolled_back && is_locked && self.queue.blocked_len() < MAX_BLOCKED {
+                return self.block(batch, &failure);
+            }
             let error = self.backend.target.error(failure.reason());
             self.backend.record_write(Some(&failure));
-            let is_refused = !failure.is_transient();
             if is_refused {
                 let backend = Arc::clone(&self.backend);
                 self.drive(&mut batch, backend.find_deleted(&names)).await;
             }
             may_be_committed |= !is_refused;
             let error = if may_be_committed { in_doubt(error) } else { error };
+            let error = WriteError { error, is_rejected: is_refused && is_rolled_back };
             let now = Instant::now();
             let cutoff = if is_refused { Some(now) } else { now.checked_sub(OUTAGE_TIMEOUT) };
             let is_awaited = cutoff.is_none_or(|cutoff| batch.fail_expired(cutoff, &error));
@@ -206,9 +224,33 @@ impl Writer {
             if !should_retry || !batch.is_awaited() {
                 // If an earlier call is still to be revoked, this batch was never sent.
                 self.abandoned.get_or_insert(number);
-                return self.defer_best_effort(batch, is_refused);
+                self.queue.finished();
+                return self.defer_best_effort(&batch, is_refused);
             }
         }
+    }
+
+    /// Answers the callers of a committed batch, which has appended to the journals `names`.
+    fn succeed(&mut self, batch: Batch, names: &[Arc<str>], outcomes: &[i64]) {
+        self.queue.finished();
+        // The other writes succeed while one is blocked, which does not resolve the problem.
+        if self.queue.next_retry().is_none() {
+            self.backend.record_write(None);
+        }
+        let (write_outcomes, lasts) = batch.assign_numbers(outcomes);
+        self.backend.cache.advance_lasts(names, &lasts);
+        self.wake_tails(names);
+        self.commits.send_modify(|count| *count += 1);
+        batch.reply(&write_outcomes);
+    }
+
+    /// Sets aside a write that waits for a lock, so that the other writes can continue.
+    fn block(&mut self, batch: Batch, failure: &Failure) {
+        if batch.callers.iter().any(|(_, queued_at)| queued_at.elapsed() >= LOCK_REPORT_DELAY) {
+            self.backend.record_write(Some(failure));
+        }
+        self.queue.block(batch, Instant::now());
+        self.expire_queued();
     }
 
     /// Wakes the tails of the journals to which a batch has appended.
@@ -219,9 +261,9 @@ impl Writer {
         }
     }
 
-    fn defer_best_effort(&mut self, batch: Batch, is_refused: bool) {
+    fn defer_best_effort(&mut self, batch: &Batch, is_refused: bool) {
         // Drop the operations of a refused batch, because the server would refuse a retry too.
-        for op in batch.best_effort.into_iter().filter(|_| !is_refused && self.is_open) {
+        for op in batch.best_effort().filter(|_| !is_refused && self.is_open) {
             self.deferred.extend(op.coalescing_key().map(|key| (key, op)));
         }
     }
@@ -230,15 +272,15 @@ impl Writer {
     async fn attempt(
         &mut self,
         batch: &mut Batch,
+        link: Connection,
         sql: &str,
         args: &[Arg],
     ) -> Result<Vec<i64>, Failure> {
-        let link = self.ready_connection(batch).await?;
         let backend = Arc::clone(&self.backend);
         let (journals, formats) = batch.names();
         let formats = formats.to_vec();
         let limit = QUERY_TIMEOUT + transfer_time(batch);
-        let call = async move {
+        let call = async {
             let target = &backend.target;
             let send = async || -> Result<Option<Vec<i64>>, Failure> {
                 let rows = link.commit_within(target, limit, sql, args).await?;
@@ -254,11 +296,17 @@ impl Writer {
                     "a journal disappeared from the database during the write".to_owned(),
                 )
             };
-            Ok((link, outcomes.ok_or_else(journal_missing)?))
+            outcomes.ok_or_else(journal_missing)
         };
-        let (link, outcomes) = self.drive(batch, call).await?;
-        self.link = Some(link).filter(Connection::is_owned);
-        Ok(outcomes)
+        let started = Instant::now();
+        let result = self.drive(batch, call).await;
+        if result.is_ok() {
+            self.queue.succeeded(started.elapsed());
+        }
+        // After another failure, the next connection checks the server and its schema.
+        let is_usable = matches!(result, Ok(_) | Err(Failure::Locked(_)));
+        self.link = Some(link).filter(|link| is_usable && link.is_owned());
+        result
     }
 
     /// Returns a connection, after ensuring that the server can no longer execute an abandoned
@@ -306,17 +354,20 @@ impl Writer {
 
     /// Fails the writes that have waited for longer than `OUTAGE_TIMEOUT`.
     fn expire(&mut self, batch: &mut Batch) {
-        let Some(cutoff) = Instant::now().checked_sub(OUTAGE_TIMEOUT) else { return };
-        let error = self.backend.timed_out();
         // Allow for two transfers, because a batch is sent twice if the server does not know all
         // its journals and formats yet.
-        if let Some(cutoff) = cutoff.checked_sub(2 * transfer_time(batch)) {
-            batch.fail_expired(cutoff, &in_doubt(error.clone()));
+        if let Some(cutoff) = Instant::now().checked_sub(OUTAGE_TIMEOUT + 2 * transfer_time(batch))
+        {
+            batch.fail_expired(cutoff, &in_doubt(self.backend.timed_out()).into());
         }
-        while self.waiting.front().is_some_and(|(_, queued_at)| *queued_at <= cutoff) {
-            let Some((Write { ops, done }, _)) = self.waiting.pop_front() else { return };
+        self.expire_queued();
+    }
+
+    fn expire_queued(&mut self) {
+        let Some(cutoff) = Instant::now().checked_sub(OUTAGE_TIMEOUT) else { return };
+        for Write { ops, done } in self.queue.expire(cutoff) {
             match done {
-                Some(done) => drop(done.send(Err(error.clone()))),
+                Some(done) => drop(done.send(Err(self.backend.timed_out().into()))),
                 None => {
                     let ops = ops.into_iter().filter_map(|op| Some((op.coalescing_key()?, op)));
                     self.deferred.extend(ops);
@@ -352,7 +403,7 @@ fn transfer_time(batch: &Batch) -> Duration {
 /// Adds a note to an error that the call may have reached the server and been committed.
 fn in_doubt(mut error: StoreError) -> StoreError {
     if let StoreError::Away { why: reason, .. } = &mut error {
-        reason.push_str("; the write may still have been committed");
+        reason.push_str(crate::compat::phrase::MAY_BE_COMMITTED);
     }
     error
 }
@@ -372,6 +423,10 @@ const MAX_LINGER: Duration = Duration::from_millis(1);
 /// The queue length at which a batch stops waiting for more writes. Waiting longer would leave the
 /// server idle, and would save little per write.
 const MAX_LINGER_WRITES: usize = 64;
+/// How long a write may wait for a lock before the store reports a problem.
+const LOCK_REPORT_DELAY: Duration = Duration::from_secs(5);
+/// The number of writes that may be set aside for locked rows. Beyond it, all writes wait.
+const MAX_BLOCKED: usize = 16 * WRITE_QUEUE_CAPACITY;
 /// The interval between checks for timed-out writes.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -1,4 +1,4 @@
--- The migration `writes`: the function `write_3`, which commits a batch of writes.
+-- The migration `writes`: the function `write_4`, which commits a batch of writes.
 --
 -- A batch is divided by table into five parts. Each part is a set of parallel arrays with one
 -- element per operation, and `write` is the index of the operation's write. A part that the batch
@@ -9,37 +9,42 @@
 -- Rows are looked up in lateral subqueries, because the cached plan of a join may read a whole
 -- index.
 
-DROP TYPE IF EXISTS tellwire.entities_3, tellwire.messages_3, tellwire.positions_3,
-    tellwire.appends_3, tellwire.steps_3 CASCADE;
+-- Running nodes use the types, so they are replaced only if one of them is missing.
+IF (SELECT count(*) FROM pg_type WHERE typnamespace = 'tellwire'::regnamespace AND typname IN
+    ('entities_3', 'messages_3', 'positions_3', 'appends_3', 'steps_3')) < 5 THEN
+    DROP TYPE IF EXISTS tellwire.entities_3, tellwire.messages_3, tellwire.positions_3,
+        tellwire.appends_3, tellwire.steps_3 CASCADE;
 
--- Entity states, sorted by kind and shard. The steps are `claim`, `check`, `insert`, `update` and
--- `delete`. `key` is NULL if the stored state does not matter. Each entity occurs at most once.
-CREATE TYPE tellwire.entities_3 AS (
-    write integer[], step text[], kind text[], shard bigint[], epoch bigint[], slot bigint[],
-    key text[], base bigint[], format text[], hashes text[], state bytea[]
-);
--- Changes to stored messages. `text` is the recurrence of a new row, or the error of an update.
-CREATE TYPE tellwire.messages_3 AS (
-    write integer[], step text[], kind text[], key text[], slot bigint[], name text[], id bigint[],
-    old_due bigint[], due bigint[], scheduled bigint[], attempts bigint[], takeovers bigint[],
-    text text[], format text[], message bytea[]
-);
--- Positions of local actors. `committed` is the record that the node has last committed.
-CREATE TYPE tellwire.positions_3 AS (
-    write integer[], key text[], time bigint[], number bigint[], first boolean[], committed bigint[]
-);
--- Appended records, and the arrays `expected_*` for the numbers that writes expect. Journals and
--- formats are indexes into `journals` and `formats`.
-CREATE TYPE tellwire.appends_3 AS (
-    journals text[], formats text[],
-    write integer[], journal integer[], format integer[], message bytea[],
-    expected_write integer[], expected_journal integer[], expected_number bigint[]
-);
--- All other operations.
-CREATE TYPE tellwire.steps_3 AS (
-    write integer[], step text[], journal text[], name text[], number bigint[], last bigint[],
-    time bigint[], format bigint[], text text[], bytes bytea[]
-);
+    -- Entity states, sorted by kind and shard. The steps are `claim`, `check`, `insert`, `update`
+    -- and `delete`. `key` is NULL if the stored state does not matter. Each entity occurs at most
+    -- once.
+    CREATE TYPE tellwire.entities_3 AS (
+        write integer[], step text[], kind text[], shard bigint[], epoch bigint[], slot bigint[],
+        key text[], base bigint[], format text[], hashes text[], state bytea[]
+    );
+    -- Changes to stored messages. `text` is the recurrence of a new row, or the error of an update.
+    CREATE TYPE tellwire.messages_3 AS (
+        write integer[], step text[], kind text[], key text[], slot bigint[], name text[], id bigint[],
+        old_due bigint[], due bigint[], scheduled bigint[], attempts bigint[], takeovers bigint[],
+        text text[], format text[], message bytea[]
+    );
+    -- Positions of local actors. `committed` is the record that the node has last committed.
+    CREATE TYPE tellwire.positions_3 AS (
+        write integer[], key text[], time bigint[], number bigint[], first boolean[], committed bigint[]
+    );
+    -- Appended records, and the arrays `expected_*` for the numbers that writes expect. Journals
+    -- and formats are indexes into `journals` and `formats`.
+    CREATE TYPE tellwire.appends_3 AS (
+        journals text[], formats text[],
+        write integer[], journal integer[], format integer[], message bytea[],
+        expected_write integer[], expected_journal integer[], expected_number bigint[]
+    );
+    -- All other operations.
+    CREATE TYPE tellwire.steps_3 AS (
+        write integer[], step text[], journal text[], name text[], number bigint[], last bigint[],
+        time bigint[], format bigint[], text text[], bytes bytea[]
+    );
+END IF;
 
 -- Applies the claims, locks the shards and the entities, and checks epochs and versions. Also
 -- returns the location of each stored state.
@@ -119,6 +124,10 @@ BEGIN
 END $$;
 
 -- Locks the stored messages that are updated or deleted, and checks that they are unchanged.
+--
+-- All indexes of the table begin with the kind, and a plan that is made while the table is empty
+-- may choose any of them. Each statement therefore names a row in both main indexes, or requests
+-- an order that only the right index provides.
 CREATE OR REPLACE FUNCTION tellwire.check_messages_3(part tellwire.messages_3, outcomes bigint[])
 RETURNS bigint[] LANGUAGE plpgsql AS $$
 DECLARE
@@ -126,11 +135,12 @@ DECLARE
 BEGIN
     IF part.step && ARRAY['update', 'delete'] THEN
         FOR write IN SELECT p.write
-            FROM unnest(part.write, part.step, part.kind, part.key, part.old_due, part.id)
-                p (write, step, kind, key, due, id)
+            FROM unnest(part.write, part.step, part.kind, part.key, part.slot, part.old_due, part.id)
+                p (write, step, kind, key, slot, due, id)
             WHERE p.step IN ('update', 'delete') AND outcomes[p.write] >= 0
                 AND (SELECT 1 FROM tellwire.pending it WHERE it.kind = p.kind AND it.key = p.key
-                    AND it.due = p.due AND it.id = p.id FOR UPDATE) IS NULL LOOP
+                    AND it.bucket = p.slot >> 6 AND it.due = p.due AND it.id = p.id
+                    FOR UPDATE) IS NULL LOOP
             outcomes[write] := -9223372036854775808;
         END LOOP;
     END IF;
@@ -139,9 +149,10 @@ END $$;
 
 -- Changes the stored messages one by one, because a change may depend on the preceding changes.
 CREATE OR REPLACE FUNCTION tellwire.write_messages_3(part tellwire.messages_3, outcomes bigint[])
-RETURNS bigint[] LANGUAGE plpgsql AS $$
+RETURNS bigint[] LANGUAGE plpgsql SET enable_sort = off AS $$
 DECLARE
     step record;
+    locations tid[];
 BEGIN
     IF part.step && ARRAY['post', 'set'] THEN
         PERFORM tellwire.advance_ids_3();
@@ -153,8 +164,13 @@ BEGIN
                 text, format, message, place)
         WHERE outcomes[p.write] >= 0 ORDER BY p.place LOOP
         CASE step.step
-        WHEN 'post', 'set' THEN
-            -- A replaced reminder gets a new ID, unless it keeps its recurrence.
+        WHEN 'post' THEN
+            INSERT INTO tellwire.pending (kind, key, due, bucket, slot, scheduled, format, message)
+                VALUES (step.kind, step.key, step.due, step.slot >> 6, step.slot,
+                    CASE WHEN step.due = 0 AND step.scheduled = 0 THEN tellwire.now_2() / 1000
+                        ELSE step.scheduled END, step.format, step.message);
+        -- The rule is that of `PendingRow::set_again`. Attributes follow a format after ` @`.
+        WHEN 'set' THEN
             INSERT INTO tellwire.pending AS it
                     (kind, key, due, bucket, slot, name, scheduled, recurrence, format, message)
                 VALUES (step.kind, step.key, step.due, step.slot >> 6, step.slot, step.name,
@@ -163,27 +179,42 @@ BEGIN
                     SET id = excluded.id, due = excluded.due, scheduled = excluded.scheduled,
                         recurrence = excluded.recurrence, attempts = 0, takeovers = 0,
                         error = NULL, format = excluded.format, message = excluded.message
-                    WHERE (it.recurrence = excluded.recurrence) IS NOT TRUE;
-            IF NOT FOUND THEN
-                UPDATE tellwire.pending it SET format = step.format, message = step.message
-                    WHERE it.kind = step.kind AND it.key = step.key AND it.name = step.name
-                        AND (it.format, it.message) <> (step.format, step.message);
+                    WHERE it.recurrence IS DISTINCT FROM excluded.recurrence
+                        OR it.recurrence IS NULL
+                        AND (it.scheduled, split_part(it.format, ' @', 1), it.message) <>
+                            (step.scheduled, split_part(step.format, ' @', 1), step.message);
+            IF NOT FOUND AND step.text IS NOT NULL THEN
+                SELECT ARRAY[it.ctid] INTO locations FROM tellwire.pending it
+                    WHERE it.kind = step.kind AND it.key = step.key
+                        AND it.name BETWEEN step.name AND step.name ORDER BY it.name;
+                UPDATE tellwire.pending it
+                    SET format = step.format, message = step.message, due = least(it.due, step.due),
+                        attempts = CASE it.due WHEN 9223372036854775807 THEN 0 ELSE it.attempts END,
+                        takeovers = CASE it.due WHEN 9223372036854775807
+                            THEN least(it.takeovers, 2) ELSE it.takeovers END
+                    WHERE it.ctid = ANY (locations) AND (it.due = 9223372036854775807
+                        OR (it.format, it.message) <> (step.format, step.message));
             END IF;
         WHEN 'cancel' THEN
-            DELETE FROM tellwire.pending it
-                WHERE it.kind = step.kind AND it.key = step.key AND it.name = step.name;
+            locations := ARRAY(SELECT it.ctid FROM tellwire.pending it
+                WHERE it.kind = step.kind AND it.key = step.key
+                    AND it.name BETWEEN step.name AND step.name ORDER BY it.name FOR UPDATE);
+            DELETE FROM tellwire.pending it WHERE it.ctid = ANY (locations);
         -- The empty name belongs to a declared schedule.
         WHEN 'cancel all' THEN
-            DELETE FROM tellwire.pending it
-                WHERE it.kind = step.kind AND it.key = step.key AND it.name > '';
+            locations := ARRAY(SELECT it.ctid FROM tellwire.pending it
+                WHERE it.kind = step.kind AND it.key = step.key
+                    AND coalesce(it.name > '', strpos(it.format, ' @own') > 0)
+                ORDER BY it.due, it.id FOR UPDATE);
+            DELETE FROM tellwire.pending it WHERE it.ctid = ANY (locations);
         WHEN 'update' THEN
             UPDATE tellwire.pending it SET due = step.due, scheduled = step.scheduled,
                     attempts = step.attempts, takeovers = step.takeovers, error = step.text
-                WHERE it.kind = step.kind AND it.key = step.key AND it.due = step.old_due
-                    AND it.id = step.id;
+                WHERE it.kind = step.kind AND it.key = step.key AND it.bucket = step.slot >> 6
+                    AND it.due = step.old_due AND it.id = step.id;
         WHEN 'delete' THEN
             DELETE FROM tellwire.pending it WHERE it.kind = step.kind AND it.key = step.key
-                AND it.due = step.old_due AND it.id = step.id;
+                AND it.bucket = step.slot >> 6 AND it.due = step.old_due AND it.id = step.id;
         END CASE;
     END LOOP;
     RETURN outcomes;
@@ -387,9 +418,10 @@ BEGIN
     RETURN outcomes;
 END $$;
 
--- Commits a batch of writes. Released nodes call `write_2` in `functions.sql` instead. All
--- conditions of a write are evaluated before any of its steps is applied, and a refused write does
--- not affect the others. Rows are locked in the order of the parts.
+-- Commits a batch of writes. Nodes of earlier releases call `write_3`, or `write_2` in
+-- `functions.sql`. All conditions of a write are evaluated before any of its steps is applied, and
+-- a refused write does not affect the others. Rows are locked in the order of the parts, and
+-- `patience` is the lock timeout.
 --
 -- Returns one outcome per write:
 --   n >= 0    success; n is the version of a claimed entity, the number of parked records affected,
@@ -399,8 +431,8 @@ END $$;
 --   -2^63     refused, because a state or a stored message has changed, or a journal was deleted
 -- If the batch appends, the result continues as `append_3` describes. Returns NULL if a journal or
 -- a format does not exist yet. Only the claims have then been applied, which can be repeated.
-CREATE OR REPLACE FUNCTION tellwire.write_3(
-    of_store text, batch bigint, writes integer,
+CREATE OR REPLACE FUNCTION tellwire.write_4(
+    of_store text, batch bigint, writes integer, patience text,
     entities tellwire.entities_3, messages tellwire.messages_3, positions tellwire.positions_3,
     appends tellwire.appends_3, steps tellwire.steps_3
 ) RETURNS bigint[] LANGUAGE plpgsql AS $$
@@ -411,7 +443,7 @@ DECLARE
 BEGIN
     -- The call is registered with its most likely result, which then needs no second write.
     INSERT INTO tellwire.batches (store, number, outcome, time)
-        SELECT of_store, batch, successes, now() FROM tellwire.careful_2('5s')
+        SELECT of_store, batch, successes, now() FROM tellwire.careful_2(patience)
         ON CONFLICT (store, number) DO NOTHING;
     IF NOT FOUND THEN
         RETURN tellwire.again_2(of_store, batch);
@@ -452,4 +484,14 @@ BEGIN
             WHERE it.store = of_store AND it.number = batch;
     END IF;
     RETURN outcomes;
+END $$;
+
+CREATE OR REPLACE FUNCTION tellwire.write_3(
+    of_store text, batch bigint, writes integer,
+    entities tellwire.entities_3, messages tellwire.messages_3, positions tellwire.positions_3,
+    appends tellwire.appends_3, steps tellwire.steps_3
+) RETURNS bigint[] LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN tellwire.write_4(of_store, batch, writes, '5s', entities, messages, positions, appends,
+        steps);
 END $$;

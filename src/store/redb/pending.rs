@@ -19,8 +19,8 @@ use super::schema::{ABOUT, DbError, FORMAT_VERSION, RedbBackend, corrupted};
 use super::writer::WriteTables;
 use crate::deterministic::HashSet;
 use crate::store::pending::{
-    BUCKET_SHIFT, DueKey, DueRows, DueScan, IMMEDIATE, PARKED, PendingChange, PendingRow,
-    RowStatus, SCHEDULE_NAME, bucket_of,
+    Attributes, BUCKET_SHIFT, DueKey, DueKeys, DueRows, DueScan, Horizon, IMMEDIATE, PARKED,
+    PendingChange, PendingRow, RowStatus, bucket_of,
 };
 use crate::store::{StoreError, WriteOp, slot_of};
 
@@ -107,10 +107,8 @@ impl PendingTables<'_> {
         row: &PendingRow,
     ) -> Result<(), DbError> {
         let previous = row.name.as_ref().map(|name| self.cancel(kind, key, name)).transpose()?;
-        let is_same =
-            |old: &PendingRow| row.recurrence.is_some() && old.recurrence == row.recurrence;
-        match previous.flatten().filter(is_same) {
-            Some(old) => self.insert(kind, key, old.id, &old.status, row),
+        match previous.flatten().and_then(|previous| previous.set_again(row)) {
+            Some(kept) => self.insert(kind, key, kept.id, &kept.status, &kept),
             None => {
                 let id = self.next_id(transaction)?;
                 self.insert(kind, key, id, &row.status, row)
@@ -121,11 +119,7 @@ impl PendingTables<'_> {
     fn next_id(&mut self, transaction: &WriteTransaction) -> Result<u64, DbError> {
         let last_id = match self.last_id {
             Some(last_id) => last_id,
-            None => {
-                let about = transaction.open_table(ABOUT)?;
-                let stored = about.get(LAST_ID_KEY)?;
-                stored.and_then(|id| id.value().try_into().ok()).map_or(0, u64::from_le_bytes)
-            }
+            None => read_last_id(&transaction.open_table(ABOUT)?)?,
         };
         Ok(*self.last_id.insert(last_id + 1))
     }
@@ -137,17 +131,13 @@ impl PendingTables<'_> {
     }
 
     fn cancel_all(&mut self, kind: &str, key: &str) -> Result<(), DbError> {
-        let mut names = Vec::new();
-        for entry in self.reminders.range((kind, key, "")..)? {
-            let entry = entry?.0;
-            let (other_kind, other_key, name) = entry.value();
-            if (other_kind, other_key) != (kind, key) {
-                break;
-            }
-            names.push(name.to_owned());
+        let mut cancelled = Vec::new();
+        for entry in self.rows.range((kind, key, IMMEDIATE, 0)..=(kind, key, PARKED, u64::MAX))? {
+            let (row_key, value) = entry?;
+            let row = decode_row(row_key.value(), value.value());
+            cancelled.extend(row.is_own_work().then_some((row.status.due, row.id)));
         }
-        names.retain(|name| name != SCHEDULE_NAME);
-        names.iter().try_for_each(|name| self.cancel(kind, key, name).map(drop))
+        cancelled.into_iter().try_for_each(|(due, id)| self.remove((kind, key, due, id)).map(drop))
     }
 
     fn settle(&mut self, row_key: RowKey<'_>, status: Option<&RowStatus>) -> Result<(), DbError> {
@@ -159,7 +149,8 @@ impl PendingTables<'_> {
         };
         match status {
             Some(status) if status.due == due => {
-                self.rows.insert(row_key, encode_row(status, &row))?;
+                let format = row.attributes.append_to(&row.format);
+                self.rows.insert(row_key, encode_row(status, &row, &format))?;
             }
             Some(status) => {
                 self.remove(row_key)?;
@@ -179,7 +170,8 @@ impl PendingTables<'_> {
         status: &RowStatus,
         row: &PendingRow,
     ) -> Result<(), DbError> {
-        self.rows.insert((kind, key, status.due, id), encode_row(status, row))?;
+        let format = row.attributes.append_to(&row.format);
+        self.rows.insert((kind, key, status.due, id), encode_row(status, row, &format))?;
         self.by_bucket.insert((kind, bucket_of(key), status.due, id), key)?;
         if let Some(name) = &row.name {
             self.reminders.insert((kind, key, &**name), (status.due, id))?;
@@ -201,45 +193,55 @@ impl PendingTables<'_> {
 
 impl RedbBackend {
     /// Runs a scan, and returns the rows that it has found.
-    pub(crate) fn due_keys(&self, scan: &DueScan) -> Result<Vec<DueKey>, StoreError> {
+    pub(crate) fn due_keys(&self, scan: &DueScan) -> Result<DueKeys, StoreError> {
         let kind = &*scan.kind;
         let except: HashSet<&str> = scan.except.iter().map(|key| &**key).collect();
         self.with_database(|database| {
-            let mut found = Vec::new();
-            let Some(table) = open_optional(&database.begin_read()?, BY_BUCKET)? else {
-                return Ok(found);
+            let transaction = database.begin_read()?;
+            let Some(table) = open_optional(&transaction, BY_BUCKET)? else {
+                return Ok(DueKeys::default());
             };
-            for (slots, times) in
-                scan.ranges.iter().flat_map(|slots| LISTS.map(|list| (slots, list)))
-            {
-                let bucket = slots.start() >> BUCKET_SHIFT;
-                let end = found.len() + scan.limit;
-                for entry in
-                    table.range((kind, bucket, times.start, 0)..(kind, bucket, times.end, 0))?
-                {
-                    let (bucket_key, key) = entry?;
-                    if is_wanted(key.value(), slots, &except) {
-                        found.push(DueKey { key: key.value().into(), due: bucket_key.value().2 });
-                    }
-                    if found.len() == end {
-                        break;
+            let mut keys = Vec::new();
+            for range in &scan.ranges {
+                let bucket = range.slots.start() >> BUCKET_SHIFT;
+                for list in lists(range.posts_after, range.reads_timed) {
+                    let limit = keys.len() + scan.limit;
+                    let (start, end) = (list.start, list.end);
+                    let rows = (kind, bucket, start.0, start.1)..(kind, bucket, end.0, end.1);
+                    for entry in table.range(rows)? {
+                        let (bucket_key, key) = entry?;
+                        let (_, _, due, id) = bucket_key.value();
+                        if is_wanted(key.value(), &range.slots, &except) {
+                            keys.push(DueKey { key: key.value().into(), due, id });
+                        }
+                        if keys.len() == limit {
+                            break;
+                        }
                     }
                 }
             }
-            Ok(found)
+            let settled = read_last_id(&transaction.open_table(ABOUT)?)?;
+            Ok(DueKeys { keys, horizon: Horizon { settled, next: None } })
         })
     }
 
-    /// Returns the rows of an entity that are due at the time `now`.
-    pub(crate) fn due_rows(&self, kind: &str, key: &str, now: u64) -> Result<DueRows, StoreError> {
+    /// Returns the rows of an entity that are due at the time `now`, without the immediate rows up
+    /// to the ID `posts_after`.
+    pub(crate) fn due_rows(
+        &self,
+        kind: &str,
+        key: &str,
+        posts_after: u64,
+        now: u64,
+    ) -> Result<DueRows, StoreError> {
         self.with_database(|database| {
             let mut due = DueRows::default();
             let Some(table) = open_optional(&database.begin_read()?, PENDING)? else {
                 return Ok(due);
             };
-            for times in LISTS {
+            for Range { start, end } in lists(Some(posts_after), true) {
                 let entries =
-                    table.range((kind, key, times.start, 0)..(kind, key, times.end, 0))?;
+                    table.range((kind, key, start.0, start.1)..(kind, key, end.0, end.1))?;
                 let rows = entries.map(|entry| {
                     entry.map(|(row_key, value)| decode_row(row_key.value(), value.value()))
                 });
@@ -250,29 +252,33 @@ impl RedbBackend {
     }
 }
 
+/// Returns the due times and IDs of the requested immediate rows and of the timed rows.
+fn lists(posts_after: Option<u64>, has_timed: bool) -> impl Iterator<Item = Range<(u64, u64)>> {
+    let first_timed = (IMMEDIATE + 1, 0);
+    let posts = posts_after.map(|id| (IMMEDIATE, id.saturating_add(1))..first_timed);
+    posts.into_iter().chain(has_timed.then_some(first_timed..(PARKED, 0)))
+}
+
+fn read_last_id(about: &impl ReadableTable<&'static str, &'static [u8]>) -> Result<u64, DbError> {
+    let stored = about.get(LAST_ID_KEY)?;
+    Ok(stored.and_then(|id| id.value().try_into().ok()).map_or(0, u64::from_le_bytes))
+}
+
 fn is_wanted(key: &str, slots: &RangeInclusive<u16>, except: &HashSet<&str>) -> bool {
     !except.contains(key) && slots.contains(&slot_of(key))
 }
 
-fn encode_row<'a>(status: &'a RowStatus, row: &'a PendingRow) -> RowValue<'a> {
+fn encode_row<'a>(status: &'a RowStatus, row: &'a PendingRow, format: &'a str) -> RowValue<'a> {
     let RowStatus { scheduled, attempts, takeovers, error, .. } = status;
     let name = row.name.as_deref();
     let recurrence = row.recurrence.as_deref();
-    (
-        name,
-        *scheduled,
-        recurrence,
-        *attempts,
-        *takeovers,
-        error.as_deref(),
-        &row.format,
-        &row.message,
-    )
+    (name, *scheduled, recurrence, *attempts, *takeovers, error.as_deref(), format, &row.message)
 }
 
 fn decode_row(row_key: RowKey<'_>, value: RowValue<'_>) -> PendingRow {
     let (_, _, due, id) = row_key;
     let (name, scheduled, recurrence, attempts, takeovers, error, format, message) = value;
+    let (format, attributes) = Attributes::split(format);
     PendingRow {
         id,
         name: name.map(Arc::from),
@@ -280,10 +286,9 @@ fn decode_row(row_key: RowKey<'_>, value: RowValue<'_>) -> PendingRow {
         recurrence: recurrence.map(str::to_owned),
         format: format.to_owned(),
         message: message.to_vec(),
+        attributes,
     }
 }
 
-/// The due times of the immediate rows and of the timed rows.
-const LISTS: [Range<u64>; 2] = [IMMEDIATE..IMMEDIATE + 1, IMMEDIATE + 1..PARKED];
 /// The key in `about` of the last ID of a stored message.
 const LAST_ID_KEY: &str = "pending id";

@@ -1,7 +1,7 @@
 //! [Listings and summaries](crate::store::pending_listing) of the stored messages in a file.
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use redb::ReadOnlyTable;
@@ -10,7 +10,7 @@ use super::parked::open_optional;
 use super::pending::{BY_BUCKET, BucketKey, PENDING, RowKey, RowValue};
 use super::schema::{DbError, RedbBackend, corrupted};
 use crate::store::StoreError;
-use crate::store::pending::{IMMEDIATE, PARKED, RowStatus};
+use crate::store::pending::{Attributes, IMMEDIATE, PARKED, RowStatus};
 use crate::store::pending_listing::{
     Backlog, ListedRow, MAX_COUNTED, MAX_KINDS, MAX_LISTED, Selection,
 };
@@ -36,6 +36,10 @@ impl RedbBackend {
             Selection::Entity(key) => tables.of_entity(kind, key),
             Selection::Parked => tables.parked(kind, 0..=u64::MAX),
             Selection::ParkedWithId(id) => tables.parked(kind, *id..=*id),
+            Selection::After(key, due, id) => {
+                let next_kind = format!("{kind}\0");
+                tables.rows((kind, key, *due, id.saturating_add(1))..(&next_kind, "", 0, 0))
+            }
         })
     }
 
@@ -95,8 +99,11 @@ impl Tables {
     }
 
     fn of_entity(&self, kind: &str, key: &str) -> Result<Vec<ListedRow>, DbError> {
-        let entries = self.rows.range((kind, key, IMMEDIATE, 0)..=(kind, key, PARKED, u64::MAX))?;
-        let rows = entries.take(MAX_LISTED).map(|entry| {
+        self.rows((kind, key, IMMEDIATE, 0)..(kind, key, PARKED + 1, 0))
+    }
+
+    fn rows(&self, range: Range<RowKey<'_>>) -> Result<Vec<ListedRow>, DbError> {
+        let rows = self.rows.range(range)?.take(MAX_LISTED).map(|entry| {
             let (row_key, value) = entry?;
             Ok(listed(row_key.value(), value.value()))
         });
@@ -150,12 +157,13 @@ impl Tables {
 
 fn listed(row_key: RowKey<'_>, value: RowValue<'_>) -> ListedRow {
     let (_, key, due, id) = row_key;
-    let (name, scheduled, _, attempts, takeovers, error, format, _) = value;
+    let (name, scheduled, recurrence, attempts, takeovers, error, format, _) = value;
     ListedRow {
         id,
         key: key.to_owned(),
         name: name.map(str::to_owned),
         status: RowStatus { due, scheduled, attempts, takeovers, error: error.map(str::to_owned) },
-        format: format.to_owned(),
+        recurrence: recurrence.map(str::to_owned),
+        format: Attributes::split(format).0.to_owned(),
     }
 }

@@ -407,7 +407,7 @@ impl Writer {
             };
             match write.done {
                 // The caller may have stopped waiting.
-                Some(done) => drop(done.send(outcome)),
+                Some(done) => drop(done.send(outcome.map_err(Into::into))),
                 None if outcome.is_err() => {
                     let ops = write.ops.into_iter();
                     self.deferred.extend(ops.filter_map(|op| Some((op.coalescing_key()?, op))));

@@ -51,11 +51,8 @@ pub(super) const GRACEFUL: Faults = Faults::ORDINARY.without(Faults::EXPIRED_GRA
 /// [`Property::Healing`] is excused only if a host is gone for good, or after crashes in a cluster
 /// without a lease backend.
 pub(super) const KNOWN_FAILURES: &[Property] = &[
-    Property::Order,
-    Property::Deletion,
     Property::Healing,
     Property::Takeover,
-    Property::NeverParked,
     Property::GracefulIsFast,
     Property::GracefulIsQuiet,
     Property::SlowIsNotDown,

@@ -395,7 +395,7 @@ fn serialize_unless_13<S: serde::Serializer>(sum: &u64, serializer: S) -> Result
 
 tellwire::remote_messages! {
     table UNENCODABLE, codec = tellwire::codec::Bincode;
-    "persistence.v1.UnencodableAt13" => UnencodableAt13,
+    "persistence.v1.UnencodableAt13" => UnencodableAt13 { schema = 1 },
 }
 
 #[tokio::test(start_paused = true)]

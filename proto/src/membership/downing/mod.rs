@@ -44,6 +44,7 @@ mod view;
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 pub use self::down_all::DownAll;
 pub use self::keep_majority::KeepMajority;
@@ -81,7 +82,7 @@ use crate::address::UniqueAddress;
 /// }
 /// ```
 pub trait DowningStrategy: fmt::Debug + Send {
-    /// Decides which members of `view` to down.
+    /// Decides which members of `view` to down. A panic counts as [`Decision::DownSelf`].
     fn decide(&self, view: &View) -> Decision;
 
     /// Returns a string that identifies the strategy and its configuration. Nodes with different
@@ -196,6 +197,11 @@ impl Decision {
     }
 }
 
+/// Asks a strategy for its decision. If the strategy panics, no side is known to be safe.
+fn decide(strategy: &dyn DowningStrategy, view: &View) -> Decision {
+    catch_unwind(AssertUnwindSafe(|| strategy.decide(view))).unwrap_or(Decision::DownSelf)
+}
+
 /// Returns the indirectly connected members, plus the members that the strategy downs once the rows
 /// of the indirectly connected members are excluded.
 fn indirect_nodes<'a>(
@@ -210,7 +216,7 @@ fn indirect_nodes<'a>(
     if rest.unreachable().is_empty() {
         return nodes;
     }
-    let decision = match strategy.decide(&rest) {
+    let decision = match decide(strategy, &rest) {
         // The remaining view has no indirectly connected members, so a strategy that repeats this
         // decision cannot resolve the partition.
         Decision::DownIndirectlyConnected => Decision::DownAll,

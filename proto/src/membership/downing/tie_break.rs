@@ -80,7 +80,7 @@ impl Halves {
         let previous = view.agreed().filter(|_| view.awaits_decision())?;
         let [won, lost] = [true, false].map(|is_won| {
             let view = view.with_tie(is_won);
-            strategy.decide(&view).nodes(strategy, &view)
+            super::decide(strategy, &view).nodes(strategy, &view)
         });
         if won == lost {
             return None;

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use super::decide;
 use super::tie_break::Halves;
 use super::view::{View, ViewStatus};
 use super::{Decision, DownAll, DowningStrategy};
@@ -197,13 +198,13 @@ impl Downing {
 
     /// Returns the strategy's decision for `view`.
     pub(crate) fn decide(&self, view: &View) -> Decision {
-        self.strategy.decide(&self.without_tie_win(view))
+        decide(&*self.strategy, &self.without_tie_win(view))
     }
 
     /// Returns the strategy's decision, assuming that this side wins the lease if one is needed.
     pub(crate) fn decide_with_lease(&self, view: &View) -> Decision {
         if self.has_lease() {
-            self.strategy.decide(&view.with_tie(true))
+            decide(&*self.strategy, &view.with_tie(true))
         } else {
             self.decide(view)
         }
@@ -493,10 +494,10 @@ impl Downing {
                     .as_ref()
                     .filter(|result| Some(&result.request) == halves.as_ref());
                 let view = view.with_tie(result.is_some_and(|result| result.is_won));
-                let decision = self.strategy.decide(&view);
+                let decision = decide(&*self.strategy, &view);
                 return Verdict { decision, cause, nodes: decision.nodes(&*self.strategy, &view) };
             }
-            Cause::Stable => self.strategy.decide(view),
+            Cause::Stable => decide(&*self.strategy, view),
             Cause::Quarantined => Decision::DownSelf,
         };
         Verdict { decision, cause, nodes: decision.nodes(&*self.strategy, view) }
@@ -509,7 +510,7 @@ impl Downing {
     fn unstable_verdict(&self, changes: &ChangeTimes, view: &View) -> Verdict {
         let partitioned = self.without_tie_win(&view.partitioned_from(&changes.affected));
         let survives = !changes.affected.contains(view.own())
-            && self.strategy.decide(&partitioned) == Decision::DownUnreachable;
+            && decide(&*self.strategy, &partitioned) == Decision::DownUnreachable;
         let decision = if survives { Decision::DownUnreachable } else { Decision::DownSelf };
         let mut nodes = decision.nodes(&*self.strategy, &partitioned);
         if survives && !view.may_act() {

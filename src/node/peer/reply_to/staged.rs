@@ -31,6 +31,11 @@ impl ReplyTo {
         }
     }
 
+    /// Returns the last turn for whose commit a reply would wait.
+    pub(crate) fn awaited_turn(&self) -> Option<Arc<Turn>> {
+        self.0.turn.as_ref().map(|turn| Turn::current().unwrap_or_else(|| Arc::clone(turn)))
+    }
+
     /// Encodes a reply immediately, and sends the reply after the commit.
     #[cold]
     pub(super) fn stage_reply<R: RemoteMessage>(mut self, reply: &R) -> Result<(), TellError> {
@@ -63,11 +68,11 @@ impl ReplyTo {
             return Ok(());
         }
         let format = || wire_name.split(':').take(1).collect();
-        let name = self
-            .0
-            .caller
-            .resolve_name(wire_name)
-            .inspect_err(|error| self.record_reply_result(Err(error), format))?;
+        let (size, limit) = (payload.len(), self.0.caller.peer.max_message());
+        let name = self.0.caller.resolve_name(wire_name).and_then(|name| {
+            if size > limit { Err(TellError::TooLarge { size, limit }) } else { Ok(name) }
+        });
+        let name = name.inspect_err(|error| self.record_reply_result(Err(error), format))?;
         self.stage_payload(name, payload.to_vec());
         Ok(())
     }

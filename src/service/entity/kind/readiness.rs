@@ -30,6 +30,8 @@ pub(in crate::service::entity) enum LeaseStatus {
     Unknown,
     Held,
     HeldByOther,
+    /// The kind belongs to a system with another name.
+    OtherSystem,
 }
 
 impl Readiness {
@@ -94,7 +96,7 @@ impl Kind {
                      stops"
                 );
             }
-            (LeaseStatus::HeldByOther, _) => {
+            (LeaseStatus::HeldByOther, LeaseStatus::Held) => {
                 tracing::info!(kind = %self.name, "the other cluster has released these entities");
             }
             _ => {}

@@ -2,10 +2,14 @@
 
 use std::sync::Arc;
 
+use sha2::{Digest, Sha256};
+
+use crate::deterministic::HashMap;
 use crate::node::Entity;
 use crate::node::actor::staged::FinishedTurn;
+use crate::node::core::Core;
 use crate::store::WriteOp;
-use crate::store::pending::PendingChange;
+use crate::store::pending::{PendingChange, PendingRow};
 
 /// The writes that are committed together with an entity's state, in order.
 #[derive(Default)]
@@ -13,6 +17,24 @@ pub(in crate::service::entity) struct Writes {
     ops: Vec<WriteOp>,
     bytes: usize,
     after_commit: Vec<Box<dyn FnOnce() + Send + Sync>>,
+    /// The token of the stored message that the writes consume.
+    cause: Option<u128>,
+}
+
+/// The stored messages of an entity that its turns may have cancelled or replaced.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::service::entity) enum Cancelled {
+    #[default]
+    Nothing,
+    Reminders,
+    /// The entity has been forgotten.
+    Anything,
+}
+
+impl Cancelled {
+    pub(in crate::service::entity) fn may_include(self, row: &PendingRow) -> bool {
+        self == Self::Anything || self == Self::Reminders && row.name.is_some()
+    }
 }
 
 impl Writes {
@@ -33,19 +55,57 @@ impl Writes {
         self.after_commit.extend(later.after_commit);
     }
 
-    pub(in crate::service::entity) fn cancel_reminders(&mut self, entity: &Entity) {
-        let kind = Arc::clone(&entity.kind);
-        let key = Arc::clone(&entity.key);
-        self.push(WriteOp::Pending { kind, key, change: PendingChange::CancelAll });
+    /// Records the token of the stored message that the writes consume.
+    pub(in crate::service::entity) fn set_cause(&mut self, token: u128) {
+        self.cause = Some(token);
     }
 
-    /// Returns whether the writes set or cancel a reminder.
-    pub(in crate::service::entity) fn changes_reminders(&self) -> bool {
-        self.ops.iter().any(|op| match op {
-            WriteOp::Pending { change: PendingChange::Put(row), .. } => row.name.is_some(),
-            WriteOp::Pending { change, .. } => !matches!(change, PendingChange::Settle { .. }),
-            _ => false,
-        })
+    /// Appends the effects of a handler. If the handler has made `forgotten` forget itself, its
+    /// earlier work and all its reminders are deleted.
+    pub(in crate::service::entity) fn append_effects(
+        &mut self,
+        core: &Core,
+        mut effects: Self,
+        forgotten: Option<&Entity>,
+    ) {
+        if let Some(entity) = forgotten {
+            let kind = Arc::clone(&entity.kind);
+            let key = Arc::clone(&entity.key);
+            self.push(WriteOp::Pending { kind, key, change: PendingChange::CancelAll });
+            effects.ops.retain(|op| cancelled_by(op) == Cancelled::Nothing);
+        }
+        // A host of an earlier release would give another token to its attempts.
+        if let Some(cause) =
+            self.cause.filter(|_| !effects.is_empty() && !core.has_earlier_members())
+        {
+            effects.derive_tokens(cause);
+        }
+        self.append(effects);
+    }
+
+    /// Gives each new message a token that is the same whenever its cause is handled again, as it
+    /// is after a restore. A recurring reminder has a token per occurrence instead.
+    fn derive_tokens(&mut self, cause: u128) {
+        let mut counts = HashMap::<_, u32>::default();
+        for op in &mut self.ops {
+            let WriteOp::Pending { kind, key, change: PendingChange::Put(row) } = op else {
+                continue;
+            };
+            let count = counts.entry((Arc::clone(kind), Arc::clone(key), row.name.clone()));
+            let count = count.and_modify(|count| *count += 1).or_default();
+            let name = row.name.as_deref().unwrap_or_default();
+            let mut digest = Sha256::new().chain_update(cause.to_le_bytes());
+            digest.update(count.to_le_bytes());
+            for text in [&**kind, &**key, name] {
+                digest.update((text.len() as u64).to_le_bytes());
+                digest.update(text);
+            }
+            row.attributes.token = row.recurrence.is_none().then(|| token_of(digest));
+        }
+    }
+
+    pub(in crate::service::entity) fn cancelled(&self) -> Cancelled {
+        self.ops.iter().map(cancelled_by).max().unwrap_or_default()
     }
 
     /// Runs `action` if and when the writes are known to be committed.
@@ -74,5 +134,21 @@ impl Writes {
 
     pub(in crate::service::entity) fn bytes(&self) -> usize {
         self.bytes
+    }
+}
+
+/// Returns the idempotency token for a digest.
+pub(in crate::service::entity) fn token_of(digest: Sha256) -> u128 {
+    digest.finalize().into_iter().take(16).fold(0, |token, byte| token << 8 | u128::from(byte))
+}
+
+fn cancelled_by(op: &WriteOp) -> Cancelled {
+    match op {
+        WriteOp::Pending { change: PendingChange::CancelAll, .. } => Cancelled::Anything,
+        WriteOp::Pending { change: PendingChange::Cancel { .. }, .. } => Cancelled::Reminders,
+        WriteOp::Pending { change: PendingChange::Put(row), .. } if row.name.is_some() => {
+            Cancelled::Reminders
+        }
+        _ => Cancelled::Nothing,
     }
 }

@@ -9,7 +9,7 @@ use super::task::{Absence, Task};
 use super::turn::{Input, TurnEnd};
 use crate::codec::CodecError;
 use crate::diagnostic::Code;
-use crate::event::Reason;
+use crate::event::{OneLine, Reason};
 use crate::node::core::Core;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::{Actor, Context, Encoded, Entity, Envelope};
@@ -75,7 +75,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             TurnEnd::Succeeded if self.cached.is_some() => return Ok(()),
             TurnEnd::Succeeded => ActivationError::Hook("it stopped itself".to_owned()),
             TurnEnd::Failed(failure) => ActivationError::Hook(failure.text),
-            TurnEnd::NotCommitted(error) => PersistError::Failed(error).into(),
+            TurnEnd::NotCommitted(error) => error.into(),
             TurnEnd::Interrupted => ActivationError::Interrupted,
         };
         // A persistent entity starts over, which also restarts a remembered entity.
@@ -105,7 +105,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         // during that turn.
         if stored.state.is_none() && runtime.stores_keys() {
             let state = runtime.encode_state(&access.core, &actor).map_err(|error| {
-                PersistError::Failed(format!("failed to persist the state: {error}"))
+                PersistError::Rejected(format!("failed to persist the state: {error}"))
             })?;
             let commit = Commit { base: Some(version), state: Some(state.as_ref()), ops: &[] };
             access.commit(&commit).await?;
@@ -153,7 +153,8 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
         if let Some((state, codec)) = state.zip(self.factory.codec.as_ref()) {
             return (codec.unpack)(core, state).map_err(|error| {
                 let error = ActivationError::Unreadable(error.to_string());
-                report(core, &self.kind, Code::EntityStateFailed, "a state cannot be read", &error);
+                let detail = format!("`{}`: {error}", OneLine(&entity.key));
+                report(core, &self.kind, Code::EntityStateFailed, "a state cannot be read", detail);
                 error
             });
         }

@@ -21,11 +21,12 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::access::Access;
+use crate::compat::phrase;
 use crate::node::actor::staged::HeldTurn;
 use crate::node::actor::timers::TimerChange;
 use crate::node::clock::now;
 use crate::node::{Actor, Encoded};
-use crate::service::entity::persistence::{Commit, Version, Writes, version_of};
+use crate::service::entity::persistence::{Commit, PersistError, Version, Writes, version_of};
 
 /// The result of one turn.
 #[derive(Default)]
@@ -46,7 +47,7 @@ pub(super) struct Pipeline<T, A> {
     open: Option<Batch>,
     in_flight: Option<CommitFuture>,
     /// The error of a failed commit.
-    error: Option<String>,
+    error: Option<PersistError>,
 }
 
 /// The turns that share a commit.
@@ -59,7 +60,7 @@ struct Batch {
     timers: Vec<TimerChange>,
 }
 
-type CommitFuture = Pin<Box<dyn Future<Output = Result<Option<Version>, String>> + Send>>;
+type CommitFuture = Pin<Box<dyn Future<Output = Result<Option<Version>, PersistError>> + Send>>;
 
 impl Change {
     pub(super) fn is_read_only(&self) -> bool {
@@ -93,7 +94,7 @@ impl<T: Send + 'static, A: Actor<T>> Pipeline<T, A> {
     /// Adds a turn. `version` is that of the state which the entity had when it was last idle.
     pub(super) fn push(&mut self, version: Option<Version>, change: Change) {
         if let Some(error) = &self.error {
-            return change.held.into_iter().for_each(|held| held.release(Err(error)));
+            return release(change.held, Err(error));
         }
         self.version = self.version.or(version);
         let batch = self.open.get_or_insert_with(|| Batch {
@@ -121,7 +122,7 @@ impl<T: Send + 'static, A: Actor<T>> Pipeline<T, A> {
     }
 
     /// Commits all turns. Returns the new version of the stored state, if any turn has used it.
-    pub(super) async fn finish(mut self: Box<Self>) -> Result<Option<Version>, String> {
+    pub(super) async fn finish(mut self: Box<Self>) -> Result<Option<Version>, PersistError> {
         poll_fn(|cx| self.poll(cx)).await;
         self.error.map_or(Ok(self.version), Err)
     }
@@ -149,9 +150,8 @@ impl<T: Send + 'static, A: Actor<T>> Pipeline<T, A> {
         }
     }
 
-    fn fail(&mut self, error: String) {
-        let later = self.open.take().into_iter().flat_map(|batch| batch.held);
-        later.for_each(|held| held.release(Err(&error)));
+    fn fail(&mut self, error: PersistError) {
+        release(self.open.take().into_iter().flat_map(|batch| batch.held), Err(&error));
         self.error = Some(error);
     }
 }
@@ -163,7 +163,7 @@ impl Batch {
         access: Arc<Access<T, A>>,
         base: Option<Version>,
         cancel: CancellationToken,
-    ) -> Result<Option<Version>, String> {
+    ) -> Result<Option<Version>, PersistError> {
         let state = self.state.as_ref().map(Option::as_deref);
         let result = if state.is_none() && self.writes.is_empty() {
             Ok(())
@@ -174,8 +174,8 @@ impl Batch {
                 sleep(COMMIT_GRACE).await;
             };
             tokio::select! { biased;
-                result = access.commit(&commit) => result.map_err(|error| error.to_string()),
-                () = cancelled => Err(COMMIT_CANCELLED.to_owned()),
+                result = access.commit(&commit) => result.map_err(PersistError::of_commit),
+                () = cancelled => Err(PersistError::Failed(COMMIT_CANCELLED.to_owned()).of_commit()),
             }
         };
         match &result {
@@ -184,11 +184,30 @@ impl Batch {
                 #[cfg(feature = "store")]
                 access.announce(mem::take(&mut self.writes));
             }
-            Err(error) => access.log_commit_failure(error),
+            Err(error) => access.log_commit_failure(&error.to_string()),
         }
-        let outcome = result.as_ref().map(drop).map_err(String::as_str);
-        self.held.into_iter().for_each(|held| held.release(outcome));
+        release(self.held, result.as_ref().map(drop));
         result.map(|()| state.map(version_of))
+    }
+}
+
+/// Ends turns with the result of their commit.
+fn release(turns: impl IntoIterator<Item = HeldTurn>, result: Result<(), &PersistError>) {
+    let error = result.err().map(PersistError::to_string);
+    turns.into_iter().for_each(|held| held.release(error.as_deref().map_or(Ok(()), Err)));
+}
+
+impl PersistError {
+    /// Adds the phrase by which callers recognize a commit with an unknown outcome.
+    fn of_commit(self) -> Self {
+        let Self::Failed(mut text) = self else { return self };
+        // A long error is cut off on its way to the caller.
+        let ends = text.char_indices().map(|(index, _)| index);
+        text.truncate(ends.into_iter().find(|end| *end > MAX_ERROR_BYTES).unwrap_or(text.len()));
+        if !phrase::says_outcome_is_unknown(&text) {
+            text.push_str(phrase::MAY_BE_STORED);
+        }
+        Self::Failed(text)
     }
 }
 
@@ -208,5 +227,5 @@ const MAX_BATCH_BYTES: usize = 1 << 20;
 const MAX_BATCH_DELAY: Duration = Duration::from_millis(1);
 /// The grace period for a commit whose turn was cancelled.
 const COMMIT_GRACE: Duration = Duration::from_millis(100);
-const COMMIT_CANCELLED: &str =
-    "the entity left this node before the store confirmed the commit; the change may be stored";
+const COMMIT_CANCELLED: &str = "the entity left this node before the store confirmed the commit";
+const MAX_ERROR_BYTES: usize = 900;

@@ -163,6 +163,8 @@ impl<T: Send + 'static, A: Actor<T>> RuntimeControl for EntityRuntime<T, A> {
         let mut guard = self.lock_shard(shard);
         let Some(local) = guard.as_mut().filter(|local| !local.gate.is_closed()) else { return };
         local.gate.close(queues, now());
+        #[cfg(feature = "store")]
+        self.dispatcher.iter().for_each(|dispatcher| dispatcher.release_marks(shard));
         local.wake_tasks(&core.tasks.interrupted);
         let must_stop = |row: &Row<T, A>| {
             matches!(&row.state, EntityState::Idle { cached, .. }
@@ -325,6 +327,9 @@ impl<T: Send + 'static, A: Actor<T>> RuntimeControl for EntityRuntime<T, A> {
             return;
         };
         let task = self.wake(local, shard, &key);
+        if task.is_none() {
+            ticket.wait();
+        }
         if let Some(active) = local.rows.get_mut(&key).and_then(|row| row.state.active()) {
             active.ticket = Some(ticket);
         }

@@ -1,119 +1,175 @@
 //! Delivery of stored messages: an entity reads its due reminders and posts, and handles each in a
 //! turn whose commit also consumes the row.
 //!
-//! A turn that fails is rolled back, and the row is retried with a backoff until it is parked.
-//!
-//! A handler may also crash its process, which leaves no trace in the row. A row that was already
-//! due when its shard opened is therefore marked before its handler runs. A row that is found
-//! marked runs alone, so that further crashes are not blamed on other rows, and is parked after
-//! [`MAX_TAKEOVERS`].
+//! The [lifecycle](crate::service::entity::lifecycle) decides what happens to a row. This module
+//! carries out those decisions.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use sha2::{Digest, Sha256};
-use tokio::sync::OwnedMutexGuard;
-use tokio::time::timeout;
 
 use super::access::Access;
 use super::activation::ActivationError;
 use super::commit::Change;
 use super::task::Task;
 use super::turn::{Input, TurnEnd};
-use crate::backoff::Backoff;
+use crate::diagnostic::Code;
 use crate::event::{DeadLetter, OneLine, Reason};
 use crate::format;
 use crate::node::actor::staged::{Failure, StoredMessage};
 use crate::node::clock::now;
 use crate::node::{Actor, Context, Envelope};
+use crate::service::entity::agenda::Rest;
+use crate::service::entity::diagnostics::report;
 use crate::service::entity::dispatcher::{Dispatcher, Ticket};
-use crate::service::entity::effects::timed;
-use crate::service::entity::persistence::{PersistError, Writes};
+use crate::service::entity::lifecycle::{
+    Admission, CRASHED, Event, Life, Lineup, Transition, due_since,
+};
+use crate::service::entity::persistence::{Cancelled, PersistError, Writes, token_of};
 use crate::service::entity::store_clock::elapsed_ms;
 use crate::service::entity::{backlog, hints};
-use crate::store::pending::{
-    DueRows, IMMEDIATE, PARKED, PendingChange, PendingRow, RowStatus, SCHEDULE_NAME,
-};
+use crate::store::pending::{DueRows, IMMEDIATE, PARKED, PendingChange, PendingRow, SCHEDULE_NAME};
 use crate::store::{WriteOp, slot_of};
 use crate::time::{Recurrence, system_time};
+use crate::trace::Trace;
+
+/// One pass over the due messages of an entity.
+struct Delivery<'a> {
+    dispatcher: &'a Arc<Dispatcher>,
+    ticket: &'a Ticket,
+    began: Instant,
+    /// The time at which the entity's shard has opened, on the clock of the store.
+    opened_at: u64,
+    /// Whether each message has its own commit, so that a rejected commit can be attributed.
+    commits_singly: bool,
+    /// The ID of the last post that has had an outcome.
+    last_post: u64,
+}
+
+/// A row with its parsed schedule.
+struct Due {
+    row: PendingRow,
+    recurrence: Result<Option<Recurrence>, String>,
+}
 
 /// The end of a delivery because of the store or a handoff. The rows remain, and no attempt is
 /// counted.
 struct Abandoned;
 
+impl Due {
+    fn new(row: PendingRow) -> Self {
+        Self { recurrence: row.recurrence.as_deref().map(Recurrence::parse).transpose(), row }
+    }
+
+    fn recurrence(&self) -> Option<&Recurrence> {
+        self.recurrence.as_ref().ok()?.as_ref()
+    }
+}
+
+impl Delivery<'_> {
+    fn life<'a>(&self, row: &'a PendingRow, recurrence: Option<&'a Recurrence>) -> Life<'a> {
+        let is_marked_here = self.dispatcher.marks.contains(self.ticket.key(), row.id, &row.status);
+        Life { status: &row.status, recurrence, is_marked_here }
+    }
+
+    fn admission(&self, row: &PendingRow) -> Admission {
+        self.life(row, None).admission(self.opened_at)
+    }
+
+    fn after(&self, due: &Due, event: Event<'_>) -> Transition {
+        self.life(&due.row, due.recurrence()).after(event, self.dispatcher.clock.now())
+    }
+}
+
 impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     /// Handles some of the entity's due messages.
     pub(super) async fn deliver(&mut self, cx: &mut Context, ticket: Ticket) {
         let Some(dispatcher) = self.access.runtime.dispatcher.clone() else { return };
-        self.has_failed_commit = false;
-        let delivered = self.deliver_due(cx, &dispatcher).await;
-        if let (Ok(next_due), Ok(())) = (delivered, self.settle().await) {
-            ticket.finish(next_due);
+        let Some(ticket) = ticket.start() else { return };
+        let Some(opened_at) = self.access.with_shard(|local| local.opened_at) else { return };
+        for commits_singly in [false, true] {
+            self.failed_commit = None;
+            let mut delivery = Delivery {
+                dispatcher: &dispatcher,
+                ticket: &ticket,
+                began: now(),
+                opened_at: dispatcher.clock.now().saturating_sub(elapsed_ms(opened_at)),
+                commits_singly,
+                last_post: 0,
+            };
+            let rest = self.deliver_due(cx, &mut delivery).await;
+            if let (Ok(rest), Ok(())) = (rest, self.settle().await) {
+                let last_post = delivery.last_post;
+                return ticket.finish(last_post, rest);
+            } else if self.take_rejection().is_none() {
+                return;
+            }
         }
     }
 
-    /// Returns the time at which the entity's next message is due.
     async fn deliver_due(
         &mut self,
         cx: &mut Context,
-        dispatcher: &Arc<Dispatcher>,
-    ) -> Result<Option<u64>, Abandoned> {
-        let began = now();
-        let mut isolation = None;
-        let mut due = self.read_due(dispatcher).await?;
-        for turns in 0.. {
-            let Some(mut row) = due.rows.pop() else { break };
-            if turns > 0 && (turns == MAX_TURNS || !self.may_deliver_more(began)) {
-                return Ok(Some(IMMEDIATE));
+        delivery: &mut Delivery<'_>,
+    ) -> Result<Rest, Abandoned> {
+        let mut lineup = self.read_due(delivery).await?;
+        let mut turns = 0;
+        while let Some(row) = lineup.pop(delivery.dispatcher.clock.now()) {
+            if turns > 0 && (turns == MAX_TURNS || !self.may_deliver_more(delivery.began)) {
+                return Ok(Rest::Due(Some(IMMEDIATE)));
             }
-            if self.needs_mark(&row, dispatcher) && !self.isolate(&mut row, &mut isolation).await? {
-                continue;
+            let post = (row.status.due == IMMEDIATE).then_some(row.id);
+            let admission = delivery.admission(&row);
+            if admission == Admission::Isolate && !delivery.ticket.isolate() {
+                return Ok(Rest::Suspect);
             }
-            let activated = if self.is_ready() { Ok(()) } else { self.activate(cx).await };
-            if self.has_failed_commit {
-                return Err(Abandoned);
-            } else if activated.is_ok() && row.name.is_some() && self.has_changed_reminders {
-                // The row may have been cancelled or replaced since it was read.
-                due = self.read_due(dispatcher).await?;
-                let index = due.rows.iter().position(|current| current.id == row.id);
-                let Some(index) = index else { continue };
-                row = due.rows.remove(index);
-            }
-            self.deliver_row(cx, dispatcher, row, activated).await?;
-            if isolation.is_some() {
-                self.settle().await?;
+            if self.deliver_row(cx, delivery, Due::new(row), admission, lineup.is_empty()).await? {
+                delivery.last_post = post.unwrap_or(delivery.last_post);
+                turns += 1;
+            } else {
+                lineup = self.read_due(delivery).await?;
             }
         }
-        Ok(due.next_due)
+        Ok(Rest::Due(lineup.next_due()))
     }
 
-    /// Reads the due rows after committing all earlier turns. The last row comes first.
-    async fn read_due(&mut self, dispatcher: &Dispatcher) -> Result<DueRows, Abandoned> {
+    /// Reads the due rows after committing all earlier turns.
+    async fn read_due(&mut self, delivery: &Delivery<'_>) -> Result<Lineup, Abandoned> {
+        let Delivery { dispatcher, ticket, .. } = *delivery;
         self.settle().await?;
-        self.has_changed_reminders = false;
-        let read = self.cancel.run_until_cancelled(self.access.read_due(dispatcher)).await;
+        self.cancelled = Cancelled::Nothing;
+        let read = self.access.read_due(dispatcher, ticket.posts_after());
+        let read = self.cancel.run_until_cancelled(read).await;
         let mut due = read.and_then(Result::ok).ok_or(Abandoned)?;
+        if !DueRows::is_full(&due.rows) {
+            dispatcher.marks.retain_rows(ticket.key(), &due.rows);
+        }
         if dispatcher.clock.skew().is_some() {
             due.rows.retain(|row| row.status.due == IMMEDIATE);
         }
-        // Timed rows come first. Otherwise a stream of posts would delay reminders.
-        due.rows.sort_by_key(|row| row.status.due == IMMEDIATE);
-        due.rows.reverse();
         for row in &mut due.rows {
-            if row.status.takeovers == 0 && self.needs_mark(row, dispatcher) {
-                self.mark(row);
+            if delivery.admission(row) == Admission::MarkWithBatch {
+                self.mark(delivery, row);
             }
         }
         self.settle().await?;
-        Ok(due)
+        Ok(Lineup::new(due))
     }
 
     /// Waits for all commits, and fails if any commit of this delivery has failed. Later posts must
     /// not overtake the affected rows.
     async fn settle(&mut self) -> Result<(), Abandoned> {
         self.flush().await;
-        if self.has_failed_commit { Err(Abandoned) } else { Ok(()) }
+        if self.failed_commit.is_some() { Err(Abandoned) } else { Ok(()) }
+    }
+
+    /// Takes the error of the failed commit, if the store has rejected its content.
+    fn take_rejection(&mut self) -> Option<Failure> {
+        let error =
+            self.failed_commit.take_if(|error| matches!(**error, PersistError::Rejected(_)));
+        error.map(|error| Failure { reason: Reason::ActorStopped, text: error.to_string() })
     }
 
     /// Returns `false` if a handoff or the mailbox has to come first.
@@ -127,166 +183,147 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         may_continue == Some(true) && !self.access.core.is_finishing()
     }
 
-    /// Returns whether an earlier owner may have crashed while handling the row, and this owner has
-    /// not counted that yet.
-    fn needs_mark(&self, row: &PendingRow, dispatcher: &Dispatcher) -> bool {
-        let since = due_since(&row.status);
-        let needs_mark = self.access.with_shard(|local| {
-            since.saturating_add(elapsed_ms(local.opened_at)) < dispatcher.clock.now()
-                && !local.marked.contains(&row.id)
-        });
-        needs_mark == Some(true)
-    }
-
-    fn mark(&mut self, row: &mut PendingRow) {
-        self.access.with_shard(|local| local.marked.insert(row.id));
-        row.status.takeovers += 1;
-        let writes = self.access.settle_row(row, Some(row.status.clone()));
-        self.stage(None, Change { writes, ..Change::default() });
-    }
-
-    /// Prepares a row that an earlier owner has marked. Returns `false` if the row has been parked.
-    async fn isolate(
-        &mut self,
-        row: &mut PendingRow,
-        isolation: &mut Option<Option<OwnedMutexGuard<()>>>,
-    ) -> Result<bool, Abandoned> {
-        self.settle().await?;
-        let dispatcher = self.access.runtime.dispatcher.clone().ok_or(Abandoned)?;
-        if row.status.takeovers + 1 >= MAX_TAKEOVERS {
-            let text = "several hosts in a row stopped without completing it".to_owned();
-            let failure = Failure { reason: Reason::ActorStopped, text };
-            self.give_up(&dispatcher, row, &failure, None);
-            return Ok(false);
+    fn mark(&mut self, delivery: &Delivery<'_>, row: &mut PendingRow) {
+        let Transition::Updated(status) = delivery.life(row, None).after(Event::Mark, 0) else {
+            return;
+        };
+        let (dispatcher, key) =
+            (Arc::clone(delivery.dispatcher), Arc::clone(delivery.ticket.key()));
+        if dispatcher.marks.insert(&key, row.id, &status) {
+            let mut writes = self.access.settle_row(row, Transition::Updated(status.clone()));
+            let id = row.id;
+            row.status = status.clone();
+            writes.after_commit(move || dispatcher.marks.confirm(key, id, status));
+            self.stage(None, Change { writes, ..Change::default() });
         }
-        if isolation.is_none() {
-            // A stuck handler must not hold back all other suspects.
-            let lock = timeout(MAX_ISOLATION_WAIT, Arc::clone(&dispatcher.isolation).lock_owned());
-            *isolation = Some(self.cancel.run_until_cancelled(lock).await.ok_or(Abandoned)?.ok());
-        }
-        self.mark(row);
-        self.settle().await?;
-        Ok(true)
     }
 
+    /// Gives a row an outcome. Returns `false` if a turn may have cancelled the row since it was
+    /// read.
     async fn deliver_row(
         &mut self,
         cx: &mut Context,
-        dispatcher: &Arc<Dispatcher>,
-        row: PendingRow,
-        activated: Result<(), ActivationError>,
-    ) -> Result<(), Abandoned> {
-        let Access { runtime, core, entity, .. } = &self.access;
-        let is_declared = dispatcher.options.schedules.contains_key(&entity.key);
-        if row.name.as_deref() == Some(SCHEDULE_NAME) && !is_declared {
-            tracing::info!(?entity, "deleting a schedule that this host does not declare");
-            let writes = self.access.finish_row(&row, None);
-            self.stage(None, Change { writes, ..Change::default() });
-            return Ok(());
+        delivery: &Delivery<'_>,
+        mut due: Due,
+        admission: Admission,
+        is_last: bool,
+    ) -> Result<bool, Abandoned> {
+        if self.cancelled.may_include(&due.row) {
+            return Ok(false);
+        } else if self.access.is_undeclared(delivery.dispatcher, &due.row) {
+            tracing::info!(entity = ?self.access.entity, "deleting a schedule that no host declares");
+            self.conclude_row(delivery, &due, Event::Cancel, None);
+            return Ok(true);
+        } else if admission == Admission::GiveUp {
+            let failure = Failure { reason: Reason::ActorStopped, text: CRASHED.to_owned() };
+            self.conclude_row(delivery, &due, Event::TooManyCrashes, Some(&failure));
+            return Ok(true);
         }
-        let recurrence = row.recurrence.as_deref().map(Recurrence::parse).transpose();
-        let undecodable = |text| Failure { reason: Reason::Undecodable, text };
-        let message = match activated {
-            Ok(()) => {
-                recurrence.clone().and_then(|_| runtime.decode(core, &row.format, &row.message))
+        let is_suspect = matches!(admission, Admission::MarkAlone | Admission::Isolate);
+        if is_suspect {
+            self.mark(delivery, &mut due.row);
+        }
+        let is_single = is_suspect || delivery.commits_singly || due.row.status.attempts > 0;
+        if is_single || !self.is_ready() {
+            self.settle().await?;
+        }
+        let is_first = self.pipeline.is_none();
+        let activated = if self.is_ready() { Ok(()) } else { self.activate(cx).await };
+        let failure = match activated {
+            Ok(()) if self.failed_commit.is_some() => None,
+            Ok(()) if self.cancelled.may_include(&due.row) => return Ok(false),
+            Ok(()) => self.handle_row(cx, delivery, &due).await?,
+            Err(ActivationError::Store(PersistError::Rejected(text))) => {
+                Some(Failure { reason: Reason::ActorStopped, text })
             }
             Err(ActivationError::Store(_) | ActivationError::Interrupted) => return Err(Abandoned),
-            Err(error) => Err(error.to_string()),
+            Err(error) => Some(Failure { reason: Reason::Undecodable, text: error.to_string() }),
         };
-        let recurrence = recurrence.unwrap_or_default();
-        let end = match message {
-            Ok(message) => {
-                self.handle_row(cx, dispatcher, &row, recurrence.as_ref(), message).await
-            }
-            Err(error) => TurnEnd::Failed(undecodable(error)),
-        };
-        match end {
-            TurnEnd::Succeeded => {}
-            TurnEnd::Failed(failure) => self.retry(dispatcher, &row, &failure, recurrence.as_ref()),
-            TurnEnd::NotCommitted(_) | TurnEnd::Interrupted => return Err(Abandoned),
+        if is_single || is_first && is_last {
+            self.flush().await;
         }
-        Ok(())
+        let rejection = if is_first { self.take_rejection() } else { None };
+        if self.failed_commit.is_some() {
+            return Err(Abandoned);
+        } else if let Some(failure) = failure.or(rejection) {
+            let max_attempts = delivery.dispatcher.max_attempts;
+            let random = self.access.core.entropy.next_u64();
+            let event = Event::Failure { error: &failure.text, max_attempts, random };
+            self.conclude_row(delivery, &due, event, Some(&failure));
+        }
+        if is_suspect {
+            self.settle().await?;
+        }
+        Ok(true)
     }
 
+    /// Runs the handler. Returns the failure of the attempt, apart from that of its commit.
     async fn handle_row(
         &mut self,
         cx: &mut Context,
-        dispatcher: &Arc<Dispatcher>,
-        row: &PendingRow,
-        recurrence: Option<&Recurrence>,
-        message: T,
-    ) -> TurnEnd {
-        let now = dispatcher.clock.now();
-        let advance = recurrence.map(|recurrence| recurrence.advance(row.status.scheduled, now));
+        delivery: &Delivery<'_>,
+        due: &Due,
+    ) -> Result<Option<Failure>, Abandoned> {
+        let row = &due.row;
+        let message = match self.access.decode_row(due) {
+            Ok(message) => message,
+            Err(text) => return Ok(Some(Failure { reason: Reason::Undecodable, text })),
+        };
+        let now = delivery.dispatcher.clock.now();
+        let scheduled = row.status.scheduled;
+        let token = self.access.token(row);
         cx.staged().stored = Some(Box::new(StoredMessage {
             name: row.name.clone().filter(|name| **name != *SCHEDULE_NAME),
-            scheduled: system_time(row.status.scheduled),
-            missed: advance.map_or(0, |advance| advance.missed),
+            scheduled: system_time(scheduled),
+            missed: due.recurrence().map_or(0, |rule| rule.advance(scheduled, now).missed),
             attempt: row.status.attempts.saturating_add(1),
-            token: self.access.token(row),
+            token,
         }));
-        let mut consume = self.access.finish_row(row, advance.map(|advance| timed(advance.next)));
+        let success = delivery.life(row, due.recurrence()).after(Event::Success, now);
+        let mut consume = self.access.finish_row(delivery.dispatcher, row, success);
+        consume.set_cause(token);
         let lateness = now.saturating_sub(due_since(&row.status));
-        let dispatcher = Arc::clone(dispatcher);
+        let dispatcher = Arc::clone(delivery.dispatcher);
         consume.after_commit(move || {
             dispatcher.counters.delivered.fetch_add(1, Ordering::Relaxed);
             dispatcher.counters.lateness_ms.fetch_add(lateness, Ordering::Relaxed);
         });
-        let input = Input { consume: Some(consume), ..Input::new(message, Envelope::default()) };
-        self.turn(cx, input).await
-    }
-
-    /// Counts a failed attempt, and schedules the next attempt if there is one.
-    fn retry(
-        &mut self,
-        dispatcher: &Arc<Dispatcher>,
-        row: &PendingRow,
-        failure: &Failure,
-        recurrence: Option<&Recurrence>,
-    ) {
-        let attempts = row.status.attempts.saturating_add(1);
-        if attempts >= dispatcher.options.max_attempts {
-            return self.give_up(dispatcher, row, failure, recurrence);
+        let trace = row.attributes.trace.split_first_chunk();
+        let trace = trace.map(|(bytes, state)| Trace::read(bytes, state)).unwrap_or_default();
+        let envelope = Envelope { trace, ..Envelope::default() };
+        match self.turn(cx, Input { consume: Some(consume), ..Input::new(message, envelope) }).await
+        {
+            TurnEnd::Succeeded | TurnEnd::NotCommitted(_) => Ok(None),
+            TurnEnd::Failed(failure) => Ok(Some(failure)),
+            TurnEnd::Interrupted => Err(Abandoned),
         }
-        let delay = BACKOFF.delay_after(row.status.attempts);
-        let delay = u64::try_from(delay.as_millis()).unwrap_or(0);
-        let jitter = self.access.core.entropy.next_u64() % (delay / 2 + 1);
-        let due = dispatcher.clock.now() + delay - jitter;
-        let mut writes = self.access.finish_row(row, Some(failed(row, due, failure)));
-        let dispatcher = Arc::clone(dispatcher);
-        writes
-            .after_commit(move || _ = dispatcher.counters.retried.fetch_add(1, Ordering::Relaxed));
-        self.stage(None, Change { writes, ..Change::default() });
     }
 
-    /// Parks a row, or moves a recurring reminder to its next occurrence. Both are dead letters.
-    fn give_up(
+    /// Stages an outcome other than a success, with its counter and its dead letter.
+    fn conclude_row(
         &mut self,
-        dispatcher: &Arc<Dispatcher>,
-        row: &PendingRow,
-        failure: &Failure,
-        recurrence: Option<&Recurrence>,
+        delivery: &Delivery<'_>,
+        due: &Due,
+        event: Event<'_>,
+        failure: Option<&Failure>,
     ) {
-        let now = dispatcher.clock.now();
-        let next = recurrence.map(|recurrence| recurrence.advance(row.status.scheduled, now).next);
-        let status = next.map_or_else(|| failed(row, PARKED, failure), timed);
-        let Access { runtime, core, entity, .. } = &self.access;
-        let mut letter = DeadLetter::new(failure.reason);
-        letter.target = Some(runtime.path.clone());
-        letter.manifest = Some(format::wire_name(&row.format).to_owned());
-        let outcome = if next.is_some() { "skipped an occurrence" } else { "was parked" };
-        let key = OneLine(&entity.key);
-        let error = OneLine(&failure.text);
-        letter.detail = Some(format!("stored message {} of `{key}` {outcome}: {error}", row.id));
-        let mut writes = self.access.finish_row(row, Some(status));
-        let dispatcher = Arc::clone(dispatcher);
-        let core = Arc::clone(core);
-        writes.after_commit(move || {
-            dispatcher.counters.exhausted.fetch_add(1, Ordering::Relaxed);
-            if next.is_none() {
-                backlog::request_poll(&core);
+        let transition = delivery.after(due, event);
+        let letter = match (&transition, failure) {
+            (Transition::Exhausted(status), Some(failure)) => {
+                Some(self.access.dead_letter(&due.row, status.due == PARKED, failure))
             }
-            core.observers.dead_letter(letter.reason, 1, || letter);
+            _ => None,
+        };
+        let is_retried = failure.is_some() && letter.is_none();
+        let mut writes = self.access.finish_row(delivery.dispatcher, &due.row, transition);
+        let (dispatcher, core) = (Arc::clone(delivery.dispatcher), Arc::clone(&self.access.core));
+        writes.after_commit(move || {
+            dispatcher.counters.retried.fetch_add(is_retried.into(), Ordering::Relaxed);
+            if let Some(letter) = letter {
+                dispatcher.counters.exhausted.fetch_add(1, Ordering::Relaxed);
+                backlog::request_poll(&core);
+                core.observers.dead_letter(letter.reason, 1, || letter);
+            }
         });
         self.stage(None, Change { writes, ..Change::default() });
     }
@@ -314,34 +351,79 @@ impl<T: Send + 'static, A: Actor<T>> Access<T, A> {
         writes.committed();
     }
 
-    async fn read_due(&self, dispatcher: &Dispatcher) -> Result<DueRows, PersistError> {
+    async fn read_due(
+        &self,
+        dispatcher: &Dispatcher,
+        posts_after: u64,
+    ) -> Result<DueRows, PersistError> {
         let Some(store) = &self.runtime.store else { return Ok(DueRows::default()) };
         self.runtime.membership.wait_until_confirmed().await;
         let mut entity = self.entity.clone();
+        let clock = &dispatcher.clock;
         loop {
-            match store.due_rows(&self.core, (self.shard, &entity), &dispatcher.clock).await {
+            match store.due_rows(&self.core, (self.shard, &entity), posts_after, clock).await {
                 Err(PersistError::Fenced(epoch)) => self.advance_epoch(&mut entity, epoch)?,
                 read => return read,
             }
         }
     }
 
-    /// Returns the write that updates a row, or deletes it.
-    fn settle_row(&self, row: &PendingRow, status: Option<RowStatus>) -> Writes {
-        let change = PendingChange::Settle { id: row.id, due: row.status.due, status };
+    /// Returns whether the row is a schedule that no host declares any more.
+    fn is_undeclared(&self, dispatcher: &Dispatcher, row: &PendingRow) -> bool {
+        row.name.as_deref() == Some(SCHEDULE_NAME)
+            && !dispatcher.schedules.is_declared(&self.core, &self.entity.kind, &self.entity.key)
+    }
+
+    fn decode_row(&self, Due { row, recurrence }: &Due) -> Result<T, String> {
+        let decode = |_| self.runtime.decode(&self.core, &row.format, &row.message);
+        recurrence.as_ref().map_err(String::clone).and_then(decode).inspect_err(|error| {
+            self.report_failing("a stored message cannot be decoded, and is retried", row, error);
+        })
+    }
+
+    fn report_failing(&self, message: &str, row: &PendingRow, error: &str) {
+        let key = OneLine(&self.entity.key);
+        let detail = format!("message {} of `{key}`: {}", row.id, OneLine(error));
+        report(&self.core, &self.entity.kind, Code::EntityMessagesFailing, message, detail);
+    }
+
+    fn dead_letter(&self, row: &PendingRow, is_parked: bool, failure: &Failure) -> DeadLetter {
+        if !is_parked && failure.text == CRASHED {
+            self.report_failing("a recurring reminder is paused after crashes", row, CRASHED);
+        }
+        let mut letter = DeadLetter::new(failure.reason);
+        letter.target = Some(self.runtime.path.clone());
+        letter.manifest = Some(format::wire_name(&row.format).to_owned());
+        let outcome = if is_parked { "was parked" } else { "skipped an occurrence" };
+        let key = OneLine(&self.entity.key);
+        let error = OneLine(&failure.text);
+        letter.detail = Some(format!("stored message {} of `{key}` {outcome}: {error}", row.id));
+        letter
+    }
+
+    /// Returns the write that stores a transition of a row.
+    fn settle_row(&self, row: &PendingRow, transition: Transition) -> Writes {
         let mut writes = Writes::default();
-        let kind = Arc::clone(&self.entity.kind);
-        writes.push(WriteOp::Pending { kind, key: Arc::clone(&self.entity.key), change });
+        if let Some(status) = transition.into_change() {
+            let change = PendingChange::Settle { id: row.id, due: row.status.due, status };
+            let kind = Arc::clone(&self.entity.kind);
+            writes.push(WriteOp::Pending { kind, key: Arc::clone(&self.entity.key), change });
+        }
         writes
     }
 
-    /// Like [`settle_row`](Self::settle_row), for the outcome of an attempt.
-    fn finish_row(&self, row: &PendingRow, status: Option<RowStatus>) -> Writes {
-        let mut writes = self.settle_row(row, status);
+    /// Like [`settle_row`](Self::settle_row), for an outcome, which ends the row's mark.
+    fn finish_row(
+        &self,
+        dispatcher: &Arc<Dispatcher>,
+        row: &PendingRow,
+        transition: Transition,
+    ) -> Writes {
+        let mut writes = self.settle_row(row, transition);
         if row.status.takeovers > 0 {
-            let access = self.clone();
-            let id = row.id;
-            writes.after_commit(move || _ = access.with_shard(|local| local.marked.remove(&id)));
+            let (dispatcher, key) = (Arc::clone(dispatcher), Arc::clone(&self.entity.key));
+            let finished = row.id;
+            writes.after_commit(move || dispatcher.marks.retain(&key, |id| id != finished));
         }
         writes
     }
@@ -349,43 +431,21 @@ impl<T: Send + 'static, A: Actor<T>> Access<T, A> {
     /// Returns the idempotency token of a row. A database can reuse an ID after a restore or a
     /// failover, so the token also depends on the entity and the scheduled time.
     fn token(&self, row: &PendingRow) -> u128 {
-        let store = self.runtime.store.as_ref().map_or(0, |store| store.id());
-        let digest = Sha256::new()
-            .chain_update(store.to_le_bytes())
-            .chain_update(row.id.to_le_bytes())
-            .chain_update(row.status.scheduled.to_le_bytes())
-            .chain_update(&*self.entity.kind)
-            .chain_update("/")
-            .chain_update(&*self.entity.key);
-        digest.finalize().into_iter().take(16).fold(0, |token, byte| token << 8 | u128::from(byte))
+        row.attributes.token.unwrap_or_else(|| {
+            let store = self.runtime.store.as_ref().map_or(0, |store| store.id());
+            let digest = Sha256::new()
+                .chain_update(store.to_le_bytes())
+                .chain_update(row.id.to_le_bytes())
+                .chain_update(row.status.scheduled.to_le_bytes())
+                .chain_update(&*self.entity.kind)
+                .chain_update("/")
+                .chain_update(&*self.entity.key);
+            token_of(digest)
+        })
     }
 }
 
-/// Returns the time since which a row has been due.
-fn due_since(status: &RowStatus) -> u64 {
-    if status.due == IMMEDIATE { status.scheduled } else { status.due }
-}
-
-/// Returns the status of a row after a failed attempt.
-fn failed(row: &PendingRow, due: u64, failure: &Failure) -> RowStatus {
-    RowStatus {
-        due,
-        scheduled: row.status.scheduled,
-        attempts: row.status.attempts.saturating_add(1),
-        takeovers: 0,
-        error: Some(failure.text.chars().take(MAX_ERROR_CHARS).collect()),
-    }
-}
-
-/// The delays between attempts, before jitter.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
-/// The number of consecutive hosts that may stop during a message before it is parked.
-const MAX_TAKEOVERS: u32 = 4;
 /// The maximum number of turns before the entity makes way for other entities.
 const MAX_TURNS: usize = 64;
 /// How long stored messages may delay the entity's mailbox, apart from a single slow turn.
 const TIME_SLICE: Duration = Duration::from_millis(50);
-/// How long a suspect message waits for the other suspects.
-const MAX_ISOLATION_WAIT: Duration = Duration::from_secs(10);
-/// The length at which a stored error is cut off.
-const MAX_ERROR_CHARS: usize = 1_024;

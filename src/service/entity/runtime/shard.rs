@@ -54,10 +54,6 @@ pub(super) struct Shard<T, A> {
     /// The time at which the current epoch began.
     #[cfg(feature = "store")]
     pub(super) opened_at: Instant,
-    /// The IDs of the stored messages whose takeover this node has counted, and that have no
-    /// outcome yet. A failure of the store must not count a takeover again.
-    #[cfg(feature = "store")]
-    pub(super) marked: crate::deterministic::HashSet<u64>,
     /// The time at which diagnostics first saw a backlog for an entity. The entry is removed when
     /// the entity takes a message.
     pub(super) backlog_since: HashMap<Arc<str>, Instant>,
@@ -156,8 +152,6 @@ impl<T, A> Shard<T, A> {
             timers: ShardTimers::default(),
             #[cfg(feature = "store")]
             opened_at: now(),
-            #[cfg(feature = "store")]
-            marked: Default::default(),
             backlog_since: HashMap::default(),
         }
     }

@@ -18,6 +18,7 @@ use crate::node::mailbox::paused::must_wait;
 use crate::node::{Actor, Context, Encoded, Entity};
 use crate::service::entity::HANDLING;
 use crate::service::entity::factory::Hooks;
+use crate::service::entity::persistence::{Cancelled, PersistError};
 
 /// The state of an entity's task.
 pub(super) struct Task<T, A> {
@@ -34,10 +35,10 @@ pub(super) struct Task<T, A> {
     pub(super) pipeline: Option<Box<Pipeline<T, A>>>,
     /// The reason why the entity has no actor.
     pub(super) absence: Absence,
-    /// Whether a turn has set or cancelled a reminder since the due rows were read.
-    pub(super) has_changed_reminders: bool,
-    /// Whether a commit has failed since the delivery of stored messages began.
-    pub(super) has_failed_commit: bool,
+    /// What the turns have cancelled since the due rows were read.
+    pub(super) cancelled: Cancelled,
+    /// The error of a commit that has failed since the delivery of stored messages began.
+    pub(super) failed_commit: Option<Box<PersistError>>,
     first: Option<Step<T>>,
 }
 
@@ -78,8 +79,8 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             snapshot: None,
             pipeline: None,
             absence: Absence::Unloaded,
-            has_changed_reminders: false,
-            has_failed_commit: false,
+            cancelled: Cancelled::Nothing,
+            failed_commit: None,
             first,
         })
     }

@@ -26,7 +26,7 @@ use crate::deterministic::HashMap;
 use crate::event::{DeadLetter, OneLine, Reason};
 use crate::node::actor::effect_error::check_name;
 use crate::node::actor::timers::{MAX_TIMERS, Repeat, Timer, TimerChange, Timers};
-use crate::node::clock::{deadline_after, now};
+use crate::node::clock::{WallClock, deadline_after, now};
 use crate::node::core::Core;
 use crate::node::{Actor, Context, Envelope};
 use crate::time::Recurrence;
@@ -121,9 +121,15 @@ impl ShardTimers {
         self.by_due.first().map(|(due, _)| *due)
     }
 
-    fn pop_due_key(&mut self, now: Instant) -> Option<Arc<str>> {
+    /// Takes the next entity whose alarm has rung, and returns whether one of its timers is due.
+    fn pop_due_key(&mut self, now: Instant, clock: &WallClock) -> Option<(Arc<str>, bool)> {
         self.next_due().filter(|due| *due <= now)?;
-        self.by_due.pop_first().map(|(_, key)| key)
+        let (_, key) = self.by_due.pop_first()?;
+        let is_due = self.by_key.get_mut(&key).is_some_and(|timers| timers.recheck(clock));
+        if !is_due {
+            self.reindex(&key);
+        }
+        Some((key, is_due))
     }
 }
 
@@ -158,9 +164,7 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
     }
 
     fn wake_due_entities(&self, shard: u16) {
-        if self.core.upgrade().is_none_or(|core| core.is_finishing()) {
-            return;
-        }
+        let Some(core) = self.core.upgrade().filter(|core| !core.is_finishing()) else { return };
         let now = now();
         let mut guard = self.lock_shard(shard);
         let Some(local) = guard.as_mut() else { return };
@@ -169,8 +173,8 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
         }
         let mut tasks = Vec::new();
         for _ in 0..MAX_WAKEUPS {
-            let Some(key) = local.timers.pop_due_key(now) else { break };
-            tasks.extend(self.wake(local, shard, &key));
+            let Some((key, is_due)) = local.timers.pop_due_key(now, &core.clock) else { break };
+            tasks.extend(is_due.then(|| self.wake(local, shard, &key)).flatten());
         }
         self.set_alarm(shard, local.timers.next_due());
         drop(guard);
@@ -185,7 +189,7 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
             let repeat = timer.repeat.as_ref();
             Some(MovedTimer {
                 name: timer.name.to_string(),
-                remaining: timer.due.saturating_duration_since(now),
+                remaining: timer.deadline().saturating_duration_since(now),
                 repeat: repeat.map(|repeat| (repeat.recurrence.to_string(), repeat.scheduled)),
                 format: self.decoders.read().format(&timer.message)?,
                 payload: Bytes(timer.message.payload.to_vec()),
@@ -217,8 +221,10 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
             None => None,
         };
         let message = self.decoders.read().transcode(core, &moved.format, &moved.payload.0)?;
+        let follows_wall_clock = repeat.as_ref().is_some_and(|repeat| repeat.recurrence.is_cron());
         let due = deadline_after(moved.remaining);
-        Some(Timer { name: moved.name.as_str().into(), due, repeat, message })
+        let timer = Timer { name: moved.name.as_str().into(), due, repeat, wall: None, message };
+        Some(if follows_wall_clock { timer.following(&core.clock) } else { timer })
     }
 
     pub(super) fn report_lost_timer(&self, core: &Core, key: &str, reason: Reason, detail: &str) {
@@ -272,6 +278,11 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     /// The timer stays due while the store prevents the activation. Once the handler has run, the
     /// tick is never repeated, because a commit that has failed may have been stored anyway.
     pub(super) async fn tick(&mut self, cx: &mut Context) {
+        let mut is_due = false;
+        self.access.with_timers(|timers| is_due = timers.recheck(&self.access.core.clock));
+        if !is_due {
+            return;
+        }
         let activated = if self.is_ready() { Ok(()) } else { self.activate(cx).await };
         // The start hook may have cancelled the timer.
         let is_committed = self.try_flush().await.is_ok();
@@ -299,9 +310,9 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
 
     async fn handle_tick(&mut self, cx: &mut Context, message: T) -> Result<(), String> {
         match self.turn(cx, Input::new(message, Envelope::default())).await {
-            TurnEnd::Succeeded => self.try_flush().await,
+            TurnEnd::Succeeded => self.try_flush().await.map_err(|error| error.to_string()),
             TurnEnd::Failed(_) => Ok(()),
-            TurnEnd::NotCommitted(error) => Err(error),
+            TurnEnd::NotCommitted(error) => Err(error.to_string()),
             TurnEnd::Interrupted => Err("the entity stopped while handling it".to_owned()),
         }
     }

@@ -10,13 +10,13 @@ use super::commit::{Change, Pipeline, drive};
 use super::shard::Cached;
 use super::task::{Absence, Task};
 use crate::diagnostic::Code;
-use crate::event::Reason;
+use crate::event::{OneLine, Reason};
 use crate::node::actor::entity::Handled;
 use crate::node::actor::staged::{Failure, FinishedTurn};
 use crate::node::{Actor, Context, Envelope};
 use crate::service::entity::diagnostics::report;
 use crate::service::entity::factory::Hooks;
-use crate::service::entity::persistence::Writes;
+use crate::service::entity::persistence::{PersistError, Writes};
 
 /// What a turn handles.
 pub(super) struct Input<T> {
@@ -33,7 +33,7 @@ pub(super) enum TurnEnd {
     /// The handler failed, and its effects were discarded.
     Failed(Failure),
     /// The commit has failed, with this error.
-    NotCommitted(String),
+    NotCommitted(PersistError),
     /// The handler was cancelled by a handoff or a shutdown.
     Interrupted,
 }
@@ -111,7 +111,8 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             if forgets { Ok(None) } else { runtime.encode_state(&self.access.core, &cached.actor) };
         let state = state.map_err(|error| {
             let message = "a state cannot be persisted";
-            report(&self.access.core, &runtime.kind, Code::EntityStateFailed, message, &error);
+            let detail = format!("`{}`: {error}", OneLine(&self.access.entity.key));
+            report(&self.access.core, &runtime.kind, Code::EntityStateFailed, message, detail);
             let text = format!("failed to persist the state: {error}");
             self.access.log_commit_failure(&text);
             finished.held.take().into_iter().for_each(|held| held.release(Err(&text)));
@@ -122,11 +123,9 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             self.snapshot = state.map(Arc::new);
         }
         let mut writes = consume.unwrap_or_default();
-        writes.append(Writes::take(&mut finished));
-        if forgets {
-            writes.cancel_reminders(&self.access.entity);
-        }
-        self.has_changed_reminders |= writes.changes_reminders();
+        let forgotten = forgets.then_some(&self.access.entity);
+        writes.append_effects(&self.access.core, Writes::take(&mut finished), forgotten);
+        self.cancelled = self.cancelled.max(writes.cancelled());
         let state = has_changed.then(|| self.snapshot.clone());
         let change = Change { held: finished.held, state, writes, timers: finished.timers };
         self.stage(Some(cached), change);
@@ -218,7 +217,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         drop(self.try_flush().await);
     }
 
-    pub(super) async fn try_flush(&mut self) -> Result<(), String> {
+    pub(super) async fn try_flush(&mut self) -> Result<(), PersistError> {
         let Some(pipeline) = self.pipeline.take() else { return Ok(()) };
         match pipeline.finish().await {
             Ok(version) => {
@@ -227,7 +226,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
                 Ok(())
             }
             Err(error) => {
-                self.has_failed_commit = true;
+                self.failed_commit = Some(Box::new(error.clone()));
                 self.stop_actor(Absence::Stopped).await;
                 Err(error)
             }

@@ -1,6 +1,8 @@
 //! Singleton support for groups: standby nodes, handover markers, and tells that are buffered until
 //! the singleton runs.
 
+use std::cell::Cell;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -12,9 +14,13 @@ use crate::address::{Uid, UniqueAddress};
 use crate::deterministic::HashSet;
 use crate::event::Reason;
 use crate::membership::{MemberStatus, Phase};
+use crate::node::RemoteRef;
 use crate::node::clock::now;
 use crate::node::core::Core;
+use crate::service::first_contact::FirstContact;
+use crate::service::group::topic::Choice;
 use crate::service::group::topic::{Selector, Topic};
+use crate::service::routing::message::BufferedTell;
 use crate::service::state::pdu::Entry;
 
 impl Groups {
@@ -109,6 +115,31 @@ impl Groups {
         }
     }
 
+    /// Returns the receiver of a buffered tell, or the reason why there will be none. Returns
+    /// `None` if the tell has to wait.
+    fn route(
+        &self,
+        core: &Arc<Core>,
+        topic: &Topic,
+        tell: &BufferedTell,
+    ) -> Option<Result<RemoteRef, String>> {
+        let is_known = FirstContact::missing(core).is_none();
+        let select = |selector: &Selector| topic.view(selector, || self.view(topic, selector));
+        let all = select(&Selector::default());
+        let choice = tell.choice.as_ref().and_then(|choice| choice.downcast_ref::<Choice>());
+        let Some(Choice { selector, key }) = choice.filter(|_| !all.has_standby_nodes) else {
+            let first = all.members.first()?.actor(core).ok();
+            return first.filter(|actor| !actor.is_unreachable()).cloned().map(Ok);
+        };
+        // A key would select another member from an incomplete list.
+        let view = is_known.then(|| select(selector))?;
+        let turn = self.round_robin(&topic.name, selector).fetch_add(1, Ordering::Relaxed);
+        let any = || view.members.get(view.next(turn)?);
+        let member = key.as_ref().map_or_else(any, |key| view.by_key(key));
+        let actor = member.and_then(|member| member.actor(core).ok()).cloned();
+        Some(actor.ok_or_else(|| format!("the group `{}` has no members", topic.name)))
+    }
+
     /// Spawns a task that waits for the group's first member and then flushes the buffered tells.
     /// Tells that wait for too long become dead letters.
     pub(in crate::service::group) fn spawn_flush(
@@ -119,23 +150,29 @@ impl Groups {
         let groups = Arc::clone(self);
         let task_core = Arc::clone(core);
         let guard = FlushGuard { core: task_core, topic };
+        let first_tells = FirstContact::delay_shutdown(core);
         core.tasks.spawn(async move {
+            let _first_tells = first_tells;
             let FlushGuard { core, topic } = &guard;
             let timeout = core.settings.association.give_up_after;
             let mut changes = topic.changes.subscribe();
             let mut last_handover = None;
             while let Some(since) = topic.pending.oldest() {
                 changes.mark_unchanged();
-                let view = groups.view(topic, &Selector::default());
-                let first = view.members.first().and_then(|member| member.actor(core).ok());
-                let first = first.filter(|actor| !actor.is_unreachable());
-                if let Some(first) = first {
-                    if topic.pending.flush(|()| Some(first)) {
-                        return;
-                    }
+                let has_receiver = Cell::new(false);
+                let route = |tell: &BufferedTell| {
+                    let route = groups.route(core, topic, tell);
+                    has_receiver.set(route.is_some());
+                    route
+                };
+                if topic.pending.flush_each(core, route) {
+                    return;
+                } else if has_receiver.into_inner() {
                     sleep(RETRY_DELAY).await;
                     continue;
                 }
+                let poll_interval =
+                    if FirstContact::is_imminent(core) { RETRY_DELAY } else { LINK_POLL_INTERVAL };
                 // This node will not rejoin, so expire the tells now instead of letting them delay
                 // later tells. A shutdown accounts for its own undelivered tells.
                 if groups.cluster.will_not_rejoin() && !core.is_stopping() {
@@ -151,7 +188,7 @@ impl Groups {
                 tokio::select! { biased;
                     _ = changes.changed() => {}
                     // The link to the member may have been restored.
-                    () = sleep(LINK_POLL_INTERVAL) => {}
+                    () = sleep(poll_interval) => {}
                     () = sleep_until((since + timeout).into()), if !in_handover => {
                         let until = now().checked_sub(timeout);
                         let detail = match groups.cluster.phase() {
@@ -159,6 +196,8 @@ impl Groups {
                             _ => "is not running on any node",
                         };
                         let detail = format!("`{}` {detail}", topic.name);
+                        let why = FirstContact::missing(core).map(|why| format!("{detail}: {why}"));
+                        let detail = why.unwrap_or(detail);
                         if topic.pending.expire(core, until, Reason::Unreachable, &detail) {
                             return;
                         }

@@ -18,6 +18,7 @@
 mod delta;
 mod forks;
 mod pdu;
+pub(super) mod retention;
 mod server;
 mod session;
 mod tracker;
@@ -121,6 +122,7 @@ impl<M: RemoteMessage> Journal<M> {
     /// Allows `peers` to sync with this journal for as long as this node runs. By default, no peer
     /// may sync.
     pub fn open_to(&self, peers: Peers) {
+        retention::note_sync(&self.core, &self.store, &self.name);
         if let Some(server) = self.core.slots.get::<SyncServer>() {
             server.open(&self.open, &self.store, peers, CodecEntry::decodes::<M>);
         }
@@ -145,6 +147,7 @@ impl<M: RemoteMessage> Journal<M> {
     /// # Ok(()) }
     /// ```
     pub fn sync(&self, peer: &Address) -> Syncing {
+        retention::note_sync(&self.core, &self.store, &self.name);
         let core = Arc::clone(&self.core);
         let store = self.store.clone();
         let journal = Arc::clone(&self.name);

@@ -33,6 +33,9 @@ pub(super) struct Session {
     stats: Synced,
     /// The current size limit of an exchange, in bytes per direction.
     exchange_bytes: u64,
+    /// Whether records are sent compressed. A server says only by a refusal that it cannot decode
+    /// them.
+    use_compression: bool,
 }
 
 /// A version vector: the number of the last record that a store has of each part.
@@ -69,7 +72,17 @@ impl Session {
     ) -> Self {
         let stats = Synced::default();
         let exchange_bytes = MIN_EXCHANGE_BYTES;
-        Self { core, store, journal, peer, max_bytes: None, matches_type, stats, exchange_bytes }
+        Self {
+            core,
+            store,
+            journal,
+            peer,
+            max_bytes: None,
+            matches_type,
+            stats,
+            exchange_bytes,
+            use_compression: cfg!(feature = "lz4"),
+        }
     }
 
     /// Runs the sync, and reports its result to the node's delivery status.
@@ -94,6 +107,12 @@ impl Session {
             let result = match self.round().await {
                 Err(SyncError::Budget { .. }) if self.stats.sent + self.stats.received > 0 => {
                     RoundResult::Exhausted
+                }
+                Err(SyncError::Failed { why, .. })
+                    if self.use_compression && why.contains("`lz4`") =>
+                {
+                    self.use_compression = false;
+                    continue;
                 }
                 result => result?,
             };
@@ -346,8 +365,8 @@ impl Session {
         let current = outgoing.current.clone();
         let target = outgoing.target.clone();
         let exchange_bytes = self.exchange_bytes;
+        let use_compression = self.use_compression;
         let pack = move |store: &Store, journal: &Arc<str>| {
-            let use_compression = cfg!(feature = "lz4");
             let pack = |budget| pack(store, journal, &current, &target, budget, use_compression);
             let packed = pack(share.min(exchange_bytes))?;
             let is_large = packed.records == 0 && (1..=limit).contains(&packed.next_size);

@@ -239,6 +239,7 @@ fn peer_without_version_2_gets_wire_names_only() {
     use crate::service::journal::pdu::Batch;
     use crate::service::journal::versions::sent_as_v1;
     let batch = |format: &str| Batch {
+        name: None,
         source: 1,
         journal: "accounts".to_owned(),
         follower: "/user/audit".to_owned(),

@@ -42,7 +42,7 @@ impl Messages {
             PendingChange::Put(row) => {
                 name = row.name;
                 text = row.recurrence;
-                format = Some(row.format);
+                format = Some(row.attributes.append_to(&row.format));
                 message = Some(row.message);
                 (if name.is_some() { "set" } else { "post" }, row.status)
             }

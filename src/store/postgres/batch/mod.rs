@@ -12,7 +12,7 @@ mod steps;
 use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
@@ -23,25 +23,26 @@ use self::positions::Positions;
 use self::steps::Steps;
 use super::link::Arg;
 use super::sync::{format_part, merge_args};
-use crate::store::{Outcome, StoreError, Write, WriteOp};
+use crate::store::{Outcome, Write, WriteError, WriteOp};
 
 /// A queued write, and the time at which the write was queued.
 pub(super) type QueuedWrite = (Write, Instant);
-type ReplySender = oneshot::Sender<Result<Outcome, StoreError>>;
+type ReplySender = oneshot::Sender<Result<Outcome, WriteError>>;
 
-/// A batch of writes, divided into the parts that `write_3` in `writes.sql` expects.
+/// A batch of writes, divided into the parts that `write_4` in `writes.sql` expects.
 #[derive(Default)]
 pub(super) struct Batch {
     /// The reply channel and queueing time of each write. The channel is `None` if the caller has
     /// been answered or does not wait.
     pub(super) callers: Vec<(Option<ReplySender>, Instant)>,
+    /// A copy of the operations of each write, for a retry in another batch, and whether the write
+    /// is best-effort.
+    writes: Vec<(Vec<WriteOp>, bool)>,
     entities: Entities,
     messages: Messages,
     positions: Positions,
     appends: Appends,
     steps: Steps,
-    /// The best-effort operations, which are retried later if this batch fails.
-    pub(super) best_effort: Vec<WriteOp>,
     /// The operation of a sync. If set, the batch contains nothing else.
     sync: Option<WriteOp>,
     /// Whether the server's result encodes the outcome of a merge.
@@ -50,10 +51,10 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    /// Removes from the front of the queue as many writes as can share a batch.
-    pub(super) fn take(queue: &mut VecDeque<QueuedWrite>) -> Self {
+    /// Removes from the front of the queue as many writes as can share a batch, up to `limit`.
+    pub(super) fn take(queue: &mut VecDeque<QueuedWrite>, limit: usize) -> Self {
         let mut batch = Self::default();
-        while batch.callers.len() < MAX_WRITES && batch.bytes < MAX_BYTES {
+        while batch.callers.len() < limit.min(MAX_WRITES) && batch.bytes < MAX_BYTES {
             let Some((write, _)) = queue.front() else { break };
             // An expected record number depends on the preceding writes, and so can the check
             // whether a record was handled. Such a write starts a new batch.
@@ -81,15 +82,28 @@ impl Batch {
     }
 
     fn add(&mut self, Write { ops, done }: Write, queued_at: Instant) {
-        if done.is_none() {
-            self.best_effort.extend(ops.iter().filter_map(WriteOp::clone_for_retry));
-        }
+        let is_best_effort = done.is_none();
         self.callers.push((done, queued_at));
         let write = sql_index(self.callers.len());
-        for op in ops {
+        for op in &ops {
             self.bytes += op.size();
-            self.add_op(write, op);
+            self.add_op(write, op.clone());
         }
+        self.writes.push((ops, is_best_effort));
+    }
+
+    /// Returns the writes, except for those whose callers have been answered.
+    pub(super) fn into_writes(self) -> VecDeque<QueuedWrite> {
+        let restore = |((ops, is_best_effort), (done, queued_at)): ((_, bool), (Option<_>, _))| {
+            (is_best_effort || done.is_some()).then_some((Write { ops, done }, queued_at))
+        };
+        self.writes.into_iter().zip(self.callers).filter_map(restore).collect()
+    }
+
+    /// Returns the best-effort operations that can safely be retried later.
+    pub(super) fn best_effort(&self) -> impl Iterator<Item = WriteOp> {
+        let writes = self.writes.iter().filter(|(_, is_best_effort)| *is_best_effort);
+        writes.flat_map(|(ops, _)| ops).filter_map(WriteOp::clone_for_retry)
     }
 
     fn add_op(&mut self, write: i32, op: WriteOp) {
@@ -137,6 +151,7 @@ impl Batch {
         &mut self,
         writer_id: &str,
         call_number: u64,
+        lock_timeout: Duration,
     ) -> (String, Vec<Arg>) {
         match self.sync.take() {
             Some(WriteOp::Merge { journal, formats, deltas }) => {
@@ -152,12 +167,17 @@ impl Batch {
                 let args = vec![Arg::text(escape(&journal)), part, Arg::number(after), new];
                 (SPLIT.to_owned(), args)
             }
-            _ => self.take_write_call(writer_id, call_number),
+            _ => self.take_write_call(writer_id, call_number, lock_timeout),
         }
     }
 
-    /// Returns a call of `write_3`. The server parses each call, so unused parts are left out.
-    fn take_write_call(&mut self, writer_id: &str, call_number: u64) -> (String, Vec<Arg>) {
+    /// Returns a call of `write_4`. The server parses each call, so unused parts are left out.
+    fn take_write_call(
+        &mut self,
+        writer_id: &str,
+        call_number: u64,
+        lock_timeout: Duration,
+    ) -> (String, Vec<Arg>) {
         let parts = [
             ("entities_3", mem::take(&mut self.entities).into_args()),
             ("messages_3", mem::take(&mut self.messages).into_args()),
@@ -167,7 +187,8 @@ impl Batch {
         ];
         let writes = Arg::index(sql_index(self.callers.len()));
         let mut args = vec![Arg::text(writer_id), Arg::number(call_number), writes];
-        let mut sql = "SELECT tellwire.write_3($1, $2, $3".to_owned();
+        args.push(Arg::text(lock_timeout.as_millis().to_string()));
+        let mut sql = "SELECT tellwire.write_4($1, $2, $3, $4".to_owned();
         for (sql_type, fields) in parts {
             if fields.is_empty() {
                 sql.push_str(", NULL");
@@ -215,7 +236,7 @@ impl Batch {
 
     /// Fails the writes that were queued at or before `cutoff`, and drops callers that have stopped
     /// waiting. Returns whether any caller is still waiting.
-    pub(super) fn fail_expired(&mut self, cutoff: Instant, error: &StoreError) -> bool {
+    pub(super) fn fail_expired(&mut self, cutoff: Instant, error: &WriteError) -> bool {
         for (caller, queued_at) in &mut self.callers {
             if caller.as_ref().is_some_and(|caller| *queued_at <= cutoff || caller.is_closed()) {
                 caller.take().into_iter().for_each(|caller| drop(caller.send(Err(error.clone()))));

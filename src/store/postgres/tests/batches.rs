@@ -2,7 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "a panic in a helper fails the test")]
 
 use std::collections::VecDeque;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
@@ -33,9 +33,9 @@ async fn write_together(url: &str, writes: Vec<Vec<WriteOp>>) -> Vec<Outcome> {
         queue.push_back((Write { ops, done: Some(done) }, Instant::now()));
         replies.push(reply);
     }
-    let mut batch = Batch::take(&mut queue);
+    let mut batch = Batch::take(&mut queue, usize::MAX);
     assert!(queue.is_empty(), "all writes fit into one batch");
-    let (sql, args) = batch.take_statement("test", 1);
+    let (sql, args) = batch.take_statement("test", 1, Duration::from_secs(5));
     let target = Target::parse(url).unwrap();
     let link = target.connect().await.unwrap();
     let call = async || link.rows(&target, &sql, &args).await.unwrap()[0].get::<_, Vec<i64>>(0);

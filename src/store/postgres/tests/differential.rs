@@ -11,7 +11,8 @@ use fastrand::Rng;
 use tokio::task::{JoinSet, spawn_blocking};
 
 use crate::store::pending::{
-    BUCKET_SHIFT, DueScan, IMMEDIATE, PARKED, PendingChange, PendingRow, RowStatus,
+    Attributes, BUCKET_SHIFT, DueScan, IMMEDIATE, PARKED, PendingChange, PendingRow, RowStatus,
+    ScanRange,
 };
 use crate::store::pending_listing::{ListedRow, Selection};
 use crate::store::{
@@ -34,6 +35,8 @@ struct Subject {
 struct Entity {
     state: Option<EncodedState>,
     rows: Vec<(Option<String>, RowStatus, String)>,
+    /// The rows of the kind after the first row of the entity.
+    later: Vec<(String, u64, Option<String>)>,
     due_rows: Vec<PendingRow>,
     next_due: Option<u64>,
     scanned: Vec<(Arc<str>, u64)>,
@@ -133,8 +136,17 @@ impl Subject {
             _ => {
                 let recurrence = self.pick([None, None, Some("every 5"), Some("every 7")]);
                 let recurrence = recurrence.map(str::to_owned);
-                let due = self.time();
-                PendingChange::Put(PendingRow { name: Some(name), recurrence, ..self.row(due) })
+                // Few different values, so that reminders are often set again.
+                let due = self.pick([1, FUTURE]);
+                let token = (recurrence.is_none() && self.rng.bool()).then(|| self.rng.u128(..));
+                PendingChange::Put(PendingRow {
+                    name: Some(name),
+                    status: RowStatus { due, scheduled: due, ..RowStatus::default() },
+                    recurrence,
+                    message: vec![self.pick([0, 0, 1])],
+                    attributes: Attributes { token, ..Attributes::default() },
+                    ..self.row(due)
+                })
             }
         };
         self.pending(key, change)
@@ -147,7 +159,7 @@ impl Subject {
             due: self.pick([row.status.due, time, PARKED]),
             scheduled: self.pick([row.status.scheduled, time]),
             attempts: self.rng.u32(..3),
-            takeovers: self.rng.u32(..3),
+            takeovers: self.rng.u32(..5),
             error: self.pick([None, Some(""), Some("failed:\n\\ 'ü'")]).map(str::to_owned),
         };
         let due = if self.rng.u8(..8) == 0 { time } else { row.status.due };
@@ -157,7 +169,9 @@ impl Subject {
     fn post(&mut self) -> WriteOp {
         let time = self.time();
         let (receiver, due) = (self.pick(KEYS), self.pick([IMMEDIATE, IMMEDIATE, time]));
-        let row = self.row(due);
+        let mut row = self.row(due);
+        row.attributes.is_own = self.rng.bool();
+        row.attributes.trace = vec![self.rng.u8(..); self.rng.usize(..2)];
         self.pending(receiver, PendingChange::Put(row))
     }
 
@@ -173,7 +187,15 @@ impl Subject {
     fn row(&mut self, due: u64) -> PendingRow {
         let status = RowStatus { due, scheduled: self.time(), ..RowStatus::default() };
         let (format, message) = (self.format(), vec![self.rng.u8(..); self.rng.usize(..3)]);
-        PendingRow { id: 0, name: None, status, recurrence: None, format, message }
+        PendingRow {
+            id: 0,
+            name: None,
+            status,
+            recurrence: None,
+            format,
+            message,
+            attributes: Attributes::default(),
+        }
     }
 
     /// Returns a time that is long past or far ahead, so that the server's clock does not matter.
@@ -196,27 +218,38 @@ impl Subject {
     async fn entity(&self, key: &str) -> Entity {
         let (kind, key) = (Arc::clone(&self.name), Arc::<str>::from(key));
         let first = slot_of(&key) >> BUCKET_SHIFT << BUCKET_SHIFT;
-        let ranges = vec![first..=first + ((1 << BUCKET_SHIFT) - 1)];
-        let scan = DueScan { kind: Arc::clone(&kind), ranges, limit: 3, except: Vec::new() };
+        let rows = self.list(Selection::Entity(Arc::clone(&key))).await;
+        // Skip a post, and read each list without the other, depending on the rows.
+        let skipped = rows.first().filter(|row| rows.len() % 2 == 0 && row.status.due == IMMEDIATE);
+        let after = skipped.map_or(0, |row| row.id);
+        let ranges = vec![ScanRange {
+            slots: first..=first + ((1 << BUCKET_SHIFT) - 1),
+            posts_after: (rows.len() % 5 != 1).then_some(after),
+            reads_timed: rows.len() % 5 != 2,
+        }];
+        let scan = DueScan { kind: Arc::clone(&kind), ranges, limit: 3, ..DueScan::default() };
         let (state, due, scanned) = match self.store.backend().shared() {
             Some(server) => (
                 server.entity(Arc::clone(&kind), Arc::clone(&key)).await,
-                server.due_rows(kind, Arc::clone(&key)).await.unwrap().value,
+                server.due_rows(kind, Arc::clone(&key), after).await.unwrap().value,
                 server.due_keys(scan).await.unwrap().value,
             ),
             None => {
                 let file = self.store.backend().local().unwrap();
-                let due = file.due_rows(&kind, &key, FUTURE - 1).unwrap();
+                let due = file.due_rows(&kind, &key, after, FUTURE - 1).unwrap();
                 (file.entity(&kind, &key), due, file.due_keys(&scan).unwrap())
             }
         };
-        let rows = self.list(Selection::Entity(key)).await.into_iter();
+        assert!(rows.iter().all(|row| row.id <= scanned.horizon.settled) || self.store.is_shared());
+        let start = rows.first().map(|row| Selection::After(key, row.status.due, row.id));
+        let later = self.list(start.unwrap_or(Selection::After("".into(), 0, 0))).await;
         Entity {
             state: state.unwrap(),
-            rows: rows.map(|row| (row.name, row.status, row.format)).collect(),
+            rows: rows.into_iter().map(|row| (row.name, row.status, row.format)).collect(),
+            later: later.into_iter().map(|row| (row.key, row.status.due, row.recurrence)).collect(),
             due_rows: due.rows.into_iter().map(|row| PendingRow { id: 0, ..row }).collect(),
             next_due: due.next_due,
-            scanned: scanned.into_iter().map(|found| (found.key, found.due)).collect(),
+            scanned: scanned.keys.into_iter().map(|found| (found.key, found.due)).collect(),
         }
     }
 

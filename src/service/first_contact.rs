@@ -1,0 +1,54 @@
+//! The first contact of a node that has started with seeds.
+//!
+//! Until then, the node knows no groups and no entity hosts, which does not mean that there are
+//! none. Tells are buffered, and errors say that the cluster has not been reached.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use crate::node::clock::{deadline_after, now};
+use crate::node::core::Core;
+
+/// Holds the reason for the wait, until the node has learned what its cluster runs.
+pub(super) struct FirstContact {
+    reason: Mutex<Option<String>>,
+    /// The time at which the node stops buffering new tells.
+    buffers_until: Instant,
+}
+
+impl FirstContact {
+    /// Begins the wait.
+    pub(super) fn expect(core: &Core, reason: &str) {
+        let buffers_until = deadline_after(core.settings.association.give_up_after);
+        let reason = Mutex::new(Some(reason.to_owned()));
+        core.slots.insert(Arc::new(Self { reason, buffers_until }));
+    }
+
+    /// Updates the reason for the wait, or ends the wait if `reason` is `None`.
+    pub(super) fn update(core: &Core, reason: Option<&str>) {
+        if let Some(contact) = core.slots.get::<Self>() {
+            let mut current = contact.reason.lock();
+            *current = current.as_ref().and(reason).map(str::to_owned);
+        }
+    }
+
+    /// Returns the reason why the node is still waiting, if it is.
+    pub(super) fn missing(core: &Core) -> Option<String> {
+        core.slots.get::<Self>()?.reason.lock().clone()
+    }
+
+    /// Returns a token that delays a shutdown, if tells are being buffered for the first contact.
+    pub(super) fn delay_shutdown(core: &Core) -> Option<TaskTrackerToken> {
+        Self::missing(core).map(|_| core.tasks.first_tells.token())
+    }
+
+    /// Returns whether tells without a known receiver are buffered.
+    pub(super) fn is_imminent(core: &Core) -> bool {
+        let contact = core.slots.get::<Self>();
+        contact
+            .is_some_and(|contact| now() < contact.buffers_until && contact.reason.lock().is_some())
+    }
+}

@@ -1,0 +1,119 @@
+//! Follower names: the key of a follower's offset, and the offset that a new name starts from.
+
+use std::sync::Arc;
+
+use tokio::time::sleep;
+
+use super::follow::{BACKOFF, FollowError};
+use super::source::Source;
+use crate::path::ActorPath;
+use crate::store::{Backend, StoreError, WriteOp};
+
+/// The name of a follower.
+pub(super) struct Naming {
+    pub(super) name: Arc<str>,
+    /// The name that the follower would have by default, if it has been given another name.
+    pub(super) default: Option<Arc<str>>,
+}
+
+impl Naming {
+    /// Validates a `given` name. `prefix` marks the kind of follower in both names.
+    pub(super) fn new(
+        prefix: &str,
+        default: &str,
+        given: Option<&str>,
+    ) -> Result<Self, FollowError> {
+        let default: Arc<str> = format!("{prefix}{default}").into();
+        let Some(given) = given else { return Ok(Self { name: default, default: None }) };
+        // These rules keep given names apart from paths, and from names with a prefix.
+        let is_valid = |c: char| c != '/' && !c.is_whitespace() && !c.is_control();
+        if !(1..=MAX_NAME_BYTES).contains(&given.len()) || !given.chars().all(is_valid) {
+            return Err(FollowError::Name { name: given.to_owned() });
+        }
+        Ok(Self { name: format!("{prefix}{given}").into(), default: Some(default) })
+    }
+}
+
+impl Source {
+    /// Starts a follower whose name is new at the offset that it has under its `default` name.
+    /// Retries until the store answers.
+    pub(super) async fn adopt_offset(&mut self, default: Arc<str>) {
+        let mut backoff = BACKOFF;
+        loop {
+            // A follower in standby stores no offset when it stops.
+            self.enter_standby(None);
+            match self.try_adopt(Arc::clone(&default)).await {
+                Ok(Some(number)) => return self.restart_after(number),
+                Ok(None) => return self.leave_standby(),
+                Err(error) => self.enter_standby(Some(error.to_string())),
+            }
+            sleep(backoff.next_delay()).await;
+        }
+    }
+
+    /// Returns the follower's offset, or `None` if the follower is new under any name.
+    async fn try_adopt(&self, default: Arc<str>) -> Result<Option<u64>, StoreError> {
+        let find = self.query(move |tables, journal, name| match offset(tables, journal, name)? {
+            Some(number) => Ok(Some((None, number))),
+            None => earlier_offset(tables, journal, &default),
+        });
+        let stopped = || Err(self.stopped());
+        let Some((earlier, number)) = find.await.unwrap_or_else(stopped)? else { return Ok(None) };
+        if let Some(earlier) = earlier {
+            self.store_offset(number).await?;
+            let (journal, follower) = (&*self.journal, &*self.follower);
+            tracing::info!(journal, follower, earlier, number, "follower has adopted an offset");
+        }
+        Ok(Some(number))
+    }
+
+    /// Stores a new follower. A database confirms records only for followers that it knows.
+    async fn store_offset(&self, number: u64) -> Result<(), StoreError> {
+        if self.store.backend().shared().is_some() {
+            let insert = self.query(move |tables, journal, name| {
+                tables.shared().map(|shared| shared.insert_follower(journal, name, number))
+            });
+            return insert.await.flatten().unwrap_or_else(|| Err(self.stopped()));
+        }
+        let (journal, follower) = (Arc::clone(&self.journal), Arc::clone(&self.follower));
+        self.store
+            .write(vec![WriteOp::Confirm { journal, follower, number, time: 0 }])
+            .await
+            .map(drop)
+    }
+
+    fn stopped(&self) -> StoreError {
+        self.store.backend().store_error("this node has stopped")
+    }
+}
+
+/// Returns the follower `default` with its offset. If there is none, the actor's node may have been
+/// replaced, so the most advanced follower with the same local path is returned.
+fn earlier_offset(
+    tables: &dyn Backend,
+    journal: &str,
+    default: &str,
+) -> Result<Option<(Option<String>, u64)>, StoreError> {
+    if let Some(number) = offset(tables, journal, default)? {
+        return Ok(Some((Some(default.to_owned()), number)));
+    }
+    let local = |name: &str| name.parse::<ActorPath>().ok().map(|path| path.local().to_owned());
+    let Some(path) = local(default) else { return Ok(None) };
+    let mut found = Vec::new();
+    let shared = tables.shared().map(|shared| shared.read_followers(journal)).transpose()?;
+    for name in shared.unwrap_or_else(|| tables.followers(journal)) {
+        if local(&name).is_some_and(|other| other == path) {
+            found.extend(offset(tables, journal, &name)?.map(|number| (number, name)));
+        }
+    }
+    Ok(found.into_iter().max().map(|(number, name)| (Some(name), number)))
+}
+
+fn offset(tables: &dyn Backend, journal: &str, name: &str) -> Result<Option<u64>, StoreError> {
+    match tables.shared() {
+        Some(shared) => shared.read_confirmed(journal, name),
+        None => Ok(tables.confirmed(journal, name)),
+    }
+}
+
+const MAX_NAME_BYTES: usize = 128;

@@ -1,0 +1,78 @@
+//! The attributes of a [stored message](super::pending).
+//!
+//! A store keeps them as words behind the message's [format](crate::format):
+//!
+//! ```text
+//! json:shop.v1.Charge @own @token=<32 hexadecimal digits> @trace=<bytes in hexadecimal>
+//! ```
+//!
+//! Earlier releases skip these words, and preserve them when they update a row. The attributes
+//! therefore need no new table or format version, which would prevent a rollback.
+
+use std::fmt::Write;
+
+/// What a store knows about the origin of a message.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Attributes {
+    /// Whether an entity has posted the message to itself.
+    pub(crate) is_own: bool,
+    /// The idempotency token, if it is derived from the token of another message.
+    pub(crate) token: Option<u128>,
+    /// The sender's trace context, or nothing.
+    pub(crate) trace: Vec<u8>,
+}
+
+impl Attributes {
+    /// Returns `format` followed by the attributes.
+    pub(super) fn append_to(&self, format: &str) -> String {
+        let mut text = format.to_owned();
+        // `writes.sql` looks for this word.
+        text.extend(self.is_own.then_some(" @own"));
+        text.extend(self.token.map(|token| format!(" @token={token:032x}")));
+        text.extend((!self.trace.is_empty()).then_some(" @trace="));
+        self.trace.iter().for_each(|byte| _ = write!(text, "{byte:02x}"));
+        text
+    }
+
+    /// Reverses [`append_to`](Self::append_to), and skips unknown attributes.
+    pub(super) fn split(text: &str) -> (&str, Self) {
+        let mut words = text.split(" @");
+        let format = words.next().unwrap_or_default();
+        let mut attributes = Self::default();
+        for word in words {
+            match word.split_once('=').unwrap_or((word, "")) {
+                ("own", _) => attributes.is_own = true,
+                ("token", digits) => attributes.token = u128::from_str_radix(digits, 16).ok(),
+                ("trace", digits) => attributes.trace = parse_bytes(digits).unwrap_or_default(),
+                _ => {}
+            }
+        }
+        (format, attributes)
+    }
+}
+
+fn parse_bytes(digits: &str) -> Option<Vec<u8>> {
+    let parse = |pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
+    digits.as_bytes().chunks(2).map(parse).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::CodecRegistry;
+    use crate::format;
+
+    #[test]
+    fn attributes_round_trip_and_do_not_disturb_the_format() {
+        let format = "bincode:tellwire.v1.u8 0000000000000001";
+        let attributes = Attributes { is_own: true, token: Some(7), trace: vec![0, 255] };
+        let text = attributes.append_to(format);
+        assert_eq!(text, format!("{format} @own @token={:032x} @trace=00ff", 7));
+        assert_eq!(Attributes::split(&format!("{text} @later=1")), (format, attributes));
+        assert_eq!(Attributes::default().append_to(format), format);
+
+        // Earlier releases pass the whole text to the decoder.
+        let registry = CodecRegistry::from_tables(&[]).unwrap();
+        assert_eq!(format::decode::<u8>(&registry, &text, &[5]), Ok(5));
+    }
+}
