@@ -18,7 +18,6 @@ use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tellwire::codec::Bincode;
 use tellwire::node::Peers;
 use tellwire::service::journal::{Journal, Store};
 use tellwire::{Address, Node, Settings};
@@ -36,7 +35,7 @@ struct Visit {
 }
 
 tellwire::remote_messages! {
-    table CLINICS, codec = Bincode;
+    table CLINICS, codec = tellwire_json::Json;
     "clinics.v1.Visit" => Visit,
 }
 

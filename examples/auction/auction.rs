@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
-use tellwire::codec::Bincode;
 use tellwire::node::Context;
 use tellwire::service::entity::PersistentEntity;
 use tellwire::time::Schedule;
@@ -61,7 +60,7 @@ enum Change {
 }
 
 tellwire::remote_messages! {
-    table MESSAGES, codec = Bincode;
+    table MESSAGES, codec = tellwire_json::Json;
     "auction.v2.Lot" => Lot,
     "auction.v2.Bid" => Bid,
     "auction.v2.Command" => Command,
