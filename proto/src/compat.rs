@@ -29,6 +29,10 @@ pub mod phrase {
     pub const ABOUT_TO_MERGE: &str = "the two are about to become one";
     /// At the end of such a line: the clusters are configured not to merge.
     pub const KEPT_APART: &str = "`Islands::KeepApart`";
+    /// In the refusal of a sync: the server cannot decompress records.
+    pub const RECORDS_ARE_COMPRESSED: &str = "are compressed";
+    /// The same, from a server of the first releases.
+    pub const CANNOT_UNPACK: &str = "cannot unpack";
     /// In the error of an entity: the commit of the turn has an unknown outcome.
     pub const MAY_BE_STORED: &str = "; the change may be stored";
     /// In the error of a store: the write has an unknown outcome.

@@ -243,9 +243,10 @@ fn decompress(bytes: &[u8], size: u64) -> Result<Vec<u8>, CodecFault> {
 
 #[cfg(not(feature = "lz4"))]
 fn decompress(_: &[u8], _: u64) -> Result<Vec<u8>, CodecFault> {
-    Err(CodecFault::decode(
-        "the records are compressed, but this node was built without the `lz4` feature",
-    ))
+    Err(CodecFault::decode(format!(
+        "the records {}, but this node was built without the `lz4` feature",
+        crate::compat::phrase::RECORDS_ARE_COMPRESSED
+    )))
 }
 
 /// The maximum number of formats in a delta, and the maximum length of a wire name in bytes.

@@ -15,6 +15,7 @@ use super::tracker::{MissedCounts, SyncTracker, warn_of_missed};
 use super::{SyncError, Synced};
 use crate::address::Address;
 use crate::codec::{CodecEntry, RemoteMessage, encode};
+use crate::compat::phrase;
 use crate::deterministic::HashMap;
 use crate::node::core::Core;
 use crate::node::{AskError, RemoteRef};
@@ -60,6 +61,11 @@ enum RoundResult {
     Exhausted,
     /// A part was changed concurrently, so the round must be repeated.
     Diverged,
+}
+
+/// Returns whether a refusal says that the server cannot decompress records.
+fn lacks_compression(refusal: &str) -> bool {
+    refusal.contains(phrase::RECORDS_ARE_COMPRESSED) || refusal.contains(phrase::CANNOT_UNPACK)
 }
 
 impl Session {
@@ -109,7 +115,7 @@ impl Session {
                     RoundResult::Exhausted
                 }
                 Err(SyncError::Failed { why, .. })
-                    if self.use_compression && why.contains("`lz4`") =>
+                    if self.use_compression && lacks_compression(&why) =>
                 {
                     self.use_compression = false;
                     continue;
