@@ -45,6 +45,13 @@ impl FirstContact {
         Self::missing(core).map(|_| core.tasks.first_tells.token())
     }
 
+    /// Returns whether the node has started with seeds so recently that it would still buffer tells
+    /// without a contact.
+    #[cfg(feature = "entities")]
+    pub(super) fn is_starting(core: &Core) -> bool {
+        core.slots.get::<Self>().is_some_and(|contact| now() < contact.buffers_until)
+    }
+
     /// Returns whether tells without a known receiver are buffered.
     pub(super) fn is_imminent(core: &Core) -> bool {
         let contact = core.slots.get::<Self>();

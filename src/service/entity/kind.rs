@@ -5,7 +5,7 @@ mod readiness;
 mod store_selection;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
@@ -35,7 +35,7 @@ use crate::node::core::Core;
 use crate::node::{Encoded, ReplyTo};
 use crate::service::first_contact::FirstContact;
 use crate::service::routing::pending::PendingQueue;
-use crate::service::state::pdu::Content;
+use crate::service::state::pdu::{Content, Entry};
 use crate::service::state::service::StateService;
 use crate::service::takeover::Takeover;
 
@@ -57,6 +57,8 @@ pub(super) struct Kind {
     pub(super) changes: watch::Sender<()>,
     /// Whether a local sender has addressed an entity while the kind had no host.
     pub(super) is_wanted: AtomicBool,
+    /// Whether the routes have ever had a host.
+    has_had_hosts: AtomicBool,
     /// A description of the placement restriction configured on this node. Empty if there is no
     /// restriction.
     pub(super) placement: Mutex<String>,
@@ -170,6 +172,7 @@ impl Kind {
             forwarded_for_clients: Mutex::default(),
             changes: watch::Sender::default(),
             is_wanted: AtomicBool::new(false),
+            has_had_hosts: AtomicBool::new(false),
             placement: Mutex::default(),
             takeover: Mutex::default(),
             has_used_file: AtomicBool::new(false),
@@ -238,6 +241,16 @@ impl Kind {
         hosting.hosted.is_some() && !hosting.machine.is_host()
     }
 
+    /// Returns whether a node that has just started may learn of a host: it has not heard from its
+    /// cluster yet, or a host has published its status since the routes were last updated.
+    pub(super) fn expects_first_host(&self, core: &Core) -> bool {
+        let is_host = |entry: &Arc<Entry>| HostStatus::read(entry).is_some();
+        FirstContact::is_imminent(core)
+            || FirstContact::is_starting(core)
+                && !self.has_had_hosts.load(Ordering::Relaxed)
+                && self.states.entries(&self.state).iter().any(is_host)
+    }
+
     /// Returns the local shards with their epochs.
     pub(super) fn shards(&self) -> Vec<(u16, u64)> {
         self.hosting.lock().machine.stays().iter().map(|(shard, epoch)| (*shard, *epoch)).collect()
@@ -304,6 +317,7 @@ impl Kind {
                     updates.push((node.clone(), shards));
                 }
             }
+            self.has_had_hosts.fetch_or(routes.has_hosts(), Ordering::Relaxed);
             has_changed
         };
         if has_changed {

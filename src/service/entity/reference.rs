@@ -230,7 +230,7 @@ impl EntityRef {
         let owner = routes.owner(&self.key).filter(|owner| !owner.is_unreachable());
         match owner.filter(|_| !kind.pending.contains(&self.key)) {
             Some(owner) => Ok(tell(&self.route_to(owner))?),
-            None if !routes.has_hosts() && !FirstContact::is_imminent(&self.core) => {
+            None if !routes.has_hosts() && !kind.expects_first_host(&self.core) => {
                 Err(self.no_host())
             }
             None => self.buffer(kind, message),

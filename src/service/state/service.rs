@@ -184,7 +184,7 @@ impl StateService {
         let local_uid = core.local().uid().get();
         while self.synced_uid.load(Ordering::Acquire) != local_uid {
             let others = self.choose_targets(core, PushTo::Members(2));
-            let (Some(first), Some(second)) = (others.first(), others.last()) else { return };
+            let (Some(first), Some(second)) = (others.first(), others.last()) else { break };
             let compare =
                 |member| self.sync_with(core, member, ASK_TIMEOUT, |status| status.local_has_all);
             // The first member may be stalled without being marked unreachable yet, so try a second
@@ -201,6 +201,7 @@ impl StateService {
             }
             self.synced_uid.store(local_uid, Ordering::Release);
         }
+        FirstContact::update(core, None);
     }
 
     /// Like [`wait_for_sync`](Self::wait_for_sync), but also waits while the members that this node
@@ -365,15 +366,10 @@ impl StateService {
         drop(self.cluster.view().wait_for(|view| view.phase != Phase::Joining).await);
         let deadline = now() + FIRST_USE_WAIT;
         while !self.other_members(&[]).is_empty() && now() < deadline {
-            let is_used = self.is_started.load(Ordering::Acquire);
-            if is_used {
-                self.wait_for_sync(&core).await;
+            if self.is_started.load(Ordering::Acquire) {
+                return self.wait_for_sync(&core).await;
             }
-            // The listeners of the entries update their routes in the meantime.
             tokio::time::sleep(FIRST_USE_POLL).await;
-            if is_used {
-                break;
-            }
         }
         FirstContact::update(&core, None);
     }

@@ -7,6 +7,7 @@ use super::{Groups, LiveNode};
 use crate::address::Address;
 use crate::node::core::Core;
 use crate::service::catalog::{NODES, Server};
+use crate::service::first_contact::FirstContact;
 use crate::service::state::pdu::Entry;
 
 impl Groups {
@@ -57,7 +58,10 @@ impl Groups {
     pub(in crate::service::group) async fn wait_for_sync(&self, core: &Arc<Core>) {
         match &self.catalog {
             Some(catalog) => {
-                _ = core.tasks.closing.run_until_cancelled(catalog.wait_for_sync()).await
+                if core.tasks.closing.run_until_cancelled(catalog.wait_for_sync()).await.is_some() {
+                    // The task that has fetched the catalog may not have recorded that yet.
+                    FirstContact::update(core, None);
+                }
             }
             None => self.states.wait_for_sync(core).await,
         }
