@@ -121,6 +121,22 @@ async fn suspect_that_waits_for_isolation_does_not_block_its_mailbox() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn crash_loop_with_another_cause_parks_no_message() {
+    let app = Crashing::start().await;
+    let mut observer = Observer::new();
+    stage(&app.node(), "a", [post("a", Wait)]).await;
+    for _ in 0..8 {
+        // The host runs its entities for a few seconds each time.
+        stage(&app.node(), "probe", []).await;
+        sleep(3 * SECOND).await;
+        app.network.restart(0).await.unwrap();
+        observer = app.boot();
+    }
+    observer.gate.close();
+    committed(&app.node(), "a", 1).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn schedules_run_while_any_host_declares_them() {
     const JOBS: u64 = 10;
     for declaring_first in [true, false] {

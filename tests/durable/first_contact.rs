@@ -94,6 +94,23 @@ async fn client_whose_seeds_are_down_says_so() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn local_member_receives_tells_while_the_seeds_are_down() {
+    let node = member(&InProcessNetwork::new(), 2).await;
+    node.group("workers").tell_any(&1_u64).unwrap();
+    let (sender, mut received) = mpsc::unbounded_channel();
+    let record = move |number: u64, _: &mut Context| {
+        sender.send(number).unwrap();
+        std::future::ready(())
+    };
+    node.spawn("/user/a", record).unwrap();
+    node.group("workers").join("/user/a").unwrap();
+    node.group("workers").tell_any(&2_u64).unwrap();
+    for number in [1, 2] {
+        assert_eq!(timeout(SECOND, received.recv()).await, Ok(Some(number)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn post_of_a_client_is_announced_through_its_gateway() {
     let (network, database) = (InProcessNetwork::new(), SimulatedDatabase::new());
     let (sender, mut received) = mpsc::unbounded_channel();

@@ -43,7 +43,8 @@ pub(super) struct Agenda {
     /// The cooling entities, each with the time of its retry.
     cooling: VecDeque<(Arc<str>, u64)>,
     suspects: VecDeque<Arc<str>>,
-    /// The entity that may run a suspected message, and the time since which it may.
+    /// The entity that may run a suspected message, and the time at which its permission ends.
+    /// The key is empty while no entity may.
     isolated: Option<(Arc<str>, u64)>,
 }
 
@@ -144,6 +145,14 @@ impl Agenda {
         let ranges = self.ranges_of(shard);
         let state = RangeState { is_hosted, is_stale: is_hosted, ..RangeState::default() };
         self.ranges.get_mut(ranges).unwrap_or_default().fill(state);
+    }
+
+    /// Keeps suspects waiting if this host has no shards yet. A host in an unrelated crash loop
+    /// then crashes before a suspect can be blamed.
+    pub(super) fn delay_first_isolation(&mut self, now: u64) {
+        if !self.ranges.iter().any(|range| range.is_hosted) {
+            self.isolated.get_or_insert((Arc::default(), now + FIRST_ISOLATION_DELAY_MS));
+        }
     }
 
     /// Makes the next scans cover every hosted range, in case hints were lost.
@@ -281,7 +290,7 @@ impl Agenda {
     /// Returns whether an entity may run suspected messages until the end of its delivery.
     pub(super) fn isolate(&mut self, key: &Arc<str>, now: u64) -> bool {
         if self.isolated.is_none() && self.suspects.is_empty() {
-            self.isolated = Some((Arc::clone(key), now));
+            self.isolated = Some((Arc::clone(key), now + MAX_ISOLATION_MS));
         }
         self.isolated.as_ref().is_some_and(|(holder, _)| holder == key)
     }
@@ -322,7 +331,7 @@ impl Agenda {
         let due = self.ranges.iter().filter_map(due).filter(|_| self.free() > 0);
         let isolation = self.isolated.as_ref().filter(|_| !self.suspects.is_empty());
         due.chain(self.cooling.front().map(|(_, retry_at)| *retry_at))
-            .chain(isolation.map(|(_, since)| since + MAX_ISOLATION_MS))
+            .chain(isolation.map(|(_, until)| *until))
             .min()
     }
 
@@ -360,8 +369,7 @@ impl Agenda {
     }
 
     fn end_cooldowns(&mut self, now: u64) {
-        // A retry time beyond the cooldown means that the clock was set back.
-        let has_ended = |(_, at): &(_, u64)| *at <= now || *at > now + COOLDOWN_MS;
+        let has_ended = |(_, at): &(_, u64)| has_passed(*at, now, COOLDOWN_MS);
         while self.cooling.front().is_some_and(has_ended) {
             if let Some(busy) = self.cooling.pop_front().and_then(|(key, _)| self.remove(&key)) {
                 self.rescan(busy.range, busy.floor);
@@ -371,9 +379,9 @@ impl Agenda {
 
     /// Lets the next suspect run. A stuck handler must not hold back all other suspects.
     fn pass_isolation(&mut self, now: u64) {
-        if self.isolated.as_ref().is_none_or(|(_, since)| now.abs_diff(*since) >= MAX_ISOLATION_MS)
+        if self.isolated.as_ref().is_none_or(|(_, until)| has_passed(*until, now, MAX_ISOLATION_MS))
         {
-            self.isolated = self.suspects.pop_front().map(|key| (key, now));
+            self.isolated = self.suspects.pop_front().map(|key| (key, now + MAX_ISOLATION_MS));
             if let Some((key, _)) = self.isolated.clone() {
                 self.set_phase(&key, Phase::Queued);
                 self.queued.push_front(key);
@@ -419,6 +427,12 @@ impl Agenda {
     }
 }
 
+/// Returns whether a wait of at most `limit` has ended. A deadline beyond the limit means that the
+/// clock was set back.
+fn has_passed(deadline: u64, now: u64, limit: u64) -> bool {
+    deadline <= now || deadline > now + limit
+}
+
 /// The maximum number of ranges in a scan.
 const MAX_RANGES: usize = 1_024;
 /// The fewest rows to read per list: one to deliver, and one to learn the next due time.
@@ -430,6 +444,8 @@ const COOLDOWN_MS: u64 = 250;
 const MAX_QUEUED: usize = 4_096;
 /// How long a suspected message may keep the other suspects waiting.
 const MAX_ISOLATION_MS: u64 = 30_000;
+/// How long a host has to survive with its first shards before a suspected message runs.
+const FIRST_ISOLATION_DELAY_MS: u64 = 10_000;
 
 #[cfg(test)]
 mod tests;

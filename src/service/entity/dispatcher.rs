@@ -108,6 +108,7 @@ impl Dispatcher {
             }
         }
         let mut agenda = self.agenda.lock();
+        agenda.delay_first_isolation(self.clock.now());
         shards.iter().for_each(|(shard, _)| agenda.set_hosted(*shard, true));
         self.changed.notify_one();
     }

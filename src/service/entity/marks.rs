@@ -78,8 +78,8 @@ impl Marks {
         self.retain(key, |id| rows.iter().any(|row| row.id == id));
     }
 
-    /// Sets whether this host is leaving. A leaving host withdraws its marks right away, because it
-    /// may be killed before its handlers have ended.
+    /// Sets whether this host is leaving. A leaving host withdraws all marks right away, because
+    /// the process may be killed before the handlers have ended.
     pub(super) fn set_leaving(&self, is_leaving: bool) {
         self.state.lock().is_leaving = is_leaving;
         self.release(|_| is_leaving);
@@ -95,8 +95,8 @@ impl Marks {
         self.withdraw(released);
     }
 
-    /// Each row has its own write, because a row that has had an outcome makes its write stale. The
-    /// writes need no fence: at worst, they erase one mark of the next owner.
+    /// Removes marks from the store, with one write per row, because a finished row makes the whole
+    /// write stale. No fence is needed: at worst, a write erases one mark of the next owner.
     fn withdraw(&self, released: Vec<(Arc<str>, Vec<Mark>)>) {
         let Some(core) = self.core.upgrade().filter(|_| !released.is_empty()) else { return };
         let mut writes = JoinSet::new();

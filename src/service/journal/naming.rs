@@ -35,7 +35,7 @@ impl Naming {
 }
 
 impl Source {
-    /// Starts a follower whose name is new at the offset that it has under its `default` name.
+    /// Copies the offset from the follower's `default` name if the given name has no offset yet.
     /// Retries until the store answers.
     pub(super) async fn adopt_offset(&mut self, default: Arc<str>) {
         let mut backoff = BACKOFF;

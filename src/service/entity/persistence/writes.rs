@@ -60,8 +60,8 @@ impl Writes {
         self.cause = Some(token);
     }
 
-    /// Appends the effects of a handler. If the handler has made `forgotten` forget itself, its
-    /// earlier work and all its reminders are deleted.
+    /// Appends the effects of a handler. `forgotten` is the entity if the handler has called
+    /// `forget`, which deletes all reminders and the entity's earlier posts to itself.
     pub(in crate::service::entity) fn append_effects(
         &mut self,
         core: &Core,
@@ -74,7 +74,7 @@ impl Writes {
             self.push(WriteOp::Pending { kind, key, change: PendingChange::CancelAll });
             effects.ops.retain(|op| cancelled_by(op) == Cancelled::Nothing);
         }
-        // A host of an earlier release would give another token to its attempts.
+        // A host of an earlier release ignores a derived token, so the attempts would differ.
         if let Some(cause) =
             self.cause.filter(|_| !effects.is_empty() && !core.has_earlier_members())
         {

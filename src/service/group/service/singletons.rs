@@ -131,8 +131,12 @@ impl Groups {
             let first = all.members.first()?.actor(core).ok();
             return first.filter(|actor| !actor.is_unreachable()).cloned().map(Ok);
         };
+        let view = select(selector);
         // A key would select another member from an incomplete list.
-        let view = is_known.then(|| select(selector))?;
+        let is_incomplete = key.is_some() && FirstContact::is_imminent(core);
+        if is_incomplete || view.members.is_empty() && !is_known {
+            return None;
+        }
         let turn = self.round_robin(&topic.name, selector).fetch_add(1, Ordering::Relaxed);
         let any = || view.members.get(view.next(turn)?);
         let member = key.as_ref().map_or_else(any, |key| view.by_key(key));
