@@ -110,6 +110,12 @@ impl WallClock {
         u64::try_from(self.since_1970().as_millis()).unwrap_or(u64::MAX)
     }
 
+    /// Like [`ms`](Self::ms), but includes a large step that has not been adopted yet.
+    #[cfg(all(feature = "entities", feature = "store"))]
+    pub(crate) fn unconfirmed_ms(&self) -> u64 {
+        u64::try_from(self.source.read().1.as_millis()).unwrap_or(u64::MAX)
+    }
+
     /// Returns the monotonic time, plus the time that a test clock has skipped.
     #[cfg(all(feature = "entities", feature = "store"))]
     pub(crate) fn instant(&self) -> Instant {

@@ -61,13 +61,16 @@ impl StoreClock {
         let host = self.wall.ms();
         let skew = signed(host.clamp(earliest, latest)) - signed(host);
         let mut state = self.state.lock();
-        state.skew = Some(skew).filter(|skew| skew.unsigned_abs() > CLOCK_TOLERANCE_MS);
+        let estimate = state.estimate(instant);
+        // A step of the host's clock toward a steady server is a correction, and needs no wait.
+        let agrees = |time: u64| time.abs_diff(time.clamp(earliest, latest)) <= CLOCK_TOLERANCE_MS;
+        let is_corrected = estimate.is_some_and(agrees) && agrees(self.wall.unconfirmed_ms());
+        state.skew = Some(skew).filter(|_| !agrees(host) && !is_corrected);
         if state.skew.is_some() && state.has_agreed {
             return;
         }
         state.has_agreed |= state.skew.is_none();
         // A slow reply says little about the time, so keep an estimate that is consistent with it.
-        let estimate = state.estimate(instant);
         let corrected = estimate.unwrap_or(host).clamp(earliest, latest);
         if estimate != Some(corrected) {
             state.anchor = Some((instant, corrected));
@@ -117,6 +120,27 @@ mod tests {
         tokio::time::sleep(Duration::from_secs(2)).await;
         clock.observe(requested_at, Some(START + 30_000));
         assert_eq!((clock.now(), clock.skew()), (START + 32_000, None));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn correction_of_the_host_ends_the_skew_at_once() {
+        let host = TestClock::new(system_time(START + 3_600_000));
+        let clock = StoreClock::new(WallClock::from(&host));
+        clock.observe(now(), Some(START));
+        assert!(clock.skew().is_some());
+        host.step_back(Duration::from_secs(3_600));
+        clock.observe(now(), Some(START));
+        assert_eq!((clock.now(), clock.skew()), (START, None));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn common_step_of_host_and_server_is_not_a_correction() {
+        let host = TestClock::new(system_time(START));
+        let clock = StoreClock::new(WallClock::from(&host));
+        clock.observe(now(), Some(START));
+        host.step_ahead(Duration::from_secs(3_600));
+        clock.observe(now(), Some(START + 3_600_000));
+        assert_eq!((clock.now(), clock.skew()), (START, Some(3_600_000)));
     }
 
     #[tokio::test(start_paused = true)]
