@@ -65,7 +65,7 @@ struct MailboxQueue<M> {
     is_closed: bool,
     senders: usize,
     receiver: Receiver,
-    /// The number of times that the receiver has swapped the queue.
+    /// The number of times that the receiver has taken messages from the queue.
     swap_count: u64,
 }
 
@@ -284,7 +284,8 @@ impl<M> MailboxShared<M> {
     fn swap_out(&self, local: &mut MessageQueue<M>) -> bool {
         let mut queue = self.queue.lock();
         std::mem::swap(&mut queue.messages, local);
-        queue.swap_count += 1;
+        // An actor also looks at its empty mailbox after each tick of a timer.
+        queue.swap_count += u64::from(!local.is_empty());
         queue.receiver =
             if local.is_empty() { Receiver::Waiting } else { Receiver::Busy(task::try_id()) };
         local.is_empty() && queue.senders == 0

@@ -32,6 +32,16 @@ async fn entities_of_an_ordinary_seat_resume_within_a_second() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn singleton_with_a_fast_timer_moves_to_an_older_member() {
+    let cluster = Cluster::start_idle(2, |_, node| node).await;
+    cluster.polls.singleton(1, &cluster.node(1)).start().unwrap();
+    assert_eq!(Target::Singleton.ask(&cluster.node(1)).await.host, 1);
+    cluster.polls.singleton(0, &cluster.node(0)).start().unwrap();
+    sleep(3 * SECOND).await;
+    assert_eq!(Target::Singleton.ask(&cluster.node(1)).await.host, 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn restart_at_the_same_address_does_not_delay_failover() {
     let cluster = Cluster::start(5).await;
     let time = cluster.time_failover((0, 4), cluster.restart(0)).await;
