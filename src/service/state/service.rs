@@ -16,6 +16,7 @@ use super::{Members, NotReached, Reached, StateError};
 use crate::address::{Address, UniqueAddress};
 use crate::backoff::Backoff;
 use crate::deterministic::HashSet;
+use crate::membership::Member;
 use crate::membership::{MemberStatus, Phase};
 use crate::node::clock::{WallClock, now};
 use crate::node::cluster::{Cluster, ClusterView};
@@ -23,6 +24,7 @@ use crate::node::core::Core;
 use crate::node::hooks;
 use crate::node::mailbox::route::Acceptor;
 use crate::node::observers::Publisher;
+use crate::node::peer::Peer;
 use crate::node::{Peers, RemoteRef, ReplyTo};
 use crate::service::first_contact::FirstContact;
 use crate::settings::{PushTo, StateSettings};
@@ -142,7 +144,13 @@ impl StateService {
         let start = now();
         let mut acknowledged = HashSet::from_iter([core.local()]);
         loop {
-            let members = self.other_members(&[]).into_iter();
+            let state = self.cluster.state();
+            // A member that has exited stays listed for a moment, but never answers.
+            let has_exited = |node: &UniqueAddress| {
+                state.member(node).is_some_and(|member| member.status() == MemberStatus::Exiting)
+                    && core.live_incarnation(node.address()).as_ref() != Some(node)
+            };
+            let members = self.other_members(&[]).into_iter().filter(|node| !has_exited(node));
             let (confirmed, unconfirmed): (Vec<_>, Vec<_>) =
                 members.partition(|member| acknowledged.contains(member));
             let needed = wanted.required(confirmed.len() + unconfirmed.len() + 1);
@@ -247,7 +255,8 @@ impl StateService {
                         return;
                     }
                 }
-                first_timeout = ASK_TIMEOUT;
+                // On an overloaded machine, every answer may take longer than the usual timeout.
+                first_timeout = ASK_TIMEOUT.max(2 * first_timeout).min(wait);
                 sleep(RETRY_DELAY).await;
             }
         };
@@ -261,7 +270,7 @@ impl StateService {
     /// Compares the whole table with a member's table until the replies satisfy `is_done`.
     ///
     /// Returns `false` if an ask fails or times out. The timeout is `first_timeout` for the first
-    /// ask and `ASK_TIMEOUT` for later asks.
+    /// ask, and at least `ASK_TIMEOUT` for later asks.
     async fn sync_with(
         &self,
         core: &Arc<Core>,
@@ -288,7 +297,7 @@ impl StateService {
             let mut all_done = true;
             let inventory = self.replicator.lock().inventory();
             for hashes in inventory {
-                match service.ask::<_, SyncStatus>(&hashes, ASK_TIMEOUT).await {
+                match service.ask::<_, SyncStatus>(&hashes, ASK_TIMEOUT.max(first_timeout)).await {
                     Ok(status) => all_done &= is_done(&status),
                     Err(_) => return false,
                 }
@@ -406,7 +415,8 @@ impl StateService {
             let pushes = self.replicator.lock().take_pushes();
             recent.record(now(), &pushes);
             if !pushes.is_empty() {
-                let targets = self.choose_targets(&core, self.settings.push_to);
+                let mut targets = self.choose_targets(&core, self.settings.push_to);
+                targets.extend(self.linked_leavers(&core));
                 for pdu in &pushes {
                     targets.iter().for_each(|member| tell(&core, member.address(), pdu));
                 }
@@ -437,6 +447,20 @@ impl StateService {
         targets.iter().for_each(|member| tell(core, member.address(), &pdu));
     }
 
+    /// Returns the leaving members that are still connected. They keep no entries for the cluster,
+    /// but they and their clients route messages until the end.
+    fn linked_leavers(&self, core: &Core) -> Vec<UniqueAddress> {
+        let state = self.cluster.state();
+        let mut members = self.other_members(&[]);
+        members.retain(|node| {
+            let lists_state = |peer: &Peer| peer.negotiation.lists::<StatePdu>() == Some(true);
+            state.member(node).is_some_and(is_leaving)
+                && core.live_incarnation(node.address()).as_ref() == Some(node)
+                && core.peers.view(node.address(), lists_state) == Some(true)
+        });
+        members
+    }
+
     /// Chooses random targets among the other members that are reachable, are not leaving, and
     /// support shared state.
     fn choose_targets(&self, core: &Core, push_to: PushTo) -> Vec<UniqueAddress> {
@@ -453,12 +477,9 @@ impl StateService {
         let mut members = self.other_members(&state.unreachable().iter().collect::<Vec<_>>());
         members.retain(is_wanted);
         members.retain(|node| {
-            let is_leaving = state.member(node).is_some_and(|member| {
-                matches!(member.status(), MemberStatus::Leaving | MemberStatus::Exiting)
-            });
             let supports_state =
                 core.peers.view(node.address(), |peer| peer.negotiation.lists::<StatePdu>());
-            !is_leaving
+            !state.member(node).is_some_and(is_leaving)
                 && supports_state.flatten() != Some(false)
                 && !core.is_excluded(node.address())
         });
@@ -476,6 +497,10 @@ impl StateService {
         let members = state.members().iter().filter(|member| member.status() != MemberStatus::Down);
         members.map(|member| member.node()).filter(is_other).cloned().collect()
     }
+}
+
+fn is_leaving(member: &Member) -> bool {
+    matches!(member.status(), MemberStatus::Leaving | MemberStatus::Exiting)
 }
 
 /// Asks `members` to store an entry, and returns the members that acknowledged. Returns as soon as
