@@ -34,6 +34,8 @@ pub(super) async fn diagnostics(node: &Node, explanation: Option<&Explanation>) 
         not_ready(node).filter(|diagnostic| diagnostic.code == Code::NodeStaysOut || !is_explained);
     all.splice(0..0, not_ready);
 
+    // The following reports cover the same entities, and can also name a key.
+    all.retain(|diagnostic| diagnostic.code != Code::EntityUnresponsive);
     let unresponsive = unresponsive_actors(node, &history.stalls).into_iter();
     all.extend(
         unresponsive

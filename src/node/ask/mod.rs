@@ -28,7 +28,7 @@ use tokio::sync::Notify;
 
 use crate::codec::CodecEntry;
 use crate::event::Reason;
-#[cfg(feature = "admin")]
+#[cfg(any(feature = "admin", feature = "entities"))]
 use crate::node::ask::unanswered::UnresponsiveActor;
 use crate::node::ask::unanswered::{Unanswered, is_service};
 use crate::node::clock::now;
@@ -276,7 +276,7 @@ impl Asks {
     }
 
     /// Returns the actors whose recent asks have timed out.
-    #[cfg(feature = "admin")]
+    #[cfg(any(feature = "admin", feature = "entities"))]
     pub(crate) fn unresponsive(&self) -> Vec<UnresponsiveActor> {
         self.inner.lock().unanswered.unresponsive(now())
     }

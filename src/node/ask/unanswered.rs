@@ -1,7 +1,7 @@
 //! Metrics of unanswered asks, and tracking of the actors whose asks time out.
 
 use std::sync::Arc;
-#[cfg(any(test, feature = "admin"))]
+#[cfg(any(test, feature = "admin", feature = "entities"))]
 use std::time::Duration;
 use std::time::Instant;
 
@@ -23,7 +23,7 @@ pub(crate) struct Unanswered {
 }
 
 /// An actor whose latest asks timed out.
-#[cfg(any(test, feature = "admin"))]
+#[cfg(any(test, feature = "admin", feature = "entities"))]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct UnresponsiveActor {
     /// The actor's local path.
@@ -85,7 +85,7 @@ impl Unanswered {
 
     /// Returns the actors that have had an ask time out within the last minute, and have not
     /// answered since.
-    #[cfg(any(test, feature = "admin"))]
+    #[cfg(any(test, feature = "admin", feature = "entities"))]
     pub(crate) fn unresponsive(&mut self, now: Instant) -> Vec<UnresponsiveActor> {
         self.unresponsive.retain(|_, (_, last)| now < *last + RETENTION);
         let actor = |(path, (asks, _)): (&Arc<str>, &(u64, Instant))| UnresponsiveActor {
@@ -122,7 +122,7 @@ pub(super) fn is_service(target: &str) -> bool {
 /// The maximum number of unresponsive actors tracked per peer.
 const MAX_UNRESPONSIVE: usize = 64;
 /// How long an actor is reported as unresponsive after its last timeout.
-#[cfg(any(test, feature = "admin"))]
+#[cfg(any(test, feature = "admin", feature = "entities"))]
 const RETENTION: Duration = Duration::from_secs(60);
 
 #[cfg(test)]

@@ -23,6 +23,26 @@ pub(super) fn report(core: &Core, kind: &str, code: Code, message: &str, detail:
     core.diagnostics().report(problem.on_node(core.address()).with_detail(detail));
 }
 
+/// Reports each kind on each connected host whose latest ask from this node has timed out. The cause,
+/// such as a slow store or a long backlog, may be known only to that host.
+pub(super) fn unresponsive_hosts(core: &Core) -> Vec<Diagnostic> {
+    let mut problems = Vec::new();
+    for peer in core.peers.linked().iter().chain([core.peers.local()]) {
+        for actor in peer.asks.unresponsive() {
+            let Some(kind) = actor.path.strip_prefix("/entity/") else { continue };
+            let message = format!("do not answer in time on {}", peer.address);
+            let problem =
+                Diagnostic::new(Code::EntityUnresponsive, Subject::entities(kind), message);
+            let detail = format!("timed-out asks from this node: {}", actor.asks);
+            problems.push(problem.on_node(&peer.address).with_detail(detail));
+        }
+    }
+    problems.sort_by(|one, other| {
+        (&one.subject.name, &one.message).cmp(&(&other.subject.name, &other.message))
+    });
+    problems
+}
+
 impl Kind {
     /// Reports the in-memory states that remain on this node when the node stops hosting the kind.
     pub(super) fn report_remaining_states(&self, core: &Core, is_in_time: bool) {

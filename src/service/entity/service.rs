@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout_at};
 
+use super::diagnostics::unresponsive_hosts;
 use super::failover_log::FailoverLog;
 use super::handoff::wait_for_handoffs;
 use super::kind::{Kind, PREFIX};
@@ -187,6 +188,7 @@ impl KindRegistry {
             problems.extend(kind.host_problems(&core));
             problems.extend(kind.shard_problems(blocker));
         }
+        problems.extend(unresponsive_hosts(&core));
         problems
     }
 
