@@ -82,6 +82,18 @@ pub trait Lease: fmt::Debug + Send + Sync + 'static {
     fn id(&self) -> Option<String> {
         None
     }
+
+    /// Returns an identifier that is stored in the backend, for a backend whose [`id`](Self::id)
+    /// can be the same for separate instances. A node calls this method when it starts.
+    ///
+    /// The identifier has up to 64 bytes of `[A-Za-z0-9._+-]`. Nodes with different identifiers
+    /// cannot be members of the same cluster. The default is `None`, which skips this check.
+    ///
+    /// # Errors
+    /// Returns `LeaseError` if the backend fails or does not answer.
+    async fn instance_id(&self) -> Result<Option<String>, LeaseError> {
+        Ok(None)
+    }
 }
 
 /// The result of an attempt to acquire a lease.
@@ -145,12 +157,21 @@ impl fmt::Debug for LeaseError {
 /// The lease backend that a node's services use.
 pub(crate) struct NodeLease(pub(crate) Arc<dyn Lease>);
 
-/// Checks that a backend is reachable and permits this node's requests. Retries transient errors.
-pub(crate) async fn check_backend(lease: &dyn Lease, system: &str) -> Result<(), LeaseError> {
-    let name = format!("start/{system}");
+/// Checks that a backend is reachable and permits this node's requests, and returns the identifier
+/// of its instance. Retries transient errors.
+pub(crate) async fn check_backend(
+    lease: &dyn Lease,
+    system: &str,
+) -> Result<Option<String>, LeaseError> {
+    let name = trial_name(system);
     let retry_until = Instant::now() + START_RETRY_TIME;
     loop {
-        match acquire_and_release(lease, &name).await {
+        let check = async {
+            acquire_and_release(lease, &name).await?;
+            let id = timeout(CONNECT_TIMEOUT, lease.instance_id()).await;
+            id.unwrap_or(Err(LeaseError::timed_out(CONNECT_TIMEOUT)))
+        };
+        match check.await {
             Err(error) if error.kind == ErrorKind::Transient && Instant::now() < retry_until => {
                 tracing::info!(%error, "lease backend is unavailable; retrying before the start");
                 sleep(RETRY_INTERVAL).await;
@@ -160,12 +181,17 @@ pub(crate) async fn check_backend(lease: &dyn Lease, system: &str) -> Result<(),
     }
 }
 
+/// Returns the name of the lease that nodes take only to test the backend.
+fn trial_name(system: &str) -> String {
+    format!("start/{system}")
+}
+
 async fn acquire_and_release(lease: &dyn Lease, name: &str) -> Result<(), LeaseError> {
     // All nodes use the same holder. With another holder's lease in place, the backend would only
     // be read, and a missing permission to write would go unnoticed.
-    let acquired = timeout(CONNECT_TIMEOUT, lease.take(name, "start", TTL)).await;
+    let acquired = timeout(CONNECT_TIMEOUT, lease.take(name, TRIAL_HOLDER, TTL)).await;
     acquired.unwrap_or(Err(LeaseError::timed_out(CONNECT_TIMEOUT)))?;
-    match timeout(CONNECT_TIMEOUT, lease.give_back(name, "start")).await {
+    match timeout(CONNECT_TIMEOUT, lease.give_back(name, TRIAL_HOLDER)).await {
         Ok(Err(error)) if error.kind == ErrorKind::Rejected => Err(error),
         // A release may fail, because the lease then expires.
         _ => Ok(()),
@@ -199,6 +225,11 @@ impl Holder {
     /// Creates a holder that several nodes share by using the same name.
     pub(crate) fn shared(lease: &Arc<dyn Lease>, name: &str, holder: &str) -> Self {
         Self { lease: Arc::clone(lease), name: name.into(), holder: holder.into() }
+    }
+
+    /// Creates a holder whose requests only test the backend.
+    pub(crate) fn trial(lease: &Arc<dyn Lease>, system: &str) -> Self {
+        Self::shared(lease, &trial_name(system), TRIAL_HOLDER)
     }
 
     /// Acquires or renews the lease for `ttl`, with a timeout of `REQUEST_TIMEOUT`.
@@ -255,19 +286,30 @@ impl Holder {
     ) -> impl Future<Output = ()> + Send + 'static {
         let holder = self.clone();
         async move {
-            let mut next = held.requested_at + RENEW_INTERVAL;
             loop {
-                sleep_until(next).await;
+                let first_at = held.requested_at + RENEW_INTERVAL;
                 let stop_at = held.requested_at + STOP_AFTER;
-                next = Instant::now() + REQUEST_TIMEOUT;
-                match holder.try_acquire_until(next.min(stop_at)).await {
-                    Ok(Some(renewed)) if renewed.token == held.token => {
-                        (held, next) = (renewed, renewed.requested_at + RENEW_INTERVAL);
-                    }
-                    Ok(_) => return,
-                    Err(_) if Instant::now() >= stop_at => return,
-                    Err(_) => next = next.min(stop_at),
+                // A request may be slow, or may hang on a dead connection, so attempts overlap.
+                let answer = tokio::select! { biased;
+                    () = sleep_until(stop_at) => return,
+                    answer = holder.retry_renewal(first_at, stop_at) => answer,
+                    answer = holder.retry_renewal(first_at + RENEW_RETRY_INTERVAL, stop_at) => answer,
+                };
+                match answer {
+                    Some(renewed) if renewed.token == held.token => held = renewed,
+                    _ => return,
                 }
+            }
+        }
+    }
+
+    /// Requests the lease from the time `next` on, until the backend answers.
+    async fn retry_renewal(&self, mut next: Instant, deadline: Instant) -> Option<Held> {
+        loop {
+            sleep_until(next).await;
+            next = Instant::now() + 2 * RENEW_RETRY_INTERVAL;
+            if let Ok(answer) = self.try_acquire_until(deadline).await {
+                return answer;
             }
         }
     }
@@ -276,9 +318,9 @@ impl Holder {
     /// not answer, the lease ends when it expires.
     pub(crate) async fn release(&self) -> Result<(), LeaseError> {
         let request = self.lease.give_back(&self.name, &self.holder);
-        timeout_at(Instant::now() + REQUEST_TIMEOUT, request)
+        timeout(RELEASE_TIMEOUT, request)
             .await
-            .unwrap_or_else(|_| Err(LeaseError::timed_out(REQUEST_TIMEOUT)))
+            .unwrap_or_else(|_| Err(LeaseError::timed_out(RELEASE_TIMEOUT)))
     }
 }
 
@@ -290,11 +332,16 @@ pub(crate) const TIE_TTL: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 pub(crate) const RENEW_INTERVAL: Duration = Duration::from_secs(5);
 /// The time without a renewal after which dependent work stops. This leaves the work 5 s to stop
 /// before the lease expires.
-const STOP_AFTER: Duration = Duration::from_secs(10);
+pub(crate) const STOP_AFTER: Duration = Duration::from_secs(10);
 /// The interval between attempts to acquire a lease that another holder has.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// The timeout of a request, and the interval between retries of a failed renewal.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// The interval between the attempts of a renewal.
+const RENEW_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// The timeout of a request, which on Kubernetes consists of a read and a write.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of a release. A lease that is not released expires.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+const TRIAL_HOLDER: &str = "start";
 /// The timeout of a first request, which may have to connect to the backend.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a starting node retries after transient errors of the backend.

@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Bytes;
 use hyper::client::conn::http1;
-use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, DATE, HOST, USER_AGENT};
+use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, DATE, HOST, RETRY_AFTER, USER_AGENT};
 use hyper::{Method, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -17,7 +17,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
@@ -33,6 +33,8 @@ pub(super) struct Client {
     credentials: Mutex<(Arc<Credentials>, Instant)>,
     /// A single connection is kept, so that a dead server costs at most one timeout.
     idle: Mutex<Option<Connection>>,
+    /// The time before which the server has asked for no further request.
+    retry_at: Mutex<Option<Instant>>,
 }
 
 /// A request for one object or a collection.
@@ -111,7 +113,14 @@ impl Client {
         }
         let credentials = Mutex::new((Arc::new(files.read()?), Instant::now()));
         let namespace = namespace.to_owned();
-        Ok(Self { server, namespace, files, credentials, idle: Mutex::default() })
+        Ok(Self {
+            server,
+            namespace,
+            files,
+            credentials,
+            idle: Mutex::default(),
+            retry_at: Mutex::default(),
+        })
     }
 
     /// Sends a request. The request may reach the server twice, so it must be idempotent or
@@ -120,6 +129,10 @@ impl Client {
         &self,
         request: Request,
     ) -> Result<Reply<T>, RequestError> {
+        let retry_at = *self.retry_at.lock();
+        if let Some(retry_at) = retry_at.filter(|at| Instant::now() < *at) {
+            sleep_until(retry_at).await;
+        }
         let result = timeout(REQUEST_TIMEOUT, self.send_authorized(&request)).await;
         let timed_out =
             || Cause::Timeout { server: self.server.authority.clone(), timeout: REQUEST_TIMEOUT };
@@ -149,7 +162,18 @@ impl Client {
             credentials = self.reload()?;
             response = self.exchange(request, &credentials).await;
         }
-        self.parse(&response?, &credentials)
+        let response = response?;
+        self.record_retry_after(&response);
+        self.parse(&response, &credentials)
+    }
+
+    /// Delays the next request, if an overloaded server asks for that.
+    fn record_retry_after(&self, response: &Response<Bytes>) {
+        let header = response.headers().get(RETRY_AFTER);
+        if let Some(seconds) = header.and_then(|value| value.to_str().ok()?.trim().parse().ok()) {
+            let delay = Duration::from_secs(seconds).min(MAX_RETRY_AFTER);
+            *self.retry_at.lock() = Some(Instant::now() + delay);
+        }
     }
 
     fn reload(&self) -> Result<Arc<Credentials>, ConfigError> {
@@ -313,6 +337,8 @@ const MAX_MESSAGE: usize = 400;
 /// How often the files are read again. Kubernetes replaces a token at least 2 minutes before
 /// expiry.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
+/// The longest delay that the server can demand, which leaves time to renew a lease.
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(3);
 
 #[cfg(test)]
 mod tests {

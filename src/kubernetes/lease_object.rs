@@ -48,6 +48,16 @@ impl LeaseObject {
         lease
     }
 
+    /// Removes the label by which nodes find unused objects.
+    pub(super) fn exempt_from_cleanup(&mut self) {
+        self.metadata.labels.remove(LABEL);
+    }
+
+    /// Returns the identifier that the server has given to the object.
+    pub(super) fn uid(&self) -> Option<&str> {
+        self.metadata.others.get("uid")?.as_str()
+    }
+
     pub(super) fn holder(&self) -> Option<&str> {
         self.spec.holder_identity.as_deref().filter(|holder| !holder.is_empty())
     }

@@ -40,6 +40,18 @@ impl Lease for Leases {
         Some(format!("kubernetes/{}", self.client.namespace))
     }
 
+    /// Returns the UID of an object that the first node creates, and that no node deletes.
+    async fn instance_id(&self) -> Result<Option<String>, LeaseError> {
+        let mut identity = self.read(IDENTITY).await?.body;
+        if identity.metadata.resource_version.is_empty() {
+            identity.exempt_from_cleanup();
+            // Another node may create the object first, which is just as good.
+            self.write(&identity).await?;
+            identity = self.read(IDENTITY).await?.body;
+        }
+        Ok(identity.uid().map(str::to_owned))
+    }
+
     async fn take(&self, name: &str, holder: &str, time: Duration) -> Result<Taken, LeaseError> {
         if holder.is_empty() {
             return Err(LeaseError::new("the holder of a lease must have a name"));
@@ -186,6 +198,8 @@ fn contended() -> LeaseError {
 }
 
 const LEASES: Resource = Resource { group: "coordination.k8s.io", name: "leases" };
+/// The name of the object that identifies the namespace among those of other Kubernetes clusters.
+const IDENTITY: &str = "tellwire-identity";
 const MAX_ATTEMPTS: usize = 16;
 /// Covers the resolution of `Date`, and a second of skew between API servers; in seconds.
 const CLOCK_SLACK: u64 = 2;

@@ -136,8 +136,8 @@ impl Pods {
         })
     }
 
-    /// Returns whether the node's container may be running. Only the first seed forms a cluster, so
-    /// a pod with a broken image would block the rollout that replaces it.
+    /// Returns whether the node's container may be running. Without leases, only the first seed
+    /// forms a cluster, so a pod with a broken image would block the rollout that replaces it.
     fn is_running(&self, pod: &Pod) -> bool {
         let name = self.declared_port(pod).map(|(container, _)| container);
         let statuses = pod.status.containers.iter();

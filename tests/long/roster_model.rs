@@ -3,10 +3,13 @@
 //!
 //! Any roster may follow any other, so every suspicion may be false. Steps interleave freely, which
 //! covers loss, delay, pauses and crashes. Paxos is reduced to one proposal per epoch, which the
-//! seats accept one by one, and a lease lasts one tick. The random worlds in `proto/src/roster`
-//! cover competing proposals and clock drift.
+//! seats accept one by one, and a lease lasts one tick. A second model covers leases that grow and
+//! shrink. The random worlds in `proto/src/roster` cover competing proposals and clock drift.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+#[path = "roster_model/lease_lengths.rs"]
+mod lease_lengths;
 
 use std::time::Duration;
 
@@ -23,12 +26,18 @@ fn replaced_activation_never_passes_its_gate() {
 }
 
 #[test]
+fn replaced_activation_never_passes_its_gate_after_seats_lose_their_votes() {
+    assert!(!finds_overlap(Protocol { retires_first: true, ..Protocol::new(0b111, None) }));
+}
+
+#[test]
 fn every_rule_is_needed() {
     for rule in [
         Rule::NoConfirmationAfterAccepting,
         Rule::GrantWithinRelayLease,
         Rule::Hold,
         Rule::HoldIsCarriedOver,
+        Rule::HoldAfterSkippedEpochs,
         Rule::AnswerOnlySeats,
         Rule::TieBreak,
     ] {
@@ -47,6 +56,7 @@ enum Rule {
     GrantWithinRelayLease,
     Hold,
     HoldIsCarriedOver,
+    HoldAfterSkippedEpochs,
     AnswerOnlySeats,
     TieBreak,
 }
@@ -57,7 +67,9 @@ type Nodes = u8;
 struct Protocol {
     first: Nodes,
     without: Option<Rule>,
-    /// Whether a set of nodes (the second index) is a quorum of a roster (the first index).
+    /// Whether the first change takes the votes from some seats, instead of changing the seats.
+    retires_first: bool,
+    /// Whether a set of nodes (the second index) is a quorum of some voters (the first index).
     quorums: [[bool; 8]; 8],
 }
 
@@ -65,6 +77,8 @@ struct Protocol {
 struct State {
     /// The seats of each decided epoch, and of the open proposal.
     seats: [Nodes; EPOCHS],
+    /// The seats that have no vote from the second epoch on.
+    retired: Nodes,
     /// The voters that have accepted each epoch or proposal.
     accepted: [Nodes; EPOCHS],
     /// The epochs and proposals that have a hold, with one bit for each.
@@ -73,13 +87,18 @@ struct State {
     /// The epoch that each node knows.
     known: [u8; 3],
     leased: Nodes,
+    /// The nodes that know of a hold, and pass it on to the next epoch.
     holding: Nodes,
+    /// The nodes on which a new claim waits for a hold.
+    waiting: Nodes,
     /// The epoch of the round that a relay has begun in this tick, and its confirmations.
     round: Option<(u8, Nodes)>,
     /// The seats of a round that was confirmed in the previous tick. Used only without a rule.
     expired_round: Nodes,
     /// The claimant, and the seats that have yet to answer.
     claim: Option<(u8, Nodes)>,
+    /// Whether the claim waits for the hold that was in force when the claim began.
+    is_claim_held: bool,
     running: Nodes,
     /// The running nodes whose activation has a successor.
     replaced: Nodes,
@@ -157,6 +176,7 @@ impl Protocol {
         Self {
             first,
             without,
+            retires_first: false,
             quorums: sets.map(|seats| sets.map(|voters| is_quorum(seats, voters))),
         }
     }
@@ -169,7 +189,12 @@ impl Protocol {
     fn confirmed_seats(&self, state: &State) -> Nodes {
         let Some((epoch, voters)) = state.round else { return 0 };
         let seats = state.seats[usize::from(epoch)];
-        if self.quorums[usize::from(seats)][usize::from(voters)] { seats } else { 0 }
+        if self.is_quorum(state, usize::from(epoch), voters) { seats } else { 0 }
+    }
+
+    fn is_quorum(&self, state: &State, epoch: usize, nodes: Nodes) -> bool {
+        let voters = state.seats[epoch] & !if epoch > 0 { state.retired } else { 0 };
+        self.quorums[usize::from(voters)][usize::from(nodes)]
     }
 
     /// Applies a step, or returns `None` if the step is not possible.
@@ -177,10 +202,7 @@ impl Protocol {
         match step {
             Step::Propose { proposer, seats } => self.propose(state, proposer, seats)?,
             Step::Accept(node) => self.accept(state, node)?,
-            Step::Learn { node, epoch } => {
-                state.known[usize::from(node)] = epoch;
-                state.holding |= ((state.with_hold >> epoch) & 1) << node;
-            }
+            Step::Learn { node, epoch } => self.learn(state, node, epoch),
             Step::BeginRound(epoch) => state.round = Some((epoch, 0)),
             Step::Confirm(node) => self.confirm(state, node)?,
             Step::TakeGrant(node) => {
@@ -190,12 +212,14 @@ impl Protocol {
             Step::Tick => {
                 let outlives = !self.has(Rule::GrantWithinRelayLease);
                 state.expired_round = if outlives { self.confirmed_seats(state) } else { 0 };
-                (state.leased, state.holding, state.round) = (0, 0, None);
+                (state.leased, state.holding, state.waiting) = (0, 0, 0);
+                (state.round, state.is_claim_held) = (None, false);
             }
             Step::Claim(node) => {
                 let seat = state.own_seat(node);
                 (state.claim.is_none() && seat & !state.running != 0).then_some(())?;
                 state.claim = Some((node, state.seats_known_to(node) & !seat));
+                state.is_claim_held = has(state.waiting, node);
             }
             Step::Answer(node) => {
                 let (claimant, missing) = state.claim?;
@@ -206,11 +230,11 @@ impl Protocol {
             }
             Step::Start => {
                 let (node, missing) = state.claim.take()?;
-                (missing == 0 && has(state.leased & !state.holding, node)).then_some(())?;
+                (missing == 0 && has(state.leased, node) && !state.is_claim_held).then_some(())?;
                 state.replaced = state.running;
                 state.running |= 1 << node;
             }
-            Step::AbandonClaim => state.claim = None,
+            Step::AbandonClaim => (state.claim, state.is_claim_held) = (None, false),
             Step::Stop(node) => {
                 state.running &= !(1 << node);
                 state.replaced &= state.running;
@@ -219,10 +243,24 @@ impl Protocol {
         Some(())
     }
 
+    fn learn(&self, state: &mut State, node: u8, epoch: u8) {
+        let previous = std::mem::replace(&mut state.known[usize::from(node)], epoch);
+        let hold = ((state.with_hold >> epoch) & 1) << node;
+        let evicts = state.seats[usize::from(epoch - 1)] & !state.seats[usize::from(epoch)] != 0;
+        state.holding |= hold;
+        if evicts || previous + 1 < epoch && self.has(Rule::HoldAfterSkippedEpochs) {
+            state.waiting |= hold;
+        }
+    }
+
     fn propose(&self, state: &mut State, proposer: u8, seats: Nodes) -> Option<()> {
         let current = state.seats[usize::from(state.latest)];
+        if self.retires_first && state.latest == 0 {
+            (state.seats[1], state.retired) = (current, current & !seats);
+            return (state.retired != 0).then_some(());
+        }
         let former = state.seats.iter().fold(0, |all, seats| all | seats) & !current;
-        (seats != current && seats & former == 0).then_some(())?;
+        (seats != current && seats & former == 0 && seats & !state.retired != 0).then_some(())?;
         let evicts = current & !seats != 0 && self.has(Rule::Hold);
         let carries = has(state.holding, proposer) && self.has(Rule::HoldIsCarriedOver);
         state.seats[usize::from(state.latest) + 1] = seats;
@@ -234,7 +272,7 @@ impl Protocol {
         let next = usize::from(state.latest) + 1;
         (*state.seats.get(next)? != 0 && state.is_current(node)).then_some(())?;
         state.accepted[next] |= 1 << node;
-        if self.quorums[usize::from(state.seats[next - 1])][usize::from(state.accepted[next])] {
+        if self.is_quorum(state, next - 1, state.accepted[next]) {
             state.latest += 1;
         }
         Some(())

@@ -336,7 +336,7 @@ async fn fencing_token_grows_with_each_holder() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn form_command_outlasts_lease_of_dead_cluster_then_expires() {
+async fn form_command_forms_no_cluster_while_the_lease_is_held() {
     for is_dead in [false, true] {
         let cluster = LeasedCluster::start(3, 1).await;
         cluster.network.isolate(2).unwrap();
@@ -346,8 +346,6 @@ async fn form_command_outlasts_lease_of_dead_cluster_then_expires() {
         }
         let node = cluster.network.node(2).unwrap();
         node.cluster().join([node.address()]).await.unwrap();
-        sleep(Duration::from_secs(60)).await;
-        cluster.connections[..2].iter().for_each(|connection| connection.set_away(true));
         sleep(Duration::from_secs(60)).await;
         assert_eq!(node.cluster().members().len(), usize::from(is_dead));
     }

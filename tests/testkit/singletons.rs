@@ -485,10 +485,10 @@ fn register_slow_singleton(
 }
 
 #[tokio::test(start_paused = true)]
-async fn draining_singleton_stops_immediately_after_long_process_pause() {
+async fn draining_singleton_without_a_roster_stops_immediately_after_long_process_pause() {
     for shuts_down in [false, true] {
-        let with_long_timeout = |_, node: NodeBuilder| {
-            node.preset(Preset::Lan).setting("cluster.leave_timeout", "600s").unwrap()
+        let with_long_timeout = |number, node: NodeBuilder| {
+            without_roster(number, node).setting("cluster.leave_timeout", "600s").unwrap()
         };
         let network =
             Network::builder(3).seed(1).seeds([0]).each(with_long_timeout).start().await.unwrap();

@@ -1,10 +1,12 @@
 //! Normalization of addresses entered by users; see [`tidy`].
 
+use std::net::Ipv4Addr;
+
 /// Normalizes a user-supplied address or endpoint, where the intended meaning is unambiguous.
 ///
-/// Removes surrounding whitespace and quotes, trailing slashes, and the final dot of a fully
-/// qualified host name, and converts the scheme to lower case. Any other mistake is left for the
-/// parser to report. Addresses received from peers are not normalized.
+/// Removes surrounding whitespace and quotes, trailing slashes, the final dot of a fully qualified
+/// host name and brackets around an IPv4 address, and converts the scheme to lower case. Any other
+/// mistake is left for the parser to report. Addresses received from peers are not normalized.
 pub fn tidy(text: &str) -> String {
     let is_padding = |c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '"' | '\'');
     let text = text.trim_matches(is_padding).trim_end_matches('/');
@@ -12,6 +14,9 @@ pub fn tidy(text: &str) -> String {
     let (host, port) = host_port.rsplit_once(':').unwrap_or((host_port, ""));
     let colon = if port.is_empty() { "" } else { ":" };
     let host = host.strip_suffix('.').unwrap_or(host);
+    // A template for both IP versions, such as `[$(POD_IP)]`, always has brackets.
+    let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    let host = bracketed.filter(|ip| ip.parse::<Ipv4Addr>().is_ok()).unwrap_or(host);
     format!("{}://{host}{colon}{port}", scheme.to_ascii_lowercase())
 }
 
@@ -38,6 +43,7 @@ mod tests {
             let endpoint = tidy(text).parse::<Endpoint>();
             assert_eq!(endpoint.unwrap().as_str(), "tcp://web-1.shop:2551", "{text:?}");
         }
+        assert_eq!(tidy("tcp://[10.0.0.7]:2551"), "tcp://10.0.0.7:2551");
         let address = tidy("TCP://Shop@[2001:DB8::1]:2551/").parse::<Address>().unwrap();
         assert_eq!(address.as_str(), "tcp://Shop@[2001:db8::1]:2551");
     }

@@ -69,7 +69,7 @@ codes! {
     DataCentreUnreachable "data_centre.unreachable" "data centre is unreachable",
     ClusterSeparate "cluster.separate" "another cluster of this system exists",
     ClusterKeptApart "cluster.kept_apart" "clusters are configured not to merge",
-    ClusterFormationBlocked "cluster.formation_blocked" "first seed cannot form a cluster",
+    ClusterFormationBlocked "cluster.formation_blocked" "node cannot form a cluster",
     ClusterBelowMinimum "cluster.below_minimum" "cluster has fewer members than its minimum",
     ClusterUnexpectedSize "cluster.unexpected_size" "number of members differs from the expected number",
     ClusterFragile "cluster.fragile" "losing one member would down the whole cluster",

@@ -19,12 +19,14 @@
 
 mod plan;
 mod takeover;
+mod vacancies;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use self::takeover::TakeoverTracker;
+use self::vacancies::Vacancies;
 use super::host::Offer;
 use super::pdu::{EntityAnswer, Holdings, Order};
 use super::view::{Duty, View};
@@ -36,8 +38,9 @@ pub struct Coordinator {
     /// The safety margin: the time that a removed host may need to detect its removal.
     margin: Duration,
     view: View,
-    /// The time before which shards without an owner are not assigned.
+    /// The end of the roster's current hold.
     hold_until: Option<Instant>,
+    vacancies: Vacancies,
     /// The query numbers that may be used.
     allowed_numbers: Range<u64>,
     absent: TakeoverTracker,
@@ -118,6 +121,7 @@ impl Coordinator {
             margin,
             view: View::default(),
             hold_until: None,
+            vacancies: Vacancies::default(),
             allowed_numbers: 0..u64::MAX,
             absent: TakeoverTracker::default(),
             conflict_backoff: Duration::ZERO,
@@ -150,8 +154,8 @@ impl Coordinator {
     /// Applies the rules of a roster, which must match the next view passed to
     /// [`look`](Self::look).
     ///
-    /// Shards without an owner are assigned only from `hold_until`, and a query is sent only once
-    /// its [number](Self::query_number) is within `allowed_numbers`.
+    /// Shards that are now found without an owner are assigned only from `hold_until`, and a query
+    /// is sent only once its [number](Self::query_number) is within `allowed_numbers`.
     pub fn restrict(&mut self, hold_until: Option<Instant>, allowed_numbers: Range<u64>) {
         self.hold_until = hold_until;
         self.allowed_numbers = allowed_numbers;
@@ -161,6 +165,12 @@ impl Coordinator {
     #[must_use]
     pub fn query_number(&self) -> u64 {
         self.query_number
+    }
+
+    /// Returns the next time after `now` at which a hold ends, and [`look`](Self::look) is due.
+    #[must_use]
+    pub fn next_release(&self, now: Instant) -> Option<Instant> {
+        [self.vacancies.next_due(), self.hold_until].into_iter().flatten().find(|at| now < *at)
     }
 
     /// Returns whether a former member may still be running its shards.
@@ -206,6 +216,7 @@ impl Coordinator {
             self.members.entry(member.clone()).or_insert(state);
         }
         self.plan(now);
+        self.vacancies.update_members(&self.view, self.is_held(now));
         self.send(now, commands);
     }
 

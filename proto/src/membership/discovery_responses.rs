@@ -134,12 +134,17 @@ impl DiscoveryResponses {
     /// and that still share a cluster id.
     ///
     /// A known summary that has only been confirmed by relays does not count, because its side may
-    /// be gone.
+    /// be gone. A summary whose speaker is a known contact describes the same side, from which the
+    /// previous speaker has left.
     fn is_smaller_side(&self, now: Instant, summary: &ClusterSummary) -> bool {
         let known = self.summaries.get(&summary.cluster);
         let known =
             known.filter(|known| now < known.updated_at + self.ttl).map(|known| &known.summary);
-        known.is_some_and(|known| known.speaker != summary.speaker && summary.ranks_below(known))
+        known.is_some_and(|known| {
+            known.speaker != summary.speaker
+                && !known.contacts.contains(summary.speaker.address())
+                && summary.ranks_below(known)
+        })
     }
 
     /// Returns the member through which to join.

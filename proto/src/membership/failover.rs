@@ -4,7 +4,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::explain::seconds;
+use super::explain::{list, seconds};
+use crate::address::Address;
 
 /// The settings of failover.
 ///
@@ -20,7 +21,7 @@ pub struct FailoverSettings {
     /// Default: `true`.
     pub enabled: bool,
     /// Duration of the lease under which singletons and entities run. Failover after a crash takes
-    /// 8/7 of this time. On a slow network, the lease grows up to eightfold.
+    /// 8/7 of this time. While a member answers slowly, the lease grows to five round trips.
     ///
     /// Default: 700 ms. Range: 100 ms to 1 min.
     pub lease: Duration,
@@ -64,7 +65,7 @@ pub enum FailoverStatus {
     },
     /// The members are about to agree on a roster, or this node is about to get a seat.
     Opening,
-    /// This node has a seat in an active roster.
+    /// This node has a seat in an active roster, and a lease.
     #[non_exhaustive]
     Active {
         /// The number of changes of the roster so far.
@@ -73,7 +74,13 @@ pub enum FailoverStatus {
         seats: usize,
         /// The current duration of a lease.
         lease: Duration,
+        /// The members that do not answer this node, and so get no lease from it. Only the oldest
+        /// three members grant leases, so the list is empty on the other members.
+        without_lease: Vec<Address>,
     },
+    /// This node has a seat in an active roster, but no lease. Its singletons and entities do not
+    /// run.
+    Suspended,
 }
 
 impl FailoverStatus {
@@ -85,11 +92,11 @@ impl FailoverStatus {
 
     #[doc(hidden)]
     #[must_use]
-    pub fn active(epoch: u64, seats: usize, lease: Duration) -> Self {
-        Self::Active { epoch, seats, lease }
+    pub fn active(epoch: u64, seats: usize, lease: Duration, without_lease: Vec<Address>) -> Self {
+        Self::Active { epoch, seats, lease, without_lease }
     }
 
-    /// Returns whether this node has a seat in an active roster.
+    /// Returns whether this node has a seat in an active roster, and a lease.
     #[must_use]
     pub fn is_active(&self) -> bool {
         matches!(self, Self::Active { .. })
@@ -102,9 +109,14 @@ impl fmt::Display for FailoverStatus {
             Self::Unused => f.write_str("not in use"),
             Self::Unavailable { reason } => write!(f, "waits for downing, because {reason}"),
             Self::Opening => f.write_str("the members are agreeing on a roster"),
-            Self::Active { epoch, seats, lease } => {
-                write!(f, "active, epoch: {epoch}, seats: {seats}, lease: {}", seconds(*lease))
+            Self::Active { epoch, seats, lease, without_lease } => {
+                write!(f, "active, epoch: {epoch}, seats: {seats}, lease: {}", seconds(*lease))?;
+                if !without_lease.is_empty() {
+                    write!(f, ", without a lease: {}", list(without_lease))?;
+                }
+                Ok(())
             }
+            Self::Suspended => f.write_str("suspended, because this node has no lease"),
         }
     }
 }

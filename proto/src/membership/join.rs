@@ -21,7 +21,9 @@
 //! clusters could never merge. No silence is long enough in this case, and the other seeds must
 //! also have matching settings.
 //!
-//! A former member knows more than its seeds, and follows separate rules ([`RejoinState`]).
+//! A former member knows more than its seeds, and follows separate rules ([`RejoinState`]). With a
+//! lease backend, these rules only save time: any seed or former member that finds no cluster asks
+//! for the lease.
 //!
 //! A manual join command only adds addresses to contact ([`SeedList`]), and does not bypass the
 //! requirement to reach the cluster's members. A command that lists this node first is a *formation
@@ -549,6 +551,22 @@ impl Joiner {
         is_resolved
     }
 
+    /// Returns whether this node is a seed or a former member, and its search has found no sign of
+    /// a running cluster. Other nodes would never look for a cluster at any other node.
+    pub(super) fn finds_no_cluster(&self, now: Instant) -> bool {
+        let Stage::Asking { since, .. } = self.stage else { return false };
+        let window = self.settings.ask_interval * 3;
+        let is_of_member = |(at, _, answer): (Instant, _, &Answer)| {
+            matches!(answer, Answer::Member(..) | Answer::Refusing) && now < at + window
+        };
+        (self.rejoin.is_some() || self.seeds.contains(&self.self_address))
+            && now >= since + self.settings.ask_interval
+            && !self.has_auth_failure
+            && !self.is_refused_for_settings
+            && !self.answers().has_heard_of_cluster(now, window)
+            && !self.answers().unexpired(now).any(is_of_member)
+    }
+
     /// Returns whether `node` has recently sent a reply of any kind.
     pub(super) fn has_recent_reply(&self, now: Instant, node: &Address) -> bool {
         self.answers().has_answered(now, node)
@@ -819,6 +837,7 @@ impl Joiner {
             self.request_join(now, member, cluster);
         } else if let Some(rejoin) = rejoin {
             let mut group = rejoin.formation_group(now, &self.seeds).unwrap_or_default();
+            group.excluded.retain(|node| !self.incompatible.contains(node));
             if self.uses_members_file() {
                 self.incompatible.iter().for_each(|node| _ = group.nodes.remove(node));
             }
@@ -832,7 +851,7 @@ impl Joiner {
             if self.uses_members_file()
                 && (self.has_auth_failure || self.is_refused_for_settings && misses_seed)
             {
-                group.nodes.clear();
+                group = FormationGroup::default();
             }
             self.steps.push_back(JoinStep::FormReplacement(group));
         }
@@ -1006,6 +1025,7 @@ mod tests {
         joiner.handle_nack(later, &unique(3));
         joiner.handle_rejoining_reply(later, &unique(2), CLUSTER);
         let group = super::FormationGroup {
+            excluded: [].into(),
             nodes: [1, 2].map(address).into(),
             rank: 0,
             grace_period: SECOND * 4,

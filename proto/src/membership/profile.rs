@@ -142,11 +142,18 @@ impl Profile {
         }
     }
 
-    /// Adds the reserved role that announces support for a roster, if the role limit allows.
-    pub(super) fn add_failover_role(&mut self) {
-        if self.roles.len() < MAX_ROLES {
-            self.roles.insert(Label(FAILOVER_ROLE.into()));
+    /// Adds the reserved roles that announce support for a roster, as far as the role limit allows.
+    pub(super) fn add_failover_roles(&mut self) {
+        for role in [FAILOVER_ROLE, SUCCESSION_ROLE] {
+            if self.roles.len() < MAX_ROLES {
+                self.roles.insert(Label(role.into()));
+            }
         }
+    }
+
+    /// Returns whether the node suspends its work before another cluster can succeed its own.
+    pub(super) fn supports_succession(&self) -> bool {
+        self.has_role(SUCCESSION_ROLE)
     }
 
     /// Returns whether the node follows a roster, and accepts `ROSTER` frames.
@@ -258,6 +265,8 @@ const V2_ROLE: &str = "tellwire.2";
 const AGREED_VOTES_ROLE: &str = "tellwire.3";
 /// Marks a node that follows a roster.
 const FAILOVER_ROLE: &str = "tellwire.4";
+/// Marks a node that needs the cluster's lease for its work while members are lost.
+const SUCCESSION_ROLE: &str = "tellwire.5";
 /// Marks a node configured not to merge clusters. The setting then applies to all members.
 const KEEP_APART_ROLE: &str = "tellwire.0";
 const DEFAULT_VERSION: &str = "0.0.0";

@@ -20,6 +20,9 @@
 //!   stopped later.
 //! - A node with different settings, which the cluster would not admit.
 //!
+//! Nodes can exclude each other, so that no group is ever sufficient. The first two kinds therefore
+//! count as a last resort, once every former member and every seed is known to be in no cluster.
+//!
 //! Among the nodes that rejoin together, the node with the lowest address forms the cluster. That
 //! node may remember a membership for which the group is not sufficient; the next node then takes
 //! over.
@@ -56,6 +59,17 @@ pub(super) struct FormationGroup {
     pub(super) rank: u32,
     /// The grace period for further answers; zero if no answer is outstanding.
     pub(super) grace_period: Duration,
+    /// The nodes that are in no cluster but do not count. Empty while any node is silent.
+    pub(super) excluded: BTreeSet<Address>,
+}
+
+impl FormationGroup {
+    /// Adds the excluded nodes, which first get their turns to form a cluster by the normal rules.
+    pub(super) fn admit_excluded(&mut self, own: &Address) {
+        let lower = self.excluded.iter().filter(|node| *node < own).count();
+        self.rank = self.rank.saturating_add(u32::try_from(lower + 1).unwrap_or(u32::MAX));
+        self.nodes.append(&mut self.excluded);
+    }
 }
 
 impl RejoinState {
@@ -106,6 +120,7 @@ impl RejoinState {
             *address < self.self_address && (self.is_remembered || self.former.contains(address))
         };
         let mut nodes = BTreeSet::from([self.self_address.clone()]);
+        let mut excluded = BTreeSet::new();
         let mut rank = 0;
         let mut grace_period = Duration::ZERO;
         for (_, address, answer) in self.answers.unexpired(now) {
@@ -117,7 +132,10 @@ impl RejoinState {
             match answer {
                 // A cluster exists.
                 Answer::Member(..) | Answer::Refusing => return None,
-                _ if self.excludes(answer) => continue,
+                _ if self.excludes(answer) => {
+                    excluded.insert(address.clone());
+                    continue;
+                }
                 Answer::Rejoining(cluster)
                     if is_same_cluster(cluster) && takes_precedence(address) =>
                 {
@@ -135,7 +153,8 @@ impl RejoinState {
         };
         let any_silent = self.former.iter().any(is_silent) || seeds.iter().any(is_silent);
         let grace_period = if any_silent { self.answer_timeout } else { grace_period };
-        Some(FormationGroup { nodes, rank, grace_period })
+        excluded.retain(|_| !any_silent);
+        Some(FormationGroup { nodes, rank, grace_period, excluded })
     }
 
     /// Returns whether a peer that gave `answer` must be excluded from the group.
@@ -169,7 +188,12 @@ mod tests {
 
     fn group(nodes: &[u16], rank: u32, grace_period: u32) -> Option<FormationGroup> {
         let nodes = nodes.iter().copied().map(address).collect();
-        Some(FormationGroup { nodes, rank, grace_period: grace_period * SECOND })
+        Some(FormationGroup {
+            nodes,
+            rank,
+            grace_period: grace_period * SECOND,
+            excluded: BTreeSet::new(),
+        })
     }
 
     fn member(n: u16, cluster: ClusterId) -> Answer {
@@ -260,6 +284,18 @@ mod tests {
         }
         node.answers.handle_answer(now, &address(3), member(3, OLD));
         assert!(node.answers.join_target(now).is_some_and(|(member, _)| member != unique(4)));
+    }
+
+    #[test]
+    fn summary_without_a_member_that_has_left_replaces_the_larger_summary() {
+        let (mut node, now) = rejoin_state();
+        node.answers.handle_summary(now, summary(OLD, 3, &[1, 3, 4]));
+        let current = ClusterSummary { speaker: unique(3), ..summary(OLD, 2, &[3, 4]) };
+        node.answers.handle_summary(now, current);
+        for n in [3, 4] {
+            node.answers.handle_answer(now, &address(n), member(n, OLD));
+        }
+        assert!(node.answers.join_target(now).is_some());
     }
 
     #[test]

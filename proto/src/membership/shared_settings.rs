@@ -84,6 +84,15 @@ impl SharedSettings {
         self
     }
 
+    /// Adds an individual value, if it is a valid label and the entry limit allows.
+    pub(super) fn insert(&mut self, key: &str, value: &str) {
+        if let (Ok(key), Ok(value), true) =
+            (key.parse(), value.parse(), self.0.len() < MAX_SETTINGS)
+        {
+            self.0.insert(key, value);
+        }
+    }
+
     /// Returns whether the node supports every PDU of this version.
     #[must_use]
     pub(super) fn has_version(&self) -> bool {

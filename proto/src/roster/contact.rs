@@ -4,9 +4,9 @@
 //!
 //! | Result of the dial | Likely cause | Eviction |
 //! |---|---|---|
-//! | Refused, or closed immediately | The process has died | At once |
+//! | Refused, or closed soon | The process has died | At once |
 //! | Timeout, or no route | The machine has died or is cut off | After the configured silence |
-//! | Accepted | The process is paused or overloaded | Left to downing |
+//! | Accepted | The process is paused or overloaded | After that silence, if a takeover waits for the seat |
 //!
 //! Time is counted in the relay's own rounds, so a pause of the relay is not blamed on the member.
 
@@ -27,6 +27,10 @@ pub(super) struct Contact {
     pub(super) reading: Option<(u64, Instant)>,
     /// The number of pulses since the member last answered.
     unanswered: u32,
+    /// The time since the member last answered.
+    silent_for: Duration,
+    /// Whether the member has been silent since a takeover began, which needs its answer.
+    is_awaited: bool,
     /// The time since the member last answered or accepted a connection.
     absent_for: Duration,
     /// The result of the latest dial since the member last answered.
@@ -43,6 +47,8 @@ impl Contact {
             status: None,
             reading: None,
             unanswered: 0,
+            silent_for: Duration::ZERO,
+            is_awaited: false,
             absent_for: Duration::ZERO,
             probed: None,
             probe_at: Some(now),
@@ -50,13 +56,17 @@ impl Contact {
         }
     }
 
-    pub(super) fn record_round(&mut self, period: Duration) {
+    pub(super) fn record_round(&mut self, period: Duration, has_takeover: bool) {
+        self.is_awaited |= has_takeover;
+        self.silent_for = self.silent_for.saturating_add(period);
         self.unanswered = self.unanswered.saturating_add(1);
         self.absent_for = self.absent_for.saturating_add(period);
     }
 
     pub(super) fn record_answer(&mut self) {
         self.unanswered = 0;
+        self.silent_for = Duration::ZERO;
+        self.is_awaited = false;
         self.absent_for = Duration::ZERO;
         self.probed = None;
         self.has_lost_link = false;
@@ -90,9 +100,14 @@ impl Contact {
         self.unanswered <= MAX_UNANSWERED && self.probed != Some(ProbeResult::Refused)
     }
 
-    /// Returns whether this relay has no sign that the member's process exists.
+    /// Returns whether the member is answering pulses over a link that still exists.
+    pub(super) fn is_linked(&self) -> bool {
+        self.is_responsive() && !self.has_lost_link
+    }
+
+    /// Returns whether this relay would agree to the member's eviction.
     pub(super) fn is_missed(&self) -> bool {
-        !self.is_responsive() && self.probed != Some(ProbeResult::Accepted)
+        !self.is_responsive() && (self.probed != Some(ProbeResult::Accepted) || self.is_awaited)
     }
 
     /// Returns the reason for which this relay would evict the member, if any.
@@ -100,6 +115,7 @@ impl Contact {
         match self.probed? {
             ProbeResult::Refused => Some(Cause::Refusing),
             ProbeResult::Unreachable if self.absent_for > silence => Some(Cause::Silent),
+            _ if self.is_awaited && self.silent_for > silence => Some(Cause::Silent),
             ProbeResult::Unreachable | ProbeResult::Accepted => None,
         }
     }

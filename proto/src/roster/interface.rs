@@ -44,6 +44,8 @@ pub struct Member {
     pub node: UniqueAddress,
     /// The member's up number, if the member counts in downing decisions.
     pub vote: Option<u32>,
+    /// Whether the member is `Leaving` or `Exiting`.
+    pub is_leaving: bool,
 }
 
 /// An action for the driver.
@@ -95,7 +97,7 @@ pub enum End {
 pub enum ProbeResult {
     /// The connection stayed open, so the process exists, but is paused or overloaded.
     Accepted,
-    /// No link to the seat exists, and the connection was refused or closed immediately.
+    /// No link to the seat exists, and the connection was refused or soon closed.
     Refused,
     /// The dial timed out or failed for another reason.
     Unreachable,
@@ -118,7 +120,7 @@ pub struct Standing {
     pub is_barred: bool,
     /// Whether the lease has been expired for so long that work outside the gate must stop.
     pub is_overdue: bool,
-    /// The time before which work without an owner must not start.
+    /// The time before which work that is now found without an owner must not start.
     pub hold_until: Option<Instant>,
     /// The end of the hold for work outside the gate.
     pub long_hold_until: Option<Instant>,

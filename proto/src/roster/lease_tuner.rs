@@ -1,59 +1,106 @@
-//! The adaptive lease. With a fixed lease, all work would stop once round trips exceed the lease.
+//! The adaptive lease. With a fixed lease, a seat's work would stop once its grants arrive expired.
+//!
+//! The lease follows the slowest seat that lacks a lease, in a single step, because each change of
+//! the roster costs a round trip during which that seat runs nothing.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use super::value::MAX_LEASE_GROWTH;
+use super::pdu::Echo;
+use super::value::{MAX_LEASE_GROWTH, Roster};
+use crate::address::Uid;
 
-/// Chooses the duration of the lease from the time that a relay needs to reach a quorum.
+/// Chooses the duration of the lease from the round trips between a relay and the seats.
 #[derive(Debug)]
 pub(super) struct LeaseTuner {
-    /// The times at which the latest slow rounds reached their quorum.
-    slow_rounds: VecDeque<Instant>,
-    /// The time since which all rounds have been fast.
+    /// The numbers and the send times of the latest rounds, oldest first.
+    rounds: VecDeque<(u64, Instant)>,
+    /// The time of each seat's first slow answer since the seat last had a sufficient lease.
+    slow_since: BTreeMap<Uid, Instant>,
+    /// The longest round trip of a seat that has remained slow.
+    slow_round_trip: Duration,
+    /// The time since which half of the lease would have been enough for all seats.
     fast_since: Instant,
+    /// The longest round trip in the second half of that time, when earlier delays have drained.
+    fast_round_trip: Duration,
 }
 
 impl LeaseTuner {
     pub(super) fn new(now: Instant) -> Self {
-        Self { slow_rounds: VecDeque::new(), fast_since: now }
+        Self {
+            rounds: VecDeque::new(),
+            slow_since: BTreeMap::new(),
+            slow_round_trip: Duration::ZERO,
+            fast_since: now,
+            fast_round_trip: Duration::ZERO,
+        }
     }
 
-    /// Records that a quorum has confirmed the pulse that was sent at `sent_at`.
-    pub(super) fn record(&mut self, now: Instant, sent_at: Instant, lease: Duration) {
-        let elapsed = now.saturating_duration_since(sent_at);
-        if elapsed > lease / 8 {
-            self.fast_since = now;
+    pub(super) fn record_round(&mut self, now: Instant, number: u64) {
+        if self.rounds.len() == MAX_ROUNDS {
+            self.rounds.pop_front();
         }
-        // A single stall delays many overlapping rounds, and counts only once.
-        let is_new_stall = self.slow_rounds.back().is_none_or(|last| *last <= sent_at);
-        if elapsed > lease / 3 && is_new_stall {
-            if self.slow_rounds.len() == SLOW_ROUNDS {
-                self.slow_rounds.pop_front();
+        self.rounds.push_back((number, now));
+    }
+
+    /// Records a seat's answer to a pulse. Returns whether the lease must grow.
+    pub(super) fn record_answer(
+        &mut self,
+        now: Instant,
+        from: Uid,
+        echo: &Echo,
+        roster: &Roster,
+    ) -> bool {
+        let round = self.rounds.iter().rev().find(|(number, _)| Some(*number) == echo.round);
+        let Some((_, sent_at)) = round.filter(|_| roster.seat(from).is_some()) else {
+            return false;
+        };
+        let round_trip = now.saturating_duration_since(*sent_at);
+        let lease = roster.terms().lease;
+        if round_trip * ROUND_TRIPS_PER_LEASE > lease / 2 {
+            (self.fast_since, self.fast_round_trip) = (now, Duration::ZERO);
+        } else if now > self.fast_since + FAST_PERIOD / 2 {
+            self.fast_round_trip = self.fast_round_trip.max(round_trip);
+        }
+        if !echo.needs_lease {
+            self.slow_since.remove(&from);
+        } else if round_trip > lease / 3 {
+            // The answers that a single stall has delayed arrive together, and change nothing.
+            if now >= *self.slow_since.entry(from).or_insert(now) + roster.period() {
+                self.slow_round_trip = self.slow_round_trip.max(round_trip);
+                return true;
             }
-            self.slow_rounds.push_back(now);
+        }
+        false
+    }
+
+    /// Forgets the seats that `roster` lacks, and starts over if the lease has changed.
+    pub(super) fn begin_epoch(&mut self, now: Instant, previous: &Roster, roster: &Roster) {
+        self.slow_since.retain(|uid, _| roster.seat(*uid).is_some());
+        if previous.terms().lease != roster.terms().lease {
+            *self = Self { rounds: std::mem::take(&mut self.rounds), ..Self::new(now) };
         }
     }
 
     /// Returns the lease that should follow `current`. `shortest` is the configured lease.
     pub(super) fn next(&self, now: Instant, current: Duration, shortest: Duration) -> Duration {
-        let window = SLOW_WINDOW.max(10 * current);
-        let is_slow = self.slow_rounds.len() == SLOW_ROUNDS
-            && self.slow_rounds.front().is_some_and(|first| now < *first + window);
-        let next = if is_slow {
-            (2 * current).min(shortest * MAX_LEASE_GROWTH).max(current)
-        } else if now > self.fast_since + FAST_PERIOD {
-            current / 2
+        let next = if now > self.fast_since + FAST_PERIOD {
+            self.fast_round_trip * ROUND_TRIPS_PER_LEASE
         } else {
-            current
+            let longest = (shortest * MAX_LEASE_GROWTH).max(LONGEST_GROWN_LEASE);
+            (self.slow_round_trip * ROUND_TRIPS_PER_LEASE).min(longest).max(current)
         };
         next.max(shortest)
     }
 }
 
-/// The number of slow rounds that doubles the lease, if they occur within `SLOW_WINDOW` or ten
-/// leases.
-const SLOW_ROUNDS: usize = 3;
-const SLOW_WINDOW: Duration = Duration::from_secs(10);
-/// The time with only fast rounds after which the lease is halved.
+/// A grant is two round trips old when the next one arrives, and a change of the roster delays the
+/// next grant by up to two more.
+const ROUND_TRIPS_PER_LEASE: u32 = 5;
+/// The limit of the growth, unless the configured lease allows more. Members with longer round
+/// trips are found unreachable.
+const LONGEST_GROWN_LEASE: Duration = Duration::from_secs(30);
+/// The time with only fast answers after which the lease shrinks.
 const FAST_PERIOD: Duration = Duration::from_secs(60);
+/// The number of rounds whose answers can be timed, which covers about 14 leases.
+const MAX_ROUNDS: usize = 64;

@@ -16,7 +16,7 @@
 //! 4. **Gate.** A node polls a singleton or an entity only while its lease is valid.
 //! 5. **Hold.** After learning of an eviction, a node waits for longer than a lease before it
 //!    starts work that the evicted seat may have had. Each roster carries the rest of all earlier
-//!    holds.
+//!    holds. Work that was found without an owner does not wait for later evictions.
 //! 6. **Claim.** Before starting such work, a seat asks all other seats. A seat answers only the
 //!    seats of its current roster.
 //! 7. **Tokens.** A fencing token is used only if it lies within the roster's range. When the seats
@@ -38,6 +38,7 @@
 #![cfg_attr(not(test), warn(clippy::indexing_slicing))]
 
 mod contact;
+mod holds;
 mod interface;
 mod lease_tuner;
 mod machine;

@@ -65,6 +65,11 @@ impl Proposal {
         Self { ballot, change, phase: Phase::Preparing { adopted: None }, voters: BTreeSet::new() }
     }
 
+    /// Begins with phase 2, which is safe only for the lowest ballot of an epoch.
+    pub(super) fn without_promises(ballot: Ballot, change: Change) -> Self {
+        Self { phase: Phase::Accepting, ..Self::new(ballot, change) }
+    }
+
     /// Records a voter's promise. Returns the change to send in phase 2 once a quorum has promised.
     pub(super) fn handle_promise(
         &mut self,

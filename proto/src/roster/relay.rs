@@ -18,7 +18,9 @@ pub(super) struct Relay {
     pub(super) tuner: LeaseTuner,
     /// The rounds of the current epoch that have not reached a quorum, oldest first.
     rounds: VecDeque<Round>,
-    /// The end of the lease from the latest confirmed round.
+    /// The time at which the latest confirmed round was sent.
+    confirmed_at: Option<Instant>,
+    /// The end of the longest lease that a confirmed round has given.
     confirmed_until: Option<Instant>,
     /// In exclusive mode, the latest result of renewing the external lease.
     pub(super) anchor: Option<Anchor>,
@@ -47,6 +49,7 @@ impl Relay {
             contacts: BTreeMap::new(),
             tuner: LeaseTuner::new(now),
             rounds: VecDeque::new(),
+            confirmed_at: None,
             confirmed_until: None,
             anchor: None,
             renew_anchor_at: now,
@@ -65,7 +68,13 @@ impl Relay {
     }
 
     /// Discards the state that applies only to the previous epoch.
-    pub(super) fn begin_epoch(&mut self) {
+    ///
+    /// The latest confirmed round also precedes the end of the new epoch, so a lease that has grown
+    /// applies to that round at once.
+    pub(super) fn begin_epoch(&mut self, now: Instant, previous: &Roster, roster: &Roster) {
+        let grown_until = self.confirmed_at.map(|sent_at| sent_at + roster.terms().lease);
+        self.confirmed_until = self.confirmed_until.max(grown_until);
+        self.tuner.begin_epoch(now, previous, roster);
         self.rounds.clear();
         self.contacts.values_mut().for_each(|contact| contact.status = None);
     }
@@ -75,12 +84,12 @@ impl Relay {
             self.rounds.pop_front();
         }
         self.rounds.push_back(Round { number, sent_at: now, confirmed_by: BTreeSet::new() });
+        self.tuner.record_round(now, number);
     }
 
     /// Records a voter's confirmation of a round. Returns whether the round has reached a quorum.
     pub(super) fn confirm(
         &mut self,
-        now: Instant,
         (voter, number): (Uid, u64),
         lease: Duration,
         is_quorum: impl Fn(&BTreeSet<Uid>) -> bool,
@@ -95,7 +104,7 @@ impl Relay {
         let sent_at = round.sent_at;
         self.rounds.retain(|round| round.number > number);
         self.confirmed_until = self.confirmed_until.max(Some(sent_at + lease));
-        self.tuner.record(now, sent_at, lease);
+        self.confirmed_at = self.confirmed_at.max(Some(sent_at));
         true
     }
 
@@ -115,7 +124,7 @@ impl Relay {
     /// Forgets all times, because the clock has stood still for an unknown duration.
     pub(super) fn forget_leases(&mut self, now: Instant) {
         self.rounds.clear();
-        self.confirmed_until = None;
+        (self.confirmed_at, self.confirmed_until) = (None, None);
         self.anchor = None;
         self.renew_anchor_at = now;
         self.contacts.values_mut().for_each(|contact| contact.reading = None);

@@ -79,7 +79,7 @@ pub struct Change {
     pub terms: Terms,
     /// The seats that end.
     pub removed: Vec<(Uid, Cause)>,
-    /// The new seats, and the seats that gain a vote.
+    /// The new seats, and the seats that gain or lose their vote.
     pub seated: Vec<Seat>,
 }
 
@@ -92,7 +92,7 @@ pub enum Cause {
     Down,
     /// The member's links have ended, and its address refuses connections.
     Refusing,
-    /// The member has neither answered nor accepted a connection for too long.
+    /// The member has not answered for too long.
     Silent,
     /// Another cluster has held the external lease of exclusive mode.
     Superseded,
@@ -231,11 +231,11 @@ impl fmt::Display for Cause {
             Self::Resigned => "it is leaving",
             Self::Down => "it was downed",
             Self::Refusing => "its connections have ended, and its address refuses new connections",
-            Self::Silent => "it has neither answered nor accepted a connection for too long",
+            Self::Silent => "it has not answered for too long",
             Self::Superseded => "another cluster has held the lease of `failover.exclusive`",
         })
     }
 }
 
-/// The factor by which a lease can grow on a slow network.
+/// The factor by which a long configured lease can grow on a slow network.
 pub(super) const MAX_LEASE_GROWTH: u32 = 8;

@@ -154,6 +154,13 @@ impl FrameDecoder {
         self.end - self.start
     }
 
+    /// Returns the bytes that have been received, but not yet returned in a frame.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unread(&self) -> &[u8] {
+        self.buffer.get(self.start..self.end).unwrap_or_default()
+    }
+
     /// Returns the allocated size of the buffer, in bytes.
     #[must_use]
     pub fn capacity(&self) -> usize {

@@ -42,6 +42,8 @@ pub(crate) struct ClusterPlan {
     pub(crate) strategy: Option<Box<dyn DowningStrategy>>,
     /// The lease backend that breaks the tie when the cluster splits evenly.
     pub(crate) lease: Option<Arc<dyn Lease>>,
+    /// The identifier that is stored in the lease backend, if any.
+    pub(crate) lease_instance: Option<String>,
     /// Whether the node's address was configured with `advertise`, and so may belong to another
     /// node.
     pub(crate) advertises: bool,
@@ -116,6 +118,9 @@ impl ClusterPlan {
             seed,
             started: (started_at.instant, RemovalTime::since_1970(started_at.since_1970)),
         })?;
+        if let Some(id) = &self.lease_instance {
+            machine.set_lease_instance(id);
+        }
         if allows_roster {
             machine.offer_failover();
         }

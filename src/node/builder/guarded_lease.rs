@@ -28,6 +28,10 @@ impl<L: Lease> Lease for GuardedLease<L> {
     fn id(&self) -> Option<String> {
         self.0.id()
     }
+
+    async fn instance_id(&self) -> Result<Option<String>, LeaseError> {
+        unless_it_panics(async { self.0.instance_id().await }).await.ok_or_else(panicked)?
+    }
 }
 
 impl<L: Lease> fmt::Debug for GuardedLease<L> {

@@ -563,7 +563,8 @@ impl NodeBuilder {
             // Tests the backend now, so that a failure does not first appear when a lease is
             // needed.
             let checked = check_backend(&**lease, &self.system).await;
-            checked.map_err(|error| StartError::Lease { why: error.to_string() })?;
+            self.cluster.lease_instance =
+                checked.map_err(|error| StartError::Lease { why: error.to_string() })?;
         }
         self.cluster.lease.clone_from(&lease);
         self.cluster.advertises = self.listen_plan.advertise.is_some();

@@ -2,14 +2,15 @@
 //!
 //! If a lease is configured, a node forms a cluster only after acquiring the lease. Two first seeds
 //! that are partitioned from each other therefore do not form two clusters. All members renew the
-//! lease, because any member may lose access to the lease backend. A running cluster does not
-//! depend on the backend.
+//! lease, because any member may lose access to the lease backend. A running cluster depends on the
+//! backend only while it misses members, which form the next cluster if the lease expires.
 //!
 //! This module also detects address conflicts. A node that was given the first seed's address, for
 //! example through a copied configuration file, regards itself as the first seed. A node with an
 //! explicitly advertised address therefore forms no cluster while another node answers at that
 //! address.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -17,7 +18,8 @@ use tokio::task::JoinSet;
 
 use crate::diagnostic::{Code, Diagnostic};
 use crate::lease::{
-    Holder, Lease, LeaseError, NodeLease, RENEW_INTERVAL, RETRY_INTERVAL, TTL, Taken,
+    Holder, Lease, LeaseError, NodeLease, RENEW_INTERVAL, REQUEST_TIMEOUT, RETRY_INTERVAL,
+    STOP_AFTER, TTL, Taken,
 };
 use crate::membership::cluster_id::ClusterId;
 use crate::membership::machine::{Membership, Phase};
@@ -36,6 +38,12 @@ pub(crate) struct FormationGuard {
     requests: JoinSet<CheckResult>,
     /// The time at which the last request started.
     last_request: Option<Instant>,
+    /// The cluster for which this node last held the lease, and the start of that request.
+    renewed: Option<(ClusterId, Instant)>,
+    /// The cluster for which this node last requested the lease.
+    requested_for: Option<ClusterId>,
+    /// The period in which the backend has answered every request.
+    answering: Option<RangeInclusive<Instant>>,
     /// A description of the other node that answers at this node's address, if any.
     conflict: Option<String>,
     /// The reason why the lease could not be acquired.
@@ -50,10 +58,20 @@ pub(crate) struct FormationGuard {
 
 struct CheckResult {
     id: ClusterId,
-    is_member: bool,
+    purpose: Purpose,
+    requested_at: Instant,
     conflict: Option<String>,
     /// The result of the lease request. `None` if no lease is configured or no request was made.
     lease_result: Option<Result<Taken, LeaseError>>,
+}
+
+/// The reason for a request to the backend.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Form,
+    Renew,
+    /// The request only tests the backend, because this node must not take the lease now.
+    Test,
 }
 
 impl FormationGuard {
@@ -67,12 +85,60 @@ impl FormationGuard {
     pub(crate) fn poll_timeout(&self, machine: &Membership) -> Option<Instant> {
         let interval = match machine.phase() {
             _ if !self.requests.is_empty() => return None,
-            Phase::Member if self.lease.is_some() || self.needs_address_check(machine) => {
-                renewal_interval(machine)
+            Phase::Member | Phase::Exiting if self.work_limit(machine).is_some() => {
+                self.renewal_interval(machine, RENEW_INTERVAL)
             }
+            Phase::Member if self.lease.is_some() => {
+                self.renewal_interval(machine, idle_renewal_interval(machine))
+            }
+            Phase::Member if self.needs_address_check(machine) => idle_renewal_interval(machine),
             _ => machine.poll_forming().map(|_| RETRY_INTERVAL)?,
         };
         Some(self.last_request.map_or_else(now, |last| last + interval))
+    }
+
+    /// Returns the time from the last request to a member's next renewal, which is `normal` after a
+    /// success.
+    fn renewal_interval(&self, machine: &Membership, normal: Duration) -> Duration {
+        if self.requested_for != machine.cluster() {
+            Duration::ZERO
+        } else if self.renewed_at(machine) == self.last_request {
+            normal
+        } else {
+            normal / 5
+        }
+    }
+
+    fn renewed_at(&self, machine: &Membership) -> Option<Instant> {
+        self.renewed.filter(|(id, _)| Some(*id) == machine.cluster()).map(|(_, at)| at)
+    }
+
+    /// Returns the time until which this member may run singletons and entities, or `None` if they
+    /// do not depend on the cluster's lease.
+    pub(crate) fn work_limit(&self, machine: &Membership) -> Option<Instant> {
+        self.lease.as_ref()?;
+        let (since, valid_for) = match self.renewed_at(machine) {
+            Some(renewed_at) => (renewed_at, STOP_AFTER),
+            None => (machine.joined_at()?, Duration::ZERO),
+        };
+        machine.may_be_succeeded(since).then(|| since + valid_for)
+    }
+
+    /// Returns what this node's next request is for.
+    ///
+    /// An outage of the backend lets the lease of a running cluster expire. A successor therefore
+    /// asks for the lease only once the members have had time to renew it.
+    fn purpose(&self, machine: &Membership) -> Purpose {
+        let has_waited = self.answering.as_ref().is_some_and(|answering| {
+            *answering.end() >= *answering.start() + RENEWAL_GRACE
+                && now() < *answering.end() + STOP_AFTER
+        });
+        match machine.phase() {
+            Phase::Member | Phase::Exiting if machine.is_losing() => Purpose::Test,
+            Phase::Member | Phase::Exiting => Purpose::Renew,
+            _ if machine.is_succeeding() && !has_waited => Purpose::Test,
+            _ => Purpose::Form,
+        }
     }
 
     /// Returns whether this node has to check that no other node uses its address. A member with
@@ -86,7 +152,10 @@ impl FormationGuard {
     /// node's current cluster, or for the cluster that the node would form.
     pub(crate) fn poll(&mut self, core: &Arc<Core>, machine: &mut Membership) {
         self.expire_command(machine);
-        if self.has_lease_problem && machine.phase() != Phase::Member {
+        if machine.has_left_last() {
+            self.release(core);
+        }
+        if self.has_lease_problem && !matches!(machine.phase(), Phase::Member | Phase::Exiting) {
             self.record_renewal(core, None);
         }
         if self.conflict.is_some() && !self.needs_address_check(machine) {
@@ -95,12 +164,17 @@ impl FormationGuard {
         if self.poll_timeout(machine).is_none_or(|due| due > now()) {
             return;
         }
-        self.last_request = Some(now());
-        let is_member = machine.phase() == Phase::Member;
-        let id = if is_member { machine.cluster() } else { machine.poll_forming() };
+        let requested_at = now();
+        let purpose = self.purpose(machine);
+        let id = machine.poll_forming().or(machine.cluster());
+        (self.last_request, self.requested_for) = (Some(requested_at), id);
         let Some(id) = id else { return };
-        let lease = self.lease.clone();
-        let lease_name = self.lease_name.clone();
+        let holder = self.lease.as_ref().map(|lease| match purpose {
+            Purpose::Test => Holder::trial(lease, core.address().system()),
+            Purpose::Form | Purpose::Renew => {
+                Holder::shared(lease, &self.lease_name, &id.to_string())
+            }
+        });
         let checker = self.needs_address_check(machine).then(|| Arc::clone(core));
         let request = async move {
             let conflict = match checker {
@@ -110,15 +184,27 @@ impl FormationGuard {
                     .map(|other_node| describe_conflict(&core, &other_node)),
                 None => None,
             };
-            let lease_result = match lease.filter(|_| is_member || conflict.is_none()) {
-                Some(lease) => Some(
-                    Holder::shared(&lease, &lease_name, &id.to_string()).acquire_for(TTL).await,
-                ),
-                None => None,
-            };
-            CheckResult { id, is_member, conflict, lease_result }
+            let lease_result =
+                match holder.filter(|_| purpose != Purpose::Form || conflict.is_none()) {
+                    Some(holder) => Some(holder.acquire_for(TTL).await),
+                    None => None,
+                };
+            CheckResult { id, purpose, requested_at, conflict, lease_result }
         };
         core.tasks.spawn_in(&mut self.requests, request);
+    }
+
+    /// Releases the lease of a cluster that has ended, so that the next cluster need not wait.
+    fn release(&mut self, core: &Core) {
+        let Some(((id, _), lease)) = self.renewed.take().zip(self.lease.as_ref()) else { return };
+        let holder = Holder::shared(lease, &self.lease_name, &id.to_string());
+        let final_write = core.tasks.final_writes.token();
+        self.requests.abort_all();
+        core.tasks.spawn(async move {
+            // A lease that is not released expires.
+            drop(holder.release().await);
+            drop(final_write);
+        });
     }
 
     /// Restarts the timeout for a new join command, even if the command repeats the previous
@@ -149,13 +235,21 @@ impl FormationGuard {
     /// Waits for the result of the pending request, and returns the id of the cluster if the
     /// cluster may be formed. Cancel safe.
     pub(crate) async fn next_result(&mut self, core: &Core) -> Option<ClusterId> {
-        let CheckResult { id, is_member, conflict, lease_result } =
+        let CheckResult { id, purpose, requested_at, conflict, lease_result } =
             match self.requests.join_next().await {
                 Some(result) => result.ok()?,
                 None => std::future::pending().await,
             };
         self.record_conflict(core, conflict);
-        self.record_renewal(core, lease_result.as_ref().filter(|_| is_member));
+        if let Some(result) = &lease_result {
+            self.record_answer(requested_at, result.is_ok());
+        }
+        if purpose != Purpose::Test {
+            self.record_renewal(core, lease_result.as_ref().filter(|_| purpose == Purpose::Renew));
+            if matches!(lease_result, Some(Ok(Taken::Yours { .. }))) {
+                self.renewed = Some((id, requested_at));
+            }
+        }
         self.lease_error = match lease_result {
             None | Some(Ok(Taken::Yours { .. })) => None,
             Some(Ok(Taken::Others { holder })) => {
@@ -163,7 +257,17 @@ impl FormationGuard {
             }
             Some(Err(error)) => Some(format!("the lease request failed: {error}")),
         };
-        (self.conflict.is_none() && self.lease_error.is_none()).then_some(id)
+        let may_form = self.conflict.is_none() && self.lease_error.is_none();
+        (may_form && purpose == Purpose::Form).then_some(id)
+    }
+
+    /// Extends or ends the period in which the backend has answered. A long time without a request
+    /// may hide an outage.
+    fn record_answer(&mut self, requested_at: Instant, has_answered: bool) {
+        let earlier =
+            self.answering.take().filter(|period| requested_at < *period.end() + STOP_AFTER);
+        let since = earlier.map_or_else(now, |period| *period.start());
+        self.answering = has_answered.then(|| since..=now());
     }
 
     /// Records whether another node answers at the address of this node.
@@ -219,11 +323,11 @@ impl FormationGuard {
     }
 }
 
-/// Returns the interval at which this member renews the lease.
+/// Returns the interval at which this member renews the lease while its work does not depend on it.
 ///
 /// In a large cluster, only the leader keeps the normal interval, so that the load on the lease
 /// backend does not grow with the cluster.
-fn renewal_interval(machine: &Membership) -> Duration {
+fn idle_renewal_interval(machine: &Membership) -> Duration {
     let factor = machine.gossip().member_count().div_ceil(MAX_RENEWALS_PER_INTERVAL);
     if factor <= 1 || machine.state().leader() == Some(machine.own()) {
         return RENEW_INTERVAL;
@@ -238,6 +342,8 @@ fn describe_conflict(core: &Core, other_node: &str) -> String {
     format!("the node{node} advertises {advertised}, but {other_node} answers at that address")
 }
 
+/// The time that a member needs to renew the lease after an outage, in which its last request hung.
+const RENEWAL_GRACE: Duration = REQUEST_TIMEOUT.saturating_add(RETRY_INTERVAL.saturating_mul(2));
 /// How long a manual command to form a cluster waits for the lease.
 const FORM_COMMAND_TIMEOUT: Duration = TTL.saturating_add(RENEW_INTERVAL);
 /// The approximate maximum number of renewals by all members per `RENEW_INTERVAL`.

@@ -150,12 +150,13 @@ impl ClusterView {
     /// Returns whether this node may run work that must run only once in the cluster.
     ///
     /// The node must be a member, and must have no reason to assume that the other members have
-    /// downed it and started the same work.
+    /// downed it and started the same work. An active roster needs no such assumption, because the
+    /// gate suspends the work, and the node learns of its eviction.
     pub(crate) fn may_run_exclusive_work(&self) -> bool {
         // Stop before the other side of a partition, which may decide sooner, starts the same work.
         let assumes_downed = self.assume_downed_at.is_some_and(|deadline| deadline <= now());
         matches!(self.phase, Phase::Member | Phase::Exiting)
-            && !assumes_downed
+            && (!assumes_downed || self.standing.is_active())
             && !self.standing.is_barred
     }
 

@@ -28,7 +28,7 @@ pub(super) async fn read_hello(
     let hello = hello.await;
     // Port probes, such as the health checks of load balancers, close the connection without
     // sending anything.
-    let was_silent = decoder.buffered() == 0;
+    let was_silent = decoder.unread().is_empty() || decoder.unread() == PROBE_BYTES;
     hello.map_err(
         |error| if was_silent && error.is_disconnect() { HelloError::Silent } else { error },
     )
@@ -59,7 +59,7 @@ pub(super) enum HelloError {
          {VERSION}"
     )]
     Version(u8, u8),
-    /// The link ended before its first byte.
+    /// The link ended before its first byte, or was a liveness probe.
     #[error("the peer closed the connection without sending data")]
     Silent,
     #[error("the idle connection was evicted in favor of new connections")]
@@ -129,5 +129,8 @@ impl From<HelloError> for LinkError {
     }
 }
 
+/// What a liveness probe sends: the start of a frame, for whose end every version keeps waiting. The
+/// bytes are enough for a proxy to rule out HTTP.
+pub(super) const PROBE_BYTES: &[u8] = b"\0\0\0\x40tellwire liveness probe\r\n";
 /// The error message for a dialler whose frames are not part of a handshake.
 const UNKNOWN_PROTOCOL: &str = "the peer does not speak the tellwire protocol";

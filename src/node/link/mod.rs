@@ -17,7 +17,7 @@ mod driver;
 mod expiry;
 mod hello;
 mod identity_check;
-mod liveness;
+pub(crate) mod liveness;
 mod peers;
 mod pongs;
 #[cfg(feature = "admin")]

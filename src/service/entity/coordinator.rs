@@ -111,7 +111,7 @@ async fn coordinate(
             }
             _ = changes.changed() => {}
             _ = snapshots.changed() => {}
-            () = sleep_until(hold_until) => {}
+            () = sleep_until(coordinator.next_release(now())) => {}
         }
     }
 }

@@ -72,9 +72,12 @@ pub(super) struct ClusterFacts {
     pub(super) number: u64,
     /// The run numbers that the roster allows, or `None` without a roster.
     pub(super) allowed_numbers: Option<Range<u64>>,
-    /// Whether a start has to wait, because an evicted member may still have a lease, or this node
-    /// has none.
-    pub(super) is_held: bool,
+    /// The time until which a member that was evicted from the roster may still have a lease.
+    pub(super) hold_until: Option<Instant>,
+    /// In exclusive mode, the token with which the roster holds the backend's lease.
+    pub(super) anchor: Option<u64>,
+    /// Whether this node has no lease.
+    pub(super) is_suspended: bool,
 }
 
 /// An action that the state machine asks the service to perform.
@@ -132,8 +135,17 @@ struct Grant {
 #[derive(Debug, PartialEq, Eq)]
 enum Phase {
     Idle,
-    Claiming { number: u64, missing: BTreeSet<UniqueAddress>, resend_at: Instant },
-    Running { number: u64 },
+    Claiming {
+        number: u64,
+        missing: BTreeSet<UniqueAddress>,
+        resend_at: Instant,
+        /// The hold at the start of the claim. A member that is evicted later has either answered,
+        /// or cannot have started a run without this node's answer.
+        hold_until: Option<Instant>,
+    },
+    Running {
+        number: u64,
+    },
     Stopping,
 }
 
@@ -158,8 +170,9 @@ impl Candidate {
         // Runs and grants are valid only within the membership in which they began.
         let membership_changed =
             facts.incarnation.is_none() || facts.incarnation != self.facts.incarnation;
-        // A claim has asked either the members or the seats.
-        let has_switched = facts.allowed_numbers.is_some() != self.facts.allowed_numbers.is_some();
+        // A claim has asked either the members or the seats, and never another cluster.
+        let has_switched = facts.allowed_numbers.is_some() != self.facts.allowed_numbers.is_some()
+            || facts.anchor != self.facts.anchor;
         // The refusal that has caused a backoff may have come from a seat that is now gone.
         if facts.allowed_numbers.is_some() && !self.facts.others.is_subset(&facts.others) {
             self.backoff_until = None;
@@ -194,7 +207,9 @@ impl Candidate {
         let number = wall_clock_ms.max(self.numbers.highest + 1).max(lowest);
         let missing = self.facts.others.clone();
         let members: Vec<_> = missing.iter().cloned().collect();
-        self.phase = Phase::Claiming { number, missing, resend_at: now + CLAIM_RETRY_DELAY };
+        let resend_at = now + CLAIM_RETRY_DELAY;
+        self.phase =
+            Phase::Claiming { number, missing, resend_at, hold_until: self.facts.hold_until };
         if !members.is_empty() {
             actions.push(Action::SendClaims { members, round, number });
         }
@@ -203,7 +218,7 @@ impl Candidate {
 
     /// Continues a claim, and periodically resends it to the members that have not answered.
     fn continue_claim(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        let Phase::Claiming { number, missing, resend_at } = &mut self.phase else { return };
+        let Phase::Claiming { number, missing, resend_at, .. } = &mut self.phase else { return };
         // A member that joined after the claim need not be asked, because that member asks this
         // node before starting a run.
         if missing.iter().any(|node| !self.facts.others.contains(node)) {
@@ -221,11 +236,12 @@ impl Candidate {
     }
 
     fn start_if_free(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        let Phase::Claiming { number, missing, .. } = &self.phase else { return };
+        let Phase::Claiming { number, missing, hold_until, .. } = &self.phase else { return };
         let in_margin = is_within_margin(now, self.facts.last_downed_at, self.margin);
         let is_allowed =
             self.facts.allowed_numbers.as_ref().is_none_or(|allowed| *number < allowed.end);
-        let may_start = is_allowed && !in_margin && !self.facts.is_held;
+        let is_held = hold_until.is_some_and(|until| now < until);
+        let may_start = is_allowed && !in_margin && !is_held && !self.facts.is_suspended;
         if missing.is_empty() && may_start && *number > self.numbers.highest {
             let number = *number;
             (self.phase, self.numbers.highest) = (Phase::Running { number }, number);
@@ -325,6 +341,12 @@ impl Candidate {
     /// the singleton, or `None` outside the margin.
     pub(super) fn remaining_margin(&self, now: Instant) -> Option<Duration> {
         (self.facts.last_downed_at? + self.margin).checked_duration_since(now)
+    }
+
+    /// Returns the end of the hold for which the current claim waits.
+    pub(super) fn held_until(&self, now: Instant) -> Option<Instant> {
+        let Phase::Claiming { hold_until, .. } = self.phase else { return None };
+        hold_until.filter(|until| now < *until)
     }
 
     /// Returns the number of the current claim or run.

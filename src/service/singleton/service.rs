@@ -293,10 +293,10 @@ impl Task {
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut has_cluster = true;
         let gate = Arc::clone(&self.core.gate);
-        let mut is_held = false;
+        let mut is_suspended = false;
         loop {
             let mut actions = Vec::new();
-            let hold_until = self.config.takeover.hold_until(&view.borrow().standing);
+            let hold_until = self.candidate.held_until(now());
             let released = async {
                 if hold_until.is_some() {
                     sleep_until(hold_until).await;
@@ -330,7 +330,7 @@ impl Task {
                     }
                 }
                 changed = view.changed(), if has_cluster => has_cluster = changed.is_ok(),
-                () = released, if is_held => {}
+                () = released, if is_suspended || hold_until.is_some() => {}
                 _ = tick.tick() => {}
             }
             self.stop_after_pause(&mut actions).await;
@@ -338,7 +338,7 @@ impl Task {
             self.record_dead_cluster_number();
             let facts = self.facts();
             let is_member = facts.incarnation.is_some();
-            is_held = facts.is_held;
+            is_suspended = facts.is_suspended;
             self.diagnose(is_member);
             self.candidate.update(now(), self.core.clock.ms(), facts, &mut actions);
             if let Some(number) = self.candidate.number() {
@@ -396,6 +396,9 @@ impl Task {
         let tolerance =
             cluster.time_to_be_downed().map_or(Duration::MAX, |limit| limit + expected_wait);
         let pause = self.pauses.check(tolerance).or_else(|| cluster.silence_across_pause());
+        // The gate keeps the run suspended until this node knows whether it was evicted.
+        let is_gated = self.config.takeover != Takeover::Slow && self.lease.is_none();
+        let pause = pause.filter(|_| !(is_gated && cluster.view().borrow().standing.is_active()));
         if let (Some(pause), Some(_)) = (pause, &self.run) {
             tracing::warn!(
                 singleton = self.config.name,
@@ -565,7 +568,6 @@ impl Task {
         let is_oldest = local_age
             .as_ref()
             .is_some_and(|local_age| rivals.all(|member| age(member).as_ref() >= Some(local_age)));
-        let hold_until = self.config.takeover.hold_until(&view.standing);
         let gate = &self.core.gate;
         ClusterFacts {
             is_oldest,
@@ -576,7 +578,9 @@ impl Task {
             number: self.recorded_run_number(),
             allowed_numbers: roster
                 .map(|roster| roster.terms().token_floor..roster.terms().token_limit),
-            is_held: hold_until.is_some_and(|until| now() < until) || !gate.is_open(gate.pass()),
+            hold_until: self.config.takeover.hold_until(&view.standing),
+            anchor: roster.and_then(|roster| roster.terms().anchor),
+            is_suspended: !gate.is_open(gate.pass()),
         }
     }
 

@@ -72,9 +72,9 @@ pub(super) enum OrderStep {
 
 tellwire::remote_messages! {
     table MESSAGES, codec = Bincode;
-    "suite.v1.Command" => Command,
-    "suite.v1.Book" => Book,
-    "suite.v1.OrderStep" => OrderStep,
+    "suite.v1.Command" => Command { schema = 1 },
+    "suite.v1.Book" => Book { schema = 1 },
+    "suite.v1.OrderStep" => OrderStep { schema = 1 },
 }
 
 /// What each actor knows about its host.

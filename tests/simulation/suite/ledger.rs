@@ -5,6 +5,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, SystemTime};
 
 use tellwire::membership::ClusterId;
+use tokio::time::Instant;
 
 use super::probes::Target;
 use super::properties::Property;
@@ -20,6 +21,8 @@ pub(super) struct Entries {
     pub(super) costs: BTreeMap<Property, String>,
     /// The instance that was polled last, by name and cluster.
     polled: BTreeMap<(String, Option<ClusterId>), Instance>,
+    /// The cluster that polled each name last, and the time at which it took over from another.
+    running_in: BTreeMap<String, (ClusterId, Option<(ClusterId, Instant)>)>,
     /// The idempotency token of each credit.
     tokens: BTreeMap<u64, u128>,
     /// The longest time from the due time of a credit to its first attempt.
@@ -80,10 +83,29 @@ impl Ledger {
 
     /// Checks a poll. The guarantee holds within a cluster.
     pub(super) fn add_poll(&self, name: String, cluster: Option<ClusterId>, instance: Instance) {
+        cluster.into_iter().for_each(|cluster| self.check_cluster(&name, cluster));
         let last = self.entries().polled.insert((name.clone(), cluster), instance);
         if let Some(last) = last.filter(|last| *last != instance && last.token >= instance.token) {
             let text = format!("`{name}` was polled as {instance:?} after {last:?}");
             self.violate(Property::Exclusivity, text);
+        }
+    }
+
+    /// Checks that two clusters do not take turns. A suspended cluster may resume much later.
+    fn check_cluster(&self, name: &str, cluster: ClusterId) {
+        let mut entries = self.entries();
+        let (last, before) = entries.running_in.entry(name.to_owned()).or_insert((cluster, None));
+        if *last == cluster {
+            return;
+        }
+        let other = std::mem::replace(last, cluster);
+        let earlier = before.replace((other, Instant::now()));
+        drop(entries);
+        if earlier.is_some_and(|(earlier, at)| earlier == cluster && at.elapsed() < OVERLAP_TIME) {
+            self.violate(
+                Property::OneCluster,
+                format!("`{name}` runs in {cluster} and in {other}"),
+            );
         }
     }
 
@@ -117,10 +139,22 @@ impl Ledger {
     }
 
     pub(super) fn longest_gap(&self) -> (Target, Duration) {
-        let gaps = self.entries().gaps.clone();
-        gaps.into_iter().max_by_key(|(_, gap)| *gap).unwrap()
+        self.longest_gap_of(|_| true)
+    }
+
+    /// Returns the longest gap apart from those of accounts. On a slow host, an account also waits
+    /// for its own backlog, which differs between any two runs.
+    pub(super) fn longest_gap_without_backlog(&self) -> (Target, Duration) {
+        self.longest_gap_of(|target| !matches!(target, Target::Account(_)))
+    }
+
+    fn longest_gap_of(&self, is_included: impl Fn(&Target) -> bool) -> (Target, Duration) {
+        let gaps = self.entries().gaps.clone().into_iter();
+        gaps.filter(|(target, _)| is_included(target)).max_by_key(|(_, gap)| *gap).unwrap()
     }
 }
 
 /// The largest error of a host's estimate of the database's time, which is the slowest round trip.
 const CLOCK_ERROR: Duration = Duration::from_millis(1_600);
+/// Longer than the time between two polls of a running singleton.
+const OVERLAP_TIME: Duration = Duration::from_secs(1);

@@ -3,7 +3,7 @@
 //! | Variable | Effect |
 //! |---|---|
 //! | `TELLWIRE_SEEDS=5000`, `TELLWIRE_SEED=17` | Selects the seeds |
-//! | `TELLWIRE_PROPERTY=healing` | Fails on this property alone, even if the failure is known |
+//! | `TELLWIRE_PROPERTY=healing` | Fails on this property alone |
 //! | `TELLWIRE_LOG=info` | Prints the log of each seed |
 
 mod application;
@@ -14,7 +14,7 @@ mod properties;
 mod workload;
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tellwire::testkit::cluster::Seeds;
@@ -22,7 +22,7 @@ use tellwire::testkit::simulation::{BoxError, Failure, FailureKind, Scenario};
 use tellwire::testkit::{Faults, Simulation, World};
 
 use self::ledger::Ledger;
-use self::properties::{GRACEFUL, KNOWN_FAILURES, Property};
+use self::properties::{GRACEFUL, Property};
 
 /// The configuration of a run. Consecutive seeds take the configurations in turn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,17 +32,12 @@ struct Configuration {
     has_roster: bool,
 }
 
-/// What the suite has seen so far.
+/// The seeds in which a host was removed, or replaced at another address.
 #[derive(Default)]
-struct Tally {
-    /// The seeds that have violated each property in a known way.
-    known: RefCell<BTreeMap<Property, BTreeSet<u64>>>,
-    /// The seeds in which a host was removed, or replaced at another address.
-    with_lost_hosts: RefCell<BTreeSet<u64>>,
-}
+struct SeedsWithLostHosts(RefCell<BTreeSet<u64>>);
 
 /// Notes whether a run has lost a host, also if `settle` ends the run.
-struct LostHosts<'a>(&'a World, &'a Tally);
+struct LostHosts<'a>(&'a World, &'a SeedsWithLostHosts);
 
 /// The kinds of events that a run may have. Some properties hold only within one of these groups.
 const FAULT_GROUPS: [Faults; 7] = [
@@ -80,32 +75,22 @@ impl Configuration {
 }
 
 #[test]
-fn properties_hold_apart_from_known_failures() {
+fn properties_hold() {
     let seeds = Seeds::from_environment(CONFIGURATIONS).range();
-    let tally = Tally::default();
+    let lost = SeedsWithLostHosts::default();
     logs::install();
     let mut failed = Vec::new();
     for configuration in seeds.clone().take(2 * FAULT_GROUPS.len()).map(Configuration::of) {
         let seeds = seeds.clone().filter(|seed| Configuration::of(*seed) == configuration);
         let simulation = configuration.simulation();
-        for failure in simulation.failures(seeds, async |world| check(&world, &tally).await) {
-            if is_unexpected(&failure, &tally) {
+        for failure in simulation.failures(seeds, async |world| check(&world, &lost).await) {
+            if is_unexpected(&failure, &lost) {
                 eprintln!("{failure}\n");
                 failed.push(failure.seed());
             }
         }
     }
-    let known = tally.known.take();
-    for (property, seeds) in &known {
-        let examples: Vec<_> = seeds.iter().take(12).collect();
-        eprintln!("known failure of {property:?} in {} seeds, such as {examples:?}", seeds.len());
-    }
     assert!(failed.is_empty(), "failed seeds: {failed:?}");
-    if seeds.end - seeds.start >= SEEDS_TO_FIND_ALL {
-        let missing: Vec<_> =
-            KNOWN_FAILURES.iter().filter(|each| !known.contains_key(each)).collect();
-        assert!(missing.is_empty(), "no seed violates {missing:?}; update `KNOWN_FAILURES`");
-    }
 }
 
 #[test]
@@ -129,13 +114,13 @@ fn seeds_give_the_same_trace_twice() {
     }
 }
 
-/// Runs the workload and the final checks, and returns the first violation that is not known.
-async fn check(world: &World, tally: &Tally) -> Result<(), BoxError> {
+/// Runs the workload and the final checks, and returns the first violation.
+async fn check(world: &World, lost: &SeedsWithLostHosts) -> Result<(), BoxError> {
     let _logs = logs::capture(world);
     let ledger = world.shared::<Ledger>();
     let verdict = || {
         for (property, text) in ledger.violations() {
-            if is_reported(property, world.scenario(), tally) {
+            if is_required(property, world.seed(), lost) {
                 return Err(format!("{property:?} is violated: {text}").into());
             }
         }
@@ -145,7 +130,7 @@ async fn check(world: &World, tally: &Tally) -> Result<(), BoxError> {
     verdict()?;
     properties::check_gaps(world, || longest_gap_without_roster(world.scenario()));
     verdict()?;
-    let lost_hosts = LostHosts(world, tally);
+    let lost_hosts = LostHosts(world, lost);
     world.settle().await;
     drop(lost_hosts);
     properties::check_end(world).await;
@@ -159,7 +144,7 @@ fn longest_gap_without_roster(scenario: &Scenario) -> Duration {
         let gap = RefCell::default();
         let result = configuration.simulation().replay(scenario, async |world| {
             workload::run(&world).await;
-            gap.replace(world.shared::<Ledger>().longest_gap().1);
+            gap.replace(world.shared::<Ledger>().longest_gap_without_backlog().1);
             Ok(())
         });
         result.unwrap();
@@ -168,7 +153,7 @@ fn longest_gap_without_roster(scenario: &Scenario) -> Duration {
     std::thread::scope(|scope| scope.spawn(repeat).join().unwrap())
 }
 
-fn is_unexpected(failure: &Failure, tally: &Tally) -> bool {
+fn is_unexpected(failure: &Failure, lost: &SeedsWithLostHosts) -> bool {
     let property = match failure.kind() {
         _ if !failure.is_reproducible() => return true,
         FailureKind::NotHealed => Property::Healing,
@@ -176,38 +161,32 @@ fn is_unexpected(failure: &Failure, tally: &Tally) -> bool {
         FailureKind::Overdue => Property::Progress,
         _ => return true,
     };
-    is_reported(property, failure.scenario(), tally)
+    is_required(property, failure.seed(), lost)
 }
 
-/// Returns whether a violation fails the suite. Otherwise adds the violation to the tally.
-fn is_reported(property: Property, scenario: &Scenario, tally: &Tally) -> bool {
-    let is_reported = match std::env::var("TELLWIRE_PROPERTY") {
-        Ok(name) => Property::named(&name) == property,
-        Err(_) => {
-            let has_lost_hosts = tally.with_lost_hosts.borrow().contains(&scenario.seed());
-            let may_stay_down = has_lost_hosts
-                || !Configuration::of(scenario.seed()).has_lease_backend
-                    && scenario.faults().contains(Faults::CRASHES);
-            !KNOWN_FAILURES.contains(&property) || property == Property::Healing && !may_stay_down
-        }
+/// Returns whether a property must hold for a seed.
+fn is_required(property: Property, seed: u64, lost: &SeedsWithLostHosts) -> bool {
+    let has_lease_backend = Configuration::of(seed).has_lease_backend;
+    let applies = match property {
+        Property::Healing => has_lease_backend || !lost.0.borrow().contains(&seed),
+        Property::OneCluster => has_lease_backend,
+        _ => true,
     };
-    if !is_reported {
-        tally.known.borrow_mut().entry(property).or_default().insert(scenario.seed());
-    }
-    is_reported
+    applies
+        && std::env::var("TELLWIRE_PROPERTY")
+            .ok()
+            .is_none_or(|name| Property::named(&name) == property)
 }
 
 impl Drop for LostHosts<'_> {
     fn drop(&mut self) {
-        let Self(world, tally) = self;
+        let Self(world, lost) = self;
         let current = BTreeSet::from_iter(world.hosts());
         if !world.shared::<Ledger>().entries().hosts.is_subset(&current) {
-            tally.with_lost_hosts.borrow_mut().insert(world.seed());
+            lost.0.borrow_mut().insert(world.seed());
         }
     }
 }
 
-/// The number of seeds within which the suite must find each known failure.
-const SEEDS_TO_FIND_ALL: u64 = 1_000;
 /// How long the cluster may take to serve again after the faults have ended.
 const HEALING_TIME: Duration = Duration::from_secs(60);

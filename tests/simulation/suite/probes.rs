@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tellwire::Node;
+use tellwire::membership::MemberStatus;
 use tokio::time::{Instant, sleep};
 
 use super::application::{Account, Command, Counter};
@@ -83,6 +84,12 @@ pub(super) async fn measure_gaps(client: Node, target: Target, ledger: Arc<Ledge
 pub(super) async fn check_explanations(node: Node, ledger: Arc<Ledger>) {
     for target in Target::all().cycle() {
         sleep(4 * INTERVAL).await;
+        // A service sends no new requests once its shutdown has begun.
+        if node.cluster().self_member().is_some_and(|member| {
+            member.status() == MemberStatus::Leaving || member.status().is_ending()
+        }) {
+            continue;
+        }
         // A pause of this host can fail only one of the two waits.
         if target.wait_for_answer(&node, UNEXPLAINED_GAP).await.is_ok() {
             continue;

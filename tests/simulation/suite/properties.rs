@@ -1,4 +1,4 @@
-//! The properties of the suite, their known failures, and the checks at the end of a run.
+//! The properties of the suite, and the checks at the end of a run.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,6 +15,8 @@ use super::workload::{MAX_REMINDER_DELAY_MS, WAIT};
 pub(super) enum Property {
     /// No earlier instance is polled after a later one has started, and tokens rise.
     Exclusivity,
+    /// With a lease backend, two clusters never run a singleton at the same time.
+    OneCluster,
     /// Each acknowledged change is present. Each stored message takes effect once, with one token.
     Durability,
     /// No reminder fires before its delay has passed.
@@ -23,7 +25,8 @@ pub(super) enum Property {
     Order,
     /// A forgotten entity stays gone, unless another party sends to it.
     Deletion,
-    /// Within 60 s of `settle`, every entity and singleton answers.
+    /// Within 60 s of `settle`, every entity and singleton answers. Without a lease backend, this
+    /// needs all hosts to return.
     Healing,
     /// While a single host of three or more keeps crashing, the others take over its work.
     Takeover,
@@ -46,22 +49,10 @@ pub(super) enum Property {
 /// The operations that must cost nothing.
 pub(super) const GRACEFUL: Faults = Faults::ORDINARY.without(Faults::EXPIRED_GRACE_PERIODS);
 
-/// The properties that tellwire still violates. `docs/internals/simulation.md` describes how.
-///
-/// [`Property::Healing`] is excused only if a host is gone for good, or after crashes in a cluster
-/// without a lease backend.
-pub(super) const KNOWN_FAILURES: &[Property] = &[
-    Property::Healing,
-    Property::Takeover,
-    Property::GracefulIsFast,
-    Property::GracefulIsQuiet,
-    Property::SlowIsNotDown,
-    Property::Honesty,
-];
-
 impl Property {
-    const ALL: [Self; 14] = [
+    const ALL: [Self; 15] = [
         Self::Exclusivity,
+        Self::OneCluster,
         Self::Durability,
         Self::NeverEarly,
         Self::Order,
@@ -97,12 +88,15 @@ pub(super) fn check_gaps(world: &World, gap_without_roster: impl FnOnce() -> Dur
         ledger.add_cost(Property::GracefulIsFast, text.clone());
     }
     if faults == Faults::CRASH_LOOPS && world.scenario().hosts() >= 3 && gap > TAKEOVER_GAP {
-        ledger.violate(Property::Takeover, text.clone());
+        ledger.violate(Property::Takeover, text);
     }
+    let (target, gap) = ledger.longest_gap_without_backlog();
     if Faults::DEGRADATION.contains(faults) && gap > ROSTER_GAP {
         let baseline = gap_without_roster();
         if gap > baseline + ROSTER_GAP {
-            let text = format!("{text}; without a roster, the longest gap is {baseline:?}");
+            let text = format!(
+                "{target:?} did not answer for {gap:?}; without a roster, the longest gap is {baseline:?}"
+            );
             ledger.violate(Property::SlowIsNotDown, text);
         }
     }

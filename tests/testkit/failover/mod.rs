@@ -6,8 +6,10 @@
 
 mod crashes;
 mod exclusive;
+mod healing;
 mod modes;
 mod partitions;
+mod slowness;
 mod workload;
 
 use std::time::Duration;
@@ -19,7 +21,7 @@ use tellwire::settings::Preset;
 use tellwire::testkit::Network;
 use tokio::time::{Instant, sleep};
 
-use self::workload::{Polls, Target};
+use self::workload::{Activation, Polls, Target};
 
 /// The time from an eviction to the start of the evicted node's work elsewhere.
 pub(crate) const HOLD: Duration = Duration::from_millis(800);
@@ -109,6 +111,15 @@ impl Cluster {
         }
         assert!(!targets.is_empty(), "nothing runs on node {host}");
         targets
+    }
+
+    /// Asks the singleton and all entities from a node.
+    async fn ask_all(&self, observer: usize) -> Vec<Activation> {
+        let mut activations = Vec::new();
+        for target in Target::by_kind().concat() {
+            activations.push(target.ask(&self.node(observer)).await);
+        }
+        activations
     }
 
     /// Injects a fault, and returns how long the work of `host` is unavailable to `observer`.

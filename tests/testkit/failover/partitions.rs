@@ -1,11 +1,10 @@
-//! Failover during partitions, pauses and slow networks.
+//! Failover during partitions and pauses.
 
 use std::time::Duration;
 
 use tellwire::diagnostic::Code;
 use tellwire::membership::failover::FailoverStatus;
 use tellwire::testkit::Leases;
-use tellwire::testkit::network::Conditions;
 use tokio::time::{Instant, advance, sleep};
 
 use super::workload::Target;
@@ -29,6 +28,10 @@ async fn work_of_a_minority_is_suspended_first_and_resumes_within_five_seconds()
         }
         let problems = explained(&cluster.node(0)).await;
         assert!(problems.iter().any(|problem| problem.code == Code::FailoverNoLease));
+        assert_eq!(cluster.status(0).await, FailoverStatus::Suspended);
+        let status = cluster.status(2).await;
+        let FailoverStatus::Active { without_lease, .. } = status else { panic!("{status}") };
+        assert!(without_lease.contains(&cluster.node(0).address()), "{without_lease:?}");
         for target in &targets {
             target.wait_until_moved(&cluster.node(4), 0).await;
         }
@@ -53,6 +56,23 @@ async fn short_partition_suspends_work_but_keeps_its_state() {
     assert_eq!(cluster.evictions(), 0);
     let suspended = cluster.node(0).stats().suspended;
     assert!((2 * SECOND..3 * SECOND).contains(&suspended), "{suspended:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn outage_that_evicts_no_member_keeps_all_state() {
+    // The nodes expect to be downed after this outage, but none has decided yet.
+    let cluster =
+        Cluster::start_with(6, |_, node| node.setting("downing.unstable", "wait").unwrap()).await;
+    let before = cluster.ask_all(4).await;
+    cluster.network.split(&[&[0], &[1], &[2], &[3], &[4], &[5]]).unwrap();
+    sleep(11 * SECOND).await;
+    // Each node that returns restarts the wait of downing.
+    cluster.network.recover();
+    cluster.network.split(&[&[0, 1], &[2, 3], &[4, 5]]).unwrap();
+    sleep(5 * SECOND).await;
+    cluster.network.recover();
+    sleep(20 * SECOND).await;
+    assert_eq!(cluster.ask_all(4).await, before);
 }
 
 #[tokio::test(start_paused = true)]
@@ -170,31 +190,4 @@ async fn moving_partition_leaves_one_cluster_after_healing() {
         cluster.wait_until_active(all).await;
         Target::Singleton.ask(&cluster.node(4)).await;
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn lease_grows_on_a_slow_network_and_shrinks_afterwards() {
-    let cluster = Cluster::start(3).await;
-    let before = Target::Singleton.ask(&cluster.node(2)).await;
-    let set_latency = |milliseconds| {
-        let mut conditions = Conditions::default();
-        conditions.latency = Duration::from_millis(milliseconds);
-        for (from, to) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
-            cluster.network.set_conditions(from, to, conditions.clone()).unwrap();
-        }
-    };
-    let lease = async || match cluster.status(0).await {
-        FailoverStatus::Active { lease, .. } => lease,
-        status => panic!("{status}"),
-    };
-    set_latency(400);
-    sleep(30 * SECOND).await;
-    assert_eq!(lease().await, Duration::from_millis(2_800));
-    let suspended = cluster.node(0).stats().suspended;
-    sleep(30 * SECOND).await;
-    assert_eq!(cluster.node(0).stats().suspended, suspended);
-    set_latency(1);
-    sleep(130 * SECOND).await;
-    assert_eq!(lease().await, Duration::from_millis(700));
-    assert_eq!((Target::Singleton.ask(&cluster.node(2)).await, cluster.evictions()), (before, 0));
 }

@@ -19,8 +19,10 @@ impl Coordinator {
         self.drain_leaving_hosts(now);
         let has_all_answers = self.waits_for().next().is_none();
         let Some(offer) = self.offer().filter(|_| has_all_answers) else { return };
-        if !self.is_held(now) {
+        if !self.view.is_within_removal_margin(now, self.margin) {
             self.place(now, offer);
+        }
+        if !self.is_held(now) {
             self.rebalance(now, offer);
         }
     }
@@ -84,14 +86,26 @@ impl Coordinator {
     fn place(&mut self, now: Instant, offer: Offer) {
         let owned: BTreeSet<u16> =
             self.answers().flat_map(|(_, answer)| answer.shards.keys()).copied().collect();
+        let handing_off: BTreeSet<u16> =
+            self.answers().flat_map(|(_, answer)| &answer.handing_off).copied().collect();
+        let vacant =
+            (0..offer.of).filter(|shard| !owned.contains(shard) && !handing_off.contains(shard));
+        let mut due = self.vacancies.take_due(now, vacant, self.hold_until);
+        if !self.is_held(now) {
+            due.extend(
+                handing_off.into_iter().filter(|shard| *shard < offer.of && !owned.contains(shard)),
+            );
+        }
         let mut loads = self.known_loads(offer);
+        if loads.keys().any(|host| self.vacancies.is_steady(host)) {
+            loads.retain(|host, _| self.vacancies.is_steady(host));
+        }
         let mut assigned: BTreeMap<UniqueAddress, Shards> = BTreeMap::new();
         let epoch = self.query_number.saturating_add(1);
         let is_deferred = |shard: &u16| {
             now < self.conflict_backoff_until && self.view.overtaken.contains_key(shard)
         };
-        let (deferred, unowned): (Vec<u16>, Vec<u16>) =
-            (0..offer.of).filter(|shard| !owned.contains(shard)).partition(is_deferred);
+        let (deferred, unowned): (Vec<u16>, Vec<u16>) = due.into_iter().partition(is_deferred);
         for shard in unowned {
             let old_owner = self.answers().find(|(_, answer)| answer.handing_off.contains(&shard));
             let old_owner = old_owner.map(|(member, _)| member.clone());

@@ -19,7 +19,7 @@ impl Membership {
     /// Announces in this node's profile that the node follows a roster. Must be called before
     /// joining.
     pub fn offer_failover(&mut self) {
-        Arc::make_mut(&mut self.profile).add_failover_role();
+        Arc::make_mut(&mut self.profile).add_failover_roles();
     }
 
     /// Records the seats of the roster, or `None` if this node has no seat. `voters` are the voting

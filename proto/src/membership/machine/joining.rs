@@ -33,6 +33,8 @@ pub(super) struct PendingFormation {
     id: ClusterId,
     /// Set if the new cluster replaces this node's former cluster.
     basis: Option<FormationBasis>,
+    /// Whether the formation rests on the expiry of the previous cluster's lease alone.
+    pub(super) is_succession: bool,
 }
 
 impl Membership {
@@ -455,7 +457,8 @@ impl Membership {
         // Keep searching, because another node may get the lease. Keep the first id, for which the
         // lease was requested.
         let id = self.pending_formation.take().map_or(id, |pending| pending.id);
-        self.pending_formation = Some(PendingFormation { id, basis: self.formation_basis.take() });
+        let basis = self.formation_basis.take();
+        self.pending_formation = Some(PendingFormation { id, basis, is_succession: false });
         self.joiner.handle_wait(now);
     }
 
@@ -491,7 +494,7 @@ impl Membership {
     /// effect if this node is about to join another cluster.
     pub fn handle_may_form(&mut self, now: Instant, id: ClusterId) {
         let is_requested = self.poll_forming() == Some(id) && self.joiner.pending_join().is_none();
-        if let Some(PendingFormation { id, basis }) =
+        if let Some(PendingFormation { id, basis, .. }) =
             self.pending_formation.take_if(|_| is_requested)
         {
             self.formation_basis = basis;
@@ -518,6 +521,7 @@ impl Membership {
         self.cluster = Some(cluster);
         self.phase = Phase::Member;
         self.joined_at = Some(now);
+        self.record_former_members(now);
         // Add jitter, so that nodes admitted together do not all gossip at the same time.
         let gossip = now + self.settings.gossip_interval.mul_f64(self.rng.f64());
         self.rounds = Rounds {

@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use super::termination::LEAVE_GOSSIP_FANOUT;
 use super::{Membership, Phase, RequestError};
 use crate::address::{Address, UniqueAddress};
 use crate::membership::event::StopCause;
@@ -31,7 +32,7 @@ impl Membership {
         }
         if has_changed {
             self.bump_version();
-            self.gossip_to_some(1);
+            self.gossip_to_some(LEAVE_GOSSIP_FANOUT);
         }
         self.settle(now);
         Ok(())

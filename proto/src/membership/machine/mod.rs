@@ -32,6 +32,7 @@
 //! | `data_centres` | Partitions between data centres |
 //! | `termination` | Ending this node's membership |
 //! | `rejoin` | Rejoining as a new incarnation |
+//! | `succession` | Forming a cluster once the previous cluster's lease has expired |
 //! | `cluster_merge` | Merging two clusters |
 //! | `other_clusters` | Tracking other clusters |
 //! | `events` | Deriving events for subscribers |
@@ -73,6 +74,7 @@ mod peer_discovery;
 mod probation;
 mod rejoin;
 mod reporting;
+mod succession;
 mod termination;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -237,6 +239,7 @@ pub struct Membership {
     needs_formation_permit: bool,
     /// The cluster that this node will form once the driver gives permission.
     pending_formation: Option<joining::PendingFormation>,
+    succession: succession::Succession,
     /// The addresses of lost members, which are probed for other clusters.
     lost_addresses: VecDeque<Address>,
     /// The seeds that are or were in the same cluster as this node.
@@ -330,6 +333,7 @@ impl Membership {
             probation: probation::Probation::default(),
             needs_formation_permit: false,
             pending_formation: None,
+            succession: succession::Succession::default(),
             lost_addresses: VecDeque::new(),
             member_seeds: BTreeSet::new(),
             notice_times: LiteMap::new(),
@@ -393,6 +397,9 @@ impl Membership {
     /// Runs all timers that are due at `now`.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.joiner.handle_timeout(now);
+        if self.phase == Phase::Joining {
+            self.contend_for_lease(now);
+        }
         if self.is_member() {
             self.heartbeats.handle_timeout(now);
             self.apply_findings(now);
@@ -575,6 +582,7 @@ impl Membership {
             self.record_remote_losses(now);
             self.end_probations(now);
             self.report_changes(now);
+            self.forget_returned_members();
             self.update_phase(now);
             self.apply_findings(now);
             self.stop_if_exit_is_seen(now);

@@ -138,6 +138,8 @@ impl Membership {
         self.events = std::mem::take(&mut ended.events);
         self.refusals = std::mem::take(&mut ended.refusals);
         self.failed_rejoins = ended.failed_rejoins;
+        self.succession = ended.next_succession();
+        self.shared_settings = ended.shared_settings.clone();
         self.former_voters = match ended.cluster {
             Some(_) => ended.termination.lost_quorum.take(),
             None => ended.former_voters.take(),
@@ -337,7 +339,10 @@ impl Membership {
     /// Forms a replacement cluster with the nodes that report being non-members, if they would have
     /// won the downing decision in their former cluster. Each node that precedes this node first
     /// gets time to form the cluster.
-    pub(super) fn form_replacement(&mut self, now: Instant, group: FormationGroup) {
+    pub(super) fn form_replacement(&mut self, now: Instant, mut group: FormationGroup) {
+        if !group.excluded.is_empty() && !self.would_survive(&group.nodes) {
+            group.admit_excluded(self.own.address());
+        }
         if group.nodes.is_empty() || !self.would_survive(&group.nodes) {
             self.can_form_since = None;
             return;

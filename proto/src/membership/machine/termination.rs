@@ -43,7 +43,7 @@ impl Membership {
         }
         self.termination.handoff_done_at = Some(now);
         self.gossip.mark_seen(&self.own, OwnMark::Give);
-        self.gossip_to_some(EXIT_GOSSIP_FANOUT);
+        self.gossip_to_some(LEAVE_GOSSIP_FANOUT);
         self.settle(now);
     }
 
@@ -53,6 +53,11 @@ impl Membership {
     /// the others. The last member then marks them `Exiting`, which was their status before they
     /// stopped.
     pub fn handle_goodbye(&mut self, now: Instant, node: &UniqueAddress) {
+        if self.joiner.pending_join().is_some_and(|(member, _)| member == node) {
+            // The member will never answer, so ask the others without waiting for the timeout.
+            self.joiner.handle_nack(now, node);
+            self.settle(now);
+        }
         self.possibly_running.remove(node);
         let status = self.gossip.member(node).map(Member::status);
         self.record_departure(node.address());
@@ -115,7 +120,7 @@ impl Membership {
             Some(MemberStatus::Down) if self.is_member() => {
                 if self.termination.rounds_while_down.is_none() {
                     self.termination.rounds_while_down = Some(0);
-                    self.gossip_to_some(EXIT_GOSSIP_FANOUT);
+                    self.gossip_to_some(DOWN_GOSSIP_FANOUT);
                 }
                 if self.may_stop_as_down() {
                     self.stop(now, StopCause::Downed);
@@ -257,8 +262,12 @@ impl Membership {
     }
 }
 
-/// The number of members that immediately receive the state when this node exits or is downed.
-const EXIT_GOSSIP_FANOUT: usize = 5;
+/// The number of members that immediately receive the state when a member begins to leave, and when
+/// it exits. The successor of its singletons waits for the first, and a member that meets the
+/// restarted node before it knows of the second reports a crash.
+pub(super) const LEAVE_GOSSIP_FANOUT: usize = 32;
+/// The number of members that immediately receive the state when this node is downed.
+const DOWN_GOSSIP_FANOUT: usize = 5;
 /// The number of members notified by `leave_before_up`. The number is higher because some of them
 /// may not know this node.
 const EARLY_LEAVE_FANOUT: usize = 16;

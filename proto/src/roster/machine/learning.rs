@@ -7,7 +7,6 @@ use super::voting::Vote;
 use super::{Departure, Failover};
 use crate::address::UniqueAddress;
 use crate::roster::interface::{End, Output};
-use crate::roster::lease_tuner::LeaseTuner;
 use crate::roster::pdu::{Body, Pdu};
 use crate::roster::value::{Cause, Change, Mode, Roster, Seat, Terms};
 
@@ -131,9 +130,12 @@ impl Failover {
         let terms = roster.terms();
         let was_seated = self.is_seated();
         let previous = self.roster.replace(Arc::clone(&roster));
-        extend(&mut self.hold_until, now, terms.hold);
-        extend(&mut self.long_hold_until, now, terms.long_hold);
-        if let Some((previous, change)) = previous.as_ref().zip(change.as_ref()) {
+        self.carried_holds.extend(now, terms);
+        let step = previous.as_ref().zip(change.as_ref());
+        if step.is_none_or(|(previous, change)| may_orphan_work(previous, change)) {
+            self.holds.extend(now, terms);
+        }
+        if let Some((previous, change)) = step {
             self.report_evictions(previous, change);
         }
         if was_seated && !self.is_seated() {
@@ -151,10 +153,7 @@ impl Failover {
         self.settle();
         match (previous, &mut self.relay) {
             (Some(previous), Some(relay)) => {
-                relay.begin_epoch();
-                if previous.terms().lease != terms.lease {
-                    relay.tuner = LeaseTuner::new(now);
-                }
+                relay.begin_epoch(now, &previous, &roster);
                 self.send_pulses(now, &roster);
             }
             (Some(_), None) => {}
@@ -204,11 +203,12 @@ impl Failover {
     }
 }
 
-/// Extends a hold to at least `duration` from now.
-fn extend(until: &mut Option<Instant>, now: Instant, duration: Duration) {
-    if !duration.is_zero() {
-        *until = (*until).max(Some(now + duration));
-    }
+/// Returns whether a change may leave work with an owner that no longer answers claims. The hold of
+/// any other change only serves later evictions, and nodes that have missed earlier ones.
+fn may_orphan_work(previous: &Roster, change: &Change) -> bool {
+    change.removed.iter().any(|(_, cause)| *cause != Cause::Resigned)
+        || change.terms.anchor != previous.terms().anchor
+        || change.terms.mode == Mode::Closed
 }
 
 /// The number of closed rosters that a node remembers.

@@ -22,6 +22,7 @@ use self::planning::SurvivalCheck;
 pub use self::relaying::ANCHOR_TTL;
 use self::seat::HeardRelay;
 use self::voting::Vote;
+use super::holds::Holds;
 use super::interface::{Config, End, Members, Output, Refused, Standing};
 use super::pdu::{Body, Pdu};
 use super::relay::Relay;
@@ -61,8 +62,12 @@ pub struct Failover {
     readings_valid_from: Instant,
     /// The time at which this node first resumed from a pause since its lease expired.
     resumed_at: Option<Instant>,
-    hold_until: Option<Instant>,
-    long_hold_until: Option<Instant>,
+    /// The time until which the cluster may rely on its lease in the backend, if it needs to.
+    cluster_lease_until: Option<Instant>,
+    /// The holds that the next epoch must carry.
+    carried_holds: Holds,
+    /// The holds for which work without an owner waits.
+    holds: Holds,
     heard_relays: BTreeMap<Uid, HeardRelay>,
     /// The time since which this seat has heard too few older relays.
     needs_relay_since: Option<Instant>,
@@ -109,8 +114,9 @@ impl Failover {
             lease_until: now,
             readings_valid_from: now,
             resumed_at: None,
-            hold_until: None,
-            long_hold_until: None,
+            cluster_lease_until: None,
+            carried_holds: Holds::default(),
+            holds: Holds::default(),
             heard_relays: BTreeMap::new(),
             needs_relay_since: None,
             relay: None,
@@ -167,6 +173,12 @@ impl Failover {
                 self.report_status(now);
             }
         }
+    }
+
+    /// Limits this node's lease to `until`, because lost members may form another cluster once the
+    /// cluster's lease in the backend has expired. `None` lifts the limit.
+    pub fn handle_cluster_lease(&mut self, until: Option<Instant>) {
+        self.cluster_lease_until = until;
     }
 
     /// Gives up this node's seat. All work of the node must have ended, because no hold follows.
@@ -234,7 +246,7 @@ impl Failover {
         if self.is_barred() {
             return Some(self.origin);
         }
-        self.roster.as_ref().map(|_| self.lease_until)
+        self.roster.as_ref().map(|_| self.usable_until())
     }
 
     /// Returns what the roster means for the singletons and entities of this node.
@@ -244,8 +256,8 @@ impl Failover {
             roster: self.roster.clone().filter(|_| self.is_settled),
             is_barred: self.is_barred(),
             is_overdue: self.overdue_at().is_some_and(|at| at <= now),
-            hold_until: self.hold_until,
-            long_hold_until: self.long_hold_until,
+            hold_until: self.holds.short,
+            long_hold_until: self.holds.long,
         }
     }
 
@@ -253,6 +265,15 @@ impl Failover {
     #[must_use]
     pub fn roster(&self) -> Option<&Arc<Roster>> {
         self.roster.as_ref()
+    }
+
+    /// Returns the other seats that do not answer this node's pulses. Only a relay sends pulses.
+    pub fn silent_seats(&self) -> impl Iterator<Item = &UniqueAddress> {
+        let contacts = self.relay.iter().flat_map(|relay| relay.contacts.values());
+        let silent = contacts.filter(|contact| !contact.is_responsive());
+        let is_seat =
+            |node: &&UniqueAddress| self.roster.iter().any(|roster| roster.contains(node));
+        silent.map(|contact| &contact.node).filter(is_seat)
     }
 
     /// Returns whether this node has a seat.
@@ -284,7 +305,7 @@ impl Failover {
         match &pdu.body {
             Body::Grant(grant) => return self.take_grant(now, *grant),
             Body::Pulse(pulse) => self.record_pulse(now, from.uid(), pulse),
-            Body::Echo(echo) => self.record_echo(now, from.uid(), echo),
+            Body::Echo(echo) => self.record_echo(now, from.uid(), &roster, echo),
             _ => {}
         }
         if pdu.epoch != roster.epoch() {

@@ -1,7 +1,7 @@
 //! Planning: a relay's choice of the next change of the roster.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::Failover;
 use super::seat::LONG_HOLD_EXTRA;
@@ -24,13 +24,15 @@ impl Failover {
     ) -> Change {
         let current = roster.terms();
         let removed = self.plan_removals(roster, relay, survives);
-        let seated = self.plan_seats(roster, relay, &removed);
+        let mut seated = self.plan_seats(roster, relay, &removed);
+        seated.extend(self.plan_retirements(roster, &removed));
+        let [hold, long_hold] = self.carried_holds.remaining(now);
         let anchor = current.anchor.or(relay.anchor.map(|anchor| anchor.token));
         let mut terms = Terms {
             mode: self.plan_mode(roster, relay, &removed, &seated),
             lease: relay.tuner.next(now, current.lease, self.config.lease),
-            hold: remaining(self.hold_until, now),
-            long_hold: remaining(self.long_hold_until, now),
+            hold,
+            long_hold,
             anchor,
             ..*current
         };
@@ -45,13 +47,8 @@ impl Failover {
             terms.long_hold = terms.long_hold.max(LONG_HOLD_EXTRA);
         }
         let is_new = |seat: &Seat| roster.seat(seat.node.uid()).is_none();
-        if !removed.is_empty() || seated.iter().any(is_new) {
-            terms.token_floor = current.token_limit;
-        }
-        let wanted = statuses(relay).map(|status| status.token).fold(terms.token_floor, u64::max);
-        if wanted >= terms.token_limit {
-            terms.token_limit = wanted.saturating_add(TOKENS_IN_ADVANCE);
-        }
+        let changes_seats = !removed.is_empty() || seated.iter().any(is_new);
+        (terms.token_floor, terms.token_limit) = plan_tokens(roster, relay, changes_seats);
         Change { terms, removed: removed.into_iter().collect(), seated }
     }
 
@@ -118,15 +115,31 @@ impl Failover {
     ) -> Vec<Seat> {
         let mut seated = Vec::new();
         for (uid, member) in &self.members.alive {
-            let is_due =
-                roster.seat(*uid).is_none_or(|seat| seat.vote.is_none() && member.vote.is_some());
+            // Another relay may already know that a leaving member is `Exiting`.
+            let vote = member.vote.filter(|_| !member.is_leaving);
+            let is_due = roster.seat(*uid).is_none_or(|seat| seat.vote.is_none() && vote.is_some());
             let is_responsive = relay.contacts.get(uid).is_some_and(Contact::is_responsive);
             let stays = status(relay, *uid).is_some_and(|status| !status.is_resigning);
             if is_due && is_responsive && stays && !removed.contains_key(uid) {
-                seated.push(Seat { node: member.node.clone(), vote: member.vote });
+                seated.push(Seat { node: member.node.clone(), vote });
             }
         }
         seated
+    }
+
+    /// Returns the seats that lose their vote, because downing no longer counts their members.
+    ///
+    /// The last voters keep their votes until they resign, because their work still needs a lease.
+    fn plan_retirements(&self, roster: &Roster, removed: &BTreeMap<Uid, Cause>) -> Vec<Seat> {
+        let is_exiting = |seat: &&Seat| {
+            let member = self.members.alive.get(&seat.node.uid());
+            member.is_some_and(|member| member.is_leaving && member.vote.is_none())
+        };
+        let voters = roster.voters().iter().filter(|seat| !removed.contains_key(&seat.node.uid()));
+        if voters.clone().all(|seat| is_exiting(&seat)) {
+            return Vec::new();
+        }
+        voters.filter(is_exiting).map(|seat| Seat { node: seat.node.clone(), vote: None }).collect()
     }
 
     fn plan_mode(
@@ -165,12 +178,26 @@ fn status(relay: &Relay, uid: Uid) -> Option<&Echo> {
     relay.contacts.get(&uid)?.status.as_ref()
 }
 
-fn statuses(relay: &Relay) -> impl Iterator<Item = &Echo> {
-    relay.contacts.values().filter_map(|contact| contact.status.as_ref())
-}
-
-fn remaining(until: Option<Instant>, now: Instant) -> Duration {
-    until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now))
+/// Returns the floor and the limit of the next range of fencing tokens.
+///
+/// The members of a new roster report the limits of their former rosters. Its range begins above
+/// all of them, and therefore waits for their answers.
+fn plan_tokens(roster: &Roster, relay: &Relay, changes_seats: bool) -> (u64, u64) {
+    let Terms { mode, token_floor, token_limit, .. } = *roster.terms();
+    let statuses = relay.contacts.values().filter_map(|contact| contact.status.as_ref());
+    let wanted = statuses.map(|status| status.token).fold(token_floor, u64::max);
+    let is_awaited = |(uid, contact): (&Uid, &Contact)| {
+        contact.status.is_none() && contact.is_responsive() && roster.seat(*uid).is_some()
+    };
+    let is_opening = mode == Mode::Shadow;
+    if !changes_seats
+        && (wanted < token_limit || is_opening && relay.contacts.iter().any(is_awaited))
+    {
+        return (token_floor, token_limit);
+    }
+    let highest = wanted.max(token_limit);
+    let floor = if changes_seats || is_opening { highest } else { token_floor };
+    (floor, highest.saturating_add(TOKENS_IN_ADVANCE))
 }
 
 /// How many fencing tokens a roster allows beyond the highest requested token. Tokens are derived

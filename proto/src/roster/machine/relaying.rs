@@ -55,7 +55,10 @@ impl Failover {
 
     pub(super) fn run_relay_round(&mut self, now: Instant, roster: &Roster) {
         let Some(relay) = &mut self.relay else { return };
-        relay.contacts.values_mut().for_each(|contact| contact.record_round(roster.period()));
+        let has_takeover = self.holds.short.is_some_and(|until| now < until);
+        for contact in relay.contacts.values_mut() {
+            contact.record_round(roster.period(), has_takeover);
+        }
         let needs_anchor = self.config.is_exclusive && roster.terms().mode == Mode::Active;
         if needs_anchor && relay.has_quorum(now) && relay.renew_anchor_at <= now {
             relay.renew_anchor_at = now + ANCHOR_RETRY_INTERVAL;
@@ -100,8 +103,10 @@ impl Failover {
     }
 
     /// Records the parts of an echo that are valid in any epoch.
-    pub(super) fn record_echo(&mut self, now: Instant, from: Uid, echo: &Echo) {
-        if let Some(contact) = self.relay.as_mut().and_then(|relay| relay.contacts.get_mut(&from)) {
+    pub(super) fn record_echo(&mut self, now: Instant, from: Uid, roster: &Roster, echo: &Echo) {
+        let Some(relay) = &mut self.relay else { return };
+        self.needs_review |= relay.tuner.record_answer(now, from, echo, roster);
+        if let Some(contact) = relay.contacts.get_mut(&from) {
             contact.reading = Some((echo.clock, now));
             // Only an answer shows that the link works in both directions.
             if echo.round.is_some() {
@@ -130,7 +135,7 @@ impl Failover {
         let is_quorum = |voters: &BTreeSet<Uid>| {
             if has_tie_lease { roster.is_majority(voters) } else { roster.is_quorum(voters) }
         };
-        if round.is_some_and(|round| relay.confirm(now, (from, round), terms.lease, is_quorum)) {
+        if round.is_some_and(|round| relay.confirm((from, round), terms.lease, is_quorum)) {
             let members: Vec<_> = relay.contacts.keys().copied().collect();
             self.use_relay_lease(roster);
             members.into_iter().for_each(|uid| self.grant_if_needed(now, uid, roster));

@@ -54,6 +54,11 @@ impl Failover {
         self.resumed_at = self.resumed_at.filter(|resumed_at| *resumed_at >= until);
     }
 
+    /// Returns the end of this node's lease, within the limit of the cluster's lease.
+    pub(super) fn usable_until(&self) -> Instant {
+        self.cluster_lease_until.map_or(self.lease_until, |until| until.min(self.lease_until))
+    }
+
     /// Sends this node's status to the relays, without waiting for their next pulses.
     pub(super) fn report_status(&mut self, now: Instant) {
         let Some(roster) = self.roster.clone() else { return };
@@ -68,7 +73,7 @@ impl Failover {
         // The echo of a member without a seat is a request for a seat.
         let may_echo = self.is_seated() || self.departure.is_none();
         let Some(roster) = self.roster.as_ref().filter(|_| may_echo) else { return };
-        let margin_until = self.members.margin_until.max(self.long_hold_until);
+        let margin_until = self.members.margin_until.max(self.carried_holds.long);
         let vouched = self.heard_relays.iter().filter(|(_, relay)| relay.has_quorum);
         let clock = now.saturating_duration_since(self.origin).as_nanos();
         let echo = Echo {
@@ -89,7 +94,7 @@ impl Failover {
     pub(super) fn overdue_at(&self) -> Option<Instant> {
         let lease = self.roster.as_ref()?.terms().lease;
         let after_pause = self.resumed_at.map(|resumed_at| resumed_at + lease);
-        after_pause.max(Some(self.lease_until + STOP_UNGATED_AFTER))
+        after_pause.max(Some(self.usable_until() + STOP_UNGATED_AFTER))
     }
 }
 

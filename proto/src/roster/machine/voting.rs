@@ -7,17 +7,19 @@ use std::time::{Duration, Instant};
 use super::Failover;
 use super::planning::SurvivalCheck;
 use crate::address::{Uid, UniqueAddress};
+use crate::roster::contact::Contact;
 use crate::roster::interface::{End, Output, TieRequest};
 use crate::roster::paxos::{Acceptor, Proposal};
 use crate::roster::pdu::{Ballot, Body};
-use crate::roster::value::{Change, Mode, Roster};
+use crate::roster::value::{Change, Mode, Roster, Seat};
 
 /// The state of the vote on the next epoch.
 #[derive(Debug, Default)]
 pub(super) struct Vote {
     pub(super) acceptor: Acceptor,
-    /// The time since which this relay has known of an accepted proposal. Its voters confirm no
-    /// more pulses, so the vote must be completed.
+    /// The time since which this relay has known that the epoch must end, if necessary with an
+    /// empty change. A voter that has accepted a proposal confirms no more pulses, and a tie lease
+    /// that was requested would decide the next split too.
     pub(super) unfinished_since: Option<Instant>,
     proposal: Option<Proposal>,
     /// The highest ballot number seen.
@@ -69,13 +71,16 @@ impl Failover {
             return;
         }
         let voters = relay.responsive_voters(&roster);
-        // The oldest relay goes first, so that proposals rarely compete. A new vote does not wait,
-        // because gossip can take seconds to tell that relay of the promotion.
-        let adds_vote = change.seated.iter().any(|seat| seat.vote.is_some());
+        // The oldest relay goes first, so that proposals rarely compete. A change of the votes does
+        // not wait, because gossip can take seconds to tell that relay of the new status.
+        let changes_vote = |seat: &Seat| seat.vote.is_some() != roster.is_voter(seat.node.uid());
         let rank = roster.rank(self.own.uid());
-        let goes_first = |uid: &Uid| voters.contains(uid) && roster.rank(*uid) < rank;
+        let goes_first = |uid: &Uid| {
+            roster.rank(*uid) < rank && relay.contacts.get(uid).is_some_and(Contact::is_linked)
+        };
         let since = *self.vote.needed_since.get_or_insert(now);
-        if !adds_vote && self.heard_relays.keys().any(goes_first) && now < since + 2 * period {
+        let is_early = now < since + self.pace(now, &roster) * 3 / 7;
+        if is_early && voters.iter().any(goes_first) && !change.seated.iter().any(changes_vote) {
             return;
         }
         if self.may_decide(&roster)(&voters) {
@@ -83,6 +88,13 @@ impl Failover {
         } else if self.config.has_tie_lease && roster.is_half(&voters) {
             self.request_tie(now, &roster, &change, voters);
         }
+    }
+
+    /// Returns the duration that scales the waits of a vote: the lease that the current round trips
+    /// need. On the scale of a lease that is too short, proposals would keep interrupting each other.
+    fn pace(&self, now: Instant, roster: &Roster) -> Duration {
+        let lease = roster.terms().lease;
+        self.relay.as_ref().map_or(lease, |relay| relay.tuner.next(now, lease, lease))
     }
 
     /// Returns a function that tests whether a set of voters can decide the next epoch.
@@ -113,20 +125,31 @@ impl Failover {
         };
         if is_due && voters.all(|uid| half.contains(&uid) || removed.contains(&uid)) {
             self.vote.tie = Tie::Requested(now);
+            self.vote.unfinished_since.get_or_insert(now);
             let request = TieRequest { roster: roster.id(), epoch: roster.epoch(), half };
             self.outputs.push_back(Output::RequestTie(request));
         }
     }
 
     fn propose(&mut self, now: Instant, roster: &Roster, change: Change) {
-        self.vote.highest = self.vote.highest.saturating_add(1);
+        // Only the oldest seat uses the ballot 0, once, and so saves a round trip. A removal still
+        // asks for promises, or a relay that is being cut off would leave an accepted eviction behind.
+        let is_first = (self.vote.attempts, self.vote.highest) == (0, 0)
+            && roster.rank(self.own.uid()) == Some(0)
+            && change.removed.is_empty();
+        self.vote.highest = self.vote.highest.saturating_add(u64::from(!is_first));
         let ballot = Ballot { number: self.vote.highest, proposer: self.own.uid() };
         // The backoff grows, because the round trips may be longer than the lease.
-        let backoff = self.jitter(roster.terms().lease * (1 << self.vote.attempts.min(4)));
+        let backoff = self.jitter(self.pace(now, roster) * (1 << self.vote.attempts.min(4)));
         self.vote.backoff_until = Some(now + backoff);
         self.vote.attempts = self.vote.attempts.saturating_add(1);
-        self.vote.proposal = Some(Proposal::new(ballot, change));
-        roster.voters().iter().for_each(|seat| self.send(&seat.node, Body::Prepare(ballot)));
+        let (body, proposal) = if is_first {
+            (Body::Accept(ballot, change.clone()), Proposal::without_promises(ballot, change))
+        } else {
+            (Body::Prepare(ballot), Proposal::new(ballot, change))
+        };
+        self.vote.proposal = Some(proposal);
+        roster.voters().iter().for_each(|seat| self.send(&seat.node, body.clone()));
     }
 
     /// Processes a Paxos message of the current epoch.
@@ -141,12 +164,12 @@ impl Failover {
         let is_voter = roster.contains(from) && roster.is_voter(from.uid());
         match body {
             Body::Prepare(ballot) if is_proposer => {
-                self.yield_to(now, ballot, roster);
+                self.yield_to(now, ballot, self.pace(now, roster));
                 let (ballot, accepted) = self.vote.acceptor.prepare(ballot);
                 self.send(from, Body::Promise { ballot, accepted });
             }
             Body::Accept(ballot, change) if is_proposer => {
-                self.yield_to(now, ballot, roster);
+                self.yield_to(now, ballot, self.pace(now, roster).max(change.terms.lease));
                 if self.vote.acceptor.accept(ballot, change) {
                     self.send(from, Body::Accepted(ballot));
                 }
@@ -175,10 +198,10 @@ impl Failover {
     }
 
     /// Gives another proposer time to finish.
-    fn yield_to(&mut self, now: Instant, ballot: Ballot, roster: &Roster) {
+    fn yield_to(&mut self, now: Instant, ballot: Ballot, pace: Duration) {
         self.vote.highest = self.vote.highest.max(ballot.number);
         if ballot.proposer != self.own.uid() {
-            let backoff = self.jitter(roster.terms().lease * (1 << ballot.number.min(4)) / 2);
+            let backoff = self.jitter(pace * (1 << ballot.number.clamp(1, 4)) / 2);
             self.vote.backoff_until = self.vote.backoff_until.max(Some(now + backoff));
         }
     }

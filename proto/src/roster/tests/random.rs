@@ -79,6 +79,7 @@ fn inject_fault(world: &mut World) {
             world.mark_down(observer, node);
         }
         14 => world.nodes[node].machine.handle_token(now, world.rng.u64(..1_000_000)),
+        15 => (0..size).for_each(|observer| world.mark_exiting(observer, node)),
         _ if size < 9 => {
             let votes = world.rng.u8(..4) > 0;
             world.add_node(votes);

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::world::{CONFIG, World, address};
+use crate::roster::Config;
 use crate::roster::ProbeResult::{self, Refused, Unreachable};
 use crate::roster::pdu::Body;
 
@@ -103,6 +104,43 @@ fn paused_seats_are_not_evicted() {
             assert!((0..5).all(|node| world.has_lease(node)), "{paused:?} for {seconds} s");
         }
     }
+}
+
+#[test]
+fn paused_seat_is_evicted_when_a_takeover_waits_for_it() {
+    for paused in [1, 3] {
+        let mut world = World::new(1, 5, CONFIG, 0.01);
+        world.nodes[paused].paused_until = world.now + 20 * SECOND;
+        world.crash(0, Refused);
+        let time = time_to_replace(&mut world, paused..paused + 1);
+        assert!((4 * SECOND..5 * SECOND).contains(&time), "{time:?}");
+    }
+}
+
+#[test]
+fn tie_of_a_healed_split_does_not_decide_the_next_crash() {
+    for crashed in 0..2 {
+        let mut world = World::new(1, 2, Config { has_tie_lease: true, ..CONFIG }, 0.0);
+        world.tie_delay = 2 * SECOND;
+        world.cut(0, 1, Unreachable);
+        world.run(SECOND * 21 / 5);
+        world.cuts.clear();
+        world.run(20 * SECOND);
+        assert!((0..2).all(|node| world.has_lease(node)));
+        world.crash(crashed, Refused);
+        world.run(5 * SECOND);
+        assert!(world.may_replace(1 - crashed, crashed), "after the crash of node {crashed}");
+    }
+}
+
+#[test]
+fn tokens_start_at_the_limit_that_a_newcomer_brings() {
+    let mut world = World::new(1, 3, CONFIG, 0.0);
+    world.add_node(true);
+    let now = world.clock(3);
+    world.nodes[3].machine.handle_token(now, 5_000);
+    world.run(SECOND);
+    assert_eq!(world.latest_roster().terms().token_floor, 5_000);
 }
 
 #[test]

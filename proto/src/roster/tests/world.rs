@@ -33,6 +33,8 @@ pub(super) struct World {
     pub(super) cuts: BTreeMap<(usize, usize), ProbeResult>,
     /// Returns the delay of a message.
     pub(super) delay: fn(&mut Rng) -> Duration,
+    /// The additional delay of a request for the tie lease.
+    pub(super) tie_delay: Duration,
     /// Whether messages can overtake each other, and are sometimes duplicated.
     pub(super) reorders: bool,
     /// The probability that a probe wrongly reports a dead process.
@@ -60,6 +62,8 @@ pub(super) struct Node {
     pub(super) frames_sent: u64,
     /// The members that this node regards as `Down`.
     pub(super) down: BTreeSet<usize>,
+    /// The members that this node regards as `Exiting`.
+    exiting: BTreeSet<usize>,
     votes: bool,
     rate: f64,
     timer: Option<Duration>,
@@ -90,6 +94,7 @@ impl World {
             nodes: Vec::new(),
             cuts: BTreeMap::new(),
             delay: |rng| Duration::from_micros(rng.u64(200..2_000)),
+            tie_delay: Duration::ZERO,
             reorders: false,
             false_probes: 0.0,
             crashes_after: None,
@@ -122,6 +127,7 @@ impl World {
             paused_until: Duration::ZERO,
             frames_sent: 0,
             down: BTreeSet::new(),
+            exiting: BTreeSet::new(),
             votes,
             rate,
             timer: None,
@@ -153,6 +159,11 @@ impl World {
 
     pub(super) fn mark_down(&mut self, observer: usize, node: usize) {
         self.nodes[observer].down.insert(node);
+        self.schedule(Duration::ZERO, observer, Event::MembersChanged);
+    }
+
+    pub(super) fn mark_exiting(&mut self, observer: usize, node: usize) {
+        self.nodes[observer].exiting.insert(node);
         self.schedule(Duration::ZERO, observer, Event::MembersChanged);
     }
 
@@ -249,7 +260,11 @@ impl World {
         let down = &self.nodes[observer].down;
         let member = |node: usize| {
             let vote = self.nodes[node].votes.then_some(u32::try_from(node).unwrap());
-            (uid(node), Member { node: address(node), vote })
+            let is_leaving = self.nodes[observer].exiting.contains(&node);
+            (
+                uid(node),
+                Member { node: address(node), vote: vote.filter(|_| !is_leaving), is_leaving },
+            )
         };
         Members {
             alive: (0..self.nodes.len()).filter(|node| !down.contains(node)).map(member).collect(),
@@ -278,7 +293,7 @@ impl World {
             }
             Output::RequestTie(request) => {
                 let delay = (self.delay)(&mut self.rng);
-                self.schedule(delay, node, Event::Tie(request));
+                self.schedule(delay + self.tie_delay, node, Event::Tie(request));
             }
             Output::Evicted(nodes) => {
                 nodes.iter().for_each(|(evicted, _)| self.mark_down(node, index(evicted.uid())));

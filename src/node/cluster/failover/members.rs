@@ -52,7 +52,9 @@ impl MemberFeed {
         let state = &inputs.state;
         let entry = |member: &Member| {
             let node = member.node().clone();
-            (node.uid(), roster::Member { node, vote: membership.vote_of(member) })
+            let is_leaving =
+                matches!(member.status(), MemberStatus::Leaving | MemberStatus::Exiting);
+            (node.uid(), roster::Member { node, vote: membership.vote_of(member), is_leaving })
         };
         let is_gone = |seat: &&Seat| match state.member(&seat.node) {
             Some(member) => member.status() == MemberStatus::Down,

@@ -8,7 +8,7 @@ mod members;
 mod requests;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tokio::task::JoinSet;
 
@@ -54,8 +54,10 @@ pub(crate) struct FailoverDriver {
     counted_until: Instant,
     /// The time since which this node has had a seat whose work needs a lease.
     lease_needed_since: Instant,
-    /// Whether the lack of a lease is currently reported.
-    is_lapse_reported: bool,
+    /// The reason for the lack of a lease that is currently reported.
+    reported_lapse: Option<&'static str>,
+    /// The time until which the cluster's lease in the backend allows work, if the lease is needed.
+    cluster_lease_until: Option<Instant>,
     buffer: Vec<u8>,
 }
 
@@ -85,7 +87,8 @@ impl FailoverDriver {
             resign_deadline: None,
             counted_until: now(),
             lease_needed_since: now(),
-            is_lapse_reported: false,
+            reported_lapse: None,
+            cluster_lease_until: None,
             buffer: Vec::new(),
         }
     }
@@ -153,6 +156,12 @@ impl FailoverDriver {
         &self.standing
     }
 
+    /// Limits this node's work to the time `until`, or lifts the limit.
+    pub(crate) fn limit_to_cluster_lease(&mut self, until: Option<Instant>) {
+        self.cluster_lease_until = until;
+        self.machine.handle_cluster_lease(until);
+    }
+
     /// Gives up this node's seat, after the node has finished its work.
     pub(crate) fn resign(&mut self) {
         if let Some(roster) = self.machine.roster().filter(|_| self.resign_deadline.is_none()) {
@@ -179,6 +188,10 @@ impl FailoverDriver {
         if self.machine.has_departed() || self.machine.roster().is_some() {
             self.core.gate.revoke_passes();
         }
+        if let Some(roster) = self.machine.roster() {
+            // The tokens of the next cluster must be higher, even if its clocks are behind.
+            self.handle.request_token(roster.terms().token_limit);
+        }
         self.report_lapse(None);
         *self = Self::new(&self.core, Arc::clone(&self.handle), self.members.view().clone());
     }
@@ -186,7 +199,12 @@ impl FailoverDriver {
     pub(crate) fn status(&self) -> FailoverStatus {
         match self.machine.roster() {
             Some(roster) if roster.terms().mode == Mode::Active && self.machine.is_seated() => {
-                FailoverStatus::active(roster.epoch(), roster.seats().len(), roster.terms().lease)
+                if self.reported_lapse.is_some() {
+                    return FailoverStatus::Suspended;
+                }
+                let silent = self.machine.silent_seats().map(|node| node.address().clone());
+                let (seats, lease) = (roster.seats().len(), roster.terms().lease);
+                FailoverStatus::active(roster.epoch(), seats, lease, silent.collect())
             }
             _ if !self.is_engaged || self.machine.has_departed() || self.members.is_outside() => {
                 FailoverStatus::Unused
@@ -285,13 +303,12 @@ impl FailoverDriver {
         }
     }
 
-    /// Counts the time without a lease, and reports a lack that lasts for longer than a lease.
+    /// Counts the time without a lease, and reports a lack that lasts for longer than the configured
+    /// lease.
     fn count_lapse(&mut self) {
         let now = now();
         let counted_until = std::mem::replace(&mut self.counted_until, now);
-        let lease = self.machine.roster().map(|roster| roster.terms().lease);
-        let until = self.machine.lease_until().filter(|_| !self.machine.is_barred());
-        let Some((lease, until)) = lease.zip(until) else {
+        let Some(until) = self.machine.lease_until().filter(|_| !self.machine.is_barred()) else {
             self.lease_needed_since = now;
             return self.report_lapse(None);
         };
@@ -299,17 +316,23 @@ impl FailoverDriver {
         let lapse = now.saturating_duration_since(until.max(counted_until));
         let micros = u64::try_from(lapse.as_micros()).unwrap_or(u64::MAX);
         Counters::add(&self.core.observers.counters.suspended_micros, micros);
+        let reason = if self.cluster_lease_until.is_some_and(|until| until <= now) {
+            NO_CLUSTER_LEASE
+        } else if self.config.is_exclusive {
+            NO_EXCLUSIVE_LEASE
+        } else {
+            NO_LEASE
+        };
         // The time since the previous step may have been a pause of this process.
-        self.report_lapse(Some(lease).filter(|lease| counted_until > until + *lease));
+        self.report_lapse((counted_until > until + self.config.lease).then_some(reason));
     }
 
-    fn report_lapse(&mut self, lease: Option<Duration>) {
-        if std::mem::replace(&mut self.is_lapse_reported, lease.is_some()) == lease.is_some() {
+    fn report_lapse(&mut self, reason: Option<&'static str>) {
+        if std::mem::replace(&mut self.reported_lapse, reason) == reason {
             return;
         }
         let address = self.core.address();
-        let message = if self.config.is_exclusive { NO_EXCLUSIVE_LEASE } else { NO_LEASE };
-        let problem = lease.map(|_| Diagnostic::new(Code::FailoverNoLease, address, message));
+        let problem = reason.map(|reason| Diagnostic::new(Code::FailoverNoLease, address, reason));
         self.core.diagnostics().set(Code::FailoverNoLease, &address.into(), problem);
     }
 
@@ -334,6 +357,8 @@ impl FailoverDriver {
 const NO_QUORUM: &str = "too many members of the roster are gone for the rest to form a majority";
 const NO_LEASE: &str = "singletons and entities are suspended, because no majority of the members \
     confirms this node's lease";
+const NO_CLUSTER_LEASE: &str = "singletons and entities are suspended, because members are missing, \
+    and this node has not renewed the cluster's lease, which keeps them from forming another cluster";
 const NO_EXCLUSIVE_LEASE: &str = "singletons and entities are suspended, because this node reaches \
     no majority of the members, or the cluster does not hold the lease of `failover.exclusive`";
 /// For how many leases a leaving node waits for the end of its seat. A vote normally takes two

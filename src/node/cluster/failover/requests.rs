@@ -8,13 +8,20 @@ use crate::address::UniqueAddress;
 use crate::hash::fnv1a;
 use crate::lease::{Holder, LeaseError, NodeLease, TIE_TTL, Taken};
 use crate::node::clock::now;
+use crate::node::link::liveness::Liveness;
 use crate::roster::{ANCHOR_TTL, ProbeResult, TieRequest};
 
 /// The result of a request.
 pub(super) enum Outcome {
-    Probe(UniqueAddress, ProbeResult),
+    Probe(UniqueAddress, Liveness),
+    /// The connection of a probe has stayed open to the end.
+    ProbeEnded,
     Tie(TieRequest, Result<Taken, LeaseError>),
-    Anchor { roster: u64, requested_at: Instant, result: Result<Taken, LeaseError> },
+    Anchor {
+        roster: u64,
+        requested_at: Instant,
+        result: Result<Taken, LeaseError>,
+    },
 }
 
 impl FailoverDriver {
@@ -53,7 +60,17 @@ impl FailoverDriver {
 
     pub(super) fn handle_outcome(&mut self, outcome: Outcome) {
         match outcome {
-            Outcome::Probe(node, result) => {
+            Outcome::Probe(node, Liveness { result, connection }) => {
+                if let Some(connection) = connection {
+                    let (core, node) = (Arc::clone(&self.core), node.clone());
+                    let watch = async move {
+                        let result = core.watch_probe(&node, connection).await;
+                        result.map_or(Outcome::ProbeEnded, |result| {
+                            Outcome::Probe(node, result.into())
+                        })
+                    };
+                    self.core.tasks.spawn_in(&mut self.requests, watch);
+                }
                 tracing::debug!(member = %node, ?result, "probed a silent member");
                 // The association may be in a long backoff from the time before the member
                 // returned.
@@ -64,6 +81,7 @@ impl FailoverDriver {
                 }
                 self.machine.handle_probe(now(), node.uid(), result);
             }
+            Outcome::ProbeEnded => {}
             Outcome::Tie(request, Ok(taken)) => {
                 let won = matches!(taken, Taken::Yours { .. });
                 tracing::warn!(won, "roster split evenly; resolved by lease");

@@ -134,6 +134,7 @@ impl Gossiper {
             self.flush_output();
             self.tie_breaker.poll(&core, &mut self.machine);
             self.formation_guard.poll(&core, &mut self.machine);
+            self.failover.limit_to_cluster_lease(self.formation_guard.work_limit(&self.machine));
             self.dial_back.poll(&core, &self.machine);
             let deadline = self.next_deadline();
             // The select is biased. Shutdown comes first, and then failover, because leases are
