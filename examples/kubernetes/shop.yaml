@@ -36,6 +36,7 @@ metadata:
   name: shop
 spec:
   maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow # a pod that is not ready must not block a drain
   selector: { matchLabels: { app: shop } }
 ---
 apiVersion: apps/v1
@@ -54,6 +55,14 @@ spec:
       serviceAccountName: shop
       terminationGracePeriodSeconds: 30 # longer than the deadline of run_until_signal
       enableServiceLinks: false # a Service named shop would add variables that start with SHOP_
+      securityContext: # meets the Pod Security level `restricted`
+        runAsNonRoot: true
+        runAsUser: 65534
+        runAsGroup: 65534
+        seccompProfile: { type: RuntimeDefault }
+      volumes:
+        - name: secret
+          secret: { secretName: shop }
       topologySpreadConstraints: # so that the loss of a machine does not take the majority
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -62,6 +71,14 @@ spec:
       containers:
         - name: shop
           image: shop:1
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: { drop: [ALL] }
+          resources: # without a CPU limit, because throttling delays leases and heartbeats
+            requests: { cpu: 250m, memory: 128Mi }
+            limits: { memory: 512Mi }
+          volumeMounts:
+            - { name: secret, mountPath: /run/secrets/shop, readOnly: true }
           ports:
             - { name: cluster, containerPort: 2551 }
             - { name: health, containerPort: 8558 }
@@ -70,10 +87,10 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: POD_IP
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
-            - name: SHOP_SECRET
-              valueFrom: { secretKeyRef: { name: shop, key: secret } }
-            - { name: SHOP_LISTEN, value: "tcp://0.0.0.0:2551" }
-            - { name: SHOP_ADVERTISE, value: "tcp://$(POD_IP):2551" }
+            - { name: SHOP_SECRET_FILE, value: /run/secrets/shop/secret }
+            - { name: TELLWIRE_SECRET_FILE, value: /run/secrets/shop/secret } # for the command
+            - { name: SHOP_LISTEN, value: "tcp://[::]:2551" } # IPv4 and IPv6
+            - { name: SHOP_ADVERTISE, value: "tcp://[$(POD_IP)]:2551" }
             - { name: SHOP_ALLOW_PLAINTEXT, value: "true" }
           startupProbe:
             httpGet: { path: /healthz, port: health }

@@ -13,6 +13,7 @@ use tokio::sync::Semaphore;
 use tokio_rustls::TlsConnector;
 
 use crate::certificates::Certificates;
+use crate::kubelet::SECRET;
 use crate::namespaces::isolate;
 use crate::network::Network;
 use crate::until;
@@ -51,6 +52,7 @@ impl ControlPlane {
         let admin = Admin(certificates.connector());
         let mut plane = Self { admin, network, programs, api_server: None, others };
         plane.start_api_server().await;
+        plane.admin.restrict_namespace().await;
         plane.admin.apply(include_str!("../../../examples/kubernetes/shop.yaml")).await;
         fs::write(TOKEN_FILE, plane.admin.issue_token("first").await).unwrap();
         Some(plane)
@@ -60,7 +62,7 @@ impl ControlPlane {
         let builder = Process::program(self.programs.join("kube-apiserver"), "kube-apiserver");
         let builder = builder.args(API_SERVER_FLAGS.split_whitespace());
         self.api_server = Some(builder.max_output(MAX_LOG_BYTES).start().unwrap());
-        for path in ["/readyz", "/api/v1/namespaces/default"] {
+        for path in ["/readyz", NAMESPACE] {
             let status = async || self.admin.try_send("GET", path, JSON, "").await.ok();
             until(path, status, |reply| matches!(reply, Some((200, _)))).await;
         }
@@ -105,6 +107,16 @@ impl Admin {
         let content_type = if method == "PATCH" { patch } else { JSON };
         let body = if body.is_null() { String::new() } else { body.to_string() };
         self.try_send(method, path, content_type, &body).await
+    }
+
+    /// Makes the admission controllers refuse pods that are not `restricted`, or request no resources.
+    async fn restrict_namespace(&self) {
+        let labels = json!({ "pod-security.kubernetes.io/enforce": "restricted" });
+        self.send("PATCH", NAMESPACE, &json!({ "metadata": { "labels": labels } })).await;
+        let hard =
+            json!({ "requests.cpu": "50", "requests.memory": "50Gi", "limits.memory": "200Gi" });
+        let quota = json!({ "metadata": { "name": "quota" }, "spec": { "hard": hard } });
+        self.send("POST", &format!("{NAMESPACE}/resourcequotas"), &quota).await;
     }
 
     /// Applies a manifest with strict field validation.
@@ -168,9 +180,11 @@ fn write_files(certificates: &Certificates) {
     let rules = json!([{ "level": "Metadata", "users": ["system:serviceaccount:default:shop"] }]);
     let audit = json!({ "apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": rules });
     fs::create_dir_all("/run/secrets/kubernetes.io/serviceaccount").unwrap();
+    fs::create_dir_all("/run/secrets/shop").unwrap();
     for (path, text) in [
         (CA_FILE, certificates.ca.pem()),
         ("/run/secrets/kubernetes.io/serviceaccount/namespace", "default".to_owned()),
+        ("/run/secrets/shop/secret", SECRET.to_owned()),
         ("/run/server.crt", certificates.server.pem()),
         ("/run/server.key", certificates.key.serialize_pem()),
         ("/run/server.pub", certificates.key.public_key_pem()),
@@ -196,6 +210,7 @@ pub(crate) const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/default
 pub(crate) const PODS: &str = "/api/v1/namespaces/default/pods";
 pub(crate) const ROLE: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/roles/shop";
 pub(crate) const SECRETS: &str = "/api/v1/namespaces/default/secrets";
+const NAMESPACE: &str = "/api/v1/namespaces/default";
 const JSON: &str = "application/json";
 const MAX_LOG_BYTES: usize = 4_096;
 const API_SERVER_FLAGS: &str = "
@@ -208,4 +223,4 @@ const API_SERVER_FLAGS: &str = "
     --audit-policy-file=/run/audit.json --audit-log-path=/run/audit.log";
 const CONTROLLER_FLAGS: &str = "
     --kubeconfig=/run/kubeconfig --leader-elect=false --secure-port=0
-    --controllers=deployment,replicaset,disruption";
+    --controllers=deployment,replicaset,disruption,resourcequota";

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use tellwire::Node;
 use tokio::time::sleep;
 
-use crate::control_plane::{AUDIT_LOG, ROLE};
+use crate::control_plane::{AUDIT_LOG, PODS, ROLE};
 use crate::kubelet::name_of;
 use crate::leases::create_unused_lease;
 use crate::shop::Shop;
@@ -77,6 +77,49 @@ async fn exactly_one_of_two_pods_continues_after_a_crash_or_a_partition() {
         }
         shop.reset().await;
     }
+}
+
+#[tokio::test]
+#[expect(clippy::print_stdout, reason = "prints a figure for the manual")]
+async fn replacements_for_two_of_three_pods_serve_without_an_operator() {
+    let name = "deployments::replacements_for_two_of_three_pods_serve_without_an_operator";
+    let Some(mut shop) = Shop::start(name).await else { return };
+    shop.scale(3).await;
+    shop.until_settled(3).await;
+    let run = until("the singleton", async || shop.run_of("singleton").await, Option::is_some);
+    let first_run = run.await;
+    // The machine of the two oldest pods dies, and Kubernetes deletes them.
+    for pod in [shop.pod_with_cost("3").await, shop.pod_with_cost("2").await] {
+        shop.cut_off(&pod);
+        shop.kubelet.pods.get_mut(&pod).unwrap().process.kill().await.unwrap();
+        shop.plane.admin.send("DELETE", &format!("{PODS}/{pod}"), &Value::Null).await;
+    }
+    let started = Instant::now();
+    let next_run = async || {
+        shop.kubelet.sync().await;
+        shop.run_of("singleton").await
+    };
+    until("the next run", next_run, |run| *run > first_run).await;
+    println!("the singleton answered after {:.1?}", started.elapsed());
+    shop.until_settled(3).await;
+}
+
+#[tokio::test]
+async fn budget_allows_the_eviction_of_pods_that_are_not_ready() {
+    let name = "deployments::budget_allows_the_eviction_of_pods_that_are_not_ready";
+    let Some(mut shop) = Shop::start(name).await else { return };
+    shop.set_variable("SHOP_MINIMUM_MEMBERS", "9").await;
+    shop.scale(3).await;
+    let running = async || {
+        shop.kubelet.sync().await;
+        let pods = shop.kubelet.list().await.unwrap();
+        Vec::from_iter(pods.into_iter().filter(|pod| pod["status"]["phase"] == "Running"))
+    };
+    let pods = until("three pods", running, |pods| pods.len() == 3).await;
+    let name = name_of(&pods[0]);
+    let eviction =
+        json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": name } });
+    shop.plane.admin.send("POST", &format!("{PODS}/{name}/eviction"), &eviction).await;
 }
 
 #[tokio::test]

@@ -88,7 +88,7 @@ impl Kubelet {
             let value = match variable["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
                 Some("metadata.name") => name,
                 Some("status.podIP") => "$(POD_IP)",
-                _ => variable["value"].as_str().unwrap_or(SECRET),
+                _ => variable["value"].as_str().unwrap(),
             };
             let value = value.replace("$(POD_IP)", &address(host));
             builder = builder.env(variable["name"].as_str().unwrap(), value);

@@ -52,6 +52,10 @@ async fn kubernetes_passes_the_lease_cases() {
     let leases = Arc::new(plane.api().leases());
     check_cases(leases.clone()).await;
 
+    let instance = leases.instance_id().await.unwrap();
+    assert!(instance.is_some());
+    assert_eq!(plane.api().leases().instance_id().await.unwrap(), instance);
+
     // A renewal is a read and a write.
     let number = token(&*leases, "renewed", "ada").await;
     sleep(2 * SECOND).await;

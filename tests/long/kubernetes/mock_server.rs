@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use tellwire::Node;
 use tellwire::kubernetes::{Api, ConfigError};
 use tellwire::lease::Lease;
+use tellwire::node::cluster::UpError;
 use tellwire::seeds::Seeds;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -104,6 +105,34 @@ async fn start_waits_for_an_overloaded_server() {
     .await;
     let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0");
     builder.lease(mock.api.leases()).start().await.unwrap();
+}
+
+#[tokio::test]
+async fn next_request_waits_for_retry_after() {
+    let mock = Mock::start(|_| response("429 Too Many Requests\r\nRetry-After: 1", "")).await;
+    let leases = mock.api.leases();
+    let started = tokio::time::Instant::now();
+    for _ in 0..2 {
+        leases.take("it", "ada", SECOND).await.unwrap_err();
+    }
+    assert!(started.elapsed() >= SECOND);
+}
+
+#[tokio::test]
+async fn nodes_of_two_kubernetes_clusters_refuse_each_other() {
+    let start = async |uid: &'static str, seeds: &[&Node]| {
+        let object = json!({ "metadata": { "name": "it", "resourceVersion": "1", "uid": uid } });
+        let mock = Mock::start(move |_| response("200 OK", &object.to_string())).await;
+        let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").lease(mock.api.leases());
+        let seeds = seeds.iter().map(|seed| seed.address());
+        (builder.seeds(seeds).start().await.unwrap(), mock)
+    };
+    let (first, _server) = start("first", &[]).await;
+    let (same, _server) = start("first", &[&first]).await;
+    same.cluster().when_up().await.unwrap();
+    let (other, _server) = start("other", &[&first]).await;
+    let refusal = other.cluster().when_up().await.unwrap_err();
+    assert!(matches!(refusal, UpError::Refused { .. }), "{refusal}");
 }
 
 #[tokio::test]

@@ -20,7 +20,7 @@ pub(crate) async fn run() {
     let api = Api::in_cluster().unwrap();
     let builder = Node::builder("Shop").from_env("SHOP").unwrap();
     let builder = builder.seeds_from(api.pods("app=shop", "cluster")).lease(api.leases());
-    let node = builder.admin(Peers::Trusted).page("0.0.0.0:8558").start().await.unwrap();
+    let node = builder.admin(Peers::Trusted).page("[::]:8558").start().await.unwrap();
     api.protect_oldest(&node, &std::env::var("POD_NAME").unwrap());
 
     node.spawn("/user/status", Status(node.clone())).unwrap();
