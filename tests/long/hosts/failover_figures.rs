@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::driver::Hosts;
 use crate::failover::{recover, secs, start};
-use crate::workload::{OBSERVER, Records, SINGLETON, now};
+use crate::workload::{OBSERVER, OVERLOAD, Records, SINGLETON, has_roster, now};
 
 #[derive(Debug, Clone, Copy)]
 enum Fault {
@@ -24,10 +24,9 @@ enum Fault {
 #[tokio::test]
 #[ignore = "a benchmark"]
 async fn time_to_first_answer() {
-    let Some((mut hosts, mut records)) = start("failover_figures::time_to_first_answer", 5).await
-    else {
-        return;
-    };
+    let size = usize::try_from(setting("TELLWIRE_NODES", 5)).unwrap();
+    let name = "failover_figures::time_to_first_answer";
+    let Some((mut hosts, mut records)) = start(name, size).await else { return };
     for fault in [Fault::Kill, Fault::PowerOff, Fault::Partition] {
         let mut singleton = Vec::new();
         let mut entities = Vec::new();
@@ -39,7 +38,9 @@ async fn time_to_first_answer() {
         for (name, mut times) in [("singleton", singleton), ("slowest entity", entities)] {
             times.sort();
             let (median, longest) = (times[times.len() / 2], times[times.len() - 1]);
-            println!("figure: {fault:?}, {name}: median {median:.2?}, longest {longest:.2?}");
+            println!(
+                "figure: {size} nodes, {fault:?}, {name}: median {median:.2?}, longest {longest:.2?}"
+            );
         }
     }
     assert_eq!(records.late_polls(), 0);
@@ -68,9 +69,26 @@ async fn fail_oldest(hosts: &mut Hosts, records: &mut Records, fault: Fault) -> 
     }
     let mut moved = records.wait_until_moved(&before, host).await;
     let singleton = moved.remove(SINGLETON).unwrap().since;
-    let entities = moved.values().map(|activation| activation.since).max().unwrap();
+    let entities = moved.values().map(|activation| activation.since).max().unwrap_or(singleton);
     recover(hosts, records).await;
     [singleton - began, entities - began]
+}
+
+#[tokio::test]
+#[ignore = "a benchmark"]
+async fn gap_under_overload() {
+    let name = "failover_figures::gap_under_overload";
+    let Some((_hosts, mut records)) = start(name, 5).await else { return };
+    let before = records.activations();
+    records.take_longest_gap();
+    std::fs::write(OVERLOAD, "").unwrap();
+    sleep(secs(30)).await;
+    let gap = records.take_longest_gap();
+    let after = records.activations();
+    let moved = before.iter().filter(|(name, activation)| after[*name] != **activation).count();
+    let roster = if has_roster() { "with" } else { "without" };
+    println!("figure: overload, {roster} a roster: longest gap {gap:.1?}, {moved} restarts");
+    assert_eq!(records.late_polls(), 0);
 }
 
 #[tokio::test]

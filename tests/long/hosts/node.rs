@@ -30,6 +30,7 @@ pub(crate) async fn run() {
         Ok(name) => builder.data_centre(name),
         Err(_) => builder,
     };
+    let builder = builder.setting("failover.enabled", &workload::has_roster().to_string()).unwrap();
     let node = builder.start().await.unwrap();
     println!();
     if env::var_os(WORKLOAD).is_some() {

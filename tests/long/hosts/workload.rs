@@ -5,11 +5,14 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
 use std::sync::LazyLock;
 use std::time::{Duration, UNIX_EPOCH};
 
 use tellwire::Node;
 use tellwire::node::{Actor, Context, Entity};
+use tokio::runtime::Handle;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 /// The name of the singleton in the records. The entities are named by their keys.
@@ -24,6 +27,7 @@ pub(crate) fn start(node: &Node) {
     let entity = move |entity: Entity| Worker { host, token: entity.number };
     node.entities::<u64, _>("k", entity).shards(64).start().unwrap();
     tokio::spawn(report_status(node.clone(), host));
+    tokio::spawn(overload_on_request());
     if host == OBSERVER {
         tokio::spawn(keep_asking(node.clone(), SINGLETON.to_owned()));
         (0..ENTITIES)
@@ -69,12 +73,37 @@ async fn keep_asking(node: Node, name: String) {
     }
 }
 
+/// While the file `OVERLOAD` exists, keeps all workers busy, so that a task waits about a second
+/// for its turn.
+async fn overload_on_request() {
+    let is_requested = || Path::new(OVERLOAD).exists();
+    loop {
+        sleep(Duration::from_millis(100)).await;
+        let mut tasks = JoinSet::new();
+        let workers = Handle::current().metrics().num_workers();
+        for _ in (0..50 * workers).take_while(|_| is_requested()) {
+            tasks.spawn(async move {
+                while is_requested() {
+                    std::thread::sleep(Duration::from_millis(20));
+                    tokio::task::yield_now().await;
+                }
+            });
+        }
+        tasks.join_all().await;
+    }
+}
+
+/// Returns whether the nodes use a roster.
+pub(crate) fn has_roster() -> bool {
+    std::env::var("TELLWIRE_ROSTER").as_deref() != Ok("false")
+}
+
 /// Records every second whether the roster is active, and the node's counters.
 async fn report_status(node: Node, host: usize) {
     loop {
         let is_active = node.cluster().explain().await.unwrap().failover.is_active();
         let stats = node.stats();
-        record("status", "active", host, u64::from(is_active));
+        record("status", "active", host, u64::from(is_active || !has_roster()));
         record("status", "evictions", host, stats.evictions);
         record("status", "suspended", host, stats.suspended.as_millis().try_into().unwrap());
         sleep(Duration::from_secs(1)).await;
@@ -104,6 +133,10 @@ pub(crate) struct Records {
     /// The number of polls of each activation after its successor had started.
     late_polls: BTreeMap<(String, u64), usize>,
     status: BTreeMap<(String, usize), u64>,
+    /// The time of the latest answer for each name.
+    answered_at: BTreeMap<String, Duration>,
+    /// The longest time between two answers for the same name.
+    longest_gap: Duration,
 }
 
 /// An instance of the singleton or an entity.
@@ -126,6 +159,8 @@ impl Records {
             tokens: BTreeMap::new(),
             late_polls: BTreeMap::new(),
             status: BTreeMap::new(),
+            answered_at: BTreeMap::new(),
+            longest_gap: Duration::ZERO,
         }
     }
 
@@ -180,6 +215,13 @@ impl Records {
         self.late_polls.values().copied().max().unwrap_or_default()
     }
 
+    /// Returns the longest time without an answer from some target, since the previous call.
+    pub(crate) fn take_longest_gap(&mut self) -> Duration {
+        self.catch_up();
+        let open = self.answered_at.values().map(|at| now().saturating_sub(*at)).max();
+        std::mem::take(&mut self.longest_gap).max(open.unwrap_or_default())
+    }
+
     async fn wait_until(&mut self, description: &str, mut is_done: impl FnMut(&Self) -> bool) {
         let deadline = Instant::now() + Duration::from_secs(90);
         loop {
@@ -201,14 +243,19 @@ impl Records {
             };
             let host = host.parse().unwrap();
             let value = value.parse().unwrap();
+            let time = Duration::from_micros(time.parse().unwrap());
+            if kind == "answer" {
+                let previous = self.answered_at.insert(name.to_owned(), time).unwrap_or(time);
+                self.longest_gap = self.longest_gap.max(time.saturating_sub(previous));
+            }
             match kind {
                 "poll" if self.tokens.get(name).is_some_and(|highest| *highest > value) => {
                     *self.late_polls.entry((name.to_owned(), value)).or_default() += 1;
                 }
                 "poll" => drop(self.tokens.insert(name.to_owned(), value)),
                 "answer" if self.answers.get(name).is_none_or(|last| last.token < value) => {
-                    let since = Duration::from_micros(time.parse().unwrap());
-                    self.answers.insert(name.to_owned(), Activation { host, token: value, since });
+                    self.answers
+                        .insert(name.to_owned(), Activation { host, token: value, since: time });
                 }
                 "status" => drop(self.status.insert((name.to_owned(), host), value)),
                 _ => {}
@@ -226,3 +273,5 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 const STEADY_PERIOD: Duration = Duration::from_secs(3);
 /// The file with the records. Each test has a private `/run`.
 const PATH: &str = "/run/records";
+/// The file that makes the nodes overload their runtimes.
+pub(crate) const OVERLOAD: &str = "/run/overload";
