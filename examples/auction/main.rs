@@ -29,13 +29,18 @@ async fn main() -> Result<ShutdownReport, Box<dyn Error>> {
     let mut arguments = std::env::args().skip(1);
     let http_address = arguments.next().ok_or("usage: auction HTTP_ADDRESS [FILE | URL]")?;
     let listener = TcpListener::bind(http_address).await?;
+    let mut builder = Node::builder("Auction").from_env("AUCTION")?;
     let store = match arguments.next() {
-        Some(url) if url.contains("://") => Some(Store::connect(&url).await?),
+        Some(url) if url.contains("://") => {
+            let database = Store::connect(&url).await?;
+            builder = builder.lease(database.leases());
+            Some(database)
+        }
         Some(file) => Some(Store::open(file)?),
         None => None,
     };
 
-    let node = Node::builder("Auction").from_env("AUCTION")?.start().await?;
+    let node = builder.start().await?;
     let mut journal = None;
     if let Some(store) = &store {
         let events = journal.insert(node.journal("auction-events", store)?);
