@@ -38,8 +38,10 @@ pub(crate) struct FormationGuard {
     requests: JoinSet<CheckResult>,
     /// The time at which the last request started.
     last_request: Option<Instant>,
-    /// The cluster for which this node last held the lease, and the start of that request.
-    renewed: Option<(ClusterId, Instant)>,
+    /// The latest request that has found the lease held for this node's cluster.
+    renewed: Option<Renewal>,
+    /// Whether the latest renewal has shown that another cluster has held the lease since then.
+    was_taken: bool,
     /// The cluster for which this node last requested the lease.
     requested_for: Option<ClusterId>,
     /// The period in which the backend has answered every request.
@@ -63,6 +65,13 @@ struct CheckResult {
     conflict: Option<String>,
     /// The result of the lease request. `None` if no lease is configured or no request was made.
     lease_result: Option<Result<Taken, LeaseError>>,
+}
+
+#[derive(Clone, Copy)]
+struct Renewal {
+    cluster: ClusterId,
+    requested_at: Instant,
+    token: u64,
 }
 
 /// The reason for a request to the backend.
@@ -110,11 +119,12 @@ impl FormationGuard {
     }
 
     fn renewed_at(&self, machine: &Membership) -> Option<Instant> {
-        self.renewed.filter(|(id, _)| Some(*id) == machine.cluster()).map(|(_, at)| at)
+        let renewal = self.renewed.filter(|renewal| Some(renewal.cluster) == machine.cluster());
+        renewal.map(|renewal| renewal.requested_at)
     }
 
-    /// Returns the time until which this member may run singletons and entities, or `None` if they
-    /// do not depend on the cluster's lease.
+    /// Returns the time until which this member may let singletons and entities run, or `None` if
+    /// they do not depend on the cluster's lease.
     pub(crate) fn work_limit(&self, machine: &Membership) -> Option<Instant> {
         self.lease.as_ref()?;
         let (since, valid_for) = match self.renewed_at(machine) {
@@ -152,8 +162,11 @@ impl FormationGuard {
     /// node's current cluster, or for the cluster that the node would form.
     pub(crate) fn poll(&mut self, core: &Arc<Core>, machine: &mut Membership) {
         self.expire_command(machine);
-        if machine.has_left_last() {
-            self.release(core);
+        let was_taken = std::mem::take(&mut self.was_taken);
+        let has_lapsed = self.renewed_at(machine).is_some_and(|at| at + STOP_AFTER <= now())
+            && self.work_limit(machine).is_some();
+        if has_lapsed && (was_taken || machine.has_met_other_cluster(now())) {
+            machine.handle_succeeded(now());
         }
         if self.has_lease_problem && !matches!(machine.phase(), Phase::Member | Phase::Exiting) {
             self.record_renewal(core, None);
@@ -195,9 +208,10 @@ impl FormationGuard {
     }
 
     /// Releases the lease of a cluster that has ended, so that the next cluster need not wait.
-    fn release(&mut self, core: &Core) {
-        let Some(((id, _), lease)) = self.renewed.take().zip(self.lease.as_ref()) else { return };
-        let holder = Holder::shared(lease, &self.lease_name, &id.to_string());
+    pub(crate) fn release_if_last(&mut self, core: &Core, machine: &Membership) {
+        let renewal = self.renewed.take_if(|_| machine.has_left_last());
+        let Some((renewal, lease)) = renewal.zip(self.lease.as_ref()) else { return };
+        let holder = Holder::shared(lease, &self.lease_name, &renewal.cluster.to_string());
         let final_write = core.tasks.final_writes.token();
         self.requests.abort_all();
         core.tasks.spawn(async move {
@@ -246,8 +260,8 @@ impl FormationGuard {
         }
         if purpose != Purpose::Test {
             self.record_renewal(core, lease_result.as_ref().filter(|_| purpose == Purpose::Renew));
-            if matches!(lease_result, Some(Ok(Taken::Yours { .. }))) {
-                self.renewed = Some((id, requested_at));
+            if let Some(Ok(taken)) = &lease_result {
+                self.record_holder(id, requested_at, taken);
             }
         }
         self.lease_error = match lease_result {
@@ -259,6 +273,21 @@ impl FormationGuard {
         };
         let may_form = self.conflict.is_none() && self.lease_error.is_none();
         (may_form && purpose == Purpose::Form).then_some(id)
+    }
+
+    /// Records who holds the lease. After a change of the holder, a renewal counts only from the next
+    /// request on, so that [`poll`](Self::poll) still sees the lapse.
+    fn record_holder(&mut self, cluster: ClusterId, requested_at: Instant, taken: &Taken) {
+        let previous = self.renewed.as_mut().filter(|renewal| renewal.cluster == cluster);
+        match (taken, previous) {
+            (Taken::Yours { number }, Some(previous)) if previous.token != *number => {
+                (previous.token, self.was_taken) = (*number, true);
+            }
+            (Taken::Yours { number }, _) => {
+                self.renewed = Some(Renewal { cluster, requested_at, token: *number });
+            }
+            (Taken::Others { .. }, previous) => self.was_taken = previous.is_some(),
+        }
     }
 
     /// Extends or ends the period in which the backend has answered. A long time without a request

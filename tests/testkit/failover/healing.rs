@@ -87,19 +87,31 @@ async fn last_member_to_leave_releases_the_lease_of_the_cluster() {
 
 #[tokio::test(start_paused = true)]
 async fn majority_without_the_backend_yields_to_a_minority_with_the_backend() {
-    let (cluster, connections) = start_with_backend(3).await;
-    cluster.network.isolate(2).unwrap();
-    connections[..2].iter().for_each(|connection| connection.set_away(true));
-    sleep(40 * SECOND).await;
-    // The record of polls shows that the majority has stopped first.
-    assert_eq!(Target::Singleton.try_ask(&cluster.node(2), SECOND).await.unwrap().host, 2);
-    assert_eq!(Target::Singleton.try_ask(&cluster.node(0), SECOND).await, None);
-    connections[..2].iter().for_each(|connection| connection.set_away(false));
-    assert_eq!(Target::Singleton.try_ask(&cluster.node(0), 30 * SECOND).await, None);
-    cluster.network.recover();
-    cluster.wait_until_active(0..3).await;
-    sleep(10 * SECOND).await;
-    cluster.ask_all(0).await;
+    for regains_backend_first in [true, false] {
+        let (cluster, connections) = start_with_backend(3).await;
+        let set_away = |is_away| connections[..2].iter().for_each(|each| each.set_away(is_away));
+        cluster.network.isolate(2).unwrap();
+        set_away(true);
+        sleep(40 * SECOND).await;
+        // The record of polls shows that the majority's instance has stopped first, and for good.
+        let successor = Target::Singleton.try_ask(&cluster.node(2), SECOND).await;
+        assert_eq!(successor.unwrap().host, 2);
+        set_away(!regains_backend_first);
+        assert_eq!(Target::Singleton.try_ask(&cluster.node(0), 30 * SECOND).await, None);
+        cluster.network.recover();
+        cluster.wait_until_active(0..3).await;
+        assert_eq!(Target::Singleton.try_ask(&cluster.node(0), 5 * SECOND).await, successor);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_without_the_backend_keeps_its_work_while_another_member_is_missing() {
+    let (cluster, connections) = start_with_backend(4).await;
+    let before = Target::Singleton.ask(&cluster.node(0)).await;
+    connections[0].set_away(true);
+    cluster.network.crash(3).await.unwrap();
+    sleep(60 * SECOND).await;
+    assert_eq!(Target::Singleton.try_ask(&cluster.node(1), SECOND).await, Some(before));
 }
 
 #[tokio::test(start_paused = true)]

@@ -58,6 +58,23 @@ impl Membership {
         self.downing.gives_way_at().is_some()
     }
 
+    /// Returns whether this member has recently met another cluster.
+    #[must_use]
+    pub fn has_met_other_cluster(&self, now: Instant) -> bool {
+        !self.other_clusters(now).is_empty()
+    }
+
+    /// Downs this member, because its cluster has a successor. Its suspended work is outdated, and
+    /// must never resume.
+    pub fn handle_succeeded(&mut self, now: Instant) {
+        if self.may_decide() {
+            self.down_self(
+                "another cluster has formed while this cluster could not renew its lease",
+            );
+            self.settle(now);
+        }
+    }
+
     /// Returns whether this node has left as the last member that could run any work.
     #[must_use]
     pub fn has_left_last(&self) -> bool {

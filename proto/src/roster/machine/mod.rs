@@ -175,8 +175,8 @@ impl Failover {
         }
     }
 
-    /// Limits this node's lease to `until`, because lost members may form another cluster once the
-    /// cluster's lease in the backend has expired. `None` lifts the limit.
+    /// Limits the leases that this node grants as a relay to `until`, because lost members may form
+    /// another cluster once the cluster's lease in the backend has expired. `None` lifts the limit.
     pub fn handle_cluster_lease(&mut self, until: Option<Instant>) {
         self.cluster_lease_until = until;
     }
@@ -246,7 +246,7 @@ impl Failover {
         if self.is_barred() {
             return Some(self.origin);
         }
-        self.roster.as_ref().map(|_| self.usable_until())
+        self.roster.as_ref().map(|_| self.lease_until)
     }
 
     /// Returns what the roster means for the singletons and entities of this node.

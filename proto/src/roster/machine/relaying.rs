@@ -74,7 +74,7 @@ impl Failover {
         self.round += 1;
         relay.update_contacts(now, roster, &self.members);
         relay.begin_round(now, self.round);
-        let until = relay.lease_until(roster, self.config.is_exclusive);
+        let until = self.relay_lease(&relay, roster);
         let missed = relay.contacts.iter().filter(|(_, contact)| contact.is_missed());
         let missed: Vec<_> =
             missed.map(|(uid, _)| *uid).filter(|uid| roster.seat(*uid).is_some()).collect();
@@ -144,17 +144,22 @@ impl Failover {
         }
     }
 
+    /// Returns the end of the lease that a relay may use and pass on.
+    fn relay_lease(&self, relay: &Relay, roster: &Roster) -> Option<Instant> {
+        let until = relay.lease_until(roster, self.config.is_exclusive)?;
+        Some(self.cluster_lease_until.map_or(until, |limit| limit.min(until)))
+    }
+
     /// Extends this node's lease to the lease that it holds as a relay.
     pub(super) fn use_relay_lease(&mut self, roster: &Roster) {
-        let is_exclusive = self.config.is_exclusive;
-        let until = self.relay.as_ref().and_then(|relay| relay.lease_until(roster, is_exclusive));
+        let until = self.relay.as_ref().and_then(|relay| self.relay_lease(relay, roster));
         until.into_iter().for_each(|until| self.extend_lease(until));
     }
 
     /// Sends a lease to a seat that cannot wait for the next pulse.
     fn grant_if_needed(&mut self, now: Instant, uid: Uid, roster: &Roster) {
+        let until = self.relay.as_ref().and_then(|relay| self.relay_lease(relay, roster));
         let Some(relay) = &mut self.relay else { return };
-        let until = relay.lease_until(roster, self.config.is_exclusive);
         let Some(contact) = relay.contacts.get_mut(&uid) else { return };
         let Some(grant) = grant(contact, until.filter(|until| now < *until), roster) else {
             return;

@@ -54,11 +54,6 @@ impl Failover {
         self.resumed_at = self.resumed_at.filter(|resumed_at| *resumed_at >= until);
     }
 
-    /// Returns the end of this node's lease, within the limit of the cluster's lease.
-    pub(super) fn usable_until(&self) -> Instant {
-        self.cluster_lease_until.map_or(self.lease_until, |until| until.min(self.lease_until))
-    }
-
     /// Sends this node's status to the relays, without waiting for their next pulses.
     pub(super) fn report_status(&mut self, now: Instant) {
         let Some(roster) = self.roster.clone() else { return };
@@ -94,7 +89,7 @@ impl Failover {
     pub(super) fn overdue_at(&self) -> Option<Instant> {
         let lease = self.roster.as_ref()?.terms().lease;
         let after_pause = self.resumed_at.map(|resumed_at| resumed_at + lease);
-        after_pause.max(Some(self.usable_until() + STOP_UNGATED_AFTER))
+        after_pause.max(Some(self.lease_until + STOP_UNGATED_AFTER))
     }
 }
 

@@ -156,7 +156,7 @@ impl FailoverDriver {
         &self.standing
     }
 
-    /// Limits this node's work to the time `until`, or lifts the limit.
+    /// Limits the leases that this node grants to the time `until`, or lifts the limit.
     pub(crate) fn limit_to_cluster_lease(&mut self, until: Option<Instant>) {
         self.cluster_lease_until = until;
         self.machine.handle_cluster_lease(until);

@@ -131,9 +131,11 @@ impl Gossiper {
         let detection_time = self.machine.detection_time();
         tracing::info!(local = %self.machine.own(), ?phase, ?detection_time, "membership started");
         loop {
+            // The guard goes first, so that a succeeded cluster sends no promise to merge.
+            self.formation_guard.poll(&core, &mut self.machine);
             self.flush_output();
             self.tie_breaker.poll(&core, &mut self.machine);
-            self.formation_guard.poll(&core, &mut self.machine);
+            self.formation_guard.release_if_last(&core, &self.machine);
             self.failover.limit_to_cluster_lease(self.formation_guard.work_limit(&self.machine));
             self.dial_back.poll(&core, &self.machine);
             let deadline = self.next_deadline();
