@@ -27,11 +27,15 @@ struct LeasedCluster {
 
 impl LeasedCluster {
     async fn start(size: usize, seed: u64) -> Self {
+        Self::start_with(size, seed, |builder| builder).await
+    }
+
+    async fn start_with(size: usize, seed: u64, configure: fn(NodeBuilder) -> NodeBuilder) -> Self {
         let leases = Leases::new();
         let connections: Vec<_> = (0..size).map(|_| leases.another_way()).collect();
         let node_connections = connections.clone();
         let each = move |node: usize, builder: NodeBuilder| {
-            builder.preset(Preset::Lan).lease(node_connections[node].clone())
+            configure(builder.preset(Preset::Lan).lease(node_connections[node].clone()))
         };
         let network = Network::builder(size).seed(seed).seeds([0]).each(each).start();
         let network = network.await.unwrap();
@@ -223,9 +227,8 @@ async fn problems(cluster: &LeasedCluster, node: usize) -> Vec<Diagnostic> {
     explained(&cluster.network.node(node).unwrap()).await
 }
 
-#[tokio::test(start_paused = true)]
-async fn any_member_renews_the_cluster_lease_and_reports_failure() {
-    let cluster = LeasedCluster::start(4, 1).await;
+/// Lets node 0 form a second cluster, while the other three cannot renew the lease of the first.
+async fn form_second_cluster(cluster: &LeasedCluster) {
     let long = Duration::from_secs(60);
     cluster.network.isolate(0).unwrap();
     let first = cluster.network.restart(0).await.unwrap();
@@ -234,7 +237,7 @@ async fn any_member_renews_the_cluster_lease_and_reports_failure() {
     sleep(long).await;
     assert_eq!(first.cluster().members(), []);
     for node in 1..4 {
-        let all = problems(&cluster, node).await;
+        let all = problems(cluster, node).await;
         assert_eq!(has(&all, Code::ClusterLeaseUnavailable), node < 3, "{all:#?}");
     }
     // A cluster in which no member reaches the backend is indistinguishable from a cluster that has
@@ -243,11 +246,31 @@ async fn any_member_renews_the_cluster_lease_and_reports_failure() {
     sleep(long).await;
     cluster.connections.iter().for_each(|connection| connection.set_away(false));
     sleep(long).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn cluster_ends_when_it_finds_its_lease_taken() {
+    let cluster = LeasedCluster::start(4, 1).await;
+    form_second_cluster(&cluster).await;
+    for node in 1..4 {
+        assert!(cluster.was_downed(node));
+        let all = problems(&cluster, node).await;
+        assert_eq!(all[0].cause, Some(Code::ClusterFormationBlocked), "{all:#?}");
+    }
+    cluster.network.recover();
+    cluster.network.members().all_up(4).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn any_member_renews_the_cluster_lease_and_reports_failure() {
+    let without_roster = |node: NodeBuilder| node.setting("failover.enabled", "false").unwrap();
+    let cluster = LeasedCluster::start_with(4, 1, without_roster).await;
+    form_second_cluster(&cluster).await;
     let all = problems(&cluster, 1).await;
     assert!(has(&all, Code::ClusterLeaseConflict), "{all:#?}");
     assert!(!has(&all, Code::ClusterLeaseUnavailable), "{all:#?}");
     cluster.network.recover();
-    sleep(long).await;
+    sleep(Duration::from_secs(60)).await;
     assert_eq!(problems(&cluster, 1).await, []);
 }
 

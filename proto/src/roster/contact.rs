@@ -25,6 +25,8 @@ pub(super) struct Contact {
     pub(super) status: Option<Echo>,
     /// The member's latest clock reading, and the time at which the reading arrived.
     pub(super) reading: Option<(u64, Instant)>,
+    /// The time at which the latest pulse that the member has answered was sent.
+    pub(super) answered_pulse_at: Option<Instant>,
     /// The number of pulses since the member last answered.
     unanswered: u32,
     /// The time since the member last answered.
@@ -46,6 +48,7 @@ impl Contact {
             node,
             status: None,
             reading: None,
+            answered_pulse_at: None,
             unanswered: 0,
             silent_for: Duration::ZERO,
             is_awaited: false,
@@ -63,7 +66,8 @@ impl Contact {
         self.absent_for = self.absent_for.saturating_add(period);
     }
 
-    pub(super) fn record_answer(&mut self) {
+    pub(super) fn record_answer(&mut self, sent_at: Option<Instant>) {
+        self.answered_pulse_at = self.answered_pulse_at.max(sent_at);
         self.unanswered = 0;
         self.silent_for = Duration::ZERO;
         self.is_awaited = false;

@@ -48,6 +48,16 @@ pub struct Member {
     pub is_leaving: bool,
 }
 
+/// What this node knows about its cluster's lease in the backend. Once that lease has expired, a
+/// node that has lost touch with the cluster may form another cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ClusterLease {
+    /// The time until which this node relies on the lease.
+    pub until: Instant,
+    /// Whether the cluster misses a member, and so cannot run without the lease.
+    pub is_needed: bool,
+}
+
 /// An action for the driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {

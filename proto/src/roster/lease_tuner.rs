@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
+use super::interface::Config;
 use super::pdu::Echo;
-use super::value::{MAX_LEASE_GROWTH, Roster};
+use super::value::{MAX_LEASE_GROWTH, Roster, SUCCESSION_DELAY};
 use crate::address::Uid;
 
 /// Chooses the duration of the lease from the round trips between a relay and the seats.
@@ -43,6 +44,11 @@ impl LeaseTuner {
         self.rounds.push_back((number, now));
     }
 
+    /// Returns the time at which a recent round was sent.
+    pub(super) fn sent_at(&self, round: u64) -> Option<Instant> {
+        self.rounds.iter().rev().find(|(number, _)| *number == round).map(|(_, sent_at)| *sent_at)
+    }
+
     /// Records a seat's answer to a pulse. Returns whether the lease must grow.
     pub(super) fn record_answer(
         &mut self,
@@ -51,11 +57,9 @@ impl LeaseTuner {
         echo: &Echo,
         roster: &Roster,
     ) -> bool {
-        let round = self.rounds.iter().rev().find(|(number, _)| Some(*number) == echo.round);
-        let Some((_, sent_at)) = round.filter(|_| roster.seat(from).is_some()) else {
-            return false;
-        };
-        let round_trip = now.saturating_duration_since(*sent_at);
+        let sent_at = echo.round.and_then(|round| self.sent_at(round));
+        let Some(sent_at) = sent_at.filter(|_| roster.seat(from).is_some()) else { return false };
+        let round_trip = now.saturating_duration_since(sent_at);
         let lease = roster.terms().lease;
         if round_trip * ROUND_TRIPS_PER_LEASE > lease / 2 {
             (self.fast_since, self.fast_round_trip) = (now, Duration::ZERO);
@@ -82,15 +86,20 @@ impl LeaseTuner {
         }
     }
 
-    /// Returns the lease that should follow `current`. `shortest` is the configured lease.
-    pub(super) fn next(&self, now: Instant, current: Duration, shortest: Duration) -> Duration {
+    /// Returns the lease that should follow `current`.
+    pub(super) fn next(&self, now: Instant, current: Duration, config: &Config) -> Duration {
         let next = if now > self.fast_since + FAST_PERIOD {
             self.fast_round_trip * ROUND_TRIPS_PER_LEASE
         } else {
-            let longest = (shortest * MAX_LEASE_GROWTH).max(LONGEST_GROWN_LEASE);
+            // With a lease backend, no grant outlasts the time in which a successor could form.
+            let longest = if config.has_tie_lease {
+                SUCCESSION_DELAY
+            } else {
+                (config.lease * MAX_LEASE_GROWTH).max(LONGEST_GROWN_LEASE)
+            };
             (self.slow_round_trip * ROUND_TRIPS_PER_LEASE).min(longest).max(current)
         };
-        next.max(shortest)
+        next.max(config.lease)
     }
 }
 
@@ -101,6 +110,6 @@ const ROUND_TRIPS_PER_LEASE: u32 = 5;
 /// trips are found unreachable.
 const LONGEST_GROWN_LEASE: Duration = Duration::from_secs(30);
 /// The time with only fast answers after which the lease shrinks.
-const FAST_PERIOD: Duration = Duration::from_secs(60);
+const FAST_PERIOD: Duration = Duration::from_secs(30);
 /// The number of rounds whose answers can be timed, which covers about 14 leases.
 const MAX_ROUNDS: usize = 64;

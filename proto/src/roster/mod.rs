@@ -48,7 +48,7 @@ mod relay;
 mod value;
 
 pub use self::interface::{
-    Config, End, Member, Members, Output, ProbeResult, Refused, Standing, TieRequest,
+    ClusterLease, Config, End, Member, Members, Output, ProbeResult, Refused, Standing, TieRequest,
 };
 pub use self::machine::{ANCHOR_TTL, Failover};
 pub use self::value::{Cause, Change, Mode, Roster, Seat, Terms};

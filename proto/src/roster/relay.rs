@@ -7,7 +7,7 @@ use super::contact::Contact;
 use super::interface::Members;
 use super::lease_tuner::LeaseTuner;
 use super::pdu::Grant;
-use super::value::Roster;
+use super::value::{Roster, Seat};
 use crate::address::Uid;
 
 /// A seat that obtains leases from a quorum, and passes them on.
@@ -121,13 +121,22 @@ impl Relay {
         Some(self.confirmed_until?.min(anchor.until))
     }
 
+    /// Returns the latest time since which every seat has answered a pulse.
+    pub(super) fn all_answered_at(&self, roster: &Roster) -> Option<Instant> {
+        let answered_at = |seat: &Seat| self.contacts.get(&seat.node.uid())?.answered_pulse_at;
+        roster.seats().iter().map(answered_at).min().flatten()
+    }
+
     /// Forgets all times, because the clock has stood still for an unknown duration.
     pub(super) fn forget_leases(&mut self, now: Instant) {
         self.rounds.clear();
         (self.confirmed_at, self.confirmed_until) = (None, None);
         self.anchor = None;
         self.renew_anchor_at = now;
-        self.contacts.values_mut().for_each(|contact| contact.reading = None);
+        self.tuner = LeaseTuner::new(now);
+        for contact in self.contacts.values_mut() {
+            (contact.reading, contact.answered_pulse_at) = (None, None);
+        }
     }
 
     /// Returns the voters that are answering pulses.

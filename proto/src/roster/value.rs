@@ -239,3 +239,5 @@ impl fmt::Display for Cause {
 
 /// The factor by which a long configured lease can grow on a slow network.
 pub(super) const MAX_LEASE_GROWTH: u32 = 8;
+/// Less than the time that a member needs, after its last answer, to form another cluster.
+pub(super) const SUCCESSION_DELAY: Duration = Duration::from_secs(10);

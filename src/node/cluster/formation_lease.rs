@@ -26,6 +26,7 @@ use crate::membership::machine::{Membership, Phase};
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::observers::log_warning;
+use crate::roster::ClusterLease;
 
 /// The lease requests and address checks that a node performs before forming a cluster, and while
 /// it is a member.
@@ -94,7 +95,7 @@ impl FormationGuard {
     pub(crate) fn poll_timeout(&self, machine: &Membership) -> Option<Instant> {
         let interval = match machine.phase() {
             _ if !self.requests.is_empty() => return None,
-            Phase::Member | Phase::Exiting if self.work_limit(machine).is_some() => {
+            Phase::Member | Phase::Exiting if self.needs_lease(machine) => {
                 self.renewal_interval(machine, RENEW_INTERVAL)
             }
             Phase::Member if self.lease.is_some() => {
@@ -123,15 +124,18 @@ impl FormationGuard {
         renewal.map(|renewal| renewal.requested_at)
     }
 
-    /// Returns the time until which this member may let singletons and entities run, or `None` if
-    /// they do not depend on the cluster's lease.
-    pub(crate) fn work_limit(&self, machine: &Membership) -> Option<Instant> {
+    /// Returns the state of the cluster's lease, if this node is or was a member and has a backend.
+    pub(crate) fn cluster_lease(&self, machine: &Membership) -> Option<ClusterLease> {
         self.lease.as_ref()?;
         let (since, valid_for) = match self.renewed_at(machine) {
             Some(renewed_at) => (renewed_at, STOP_AFTER),
             None => (machine.joined_at()?, Duration::ZERO),
         };
-        machine.may_be_succeeded(since).then(|| since + valid_for)
+        Some(ClusterLease { until: since + valid_for, is_needed: machine.may_be_succeeded(since) })
+    }
+
+    fn needs_lease(&self, machine: &Membership) -> bool {
+        self.cluster_lease(machine).is_some_and(|lease| lease.is_needed)
     }
 
     /// Returns what this node's next request is for.
@@ -164,7 +168,7 @@ impl FormationGuard {
         self.expire_command(machine);
         let was_taken = std::mem::take(&mut self.was_taken);
         let has_lapsed = self.renewed_at(machine).is_some_and(|at| at + STOP_AFTER <= now())
-            && self.work_limit(machine).is_some();
+            && self.needs_lease(machine);
         if has_lapsed && (was_taken || machine.has_met_other_cluster(now())) {
             machine.handle_succeeded(now());
         }

@@ -86,6 +86,15 @@ async fn last_member_to_leave_releases_the_lease_of_the_cluster() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn members_that_leave_together_release_the_lease_of_the_cluster() {
+    let (cluster, connections) = start_with_backend(3).await;
+    let [first, second, third] = [0, 1, 2].map(|node| cluster.node(node));
+    let deadline = 30 * SECOND;
+    tokio::join!(first.shutdown(deadline), second.shutdown(deadline), third.shutdown(deadline));
+    assert_eq!(connections[0].holder("cluster/Test"), None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn majority_without_the_backend_yields_to_a_minority_with_the_backend() {
     for regains_backend_first in [true, false] {
         let (cluster, connections) = start_with_backend(3).await;

@@ -38,7 +38,8 @@ impl Membership {
     #[must_use]
     pub fn may_be_succeeded(&self, renewed_at: Instant) -> bool {
         let is_recent = |lost_at: &Instant| renewed_at < *lost_at + LOSS_MEMORY;
-        self.is_member()
+        // A member that has just been downed still relays, until its next incarnation begins.
+        self.cluster.is_some()
             && self.profile.supports_succession()
             && (!self.reported.unreachable.is_empty()
                 || self.gossip.members().any(|member| member.status() == MemberStatus::Down)

@@ -169,6 +169,12 @@ impl Membership {
                 return;
             }
             MembershipPdu::Join { .. } => return self.send_nack(from),
+            MembershipPdu::Gossip(envelope)
+                if self.gossip.contains(from) && envelope.gossip.confirms_exit(from) =>
+            {
+                // Members that leave together finish together, and one must release the lease.
+                self.finished_members.insert(from.clone());
+            }
             MembershipPdu::Heartbeat(_) | MembershipPdu::Status(_) | MembershipPdu::Gossip(_) => {}
             MembershipPdu::InitJoinAck { .. }
             | MembershipPdu::InitJoinNack { .. }

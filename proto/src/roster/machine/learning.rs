@@ -135,6 +135,11 @@ impl Failover {
         if step.is_none_or(|(previous, change)| may_orphan_work(previous, change)) {
             self.holds.extend(now, terms);
         }
+        let is_gone = |seat: &Seat| !roster.contains(&seat.node);
+        if previous.iter().flat_map(|previous| previous.seats()).any(is_gone) {
+            // The driver's next update tells whether the member is missed, or has left.
+            self.cluster_lease.iter_mut().for_each(|lease| lease.is_needed = true);
+        }
         if let Some((previous, change)) = step {
             self.report_evictions(previous, change);
         }

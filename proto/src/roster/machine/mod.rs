@@ -23,7 +23,7 @@ pub use self::relaying::ANCHOR_TTL;
 use self::seat::HeardRelay;
 use self::voting::Vote;
 use super::holds::Holds;
-use super::interface::{Config, End, Members, Output, Refused, Standing};
+use super::interface::{ClusterLease, Config, End, Members, Output, Refused, Standing};
 use super::pdu::{Body, Pdu};
 use super::relay::Relay;
 use super::value::{Change, Mode, Roster};
@@ -62,8 +62,8 @@ pub struct Failover {
     readings_valid_from: Instant,
     /// The time at which this node first resumed from a pause since its lease expired.
     resumed_at: Option<Instant>,
-    /// The time until which the cluster may rely on its lease in the backend, if it needs to.
-    cluster_lease_until: Option<Instant>,
+    /// The cluster's lease, if the cluster has a lease backend.
+    cluster_lease: Option<ClusterLease>,
     /// The holds that the next epoch must carry.
     carried_holds: Holds,
     /// The holds for which work without an owner waits.
@@ -114,7 +114,7 @@ impl Failover {
             lease_until: now,
             readings_valid_from: now,
             resumed_at: None,
-            cluster_lease_until: None,
+            cluster_lease: None,
             carried_holds: Holds::default(),
             holds: Holds::default(),
             heard_relays: BTreeMap::new(),
@@ -175,10 +175,9 @@ impl Failover {
         }
     }
 
-    /// Limits the leases that this node grants as a relay to `until`, because lost members may form
-    /// another cluster once the cluster's lease in the backend has expired. `None` lifts the limit.
-    pub fn handle_cluster_lease(&mut self, until: Option<Instant>) {
-        self.cluster_lease_until = until;
+    /// Updates the cluster's lease, which limits the leases that this node grants as a relay.
+    pub fn handle_cluster_lease(&mut self, lease: Option<ClusterLease>) {
+        self.cluster_lease = lease;
     }
 
     /// Gives up this node's seat. All work of the node must have ended, because no hold follows.

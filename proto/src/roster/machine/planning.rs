@@ -30,7 +30,7 @@ impl Failover {
         let anchor = current.anchor.or(relay.anchor.map(|anchor| anchor.token));
         let mut terms = Terms {
             mode: self.plan_mode(roster, relay, &removed, &seated),
-            lease: relay.tuner.next(now, current.lease, self.config.lease),
+            lease: relay.tuner.next(now, current.lease, &self.config),
             hold,
             long_hold,
             anchor,

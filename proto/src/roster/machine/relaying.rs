@@ -8,7 +8,7 @@ use crate::address::Uid;
 use crate::roster::interface::{Output, ProbeResult};
 use crate::roster::pdu::{Body, Echo, Pulse};
 use crate::roster::relay::{Anchor, Relay, grant};
-use crate::roster::value::{Mode, Roster};
+use crate::roster::value::{Mode, Roster, SUCCESSION_DELAY};
 
 impl Failover {
     /// Records the result of an [`Output::Probe`].
@@ -110,7 +110,7 @@ impl Failover {
             contact.reading = Some((echo.clock, now));
             // Only an answer shows that the link works in both directions.
             if echo.round.is_some() {
-                contact.record_answer();
+                contact.record_answer(echo.round.and_then(|round| relay.tuner.sent_at(round)));
             }
         }
     }
@@ -145,9 +145,17 @@ impl Failover {
     }
 
     /// Returns the end of the lease that a relay may use and pass on.
+    ///
+    /// With a lease backend, either the cluster's lease or recent answers from all seats must rule
+    /// out another cluster. A quorum alone does not, because it may just have resumed from a pause.
     fn relay_lease(&self, relay: &Relay, roster: &Roster) -> Option<Instant> {
         let until = relay.lease_until(roster, self.config.is_exclusive)?;
-        Some(self.cluster_lease_until.map_or(until, |limit| limit.min(until)))
+        let Some(cluster_lease) = self.cluster_lease else { return Some(until) };
+        let window = SUCCESSION_DELAY.max(self.config.lease);
+        let is_covered = cluster_lease.is_needed || until <= cluster_lease.until;
+        let complete_at = if is_covered { None } else { relay.all_answered_at(roster) };
+        let limit = complete_at.map(|at| at + window).max(Some(cluster_lease.until));
+        limit.min(Some(until))
     }
 
     /// Extends this node's lease to the lease that it holds as a relay.

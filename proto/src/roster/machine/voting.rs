@@ -94,7 +94,9 @@ impl Failover {
     /// need. On the scale of a lease that is too short, proposals would keep interrupting each other.
     fn pace(&self, now: Instant, roster: &Roster) -> Duration {
         let lease = roster.terms().lease;
-        self.relay.as_ref().map_or(lease, |relay| relay.tuner.next(now, lease, lease))
+        self.relay
+            .as_ref()
+            .map_or(lease, |relay| relay.tuner.next(now, lease, &self.config).max(lease))
     }
 
     /// Returns a function that tests whether a set of voters can decide the next epoch.

@@ -4,9 +4,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::world::{CONFIG, World, address};
-use crate::roster::Config;
 use crate::roster::ProbeResult::{self, Refused, Unreachable};
 use crate::roster::pdu::Body;
+use crate::roster::{ClusterLease, Config};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -77,7 +77,9 @@ fn another_relay_finishes_the_epoch_of_a_crashed_proposer() {
         let mut world = World::new(1, 5, CONFIG, 0.01);
         world.crashes_after = Some(step);
         world.crash(0, Refused);
-        assert!(time_to_replace(&mut world, 0..2) < 2 * SECOND);
+        // The second crash can follow the first eviction, and its relay's successor starts afresh.
+        let time = time_to_replace(&mut world, 0..2);
+        assert!(time < SECOND * 5 / 2, "{time:?}");
     }
 }
 
@@ -141,6 +143,27 @@ fn tokens_start_at_the_limit_that_a_newcomer_brings() {
     world.nodes[3].machine.handle_token(now, 5_000);
     world.run(SECOND);
     assert_eq!(world.latest_roster().terms().token_floor, 5_000);
+}
+
+#[test]
+fn paused_majority_gets_no_lease_after_the_lease_of_its_cluster_has_expired() {
+    for dial_result in [Refused, Unreachable] {
+        let mut world = World::new(1, 3, Config { has_tie_lease: true, ..CONFIG }, 0.0);
+        for node in 0..3 {
+            let lease = ClusterLease { until: world.clock(node), is_needed: false };
+            world.nodes[node].machine.handle_cluster_lease(Some(lease));
+        }
+        world.run(30 * SECOND);
+        assert!((0..3).all(|node| world.has_lease(node)), "a complete cluster needs no backend");
+        (0..2).for_each(|node| world.nodes[node].paused_until = world.now + 20 * SECOND);
+        world.run(15 * SECOND);
+        // The third node gives up its seat, to form the next cluster.
+        world.crash(2, dial_result);
+        for _ in 0..1_500 {
+            world.run(SECOND / 100);
+            assert!(!world.has_lease(0) && !world.has_lease(1), "{:?}", world.now);
+        }
+    }
 }
 
 #[test]

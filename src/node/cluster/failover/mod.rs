@@ -27,7 +27,7 @@ use crate::node::clock::{now, sleep_until};
 use crate::node::core::Core;
 use crate::node::observers::{Counters, log_error};
 use crate::roster::pdu::Pdu;
-use crate::roster::{Cause, Config, End, Failover, Mode, Output, Seat, Standing};
+use crate::roster::{Cause, ClusterLease, Config, End, Failover, Mode, Output, Seat, Standing};
 
 /// Drives the failover state machine of the node's current incarnation.
 pub(crate) struct FailoverDriver {
@@ -56,8 +56,7 @@ pub(crate) struct FailoverDriver {
     lease_needed_since: Instant,
     /// The reason for the lack of a lease that is currently reported.
     reported_lapse: Option<&'static str>,
-    /// The time until which the cluster's lease in the backend allows work, if the lease is needed.
-    cluster_lease_until: Option<Instant>,
+    cluster_lease: Option<ClusterLease>,
     buffer: Vec<u8>,
 }
 
@@ -88,7 +87,7 @@ impl FailoverDriver {
             counted_until: now(),
             lease_needed_since: now(),
             reported_lapse: None,
-            cluster_lease_until: None,
+            cluster_lease: None,
             buffer: Vec::new(),
         }
     }
@@ -156,10 +155,10 @@ impl FailoverDriver {
         &self.standing
     }
 
-    /// Limits the leases that this node grants to the time `until`, or lifts the limit.
-    pub(crate) fn limit_to_cluster_lease(&mut self, until: Option<Instant>) {
-        self.cluster_lease_until = until;
-        self.machine.handle_cluster_lease(until);
+    /// Updates the cluster's lease in the backend, which limits the leases that this node grants.
+    pub(crate) fn set_cluster_lease(&mut self, lease: Option<ClusterLease>) {
+        self.cluster_lease = lease;
+        self.machine.handle_cluster_lease(lease);
     }
 
     /// Gives up this node's seat, after the node has finished its work.
@@ -316,13 +315,14 @@ impl FailoverDriver {
         let lapse = now.saturating_duration_since(until.max(counted_until));
         let micros = u64::try_from(lapse.as_micros()).unwrap_or(u64::MAX);
         Counters::add(&self.core.observers.counters.suspended_micros, micros);
-        let reason = if self.cluster_lease_until.is_some_and(|until| until <= now) {
-            NO_CLUSTER_LEASE
-        } else if self.config.is_exclusive {
-            NO_EXCLUSIVE_LEASE
-        } else {
-            NO_LEASE
-        };
+        let reason =
+            if self.cluster_lease.is_some_and(|lease| lease.is_needed && lease.until <= now) {
+                NO_CLUSTER_LEASE
+            } else if self.config.is_exclusive {
+                NO_EXCLUSIVE_LEASE
+            } else {
+                NO_LEASE
+            };
         // The time since the previous step may have been a pause of this process.
         self.report_lapse((counted_until > until + self.config.lease).then_some(reason));
     }

@@ -136,7 +136,7 @@ impl Gossiper {
             self.flush_output();
             self.tie_breaker.poll(&core, &mut self.machine);
             self.formation_guard.release_if_last(&core, &self.machine);
-            self.failover.limit_to_cluster_lease(self.formation_guard.work_limit(&self.machine));
+            self.failover.set_cluster_lease(self.formation_guard.cluster_lease(&self.machine));
             self.dial_back.poll(&core, &self.machine);
             let deadline = self.next_deadline();
             // The select is biased. Shutdown comes first, and then failover, because leases are
