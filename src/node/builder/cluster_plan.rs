@@ -162,8 +162,8 @@ impl ClusterPlan {
         Ok(Prepared { cluster, sink, tasks, members_file: known.members_file })
     }
 
-    /// Removes the seeds from the plan of a client, which does not join through them. Returns `None`
-    /// if the client has no source of seeds.
+    /// Removes the seeds from the plan of a client, which does not join through them. Returns
+    /// `None` if the client has no source of seeds.
     pub(crate) fn take_client_seeds(
         &mut self,
         rules: &SeedRules,

@@ -279,8 +279,8 @@ impl FormationGuard {
         (may_form && purpose == Purpose::Form).then_some(id)
     }
 
-    /// Records who holds the lease. After a change of the holder, a renewal counts only from the next
-    /// request on, so that [`poll`](Self::poll) still sees the lapse.
+    /// Records who holds the lease. After a change of the holder, a renewal counts only from the
+    /// next request on, so that [`poll`](Self::poll) still sees the lapse.
     fn record_holder(&mut self, cluster: ClusterId, requested_at: Instant, taken: &Taken) {
         let previous = self.renewed.as_mut().filter(|renewal| renewal.cluster == cluster);
         match (taken, previous) {

@@ -129,8 +129,8 @@ impl From<HelloError> for LinkError {
     }
 }
 
-/// What a liveness probe sends: the start of a frame, for whose end every version keeps waiting. The
-/// bytes are enough for a proxy to rule out HTTP.
+/// What a liveness probe sends: the start of a frame, for whose end every version keeps waiting.
+/// The bytes are enough for a proxy to rule out HTTP.
 pub(super) const PROBE_BYTES: &[u8] = b"\0\0\0\x40tellwire liveness probe\r\n";
 /// The error message for a dialler whose frames are not part of a handshake.
 const UNKNOWN_PROTOCOL: &str = "the peer does not speak the tellwire protocol";

@@ -23,8 +23,8 @@ pub(super) fn report(core: &Core, kind: &str, code: Code, message: &str, detail:
     core.diagnostics().report(problem.on_node(core.address()).with_detail(detail));
 }
 
-/// Reports each kind on each connected host whose latest ask from this node has timed out. The cause,
-/// such as a slow store or a long backlog, may be known only to that host.
+/// Reports each kind on each connected host whose latest ask from this node has timed out. The
+/// cause, such as a slow store or a long backlog, may be known only to that host.
 pub(super) fn unresponsive_hosts(core: &Core) -> Vec<Diagnostic> {
     let mut problems = Vec::new();
     for peer in core.peers.linked().iter().chain([core.peers.local()]) {

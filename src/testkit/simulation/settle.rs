@@ -94,7 +94,8 @@ impl State {
             && nodes.iter().all(|node| sees_all(node) && is_ready(node))
     }
 
-    /// Returns the likely reasons why a run is stuck, including what `explain` reports on each host.
+    /// Returns the likely reasons why a run is stuck, including what `explain` reports on each
+    /// host.
     pub(super) async fn problems(&self) -> Vec<String> {
         let client = self.deployment.lock().client.clone();
         let unhosted = client.iter().flat_map(used_kinds).filter(|kind| !self.is_hosted(kind));

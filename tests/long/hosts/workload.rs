@@ -269,7 +269,8 @@ pub(crate) const OBSERVER: usize = 5;
 /// The number of entities. With five hosts, each has some of them.
 const ENTITIES: usize = 24;
 const ASK_INTERVAL: Duration = Duration::from_millis(100);
-const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longer than an ask takes under overload, where each of its steps waits for a worker.
+const ASK_TIMEOUT: Duration = Duration::from_secs(30);
 const STEADY_PERIOD: Duration = Duration::from_secs(3);
 /// The file with the records. Each test has a private `/run`.
 const PATH: &str = "/run/records";

@@ -109,7 +109,8 @@ impl Admin {
         self.try_send(method, path, content_type, &body).await
     }
 
-    /// Makes the admission controllers refuse pods that are not `restricted`, or request no resources.
+    /// Makes the admission controllers refuse pods that are not `restricted`, or request no
+    /// resources.
     async fn restrict_namespace(&self) {
         let labels = json!({ "pod-security.kubernetes.io/enforce": "restricted" });
         self.send("PATCH", NAMESPACE, &json!({ "metadata": { "labels": labels } })).await;

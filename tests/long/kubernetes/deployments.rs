@@ -27,7 +27,8 @@ async fn five_pods_that_start_at_once_form_one_cluster() {
         let first = name_of(&until("five pods", list, |pods| pods.len() == 5).await[0]).to_owned();
         let started = Instant::now();
         if round % 5 == 0 {
-            // The others form a cluster before they learn of the first pod, which cannot reach them.
+            // The others form a cluster before they learn of the first pod, which cannot reach
+            // them.
             shop.kubelet.withheld = Some(first.clone());
             shop.kubelet.sync().await;
             shop.cut_off(&first);

@@ -1,5 +1,5 @@
-//! A stand-in for the scheduler and the kubelet. It runs each pod as a process on its own host, with
-//! the environment and the readiness probe of the pod's spec, and sends SIGTERM on deletion.
+//! A stand-in for the scheduler and the kubelet. It runs each pod as a process on its own host,
+//! with the environment and the readiness probe of the pod's spec, and sends SIGTERM on deletion.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -20,8 +20,8 @@ pub(super) struct Vacancies {
 }
 
 impl Vacancies {
-    /// Records that exactly these shards have no owner, and removes and returns those whose hold has
-    /// ended. `hold_until` is the end of the current hold.
+    /// Records that exactly these shards have no owner, and removes and returns those whose hold
+    /// has ended. `hold_until` is the end of the current hold.
     pub(super) fn take_due(
         &mut self,
         now: Instant,

@@ -19,7 +19,8 @@ use crate::membership::profile::Profile;
 /// What a node knows about possible successors of its cluster, and about its right to be one.
 #[derive(Debug, Default)]
 pub(super) struct Succession {
-    /// The addresses of the members that were lost and have not returned, with the time of the loss.
+    /// The addresses of the members that were lost and have not returned, with the time of the
+    /// loss.
     losses: LiteMap<Address, Instant>,
     /// Whether a member of the former cluster would keep running without the cluster's lease.
     is_forbidden: bool,
@@ -103,8 +104,8 @@ impl Membership {
         }
     }
 
-    /// Returns whether this node may rely on the lease alone. A data centre keeps running when it is
-    /// cut off, so no cluster with several of them is succeeded.
+    /// Returns whether this node may rely on the lease alone. A data centre keeps running when it
+    /// is cut off, so no cluster with several of them is succeeded.
     fn may_succeed(&self) -> bool {
         let has_one_centre = match self.joiner.former_cluster() {
             Some(_) => self.former_centres.is_empty(),
@@ -160,6 +161,6 @@ impl Succession {
     }
 }
 
-/// For how long a lost member counts as a possible successor. An address that never returns, such as
-/// that of a replaced pod, would otherwise make the cluster depend on the backend for good.
+/// For how long a lost member counts as a possible successor. An address that never returns, such
+/// as that of a replaced pod, would otherwise make the cluster depend on the backend for good.
 const LOSS_MEMORY: Duration = Duration::from_secs(60 * 60);

@@ -91,7 +91,8 @@ impl Failover {
     }
 
     /// Returns the duration that scales the waits of a vote: the lease that the current round trips
-    /// need. On the scale of a lease that is too short, proposals would keep interrupting each other.
+    /// need. On the scale of a lease that is too short, proposals would keep interrupting each
+    /// other.
     fn pace(&self, now: Instant, roster: &Roster) -> Duration {
         let lease = roster.terms().lease;
         self.relay
@@ -135,7 +136,8 @@ impl Failover {
 
     fn propose(&mut self, now: Instant, roster: &Roster, change: Change) {
         // Only the oldest seat uses the ballot 0, once, and so saves a round trip. A removal still
-        // asks for promises, or a relay that is being cut off would leave an accepted eviction behind.
+        // asks for promises, or a relay that is being cut off would leave an accepted eviction
+        // behind.
         let is_first = (self.vote.attempts, self.vote.highest) == (0, 0)
             && roster.rank(self.own.uid()) == Some(0)
             && change.removed.is_empty();

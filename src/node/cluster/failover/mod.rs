@@ -302,8 +302,8 @@ impl FailoverDriver {
         }
     }
 
-    /// Counts the time without a lease, and reports a lack that lasts for longer than the configured
-    /// lease.
+    /// Counts the time without a lease, and reports a lack that lasts for longer than the
+    /// configured lease.
     fn count_lapse(&mut self) {
         let now = now();
         let counted_until = std::mem::replace(&mut self.counted_until, now);
