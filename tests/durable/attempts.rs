@@ -14,9 +14,10 @@ use tokio::time::sleep;
 
 use crate::deployments::{Deployment, simulated_cluster};
 use crate::fixtures::{Backend, WAIT, eventually, problem, single_node};
+use crate::log::Log;
 use crate::recorder::{HOUR, Options, Signal, When, committed, remind, stage};
 use crate::script::Step::{Error, Note, Panic, Push};
-use crate::script::{KEY, Rig, SECOND, Scripted, Step, Trace, script};
+use crate::script::{ERROR, KEY, Rig, SECOND, Scripted, Step, Trace, script};
 
 type Attempts = Arc<Mutex<Vec<(u32, u128)>>>;
 
@@ -141,6 +142,17 @@ async fn unreadable_state_is_reported_with_its_key() {
     rig.ask(&[]).await.unwrap_err();
     let detail = problem(&rig.node, Code::EntityStateFailed).await.unwrap().detail.unwrap();
     assert!(detail.starts_with("`subject`: "), "{detail}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn error_of_a_handler_is_logged_with_its_key() {
+    let (_network, [rig]) = Rig::cluster().await;
+    rig.typed().start().unwrap();
+    let log = Log::start();
+    rig.node.entity("scripted", KEY).send(&script(&[Error])).await.unwrap();
+    sleep(SECOND).await;
+    let text = log.text();
+    assert!(text.lines().any(|line| line.contains(ERROR) && line.contains(KEY)), "{text}");
 }
 
 #[tokio::test(start_paused = true)]

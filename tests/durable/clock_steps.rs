@@ -99,6 +99,23 @@ async fn timer_at_a_time_follows_the_wall_clock_and_a_delay_does_not() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn cron_timer_is_not_late_after_a_suspend() {
+    const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+    for is_entity in [false, true] {
+        let (network, [rig]) = Rig::cluster().await;
+        let _actor = (!is_entity).then(|| rig.spawn_actor());
+        rig.typed().start().unwrap();
+        let clock = network.clock(0).unwrap();
+        let hour = clock.time().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs() / 3_600;
+        let daily = Schedule::cron(&format!("0 {} * * *", (hour + 12) % 24), "UTC").unwrap();
+        rig.ask(&[rig.timer("daily", daily, &[Step::Note(1)])]).await.unwrap();
+        clock.step_ahead(DAY * 3 / 4);
+        sleep(Duration::from_secs(200)).await;
+        assert_eq!(rig.trace.notes(), [1]);
+    }
+}
+
 #[tokio::test]
 async fn database_uses_server_clock_and_suspends_reminders_while_clocks_disagree() {
     const PERIOD: u64 = 200;

@@ -132,6 +132,20 @@ async fn migration_that_gets_no_lock_names_itself_and_succeeds_later() {
     connecting.await.unwrap().unwrap();
 }
 
+#[tokio::test]
+async fn migration_that_gets_no_lock_names_the_blocking_session() {
+    let Some(backend) = database() else { return };
+    let Backend::Database { url, .. } = &backend else { unreachable!() };
+    backend.sql(&fs::read_to_string("tests/golden/postgres-2.sql").unwrap());
+    let (dump, connection) = tokio_postgres::connect(url, tokio_postgres::NoTls).await.unwrap();
+    tokio::spawn(connection);
+    let lock = "SET application_name = 'pg_dump'; BEGIN; \
+        LOCK tellwire.formats, tellwire.entities IN ACCESS SHARE MODE";
+    dump.batch_execute(lock).await.unwrap();
+    let error = Store::connect(url).await.unwrap_err().to_string();
+    assert!(error.contains("(pg_dump) uses the schema"), "{error}");
+}
+
 /// Only PostgreSQL 16 and later make the creator of a role a member that cannot act as the role.
 #[tokio::test]
 async fn administrator_of_a_managed_server_is_told_the_grant_that_works() {

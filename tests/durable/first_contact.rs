@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use tellwire::Node;
+use tellwire::address::{Address, Endpoint};
 use tellwire::event::Reason;
 use tellwire::node::{Context, NodeBuilder};
 use tellwire::seeds::{Seeds, SeedsError};
 use tellwire::service::group::{RouteAskError, RouteError};
 use tellwire::testkit::SimulatedDatabase;
-use tellwire::transport::InProcessNetwork;
+use tellwire::transport::{InProcessNetwork, Link, Listener, Privacy, Transport, TransportError};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
@@ -156,4 +157,67 @@ async fn node_joins_after_a_panic_in_its_source_of_seeds() {
     let _seed = member(&network, 1).await;
     let node = builder(&network).listen("mem://node:2").seeds_from(PanicsOnce::default());
     timeout(WAIT, node.start().await.unwrap().cluster().when_up()).await.unwrap().unwrap();
+}
+
+/// A transport whose first dial and first accept panic.
+#[derive(Debug)]
+struct Panicking<T> {
+    inner: T,
+    has_panicked: AtomicBool,
+}
+
+impl<T> Panicking<T> {
+    fn new(inner: T) -> Self {
+        Self { inner, has_panicked: AtomicBool::new(false) }
+    }
+
+    fn panic_once(&self) {
+        assert!(self.has_panicked.swap(true, Ordering::Relaxed), "intentional panic");
+    }
+}
+
+#[async_trait]
+impl Transport for Panicking<InProcessNetwork> {
+    fn scheme(&self) -> &'static str {
+        self.inner.scheme()
+    }
+
+    fn privacy(&self) -> Privacy {
+        self.inner.privacy()
+    }
+
+    async fn listen(&self, endpoint: &Endpoint) -> Result<Box<dyn Listener>, TransportError> {
+        Ok(Box::new(Panicking::new(self.inner.listen(endpoint).await?)))
+    }
+
+    async fn dial(&self, to: &Address) -> Result<Link, TransportError> {
+        self.panic_once();
+        self.inner.dial(to).await
+    }
+}
+
+#[async_trait]
+impl Listener for Panicking<Box<dyn Listener>> {
+    fn endpoint(&self) -> &Endpoint {
+        self.inner.endpoint()
+    }
+
+    async fn accept(&mut self) -> Result<Link, TransportError> {
+        self.panic_once();
+        self.inner.accept().await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_joins_after_panics_in_the_transports() {
+    let network = InProcessNetwork::new();
+    let mut nodes = Vec::new();
+    for port in 1..=2 {
+        let builder = Node::builder("Test").transport(Panicking::new(network.clone()));
+        let node =
+            builder.listen(format!("mem://node:{port}")).seeds([SEED]).start().await.unwrap();
+        timeout(WAIT, node.cluster().when_up()).await.unwrap().unwrap();
+        nodes.push(node);
+    }
+    assert_eq!(nodes[1].cluster().members().len(), 2);
 }

@@ -17,6 +17,8 @@ mod formats;
 mod journals;
 mod lifecycle;
 mod limits;
+#[path = "../common/log.rs"]
+mod log;
 mod malformed;
 mod operations;
 mod order;
