@@ -22,7 +22,7 @@
 //! incarnation.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::Membership;
@@ -50,8 +50,8 @@ pub(super) struct MergeState {
     /// The removed members known to be running as a twin cluster. Cleared when the member list
     /// changes.
     twin: Option<TwinCluster>,
-    /// The member that most recently reported not knowing this node.
-    unaware_member: Option<UnawareMember>,
+    /// The members that keep reporting that they do not know this node.
+    unaware_members: BTreeMap<UniqueAddress, UnawareMember>,
 }
 
 /// Another cluster's offer to dissolve into the cluster `to`.
@@ -89,7 +89,6 @@ struct TwinCluster {
 /// A member that has repeatedly reported not knowing this node.
 #[derive(Debug)]
 struct UnawareMember {
-    node: UniqueAddress,
     since: Instant,
     last_report: Instant,
 }
@@ -423,18 +422,12 @@ impl Membership {
         if !is_local || self.gossip.has_seen(unaware) {
             return;
         }
-        let is_ongoing = |record: &UnawareMember| {
-            record.node == *unaware && now < record.last_report + TWIN_REJOIN_DELAY
-        };
-        let since = self
-            .merge_state
-            .unaware_member
-            .take()
-            .filter(is_ongoing)
-            .map_or(now, |record| record.since);
-        self.merge_state.unaware_member =
-            Some(UnawareMember { node: unaware.clone(), since, last_report: now });
-        if now.saturating_duration_since(since) >= TWIN_UNSETTLED_DELAY {
+        let records = &mut self.merge_state.unaware_members;
+        records.retain(|_, record| now < record.last_report + TWIN_REJOIN_DELAY);
+        let first = UnawareMember { since: now, last_report: now };
+        let record = records.entry(unaware.clone()).or_insert(first);
+        record.last_report = now;
+        if now.saturating_duration_since(record.since) >= TWIN_UNSETTLED_DELAY {
             self.terminate(unaware);
         }
     }
