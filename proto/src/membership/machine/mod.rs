@@ -498,6 +498,9 @@ impl Membership {
     }
 
     fn process_pdu(&mut self, now: Instant, pdu: MembershipPdu) {
+        if let MembershipPdu::InitJoin { from, cluster: None, .. } = &pdu {
+            self.record_joiner(now, from);
+        }
         if let Phase::Stopped(cause) = self.phase {
             self.reply_as_stopped(now, &pdu, cause);
         } else if self.cluster.is_none() {

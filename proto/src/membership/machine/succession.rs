@@ -19,8 +19,8 @@ use crate::membership::profile::Profile;
 /// What a node knows about possible successors of its cluster, and about its right to be one.
 #[derive(Debug, Default)]
 pub(super) struct Succession {
-    /// The addresses of the members that were lost and have not returned, with the time of the
-    /// loss.
+    /// The addresses of the lost members and of the joiners that are not members now, with the time
+    /// of the loss or of the latest request.
     losses: LiteMap<Address, Instant>,
     /// Whether a member of the former cluster would keep running without the cluster's lease.
     is_forbidden: bool,
@@ -138,6 +138,14 @@ impl Membership {
     /// Records a member that was removed without having left.
     pub(super) fn record_loss(&mut self, now: Instant, address: &Address) {
         self.succession.record_loss(now, address);
+    }
+
+    /// Records a node that is looking for a cluster. Until it has joined, it can form one just as a
+    /// lost member can.
+    pub(super) fn record_joiner(&mut self, now: Instant, joiner: &UniqueAddress) {
+        if !self.gossip.contains(joiner) && !self.gossip.has_tombstone(joiner) {
+            self.succession.record_loss(now, joiner.address());
+        }
     }
 
     /// Forgets the losses of the addresses at which a member runs again.

@@ -159,3 +159,36 @@ fn output_queues_are_bounded_when_never_polled() {
     assert!(queued <= machine.settings.max_queued + 100, "{queued}");
     assert!(std::iter::from_fn(|| machine.poll_event()).count() < 2_000);
 }
+
+#[test]
+fn member_does_not_wait_for_good_for_several_members_that_never_learned_of_it() {
+    let mut sim = Simulation::formed(&[1]);
+    let early = [2, 3, 4];
+    early.iter().for_each(|n| sim.start(*n, &[1]));
+    sim.partition(&[1, 5], &early);
+    sim.start(5, &[1]);
+    sim.run(3);
+    assert_eq!(sim.status(5, 5), Some(MemberStatus::Up));
+    assert_eq!(sim.status(5, 2), None);
+    sim.crash(1);
+    sim.heal();
+    sim.run(60);
+    let is_awaited = |n: &u16| sim.status(*n, 5) == Some(MemberStatus::Up);
+    assert!(sim.phase(5) != Phase::Member || !early.iter().any(is_awaited), "{:?}", sim.members(5));
+}
+
+#[test]
+fn node_that_has_asked_to_join_is_a_possible_successor_until_it_has_joined() {
+    let mut sim = Simulation::new();
+    sim.launch(1, settings(), Profile::default(), Box::new(KeepMajority::default()));
+    sim.node(1).offer_failover();
+    sim.join(1, &[1]).unwrap();
+    sim.run(5);
+    assert!(!sim.nodes[&1].may_be_succeeded(sim.now));
+    sim.drop_next = Some(|pdu| matches!(pdu, MembershipPdu::InitJoinAck { .. }));
+    sim.start(2, &[1]);
+    assert!(sim.nodes[&1].may_be_succeeded(sim.now));
+    sim.run(20);
+    sim.assert_converged(&[1, 2]);
+    assert!(!sim.nodes[&1].may_be_succeeded(sim.now));
+}
