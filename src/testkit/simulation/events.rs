@@ -135,7 +135,12 @@ impl State {
         ));
         let end = Instant::now() + duration;
         while Instant::now() < end && !self.calm.is_cancelled() {
-            self.pause(host, stall).await;
+            // Overloads that covered each other's bursts would freeze the host for seconds.
+            if self.running(host).is_some_and(|running| running.process.is_paused()) {
+                self.hold(stall).await;
+            } else {
+                self.pause(host, stall).await;
+            }
             sleep(OVERLOAD_BURST).await;
         }
     }
