@@ -130,7 +130,9 @@ mod tests {
         assert!(clock.skew().is_some());
         host.step_back(Duration::from_secs(3_600));
         clock.observe(now(), Some(START));
-        assert_eq!((clock.now(), clock.skew()), (START, None));
+        assert_eq!(clock.skew(), None);
+        // The server's time is rounded down to a millisecond.
+        assert!((START..=START + 1).contains(&clock.now()));
     }
 
     #[tokio::test(start_paused = true)]
