@@ -34,8 +34,8 @@ pub(super) enum Hooks<A> {
     /// After an actor is created, and before it is dropped.
     PerActor,
     /// Around each activation. The actor keeps its state between two activations, so that the state
-    /// can move.
-    PerActivation { is_active: fn(&A) -> bool },
+    /// can move. `deactivate` ends an activation whether or not its stop hook has run.
+    PerActivation { is_active: fn(&A) -> bool, deactivate: fn(&mut A) },
 }
 
 impl<A> EntityFactory<A> {
@@ -47,7 +47,7 @@ impl<A> EntityFactory<A> {
     /// Returns whether an actor is stopped or deactivated before its shard moves.
     pub(super) fn stops_before_move(&self, actor: &A) -> bool {
         match self.hooks {
-            Hooks::PerActivation { is_active } => is_active(actor),
+            Hooks::PerActivation { is_active, .. } => is_active(actor),
             Hooks::None | Hooks::PerActor => self.codec.is_none(),
         }
     }
@@ -58,7 +58,7 @@ impl<A> EntityFactory<A> {
         match self.hooks {
             Hooks::None => false,
             Hooks::PerActor => is_new,
-            Hooks::PerActivation { is_active } => !is_active(actor),
+            Hooks::PerActivation { is_active, .. } => !is_active(actor),
         }
     }
 }

@@ -157,7 +157,10 @@ impl Node {
         let factory = EntityFactory {
             create: Box::new(move |_| new(E::State::default())),
             codec: Some(codec),
-            hooks: Hooks::PerActivation { is_active: |actor| actor.entity.is_some() },
+            hooks: Hooks::PerActivation {
+                is_active: |actor| actor.entity.is_some(),
+                deactivate: |actor| actor.entity = None,
+            },
             stop: None,
             has_stopped: None,
         };

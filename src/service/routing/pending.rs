@@ -1,6 +1,7 @@
 //! A bounded queue for tells whose receiver is temporarily unavailable, such as a singleton that is
 //! being handed over or an entity whose shard is moving.
 
+#[cfg(any(feature = "entities", test))]
 use std::borrow::Borrow;
 use std::collections::VecDeque;
 use std::hash::Hash;

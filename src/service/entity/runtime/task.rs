@@ -236,10 +236,13 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
 
     pub(super) async fn run_stop_hook(&mut self, cx: &mut Context) {
         if let Some(cached) = &mut self.cached {
-            // The hook starts even in a cancelled turn, so that the actor counts as deactivated.
+            // The hook starts even in a cancelled turn, but never without a lease.
             tokio::select! { biased;
                 () = self.access.core.gate.guard_with(self.pass, cx.run_stop_hook(&mut cached.actor)) => {}
                 () = self.cancel.cancelled() => {}
+            }
+            if let Hooks::PerActivation { deactivate, .. } = self.access.runtime.factory.hooks {
+                deactivate(&mut cached.actor);
             }
             // The hook is not a turn, so nothing that it has staged or requested applies.
             *cx = self.context();

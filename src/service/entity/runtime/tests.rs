@@ -1,11 +1,13 @@
-//! Tests of the limits on entity queues.
+//! Tests of the entity runtime without a service around it.
 
 use std::time::Duration;
 
 use super::*;
 use crate::Node;
+use crate::node::clock::now;
 use crate::node::stateful::Stateful;
-use crate::node::{Context, Delivery, Envelope};
+use crate::node::{Actor, Context, Delivery, Envelope};
+use crate::service::entity::factory::Hooks;
 use crate::service::entity::shard_of;
 use crate::transport::InProcessNetwork;
 
@@ -13,12 +15,11 @@ fn delivery(bytes: usize) -> Queued<u64> {
     Delivery::new(Message::native()(1), Envelope { bytes, ..Envelope::default() })
 }
 
-#[tokio::test]
-async fn queued_messages_are_limited_per_entity_and_per_node() {
+async fn runtime_of<A: Actor<u64>>(
+    factory: EntityFactory<A>,
+) -> (Node, Arc<EntityRuntime<u64, A>>) {
     let builder = Node::builder("Shop").transport(InProcessNetwork::new());
     let node = builder.listen("mem://shop:1").start().await.unwrap();
-    let stuck = async |(): &mut (), _: u64, _: &mut Context| std::future::pending::<()>().await;
-    let factory = EntityFactory::<Stateful<(), _>>::stateful((), stuck);
     let membership =
         Arc::new(MembershipGuard::new(Duration::from_secs(60), Arc::clone(&node.core().gate)));
     let limits = QueueLimits { messages: 3, bytes: 100, total_bytes: 150 };
@@ -35,6 +36,13 @@ async fn queued_messages_are_limited_per_entity_and_per_node() {
         idle: IdleTracker::default(),
     };
     let runtime = EntityRuntime::new(node.core(), membership, Arc::default(), config);
+    (node, runtime)
+}
+
+#[tokio::test]
+async fn queued_messages_are_limited_per_entity_and_per_node() {
+    let stuck = async |(): &mut (), _: u64, _: &mut Context| std::future::pending::<()>().await;
+    let (_node, runtime) = runtime_of(EntityFactory::<Stateful<(), _>>::stateful((), stuck)).await;
     let a = shard_of("a", 16);
     let b = shard_of("b", 16);
     assert_eq!(runtime.admission(a, "a", 1), Admission::NotOwner);
@@ -58,4 +66,50 @@ async fn queued_messages_are_limited_per_entity_and_per_node() {
     }
     assert_eq!(runtime.admission(b, "b", 11), Admission::QueueFull, "per-entity byte limit");
     assert_eq!(runtime.admission(b, "b", 10), Admission::Accepted);
+}
+
+#[tokio::test]
+async fn closing_entity_ends_when_its_node_stops_without_a_lease() {
+    struct Switch(bool);
+
+    impl Actor<u64> for Switch {
+        async fn receive(&mut self, _: u64, _: &mut Context) {}
+
+        async fn on_start(&mut self, _: &mut Context) {
+            self.0 = true;
+        }
+
+        async fn on_stop(&mut self, _: &mut Context) {
+            self.0 = false;
+        }
+    }
+
+    let (node, runtime) = runtime_of(EntityFactory {
+        create: Box::new(|_| Switch(false)),
+        codec: None,
+        hooks: Hooks::PerActivation {
+            is_active: |actor| actor.0,
+            deactivate: |actor| actor.0 = false,
+        },
+        stop: None,
+        has_stopped: None,
+    })
+    .await;
+    let all_tasks_end = async || {
+        let ended = async {
+            while runtime.tasks.load(Ordering::Acquire) > 0 {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(10), ended).await.is_ok()
+    };
+    let shard = shard_of("a", 16);
+    runtime.open(&[(shard, 1)]);
+    runtime.push(shard, &"a".into(), delivery(1));
+    assert!(all_tasks_end().await);
+    node.core().gate.set_lease(Some(now()));
+    runtime.close(shard, Queues::Move);
+    assert_eq!(runtime.tasks.load(Ordering::Acquire), 1);
+    node.core().tasks.interrupted.cancel();
+    assert!(all_tasks_end().await);
 }
