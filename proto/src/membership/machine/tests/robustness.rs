@@ -161,20 +161,17 @@ fn output_queues_are_bounded_when_never_polled() {
 }
 
 #[test]
-fn member_does_not_wait_for_good_for_several_members_that_never_learned_of_it() {
-    let mut sim = Simulation::formed(&[1]);
-    let early = [2, 3, 4];
-    early.iter().for_each(|n| sim.start(*n, &[1]));
-    sim.partition(&[1, 5], &early);
-    sim.start(5, &[1]);
-    sim.run(3);
-    assert_eq!(sim.status(5, 5), Some(MemberStatus::Up));
-    assert_eq!(sim.status(5, 2), None);
-    sim.crash(1);
-    sim.heal();
-    sim.run(60);
-    let is_awaited = |n: &u16| sim.status(*n, 5) == Some(MemberStatus::Up);
-    assert!(sim.phase(5) != Phase::Member || !early.iter().any(is_awaited), "{:?}", sim.members(5));
+fn members_that_take_turns_to_report_this_node_as_unknown_are_all_given_up() {
+    let mut sim = Simulation::formed(&[1, 2, 3]);
+    let unaware = [2, 3].map(|n| sim.nodes[&n].own().clone());
+    let start = sim.now;
+    let machine = sim.node(1);
+    machine.bump_version();
+    for (second, member) in (0..14).zip(unaware.iter().cycle()) {
+        assert!(second > 10 || machine.gossip.reachability().is_reachable(member));
+        machine.handle_unaware_member(start + second * SECOND, member);
+    }
+    assert!(unaware.iter().all(|member| !machine.gossip.reachability().is_reachable(member)));
 }
 
 #[test]
