@@ -110,6 +110,19 @@ async fn client_survives_its_only_seed_and_uses_the_restarted_member() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn client_misses_no_change_when_its_member_leaves() {
+    let cluster = Cluster::start(3).await;
+    let client = cluster.client().await;
+    assert_eq!(answering(&client.group("workers")).await, [0, 1, 2]);
+    assert!(cluster.member(0).shutdown(WAIT).await.is_whole());
+    cluster.member(1).group("others").join("/user/worker").unwrap();
+    let joined_at = Instant::now();
+    timeout(WAIT, client.group("others").when_members(1)).await.unwrap().unwrap();
+    // A member collects changes for up to 50 ms.
+    assert!(joined_at.elapsed() < Duration::from_millis(60), "{:?}", joined_at.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn ask_avoids_a_crashed_member_that_the_client_has_never_dialled() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
@@ -217,6 +230,34 @@ async fn client_reaches_entities_in_order_while_hosts_leave_and_crash() {
         entity.ask::<u64, u64>(&0, WAIT).await.unwrap();
     }
     assert!(crashed_at.elapsed() < 3 * SECOND, "{:?}", crashed_at.elapsed());
+}
+
+#[cfg(feature = "entities")]
+#[tokio::test(start_paused = true)]
+async fn client_loses_no_tell_when_its_gateway_stops_hosting() {
+    let cluster = Cluster::start(2).await;
+    let count = async |total: &mut u64, amount: u64, cx: &mut Context| {
+        *total += amount;
+        if cx.is_ask() { cx.reply(total) } else { Ok(()) }
+    };
+    let host = |number| cluster.member(number).entities_with("count", 0_u64, count).shards(16);
+    let gateway = host(0).start().unwrap();
+    let client = cluster.client().await;
+    let counter = client.entity("count", "a");
+    assert_eq!(counter.ask::<u64, u64>(&0, WAIT).await, Ok(0));
+    let _successor = host(1).start().unwrap();
+    sleep(10 * SECOND).await;
+    // After this change, the member collects further changes before it notifies the client.
+    cluster.member(0).group("others").join("/user/worker").unwrap();
+    sleep(Duration::from_millis(1)).await;
+    let tells = async {
+        for _ in 0..500 {
+            counter.send(&1_u64).await.unwrap();
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::join!(gateway.stop(WAIT), tells);
+    assert_eq!(counter.ask::<u64, u64>(&0, WAIT).await, Ok(500));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,5 +1,5 @@
 //! The client's side of the catalog: a task that follows one member, and moves to another member
-//! when that member fails.
+//! when that member leaves or fails.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,6 +22,7 @@ use crate::service::first_contact::FirstContact;
 /// The connection to one member's catalog.
 struct Session<'a> {
     replica: &'a Replica,
+    member: Address,
     service: RemoteRef,
     /// `None` until the member's whole catalog has arrived.
     cursor: Option<Cursor>,
@@ -110,7 +111,8 @@ async fn follow_any(
         FirstContact::update(core, None);
         tracing::info!(member = %address, "client is following a cluster member");
         let error = session.follow().await;
-        tracing::info!(member = %address, %error, "client has stopped following a cluster member");
+        let member = session.member;
+        tracing::info!(%member, %error, "client has stopped following a cluster member");
         return Ok(());
     }
     failures.truncate(MAX_LOGGED_FAILURES);
@@ -146,20 +148,41 @@ impl<'a> Session<'a> {
         if timeout(CONNECT_WAIT, service.peer().connect()).await != Ok(true) {
             return Err(service.unreached_error().into());
         }
-        let mut session = Self { replica, service, cursor: None };
+        let mut session = Self { replica, member: member.clone(), service, cursor: None };
         session.catch_up().await?;
         Ok(session)
     }
 
     /// Fetches each change, until the member fails.
     async fn follow(&mut self) -> FollowError {
+        let mut may_move = true;
         loop {
+            // The client moves while a leaving member still serves, so that it misses no change. A
+            // failed move is not repeated, because the client fetches nothing while it connects.
+            if let Some(successor) = self.successor().filter(|_| may_move) {
+                match Self::open(self.service.core(), self.replica, &successor).await {
+                    Ok(session) => {
+                        tracing::info!(member = %successor, "client is following a cluster member");
+                        *self = session;
+                    }
+                    Err(_) => may_move = false,
+                }
+            }
             self.wait_for_change().await;
             if let Err(error) = self.catch_up().await {
                 return error;
             }
             sleep(MIN_RETRY_DELAY).await;
         }
+    }
+
+    /// Returns a random available member, if the followed member is leaving.
+    fn successor(&self) -> Option<Address> {
+        let nodes = self.replica.nodes();
+        nodes.iter().find(|node| *node.node.address() == self.member && !node.is_available)?;
+        let available = Vec::from_iter(nodes.iter().filter(|node| node.is_available));
+        let mut rng = fastrand::Rng::with_seed(self.service.core().entropy.next_u64());
+        rng.choice(available).map(|listed| listed.node.address().clone())
     }
 
     /// Waits for a hint, or until a hint may have been lost.
