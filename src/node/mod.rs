@@ -568,6 +568,10 @@ impl Node {
             let leave_deadline = shutdown.leave_deadline();
             let services = core.directory.services();
             let work = async {
+                if cluster.members().len() > 1 {
+                    let now = tokio::time::Instant::now();
+                    core.wait_for_clients_to_reroute(now, shutdown.time_to_leave() / 4).await;
+                }
                 shutdown.finish_work(&core).await;
                 cluster
                     .while_in_cluster(

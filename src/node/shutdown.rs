@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::task;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::deterministic::watch;
 use crate::event::Reason;
@@ -151,6 +151,14 @@ impl Core {
     /// Timers and stored messages would keep the actors busy, and are no longer delivered.
     pub(crate) fn is_finishing(&self) -> bool {
         self.directory.is_closing() || self.tasks.closing.is_cancelled()
+    }
+
+    /// Gives connected clients up to `limit` to react to a departure that the members have known of
+    /// since `announced_at`. Clients take no part in gossip, so nothing else waits for them.
+    pub(crate) async fn wait_for_clients_to_reroute(&self, announced_at: Instant, limit: Duration) {
+        if self.peers.remote().iter().any(|peer| peer.address.is_nowhere() && peer.is_linked()) {
+            sleep_until(announced_at + CLIENT_REROUTE_TIME.min(limit)).await;
+        }
     }
 }
 
@@ -311,6 +319,9 @@ fn unsent(core: &Core) -> u64 {
 pub(crate) const MAX_DEADLINE: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// How often a shutdown checks for remaining work. A notification would add a cost to each message.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The time within which a client learns of a change. A member collects changes for up to 50 ms,
+/// and the rest allows for round trips.
+const CLIENT_REROUTE_TIME: Duration = Duration::from_millis(250);
 /// The timeout for the final writes to a store. If the writes fail, a lease simply expires.
 const FINAL_WRITES_TIMEOUT: Duration = Duration::from_secs(2);
 /// The minimum time that cancelled tasks get to finish.

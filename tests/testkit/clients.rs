@@ -10,6 +10,7 @@ use tellwire::node::{AskError, Context, NodeBuilder, Peers};
 use tellwire::service::group::{Group, RouteAskError};
 use tellwire::testkit::Members;
 use tellwire::transport::InProcessNetwork;
+use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, sleep, timeout};
 
 const WAIT: Duration = Duration::from_secs(60);
@@ -269,4 +270,41 @@ async fn vanished_client_does_not_make_a_shutdown_unclean() {
     sleep(SECOND).await;
     let report = cluster.member(0).shutdown(WAIT).await;
     assert!(report.is_whole(), "{report}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_loses_no_tell_to_a_group_when_a_member_leaves() {
+    // The time until a member exits depends on when its leave begins.
+    for delay in (0..1_000).step_by(20) {
+        assert_eq!(tells_handled_during_a_leave(Duration::from_millis(delay)).await, 3_000);
+    }
+}
+
+/// Sends 3,000 tells from a client to a group, one of whose members leaves after `delay`.
+async fn tells_handled_during_a_leave(delay: Duration) -> usize {
+    let cluster = Cluster::start(3).await;
+    let (sender, mut received) = tokio::sync::mpsc::unbounded_channel();
+    for member in cluster.members.iter().flatten() {
+        let count = async |sender: &mut UnboundedSender<u64>, number: u64, _: &mut Context| {
+            sender.send(number).unwrap();
+        };
+        member.spawn_with("/user/counter", sender.clone(), count).unwrap();
+        member.group("counters").join("/user/counter").unwrap();
+    }
+    let client = cluster.client().await;
+    let counters = client.group("counters");
+    timeout(WAIT, counters.when_members(3)).await.unwrap().unwrap();
+    sleep(delay).await;
+    // After this change, the member collects further changes before it notifies the client.
+    cluster.member(0).group("others").join("/user/worker").unwrap();
+    sleep(Duration::from_millis(1)).await;
+    let tells = async {
+        for number in 0..3_000_u64 {
+            counters.tell_any(&number).unwrap();
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::join!(cluster.member(0).shutdown(WAIT), tells);
+    sleep(SECOND).await;
+    std::iter::from_fn(|| received.try_recv().ok()).count()
 }

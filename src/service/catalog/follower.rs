@@ -159,13 +159,16 @@ impl<'a> Session<'a> {
         loop {
             // The client moves while a leaving member still serves, so that it misses no change. A
             // failed move is not repeated, because the client fetches nothing while it connects.
-            if let Some(successor) = self.successor().filter(|_| may_move) {
-                match Self::open(self.service.core(), self.replica, &successor).await {
+            if let Some(next_member) = self.next_member().filter(|_| may_move) {
+                match Self::open(self.service.core(), self.replica, &next_member).await {
                     Ok(session) => {
-                        tracing::info!(member = %successor, "client is following a cluster member");
+                        tracing::info!(member = %next_member, "client is following a cluster member");
                         *self = session;
                     }
-                    Err(_) => may_move = false,
+                    Err(error) => {
+                        tracing::debug!(member = %next_member, %error, "client cannot follow another member");
+                        may_move = false;
+                    }
                 }
             }
             self.wait_for_change().await;
@@ -177,7 +180,7 @@ impl<'a> Session<'a> {
     }
 
     /// Returns a random available member, if the followed member is leaving.
-    fn successor(&self) -> Option<Address> {
+    fn next_member(&self) -> Option<Address> {
         let nodes = self.replica.nodes();
         nodes.iter().find(|node| *node.node.address() == self.member && !node.is_available)?;
         let available = Vec::from_iter(nodes.iter().filter(|node| node.is_available));

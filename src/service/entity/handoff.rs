@@ -61,11 +61,8 @@ pub(super) async fn wait_for_handoffs(
     };
     let is_in_time = timeout(limit, handoffs).await.is_ok();
     set_urgent(false);
-    // Clients take no part in a handoff, and need time to choose another gateway.
-    let has_clients =
-        core.peers.remote().iter().any(|peer| peer.address.is_nowhere() && peer.is_linked());
-    if has_clients && !kinds.is_empty() {
-        sleep_until(Some(started_at + CLIENT_NOTICE.min(limit / 2))).await;
+    if !kinds.is_empty() {
+        core.wait_for_clients_to_reroute(started_at.into(), limit / 2).await;
     }
     is_in_time
 }
@@ -321,9 +318,6 @@ fn split_into_parts(states: Vec<StateEntry>) -> Vec<Vec<StateEntry>> {
 const PART_BYTES: usize = 1024 * 1024;
 /// The final portion of a leaving host's time limit, during which running turns are cancelled.
 const URGENT_PERIOD: Duration = Duration::from_secs(2);
-/// How long a leaving host keeps forwarding the messages of clients, which learn from the catalog
-/// that the host is leaving.
-const CLIENT_NOTICE: Duration = Duration::from_millis(250);
 /// How often a leaving host checks whether its shards have moved and all senders have finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The timeout for the new owner's answer to one part.

@@ -112,7 +112,8 @@ pub trait PersistentEntity: Send + 'static {
     /// Runs before the entity is passivated, moved, stopped or forgotten, and at a graceful
     /// shutdown. Use it to release resources.
     ///
-    /// The hook does not run after a crash, a panic, a failed commit or the loss of the shard.
+    /// The hook does not run after a crash, a panic, a failed commit or the loss of the shard, or
+    /// if the node stops without a lease.
     fn on_deactivate(&mut self, state: &Self::State) -> impl Future<Output = ()> + Send {
         _ = state;
         async {}
