@@ -1,12 +1,13 @@
-//! Entity benchmark: memory of idle entities, ask latency, and handoff time.
+//! Entity benchmark: memory of idle entities, ask latency, tell throughput, and handoff time.
 //!
-//! `cargo bench --features entities --bench entities [-- idle | many | ask | leave]`
+//! `cargo bench --features entities --bench entities [-- idle | many | ask | tell | leave]`
 //!
 //! - `idle` measures the memory of idle entities, excluding keys and states, and fails above 256
 //!   bytes per entity.
 //! - `many` does the same with ten million entities on ten nodes.
 //! - `ask` alternates between asks to an active entity and asks to a plain actor on the same nodes,
 //!   and compares the times.
+//! - `tell` alternates between tells to an entity and tells to a plain actor in the same way.
 //! - `leave` hands off 100,000 entities of 1 KiB each to another node, while asking some of the
 //!   entities.
 //!
@@ -34,7 +35,7 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
     let arguments = Arguments::read();
-    let parts = ["idle", "many", "ask", "leave"];
+    let parts = ["idle", "many", "ask", "tell", "leave"];
     let wants =
         |part| !parts.iter().any(|name| arguments.contains(name)) || arguments.contains(part);
     let divisor = arguments.divisor();
@@ -46,6 +47,9 @@ async fn main() -> Result<(), BoxError> {
     }
     if wants("ask") {
         ask(20_000 / divisor).await?;
+    }
+    if wants("tell") {
+        tell(200_000 / divisor).await?;
     }
     if wants("leave") {
         let mut times = Vec::new();
@@ -118,10 +122,6 @@ async fn ask(asks: u64) -> Result<(), BoxError> {
     let remote = node(None).await?;
     let local = node(Some(&remote)).await?;
     let _host = host(&remote).await?;
-    let add = async |sum: &mut u64, number: u64, cx: &mut Context| {
-        *sum += number;
-        cx.reply(sum)
-    };
     remote.spawn_with("/user/sum", 0_u64, add)?;
     let actor = local.resolve(remote.path("/user/sum")?)?;
     let entity = local.entity("sum", "ada");
@@ -148,6 +148,45 @@ async fn ask(asks: u64) -> Result<(), BoxError> {
         "ask to an actor: {:.1} µs, to an entity: {:.1} µs, ratio {:.2}",
         micros(actor_time),
         micros(entity_time),
+        entity_time / actor_time
+    );
+    Ok(())
+}
+
+/// Compares the time per tell to an entity with the time per tell to a plain actor.
+async fn tell(tells: u64) -> Result<(), BoxError> {
+    /// An ask follows each batch, which keeps the entity's queue within its limit.
+    const BATCH: u64 = 10_000;
+
+    let remote = node(None).await?;
+    let local = node(Some(&remote)).await?;
+    let _host = host(&remote).await?;
+    remote.spawn_with("/user/sum", 0_u64, add)?;
+    let actor = local.resolve(remote.path("/user/sum")?)?;
+    let entity = local.entity("sum", "ada");
+    let timeout = Duration::from_secs(10);
+    macro_rules! nanos_per_tell {
+        ($target:ident) => {{
+            let started = Instant::now();
+            for number in 1..=tells {
+                $target.send(&1_u64).await?;
+                if number % BATCH == 0 || number == tells {
+                    let _: u64 = $target.ask(&0_u64, timeout).await?;
+                }
+            }
+            1e9 * started.elapsed().as_secs_f64() / tells as f64
+        }};
+    }
+    let mut actor_times = Vec::new();
+    let mut entity_times = Vec::new();
+    for _ in 0..11 {
+        actor_times.push(nanos_per_tell!(actor));
+        entity_times.push(nanos_per_tell!(entity));
+    }
+    let actor_time = median(actor_times);
+    let entity_time = median(entity_times);
+    println!(
+        "tell to an actor: {actor_time:.0} ns, to an entity: {entity_time:.0} ns, ratio {:.2}",
         entity_time / actor_time
     );
     Ok(())
@@ -219,13 +258,14 @@ async fn node(seed: Option<&Node>) -> Result<Node, BoxError> {
     Ok(node)
 }
 
+async fn add(sum: &mut u64, number: u64, cx: &mut Context) {
+    *sum += number;
+    if cx.is_ask() {
+        drop(cx.reply(sum));
+    }
+}
+
 async fn host(node: &Node) -> Result<Entities, BoxError> {
-    let add = async |sum: &mut u64, number: u64, cx: &mut Context| {
-        *sum += number;
-        if cx.is_ask() {
-            drop(cx.reply(sum))
-        }
-    };
     let host = node.entities_with("sum", 0_u64, add).start()?;
     let _: u64 = node.entity("sum", "first").ask(&0_u64, Duration::from_secs(10)).await?;
     Ok(host)
