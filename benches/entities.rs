@@ -88,7 +88,7 @@ async fn idle(nodes: usize, entities: u64) -> Result<(), BoxError> {
     for key in 0..entities {
         members[0].entity("sum", &key.to_string()).send(&1_u64).await?;
     }
-    let counts = || hosts.iter().map(|host| host.here() as u64);
+    let counts = || hosts.iter().map(|host| host.local_count() as u64);
     // The count includes the extra entity that `host` asked to confirm that a host is ready.
     wait_until(|| counts().sum::<u64>() > entities).await;
     let elapsed = started.elapsed();
@@ -230,8 +230,8 @@ async fn leave(entities: u64) -> Result<(Duration, Duration), BoxError> {
         leaving.stop(timeout).await;
         started.elapsed()
     });
-    if staying.here() as u64 != entities {
-        return Err(format!("only {} entities were handed off", staying.here()).into());
+    if staying.local_count() as u64 != entities {
+        return Err(format!("only {} entities were handed off", staying.local_count()).into());
     }
     tokio::join!(first.shutdown(Duration::ZERO), second.shutdown(Duration::ZERO));
     Ok((elapsed, max_latency))
@@ -240,7 +240,7 @@ async fn leave(entities: u64) -> Result<(Duration, Duration), BoxError> {
 /// Asks random keys until `host` has all entities, and returns the longest latency.
 async fn max_ask_latency(node: Node, host: Entities, entities: u64) -> Duration {
     let mut max_latency = Duration::ZERO;
-    while (host.here() as u64) < entities {
+    while (host.local_count() as u64) < entities {
         let key = fastrand::u64(..entities).to_string();
         let started = Instant::now();
         let entity = node.entity("text", &key);

@@ -2,6 +2,68 @@
 //!
 //! The former name of a type or module is declared next to the current name.
 
+mod messaging {
+    use crate::node::{ReplyTo, ShutdownReport};
+    use crate::service::singleton::Singleton;
+    use crate::service::stream::EncodedStreamSender;
+
+    impl ReplyTo {
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `is_journal_delivery`")]
+        #[must_use]
+        pub fn is_of_record(&self) -> bool {
+            self.is_journal_delivery()
+        }
+
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `accepts`")]
+        #[must_use]
+        pub fn takes(&self, wire_name: &str) -> bool {
+            self.accepts(wire_name)
+        }
+    }
+
+    impl EncodedStreamSender {
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `accepts`")]
+        #[must_use]
+        pub fn takes(&self, wire_name: &str) -> bool {
+            self.accepts(wire_name)
+        }
+    }
+
+    impl ShutdownReport {
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `is_clean`")]
+        #[must_use]
+        pub fn is_whole(&self) -> bool {
+            self.is_clean()
+        }
+    }
+
+    impl Singleton {
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `local_run`")]
+        #[must_use]
+        pub fn runs_here(&self) -> Option<u64> {
+            self.local_run()
+        }
+    }
+}
+
+#[cfg(feature = "page")]
+mod dashboard {
+    use crate::node::NodeBuilder;
+
+    impl NodeBuilder {
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `dashboard`")]
+        pub fn page(self, address: impl ToString) -> Self {
+            self.dashboard(address)
+        }
+    }
+}
+
 #[cfg(feature = "admin")]
 mod admin {
     use crate::admin::{Admin, AdminError, ParkedReport};
@@ -34,7 +96,31 @@ mod admin {
 #[cfg(feature = "entities")]
 mod entity {
     use crate::address::Address;
-    use crate::service::entity::EntityRef;
+    use crate::node::Actor;
+    use crate::service::entity::{Entities, EntitiesBuilder, EntityRef};
+
+    impl Entities {
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `local_count`")]
+        #[must_use]
+        pub fn here(&self) -> usize {
+            self.local_count()
+        }
+    }
+
+    impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `max_active`")]
+        pub fn at_most(self, count: usize) -> Self {
+            self.max_active(count)
+        }
+
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `mailbox_capacity`")]
+        pub fn queue(self, messages: usize) -> Self {
+            self.mailbox_capacity(messages)
+        }
+    }
 
     impl EntityRef {
         #[doc(hidden)]
@@ -72,8 +158,17 @@ mod journal {
     use std::ops::RangeBounds;
 
     use crate::codec::RemoteMessage;
-    use crate::service::journal::{Follow, Follower, Journal, JournalError, ParkedRecord};
-    use crate::store::StoreError;
+    use crate::node::NodeBuilder;
+    use crate::service::journal::{Follower, FollowerBuilder, Journal, JournalError, ParkedRecord};
+    use crate::store::{Retention, Store, StoreError};
+
+    impl NodeBuilder {
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `offset_store`")]
+        pub fn positions(self, store: &Store) -> Self {
+            self.offset_store(store)
+        }
+    }
 
     impl<M: RemoteMessage> Journal<M> {
         #[doc(hidden)]
@@ -93,9 +188,21 @@ mod journal {
         ) -> Result<u64, StoreError> {
             self.retry(follower, numbers).await
         }
+
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `set_retention`")]
+        pub async fn keep(&self, retention: Retention) -> Result<(), StoreError> {
+            self.set_retention(retention).await
+        }
+
+        #[doc(hidden)]
+        #[deprecated(note = "renamed to `remove_follower`")]
+        pub async fn forget(&self, follower: &str) -> Result<bool, StoreError> {
+            self.remove_follower(follower).await
+        }
     }
 
-    impl Follow {
+    impl FollowerBuilder {
         #[doc(hidden)]
         #[deprecated(note = "renamed to `max_attempts`")]
         pub fn tries(self, tries: u32) -> Self {

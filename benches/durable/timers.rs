@@ -31,7 +31,7 @@ pub(crate) async fn run(count: u64) -> Result<(), BoxError> {
     let idle = Usage::measure().await;
     send_to_all(&node, count, DAY_MS).await?;
     let with_timers = Usage::measure().await;
-    check("the number of entities", host.here() as u64, count)?;
+    check("the number of entities", host.local_count() as u64, count)?;
     check("the number of handled messages", HANDLED.load(Ordering::Relaxed), 2 * count)?;
     // A timer must still fire among all the others.
     node.entity("sleeper", "0").send(&1_u64).await?;

@@ -270,6 +270,7 @@ pub enum WhenDowned {
     /// Shut down, because other nodes take over the work.
     ShutDown,
     /// Keep running without a cluster. Actors may then run both here and in the surviving cluster.
+    #[doc(alias = "Continue")]
     GoOn,
 }
 

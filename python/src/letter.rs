@@ -141,8 +141,8 @@ impl Letter {
     fn reply(&self, wire_name: &str, payload: &[u8], is_last: bool) -> PyResult<bool> {
         let mut state = self.lock()?;
         let is_refused = || {
-            state.reply().is_some_and(|reply| !reply.takes(wire_name))
-                || state.stream.as_ref().is_some_and(|stream| !stream.takes(wire_name))
+            state.reply().is_some_and(|reply| !reply.accepts(wire_name))
+                || state.stream.as_ref().is_some_and(|stream| !stream.accepts(wire_name))
         };
         if !is_last && is_refused() {
             return Ok(false);
@@ -156,7 +156,7 @@ impl Letter {
     /// another type. Any value is accepted for a tell or a journal record.
     fn reply_plain(&self, value: &Bound<'_, PyAny>) -> PyResult<bool> {
         let mut state = self.lock()?;
-        if state.stream.is_none() && state.reply().is_none_or(ReplyTo::is_of_record) {
+        if state.stream.is_none() && state.reply().is_none_or(ReplyTo::is_journal_delivery) {
             state.take_reply().into_iter().for_each(ReplyTo::confirm);
             return Ok(true);
         }
@@ -171,7 +171,7 @@ impl Letter {
         let node = node.get()?;
         let _guard = runtime()?.enter();
         let mut state = self.lock()?;
-        let is_ask = state.reply().is_some_and(|reply| !reply.is_of_record());
+        let is_ask = state.reply().is_some_and(|reply| !reply.is_journal_delivery());
         let Some(reply) = is_ask.then(|| state.take_reply()).flatten() else { return Ok(false) };
         let opened = node.reply_stream_encoded(reply).map(|stream| state.stream = Some(stream));
         drop(state);

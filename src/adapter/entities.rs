@@ -14,17 +14,18 @@ use super::bridge::{BoxedMessage, Forwarded, FrameworkActor, report_start_error}
 use crate::codec::RemoteMessage;
 use crate::node::core::Core;
 use crate::node::{Actor, Context, Node, ReplyTo};
-use crate::service::entity::{EntitiesBuilder, Entity};
+use crate::service::entity::{EntitiesBuilder, EntityId};
 
 /// Returns a builder for entities implemented by actors of another framework. `spawn` starts the
 /// actor for a key.
 ///
 /// ```no_run,standalone_crate
 /// use kameo::actor::{ActorRef, Spawn};
-/// use tellwire::{Node, adapter, service::entity::Entity};
+/// use tellwire::{Node, adapter, service::entity::EntityId};
 ///
 /// # #[derive(serde::Serialize, serde::Deserialize)] struct AddItem(String);
-/// # tellwire::remote_messages! { table SHOP, codec = tellwire::codec::Bincode; "shop.v1.AddItem" => AddItem }
+/// # tellwire::remote_messages! { table SHOP, codec = tellwire::codec::Bincode; "shop.v1.AddItem"
+/// => AddItem }
 /// # struct Cart { customer: String }
 /// # impl kameo::Actor for Cart {
 /// #     type Args = Self;
@@ -33,17 +34,18 @@ use crate::service::entity::{EntitiesBuilder, Entity};
 /// # }
 /// # impl kameo::message::Message<AddItem> for Cart {
 /// #     type Reply = u32;
-/// #     async fn handle(&mut self, _: AddItem, _: &mut kameo::message::Context<Self, u32>) -> u32 { 1 }
+/// #     async fn handle(&mut self, _: AddItem, _: &mut kameo::message::Context<Self, u32>) -> u32
+/// { 1 }
 /// # }
 /// # fn start(node: Node) -> Result<(), Box<dyn std::error::Error>> {
-/// let spawn = |entity: Entity| Cart::spawn(Cart { customer: entity.key.to_string() });
+/// let spawn = |entity: EntityId| Cart::spawn(Cart { customer: entity.key.to_string() });
 /// adapter::entities(spawn).accept::<AddItem>().on(&node, "cart").start()?;
 /// # Ok(()) }
 /// ```
 /// Message types are accepted in the same way as in the framework's own adapter. `spawn` is called
 /// again after the entity has moved to another node or has stopped. If an actor stops by itself,
 /// the next message starts a new actor.
-pub fn entities<R>(spawn: impl Fn(Entity) -> R + Send + Sync + 'static) -> EntitiesOf<R> {
+pub fn entities<R>(spawn: impl Fn(EntityId) -> R + Send + Sync + 'static) -> EntitiesOf<R> {
     EntitiesOf { spawn: Box::new(spawn), accepted: Vec::new() }
 }
 
@@ -51,7 +53,7 @@ pub fn entities<R>(spawn: impl Fn(Entity) -> R + Send + Sync + 'static) -> Entit
 /// framework's actor reference type.
 #[must_use = "the entities are not hosted until `on(…).start()` is called"]
 pub struct EntitiesOf<R> {
-    spawn: Box<dyn Fn(Entity) -> R + Send + Sync>,
+    spawn: Box<dyn Fn(EntityId) -> R + Send + Sync>,
     accepted: Vec<Accept>,
 }
 
@@ -72,7 +74,7 @@ pub struct Resident {
     is_stopped: bool,
 }
 
-type ActorFactory = dyn Fn(Entity) -> Arc<dyn DynFrameworkActor> + Send + Sync;
+type ActorFactory = dyn Fn(EntityId) -> Arc<dyn DynFrameworkActor> + Send + Sync;
 
 type UnitFuture<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
 
@@ -137,10 +139,10 @@ impl<R: 'static> EntitiesOf<R> {
         let spawn = self.spawn;
         let core = Arc::downgrade(node.core());
         let factory: Arc<ActorFactory> =
-            Arc::new(move |entity: Entity| -> Arc<dyn DynFrameworkActor> {
+            Arc::new(move |entity: EntityId| -> Arc<dyn DynFrameworkActor> {
                 Arc::new(into_target(spawn(entity)))
             });
-        let new_entity = move |entity: Entity| {
+        let new_entity = move |entity: EntityId| {
             let actor = factory(entity);
             let factory = Arc::clone(&factory);
             let node = Weak::clone(&core);

@@ -44,7 +44,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 #[cfg(feature = "entities")]
-pub use self::actor::Entity;
+pub use self::actor::EntityId;
 pub use self::actor::{
     Actor, ActorBuilder, ActorFn, Context, EffectError, Fallible, LocalActor, Outcome, ReplyError,
     TryActor,
@@ -68,10 +68,17 @@ pub use self::remote_ref::RemoteRef;
 pub use self::shutdown::ShutdownReport;
 pub use self::stateful::StatefulFn;
 pub use self::stats::{AssociationSnapshot, Stats};
-pub use self::typed_ref::{Takes, TypedRef};
+#[doc(hidden)]
+pub use self::typed_ref::Handles as Takes;
+pub use self::typed_ref::{Handles, TypedRef};
 pub use self::untyped::Encoded;
 #[cfg(feature = "otel")]
 pub use crate::trace::TraceParent;
+
+#[cfg(feature = "entities")]
+#[doc(hidden)]
+#[deprecated(note = "renamed to `EntityId`")]
+pub type Entity = EntityId;
 
 #[cfg(feature = "admin")]
 pub(crate) use self::inbound::{MAX_FRAME_OVERHEAD, reassembly::Reassembly};
@@ -302,7 +309,7 @@ impl Node {
     }
 
     /// Returns a typed reference to the actor at `path`. The reference sends only the messages that
-    /// actors of type `A` [accept](Takes).
+    /// actors of type `A` [accept](Handles).
     ///
     /// # Errors
     ///

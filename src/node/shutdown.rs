@@ -50,7 +50,7 @@ pub struct ShutdownReport {
 impl ShutdownReport {
     /// Returns `true` if the shutdown was clean and left no work unfinished.
     #[must_use]
-    pub fn is_whole(&self) -> bool {
+    pub fn is_clean(&self) -> bool {
         self.unhandled == 0 && self.unflushed == 0 && self.in_time && self.has_left
     }
 }
@@ -58,13 +58,13 @@ impl ShutdownReport {
 /// Lets `main` return the report. The exit code is 0 after a clean shutdown, and 1 otherwise.
 impl Termination for ShutdownReport {
     fn report(self) -> ExitCode {
-        if self.is_whole() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+        if self.is_clean() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
 }
 
 impl fmt::Display for ShutdownReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.is_whole() {
+        if self.is_clean() {
             return f.write_str("node shut down cleanly");
         }
         f.write_str("node shut down")?;

@@ -67,7 +67,7 @@ impl Node {
             report = self.shutdown(deadline - exit_margin) => (report.to_string(), report),
             () = signals.next() => (SECOND_SIGNAL_MESSAGE.to_owned(), ShutdownReport::default()),
         };
-        log_or_eprint(&message, report.is_whole());
+        log_or_eprint(&message, report.is_clean());
         watchdog.notify_returned(&report);
         report
     }
@@ -121,7 +121,7 @@ impl ExitWatchdog {
     }
 
     fn notify_returned(self, report: &ShutdownReport) {
-        if self.0.send(report.is_whole()).is_err() {
+        if self.0.send(report.is_clean()).is_err() {
             tracing::trace!("exit watchdog is not running");
         }
     }

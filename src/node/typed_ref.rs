@@ -15,7 +15,7 @@ use crate::path::ActorPath;
 /// ```standalone_crate
 /// use std::time::Duration;
 /// use tellwire::Node;
-/// use tellwire::node::{Context, Takes};
+/// use tellwire::node::{Context, Handles};
 ///
 /// # #[derive(serde::Serialize, serde::Deserialize)] struct AddItem(String);
 /// # #[derive(serde::Serialize, serde::Deserialize)] struct Checkout;
@@ -26,10 +26,10 @@ use crate::path::ActorPath;
 /// # }
 /// struct Cart;
 ///
-/// impl Takes<AddItem> for Cart {
+/// impl Handles<AddItem> for Cart {
 ///     type Reply = ();
 /// }
-/// impl Takes<Checkout> for Cart {
+/// impl Handles<Checkout> for Cart {
 ///     type Reply = Receipt;
 /// }
 ///
@@ -43,14 +43,14 @@ use crate::path::ActorPath;
 /// ```
 #[diagnostic::on_unimplemented(
     message = "`{Self}` does not accept messages of type `{M}`",
-    note = "add `impl Takes<{M}> for {Self}` if the actor handles this message"
+    note = "add `impl Handles<{M}> for {Self}` if the actor handles this message"
 )]
-pub trait Takes<M: RemoteMessage> {
+pub trait Handles<M: RemoteMessage> {
     /// The reply to an ask. Use `()` for a message that is only sent as a tell.
     type Reply: RemoteMessage;
 }
 
-/// A [`RemoteRef`] that can send only the messages that the actor type `A` [accepts](Takes).
+/// A [`RemoteRef`] that can send only the messages that the actor type `A` [accepts](Handles).
 ///
 /// [`Node::resolve_typed`](crate::Node::resolve_typed) creates a typed reference. The check happens
 /// only at compile time: nothing verifies that the actor at the path matches `A`. If the actor does
@@ -63,12 +63,12 @@ pub trait Takes<M: RemoteMessage> {
 /// use std::time::Duration;
 ///
 /// use tellwire::Node;
-/// use tellwire::node::{Context, Takes};
+/// use tellwire::node::{Context, Handles};
 /// use tellwire::transport::InProcessNetwork;
 ///
 /// struct Doubler;
 ///
-/// impl Takes<u64> for Doubler {
+/// impl Handles<u64> for Doubler {
 ///     type Reply = u64;
 /// }
 ///
@@ -112,7 +112,7 @@ impl<A> TypedRef<A> {
     /// Returns the same errors as [`RemoteRef::tell`].
     pub fn tell<M: RemoteMessage>(&self, message: &M) -> Result<(), TellError>
     where
-        A: Takes<M>,
+        A: Handles<M>,
     {
         self.untyped.tell(message)
     }
@@ -128,7 +128,7 @@ impl<A> TypedRef<A> {
     /// This method is cancel safe. If the future is dropped before it completes, nothing is sent.
     pub async fn send<M: RemoteMessage>(&self, message: &M) -> Result<(), TellError>
     where
-        A: Takes<M>,
+        A: Handles<M>,
     {
         self.untyped.send(message).await
     }
@@ -149,7 +149,7 @@ impl<A> TypedRef<A> {
         wait: Duration,
     ) -> Result<A::Reply, AskError>
     where
-        A: Takes<M>,
+        A: Handles<M>,
     {
         self.untyped.ask(message, wait).await
     }

@@ -175,6 +175,7 @@ pub enum StoreError {
     /// The database is unreachable or rejected the request. A write that fails with this error may
     /// still have been committed.
     #[error("store {store}: {why}")]
+    #[doc(alias = "Unavailable")]
     Away {
         /// The name of the database.
         store: String,

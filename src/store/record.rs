@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec::Bytes;
 
 /// The retention policy of a journal, which determines when old records are deleted. Set with
-/// [`Journal::keep`](crate::service::journal::Journal::keep).
+/// [`Journal::set_retention`](crate::service::journal::Journal::set_retention).
 ///
 /// Records are deleted in the background, oldest first. The last record is always kept, and the
 /// remaining records keep their numbers. The policy is not persisted, so set the policy each time
@@ -28,7 +28,7 @@ use crate::codec::Bytes;
 /// use tellwire::service::journal::{Journal, Retention, StoreError};
 ///
 /// async fn keep_one_week(visits: &Journal<String>) -> Result<(), StoreError> {
-///     visits.keep(Retention::For(Duration::from_secs(7 * 24 * 60 * 60))).await
+///     visits.set_retention(Retention::For(Duration::from_secs(7 * 24 * 60 * 60))).await
 /// }
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

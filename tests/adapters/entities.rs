@@ -8,7 +8,7 @@ use actix::Arbiter;
 use kameo::actor::Spawn;
 use ractor::ActorRuntime;
 use tellwire::adapter::{self, Passed, Resident};
-use tellwire::service::entity::{EntitiesBuilder, Entity};
+use tellwire::service::entity::{EntitiesBuilder, EntityId};
 use tellwire::{Node, Settings};
 use tokio::sync::mpsc;
 
@@ -46,7 +46,7 @@ async fn exercise_entities(
     }
     assert_eq!(count().await, Ok(Ok(1_000)));
 
-    wait_until(|| first.here() == 0 && counters.running.load(Ordering::SeqCst) == 0).await;
+    wait_until(|| first.local_count() == 0 && counters.running.load(Ordering::SeqCst) == 0).await;
     // A busy entity must not be passivated, even after `idle_after`.
     till.tell(&Sleep(1_500)).unwrap();
     assert_eq!(count().await, Ok(Ok(1)), "a new instance should have started");
@@ -82,7 +82,7 @@ async fn kameo_actors_work_as_entities() {
     let counters = Counters::default();
     let builder = |node: &Node| {
         let counters = counters.clone();
-        let till = move |_: Entity| {
+        let till = move |_: EntityId| {
             let (links, _) = mpsc::unbounded_channel();
             KameoTill::spawn(KameoTill { till: counters.till(), links })
         };
@@ -99,7 +99,7 @@ async fn remembered_entity_restarts_when_its_idle_actor_dies() {
     let node = start(None).await;
     let (spawned, mut actors) = mpsc::unbounded_channel();
     let counters = Counters::default();
-    let till = move |_: Entity| {
+    let till = move |_: EntityId| {
         let (links, _) = mpsc::unbounded_channel();
         let actor = KameoTill::spawn(KameoTill { till: counters.till(), links });
         spawned.send(actor.clone()).unwrap();
@@ -120,7 +120,7 @@ async fn ractor_actors_work_as_entities() {
     let counters = Counters::default();
     let builder = |node: &Node| {
         let counters = counters.clone();
-        let till = move |_: Entity| {
+        let till = move |_: EntityId| {
             let (sender, _) = mpsc::unbounded_channel();
             ActorRuntime::spawn_instant(None, RactorTill(sender), counters.till()).unwrap().0
         };
@@ -138,7 +138,7 @@ async fn actix_actors_work_as_entities() {
     let builder = |node: &Node| {
         let counters = counters.clone();
         let arbiter = arbiter.clone();
-        let till = move |_: Entity| {
+        let till = move |_: EntityId| {
             let ((sender, _), till): (_, Till) = (mpsc::unbounded_channel(), counters.till());
             actix::Actor::start_in_arbiter(&arbiter, |_| ActixTill(till, sender))
         };

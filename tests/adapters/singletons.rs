@@ -194,7 +194,7 @@ async fn kameo_singleton_on_an_isolated_node_stops_before_its_successor_starts()
     network.isolate(0).unwrap();
     network.node(2).unwrap().cluster().down(&network.address(0).unwrap()).await.unwrap();
     tokio::time::sleep(Duration::from_millis(7_500)).await;
-    assert!(singletons[1].runs_here().is_some());
+    assert!(singletons[1].local_run().is_some());
     assert_eq!(counters.peak.load(Ordering::SeqCst), 1);
 }
 

@@ -139,7 +139,7 @@ async fn run_writer(store: &Store, port: &str) {
 /// Appends each received number to the ledger's journal, in the same transaction as the consumer
 /// offset.
 async fn run_ledger(store: &Store, port: &str) {
-    let node = Node::builder("Test").listen(format!("tcp://127.0.0.1:{port}")).positions(store);
+    let node = Node::builder("Test").listen(format!("tcp://127.0.0.1:{port}")).offset_store(store);
     let node = node.settings(Settings::local()).closed().start().await.unwrap();
     let entries = node.journal::<u64>("entries", store).unwrap();
     let handler = async |state: &mut (Store, Journal<u64>), number: u64, cx: &mut Context| {

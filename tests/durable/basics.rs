@@ -114,7 +114,7 @@ async fn reminder_fires_after_full_restart() {
         {
             let (node, _) = shop(&backend.open().await).await;
             ask(&node, "ada", Command::Place { deadline_ms: 1_500 }).await.unwrap();
-            assert!(node.shutdown(WAIT).await.is_whole());
+            assert!(node.shutdown(WAIT).await.is_clean());
         }
         let (node, _) = shop(&backend.open().await).await;
         eventually(async || ask(&node, "ada", Command::Get).await.ok().filter(|s| s == "expired"))

@@ -21,7 +21,7 @@ struct Pod {
 impl Pod {
     async fn start(port: u16, backend: &Backend) -> Self {
         let store = backend.open().await;
-        let builder = Node::builder("Test").transport(InProcessNetwork::new()).positions(&store);
+        let builder = Node::builder("Test").transport(InProcessNetwork::new()).offset_store(&store);
         let node = builder.listen(format!("mem://pod:{port}")).start().await.unwrap();
         let (sender, received) = mpsc::unbounded_channel();
         type State = (Store, mpsc::UnboundedSender<u64>);
@@ -89,10 +89,10 @@ async fn retention_that_ignores_sync_peers_is_reported() {
     let node = single_node().await;
     let visits = node.journal::<u64>("visits", &Store::in_memory()).unwrap();
     let is_reported = async || problem(&node, Code::JournalSyncUnprotected).await.is_some();
-    visits.keep(Retention::UntilConfirmed).await.unwrap();
+    visits.set_retention(Retention::UntilConfirmed).await.unwrap();
     assert!(!is_reported().await);
     visits.open_to(Peers::Any);
     assert!(is_reported().await);
-    visits.keep(Retention::All).await.unwrap();
+    visits.set_retention(Retention::All).await.unwrap();
     assert!(!is_reported().await);
 }

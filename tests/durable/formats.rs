@@ -111,7 +111,7 @@ async fn compaction_keeps_all_rows_and_the_format() {
     let file_id = || fs::metadata(path(&backend)).unwrap().ino();
     let full_size = size();
     let full_file = file_id();
-    bulk.keep(Retention::Bytes(1)).await.unwrap();
+    bulk.set_retention(Retention::Bytes(1)).await.unwrap();
     eventually(async || (file_id() != full_file && size() < full_size / 2).then_some(())).await;
     node.shutdown(WAIT).await;
     drop((node, bulk));

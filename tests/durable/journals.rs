@@ -100,7 +100,7 @@ async fn deletion_removes_everything_of_one_journal_and_retires_its_name() {
         assert!(!timeout(WAIT, follower.when_confirmed(2)).await.unwrap());
         assert_eq!(sum.state().await, Err(deleted("b")));
         assert_eq!(journal.parked().await.unwrap().len(), 0);
-        assert_eq!(journal.forget(&sum.follower()).await, Ok(false));
+        assert_eq!(journal.remove_follower(&sum.follower()).await, Ok(false));
         assert_eq!(journal.append(&2).await, Err(deleted("b")));
         let both = store.transaction().append(&after, &2).unwrap().append(&journal, &2).unwrap();
         assert_eq!(both.commit().await.map_err(JournalError::from), Err(deleted("b")));

@@ -92,7 +92,7 @@ async fn entity_is_deactivated_by_passivation_and_activated_with_its_stored_stat
     rig.ask(&[]).await.unwrap();
     assert_eq!(rig.trace.take_hooks(), [Activate(vec![])]);
     sleep(5 * SECOND).await;
-    assert_eq!((rig.trace.take_hooks(), entities.here()), (vec![Deactivate(vec![1, 2])], 0));
+    assert_eq!((rig.trace.take_hooks(), entities.local_count()), (vec![Deactivate(vec![1, 2])], 0));
     rig.assert_applied(&[1, 2]).await;
     assert_eq!(rig.trace.take_hooks(), [Activate(vec![1, 2])]);
 }
@@ -107,7 +107,7 @@ async fn entity_is_deactivated_before_a_move_and_keeps_its_state() {
         sleep(SECOND).await;
         leaving.stop(WAIT).await;
         assert_eq!(old.trace.take_hooks(), [Activate(vec![]), Deactivate(vec![1])]);
-        assert_eq!((old.ask(&[Push(2)]).await, arriving.here()), (Ok(vec![1, 2]), 1));
+        assert_eq!((old.ask(&[Push(2)]).await, arriving.local_count()), (Ok(vec![1, 2]), 1));
         assert_eq!(old.trace.take_hooks(), [Activate(vec![1])]);
     }
 }
@@ -121,7 +121,7 @@ async fn entity_is_deactivated_by_graceful_shutdown_but_not_by_crash() {
             rig.ask(&[Push(1)]).await.unwrap();
             let mut expected = vec![Activate(vec![])];
             if is_graceful {
-                assert!(rig.node.shutdown(WAIT).await.is_whole());
+                assert!(rig.node.shutdown(WAIT).await.is_clean());
                 expected.push(Deactivate(vec![1]));
             } else {
                 network.crash(0).await.unwrap();

@@ -38,9 +38,12 @@ async fn start_with_capacity(form: Form, capacity: usize) -> (Network, Rig) {
     let rig = Rig::new(network.node(0).unwrap(), &Trace::new());
     match form {
         Form::Actor => drop(rig.spawn_actor()),
-        Form::ClosureEntity => drop(rig.closure().queue(capacity).start().unwrap()),
+        Form::ClosureEntity => drop(rig.closure().mailbox_capacity(capacity).start().unwrap()),
         Form::PersistentEntity => {
-            rig.persist(rig.typed(), &Store::in_memory()).queue(capacity).start().unwrap();
+            rig.persist(rig.typed(), &Store::in_memory())
+                .mailbox_capacity(capacity)
+                .start()
+                .unwrap();
         }
     }
     rig.ask(&[]).await.unwrap();
@@ -193,7 +196,7 @@ async fn timers_do_not_delay_shutdown() {
         rig.ask(&[busy, rig.timer("distant", after(30), &[Note(2)])]).await.unwrap();
         rig.trace.wait_for(1).await;
         let started_at = Instant::now();
-        assert!(rig.node.shutdown(WAIT).await.is_whole());
+        assert!(rig.node.shutdown(WAIT).await.is_clean());
         assert!(started_at.elapsed() < 3 * SECOND, "{:?}", started_at.elapsed());
         let notes = rig.trace.notes();
         rig.trace.run_through(40).await;
@@ -242,7 +245,7 @@ async fn timers_move_with_their_entity_and_keep_their_due_times() {
         old.trace.run_through(2).await;
         leaving.stop(WAIT).await;
         old.trace.run_through(8).await;
-        assert_eq!((arriving.here(), old.trace.seconds_of(1)), (1, vec![7]));
+        assert_eq!((arriving.local_count(), old.trace.seconds_of(1)), (1, vec![7]));
         assert_eq!(old.trace.seconds_of(2), [2, 4, 6, 8]);
         assert_eq!(old.ask(&[cancel(&old, "cancelled")]).await, Ok(vec![1]));
         old.trace.run_through(10).await;
@@ -271,7 +274,7 @@ async fn timer_of_entity_without_store_ends_with_passivation() {
     let entities = rig.closure().idle_after(2 * SECOND).start().unwrap();
     rig.ask(&[rig.timer("t", after(6), &[Note(1)])]).await.unwrap();
     sleep(7 * SECOND).await;
-    assert_eq!((rig.trace.notes(), entities.here()), (vec![], 0));
+    assert_eq!((rig.trace.notes(), entities.local_count()), (vec![], 0));
 }
 
 #[tokio::test(start_paused = true)]

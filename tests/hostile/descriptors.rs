@@ -141,7 +141,7 @@ async fn starved_node() {
     let Ok(free_descriptors) = std::env::var(CHILD_ENV) else { return };
     let builder = crate::raw::builder();
     #[cfg(feature = "page")]
-    let builder = builder.page("127.0.0.1:0");
+    let builder = builder.dashboard("127.0.0.1:0");
     let target = Target::start_from(builder, |_| {}).await;
     let mut taken: Vec<_> = std::iter::from_fn(|| File::open("/dev/null").ok()).collect();
     taken.truncate(taken.len().saturating_sub(free_descriptors.parse().expect("a number")));

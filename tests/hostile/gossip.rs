@@ -75,7 +75,7 @@ async fn roster_frames_from_a_non_member_are_refused_and_counted() {
     let singleton = ada.singleton::<u64, _>("echo", echo).start().expect("a new singleton");
     let ask = async || bob.group("echo").ask_any::<u64, u64>(&7, raw::WAIT_TIMEOUT).await;
     assert_eq!(ask().await, Ok(7));
-    let run = singleton.runs_here();
+    let run = singleton.local_run();
     let mut non_member = RawLink::join(&ada, non_chooser(7)).await;
     let before = ada.stats().roster_refused;
     // The last body is a well-formed request for the roster, in the name of a member.
@@ -89,7 +89,7 @@ async fn roster_frames_from_a_non_member_are_refused_and_counted() {
     {
     }
     assert_eq!(ada.stats().roster_refused, before + 4);
-    assert_eq!((ask().await, singleton.runs_here()), (Ok(7), run));
+    assert_eq!((ask().await, singleton.local_run()), (Ok(7), run));
 }
 
 #[tokio::test]

@@ -109,7 +109,9 @@ mod storage {
             println!("{answer}");
         }
         let report = node.shutdown(TIMEOUT).await;
-        if report.is_whole() { Ok(()) } else { Err(format!("{report:?}").into()) }
+        #[allow(deprecated, reason = "earlier releases build this file too")]
+        let is_clean = report.is_whole();
+        if is_clean { Ok(()) } else { Err(format!("{report:?}").into()) }
     }
 
     /// Runs a command, or adds the message to the state. Replies with the version and the state.

@@ -77,7 +77,7 @@ async fn permissions_match_documented_access_table() {
     assert!(SECURITY_DOC.contains(&format!("| Peer | {} |", COLUMNS.join(" | "))));
     let rows = rows.map(|(peer, server, guest, host, timeout)| {
         tokio::spawn(async move {
-            let server = start(server.page("127.0.0.1:0")).await;
+            let server = start(server.dashboard("127.0.0.1:0")).await;
             let guest = start(guest).await;
             let guest = Guest { node: guest, host, timeout };
             let mut row = format!("| {peer} |");

@@ -66,7 +66,7 @@ struct Fixture {
 impl Billing {
     async fn start(&self, file: PathBuf) -> BillingNode {
         let store = store::open(file).await;
-        let configure = |builder: NodeBuilder| builder.positions(&store).closed();
+        let configure = |builder: NodeBuilder| builder.offset_store(&store).closed();
         let node = match &self.address {
             Some(address) => Net::Tcp.restart_with(address, configure).await,
             None => configure(Net::Tcp.builder()).start().await.unwrap(),
@@ -106,7 +106,7 @@ impl Fixture {
         let fixture = Self::follow(folder, billing, delivered).await;
         fixture.visit(&[1, 2, 3]).await;
         // This write also flushes the pending offset.
-        run.bills.keep(Retention::All).await.unwrap();
+        run.bills.set_retention(Retention::All).await.unwrap();
         (fixture, run)
     }
 
@@ -286,7 +286,7 @@ async fn records_parked_after_journal_backup_are_redelivered() {
             assert_eq!(fixture.visits.parked().await.unwrap().len(), 2);
             // One of the two parked records fails again.
             fixture.billing.fails_from = FAILING_VISIT + 1;
-            run.bills.keep(Retention::All).await.unwrap();
+            run.bills.set_retention(Retention::All).await.unwrap();
             let run = fixture.restart_follower(run, None).await;
             let fixture = fixture.restart_journal(Some("old visits")).await;
             fixture.visit(&[8]).await;
@@ -321,10 +321,10 @@ async fn forgotten_follower_receives_unhandled_parked_records() {
         within("the retry", handled).await;
         for last in [7, 8] {
             if restarts {
-                run.bills.keep(Retention::All).await.unwrap();
+                run.bills.set_retention(Retention::All).await.unwrap();
                 run = fixture.restart_follower(run, None).await;
             }
-            fixture.visits.forget(fixture.follower.name()).await.unwrap();
+            fixture.visits.remove_follower(fixture.follower.name()).await.unwrap();
             fixture.follower = fixture.visits.follow(&fixture.actor()).start().unwrap();
             fixture.visit(&[last]).await;
         }
@@ -417,7 +417,7 @@ async fn follower_with_new_store_receives_all_records_after_forget() {
     drop(store::open(fixture.file("bills")).await);
     fixture.visits.append_all(&[4, 5]).await.unwrap();
     until("the follower's error", || fixture.follower.last_error().is_some()).await;
-    fixture.visits.forget(fixture.follower.name()).await.unwrap();
+    fixture.visits.remove_follower(fixture.follower.name()).await.unwrap();
     fixture.follower = fixture.visits.follow(&fixture.actor()).start().unwrap();
     fs::remove_file(fixture.file("bills")).unwrap();
     let run = fixture.billing.start(fixture.file("bills")).await;
@@ -460,10 +460,10 @@ async fn follower_with_lost_store_catches_up_and_keeps_new_store() {
             assert!(text.contains("tellwire forget"), "{text}");
             assert!(!text.contains("remove") && !text.contains("delete"), "{text}");
             if restarts {
-                run.bills.keep(Retention::All).await.unwrap();
+                run.bills.set_retention(Retention::All).await.unwrap();
                 run = fixture.restart_follower(run, None).await;
             }
-            fixture.visits.forget(fixture.follower.name()).await.unwrap();
+            fixture.visits.remove_follower(fixture.follower.name()).await.unwrap();
             fixture.follower = fixture.visits.follow(&fixture.actor()).start().unwrap();
             fixture.visit(&[5]).await;
             let mut bills = run.bills().await;
@@ -483,7 +483,7 @@ async fn follower_forgotten_while_offline_receives_no_more_records() {
     drop(store::open(fixture.file("bills")).await);
     fixture.visits.append_all(&[4, 5]).await.unwrap();
     until("the follower's error", || fixture.follower.last_error().is_some()).await;
-    fixture.visits.forget(fixture.follower.name()).await.unwrap();
+    fixture.visits.remove_follower(fixture.follower.name()).await.unwrap();
     let _run = fixture.billing.start(fixture.file("bills")).await;
     // This tell is ordered after any messages that are still queued for the actor's node.
     fixture.actor().tell(&7_u64).unwrap();
@@ -531,14 +531,14 @@ async fn restored_follower_skips_and_logs_expired_records() {
     let (fixture, run) = Fixture::start(OffsetMode::Transactional).await;
     run.store.back_up(fixture.file("backup")).await.unwrap();
     fixture.visit(&[4, 5, 6]).await;
-    fixture.visits.keep(Retention::For(Duration::from_millis(1))).await.unwrap();
+    fixture.visits.set_retention(Retention::For(Duration::from_millis(1))).await.unwrap();
     let trimmed = async {
         while fixture.visits.records(1).next().await.unwrap().unwrap().number < 6 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
     within("the old records to be deleted", trimmed).await;
-    fixture.visits.keep(Retention::All).await.unwrap();
+    fixture.visits.set_retention(Retention::All).await.unwrap();
     let run = fixture.restart_follower(run, Some("backup")).await;
     fixture.visit(&[7]).await;
     assert_eq!(run.bills().await, [1, 2, 3, 6, 7]);

@@ -151,7 +151,7 @@ async fn backup_during_continuous_writes_reports_no_corruption() {
     fill(&node, &path, 4).await;
     let store = open(&path).await;
     let busy = node.journal::<String>("busy", &store).unwrap();
-    busy.keep(Retention::Bytes(1)).await.unwrap();
+    busy.set_retention(Retention::Bytes(1)).await.unwrap();
     let appends = async {
         loop {
             busy.append_all(&vec!["y".repeat(9_000); 30]).await.unwrap();
@@ -177,7 +177,7 @@ async fn compaction_does_not_mask_corruption() {
     flip_bit(&path, "text 50 ");
     let others = node.journal::<String>("others", &store).unwrap();
     others.append(&String::new()).await.unwrap();
-    others.keep(Retention::Bytes(0)).await.unwrap();
+    others.set_retention(Retention::Bytes(0)).await.unwrap();
     drop((others, store));
     assert!(is_damaged(&Store::open(&path)));
 }

@@ -45,7 +45,7 @@ async fn write_states(store: &Store) {
 async fn check_states(store: &Store) {
     let (node, entities) = host(store).await;
     let all_active = async {
-        while entities.here() < SUMS.len() {
+        while entities.local_count() < SUMS.len() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tellwire::event::Reason;
-use tellwire::node::{AskError, Context, Takes, TellError};
+use tellwire::node::{AskError, Context, Handles, TellError};
 use tellwire::path::ActorPath;
 use tellwire::service::group::{
     BroadcastError, Group, GroupChange, GroupError, RouteAskError, RouteError,
@@ -94,7 +94,7 @@ async fn all_nodes_see_group_members_until_they_leave_or_stop() {
 /// The marker type for actors started by [`worker`].
 struct Worker;
 
-impl Takes<u32> for Worker {
+impl Handles<u32> for Worker {
     type Reply = String;
 }
 

@@ -201,7 +201,7 @@ impl LedgerFixture {
         let store = self.open("ledger").await;
         let mut builder = Net::Tcp.builder_at(format!("tcp://127.0.0.1:{}", self.port)).closed();
         if positions {
-            builder = builder.positions(&store);
+            builder = builder.offset_store(&store);
         }
         let node = builder.start().await.unwrap();
         self.port = node.listens_on().port();
@@ -298,7 +298,7 @@ async fn forgotten_follower_receives_only_records_missing_from_its_store() {
         if number == 2 {
             let here = node().await;
             let numbers = here.journal::<u64>("numbers", &fixture.open("numbers").await).unwrap();
-            numbers.forget(&name).await.unwrap();
+            numbers.remove_follower(&name).await.unwrap();
         }
     }
     let _ledger = fixture.ledger(true).await;
@@ -321,7 +321,7 @@ async fn running_actor_receives_all_records_again_after_forget() {
         for _ in 0..2 {
             expect_records(&mut inbox, 1..=3).await;
             assert!(within("the last confirmation", follower.when_confirmed(3)).await);
-            assert_eq!(numbers.forget(follower.name()).await, Ok(true));
+            assert_eq!(numbers.remove_follower(follower.name()).await, Ok(true));
             follower = numbers.follow(&listener).start().unwrap();
         }
         expect_records(&mut inbox, 1..=3).await;
@@ -349,7 +349,7 @@ async fn records_are_retained_for_follower_without_confirmations() {
         numbers.append(&0).await.unwrap();
         until("the first delivery attempt", || absent.last_error().is_some()).await;
         let follower = numbers.follow(&listener).start().unwrap();
-        numbers.keep(Retention::UntilConfirmed).await.unwrap();
+        numbers.set_retention(Retention::UntilConfirmed).await.unwrap();
         for _ in 0..3 {
             let last = numbers.append_all(&[0; 3_000]).await.unwrap();
             assert!(within("all confirmations", follower.when_confirmed(last)).await);
@@ -358,8 +358,8 @@ async fn records_are_retained_for_follower_without_confirmations() {
         }
         let first = async || numbers.records(1).next().await.unwrap().map(|record| record.number);
         assert_eq!(first().await, Some(1));
-        assert!(!numbers.forget("nobody").await.unwrap());
-        assert!(numbers.forget(absent.name()).await.unwrap());
+        assert!(!numbers.remove_follower("nobody").await.unwrap());
+        assert!(numbers.remove_follower(absent.name()).await.unwrap());
         assert!(!absent.when_confirmed(1).await, "the forgotten follower is still running");
         numbers.append_all(&[0; 3_000]).await.unwrap();
         until_async(async || first().await > Some(1)).await;
@@ -638,7 +638,7 @@ async fn shut_down_under_load(node: Node, numbers: Journal<u64>) {
         }
     });
     let report = within("the shutdown", node.shutdown(LONG)).await;
-    assert!(report.is_whole(), "{report}");
+    assert!(report.is_clean(), "{report}");
     appending.abort();
     assert!(appending.await.is_err());
 }
@@ -942,7 +942,7 @@ async fn misuse_returns_specific_errors() {
     let elsewhere = node.journal::<u64>("numbers", &Store::in_memory()).unwrap();
     let mixed = store.transaction().append(&elsewhere, &1).err().unwrap();
     assert_eq!(mixed, JournalError::OtherStore { name: "numbers".to_owned() });
-    numbers.keep(Retention::UntilConfirmed).await.unwrap();
+    numbers.set_retention(Retention::UntilConfirmed).await.unwrap();
     assert_eq!(numbers.last(), Ok(1));
 }
 

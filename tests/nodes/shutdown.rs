@@ -395,7 +395,7 @@ async fn node_that_already_left_shuts_down_immediately() {
     bob.state::<u64>("prices").set("tea", &260).unwrap();
     let started = Instant::now();
     let report = bob.shutdown(LONG).await;
-    assert!(report.is_whole() && started.elapsed() < Duration::from_secs(1), "{report:?}");
+    assert!(report.is_clean() && started.elapsed() < Duration::from_secs(1), "{report:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -425,7 +425,7 @@ async fn cluster_shutdown_does_not_wait_for_stopped_nodes() {
         for stop in stops.collect::<Vec<_>>() {
             let (report, elapsed) = stop.await.unwrap();
             assert!(
-                report.is_whole() && elapsed < Duration::from_secs(6),
+                report.is_clean() && elapsed < Duration::from_secs(6),
                 "{round}: {elapsed:?}, {report:?}"
             );
         }
@@ -449,7 +449,7 @@ async fn ask_with_reported_failure_does_not_count_as_unfinished() {
             }
             let both = async { tokio::join!(ada.shutdown(LONG), bob.shutdown(LONG)) };
             let (one, other) = within("both shutdowns", both).await;
-            assert!(one.is_whole() && other.is_whole(), "{one:?}, {other:?}");
+            assert!(one.is_clean() && other.is_clean(), "{one:?}, {other:?}");
             for asker in asking {
                 within("the asking task", asker).await.unwrap();
             }
@@ -466,12 +466,12 @@ async fn ask_to_stopped_peer_does_not_count_as_unfinished() {
         let echo = ada.spawn("/user/echo", echo).unwrap().path().clone();
         let echo = bob.resolve(echo).unwrap();
         assert_eq!(echo.ask(&Double(0), LONG).await, Ok(Double(0)));
-        assert!(within("the shutdown", ada.shutdown(LONG)).await.is_whole());
+        assert!(within("the shutdown", ada.shutdown(LONG)).await.is_clean());
         let pending_ask =
             tokio::spawn(async move { echo.ask::<_, Double>(&Double(1), LONG).await });
         until("the ask to wait", || association(&bob, &ada.address()).waiting_asks == 1).await;
         let report = within("the shutdown", bob.shutdown(LONG)).await;
-        assert!(report.is_whole(), "{report:?}");
+        assert!(report.is_clean(), "{report:?}");
         assert_eq!(pending_ask.await.unwrap(), Err(AskError::Failed(Reason::NodeStopped)));
     })
     .await;

@@ -136,7 +136,7 @@ impl Fleet {
 
     /// Waits until the singleton runs on the node with index `index`.
     async fn wait_for_run_on(&self, index: usize) {
-        let runs = || self.nodes[index].billing.runs_here().is_some();
+        let runs = || self.nodes[index].billing.local_run().is_some();
         until("the singleton to run on the node", runs).await;
     }
 }
@@ -153,7 +153,7 @@ async fn singleton_runs_on_oldest_member_and_hands_over_without_loss() {
     while fleet.nodes.len() > 1 {
         let leaving = fleet.nodes.remove(0).node;
         let leaving = tokio::spawn(async move { leaving.shutdown(LONG).await });
-        while fleet.nodes[0].billing.runs_here().is_none() {
+        while fleet.nodes[0].billing.local_run().is_none() {
             group.tell_any(&sent).unwrap();
             sent += 1;
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -201,7 +201,7 @@ async fn slow_singleton_drains_backlog_before_node_leaves() {
     // Use the long shutdown deadline as the only timeout, because 2,000 sleeps are slow on a busy
     // machine.
     let report = nodes.remove(0).shutdown(LONG).await;
-    assert!(report.is_whole(), "{report}");
+    assert!(report.is_clean(), "{report}");
     let mut local = Vec::new();
     let mut remote = Vec::new();
     for _ in 0..2 * TELLS {
@@ -239,7 +239,7 @@ async fn leaving_node_waits_to_deliver_tells_to_starting_singleton() {
         .await;
     may_run.store(true, Ordering::SeqCst);
     assert_eq!(within("the tell", inbox.recv()).await, Some(7));
-    assert!(within("the shutdown", leaving).await.unwrap().is_whole());
+    assert!(within("the shutdown", leaving).await.unwrap().is_clean());
 }
 
 #[tokio::test]
@@ -286,18 +286,18 @@ async fn singleton_handles_local_tells_before_stopping() {
 async fn singleton_restarts_after_panic() {
     let (fleet, _inbox) = Fleet::start(2).await;
     fleet.wait_for_run_on(0).await;
-    let first = fleet.nodes[0].billing.runs_here().unwrap();
+    let first = fleet.nodes[0].billing.local_run().unwrap();
     let group = fleet.nodes[1].node.group("billing");
     within("the singleton", group.when_members(1)).await.unwrap();
     group.tell_any(&u32::MAX).unwrap();
     // An ask queued behind the panicking message is retried on the next run.
     assert_eq!(within("a reply", group.ask_any::<_, u32>(&7_u32, LONG)).await, Ok(7));
-    let runs_again = || fleet.nodes[0].billing.runs_here().is_some_and(|number| number > first);
+    let runs_again = || fleet.nodes[0].billing.local_run().is_some_and(|number| number > first);
     until("the next run", runs_again).await;
     // Stopping the singleton on its node moves the singleton to another node.
     fleet.nodes[0].billing.stop();
     fleet.wait_for_run_on(1).await;
-    assert_eq!(fleet.nodes[0].billing.runs_here(), None);
+    assert_eq!(fleet.nodes[0].billing.local_run(), None);
 }
 
 #[tokio::test]
@@ -318,7 +318,7 @@ async fn misuse_returns_specific_errors_and_a_missing_role_is_reported() {
     })
     .await;
     assert!(problem.message.contains("backend"), "{problem}");
-    assert_eq!(reports.runs_here(), None);
+    assert_eq!(reports.local_run(), None);
     let result = node.group("reports").ask_any::<_, u32>(&1_u32, Duration::from_millis(50)).await;
     assert_eq!(result, Err(RouteAskError::RunsNowhere { name: "reports".into() }));
     node.spawn("/user/outsider", async |_: u32, _: &mut Context| {}).unwrap();

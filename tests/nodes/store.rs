@@ -401,7 +401,7 @@ async fn retention_deletes_records_during_appends() {
         let logs = node.journal::<String>("logs", &store).unwrap();
         logs.append_all(&vec!["x".repeat(99); 3_000]).await.unwrap();
         assert_eq!(wait_for_first_record(&logs, 1).await, 1);
-        logs.keep(Retention::Bytes(100_000)).await.unwrap();
+        logs.set_retention(Retention::Bytes(100_000)).await.unwrap();
         for _ in 0..5 {
             logs.append_all(&vec!["x".repeat(99); 1_500]).await.unwrap();
         }
@@ -409,7 +409,7 @@ async fn retention_deletes_records_during_appends() {
         let last = logs.last().unwrap();
         assert_eq!(last, 10_500);
         assert!(first <= last - 900, "{first} of {last}");
-        logs.keep(Retention::For(Duration::ZERO)).await.unwrap();
+        logs.set_retention(Retention::For(Duration::ZERO)).await.unwrap();
         for _ in 0..3 {
             logs.append_all(&vec!["x".repeat(99); 1_500]).await.unwrap();
         }
@@ -427,7 +427,7 @@ async fn retention_deletes_expired_records_without_writes() {
     on_each_store(async |store| {
         let node = node().await;
         let numbers = node.journal::<u64>("numbers", &store).unwrap();
-        numbers.keep(Retention::For(Duration::from_millis(1))).await.unwrap();
+        numbers.set_retention(Retention::For(Duration::from_millis(1))).await.unwrap();
         // Append more records than retention deletes in a single commit.
         numbers.append_all(&(1..=12_000).collect::<Vec<_>>()).await.unwrap();
         wait_for_first_record(&numbers, 12_000).await;
@@ -460,19 +460,19 @@ async fn records_are_retained_as_soon_as_follower_starts() {
                 _ => None,
             };
             let follower = follow.map(|follow| follow.start().unwrap());
-            numbers.keep(Retention::UntilConfirmed).await.unwrap();
+            numbers.set_retention(Retention::UntilConfirmed).await.unwrap();
             // Retention processes the journals in this order, so `numbers` has been checked once
             // `later` has been trimmed.
-            later.keep(Retention::UntilConfirmed).await.unwrap();
+            later.set_retention(Retention::UntilConfirmed).await.unwrap();
             wait_for_first_record(&later, 5).await;
             assert_eq!(wait_for_first_record(&numbers, 1).await, 1, "{kind}");
             if let Some(sum) = &mut sum {
                 assert_eq!(sum.state().await, Ok(&15));
             }
             if let Some(follower) = follower {
-                numbers.forget(follower.name()).await.unwrap();
+                numbers.remove_follower(follower.name()).await.unwrap();
             }
-            numbers.keep(Retention::UntilConfirmed).await.unwrap();
+            numbers.set_retention(Retention::UntilConfirmed).await.unwrap();
             wait_for_first_record(&numbers, 5).await;
         }
     })

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tellwire::node::Peers;
-use tellwire::service::journal::{Journal, Retention, Store, SyncError, Synced};
+use tellwire::service::journal::{Journal, Retention, Store, SyncError, SyncReport};
 use tellwire::{Node, Settings};
 
 use crate::common::log::Log;
@@ -67,7 +67,7 @@ impl Site {
         }
     }
 
-    async fn sync(&self, peer: &Self) -> Synced {
+    async fn sync(&self, peer: &Self) -> SyncReport {
         self.visits.sync(&peer.node.address()).await.unwrap()
     }
 
@@ -84,7 +84,7 @@ impl Site {
 
     /// Deletes all records except the last, using a retention policy.
     async fn keep_last(&self) {
-        self.visits.keep(Retention::Bytes(0)).await.unwrap();
+        self.visits.set_retention(Retention::Bytes(0)).await.unwrap();
         let last = self.visits.newest().await.unwrap();
         let first = async || self.visits.records(1).next().await.unwrap().unwrap().number;
         within("the older records to be deleted", async { while first().await < last {} }).await;

@@ -241,7 +241,7 @@ async fn join_command_overtaken_by_leave_is_refused() {
     let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
     let node = builder
         .seeds([dead_seed.address.endpoint().to_string()])
-        .page("127.0.0.1:0")
+        .dashboard("127.0.0.1:0")
         .start()
         .await
         .unwrap();

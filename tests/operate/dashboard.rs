@@ -48,7 +48,7 @@ async fn dashboard_is_neutral_while_loading() {
     if !browser::is_installed() {
         return;
     }
-    let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").page("127.0.0.1:0");
+    let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").dashboard("127.0.0.1:0");
     let node = node.start().await.unwrap();
     let browser = Browser::open_paused(node.page_address().unwrap(), "*/live").await;
     browser.wait_for_text(&["Loading…"]).await;
@@ -139,7 +139,7 @@ async fn dashboard_groups_equal_dead_letters() {
     if !browser::is_installed() {
         return;
     }
-    let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").page("127.0.0.1:0");
+    let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").dashboard("127.0.0.1:0");
     let node = node.start().await.unwrap();
     for path in ["/user/till", "/user/post", "/user/till", "/user/till"] {
         node.resolve(path).unwrap().tell(&1_u32).unwrap();
@@ -167,7 +167,7 @@ async fn dashboard_escapes_user_supplied_names() {
     }
     let node = Node::builder("Shop")
         .listen("tcp://127.0.0.1:0")
-        .page("127.0.0.1:0")
+        .dashboard("127.0.0.1:0")
         .start()
         .await
         .unwrap();
@@ -191,7 +191,7 @@ async fn readiness_probe_fails_while_joining_or_shutting_down() {
         Node::builder("Shop")
             .listen(format!("tcp://127.0.0.1:{port}"))
             .preset(Preset::Local)
-            .page(" http://127.0.0.1:0/ ")
+            .dashboard(" http://127.0.0.1:0/ ")
     };
     let alone = builder(0).start().await.unwrap();
     let page = alone.page_address().unwrap();
@@ -232,7 +232,7 @@ async fn ready_node_has_received_shared_state() {
     for number in 0..50_000 {
         stock.set(&format!("item {number}"), &number).unwrap();
     }
-    let late = builder().seeds([first.address()]).page("127.0.0.1:0").start().await.unwrap();
+    let late = builder().seeds([first.address()]).dashboard("127.0.0.1:0").start().await.unwrap();
     let page = late.page_address().unwrap();
     let ready = async { while !get(page, "/readyz", "x").await.contains("200 OK") {} };
     within("the node to be ready", ready).await;
@@ -241,7 +241,7 @@ async fn ready_node_has_received_shared_state() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_connections_do_not_block_probes_or_open_dashboard() {
-    let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").page("127.0.0.1:0");
+    let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").dashboard("127.0.0.1:0");
     let node = node.start().await.unwrap();
     let page = node.page_address().unwrap();
     let mut open = TcpStream::connect(page).await.unwrap();
@@ -275,7 +275,7 @@ async fn idle_connections_do_not_block_probes_or_open_dashboard() {
 #[tokio::test]
 async fn oldest_dashboard_connection_is_evicted_to_admit_probes() {
     let (log, _guard) = Log::start();
-    let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").page("127.0.0.1:0");
+    let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").dashboard("127.0.0.1:0");
     let node = node.start().await.unwrap();
     let page = node.page_address().unwrap();
     let mut open = Vec::new();
@@ -306,7 +306,7 @@ async fn dashboard_rejects_cross_site_requests() {
     let node = Node::builder("Shop")
         .listen("tcp://127.0.0.1:0")
         .admin(Peers::Trusted)
-        .page("127.0.0.1:0")
+        .dashboard("127.0.0.1:0")
         .start()
         .await
         .unwrap();
@@ -337,7 +337,7 @@ async fn dashboard_reports_silent_node() {
     if !browser::is_installed() {
         return;
     }
-    let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").page("127.0.0.1:0");
+    let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").dashboard("127.0.0.1:0");
     let node = node.start().await.unwrap();
     let tunnel = FaultProxy::to(node.page_address().unwrap()).await.unwrap();
     let browser = Browser::open(tunnel.address()).await;
@@ -361,7 +361,7 @@ async fn dashboard_reports_silent_node() {
 
 #[tokio::test]
 async fn server_yields_between_pipelined_requests() {
-    let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").page("127.0.0.1:0");
+    let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").dashboard("127.0.0.1:0");
     let node = node.start().await.unwrap();
     let mut stream = TcpStream::connect(node.page_address().unwrap()).await.unwrap();
     let requests = "GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n".repeat(100);

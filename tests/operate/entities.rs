@@ -66,7 +66,7 @@ async fn entity_is_reachable_through_any_host_and_counted_by_its_owner() {
     }
     for (node, host) in hosts.iter().enumerate() {
         let count = counts[node];
-        assert!(count > 0 && host.here() == count, "{counts:?}");
+        assert!(count > 0 && host.local_count() == count, "{counts:?}");
         let output = run_ok(&["-n", &addresses[0], "entities", &addresses[node], "--json"]).await;
         let expected = json!([{
             "kind": "cart", "here": count, "shards": 8, "all_shards": 16, "moving": 0, "waiting": 0
@@ -111,7 +111,7 @@ async fn moving_shards_and_buffered_tells_are_counted() {
     let key = (0..).map(|key| key.to_string()).find(is_on_old).unwrap();
     let entity = new.entity("cart", &key);
     entity.tell(&AddItem { sku: "slow".to_owned(), count: 1 }).unwrap();
-    until("the entity to start", || hosts[0].here() == 1).await;
+    until("the entity to start", || hosts[0].local_count() == 1).await;
 
     let leaving = tokio::spawn(hosts.remove(0).stop(LONG));
     let moving = async { while carts(old).await.moving != 1 {} };

@@ -101,7 +101,7 @@ impl Shop {
             .roles([format!("till-{number}")])
             .seeds(&self.seeds)
             .admin((self.admin_peers)(number))
-            .page("127.0.0.1:0");
+            .dashboard("127.0.0.1:0");
         let node = change(builder).start().await.unwrap();
         mesh.set_target(number, ([127, 0, 0, 1], node.listens_on().port()).into());
         self.nodes.push(node);

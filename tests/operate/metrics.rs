@@ -47,7 +47,7 @@ async fn prometheus_and_recorder_agree_and_recorder_sums_all_nodes() {
         .unwrap_or_else(|_| panic!("a global recorder is already installed"));
     let node = Node::builder("Shop")
         .listen("tcp://127.0.0.1:0")
-        .page("127.0.0.1:0")
+        .dashboard("127.0.0.1:0")
         .metrics(Duration::from_millis(100))
         .start()
         .await

@@ -533,7 +533,7 @@ async fn same_problem_on_several_members_is_one_line() {
     let start = async |seeds: Vec<String>| {
         let tls = Tls::new(Identity::from_pem_files(&cert, &key, &ca).unwrap());
         let node = Node::builder("Shop").listen("tls://127.0.0.1:0").transport(tls);
-        let node = node.preset(Preset::Local).admin(Peers::Trusted).page("127.0.0.1:0");
+        let node = node.preset(Preset::Local).admin(Peers::Trusted).dashboard("127.0.0.1:0");
         node.seeds(seeds).start().await.unwrap()
     };
     let first = start(Vec::new()).await;

@@ -62,7 +62,7 @@ impl<S: Subscriber> Layer<S> for Log {
 /// Starts a node that accepts admin queries and serves the dashboard.
 async fn node() -> Node {
     let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
-    builder.page("127.0.0.1:0").start().await.unwrap()
+    builder.dashboard("127.0.0.1:0").start().await.unwrap()
 }
 
 /// Returns settings that delay automatic downing for ten minutes, so that members are only downed
@@ -221,7 +221,7 @@ async fn expiring_certificate_appears_in_metrics_until_renewed() {
     write_certificate(folder.path(), &authority, 1);
     let identity = Identity::from_pem_files(file("cert.pem"), file("key.pem"), file("ca.pem"));
     let identity = identity.unwrap();
-    let node = over_tls(identity.clone()).page("127.0.0.1:0").start().await.unwrap();
+    let node = over_tls(identity.clone()).dashboard("127.0.0.1:0").start().await.unwrap();
     for count in [1, 0] {
         let metrics = crate::dashboard::get(node.page_address().unwrap(), "/metrics", "x").await;
         let line = format!("\ntellwire_certificate_troubles {count}\n");
@@ -615,7 +615,7 @@ async fn unresponsive_singleton_is_resolved_by_failover() {
         }
     };
     let first = shop.nodes[0].singleton::<u32, _>("billing", stuck).start().unwrap();
-    until("the singleton", || first.runs_here().is_some()).await;
+    until("the singleton", || first.local_run().is_some()).await;
     let echo = |_| async |number: u32, cx: &mut Context| cx.reply(&number);
     let second = shop.nodes[1].singleton::<u32, _>("billing", echo).start().unwrap();
     let billing = shop.nodes[1].group("billing");
@@ -628,7 +628,7 @@ async fn unresponsive_singleton_is_resolved_by_failover() {
     silent.assert_among(&admin.current().await);
 
     admin.down(&shop.nodes[0].address()).await.unwrap();
-    until("the singleton to fail over", || second.runs_here().is_some()).await;
+    until("the singleton to fail over", || second.local_run().is_some()).await;
     GATE.notify_one();
     // Wait until the first node has rejoined and is reachable again.
     shop.when_up(2).await;
@@ -646,8 +646,8 @@ async fn singleton_on_unreachable_host_adds_no_problem() {
         .iter()
         .map(|node| node.singleton::<u32, _>("billing", actor).start().unwrap())
         .collect();
-    until("the singleton", || runs.iter().any(|singleton| singleton.runs_here().is_some())).await;
-    let host = runs.iter().position(|singleton| singleton.runs_here().is_some()).unwrap();
+    until("the singleton", || runs.iter().any(|singleton| singleton.local_run().is_some())).await;
+    let host = runs.iter().position(|singleton| singleton.local_run().is_some()).unwrap();
     let other = &shop.nodes[(host + 1) % 3];
     within("the singleton's group", other.group("billing").when_members(1)).await.unwrap();
     let operator = client().await;

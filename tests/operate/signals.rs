@@ -31,7 +31,7 @@ async fn child_in_cluster() {
         let actor = node.spawn("/user/ready", async |_: u32, _: &mut Context| {}).unwrap();
         node.group("ready").join(actor.path()).unwrap()
     });
-    assert!(report.is_whole(), "{report}");
+    assert!(report.is_clean(), "{report}");
 }
 
 /// A child program that has either no seeds or only unreachable seeds.
@@ -47,7 +47,7 @@ async fn child_without_cluster() {
         until("the node to contact its seeds", has_dialled).await;
         eprintln!("{READY}");
     });
-    assert!(report.is_whole(), "{report}");
+    assert!(report.is_clean(), "{report}");
 }
 
 /// A child program with work that outlasts any test. The work blocks a thread of tokio's blocking

@@ -90,7 +90,7 @@ async fn client_uses_groups_and_follows_changes_without_joining() {
     let empty = client.group("nobody").ask_any::<(), u64>(&(), WAIT).await;
     assert!(matches!(empty, Err(RouteAskError::Empty { .. })));
     assert_eq!(cluster.member(0).cluster().members().len(), 3);
-    assert!(client.shutdown(WAIT).await.is_whole());
+    assert!(client.shutdown(WAIT).await.is_clean());
 }
 
 #[tokio::test(start_paused = true)]
@@ -115,7 +115,7 @@ async fn client_misses_no_change_when_its_member_leaves() {
     let cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     assert_eq!(answering(&client.group("workers")).await, [0, 1, 2]);
-    assert!(cluster.member(0).shutdown(WAIT).await.is_whole());
+    assert!(cluster.member(0).shutdown(WAIT).await.is_clean());
     cluster.member(1).group("others").join("/user/worker").unwrap();
     let joined_at = Instant::now();
     timeout(WAIT, client.group("others").when_members(1)).await.unwrap().unwrap();
@@ -132,7 +132,7 @@ async fn ask_avoids_a_crashed_member_that_the_client_has_never_dialled() {
     cluster.members[2] = None;
     assert_eq!(answering(&workers).await, [0, 1]);
     let report = client.shutdown(WAIT).await;
-    assert!(report.is_whole(), "{report}");
+    assert!(report.is_clean(), "{report}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -220,7 +220,7 @@ async fn client_reaches_entities_in_order_while_hosts_leave_and_crash() {
     advance(1).await;
     assert_eq!(entities[0].location(), None);
     for (host, first) in [(1, 11), (2, 21)] {
-        assert!(cluster.members[host].take().unwrap().shutdown(WAIT).await.is_whole());
+        assert!(cluster.members[host].take().unwrap().shutdown(WAIT).await.is_clean());
         advance(first).await;
     }
     sleep(10 * SECOND).await;
@@ -269,7 +269,7 @@ async fn vanished_client_does_not_make_a_shutdown_unclean() {
     drop(client);
     sleep(SECOND).await;
     let report = cluster.member(0).shutdown(WAIT).await;
-    assert!(report.is_whole(), "{report}");
+    assert!(report.is_clean(), "{report}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -78,12 +78,12 @@ async fn assert_removals_propagate(nodes: &[Node], index: usize, node: &Node) {
         node.singleton::<u32, _>(&name, run).start().unwrap()
     };
     let first = start(node);
-    eventually("the singleton to start", Duration::from_secs(20), || first.runs_here().is_some())
+    eventually("the singleton to start", Duration::from_secs(20), || first.local_run().is_some())
         .await;
     let second = start(&nodes[(index + 1) % 3]);
     sleep(Duration::from_secs(5)).await;
     first.stop();
-    eventually("the singleton to move", Duration::from_secs(20), || second.runs_here().is_some())
+    eventually("the singleton to move", Duration::from_secs(20), || second.local_run().is_some())
         .await;
 }
 

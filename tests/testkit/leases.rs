@@ -140,7 +140,7 @@ fn start_leased(node: &Node) -> Singleton {
 async fn leased_singleton_moves_when_lease_cannot_be_renewed() {
     let cluster = LeasedCluster::start(3, 1).await;
     let singletons: Vec<_> = cluster.network.nodes().iter().map(start_leased).collect();
-    let runs = |node: usize| singletons[node].runs_here();
+    let runs = |node: usize| singletons[node].local_run();
     until("the singleton to start", || (0..3).any(|node| runs(node).is_some())).await;
     let first = (0..3).find(|node| runs(*node).is_some()).unwrap();
     let token = runs(first);
@@ -185,16 +185,16 @@ async fn clusters_sharing_lease_backend_run_one_leased_singleton() {
         singletons.push(start_leased(&network.node(0).unwrap()));
         nodes.push(network);
     }
-    let running = || singletons.iter().filter(|singleton| singleton.runs_here().is_some()).count();
+    let running = || singletons.iter().filter(|singleton| singleton.local_run().is_some()).count();
     until("the singleton to start", || running() == 1).await;
     for _ in 0..600 {
         sleep(Duration::from_millis(100)).await;
         assert_eq!(running(), 1);
     }
-    let first = singletons.iter().position(|singleton| singleton.runs_here().is_some()).unwrap();
-    let token = singletons[first].runs_here();
+    let first = singletons.iter().position(|singleton| singleton.local_run().is_some()).unwrap();
+    let token = singletons[first].local_run();
     singletons[first].stop();
-    until("the other cluster to start the singleton", || singletons[1 - first].runs_here() > token)
+    until("the other cluster to start the singleton", || singletons[1 - first].local_run() > token)
         .await;
 }
 
@@ -298,7 +298,7 @@ async fn leased_singleton_reports_the_latest_lease_error() {
     let network = network.start().await.unwrap();
     let node = network.node(0).unwrap();
     let singleton = start_leased(&node);
-    until("the singleton to start", || singleton.runs_here().is_some()).await;
+    until("the singleton to start", || singleton.local_run().is_some()).await;
     for message in ["connection refused", "wrong password"] {
         *backend.0.lock().unwrap() = Some(message);
         sleep(Duration::from_secs(30)).await;

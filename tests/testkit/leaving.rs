@@ -120,7 +120,7 @@ async fn isolated_node_does_not_report_that_it_left() {
         isolate_last_node(&network).await;
         assert_eq!(cleo.cluster().when_stopped().await, Ok(StopCause::Downed));
         let report = cleo.shutdown(Duration::from_secs(30)).await;
-        assert!(!report.has_left && !report.is_whole(), "{when_downed:?}: {report:?}");
+        assert!(!report.has_left && !report.is_clean(), "{when_downed:?}: {report:?}");
         // A second call returns the same report.
         assert_eq!(cleo.shutdown(Duration::from_secs(30)).await, report);
     }
@@ -134,7 +134,7 @@ async fn rejoining_node_shuts_down_cleanly() {
     isolate_last_node(&network).await;
     until(|| cleo.unique_address() != before && cleo.cluster().phase() == Phase::Joining).await;
     let report = cleo.shutdown(Duration::from_secs(30)).await;
-    assert!(report.is_whole(), "{report}");
+    assert!(report.is_clean(), "{report}");
 }
 
 #[tokio::test(start_paused = true)]

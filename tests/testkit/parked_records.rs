@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tellwire::diagnostic::{Code, Diagnostic};
 use tellwire::node::{Context, LocalActor, Peers};
-use tellwire::service::journal::{Follow, Follower, Journal, Store};
+use tellwire::service::journal::{Follower, FollowerBuilder, Journal, Store};
 use tellwire::testkit::Network;
 use tellwire::{Node, NodeBuilder};
 use tokio::time::{sleep, timeout};
@@ -45,7 +45,7 @@ impl Shop {
         printer
     }
 
-    fn follow(&self, is_shared: bool) -> Follow {
+    fn follow(&self, is_shared: bool) -> FollowerBuilder {
         if is_shared {
             self.orders.share(&self.node.group("printers"))
         } else {

@@ -777,7 +777,7 @@ impl Scenario {
                 }
             }
         }
-        let runs = staying.keys().filter(|node| self.singletons[*node].runs_here().is_some());
+        let runs = staying.keys().filter(|node| self.singletons[*node].local_run().is_some());
         let runs = Vec::from_iter(runs);
         self.require(runs.len() == 1, &("the singleton runs on", &runs));
     }

@@ -95,7 +95,7 @@ async fn only_surviving_side_runs_singleton_when_partition_splits_further() {
         // The losing side splits again, without the winning side's knowledge.
         network.cut(first, *partner).unwrap();
         let next = wait_for_host(&singletons, rest.iter().copied()).await;
-        assert!(singletons[next].runs_here().is_some() && singletons[first].runs_here().is_none());
+        assert!(singletons[next].local_run().is_some() && singletons[first].local_run().is_none());
         network.recover();
         network.members().all_up(6).await;
         assert_eq!(*checker.violations.lock().unwrap(), [""; 0], "seed {seed}");
@@ -164,7 +164,7 @@ async fn nodes_reaching_quorum_as_network_heals_join_existing_cluster() {
         sleep(Duration::from_secs(30)).await;
         network.node(2).unwrap().shutdown(Duration::from_secs(30)).await;
         let host = wait_for_host(&singletons, 3..5).await;
-        let run = singletons[host].runs_here();
+        let run = singletons[host].local_run();
         // A new process dials immediately, while the other nodes wait for their packets to be
         // retransmitted.
         network.recover();
@@ -174,7 +174,7 @@ async fn nodes_reaching_quorum_as_network_heals_join_existing_cluster() {
         network.recover();
         network.members().all_up(5).await;
         assert_eq!(*checker.violations.lock().unwrap(), [""; 0], "seed {seed}");
-        assert_eq!(singletons[host].runs_here(), run, "seed {seed}");
+        assert_eq!(singletons[host].local_run(), run, "seed {seed}");
     }
 }
 
@@ -267,11 +267,11 @@ async fn singleton_stays_available_to_members_that_can_reach_it() {
     for _ in 0..20 {
         for group in &groups[1..] {
             let reply = group.ask_any::<u32, u32>(&1, Duration::from_millis(500)).await;
-            assert_eq!(reply, Ok(1), "{:?}", singletons[first].runs_here());
+            assert_eq!(reply, Ok(1), "{:?}", singletons[first].local_run());
         }
         sleep(Duration::from_millis(100)).await;
     }
-    assert!(singletons[first].runs_here().is_some());
+    assert!(singletons[first].local_run().is_some());
 }
 
 /// The network stalls, so that no message arrives for a few seconds.
@@ -308,7 +308,7 @@ async fn stopping_singleton_handles_tells_buffered_by_stalled_sender() {
     sleep(Duration::from_secs(3)).await;
     assert!(done.load(Ordering::SeqCst) < TELLS);
     network.recover();
-    while singleton.runs_here().is_some() || nodes[0].directory().contains("/singleton/slow") {
+    while singleton.local_run().is_some() || nodes[0].directory().contains("/singleton/slow") {
         sleep(Duration::from_millis(10)).await;
     }
     assert_eq!(done.load(Ordering::SeqCst), TELLS);
@@ -393,7 +393,7 @@ async fn isolated_singleton_stops_immediately_after_long_process_pause() {
     for (seconds, runs) in [(4, true), (40, false)] {
         tokio::time::advance(Duration::from_secs(seconds)).await;
         sleep(Duration::from_millis(10)).await;
-        assert_eq!(singletons[0].runs_here().is_some(), runs, "after {seconds} s");
+        assert_eq!(singletons[0].local_run().is_some(), runs, "after {seconds} s");
     }
     network.recover();
     wait_for_host(&singletons, 0..1).await;
@@ -412,7 +412,7 @@ async fn short_process_pauses_stop_singleton_only_if_isolated() {
         network.members().all_up(3).await;
         let singletons = [register_singleton(&network.nodes()[0], &Arc::default())];
         wait_for_host(&singletons, 0..1).await;
-        let token = singletons[0].runs_here();
+        let token = singletons[0].local_run();
         if is_cut {
             network.isolate(0).unwrap();
         }
@@ -422,7 +422,7 @@ async fn short_process_pauses_stop_singleton_only_if_isolated() {
         }
         sleep(Duration::from_millis(300)).await;
         assert_eq!(
-            singletons[0].runs_here(),
+            singletons[0].local_run(),
             token.filter(|_| !is_cut),
             "{schedule:?}, cut: {is_cut}"
         );
@@ -638,7 +638,7 @@ async fn wait_for_host(
 ) -> usize {
     let started_at = Instant::now();
     loop {
-        if let Some(node) = nodes.clone().find(|node| singletons[*node].runs_here().is_some()) {
+        if let Some(node) = nodes.clone().find(|node| singletons[*node].local_run().is_some()) {
             return node;
         }
         assert!(
@@ -849,5 +849,5 @@ async fn all_nodes_report_the_host_that_is_handing_over() {
         assert_mentions(waiting, &format!("draining pending messages on {}", nodes[0].address()));
     }
     sleep(Duration::from_secs(9)).await;
-    assert!(shutdown.is_finished() && shutdown.await.unwrap().is_whole());
+    assert!(shutdown.is_finished() && shutdown.await.unwrap().is_clean());
 }

@@ -227,7 +227,7 @@ async fn graceful_shutdown_waits_for_an_open_stream() {
     sender.finish();
     assert_eq!(stream.next().await, Some(Ok(1)));
     assert_eq!(stream.next().await, None);
-    assert!(timeout(5 * SECOND, shutdown).await.unwrap().unwrap().is_whole());
+    assert!(timeout(5 * SECOND, shutdown).await.unwrap().unwrap().is_clean());
 }
 
 #[tokio::test(start_paused = true)]

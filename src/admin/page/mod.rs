@@ -49,7 +49,7 @@ impl NodeBuilder {
     ///
     /// The dashboard includes details from other members if those members have enabled
     /// [`admin`](Self::admin).
-    pub fn page(self, address: impl ToString) -> Self {
+    pub fn dashboard(self, address: impl ToString) -> Self {
         let address = address.to_string();
         self.before_opening(move |node| {
             serve(node, &address)
@@ -59,7 +59,7 @@ impl NodeBuilder {
 }
 
 impl Node {
-    /// Returns the listen address of this node's [dashboard](NodeBuilder::page), or `None` if the
+    /// Returns the listen address of this node's [dashboard](NodeBuilder::dashboard), or `None` if the
     /// dashboard is disabled.
     #[must_use]
     pub fn page_address(&self) -> Option<SocketAddr> {

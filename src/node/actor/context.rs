@@ -87,7 +87,7 @@ pub struct Context {
     pub(super) timers: Timers,
     /// The entity that handles the message, if the actor is an entity.
     #[cfg(feature = "entities")]
-    pub(super) entity: Option<super::Entity>,
+    pub(super) entity: Option<super::EntityId>,
     /// The effects of the current message that wait for the commit of the entity's state.
     #[cfg(feature = "entities")]
     pub(super) staged: super::staged::StagedEffects,
@@ -446,7 +446,9 @@ impl Context {
     /// The caller gets `NoReply` instead of `ActorStopped`, because the ask may have taken effect.
     #[cold]
     pub(crate) fn fail_interrupted(&mut self) {
-        let Some(reply_to) = self.reply.take_if(|reply| !reply.is_of_record()) else { return };
+        let Some(reply_to) = self.reply.take_if(|reply| !reply.is_journal_delivery()) else {
+            return;
+        };
         self.report_interrupted();
         reply_to.fail(Reason::NoReply);
     }

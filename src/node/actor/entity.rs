@@ -22,7 +22,7 @@ use crate::path::ActorPath;
 /// The identity of an entity, an actor that is addressed by a kind and a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Entity {
+pub struct EntityId {
     /// The entity's kind.
     pub kind: Arc<str>,
     /// The entity's key.
@@ -44,7 +44,7 @@ pub(crate) enum Handled {
     Failed,
 }
 
-impl Entity {
+impl EntityId {
     pub(crate) fn new(kind: Arc<str>, key: Arc<str>, epoch: u64) -> Self {
         Self { kind, key, number: epoch }
     }
@@ -57,7 +57,7 @@ impl Context {
         core: Arc<Core>,
         path: ActorPath,
         registration: u64,
-        entity: Entity,
+        entity: EntityId,
         host: Arc<dyn EntityHost>,
     ) -> Self {
         let mut cx = Self::new(core, path, registration);
@@ -68,7 +68,7 @@ impl Context {
 
     /// Returns the identity of the entity that handles the message, or `None` in an ordinary actor.
     #[must_use]
-    pub fn entity(&self) -> Option<&Entity> {
+    pub fn entity(&self) -> Option<&EntityId> {
         self.entity.as_ref()
     }
 

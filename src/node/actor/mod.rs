@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::context::{Context, ReplyError};
 pub use self::effect_error::EffectError;
 #[cfg(feature = "entities")]
-pub use self::entity::Entity;
+pub use self::entity::EntityId;
 pub use self::fallible::{Fallible, TryActor};
 use self::task::{Task, Tick};
 use self::timers::TimerDecoder;

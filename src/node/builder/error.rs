@@ -100,7 +100,7 @@ pub enum StartError {
     /// The transport cannot listen on the endpoint.
     #[error("{}", with_causes(.0))]
     Transport(#[from] TransportError),
-    /// The [dashboard](crate::node::NodeBuilder::page) cannot be served at the given address.
+    /// The [dashboard](crate::node::NodeBuilder::dashboard) cannot be served at the given address.
     #[cfg(feature = "page")]
     #[error("cannot serve the dashboard at {at}: {why}")]
     Page {

@@ -252,6 +252,7 @@ pub enum UpError {
     /// [`allow_plaintext`](crate::node::NodeBuilder::allow_plaintext). The node keeps contacting
     /// the seeds, in case other nodes take over their addresses.
     #[error("all seeds are incompatible with this node; {seed}: {}", OneLine(.why))]
+    #[doc(alias = "Incompatible")]
     Misfit {
         /// One of the incompatible seeds.
         seed: Address,

@@ -180,7 +180,7 @@ impl ReplyTo {
     /// Returns whether this handle belongs to a journal record instead of an ask, in which case no
     /// caller reads the reply.
     #[must_use]
-    pub fn is_of_record(&self) -> bool {
+    pub fn is_journal_delivery(&self) -> bool {
         self.callback().is_some()
     }
 
@@ -216,7 +216,7 @@ impl ReplyTo {
     /// caller's node.
     #[inline]
     pub(crate) fn is_paused(&self) -> bool {
-        self.0.caller.peer.outbox.is_backed_up() && !self.is_of_record()
+        self.0.caller.peer.outbox.is_backed_up() && !self.is_journal_delivery()
     }
 
     /// Returns the peer to which the reply goes.
@@ -276,7 +276,7 @@ impl ReplyTo {
         if self.0.turn.is_some() {
             return self.stage_reply(reply);
         }
-        if self.is_of_record() {
+        if self.is_journal_delivery() {
             self.run_callback(Unhandled::outcome_of(reply));
             return Ok(());
         }
@@ -328,8 +328,8 @@ impl ReplyTo {
     ///
     /// Use this method to choose a format before calling `reply_encoded`.
     #[must_use]
-    pub fn takes(&self, wire_name: &str) -> bool {
-        self.is_of_record() || self.0.caller.resolve_name(wire_name).is_ok()
+    pub fn accepts(&self, wire_name: &str) -> bool {
+        self.is_journal_delivery() || self.0.caller.resolve_name(wire_name).is_ok()
     }
 
     /// Sends an already encoded reply without waiting.
@@ -368,7 +368,7 @@ impl ReplyTo {
     }
 
     fn fail_now(mut self, message: &str) {
-        if self.is_of_record() {
+        if self.is_journal_delivery() {
             let detail = Some(message.to_owned());
             self.run_callback(Err(Unhandled { reason: Reason::NoReply, detail }));
             return;
@@ -395,7 +395,7 @@ impl ReplyTo {
     /// Fails a message that did not reach its actor. For an undecodable journal record, `detail` is
     /// also passed to the journal.
     pub(crate) fn refuse(mut self, reason: Reason, detail: Option<&str>) {
-        match detail.filter(|_| reason == Reason::Undecodable && self.is_of_record()) {
+        match detail.filter(|_| reason == Reason::Undecodable && self.is_journal_delivery()) {
             Some(detail) => {
                 self.run_callback(Err(Unhandled {
                     reason,

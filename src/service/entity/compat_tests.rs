@@ -110,7 +110,7 @@ async fn queue_is_drained_if_next_owner_does_not_accept_queues() {
     for _ in 0..500 {
         entity.send(&1_u64).await.unwrap();
     }
-    wait_until("the entity to start", || leaving.here() == 1).await;
+    wait_until("the entity to start", || leaving.local_count() == 1).await;
     let _staying = host(&old_node);
     let started_at = Instant::now();
     leaving.stop(TIMEOUT).await;

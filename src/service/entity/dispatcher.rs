@@ -26,7 +26,7 @@ use super::persistence::{Commit, EntityStore, PersistError};
 use super::runtime::RuntimeControl;
 use super::schedules::{self, Schedules};
 use super::store_clock::StoreClock;
-use super::{Entity, clock_correction, shard_of};
+use super::{EntityId, clock_correction, shard_of};
 use crate::deterministic::HashMap;
 use crate::node::clock::{deadline_after, now};
 use crate::node::core::Core;
@@ -241,7 +241,7 @@ impl Dispatcher {
             let Some(declared) = self.schedules.local.get(&key) else { continue };
             let row = declared.row(SCHEDULE_NAME, self.clock.now());
             let kind = Arc::clone(&self.kind);
-            let entity = Entity::new(Arc::clone(&kind), Arc::clone(&key), epoch);
+            let entity = EntityId::new(Arc::clone(&kind), Arc::clone(&key), epoch);
             let change = PendingChange::Put(row);
             let ops = [WriteOp::Pending { kind, key: Arc::clone(&key), change }];
             let commit = Commit { base: None, state: None, ops: &ops };

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::Entity;
+use super::EntityId;
 use crate::codec::{CodecError, DecodeError, RemoteMessage};
 use crate::format;
 use crate::node::core::Core;
@@ -16,7 +16,7 @@ use crate::node::{Encoded, RemoteRef, TellError};
 
 /// The factory and lifecycle functions for the entities of a kind.
 pub(super) struct EntityFactory<A> {
-    pub(super) create: Box<dyn Fn(Entity) -> A + Send + Sync>,
+    pub(super) create: Box<dyn Fn(EntityId) -> A + Send + Sync>,
     /// `None` for actors whose state does not move, and that are created again after a handoff.
     pub(super) codec: Option<StateCodec<A>>,
     pub(super) hooks: Hooks<A>,

@@ -104,7 +104,10 @@ use crate::codec::RemoteMessage;
 use crate::entity::Offer;
 use crate::entity::pdu::{EntityAnswer, EntityPdu};
 use crate::hash::fnv1a;
+#[doc(hidden)]
+#[expect(deprecated, reason = "released programs use this path")]
 pub use crate::node::Entity;
+pub use crate::node::EntityId;
 #[cfg(feature = "store")]
 pub use crate::node::actor::staged::StoredMessage;
 use crate::node::clock::now;
@@ -124,7 +127,7 @@ use crate::service::takeover::Takeover;
 
 tokio::task_local! {
     /// The entity whose task is currently running.
-    static HANDLING: Entity;
+    static HANDLING: EntityId;
 }
 
 /// A handle to an entity kind (a set of sharded actors) that was started on this node.
@@ -147,7 +150,7 @@ tokio::task_local! {
 /// };
 /// let carts = node.entities_with("cart", 0_u64, add).start()?;
 /// let _: u64 = node.entity("cart", "ada").ask(&250_u64, Duration::from_secs(5)).await?;
-/// assert_eq!(carts.here(), 1);
+/// assert_eq!(carts.local_count(), 1);
 ///
 /// carts.stop(Duration::from_secs(1)).await;
 /// # Ok(()) }
@@ -178,7 +181,7 @@ pub struct Entities {
 ///
 /// By default, an entity starts with its first message, stays in memory until its shard moves, and
 /// loses its state if its node crashes. Use `persist_in` to persist the state, and
-/// [`idle_after`](Self::idle_after) or [`at_most`](Self::at_most) to passivate idle entities.
+/// [`idle_after`](Self::idle_after) or [`max_active`](Self::max_active) to passivate idle entities.
 ///
 /// # Examples
 ///
@@ -277,6 +280,7 @@ pub enum EntitiesError {
         "entity kind `{kind}` has no store, which `remembered`, `takes_over_after`, `emits` and \
          `schedule` require; call `persist_in` as well"
     )]
+    #[doc(alias = "NotPersistent")]
     NotKept {
         /// The name of the kind.
         kind: String,
@@ -357,7 +361,7 @@ impl Node {
     pub fn entities<M, A>(
         &self,
         kind: &str,
-        factory: impl Fn(Entity) -> A + Send + Sync + 'static,
+        factory: impl Fn(EntityId) -> A + Send + Sync + 'static,
     ) -> EntitiesBuilder<M, A>
     where
         M: RemoteMessage + Sync,
@@ -418,7 +422,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     pub(crate) fn for_adapter<F>(
         node: &Node,
         kind: &str,
-        create: impl Fn(Entity) -> A + Send + Sync + 'static,
+        create: impl Fn(EntityId) -> A + Send + Sync + 'static,
         stop: fn(A) -> F,
         has_stopped: fn(&A) -> bool,
     ) -> Self
@@ -523,7 +527,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     ///
     /// Above the limit, the entities that have been idle longest are passivated, which discards
     /// states that are not persistent. An entity that has messages to handle is never passivated.
-    pub fn at_most(mut self, count: usize) -> Self {
+    pub fn max_active(mut self, count: usize) -> Self {
         self.idle.max_entities = Some(count);
         self
     }
@@ -633,7 +637,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     ///
     /// A queue is also limited to 16 MiB. Further messages are refused, so that a slow entity does
     /// not delay other entities.
-    pub fn queue(self, messages: usize) -> Self {
+    pub fn mailbox_capacity(self, messages: usize) -> Self {
         Self { max_queued: messages, ..self }
     }
 
@@ -816,7 +820,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
 impl Entities {
     /// Returns the number of entities currently in memory on this node.
     #[must_use]
-    pub fn here(&self) -> usize {
+    pub fn local_count(&self) -> usize {
         self.runtime.as_ref().map_or(0, |runtime| runtime.entity_count())
     }
 

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 
-use super::Entity;
+use super::EntityId;
 use crate::node::Encoded;
 use crate::node::actor::staged::FinishedTurn;
 use crate::node::core::Core;
@@ -59,14 +59,14 @@ pub(super) enum PersistError {
 }
 
 impl EntityStore {
-    pub(super) async fn read(&self, _: &Core, _: (u16, &Entity)) -> Result<Stored, PersistError> {
+    pub(super) async fn read(&self, _: &Core, _: (u16, &EntityId)) -> Result<Stored, PersistError> {
         match *self {}
     }
 
     pub(super) async fn commit(
         &self,
         _: &Core,
-        _: (u16, &Entity),
+        _: (u16, &EntityId),
         _: &Commit<'_>,
     ) -> Result<(), PersistError> {
         match *self {}
@@ -80,7 +80,7 @@ impl Writes {
 
     pub(super) fn append(&mut self, _: Self) {}
 
-    pub(super) fn append_effects(&mut self, _: &Core, _: Self, _: Option<&Entity>) {}
+    pub(super) fn append_effects(&mut self, _: &Core, _: Self, _: Option<&EntityId>) {}
 
     pub(super) fn cancelled(&self) -> Cancelled {
         Cancelled::Nothing

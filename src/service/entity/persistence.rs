@@ -10,7 +10,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 pub(super) use self::writes::{Cancelled, Writes, token_of};
-use super::Entity;
+use super::EntityId;
 use super::store_clock::StoreClock;
 use crate::deterministic::HashMap;
 use crate::node::Encoded;
@@ -87,7 +87,7 @@ impl EntityStore {
     pub(super) async fn read(
         &self,
         core: &Core,
-        (shard, entity): (u16, &Entity),
+        (shard, entity): (u16, &EntityId),
     ) -> Result<Stored, PersistError> {
         if !self.has_claimed(shard, entity.number) {
             // The read runs concurrently with the claim, and may miss a last write by an earlier
@@ -111,7 +111,7 @@ impl EntityStore {
         self.read_state(core, entity).await
     }
 
-    async fn read_state(&self, core: &Core, entity: &Entity) -> Result<Stored, PersistError> {
+    async fn read_state(&self, core: &Core, entity: &EntityId) -> Result<Stored, PersistError> {
         let state = self.store.entity(core, &self.kind, &entity.key).await;
         let state = state.map_err(PersistError::from_store)?;
         let state = state.map(|(wire_name, payload)| Encoded { wire_name, payload });
@@ -150,7 +150,7 @@ impl EntityStore {
     pub(super) async fn due_rows(
         &self,
         core: &Core,
-        (shard, entity): (u16, &Entity),
+        (shard, entity): (u16, &EntityId),
         posts_after: u64,
         clock: &StoreClock,
     ) -> Result<DueRows, PersistError> {
@@ -182,7 +182,7 @@ impl EntityStore {
     pub(super) async fn commit(
         &self,
         core: &Core,
-        (shard, entity): (u16, &Entity),
+        (shard, entity): (u16, &EntityId),
         commit: &Commit<'_>,
     ) -> Result<(), PersistError> {
         self.check_event_types(core, commit.ops).await?;
@@ -191,7 +191,7 @@ impl EntityStore {
 
     async fn write_commit(
         &self,
-        (shard, entity): (u16, &Entity),
+        (shard, entity): (u16, &EntityId),
         commit: &Commit<'_>,
     ) -> Result<(), PersistError> {
         for _ in 0..2 {
@@ -224,7 +224,7 @@ impl EntityStore {
     }
 
     /// Returns the operation that fences a commit, and writes its state.
-    fn state_op(&self, shard: u16, entity: &Entity, commit: &Commit<'_>) -> WriteOp {
+    fn state_op(&self, shard: u16, entity: &EntityId, commit: &Commit<'_>) -> WriteOp {
         let kind = Arc::clone(&self.kind);
         let key = Arc::clone(&entity.key);
         let epoch = entity.number;

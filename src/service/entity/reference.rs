@@ -16,7 +16,7 @@ use crate::codec::RemoteMessage;
 use crate::event::Reason;
 use crate::node::clock::{deadline_after, now, sleep_until};
 use crate::node::core::Core;
-use crate::node::{AskError, Entity, Envelope, RemoteRef, TellError};
+use crate::node::{AskError, EntityId, Envelope, RemoteRef, TellError};
 use crate::path::ActorPath;
 use crate::service::first_contact::FirstContact;
 use crate::service::routing::message::{Askable, Message};
@@ -357,7 +357,7 @@ impl EntityRef {
     /// Returns whether the caller is a handler of the target entity.
     fn is_calling_entity(&self) -> bool {
         // Compare pointers, because two nodes in one process may have kinds with the same name.
-        let is_target = |caller: &Entity| {
+        let is_target = |caller: &EntityId| {
             caller.key == self.key
                 && self.kind.as_ref().is_some_and(|kind| Arc::ptr_eq(&kind.name, &caller.kind))
         };

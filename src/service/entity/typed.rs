@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::factory::{EntityFactory, Hooks, StateCodec};
-use super::{EntitiesBuilder, Entity, EntityRef};
+use super::{EntitiesBuilder, EntityId, EntityRef};
 use crate::address::Address;
 use crate::codec::RemoteMessage;
 use crate::node::{Actor, Context, Node};
@@ -135,7 +135,7 @@ struct Hosted<E: PersistentEntity> {
     /// `None` until the activation has succeeded. A handler takes the value while it runs, so that
     /// a panic drops the dependencies.
     entity: Option<E>,
-    factory: Arc<dyn Fn(Entity) -> E + Send + Sync>,
+    factory: Arc<dyn Fn(EntityId) -> E + Send + Sync>,
 }
 
 impl Node {
@@ -150,9 +150,9 @@ impl Node {
     ) -> EntitiesBuilder<E::Message, impl Actor<E::Message> + use<E, F>>
     where
         E: PersistentEntity,
-        F: Fn(Entity) -> E + Send + Sync + 'static,
+        F: Fn(EntityId) -> E + Send + Sync + 'static,
     {
-        let factory: Arc<dyn Fn(Entity) -> E + Send + Sync> = Arc::new(factory);
+        let factory: Arc<dyn Fn(EntityId) -> E + Send + Sync> = Arc::new(factory);
         let new = move |state| Hosted { state, entity: None, factory: Arc::clone(&factory) };
         let codec = StateCodec::new(new.clone(), |actor| &actor.state, |actor| &mut actor.state);
         let factory = EntityFactory {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Group, RouteAskError, TypedGroup, balance};
 use crate::codec::RemoteMessage;
-use crate::node::{Encoded, Takes};
+use crate::node::{Encoded, Handles};
 use crate::service::routing::message::Untyped;
 use crate::service::stream::ReplyStream;
 
@@ -60,7 +60,7 @@ impl<A> TypedGroup<A> {
         wait: Duration,
     ) -> Result<ReplyStream<A::Reply>, RouteAskError>
     where
-        A: Takes<M>,
+        A: Handles<M>,
     {
         self.untyped().ask_stream(message, wait).await
     }

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use super::{BroadcastError, Group, RouteAskError, RouteError};
 use crate::codec::RemoteMessage;
-use crate::node::{Takes, TypedRef};
+use crate::node::{Handles, TypedRef};
 
 /// A handle to a group whose actors are of kind `A`. Works like [`Group`], but accepts only the
-/// messages that `A` [takes](Takes).
+/// messages that `A` [handles](Handles).
 pub struct TypedGroup<A> {
     untyped: Group,
     kind: PhantomData<fn(A)>,
@@ -21,10 +21,10 @@ impl Group {
     /// ```standalone_crate
     /// use std::time::Duration;
     /// use tellwire::Node;
-    /// use tellwire::node::{Context, Takes};
+    /// use tellwire::node::{Context, Handles};
     ///
     /// struct Worker;
-    /// impl Takes<u32> for Worker {
+    /// impl Handles<u32> for Worker {
     ///     type Reply = String;
     /// }
     ///
@@ -59,7 +59,7 @@ impl<A> TypedGroup<A> {
     /// Returns the same errors as [`Group::tell_any`].
     pub fn tell_any<M: RemoteMessage>(&self, message: &M) -> Result<(), RouteError>
     where
-        A: Takes<M>,
+        A: Handles<M>,
     {
         self.untyped.tell_any(message)
     }
@@ -75,7 +75,7 @@ impl<A> TypedGroup<A> {
     /// Returns the same errors as [`Group::send_any`].
     pub async fn send_any<M: RemoteMessage + Sync>(&self, message: &M) -> Result<(), RouteError>
     where
-        A: Takes<M>,
+        A: Handles<M>,
     {
         self.untyped.send_any(message).await
     }
@@ -96,7 +96,7 @@ impl<A> TypedGroup<A> {
         wait: Duration,
     ) -> Result<A::Reply, RouteAskError>
     where
-        A: Takes<M>,
+        A: Handles<M>,
     {
         self.untyped.ask_any(message, wait).await
     }
@@ -108,7 +108,7 @@ impl<A> TypedGroup<A> {
     /// Returns the same errors as [`Group::tell_by`].
     pub fn tell_by<M: RemoteMessage>(&self, key: &str, message: &M) -> Result<(), RouteError>
     where
-        A: Takes<M>,
+        A: Handles<M>,
     {
         self.untyped.tell_by(key, message)
     }
@@ -126,7 +126,7 @@ impl<A> TypedGroup<A> {
     /// Returns the same errors as [`Group::tell_all`].
     pub fn tell_all<M: RemoteMessage>(&self, message: &M) -> Result<usize, BroadcastError>
     where
-        A: Takes<M>,
+        A: Handles<M>,
     {
         self.untyped.tell_all(message)
     }

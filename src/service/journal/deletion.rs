@@ -17,7 +17,7 @@ impl<M> Journal<M> {
     /// [`StoreError::Deleted`], as does an entity's commit that emits to the journal. Followers
     /// receive no further records, even if they lag behind. Syncs fail, and the copies in other
     /// stores are unaffected. To remove records from a journal that stays in use, call
-    /// [`keep`](Self::keep) instead.
+    /// [`set_retention`](Self::set_retention) instead.
     ///
     /// In PostgreSQL, another node may take 5 s to notice the deletion. Until then, its readers may
     /// find no further records instead of an error. Its appends are refused.

@@ -268,7 +268,7 @@ where
 impl<M, S, F> Fold<M, S, F> {
     /// Returns the follower name under which the journal
     /// [retains](super::Retention::UntilConfirmed) records for this fold. Pass the name to
-    /// [`forget`](Journal::forget) to release the records.
+    /// [`remove_follower`](Journal::remove_follower) to release the records.
     #[must_use]
     pub fn follower(&self) -> String {
         snapshot_follower(&self.name)

@@ -67,7 +67,7 @@ use crate::store::{OpenJournal, Record, Store, StoreError};
 /// # Ok(()) }
 /// ```
 #[must_use = "a follower does nothing until `start` is called"]
-pub struct Follow {
+pub struct FollowerBuilder {
     pub(super) core: Arc<Core>,
     pub(super) store: Store,
     pub(super) journal: Arc<OpenJournal>,
@@ -85,7 +85,7 @@ pub(super) enum Target {
 }
 
 /// A handle to a consumer of a journal: a single actor or a group of workers. Returned by
-/// [`Follow::start`].
+/// [`FollowerBuilder::start`].
 ///
 /// Delivery runs in a background task, and dropping the handle does not stop the task. Delivery
 /// ends when [`stop`](Self::stop) or [`Journal::forget`](super::Journal::forget) is called, or when
@@ -94,7 +94,7 @@ pub(super) enum Target {
 /// # Failures
 ///
 /// A failure of the actor, the link or the store does not end delivery. The follower
-/// [retries](Follow#failures), and [`last_error`](Self::last_error) describes the current stall.
+/// [retries](FollowerBuilder#failures), and [`last_error`](Self::last_error) describes the current stall.
 /// The offset also advances past a parked record, so a confirmed record was either handled or
 /// parked, unless the [retention policy](super::Retention) deleted the record first.
 ///
@@ -133,7 +133,7 @@ pub enum FollowError {
     /// This node has stopped.
     #[error("this node has stopped")]
     Stopped,
-    /// The name passed to [`Follow::named`] is invalid. This is a programming error.
+    /// The name passed to [`FollowerBuilder::named`] is invalid. This is a programming error.
     #[error("invalid follower name {name:?}: expected 1 to 128 bytes without spaces or `/`")]
     Name {
         /// The name.
@@ -172,7 +172,7 @@ struct SingleFollower {
     backoff: Backoff,
 }
 
-impl Follow {
+impl FollowerBuilder {
     /// Sets the maximum number of attempts per record. A record that fails every attempt is
     /// [parked](super::Journal::parked), and delivery continues with the next record.
     ///
@@ -191,7 +191,7 @@ impl Follow {
     ///
     /// A new name adopts the offset that the follower has without a name, or else the highest
     /// offset of an actor with the same local path. The earlier follower remains for a rollback,
-    /// with its parked records, until you [forget](super::Journal::forget) it.
+    /// with its parked records, until you [remove](super::Journal::remove_follower) it.
     pub fn named(mut self, name: &str) -> Self {
         self.name = Some(name.to_owned());
         self
@@ -246,7 +246,7 @@ impl Follower {
     }
 
     /// Returns the follower's name: the full path of the actor, or the word `group` followed by the
-    /// name of the group. A [given name](Follow::named) replaces the path or the group's name.
+    /// name of the group. A [given name](FollowerBuilder::named) replaces the path or the group's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.status.receiver
@@ -656,7 +656,7 @@ impl fmt::Debug for Follower {
     }
 }
 
-debug_by!(Follow, |follow| journal: follow.journal.name);
+debug_by!(FollowerBuilder, |follow| journal: follow.journal.name);
 
 /// The path of this service on each node.
 pub(super) const SERVICE_PATH: &str = "/system/journal";

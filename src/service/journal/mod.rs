@@ -50,7 +50,7 @@ pub(crate) use self::abandoned::abandoned_followers;
 pub(crate) use self::emitter::Emitter;
 pub use self::fold::Fold;
 use self::follow::Target;
-pub use self::follow::{Follow, FollowError, Follower};
+pub use self::follow::{FollowError, Follower, FollowerBuilder};
 pub use self::parked::ParkedRecord;
 #[cfg(feature = "admin")]
 pub(crate) use self::parked::ParkedRecords;
@@ -63,7 +63,7 @@ pub use self::repair::StoredState;
 pub(crate) use self::status::DeliveryMode;
 pub(crate) use self::status::DeliveryRegistry;
 pub(super) use self::sync::SERVICE as SYNC_SERVICE;
-pub use self::sync::{SyncError, Synced, Syncing};
+pub use self::sync::{SyncBuilder, SyncError, SyncReport};
 pub use self::tail::Tail;
 pub use self::transaction::{Committed, Transaction};
 pub(crate) use self::unguarded::check_stored_format;
@@ -83,6 +83,15 @@ pub(crate) use crate::store::{Version, slot_of};
 #[doc(hidden)]
 #[deprecated(note = "renamed to `ParkedRecord`")]
 pub type SetAside<M> = ParkedRecord<M>;
+#[doc(hidden)]
+#[deprecated(note = "renamed to `FollowerBuilder`")]
+pub type Follow = FollowerBuilder;
+#[doc(hidden)]
+#[deprecated(note = "renamed to `SyncBuilder`")]
+pub type Syncing = SyncBuilder;
+#[doc(hidden)]
+#[deprecated(note = "renamed to `SyncReport`")]
+pub type Synced = SyncReport;
 
 /// An append-only log of messages of type `M`, kept in a [`Store`]. Opened by [`Node::journal`].
 ///
@@ -104,7 +113,7 @@ pub type SetAside<M> = ParkedRecord<M>;
 /// If the store fails, an append returns [`JournalError::Store`], and the record may or may not
 /// have been written. Earlier records are unaffected, and the handle remains usable. A follower
 /// retries a record that its actor fails to handle, and eventually [parks](Self::parked) the
-/// record. See [`Follow`].
+/// record. See [`FollowerBuilder`].
 ///
 /// # Lifetime and schemas
 ///
@@ -268,13 +277,13 @@ impl Node {
 }
 
 impl NodeBuilder {
-    /// Persists the positions of this node's actors in the journals that they
+    /// Persists the offsets of this node's actors in the journals that they
     /// [follow](Journal::follow).
     ///
-    /// The stored positions prevent redelivery after both the journal's node and this node have
+    /// The stored offsets prevent redelivery after both the journal's node and this node have
     /// crashed. If `store` is restored from a backup, the actors receive the records again that
     /// they handled since the backup.
-    pub fn positions(self, store: &Store) -> Self {
+    pub fn offset_store(self, store: &Store) -> Self {
         let store = store.clone();
         self.before_opening(move |node| {
             DeliveryRegistry::of(node.core()).add_store(&store);
@@ -353,7 +362,7 @@ impl<M: RemoteMessage> Journal<M> {
     /// A record is handled when the actor returns without an error, or when the actor has [taken
     /// and confirmed](crate::node::ReplyTo::confirm) the reply. The actor then receives the next
     /// record. After a failure, the actor receives the same record again.
-    pub fn follow(&self, actor: &RemoteRef) -> Follow {
+    pub fn follow(&self, actor: &RemoteRef) -> FollowerBuilder {
         self.follow_builder(Target::Actor(actor.clone()))
     }
 
@@ -365,14 +374,14 @@ impl<M: RemoteMessage> Journal<M> {
     ///
     /// Order is preserved only as far as concurrent processing allows. After a crash, more records
     /// may be redelivered than with a single [follower](Self::follow).
-    pub fn share(&self, group: &Group) -> Follow {
+    pub fn share(&self, group: &Group) -> FollowerBuilder {
         self.follow_builder(Target::Group(group.clone()))
     }
 
-    fn follow_builder(&self, target: Target) -> Follow {
+    fn follow_builder(&self, target: Target) -> FollowerBuilder {
         let core = Arc::clone(&self.core);
         let store = self.store.clone();
-        Follow {
+        FollowerBuilder {
             core,
             store,
             journal: Arc::clone(&self.open),
@@ -448,7 +457,7 @@ impl<M> Journal<M> {
     /// # Errors
     ///
     /// Returns [`StoreError`] if the store fails.
-    pub async fn keep(&self, retention: Retention) -> Result<(), StoreError> {
+    pub async fn set_retention(&self, retention: Retention) -> Result<(), StoreError> {
         sync::retention::note_retention(&self.core, &self.store, &self.name, retention);
         let journal = Arc::clone(&self.name);
         self.store.write(vec![WriteOp::SetRetention { journal, retention }]).await.map(drop)
@@ -459,12 +468,12 @@ impl<M> Journal<M> {
     ///
     /// Records are no longer [retained](Retention::UntilConfirmed) for the follower. If the
     /// follower is started again, it receives all records, except for those that its node's
-    /// [position store](NodeBuilder::positions) marks as handled.
+    /// [offset store](NodeBuilder::offset_store) marks as handled.
     ///
     /// # Errors
     ///
     /// Returns [`StoreError`] if the store cannot be written.
-    pub async fn forget(&self, follower: &str) -> Result<bool, StoreError> {
+    pub async fn remove_follower(&self, follower: &str) -> Result<bool, StoreError> {
         self.store.forget(&self.name, follower).await
     }
 }

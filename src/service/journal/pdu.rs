@@ -39,7 +39,7 @@ pub(super) struct Batch {
     pub(super) name: Option<String>,
 }
 
-/// A batch for a [named](super::Follow::named) follower. The actor's node keeps the position under
+/// A batch for a [named](super::FollowerBuilder::named) follower. The actor's node keeps the position under
 /// that name instead of its own address.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct NamedBatch {

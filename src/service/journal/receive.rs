@@ -519,7 +519,7 @@ mod tests {
     #[tokio::test]
     async fn positions_trimmed_from_store_are_evicted_from_cache() {
         let builder = Node::builder("Test").listen("tcp://127.0.0.1:0");
-        let node = builder.positions(&Store::in_memory()).start().await.unwrap();
+        let node = builder.offset_store(&Store::in_memory()).start().await.unwrap();
         let receiver: Arc<JournalReceiver> = node.core().slots.get().unwrap();
         let last = RecordStamp { time: 1, number: 1 };
         receiver.subscriptions.lock().cache_position(&"gone".into(), last);

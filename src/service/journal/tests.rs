@@ -62,7 +62,7 @@ async fn success_resets_backoff() {
 #[tokio::test(flavor = "multi_thread")]
 async fn short_lived_journals_leave_bounded_number_of_positions() {
     let positions = Store::in_memory();
-    let builder = Node::builder("Test").listen("tcp://127.0.0.1:0").positions(&positions);
+    let builder = Node::builder("Test").listen("tcp://127.0.0.1:0").offset_store(&positions);
     let node = builder.start().await.unwrap();
     node.spawn("/user/open", async |_: u64, _: &mut Context| {}).unwrap();
     // Simulate a store that has accumulated too many positions since its last trim.
@@ -113,7 +113,7 @@ async fn missed_records_are_logged_once_and_excluded_from_lag() {
         let follow =
             if is_group { numbers.share(&node.group("late")) } else { numbers.follow(&late) };
         let follower = follow.start().unwrap();
-        numbers.keep(Retention::Bytes(1)).await.unwrap();
+        numbers.set_retention(Retention::Bytes(1)).await.unwrap();
         let is_last = || store.backend().first("numbers").unwrap() == numbers.last().unwrap();
         for _ in 0..3 {
             numbers.append_all(&[0; 2_000]).await.unwrap();

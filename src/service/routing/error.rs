@@ -59,6 +59,7 @@ pub enum RouteAskError {
         "the singleton `{name}` is not running on any node; see `cluster().explain()` for the \
          reason"
     )]
+    #[doc(alias = "NotRunning")]
     RunsNowhere {
         /// The name of the singleton.
         name: String,
@@ -85,6 +86,7 @@ pub enum RouteAskError {
          `cluster().explain()` for details",
         crate::event::OneLine(.kind)
     )]
+    #[doc(alias = "NoOwner")]
     NoHome {
         /// The entity kind.
         kind: String,

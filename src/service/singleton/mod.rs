@@ -304,7 +304,7 @@ impl SingletonBuilder {
 impl Singleton {
     /// Returns the run number if the singleton is running on this node.
     #[must_use]
-    pub fn runs_here(&self) -> Option<u64> {
+    pub fn local_run(&self) -> Option<u64> {
         *self.current_run.borrow()
     }
 

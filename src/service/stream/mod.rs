@@ -54,7 +54,7 @@ pub use self::sender::{EncodedStreamSender, StreamSender};
 use crate::codec::{DecodeError, RemoteMessage};
 use crate::event::OneLine;
 use crate::node::hooks::ServicePlan;
-use crate::node::{AskError, Encoded, Peers, RemoteRef, Takes, TellError, TypedRef};
+use crate::node::{AskError, Encoded, Handles, Peers, RemoteRef, TellError, TypedRef};
 
 /// The error that ends a [`ReplyStream`]. All earlier items have been delivered.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
@@ -147,7 +147,7 @@ impl<A> TypedRef<A> {
         wait: Duration,
     ) -> Result<ReplyStream<A::Reply>, AskError>
     where
-        A: Takes<M>,
+        A: Handles<M>,
     {
         self.untyped().ask_stream(message, wait).await
     }

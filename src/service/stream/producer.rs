@@ -96,7 +96,7 @@ impl Producer {
     }
 
     /// Returns whether the caller accepts items with this wire name.
-    pub(super) fn takes(&self, wire_name: &str) -> bool {
+    pub(super) fn accepts(&self, wire_name: &str) -> bool {
         self.buffer.lock().check_name(wire_name).is_ok()
     }
 

@@ -135,16 +135,16 @@ impl<T: RemoteMessage> StreamSender<T> {
 
 impl EncodedStreamSender {
     fn open(core: &Core, reply_to: ReplyTo) -> Result<Self, ReplyError> {
-        if reply_to.is_of_record() {
+        if reply_to.is_journal_delivery() {
             return Err(ReplyError::Nobody);
         }
         service::open(core, reply_to).map(Self)
     }
 
-    /// Returns whether the consumer accepts items with `wire_name`, like [`ReplyTo::takes`].
+    /// Returns whether the consumer accepts items with `wire_name`, like [`ReplyTo::accepts`].
     #[must_use]
-    pub fn takes(&self, wire_name: &str) -> bool {
-        self.0.takes(wire_name)
+    pub fn accepts(&self, wire_name: &str) -> bool {
+        self.0.accepts(wire_name)
     }
 
     /// Sends an item without waiting.

@@ -137,7 +137,7 @@ impl State {
             let grace_period = pace.grace_period.unwrap_or(pace.deadline + EXIT_TIME);
             match timeout(grace_period, node.shutdown(pace.deadline)).await {
                 _ if process.is_killed() => {}
-                Ok(report) if report.is_whole() => {}
+                Ok(report) if report.is_clean() => {}
                 Ok(report) => self.report(format_args!("  host {host}: {report}")),
                 Err(_) => self.report(format_args!(
                     "  host {host} is killed at the end of its grace period of {}",

@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 use std::time::{Duration, UNIX_EPOCH};
 
 use tellwire::Node;
-use tellwire::node::{Actor, Context, Entity};
+use tellwire::node::{Actor, Context, EntityId};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
@@ -24,7 +24,7 @@ pub(crate) fn start(node: &Node) {
     let singleton =
         move |run: tellwire::service::singleton::Run| Worker { host, token: run.number };
     node.singleton::<u64, _>(SINGLETON, singleton).start().unwrap();
-    let entity = move |entity: Entity| Worker { host, token: entity.number };
+    let entity = move |entity: EntityId| Worker { host, token: entity.number };
     node.entities::<u64, _>("k", entity).shards(64).start().unwrap();
     tokio::spawn(report_status(node.clone(), host));
     tokio::spawn(overload_on_request());

@@ -20,7 +20,7 @@ pub(crate) async fn run() {
     let api = Api::in_cluster().unwrap();
     let builder = Node::builder("Shop").from_env("SHOP").unwrap();
     let builder = builder.seeds_from(api.pods("app=shop", "cluster")).lease(api.leases());
-    let node = builder.admin(Peers::Trusted).page("[::]:8558").start().await.unwrap();
+    let node = builder.admin(Peers::Trusted).dashboard("[::]:8558").start().await.unwrap();
     api.protect_oldest(&node, &std::env::var("POD_NAME").unwrap());
 
     node.spawn("/user/status", Status(node.clone())).unwrap();
@@ -33,7 +33,7 @@ pub(crate) async fn run() {
         cx.reply(total)
     };
     node.entities_with("counter", 0_u64, count).shards(32).start().unwrap();
-    assert!(node.run_until_signal(20 * SECOND).await.is_whole());
+    assert!(node.run_until_signal(20 * SECOND).await.is_clean());
 }
 
 struct Constant(u64);

@@ -36,7 +36,7 @@ async fn ledger(url: &str, port: u16, sender: &mpsc::UnboundedSender<Committed>)
     let start = async {
         loop {
             let builder = Net::Tcp.builder_at(format!("tcp://127.0.0.1:{port}"));
-            if let Ok(node) = builder.closed().positions(&store).start().await {
+            if let Ok(node) = builder.closed().offset_store(&store).start().await {
                 return node;
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -295,7 +295,7 @@ async fn fold_and_forget_work_across_nodes() {
     }
     let follower = first.follow(&first_node.resolve("/user/absent").unwrap()).start().unwrap();
     until("the follower to start", || follower.last_error().is_some()).await;
-    assert_eq!(second.forget(follower.name()).await, Ok(true));
+    assert_eq!(second.remove_follower(follower.name()).await, Ok(true));
     assert!(!within("the follower to stop", follower.when_confirmed(1)).await);
 }
 

@@ -143,8 +143,8 @@ mod paused {
                 }
                 () = tokio::time::sleep(Duration::from_millis(20)) => {}
             }
-            if singleton.runs_here() != run_number {
-                run_number = singleton.runs_here();
+            if singleton.local_run() != run_number {
+                run_number = singleton.local_run();
                 println!("runs {}", run_number.unwrap_or(0));
             }
         }

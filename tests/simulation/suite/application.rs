@@ -145,7 +145,7 @@ pub(super) fn has_long_work(world: &World) -> bool {
 }
 
 impl Host {
-    fn factory<E>(&self, create: fn(Self) -> E) -> impl Fn(tellwire::node::Entity) -> E + use<E> {
+    fn factory<E>(&self, create: fn(Self) -> E) -> impl Fn(tellwire::node::EntityId) -> E + use<E> {
         let host = self.clone();
         move |_| create(host.clone())
     }

@@ -30,7 +30,7 @@ async fn node_outside_cluster_runs_no_entities() {
 async fn single_node_runs_all_entities() {
     let (network, hosts) = start(1).await;
     assert!(add_to(&network.node(0).unwrap(), 1_000, 1).await.iter().all(|sum| *sum == 1));
-    assert_eq!((hosts[0].here(), hosts[0].shards().len()), (1_000, 64));
+    assert_eq!((hosts[0].local_count(), hosts[0].shards().len()), (1_000, 64));
 }
 
 #[tokio::test(start_paused = true)]
@@ -173,10 +173,10 @@ async fn shutdown_reports_states_that_no_other_host_can_take() {
     assert_eq!(nodes[0].entity("r", "a").ask::<u64, u64>(&1, WAIT).await, Ok(1));
     let _second = host(1, 32).unwrap();
     sleep(Duration::from_secs(1)).await;
-    assert!(!nodes[0].shutdown(6 * WAIT).await.is_whole());
+    assert!(!nodes[0].shutdown(6 * WAIT).await.is_clean());
     assert_eq!(nodes[1].entity("r", "b").ask::<u64, u64>(&1, 10 * WAIT).await, Ok(1));
     assert!(
-        nodes[1].shutdown(6 * WAIT).await.is_whole(),
+        nodes[1].shutdown(6 * WAIT).await.is_clean(),
         "the last member loses nothing, because the cluster ends with it"
     );
 }
@@ -190,5 +190,5 @@ async fn joining_host_gets_fair_share_of_few_entities() {
     add_to(&nodes[0], 24, 1).await;
     hosts.push(host(&nodes[1]));
     settle(&hosts, &[32, 32]).await;
-    assert!((6..=18).contains(&hosts[1].here()), "{}", hosts[1].here());
+    assert!((6..=18).contains(&hosts[1].local_count()), "{}", hosts[1].local_count());
 }

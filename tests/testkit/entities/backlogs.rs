@@ -84,7 +84,7 @@ async fn shutdown_moves_a_backlog_in_order_and_with_its_sender() {
         };
         let (count, report) = tokio::join!(queued_ask, shutdown);
         assert_eq!(count, Ok(BACKLOG), "{storage:?}");
-        assert!(report.is_whole(), "{storage:?}: {report}");
+        assert!(report.is_clean(), "{storage:?}: {report}");
         assert_eq!(echoes.len() as u64, BACKLOG, "{storage:?}");
         assert_eq!(echoes.recv().await, Some(1));
         assert_eq!(dead_letters(&network), 0);
@@ -176,14 +176,14 @@ async fn tells_in_an_unconfirmed_transfer_are_reported_and_not_repeated() {
     let leaving = nodes[1].clone();
     let leaving = tokio::spawn(async move { leaving.shutdown(20 * WAIT).await });
     let started_at = Instant::now();
-    while new.here() == 0 {
+    while new.local_count() == 0 {
         assert!(started_at.elapsed() < WAIT, "the backlog delays the handoff");
         sleep(Duration::from_millis(1)).await;
     }
     sleep(2 * TURN_DURATION).await;
     network.crash(2).await.unwrap();
     let _third = Storage::Memory.host(&nodes[0]);
-    assert!(!leaving.await.unwrap().is_whole());
+    assert!(!leaving.await.unwrap().is_clean());
     sleep(2 * WAIT).await;
     let mut handled = Vec::new();
     echoes.recv_many(&mut handled, usize::MAX).await;

@@ -35,7 +35,7 @@ async fn graceful_shutdown_of_a_host_logs_no_failover() {
     let (network, hosts) = start(3).await;
     settle(&hosts, &[21, 21, 22]).await;
     let log = Log::start();
-    assert!(network.node(2).unwrap().shutdown(6 * WAIT).await.is_whole());
+    assert!(network.node(2).unwrap().shutdown(6 * WAIT).await.is_clean());
     sleep(6 * WAIT).await;
     assert!(!log.text().contains("entity shards"), "{}", log.text());
 }
@@ -46,7 +46,7 @@ async fn log_of_rolling_restart(level: Level) -> String {
     settle(&hosts, &[21, 21, 22]).await;
     let log = Log::with_level(level);
     for (node, entities) in hosts.iter_mut().enumerate() {
-        assert!(network.node(node).unwrap().shutdown(6 * WAIT).await.is_whole());
+        assert!(network.node(node).unwrap().shutdown(6 * WAIT).await.is_clean());
         *entities = host(&network.restart(node).await.unwrap());
         network.members().all_up(3).await;
         sleep(6 * WAIT).await;

@@ -104,7 +104,8 @@ async fn slow_entity_blocks_no_other_and_its_overflow_is_refused() {
         HANDLED.fetch_add(u64::from(ms > 0), Ordering::Relaxed);
         drop(cx.reply(&ms));
     };
-    let _host = nodes[0].entities_with("s", (), slow).shards(16).queue(1_024).start().unwrap();
+    let _host =
+        nodes[0].entities_with("s", (), slow).shards(16).mailbox_capacity(1_024).start().unwrap();
     let a = nodes[1].entity("s", "a");
     let b = nodes[1].entity("s", "b");
     assert_eq!(b.ask::<u64, u64>(&0, WAIT).await, Ok(0));

@@ -128,7 +128,7 @@ async fn second_cluster_waits_until_the_first_has_stopped() {
         expect_one(&explained(&green_node).await, Code::EntityStoreConflict, "s");
 
         if is_graceful {
-            assert!(blue_node.shutdown(2 * WAIT).await.is_whole());
+            assert!(blue_node.shutdown(2 * WAIT).await.is_clean());
         } else {
             blue_connection.cut();
             blue.crash(0).await.unwrap();
@@ -157,7 +157,7 @@ async fn cluster_that_has_lost_the_lease_stops_its_entities() {
     assert_eq!(add_to_all(&green_node, 1).await, [2; KEYS]);
     blue_connection.restore();
     sleep(WAIT).await;
-    assert_eq!((blue_host.shards(), blue_host.here()), (vec![], 0));
+    assert_eq!((blue_host.shards(), blue_host.local_count()), (vec![], 0));
     green_node.shutdown(2 * WAIT).await;
     assert_eq!(add_to_all(&blue_node, 0).await, [2; KEYS]);
 }

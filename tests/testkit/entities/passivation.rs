@@ -48,7 +48,7 @@ async fn idle_entity_is_passivated_but_busy_entity_is_not() {
         sleep(Duration::from_secs(9)).await;
     }
     sleep(Duration::from_secs(2)).await;
-    assert_eq!(host.here(), 0);
+    assert_eq!(host.local_count(), 0);
     assert_eq!(ask(&entity, 1).await, Ok(1));
 }
 
@@ -76,10 +76,10 @@ async fn message_racing_with_passivation_is_handled_once() {
 #[tokio::test(start_paused = true)]
 async fn entity_limit_evicts_least_recently_used() {
     let (_network, node) = start_single_node().await;
-    let host = node.entities_with("i", 0_u64, handle).shards(16).at_most(1_000).start().unwrap();
+    let host = node.entities_with("i", 0_u64, handle).shards(16).max_active(1_000).start().unwrap();
     for key in 0..1_500 {
         assert_eq!(ask(&node.entity("i", &key.to_string()), 1).await, Ok(1));
-        assert!(host.here() <= 1_000);
+        assert!(host.local_count() <= 1_000);
     }
     for (key, sum) in [(1_499, 2), (600, 2), (10, 1)] {
         assert_eq!(ask(&node.entity("i", &key.to_string()), 1).await, Ok(sum), "{key}");

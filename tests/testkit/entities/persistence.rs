@@ -8,7 +8,7 @@ use tellwire::Node;
 use tellwire::diagnostic::{Code, Diagnostic};
 use tellwire::event::Reason;
 use tellwire::node::{AskError, Context};
-use tellwire::service::entity::{Entities, EntitiesBuilder, EntitiesError, Entity};
+use tellwire::service::entity::{Entities, EntitiesBuilder, EntitiesError, EntityId};
 use tellwire::service::journal::Store;
 use tokio::time::{Instant, sleep};
 
@@ -60,9 +60,9 @@ async fn state_survives_passivation_and_panic_but_not_forget() {
     let node = network.node(0).unwrap();
     let store = Store::in_memory();
     let host = host(&node, &store);
-    assert_eq!((add(&node, 1, 5).await, host.here()), (5, 1));
+    assert_eq!((add(&node, 1, 5).await, host.local_count()), (5, 1));
     sleep(Duration::from_secs(125)).await;
-    assert_eq!(host.here(), 0);
+    assert_eq!(host.local_count(), 0);
     assert_eq!(add(&node, 1, 2).await, 7);
     let entity = node.entity("s", "1");
     assert!(entity.ask::<u64, u64>(&200, WAIT).await.is_err());
@@ -327,15 +327,15 @@ async fn remembered_entities_restart_gradually_without_messages() {
     for task in tasks.collect::<Vec<_>>() {
         assert_eq!(task.await.unwrap(), 1);
     }
-    assert_eq!(first.here(), KEYS);
+    assert_eq!(first.local_count(), KEYS);
     network.crash(0).await.unwrap();
     let node = network.restart(0).await.unwrap();
     let restarted = host(&node);
     settle(std::slice::from_ref(&restarted), &[64]).await;
     let started_at = Instant::now();
     assert_eq!(add(&node, KEYS - 1, 1).await, 2);
-    assert!(restarted.here() < KEYS / 2, "a message starts its entity ahead of the others");
-    while restarted.here() < KEYS {
+    assert!(restarted.local_count() < KEYS / 2, "a message starts its entity ahead of the others");
+    while restarted.local_count() < KEYS {
         sleep(Duration::from_millis(10)).await;
     }
     assert!(
@@ -353,7 +353,7 @@ async fn factory_entity_is_remembered_until_forgotten() {
     let store = Store::in_memory();
     let host = |node: &Node, created: &Arc<Mutex<BTreeSet<String>>>| {
         let created = Arc::clone(created);
-        let factory = move |entity: Entity| {
+        let factory = move |entity: EntityId| {
             created.lock().unwrap().insert(entity.key.to_string());
             async |forgets: bool, cx: &mut Context| {
                 if forgets {
@@ -374,7 +374,7 @@ async fn factory_entity_is_remembered_until_forgotten() {
     network.crash(0).await.unwrap();
     let created = Arc::default();
     let restarted = host(&network.restart(0).await.unwrap(), &created);
-    while restarted.here() < 2 {
+    while restarted.local_count() < 2 {
         sleep(Duration::from_millis(10)).await;
     }
     sleep(WAIT).await;

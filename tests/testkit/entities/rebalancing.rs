@@ -181,7 +181,7 @@ async fn concurrent_large_shard_transfers_arrive_intact() {
     for key in 0..KEYS {
         assert_eq!(ask(key, 0).await, Ok(SIZE), "{key}");
     }
-    assert_eq!(staying.here() as u64, KEYS);
+    assert_eq!(staying.local_count() as u64, KEYS);
 }
 
 #[tokio::test(start_paused = true)]
@@ -253,7 +253,7 @@ async fn slow_entities_on_leaving_node_use_deadline_without_blocking_others() {
             sleep(Duration::from_secs(6)).await;
             assert!(hosts[1].shards().len() <= 60, "{} are left", hosts[1].shards().len());
         });
-        assert!(report.is_whole(), "{report}");
+        assert!(report.is_clean(), "{report}");
         for key in 0..400 {
             assert_eq!(entity(key).ask::<u64, u64>(&0, WAIT).await, Ok(1), "{key}");
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tellwire::Node;
 use tellwire::diagnostic::Code;
 use tellwire::node::{Actor, Context};
-use tellwire::service::entity::{Entities, Entity};
+use tellwire::service::entity::{Entities, EntityId};
 use tellwire::service::journal::Store;
 use tokio::time::sleep;
 
@@ -37,7 +37,7 @@ impl Actor<String> for Device {
 
 fn host(node: &Node, store: &Store, factory: &Arc<Mutex<Factory>>) -> Entities {
     let factory = Arc::clone(factory);
-    let make = move |entity: Entity| {
+    let make = move |entity: EntityId| {
         let mut factory = factory.lock().unwrap();
         *factory.starts.entry(entity.key.to_string()).or_default() += 1;
         let fails = factory.failures_left > 0;
@@ -62,7 +62,7 @@ async fn entity_restarts_after_a_panic_or_stop_but_not_after_forget() {
     let starts = Vec::from_iter(factory.lock().unwrap().starts.clone());
     let expected = [("forget", 1), ("nothing", 1), ("panic", 2), ("stop", 2)];
     assert_eq!(starts, expected.map(|(key, starts)| (key.to_owned(), starts)));
-    assert_eq!(devices.here(), 3);
+    assert_eq!(devices.local_count(), 3);
 }
 
 #[tokio::test(start_paused = true)]
@@ -83,7 +83,7 @@ async fn failing_factory_is_retried_with_backoff_and_reported() {
     assert!((3..=5).contains(&attempts), "{attempts}");
     expect_one(&explained(&node).await, Code::EntityPanicked, "device");
     sleep(Duration::from_secs(100)).await;
-    assert_eq!((factory.lock().unwrap().starts["a"], devices.here()), (7, 1));
+    assert_eq!((factory.lock().unwrap().starts["a"], devices.local_count()), (7, 1));
 }
 
 #[tokio::test(start_paused = true)]
@@ -103,5 +103,5 @@ async fn key_is_stored_before_the_first_turn() {
     network.crash(0).await.unwrap();
     let kinds = host_both(&network.restart(0).await.unwrap());
     sleep(4 * WAIT).await;
-    assert_eq!(kinds.map(|kind| kind.here()), [1, 1]);
+    assert_eq!(kinds.map(|kind| kind.local_count()), [1, 1]);
 }

@@ -212,7 +212,7 @@ async fn passivation_of_persistent_entity_does_not_notify_watchers() {
     ask(&node, "bob", WatcherMessage::WatchEntity("ada".to_owned())).await;
     ask(&node, "ada", WatcherMessage::Record(String::new())).await;
     sleep(Duration::from_secs(300)).await;
-    assert_eq!(host.here(), 0);
+    assert_eq!(host.local_count(), 0);
     assert_eq!(ask(&node, "bob", WatcherMessage::Record(String::new())).await, [""; 0]);
     ask(&node, "ada", WatcherMessage::Stop).await;
     assert_eq!(wait_for_entries(&node, "bob").await, ["/entity/g ada: Stopped"]);
@@ -234,7 +234,7 @@ async fn passivated_persistent_watcher_is_still_notified() {
     let actor = node.spawn_with("/user/a", (), idle).unwrap();
     ask(&node, "ada", WatcherMessage::WatchActor(actor.path().to_string())).await;
     sleep(Duration::from_secs(200)).await;
-    assert_eq!(host.here(), 0);
+    assert_eq!(host.local_count(), 0);
     actor.stop();
     assert_eq!(wait_for_entries(&node, "ada").await, ["/user/a: Stopped"]);
 }

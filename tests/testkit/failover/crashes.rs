@@ -118,9 +118,9 @@ async fn slow_takeover_waits_until_the_old_actor_has_stopped() {
     let began = Instant::now();
     cluster.network.isolate(0).unwrap();
     sleep(5 * SECOND).await;
-    assert!(singletons[0].runs_here().is_some(), "suspended, but not yet stopped");
+    assert!(singletons[0].local_run().is_some(), "suspended, but not yet stopped");
     sleep(SECOND).await;
-    assert_eq!(singletons[0].runs_here(), None);
+    assert_eq!(singletons[0].local_run(), None);
     Target::Singleton.wait_until_moved(&cluster.node(2), 0).await;
     assert!((10 * SECOND..11 * SECOND).contains(&began.elapsed()), "{:?}", began.elapsed());
 }
@@ -260,7 +260,7 @@ async fn rolling_restart_evicts_no_member_and_waits_for_no_hold() {
             }
             sleep(SECOND / 10).await;
         }
-        assert!(shutdown.await.unwrap().is_whole());
+        assert!(shutdown.await.unwrap().is_clean());
         cluster.restart(node).await;
         cluster.network.members().all_up(5).await;
         cluster.wait_until_active(0..5).await;
@@ -277,7 +277,7 @@ async fn last_member_continues_when_all_others_leave_together() {
     for node in (0..4).map(|node| cluster.node(node)) {
         shutdowns.spawn(async move { node.shutdown(LONG / 3).await });
     }
-    assert!(shutdowns.join_all().await.iter().all(|report| report.is_whole()));
+    assert!(shutdowns.join_all().await.iter().all(|report| report.is_clean()));
     cluster.wait_until_active([4]).await;
     for target in Target::by_kind().concat() {
         assert_eq!(target.ask(&last).await.host, 4);

@@ -74,7 +74,7 @@ impl Polls {
         node: &Node,
     ) -> tellwire::service::entity::EntitiesBuilder<u64, impl Actor<u64> + use<>> {
         let polls = self.clone();
-        let create = move |entity: tellwire::node::Entity| Worker {
+        let create = move |entity: tellwire::node::EntityId| Worker {
             polls: polls.clone(),
             target: Target::Entity(entity.key.parse().unwrap()),
             activation: Activation { host, token: entity.number },

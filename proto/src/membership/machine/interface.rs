@@ -96,6 +96,7 @@ pub enum JoinError {
     /// The membership has just ended, and the node is about to rejoin. Retry once the rejoin has
     /// started.
     #[error("{0}; the node will rejoin its cluster automatically in a moment")]
+    #[doc(alias = "Rejoining")]
     BeginsAnew(StopCause),
 }
 

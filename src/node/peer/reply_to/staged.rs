@@ -39,7 +39,7 @@ impl ReplyTo {
     /// Encodes a reply immediately, and sends the reply after the commit.
     #[cold]
     pub(super) fn stage_reply<R: RemoteMessage>(mut self, reply: &R) -> Result<(), TellError> {
-        if self.is_of_record() {
+        if self.is_journal_delivery() {
             let outcome = Unhandled::outcome_of(reply);
             self.after_commit(|mut record| _ = record.run_callback(outcome));
             return Ok(());
@@ -63,7 +63,7 @@ impl ReplyTo {
         wire_name: &str,
         payload: &[u8],
     ) -> Result<(), TellError> {
-        if self.is_of_record() {
+        if self.is_journal_delivery() {
             self.confirm();
             return Ok(());
         }
@@ -91,7 +91,7 @@ impl ReplyTo {
             Ok(()) => answer(self),
             Err(TurnError::CommitFailed(error)) => self.fail_now(&error),
             // `ActorStopped` would wrongly assure the caller that the handler never started.
-            Err(TurnError::Aborted(Reason::ActorStopped)) if !self.is_of_record() => {
+            Err(TurnError::Aborted(Reason::ActorStopped)) if !self.is_journal_delivery() => {
                 self.fail(Reason::NoReply);
             }
             Err(TurnError::Aborted(reason)) => self.fail(reason),

@@ -16,7 +16,7 @@ impl EntityStore {
     /// Commits only a state, and returns its version.
     async fn write(
         &self,
-        entity: (u16, &Entity),
+        entity: (u16, &EntityId),
         base: Version,
         state: Option<&Encoded>,
     ) -> Result<Version, PersistError> {
@@ -26,8 +26,8 @@ impl EntityStore {
     }
 }
 
-fn entity(key: &str, epoch: u64) -> Entity {
-    Entity::new("carts".into(), key.into(), epoch)
+fn entity(key: &str, epoch: u64) -> EntityId {
+    EntityId::new("carts".into(), key.into(), epoch)
 }
 
 fn state(byte: u8) -> Encoded {

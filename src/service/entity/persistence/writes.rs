@@ -5,7 +5,7 @@ use std::sync::Arc;
 use sha2::{Digest, Sha256};
 
 use crate::deterministic::HashMap;
-use crate::node::Entity;
+use crate::node::EntityId;
 use crate::node::actor::staged::FinishedTurn;
 use crate::node::core::Core;
 use crate::store::WriteOp;
@@ -66,7 +66,7 @@ impl Writes {
         &mut self,
         core: &Core,
         mut effects: Self,
-        forgotten: Option<&Entity>,
+        forgotten: Option<&EntityId>,
     ) {
         if let Some(entity) = forgotten {
             let kind = Arc::clone(&entity.kind);

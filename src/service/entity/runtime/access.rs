@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use super::EntityRuntime;
 use super::shard::Shard;
 use crate::node::core::Core;
-use crate::node::{Actor, Entity};
+use crate::node::{Actor, EntityId};
 use crate::service::entity::persistence::{Commit, PersistError, Stored, Version};
 
 /// The identity of an entity's task. A commit owns a copy, so that it can run beside a handler.
@@ -20,7 +20,7 @@ pub(super) struct Access<T, A> {
     /// The [`Shard::instance`] to which the task belongs.
     pub(super) instance: u64,
     /// The entity, with the epoch in which the current turn began.
-    pub(super) entity: Entity,
+    pub(super) entity: EntityId,
 }
 
 impl<T: Send + 'static, A: Actor<T>> Access<T, A> {
@@ -65,7 +65,7 @@ impl<T: Send + 'static, A: Actor<T>> Access<T, A> {
     /// the epoch `stored`. Fails if `stored` belongs to another owner.
     pub(super) fn advance_epoch(
         &self,
-        entity: &mut Entity,
+        entity: &mut EntityId,
         stored: u64,
     ) -> Result<(), PersistError> {
         let current = self.with_shard(|local| local.epoch);

@@ -12,7 +12,7 @@ use crate::diagnostic::Code;
 use crate::event::{OneLine, Reason};
 use crate::node::core::Core;
 use crate::node::mailbox::sink::DeliverError;
-use crate::node::{Actor, Context, Encoded, Entity, Envelope};
+use crate::node::{Actor, Context, Encoded, EntityId, Envelope};
 use crate::service::entity::diagnostics::report;
 use crate::service::entity::persistence::{Commit, PersistError, Stored, version_of};
 
@@ -147,7 +147,7 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
     fn build_actor(
         &self,
         core: &Core,
-        entity: &Entity,
+        entity: &EntityId,
         state: Option<&Encoded>,
     ) -> Result<A, ActivationError> {
         if let Some((state, codec)) = state.zip(self.factory.codec.as_ref()) {

@@ -20,7 +20,7 @@ use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::gate::Pass;
 use crate::node::mailbox::sink::DeliverError;
-use crate::node::{Entity, Room};
+use crate::node::{EntityId, Room};
 #[cfg(feature = "store")]
 use crate::service::entity::dispatcher::Ticket;
 use crate::service::entity::factory::EntityFactory;
@@ -249,7 +249,7 @@ impl<T, A> Shard<T, A> {
 
     /// Continues the running turn of an entity with its next message, unless a handoff, a timer or
     /// a stored message is waiting for the turn to end.
-    pub(super) fn next_in_group(&mut self, core: &Core, entity: &Entity) -> Option<Queued<T>> {
+    pub(super) fn next_in_group(&mut self, core: &Core, entity: &EntityId) -> Option<Queued<T>> {
         let may_continue = self.is_open_in(entity.number) && !self.timers.is_due(&entity.key);
         let active = self.rows.get_mut(&entity.key)?.state.active();
         let active = active.filter(|active| may_continue && !active.has_ticket())?;

@@ -15,7 +15,7 @@ use super::turn::Input;
 use crate::event::Reason;
 use crate::node::gate::Pass;
 use crate::node::mailbox::paused::must_wait;
-use crate::node::{Actor, Context, Encoded, Entity};
+use crate::node::{Actor, Context, Encoded, EntityId};
 use crate::service::entity::HANDLING;
 use crate::service::entity::factory::Hooks;
 use crate::service::entity::persistence::{Cancelled, PersistError};
@@ -70,7 +70,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         if local.activate(key) {
             runtime.idle.increment();
         }
-        let entity = Entity::new(Arc::clone(&runtime.kind), Arc::clone(key), local.epoch);
+        let entity = EntityId::new(Arc::clone(&runtime.kind), Arc::clone(key), local.epoch);
         Some(Self {
             access: Access { runtime, core, shard, instance: local.instance, entity },
             cancel: local.cancel.clone(),

@@ -42,14 +42,14 @@ use crate::store::StoreError;
 
 /// A sync that has not started yet. Await this value to run the sync.
 #[must_use = "a sync does nothing unless it is awaited"]
-pub struct Syncing {
+pub struct SyncBuilder {
     session: Session,
 }
 
 /// The statistics of a successful sync.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
-pub struct Synced {
+pub struct SyncReport {
     /// The number of records sent to the other store.
     pub sent: u64,
     /// The number of new records received from the other store.
@@ -146,29 +146,29 @@ impl<M: RemoteMessage> Journal<M> {
     /// assert_eq!((synced.sent, synced.received, synced.is_exhausted), (1, 0, false));
     /// # Ok(()) }
     /// ```
-    pub fn sync(&self, peer: &Address) -> Syncing {
+    pub fn sync(&self, peer: &Address) -> SyncBuilder {
         retention::note_sync(&self.core, &self.store, &self.name);
         let core = Arc::clone(&self.core);
         let store = self.store.clone();
         let journal = Arc::clone(&self.name);
         let session = Session::new(core, store, journal, peer.clone(), CodecEntry::decodes::<M>);
-        Syncing { session }
+        SyncBuilder { session }
     }
 }
 
-impl Syncing {
+impl SyncBuilder {
     /// Limits the total number of bytes transferred in both directions.
     ///
-    /// If the limit ends the sync, [`Synced::is_exhausted`] is `true`, and the next sync resumes
-    /// from there.
+    /// If the limit ends the sync, [`SyncReport::is_exhausted`] is `true`, and the next sync
+    /// resumes from there.
     pub fn max_bytes(mut self, bytes: u64) -> Self {
         self.session.max_bytes = Some(bytes);
         self
     }
 }
 
-impl IntoFuture for Syncing {
-    type Output = Result<Synced, SyncError>;
+impl IntoFuture for SyncBuilder {
+    type Output = Result<SyncReport, SyncError>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     /// Runs the sync. The future is cancel safe: records that were already stored are kept.
@@ -177,7 +177,7 @@ impl IntoFuture for Syncing {
     }
 }
 
-debug_by!(Syncing, |syncing| with: syncing.session.peer);
+debug_by!(SyncBuilder, |syncing| with: syncing.session.peer);
 
 /// The service definition. Any peer may send requests, because each journal checks to which peers
 /// it is [open](Journal::open_to).

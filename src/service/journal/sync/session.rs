@@ -12,7 +12,7 @@ use super::forks::{forked_parts, split_ops};
 use super::pdu::{EncodedDelta, MissingRange, Refusal, Request, SyncAnswer, SyncPdu};
 use super::server::merge;
 use super::tracker::{MissedCounts, SyncTracker, warn_of_missed};
-use super::{SyncError, Synced};
+use super::{SyncError, SyncReport};
 use crate::address::Address;
 use crate::codec::{CodecEntry, RemoteMessage, encode};
 use crate::compat::phrase;
@@ -31,7 +31,7 @@ pub(super) struct Session {
     pub(super) peer: Address,
     pub(super) max_bytes: Option<u64>,
     matches_type: fn(&CodecEntry) -> bool,
-    stats: Synced,
+    stats: SyncReport,
     /// The current size limit of an exchange, in bytes per direction.
     exchange_bytes: u64,
     /// Whether records are sent compressed. A server says only by a refusal that it cannot decode
@@ -76,7 +76,7 @@ impl Session {
         peer: Address,
         matches_type: fn(&CodecEntry) -> bool,
     ) -> Self {
-        let stats = Synced::default();
+        let stats = SyncReport::default();
         let exchange_bytes = MIN_EXCHANGE_BYTES;
         Self {
             core,
@@ -92,14 +92,14 @@ impl Session {
     }
 
     /// Runs the sync, and reports its result to the node's delivery status.
-    pub(super) async fn run(self) -> Result<Synced, SyncError> {
+    pub(super) async fn run(self) -> Result<SyncReport, SyncError> {
         let tracker = SyncTracker::start(&self.core, &self.store, &self.journal, &self.peer).await;
         let result = self.exchange_all().await;
         tracker.finish(&result);
         result
     }
 
-    async fn exchange_all(mut self) -> Result<Synced, SyncError> {
+    async fn exchange_all(mut self) -> Result<SyncReport, SyncError> {
         let started = Instant::now();
         // With a shared store, the message type may not have been checked yet.
         let first = self.read(|store, journal| store.first_format(journal)).await?;
@@ -486,7 +486,7 @@ impl Session {
     }
 }
 
-impl Synced {
+impl SyncReport {
     fn bytes(&self) -> u64 {
         self.bytes_sent + self.bytes_received
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{SyncError, Synced};
+use super::{SyncError, SyncReport};
 use crate::address::Address;
 use crate::node::core::Core;
 use crate::service::journal::status::{
@@ -80,7 +80,7 @@ impl SyncTracker {
         tracker
     }
 
-    pub(super) fn finish(self, result: &Result<Synced, SyncError>) {
+    pub(super) fn finish(self, result: &Result<SyncReport, SyncError>) {
         let status = &self.status;
         match result {
             Ok(stats) => {

@@ -49,8 +49,8 @@ async fn follower_keeps_its_journal_open_until_it_stops() {
 async fn closed_journal_leaves_no_entry_in_memory() {
     let (_node, _store, numbers) = start().await;
     let name = Arc::downgrade(&numbers.name);
-    numbers.keep(Retention::UntilConfirmed).await.unwrap();
-    numbers.keep(Retention::All).await.unwrap();
+    numbers.set_retention(Retention::UntilConfirmed).await.unwrap();
+    numbers.set_retention(Retention::All).await.unwrap();
     drop(numbers.fold(0_u64, |_, _| {}).named("total"));
     drop(numbers);
     timeout(TIMEOUT / 10, wait_until(|| name.strong_count() == 0)).await.unwrap();
@@ -59,7 +59,7 @@ async fn closed_journal_leaves_no_entry_in_memory() {
 #[tokio::test]
 async fn retention_outlives_the_handle_that_set_it() {
     let (node, store, numbers) = start().await;
-    numbers.keep(Retention::Bytes(1)).await.unwrap();
+    numbers.set_retention(Retention::Bytes(1)).await.unwrap();
     drop(numbers);
     let numbers = node.journal::<u64>("numbers", &store).unwrap();
     numbers.append_all(&[0; 2_000]).await.unwrap();
@@ -98,7 +98,7 @@ mod postgres {
         let (store, other) = tokio::try_join!(Store::connect(&url), Store::connect(&url)).unwrap();
         let (node, ..) = start().await;
         let retention = Retention::For(Duration::ZERO);
-        node.journal::<u64>("numbers", &store).unwrap().keep(retention).await.unwrap();
+        node.journal::<u64>("numbers", &store).unwrap().set_retention(retention).await.unwrap();
         let numbers = node.journal::<u64>("numbers", &other).unwrap();
         for _ in 0..3 {
             let last = numbers.append_all(&[1, 2, 3]).await.unwrap();

@@ -188,7 +188,7 @@ async fn snapshot_with_another_schema_is_neither_read_nor_overwritten() {
         assert_eq!(total::<RIGHT>(&store).await, Ok(RIGHT + 3));
         numbers.append(&3).await.unwrap();
         assert_eq!(total::<WRONG>(&store).await, Ok(WRONG + 6));
-        numbers.keep(Retention::Bytes(1)).await.unwrap();
+        numbers.set_retention(Retention::Bytes(1)).await.unwrap();
         super::wait_until(|| store.backend().first("numbers") == Ok(3)).await;
         assert_eq!(total::<RIGHT>(&store).await, Ok(RIGHT + 6));
         assert_eq!(total::<WRONG>(&store).await, Ok(WRONG + 6));

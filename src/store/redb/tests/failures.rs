@@ -227,7 +227,7 @@ async fn records_are_retained_for_follower_started_while_disk_is_detached() {
             .unwrap();
         disk.state().is_attached = false;
         let new = numbers.share(&node.group("new")).start().unwrap();
-        numbers.keep(Retention::UntilConfirmed).await.unwrap();
+        numbers.set_retention(Retention::UntilConfirmed).await.unwrap();
         if stops {
             new.stop();
             assert!(!new.when_confirmed(1).await);
@@ -235,7 +235,7 @@ async fn records_are_retained_for_follower_started_while_disk_is_detached() {
         }
         disk.state().is_attached = true;
         while numbers.append(&4).await.is_err() {}
-        numbers.keep(Retention::UntilConfirmed).await.unwrap();
+        numbers.set_retention(Retention::UntilConfirmed).await.unwrap();
         assert_eq!(*store.backend().retained("numbers").start(), 1, "{stops}");
     }
 }
@@ -409,7 +409,7 @@ fn count_thread_panics() -> Arc<AtomicUsize> {
 async fn runtime_threads_never_block_on_disk() {
     let Fixture { disk, store, .. } = Fixture::new(0);
     disk.state().nonblocking_thread = Some(thread::current().id());
-    let node = Node::builder("Clinic").listen("tcp://127.0.0.1:0").positions(&store);
+    let node = Node::builder("Clinic").listen("tcp://127.0.0.1:0").offset_store(&store);
     let node = node.start().await.unwrap();
     let numbers = node.journal::<u64>("numbers", &store).unwrap();
     numbers.append_all(&[1, 2, 3]).await.unwrap();
@@ -424,8 +424,8 @@ async fn runtime_threads_never_block_on_disk() {
     let shared = numbers.share(&node.group("adders")).start().unwrap();
     let mut sum = numbers.fold(0_u64, |sum, number| *sum += number.message);
     assert_eq!(sum.state().await, Ok(&6));
-    numbers.keep(Retention::UntilConfirmed).await.unwrap();
-    assert_eq!(numbers.forget(follower.name()).await, Ok(true));
+    numbers.set_retention(Retention::UntilConfirmed).await.unwrap();
+    assert_eq!(numbers.remove_follower(follower.name()).await, Ok(true));
     shared.stop();
     // Sync in both roles: as the initiator and as the responder.
     let other = node.journal::<u64>("numbers", &Store::in_memory()).unwrap();

@@ -43,7 +43,7 @@ async fn follow(node: &Node, file: &Path, actor: &RemoteRef, last: u64, forget_f
     let store = open_when_closed(|| Store::open(file)).await;
     let numbers = node.journal::<u64>("numbers", &store).unwrap();
     if forget_first {
-        assert!(numbers.forget(&actor.path().to_string()).await.unwrap());
+        assert!(numbers.remove_follower(&actor.path().to_string()).await.unwrap());
     }
     let follower = numbers.follow(actor).start().unwrap();
     assert!(follower.when_confirmed(last).await);
