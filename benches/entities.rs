@@ -25,8 +25,8 @@ use std::time::{Duration, Instant};
 use common::{Arguments, BoxError, median};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 use tellwire::Node;
+use tellwire::entity::Entities;
 use tellwire::node::Context;
-use tellwire::service::entity::Entities;
 use tokio::task::JoinSet;
 
 #[global_allocator]

@@ -15,7 +15,7 @@ mod common;
 use std::time::{Duration, Instant};
 
 use tellwire::node::{Mailbox, Refused};
-use tellwire::service::state::{Members, State};
+use tellwire::state::{Members, State};
 use tellwire::testkit::Spread;
 use tellwire::{Node, Settings};
 

@@ -24,8 +24,8 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use redb::{Database, TableDefinition};
+use tellwire::journal::{Journal, Store};
 use tellwire::node::{Context, Peers};
-use tellwire::service::journal::{Journal, Store};
 use tellwire::{Node, Settings};
 
 use common::{Arguments, BoxError, median, per_second, resident_bytes};

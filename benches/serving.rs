@@ -15,8 +15,8 @@ use std::io::BufRead;
 use std::time::{Duration, Instant};
 
 use tellwire::Node;
+use tellwire::group::Group;
 use tellwire::node::{Context, ReplyError};
-use tellwire::service::group::Group;
 use tokio::sync::watch;
 
 use common::{Arguments, BoxError, ChildProcess, cpu_time, median, per_second, resident_bytes};

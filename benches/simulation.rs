@@ -10,8 +10,8 @@
 use std::time::{Duration, Instant};
 
 use tellwire::Node;
+use tellwire::Store;
 use tellwire::node::Context;
-use tellwire::service::journal::Store;
 use tellwire::testkit::simulation::BoxError;
 use tellwire::testkit::{Faults, Simulation, World};
 use tellwire::time::Schedule;

@@ -27,13 +27,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tellwire::Settings;
 use tellwire::address::Endpoint;
-use tellwire::codec::Bincode;
+use tellwire::group::{Group, GroupChange};
 use tellwire::membership::ClusterSettings;
 use tellwire::membership::downing::{Alone, KeepOldest};
 use tellwire::node::Delivery;
-use tellwire::service::group::{Group, GroupChange};
-use tellwire::{ActorPath, Address, Node, Settings};
+use tellwire::prelude::*;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -43,7 +43,7 @@ use crate::failure::Failure;
 #[derive(Serialize, Deserialize)]
 struct Line(String);
 
-tellwire::remote_messages! {
+remote_messages! {
     table CHAT, codec = Bincode;
     "chat.v2.Line" => Line,
 }

@@ -18,9 +18,9 @@ use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tellwire::Settings;
 use tellwire::node::Peers;
-use tellwire::service::journal::{Journal, Store};
-use tellwire::{Address, Node, Settings};
+use tellwire::prelude::*;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::{sleep, timeout};
@@ -34,7 +34,7 @@ struct Visit {
     notes: String,
 }
 
-tellwire::remote_messages! {
+remote_messages! {
     table CLINICS, codec = tellwire_json::Json;
     "clinics.v1.Visit" => Visit,
 }

@@ -12,10 +12,9 @@
 use std::error::Error;
 use std::time::Duration;
 
-use tellwire::Node;
 use tellwire::codec::{Codec, CodecFault, CodecRegistry, DecodeError};
 use tellwire::event::Reason;
-use tellwire::node::{AskError, Context, TellError};
+use tellwire::prelude::*;
 
 #[derive(Debug, Clone, PartialEq)]
 struct Reading {
@@ -73,12 +72,12 @@ impl Codec<MalformedReading> for Lines {
     }
 }
 
-tellwire::remote_messages! {
+remote_messages! {
     table SENSORS, codec = Lines;
     "sensors.v1.Reading" => Reading,
 }
 
-tellwire::remote_messages! {
+remote_messages! {
     table OTHERS, codec = Lines;
     "sensors.v1.Reading" => MalformedReading,
 }

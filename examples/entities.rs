@@ -27,12 +27,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tellwire::codec::Bincode;
+use tellwire::entity::EntityRef;
 use tellwire::membership::downing::{Alone, KeepOldest};
-use tellwire::node::{Context, StartError};
-use tellwire::service::entity::EntityRef;
+use tellwire::node::StartError;
+use tellwire::prelude::*;
 use tellwire::settings::Preset;
-use tellwire::{Address, Node};
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -53,7 +52,7 @@ struct Purse {
     gold: u64,
 }
 
-tellwire::remote_messages! {
+remote_messages! {
     table HEROES, codec = Bincode;
     "heroes.v1.Find" => Find,
     "heroes.v1.Purse" => Purse,

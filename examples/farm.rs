@@ -27,12 +27,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tellwire::codec::Bincode;
+use tellwire::Settings;
+use tellwire::group::Group;
 use tellwire::membership::ClusterSettings;
 use tellwire::membership::downing::{Alone, KeepOldest};
-use tellwire::node::{Context, StartError};
-use tellwire::service::group::Group;
-use tellwire::{Address, Node, Settings};
+use tellwire::node::StartError;
+use tellwire::prelude::*;
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 
@@ -51,7 +51,7 @@ struct JobResult {
     worker: u32,
 }
 
-tellwire::remote_messages! {
+remote_messages! {
     table FARM, codec = Bincode;
     "farm.v1.Range" => Range,
     "farm.v1.JobResult" => JobResult,

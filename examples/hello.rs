@@ -11,9 +11,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tellwire::Node;
-use tellwire::codec::Bincode;
-use tellwire::node::Context;
+use tellwire::prelude::*;
 
 #[derive(Serialize, Deserialize)]
 struct Greet {
@@ -25,7 +23,7 @@ struct Greeting {
     text: String,
 }
 
-tellwire::remote_messages! {
+remote_messages! {
     /// The messages of the greeter.
     pub table HELLO, codec = Bincode;
     "hello.v1.Greet" => Greet,

@@ -12,10 +12,9 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tellwire::codec::Bincode;
-use tellwire::node::{Actor, Context, ResolveError};
+use tellwire::node::ResolveError;
+use tellwire::prelude::*;
 use tellwire::testkit::Network;
-use tellwire::{Node, RemoteRef};
 use tokio::{runtime::Builder, time::sleep};
 
 #[derive(Serialize, Deserialize)]
@@ -31,7 +30,7 @@ enum Message {
 #[derive(Debug, Serialize, Deserialize)]
 struct Total(u64);
 
-tellwire::remote_messages! {
+remote_messages! {
     table COUNTER, codec = Bincode;
     "counter.v1.Message" => Message,
     "counter.v1.Total" => Total,

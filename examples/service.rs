@@ -13,8 +13,9 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use tellwire::service::state::{Members, State};
-use tellwire::{Node, Settings};
+use tellwire::Settings;
+use tellwire::prelude::*;
+use tellwire::state::{Members, State};
 
 /// A service that tracks the start time of each member.
 struct Uptimes {

@@ -18,18 +18,17 @@ use std::time::Duration;
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use serde::{Deserialize, Serialize};
-use tellwire::node::Context;
+use tellwire::prelude::*;
 use tellwire::settings::Preset;
 use tellwire::transport::{Identity, Tls};
-use tellwire::{Address, Node};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, Command};
 
 #[derive(Serialize, Deserialize)]
 struct Text(String);
 
-tellwire::remote_messages! {
-    table GREETINGS, codec = tellwire::codec::Bincode;
+remote_messages! {
+    table GREETINGS, codec = Bincode;
     "greetings.v1.Text" => Text,
 }
 

@@ -13,20 +13,18 @@
 //! ```standalone_crate
 //! use std::time::Duration;
 //!
-//! use tellwire::Node;
-//! use tellwire::codec::Bincode;
-//! use tellwire::node::Context;
+//! use tellwire::prelude::*;
 //!
 //! #[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 //! struct Text(String);
 //!
-//! tellwire::remote_messages! {
+//! remote_messages! {
 //!     pub table ECHO, codec = Bincode;
 //!     "echo.v1.Text" => Text,
 //! }
 //!
 //! #[tokio::main]
-//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! async fn main() -> Result<(), BoxError> {
 //!     let ada = Node::builder("Echo").listen("tcp://127.0.0.1:0").start().await?;
 //!     ada.spawn("/user/echo", async |text: Text, cx: &mut Context| cx.reply(&text))?;
 //!
@@ -48,21 +46,22 @@
 //!
 //! | Task | API |
 //! |---|---|
+//! | Import the common items | [`prelude`] |
 //! | Start a node, register actors, resolve paths | [`Node`], [`node`] |
 //! | Send messages | [`RemoteRef`] |
-//! | Stream a reply, or notice a cancellation | [`service::stream`], [`node::Context::cancelled`] |
+//! | Stream a reply, or notice a cancellation | [`stream`], [`node::Context::cancelled`] |
 //! | Join or leave a cluster, list members | [`node::NodeBuilder::seeds`], [`node::cluster`] |
 //! | Run as a Kubernetes Deployment | `kubernetes` |
 //! | Register message types and codecs | [`remote_messages!`], [`codec`] |
 //! | Use existing actors | `adapter` for kameo, ractor, actix and tower; [`node::Mailbox`], [`node::RemoteMessageSink`] |
-//! | Balance load across actors, or broadcast | [`Node::group`], [`service::group`] |
-//! | Run one instance of an actor per cluster | [`Node::singleton`], [`service::singleton`] |
-//! | Shard actors by key and persist their state | `service::entity::PersistentEntity` |
+//! | Balance load across actors, or broadcast | [`Node::group`], [`group`] |
+//! | Run one instance of an actor per cluster | [`Node::singleton`], [`singleton`] |
+//! | Shard actors by key and persist their state | `entity::PersistentEntity` |
 //! | Commit events and messages together with a state | `Context::emit`, `Context::post` |
 //! | Send a message later or repeatedly | [`node::Context::start_timer`], `Context::set_reminder`, [`time`] |
-//! | Store messages durably and deliver them to consumers | `service::journal` |
-//! | Replicate values to all members | [`Node::state`], [`service::state`] |
-//! | Learn when an actor stops | [`RemoteRef::watch`], [`node::Context::watch`], [`service::watch`] |
+//! | Store messages durably and deliver them to consumers | `journal` |
+//! | Replicate values to all members | [`Node::state`], [`state`] |
+//! | Learn when an actor stops | [`RemoteRef::watch`], [`node::Context::watch`], [`watch`] |
 //! | Observe undelivered messages, events and counters | [`Node::dead_letters`], [`Node::events`], [`Node::stats`], [`event`] |
 //! | Set limits and timeouts | [`Settings`], [`settings`] |
 //! | Inspect a running node | `admin`; `docs/operations/monitoring.md` |
@@ -140,6 +139,10 @@ mod logging;
 pub mod node;
 pub mod prelude;
 pub mod seeds;
+// The paths under `service` remain valid, but the documentation shows only the short paths.
+#[cfg(doc)]
+mod service;
+#[cfg(not(doc))]
 pub mod service;
 #[cfg(feature = "store")]
 mod store;
@@ -149,7 +152,7 @@ pub mod time;
 pub mod transport;
 
 #[cfg(feature = "entities")]
-use tellwire_proto::entity;
+use tellwire_proto::entity as sharding;
 #[cfg(feature = "lz4")]
 use tellwire_proto::pack;
 pub use tellwire_proto::remote_messages;
@@ -167,13 +170,23 @@ pub use codec::RemoteMessage;
 pub use node::{Node, NodeBuilder, RemoteRef};
 pub use path::ActorPath;
 pub use secret::SharedSecret;
+#[cfg(feature = "entities")]
+pub use service::entity;
+#[cfg(feature = "store")]
+pub use service::journal;
 pub use service::watch::Terminated;
+pub use service::{group, singleton, state, stream, watch};
 pub use settings::Settings;
+#[cfg(feature = "store")]
+pub use store::{Store, StoreError};
 #[cfg(feature = "derive")]
 pub use tellwire_derive::RemoteMessage;
 
 #[doc(hidden)]
 pub use tellwire_proto::__private;
+
+/// An error of any type, for `main`, handlers and tests that only pass errors on with `?`.
+pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Compiles the examples of the manual as doctests. Each page is gated on its required features.
 #[cfg(doctest)]

@@ -30,10 +30,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tellwire::Store;
 use tellwire::event::Reason;
 use tellwire::node::AskError;
-use tellwire::service::journal::Store;
-use tellwire::service::watch::Cause;
+use tellwire::watch::Cause;
 use tellwire::{ActorPath, Node, RemoteRef, Settings};
 
 /// Increments the till's sum. The value is a sequence number, used to check the order.

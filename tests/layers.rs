@@ -48,6 +48,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("membership", 2),
     ("roster", 2),
     ("entity", 2),
+    ("sharding", 2),
     ("format", 2),
     ("frame", 3),
     ("transport", 3),
@@ -168,6 +169,17 @@ fn submodules_import_only_from_lower_layers() {
         }
     }
     assert!(violations.is_empty(), "{violations:#?}");
+}
+
+/// The short public paths of the services would bypass the checks of the layers.
+#[test]
+fn library_names_services_by_their_full_paths() {
+    let services = SERVICE_LAYERS.iter().map(|(service, _)| *service);
+    let services = Vec::from_iter(services);
+    for (_, file, code) in files_in("src") {
+        let short = paths_in(&code, "crate::").into_iter().find(|used| services.contains(&&**used));
+        assert_eq!(short, None, "{}", file.display());
+    }
 }
 
 #[test]

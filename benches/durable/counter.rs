@@ -6,9 +6,9 @@ use std::time::{Duration, SystemTime};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tellwire::Node;
+use tellwire::Store;
+use tellwire::entity::{Entities, PersistentEntity};
 use tellwire::node::Context;
-use tellwire::service::entity::{Entities, PersistentEntity};
-use tellwire::service::journal::Store;
 use tellwire::time::Schedule;
 use tokio::sync::RwLock;
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use tellwire::service::journal::Store;
+use tellwire::Store;
 use tellwire::testkit::Postgres;
 use tellwire_proto::hash::{fnv1a, spread};
 use tokio_postgres::{Client, NoTls};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use tellwire::Node;
-use tellwire::service::journal::Store;
+use tellwire::Store;
 use tellwire::testkit::Postgres;
 
 use crate::common::{BoxError, per_second};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use tellwire::Store;
 use tellwire::node::Context;
-use tellwire::service::journal::Store;
 use tellwire::testkit::Postgres;
 
 use crate::common::{BoxError, percentile};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tellwire::Node;
-use tellwire::service::journal::Store;
+use tellwire::Store;
 use tellwire::testkit::Postgres;
 use tokio_postgres::{Client, Statement};
 

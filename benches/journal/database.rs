@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use tellwire::journal::{Journal, Store};
 use tellwire::node::Context;
-use tellwire::service::journal::{Journal, Store};
 use tellwire::testkit::Postgres;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, NoTls};

@@ -1,12 +1,9 @@
-use std::error::Error;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
-use tellwire::node::Context;
-use tellwire::service::entity::PersistentEntity;
-use tellwire::time::Schedule;
+use tellwire::prelude::*;
 
 /// After a bid, the auction stays open for at least this many seconds.
 const EXTENSION: u64 = 5;
@@ -59,7 +56,7 @@ enum Change {
     Invoiced(String),
 }
 
-tellwire::remote_messages! {
+remote_messages! {
     table MESSAGES, codec = tellwire_json::Json;
     "auction.v2.Lot" => Lot,
     "auction.v2.Bid" => Bid,
@@ -68,21 +65,19 @@ tellwire::remote_messages! {
     "auction.v2.Event" => Event,
 }
 
-type Failure = Box<dyn Error + Send + Sync>;
-
 impl PersistentEntity for Auction {
     const KIND: &'static str = "auction";
     type State = Lot;
     type Message = Command;
     type Reply = Reply;
-    type Error = Failure;
+    type Error = BoxError;
 
     async fn handle(
         &mut self,
         lot: &mut Lot,
         command: Command,
         cx: &mut Context,
-    ) -> Result<Reply, Failure> {
+    ) -> Result<Reply, BoxError> {
         let now = cx.now().duration_since(UNIX_EPOCH)?.as_secs();
         let price = lot.bids.last().map_or(0, |bid| bid.amount);
         let reject = |reason: &str| Ok(Reply::Rejected(reason.to_owned()));
@@ -120,7 +115,7 @@ impl PersistentEntity for Auction {
 }
 
 impl Auction {
-    fn set_deadline(&self, lot: &mut Lot, deadline: u64, cx: &mut Context) -> Result<(), Failure> {
+    fn set_deadline(&self, lot: &mut Lot, deadline: u64, cx: &mut Context) -> Result<(), BoxError> {
         lot.deadline = Some(deadline);
         let schedule = Schedule::at(UNIX_EPOCH + Duration::from_secs(deadline));
         cx.set_reminder("close", schedule, &Command::Close)?;
@@ -142,14 +137,14 @@ impl PersistentEntity for Invoice {
     type State = String;
     type Message = Bid;
     type Reply = ();
-    type Error = Failure;
+    type Error = BoxError;
 
     async fn handle(
         &mut self,
         receipt: &mut String,
         bid: Bid,
         cx: &mut Context,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), BoxError> {
         let token = cx.stored().ok_or("an invoice must be posted")?.token;
         *receipt = self.payments.charge(&bid, token).await?;
         Ok(cx.emit(&Event {
@@ -163,7 +158,7 @@ impl PersistentEntity for Invoice {
 pub(crate) struct PaymentClient;
 
 impl PaymentClient {
-    async fn charge(&self, bid: &Bid, idempotency_key: u128) -> Result<String, Failure> {
+    async fn charge(&self, bid: &Bid, idempotency_key: u128) -> Result<String, BoxError> {
         let receipt = format!("{idempotency_key:032x}");
         tracing::info!(bid.bidder, bid.amount, receipt, "charged the winner");
         Ok(receipt)

@@ -5,13 +5,11 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::sse::{self, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
-use axum::{BoxError, Form, Json, Router, routing};
+use axum::{Form, Json, Router, routing};
 use futures_util::{TryStreamExt, future};
 use serde::Deserialize;
 use serde_json::json;
-use tellwire::Node;
-use tellwire::service::group::RouteAskError;
-use tellwire::service::journal::Journal;
+use tellwire::prelude::*;
 
 use crate::auction::{Auction, Bid, Command, Event, Reply};
 
@@ -52,7 +50,7 @@ async fn ask(node: &Node, item: &str, command: Command) -> Response {
     let auction = node.entity_of::<Auction>(item);
     match auction.ask(&command, Duration::from_secs(10)).await {
         Ok(Reply::Lot(lot)) => {
-            let host = auction.untyped().location().map(|address| address.to_string());
+            let host = auction.location().map(|address| address.to_string());
             Json(json!({ "host": host, "lot": lot })).into_response()
         }
         Ok(Reply::NotFound) => error(StatusCode::NOT_FOUND, "no such auction"),

@@ -13,18 +13,15 @@
 mod auction;
 mod http;
 
-use std::error::Error;
 use std::time::Duration;
 
-use tellwire::Node;
-use tellwire::node::ShutdownReport;
-use tellwire::service::journal::Store;
+use tellwire::prelude::*;
 use tokio::net::TcpListener;
 
 use crate::auction::{Auction, Invoice, PaymentClient};
 
 #[tokio::main]
-async fn main() -> Result<ShutdownReport, Box<dyn Error>> {
+async fn main() -> Result<ShutdownReport, BoxError> {
     tracing_subscriber::fmt::init();
     let mut arguments = std::env::args().skip(1);
     let http_address = arguments.next().ok_or("usage: auction HTTP_ADDRESS [FILE | URL]")?;

@@ -9,9 +9,7 @@ mod auction;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use tellwire::Node;
-use tellwire::service::journal::Store;
-use tellwire::testkit::simulation::BoxError;
+use tellwire::prelude::*;
 use tellwire::testkit::{Faults, Simulation, World};
 use tokio::time::sleep;
 

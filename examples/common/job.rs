@@ -8,8 +8,8 @@ use std::io;
 use std::process::Stdio;
 
 use tellwire::event::NodeEvent;
-use tellwire::node::{AskError, EventStream, Observed};
-use tellwire::{Address, Node, RemoteRef};
+use tellwire::node::{EventStream, Observed};
+use tellwire::prelude::*;
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};

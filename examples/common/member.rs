@@ -3,9 +3,8 @@
 
 use std::time::Duration;
 
-use tellwire::Node;
-use tellwire::membership::{ClusterEvent, ClusterState, Member};
-use tellwire::node::cluster::ClusterUpdate;
+use tellwire::membership::{ClusterState, Member};
+use tellwire::prelude::*;
 use tellwire::settings::Preset;
 
 use crate::failure::Failure;

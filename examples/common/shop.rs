@@ -5,7 +5,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tellwire::Node;
+use tellwire::prelude::*;
 use tokio::process::Command;
 
 /// An order for an item, by name.
@@ -16,8 +16,8 @@ pub(crate) struct Order(pub(crate) String);
 /// The price of the item, or an error message.
 pub(crate) type Answer = Result<u32, String>;
 
-tellwire::remote_messages! {
-    table SHOP, codec = tellwire::codec::Bincode;
+remote_messages! {
+    table SHOP, codec = Bincode;
     "shop.v1.Order" => Order,
 }
 

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tellwire::codec::Bincode;
+use tellwire::Settings;
 use tellwire::membership::ClusterSettings;
 use tellwire::membership::downing::{Alone, KeepOldest};
-use tellwire::node::{Actor, Context, StartError};
-use tellwire::{ActorPath, Address, Node, Settings};
+use tellwire::node::StartError;
+use tellwire::prelude::*;
 use tellwire_json::Json;
 
 use crate::failure::Failure;
@@ -36,7 +36,7 @@ pub(crate) struct WordCounts {
     pub(crate) counts: Counts,
 }
 
-tellwire::remote_messages! {
+remote_messages! {
     /// The requests, in a compact binary format.
     table REQUESTS, codec = Bincode;
     "wordcount.v1.Joined" => Joined,
@@ -44,7 +44,7 @@ tellwire::remote_messages! {
     "wordcount.v1.ReportStats" => ReportStats,
 }
 
-tellwire::remote_messages! {
+remote_messages! {
     /// The replies, in a readable format.
     table REPLIES, codec = Json;
     "wordcount.v1.WordCounts" => WordCounts,

@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use tellwire::Node;
-use tellwire::service::group::Group;
+use tellwire::group::Group;
 use tellwire_json::Json;
 use tellwire_messagepack::MessagePack;
 use tokio::task::JoinSet;

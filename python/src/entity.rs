@@ -5,7 +5,7 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use tellwire::address::Address;
-use tellwire::service::entity::EntityRef;
+use tellwire::entity::EntityRef;
 
 use crate::failure::{Failure, snake_case_name};
 use crate::port::{Payload, Port, Success, run};

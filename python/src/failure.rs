@@ -5,8 +5,8 @@ use std::fmt::Debug;
 use pyo3::prelude::*;
 use tellwire::event::Reason;
 use tellwire::node::{AskError, RegisterError, ResolveError, StartError, TellError};
-use tellwire::service::group::{BroadcastError, GroupError, RouteAskError, RouteError};
-use tellwire::service::stream::StreamError;
+use tellwire::group::{BroadcastError, GroupError, RouteAskError, RouteError};
+use tellwire::stream::StreamError;
 
 /// An error that can be converted to a Python exception.
 #[derive(Debug, Clone)]

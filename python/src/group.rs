@@ -6,7 +6,7 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use tellwire::path::ActorPath;
-use tellwire::service::group::{self, GroupChange};
+use tellwire::group::{self, GroupChange};
 use tokio::sync::Mutex;
 
 use crate::failure::Failure;

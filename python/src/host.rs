@@ -12,8 +12,8 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use tellwire::membership::Phase;
 use tellwire::node::{Context, Delivery, Encoded, Envelope, Received};
-use tellwire::service::entity::{EncodedEntity, LeaseGate, StoredMessage};
-use tellwire::service::journal;
+use tellwire::entity::{EncodedEntity, LeaseGate, StoredMessage};
+use tellwire::journal;
 use tellwire::time;
 use tokio::sync::{oneshot, watch};
 

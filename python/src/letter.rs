@@ -8,7 +8,7 @@ use parking_lot::{Mutex, MutexGuard};
 use pyo3::prelude::*;
 use tellwire::event::Reason;
 use tellwire::node::{Delivery, Received, ReplyTo};
-use tellwire::service::stream::{EncodedStreamSender, StreamSendError};
+use tellwire::stream::{EncodedStreamSender, StreamSendError};
 
 use crate::failure::Failure;
 use crate::host::Turn;

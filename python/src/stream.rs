@@ -8,7 +8,7 @@ use std::task::Poll;
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use tellwire::node::Encoded;
-use tellwire::service::stream::{ReplyStream, StreamError};
+use tellwire::stream::{ReplyStream, StreamError};
 
 use crate::port::{Port, Success, run};
 use crate::runtime::ProcessLocal;

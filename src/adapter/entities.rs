@@ -21,7 +21,7 @@ use crate::service::entity::{EntitiesBuilder, EntityId};
 ///
 /// ```no_run,standalone_crate
 /// use kameo::actor::{ActorRef, Spawn};
-/// use tellwire::{Node, adapter, service::entity::EntityId};
+/// use tellwire::{Node, adapter, entity::EntityId};
 ///
 /// # #[derive(serde::Serialize, serde::Deserialize)] struct AddItem(String);
 /// # tellwire::remote_messages! { table SHOP, codec = tellwire::codec::Bincode; "shop.v1.AddItem"

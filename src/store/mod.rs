@@ -94,7 +94,7 @@ use crate::lease::{Lease, LeaseError, Taken};
 /// ```no_run
 /// # use tellwire::Node;
 /// # async fn start(node: Node) -> Result<(), Box<dyn std::error::Error>> {
-/// use tellwire::service::journal::Store;
+/// use tellwire::Store;
 ///
 /// let store = Store::open("clinic.db")?;
 /// let visits = node.journal::<String>("visits", &store)?;

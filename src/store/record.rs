@@ -25,7 +25,7 @@ use crate::codec::Bytes;
 /// ```no_run
 /// use std::time::Duration;
 ///
-/// use tellwire::service::journal::{Journal, Retention, StoreError};
+/// use tellwire::journal::{Journal, Retention, StoreError};
 ///
 /// async fn keep_one_week(visits: &Journal<String>) -> Result<(), StoreError> {
 ///     visits.set_retention(Retention::For(Duration::from_secs(7 * 24 * 60 * 60))).await

@@ -8,7 +8,7 @@ use actix::Arbiter;
 use kameo::actor::Spawn;
 use ractor::ActorRuntime;
 use tellwire::adapter::{self, Passed, Resident};
-use tellwire::service::entity::{EntitiesBuilder, EntityId};
+use tellwire::entity::{EntitiesBuilder, EntityId};
 use tellwire::{Node, Settings};
 use tokio::sync::mpsc;
 
@@ -105,7 +105,7 @@ async fn remembered_entity_restarts_when_its_idle_actor_dies() {
         spawned.send(actor.clone()).unwrap();
         actor
     };
-    let store = tellwire::service::journal::Store::in_memory();
+    let store = tellwire::journal::Store::in_memory();
     let tills = adapter::entities(till).accept::<Count>().on(&node, "till");
     let _tills = tills.shards(16).persist_in(&store).remembered().start().unwrap();
     let till = node.entity("till", "ada");

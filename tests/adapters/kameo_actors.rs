@@ -12,11 +12,11 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tellwire::Store;
 use tellwire::event::Reason;
 use tellwire::node::{AskError, RegisterError, ShutdownReport};
-use tellwire::service::journal::Store;
-use tellwire::service::watch::Cause;
 use tellwire::transport::InProcessNetwork;
+use tellwire::watch::Cause;
 use tellwire::{Node, adapter};
 use tokio::sync::mpsc;
 

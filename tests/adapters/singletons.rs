@@ -9,8 +9,8 @@ use actix::Arbiter;
 use ractor::ActorRuntime;
 use tellwire::Node;
 use tellwire::adapter;
-use tellwire::service::singleton::{Singleton, SingletonError};
 use tellwire::settings::Preset;
+use tellwire::singleton::{Singleton, SingletonError};
 use tellwire::testkit::Network;
 use tokio::sync::mpsc;
 

@@ -8,10 +8,10 @@ use std::time::Duration;
 use kameo::actor::{ActorRef, Spawn};
 use kameo::message::{Context, Message};
 use ractor::{ActorProcessingErr, ActorRuntime};
+use tellwire::Store;
 use tellwire::adapter::ractor::Received;
 use tellwire::diagnostic::{Code, Diagnostic, Subject};
 use tellwire::node::RegisterError;
-use tellwire::service::journal::Store;
 use tellwire::{Node, adapter};
 
 use crate::kameo_actors::KameoTill;

@@ -38,11 +38,7 @@ impl Service<Count> for SerialService {
         Box::pin(async move {
             tokio::task::yield_now().await;
             running.fetch_sub(1, Ordering::SeqCst);
-            if count.at_most == 0 {
-                Err("nothing to count".to_owned())
-            } else {
-                Ok(count.at_most)
-            }
+            if count.at_most == 0 { Err("nothing to count".to_owned()) } else { Ok(count.at_most) }
         })
     }
 }

@@ -3,8 +3,8 @@
 use std::env;
 
 use tellwire::Node;
+use tellwire::entity::Entities;
 use tellwire::node::Context;
-use tellwire::service::entity::Entities;
 
 /// The member's entity host.
 pub(super) struct EntityHost {

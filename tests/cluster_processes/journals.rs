@@ -4,8 +4,8 @@ use std::env;
 use std::path::Path;
 use std::time::Duration;
 
+use tellwire::journal::{Journal, Store, StoreError};
 use tellwire::node::Context;
-use tellwire::service::journal::{Journal, Store, StoreError};
 use tellwire::testkit::processes::{self, Process, ProcessBuilder};
 use tellwire::{Node, Settings};
 

@@ -4,10 +4,10 @@
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
+use tellwire::Store;
 use tellwire::diagnostic::Code;
+use tellwire::group::RouteAskError;
 use tellwire::node::{AskError, Context, ReplyError, TellError};
-use tellwire::service::group::RouteAskError;
-use tellwire::service::journal::Store;
 use tellwire::testkit::SimulatedDatabase;
 use tellwire::time::Schedule;
 use tokio::time::sleep;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tellwire::Node;
+use tellwire::entity::PersistentEntity;
+use tellwire::journal::{Journal, Store};
 use tellwire::node::{Context, EffectError};
-use tellwire::service::entity::PersistentEntity;
-use tellwire::service::journal::{Journal, Store};
 use tellwire::time::Schedule;
 
 use crate::fixtures::{Backend, WAIT, eventually, single_node};

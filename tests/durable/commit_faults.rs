@@ -4,7 +4,7 @@
 #[path = "../nodes/postgres/relay.rs"]
 mod relay;
 
-use tellwire::service::journal::Store;
+use tellwire::Store;
 
 use self::relay::{Fault, Relay};
 use crate::fixtures::{Backend, eventually, single_node};

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
+use tellwire::Store;
+use tellwire::entity::PersistentEntity;
 use tellwire::event::Reason;
+use tellwire::group::RouteAskError;
 use tellwire::node::AskError;
-use tellwire::service::entity::PersistentEntity;
-use tellwire::service::group::RouteAskError;
-use tellwire::service::journal::Store;
 use tellwire::testkit::{DatabaseConnection, Network, SimulatedDatabase};
 use tellwire::time::Schedule;
 use tokio::time::{Instant, sleep};

@@ -5,10 +5,10 @@ use std::fs;
 
 use serde::{Deserialize, Serialize};
 use tellwire::Node;
+use tellwire::Store;
 use tellwire::codec::{self, RemoteMessage};
 use tellwire::diagnostic::Code;
 use tellwire::node::Context;
-use tellwire::service::journal::Store;
 
 use crate::fixtures::{Backend, WAIT, eventually, problem, single_node};
 use crate::formats::unpack;

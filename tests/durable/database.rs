@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use tellwire::service::journal::Store;
+use tellwire::Store;
 use tellwire::testkit::Postgres;
 use tokio::task::JoinSet;
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use tellwire::service::journal::{JournalError, Store};
+use tellwire::journal::{JournalError, Store};
 use tellwire::time::Schedule;
 use tokio::time::sleep;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use tellwire::Node;
-use tellwire::service::journal::Store;
+use tellwire::Store;
 use tellwire::settings::Preset;
 use tellwire::testkit::{Network, TestClock};
 use tellwire::transport::InProcessNetwork;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tellwire::Node;
+use tellwire::Store;
 use tellwire::diagnostic::Code;
 use tellwire::node::Context;
-use tellwire::service::journal::Store;
 use tellwire::settings::Preset;
 use tellwire::testkit::{Network, SimulatedDatabase};
 use tellwire::time::Schedule;
@@ -144,7 +144,7 @@ async fn schedules_run_while_any_host_declares_them() {
         let database = SimulatedDatabase::new();
         let start_declaring = || {
             let kind = declaring.persist(declaring.typed(), &database.connect().store());
-            let declare = |kind: tellwire::service::entity::EntitiesBuilder<_, _>, job: u64| {
+            let declare = |kind: tellwire::entity::EntitiesBuilder<_, _>, job: u64| {
                 let every = Schedule::every(5 * SECOND);
                 kind.schedule(&job.to_string(), every, &script(&[Step::Note(job)]))
             };

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use tellwire::Node;
+use tellwire::Store;
 use tellwire::diagnostic::{Code, Diagnostic};
-use tellwire::service::journal::Store;
 use tellwire::settings::Preset;
 use tellwire::testkit::Postgres;
 use tellwire::transport::InProcessNetwork;

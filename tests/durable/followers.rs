@@ -3,8 +3,8 @@
 
 use tellwire::Node;
 use tellwire::diagnostic::Code;
+use tellwire::journal::{FollowError, Follower, Journal, Retention, Store};
 use tellwire::node::{Context, Peers};
-use tellwire::service::journal::{FollowError, Follower, Journal, Retention, Store};
 use tellwire::transport::InProcessNetwork;
 use tokio::sync::mpsc;
 use tokio::time::timeout;

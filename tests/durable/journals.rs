@@ -6,10 +6,8 @@ use std::pin::{Pin, pin};
 use std::task::Poll;
 
 use futures_core::Stream;
+use tellwire::journal::{Journal, JournalError, Record, Store, StoreError, SyncError, Tail};
 use tellwire::node::Peers;
-use tellwire::service::journal::{
-    Journal, JournalError, Record, Store, StoreError, SyncError, Tail,
-};
 use tellwire::transport::InProcessNetwork;
 use tellwire::{Node, node::Context};
 use tokio::task::JoinSet;

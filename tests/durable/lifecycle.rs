@@ -2,10 +2,10 @@
 //! context.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
+use tellwire::Store;
+use tellwire::entity::Entities;
 use tellwire::event::Reason;
 use tellwire::node::{Actor, AskError, Context, Fallible, LocalActor, TryActor};
-use tellwire::service::entity::Entities;
-use tellwire::service::journal::Store;
 use tellwire::testkit::Probe;
 use tellwire::time::Schedule;
 use tokio::time::{sleep, timeout};

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tellwire::Store;
+use tellwire::entity::{EntitiesError, PersistentEntity};
 use tellwire::node::{Context, EffectError};
-use tellwire::service::entity::{EntitiesError, PersistentEntity};
-use tellwire::service::journal::Store;
 use tellwire::testkit::{DatabaseConnection, Network, SimulatedDatabase};
 use tellwire::time::Schedule;
 use tokio::time::sleep;

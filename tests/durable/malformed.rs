@@ -6,10 +6,10 @@ use std::sync::Once;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tellwire::Store;
 use tellwire::codec::{Bincode, Bytes, Codec, encode};
+use tellwire::entity::PersistentEntity;
 use tellwire::event::Reason;
-use tellwire::service::entity::PersistentEntity;
-use tellwire::service::journal::Store;
 use tellwire::time::Schedule;
 use tellwire::{RemoteMessage, RemoteRef};
 use tellwire_proto::entity::pdu::{Body, Cargo, EntityAnswer, EntityPdu};

@@ -7,12 +7,10 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 use tellwire::Node;
+use tellwire::Store;
 use tellwire::diagnostic::{Code, Diagnostic, Subject};
+use tellwire::entity::{Entities, MessageOrigin, PendingError, PendingMessage, PersistentEntity};
 use tellwire::node::Context;
-use tellwire::service::entity::{
-    Entities, MessageOrigin, PendingError, PendingMessage, PersistentEntity,
-};
-use tellwire::service::journal::Store;
 use tellwire::settings::Preset;
 use tellwire::testkit::{SimulatedDatabase, TestClock};
 use tellwire::time::Schedule;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tellwire::service::journal::Store;
+use tellwire::Store;
 use tellwire::time::Schedule;
 use tokio::time::sleep;
 

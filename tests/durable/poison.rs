@@ -5,9 +5,9 @@ use std::env;
 use std::time::Duration;
 
 use tellwire::Node;
+use tellwire::Store;
 use tellwire::event::Reason;
 use tellwire::node::Observed;
-use tellwire::service::journal::Store;
 use tellwire::testkit::{Process, SimulatedDatabase, processes};
 use tokio::sync::mpsc;
 use tokio::time::timeout;

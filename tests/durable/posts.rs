@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tellwire::Node;
+use tellwire::Store;
+use tellwire::entity::{Entities, EntityRef};
 use tellwire::node::{Actor, Context};
-use tellwire::service::entity::{Entities, EntityRef};
-use tellwire::service::journal::Store;
 use tellwire::testkit::SimulatedDatabase;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};

@@ -7,9 +7,9 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 use tellwire::Node;
+use tellwire::Store;
+use tellwire::entity::{Entities, PersistentEntity};
 use tellwire::node::{Context, EffectError};
-use tellwire::service::entity::{Entities, PersistentEntity};
-use tellwire::service::journal::Store;
 use tellwire::time::Schedule;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;

@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tellwire::entity::{EntitiesBuilder, PersistentEntity};
+use tellwire::group::RouteAskError;
+use tellwire::journal::{Journal, Store};
 use tellwire::node::{Actor, Context, LocalActor, NodeBuilder};
-use tellwire::service::entity::{EntitiesBuilder, PersistentEntity};
-use tellwire::service::group::RouteAskError;
-use tellwire::service::journal::{Journal, Store};
 use tellwire::settings::Preset;
 use tellwire::testkit::Network;
 use tellwire::time::Schedule;

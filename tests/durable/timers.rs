@@ -4,8 +4,8 @@
 use std::time::{Duration, SystemTime};
 
 use tellwire::Settings;
+use tellwire::Store;
 use tellwire::node::NodeBuilder;
-use tellwire::service::journal::Store;
 use tellwire::testkit::{Network, SimulatedDatabase};
 use tellwire::time::Schedule;
 use tokio::time::{Instant, sleep};

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tellwire::Node;
+use tellwire::Store;
+use tellwire::entity::{Entities, PersistentEntity, TypedEntityRef};
 use tellwire::node::Context;
-use tellwire::service::entity::{Entities, PersistentEntity, TypedEntityRef};
-use tellwire::service::journal::Store;
 use tellwire::testkit::cluster::Seeds;
 use tellwire::testkit::{DatabaseConnection, Network, SimulatedDatabase};
 use tokio::task::JoinSet;

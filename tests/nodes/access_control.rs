@@ -8,7 +8,7 @@ use crate::common::{
 use tellwire::diagnostic::Code;
 use tellwire::event::{NodeEvent, Reason};
 use tellwire::node::{AskError, Context, NodeBuilder, Peers, StartError};
-use tellwire::service::watch::Cause;
+use tellwire::watch::Cause;
 use tellwire::{ActorPath, AssociationState, Node, SharedSecret};
 
 const SECRET: &str = "6f1ed002ab5595859014ebf0951522d9";

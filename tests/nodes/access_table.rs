@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tellwire::Node;
+use tellwire::Store;
 use tellwire::admin::{Admin, AdminError};
 use tellwire::node::{Context, NodeBuilder, Peers};
-use tellwire::service::journal::Store;
-use tellwire::service::watch::Cause;
 use tellwire::transport::{Identity, Tls};
+use tellwire::watch::Cause;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 

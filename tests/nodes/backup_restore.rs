@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tellwire::address::Address;
+use tellwire::journal::{Follower, Journal, Retention, Store};
 use tellwire::node::{Context, NodeBuilder};
-use tellwire::service::journal::{Follower, Journal, Retention, Store};
 use tellwire::{Node, RemoteRef};
 use tokio::sync::mpsc;
 

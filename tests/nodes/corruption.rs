@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use redb::TableDefinition;
 use tellwire::Node;
+use tellwire::journal::{Journal, JournalError, Retention, Store, StoreError};
 use tellwire::node::{Context, Peers};
-use tellwire::service::journal::{Journal, JournalError, Retention, Store, StoreError};
 
 use crate::common::log::Log;
 use crate::common::{Net, until, within};

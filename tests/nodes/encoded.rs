@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use tellwire::codec::CodecRegistry;
 use tellwire::event::Reason;
+use tellwire::group::RouteAskError;
 use tellwire::node::{
     AskError, Context, Delivery, Encoded, Mailbox, Received, Refused, TellError, bounded,
 };
-use tellwire::service::group::RouteAskError;
 use tellwire::{Node, RemoteRef};
 
 use crate::common::{

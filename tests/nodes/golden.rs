@@ -8,9 +8,9 @@ use std::time::Duration;
 use std::{env, fs};
 
 use tellwire::Node;
+use tellwire::Store;
+use tellwire::entity::Entities;
 use tellwire::node::Context;
-use tellwire::service::entity::Entities;
-use tellwire::service::journal::Store;
 
 use crate::common::{LONG, Net, within};
 

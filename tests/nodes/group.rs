@@ -4,12 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tellwire::event::Reason;
+use tellwire::group::{BroadcastError, Group, GroupChange, GroupError, RouteAskError, RouteError};
 use tellwire::node::{AskError, Context, Handles, TellError};
 use tellwire::path::ActorPath;
-use tellwire::service::group::{
-    BroadcastError, Group, GroupChange, GroupError, RouteAskError, RouteError,
-};
-use tellwire::service::state::Members;
+use tellwire::state::Members;
 use tellwire::{Node, Settings};
 use tokio::sync::mpsc;
 

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use tellwire::diagnostic::Code;
 use tellwire::event::Reason;
-use tellwire::node::{Context, Delivery, Observed, Peers, ReplyTo};
-use tellwire::service::journal::{
+use tellwire::journal::{
     Committed, FollowError, Follower, Journal, JournalError, ParkedRecord, Retention, Store,
     StoreError,
 };
+use tellwire::node::{Context, Delivery, Observed, Peers, ReplyTo};
 use tellwire::{Node, RemoteRef, Terminated};
 use tokio::sync::mpsc;
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use tellwire::Node;
+use tellwire::journal::{FollowError, Follower, Journal, Store};
 use tellwire::node::{Context, Delivery};
-use tellwire::service::journal::{FollowError, Follower, Journal, Store};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 

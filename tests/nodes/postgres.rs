@@ -14,7 +14,7 @@ mod tls;
 use std::time::Duration;
 
 use tellwire::Node;
-use tellwire::service::journal::{Journal, JournalError, Store, StoreError};
+use tellwire::journal::{Journal, JournalError, Store, StoreError};
 
 use tokio::task::{JoinHandle, spawn_blocking};
 

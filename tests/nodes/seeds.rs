@@ -41,6 +41,15 @@ async fn first_seed_listed_by_alias_forms_cluster() {
 }
 
 #[tokio::test]
+async fn single_node_forms_cluster_that_other_nodes_can_join() {
+    let ada = tcp().seeds(["tcp://127.0.0.1:1"]).single_node().start().await.unwrap();
+    wait_for_cluster(&[&ada]).await;
+    // Later seeds take precedence.
+    let bob = tcp().single_node().seeds([ada.address()]).start().await.unwrap();
+    wait_for_cluster(&[&ada, &bob]).await;
+}
+
+#[tokio::test]
 async fn seed_list_is_parsed_from_single_string() {
     let ada = tcp().start().await.unwrap();
     let absent = Net::Tcp.unused_address();

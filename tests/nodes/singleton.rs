@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use tellwire::diagnostic::{Code, Subject};
 use tellwire::event::Reason;
+use tellwire::group::{GroupError, RouteAskError};
 use tellwire::membership::{ClusterSettings, Member, MemberStatus};
 use tellwire::node::{Actor, AskError, Context, Peers};
-use tellwire::service::group::{GroupError, RouteAskError};
-use tellwire::service::singleton::{Run, Singleton, SingletonError};
+use tellwire::singleton::{Run, Singleton, SingletonError};
 use tellwire::{Node, Settings};
 use tokio::sync::mpsc;
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::common::{LONG, Net, ask_service, until, within};
 use tellwire::event::Reason;
 use tellwire::node::{AskError, Observed};
-use tellwire::service::state::{Change, Members, State, StateError};
+use tellwire::state::{Change, Members, State, StateError};
 use tellwire::{Node, Settings};
 
 /// Starts a cluster of `size` nodes, and waits until every node sees all members.
@@ -158,7 +158,7 @@ async fn misuse_returns_specific_errors() {
     settings.state.max_value = 100;
     let node = Net::Tcp.builder().settings(settings).start().await.unwrap();
     let notes: State<String> = node.state("notes");
-    let refused = |result: Result<tellwire::service::state::Write, StateError>| result.unwrap_err();
+    let refused = |result: Result<tellwire::state::Write, StateError>| result.unwrap_err();
     let short = "x".to_owned();
     assert_eq!(refused(notes.set("", &short)), StateError::Name { what: "key", length: 0 });
     assert!(matches!(refused(notes.set("a", &"x".repeat(100))), StateError::TooLarge { .. }));

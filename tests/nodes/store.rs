@@ -8,8 +8,8 @@ use redb::TableDefinition;
 use tellwire::Node;
 use tellwire::codec::RemoteMessage;
 use tellwire::diagnostic::Code;
+use tellwire::journal::{Journal, Retention, Store, StoreError};
 use tellwire::node::{Context, Peers};
-use tellwire::service::journal::{Journal, Retention, Store, StoreError};
 use tracing::Level;
 
 use crate::common::log::Log;

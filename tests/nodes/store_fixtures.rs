@@ -4,7 +4,7 @@
 #[cfg(all(feature = "postgres", unix))]
 use std::sync::OnceLock;
 
-use tellwire::service::journal::Store;
+use tellwire::Store;
 #[cfg(all(feature = "postgres", unix))]
 use tellwire::testkit::Postgres;
 

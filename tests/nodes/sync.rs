@@ -5,8 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use tellwire::journal::{Journal, Retention, Store, SyncError, SyncReport};
 use tellwire::node::Peers;
-use tellwire::service::journal::{Journal, Retention, Store, SyncError, SyncReport};
 use tellwire::{Node, Settings};
 
 use crate::common::log::Log;

@@ -9,8 +9,8 @@ use crate::common::{
 };
 use tellwire::event::{NodeEvent, Reason};
 use tellwire::node::{Actor, Context, LocalActor, Peers};
-use tellwire::service::watch::{Cause, WatchError};
 use tellwire::settings::WhenDowned;
+use tellwire::watch::{Cause, WatchError};
 use tellwire::{Node, RemoteRef, Settings, Terminated};
 use tokio::runtime::Runtime;
 

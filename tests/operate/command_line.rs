@@ -3,9 +3,9 @@
 use std::process::Stdio;
 
 use serde_json::{Value, json};
+use tellwire::Store;
 use tellwire::diagnostic::Code;
 use tellwire::node::Context;
-use tellwire::service::journal::Store;
 use tellwire::transport::Tls;
 use tellwire::{Node, node::Peers};
 use tokio::io::{AsyncBufReadExt, BufReader};

@@ -116,7 +116,7 @@ async fn dashboard_shows_journal_lag_and_store_status() {
     let node = &shop.nodes[1];
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("store");
-    let store = tellwire::service::journal::Store::open(&path).unwrap();
+    let store = tellwire::journal::Store::open(&path).unwrap();
     let orders = node.journal::<u64>("orders", &store).unwrap();
     orders.append_all(&[1, 2, 3]).await.unwrap();
     let _follower = orders.follow(&node.resolve("/user/till").unwrap()).start().unwrap();

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tellwire::Node;
+use tellwire::Store;
 use tellwire::admin::Admin;
 use tellwire::diagnostic::{Code, Diagnostic, group};
 use tellwire::node::Context;
-use tellwire::service::journal::Store;
 use tellwire::testkit::Network;
 use tellwire::testkit::proxy::Cut;
 use tokio::time::{Instant, sleep};

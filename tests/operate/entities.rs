@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 use tellwire::Node;
 use tellwire::admin::{Admin, EntitiesReport};
 use tellwire::diagnostic::{Code, Subject};
+use tellwire::entity::Entities;
 use tellwire::node::Context;
-use tellwire::service::entity::Entities;
 use tokio::sync::Semaphore;
 
 use crate::command_line::{run_err, run_ok};

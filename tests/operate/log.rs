@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use tellwire::Node;
+use tellwire::Store;
 use tellwire::admin::Admin;
 use tellwire::diagnostic::Code;
 use tellwire::node::{Context, Peers};
-use tellwire::service::journal::Store;
 use tellwire::testkit::Network;
 use tellwire::transport::{Identity, Tls};
 

@@ -5,13 +5,13 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
+use tellwire::Store;
 use tellwire::admin::Admin;
 use tellwire::diagnostic::{Code, Diagnostic, SubjectKind};
 use tellwire::event::NodeEvent;
 use tellwire::membership::downing::StableAfter;
 use tellwire::membership::{ClusterSettings, Member, MemberStatus};
 use tellwire::node::{AskError, Context, NodeBuilder, Observed, Peers};
-use tellwire::service::journal::Store;
 use tellwire::settings::{Preset, WhenDowned};
 use tellwire::testkit::FaultProxy;
 use tellwire::testkit::raw::RawPeer;

@@ -6,11 +6,11 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::json;
 use tellwire::Node;
+use tellwire::Store;
 use tellwire::admin::{Admin, EntitiesReport, PendingReport};
 use tellwire::diagnostic::Code;
+use tellwire::entity::{Entities, PersistentEntity};
 use tellwire::node::{Context, Peers};
-use tellwire::service::entity::{Entities, PersistentEntity};
-use tellwire::service::journal::Store;
 use tellwire::testkit::SimulatedDatabase;
 use tellwire::time::Schedule;
 use tokio::time::sleep;

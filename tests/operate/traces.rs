@@ -179,7 +179,7 @@ async fn post_continues_the_trace_of_its_sender() {
     let collector = Collector::start();
     let [node, ..] = three_nodes().await;
     node.cluster().join([node.address()]).await.unwrap();
-    let store = tellwire::service::journal::Store::in_memory();
+    let store = tellwire::journal::Store::in_memory();
     let pay = async |_: &mut u64, cents: u64, cx: &mut Context| {
         cx.post(&cx.resolve_entity("ledger", "ada"), &cents)
     };

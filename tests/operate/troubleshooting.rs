@@ -1,9 +1,9 @@
 //! Troubleshooting scenarios: the command line and the dashboard must tell an operator who does not
 //! know tellwire why a cluster is unhealthy.
 
+use tellwire::Store;
 use tellwire::diagnostic::Code;
 use tellwire::node::{Context, NodeBuilder};
-use tellwire::service::journal::Store;
 
 use crate::browser::{self, Browser};
 use crate::common::{Net, until, within};

@@ -7,14 +7,14 @@ use tellwire::{RemoteMessage, remote_messages};
 use tellwire_json::Json;
 
 #[derive(Serialize, Deserialize, RemoteMessage, Debug, PartialEq)]
-#[remote(manifest = "derive.v1.AddItem", codec = Json)]
+#[remote(manifest = "derive.v1.AddItem")]
+#[remote(codec = Json)]
 struct AddItem {
     sku: String,
 }
 
 #[derive(Serialize, Deserialize, RemoteMessage, Debug, PartialEq)]
 #[remote(manifest = "derive.v2.Checkout")]
-#[remote(codec = tellwire::codec::Bincode)]
 enum Checkout {
     Now,
 }

@@ -4,8 +4,8 @@ use std::cell::RefCell;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tellwire::Store;
 use tellwire::node::Context;
-use tellwire::service::journal::Store;
 use tellwire::testkit::cluster::Seeds;
 use tellwire::testkit::{Network, Simulation};
 use tokio::time::{Instant, sleep};

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, SystemTime};
 
 use tellwire::Node;
+use tellwire::Store;
 use tellwire::node::Context;
-use tellwire::service::journal::Store;
 use tellwire::testkit::simulation::{BoxError, Failure, FailureKind};
 use tellwire::testkit::{Faults, Simulation, TestClock, World};
 use tellwire::time::Schedule;

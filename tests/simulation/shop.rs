@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tellwire::Node;
+use tellwire::Store;
+use tellwire::entity::PersistentEntity;
 use tellwire::node::Context;
-use tellwire::service::entity::PersistentEntity;
-use tellwire::service::journal::Store;
 use tellwire::testkit::World;
 use tellwire::testkit::simulation::BoxError;
 use tellwire::time::Schedule;

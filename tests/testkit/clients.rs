@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tellwire::Node;
 use tellwire::event::Reason;
+use tellwire::group::{Group, RouteAskError};
 use tellwire::node::{AskError, Context, NodeBuilder, Peers};
-use tellwire::service::group::{Group, RouteAskError};
 use tellwire::testkit::Members;
 use tellwire::transport::InProcessNetwork;
 use tokio::sync::mpsc::UnboundedSender;
@@ -180,7 +180,7 @@ async fn only_from_still_refuses_a_client() {
 async fn client_follows_a_singleton_through_a_crash() {
     let mut cluster = Cluster::start(3).await;
     for (number, member) in (0..).zip(cluster.members.iter().flatten()) {
-        let spawn = move |node: &Node, run: tellwire::service::singleton::Run| {
+        let spawn = move |node: &Node, run: tellwire::singleton::Run| {
             node.spawn_with(run.path, number, reply_with_number)
         };
         member.singleton_with("leader", spawn).start().unwrap();

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use tellwire::Node;
 use tellwire::node::Context;
-use tellwire::service::state::State;
+use tellwire::state::State;
 use tellwire::testkit::{Network, TestClock, eventually};
 use tokio::time::sleep;
 

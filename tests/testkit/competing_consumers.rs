@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tellwire::Node;
+use tellwire::journal::{Follower, Journal, Store};
 use tellwire::node::Context;
-use tellwire::service::journal::{Follower, Journal, Store};
 use tellwire::testkit::Network;
 use tokio::time::{Instant, sleep};
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use tellwire::Node;
 use tellwire::admin::Admin;
 use tellwire::diagnostic::{Code, Diagnostic};
+use tellwire::journal::{Follower, Journal, Store};
 use tellwire::node::{Context, Peers};
-use tellwire::service::journal::{Follower, Journal, Store};
 use tellwire::testkit::Network;
 use tokio::time::sleep;
 

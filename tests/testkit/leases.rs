@@ -10,8 +10,8 @@ use tellwire::address::UniqueAddress;
 use tellwire::diagnostic::{Code, Diagnostic};
 use tellwire::lease::{Lease, LeaseError, Taken};
 use tellwire::node::{Context, NodeBuilder};
-use tellwire::service::singleton::{Singleton, SingletonError};
 use tellwire::settings::Preset;
+use tellwire::singleton::{Singleton, SingletonError};
 use tellwire::testkit::{Leases, Network};
 use tokio::time::{Instant, sleep};
 

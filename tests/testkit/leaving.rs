@@ -437,7 +437,7 @@ async fn internal_messages_to_lost_member_do_not_count_as_unflushed() {
         let network = cluster(3, WhenDowned::Rejoin).await;
         let nodes = network.nodes();
         let start = |node: &Node| {
-            let till = |node: &Node, run: tellwire::service::singleton::Run| {
+            let till = |node: &Node, run: tellwire::singleton::Run| {
                 node.spawn(run.path, async |_: u64, _: &mut Context| {})
             };
             node.singleton_with("till", till).start().unwrap()

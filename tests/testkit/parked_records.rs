@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use tellwire::diagnostic::{Code, Diagnostic};
+use tellwire::journal::{Follower, FollowerBuilder, Journal, Store};
 use tellwire::node::{Context, LocalActor, Peers};
-use tellwire::service::journal::{Follower, FollowerBuilder, Journal, Store};
 use tellwire::testkit::Network;
 use tellwire::{Node, NodeBuilder};
 use tokio::time::{sleep, timeout};

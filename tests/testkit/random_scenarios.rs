@@ -16,15 +16,15 @@ use fastrand::Rng;
 use tellwire::Node;
 use tellwire::admin::Admin;
 use tellwire::diagnostic::Code;
+use tellwire::entity::Entities;
 use tellwire::membership::downing::{
     Alone, DownAll, KeepMajority, KeepOldest, StableAfter, StaticQuorum, Unstable,
 };
 use tellwire::membership::settings::ClusterSettings;
 use tellwire::membership::{MemberStatus, Phase};
 use tellwire::node::{Context, NodeBuilder, Peers};
-use tellwire::service::entity::Entities;
-use tellwire::service::singleton::Singleton;
 use tellwire::settings::Preset;
+use tellwire::singleton::Singleton;
 use tellwire::testkit::cluster::Seeds;
 use tellwire::testkit::{Leases, Network};
 use tokio::runtime::Builder;

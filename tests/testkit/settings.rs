@@ -12,8 +12,8 @@ use tellwire::membership::Phase;
 use tellwire::membership::downing::{DownAll, KeepMajority, StaticQuorum, Unstable};
 use tellwire::membership::settings::{ClusterSettings, Islands};
 use tellwire::node::{Context, Peers};
-use tellwire::service::singleton::Run;
 use tellwire::settings::Preset;
+use tellwire::singleton::Run;
 use tellwire::testkit::Network;
 use tellwire::{Node, NodeBuilder};
 use tokio::time::sleep;
@@ -738,7 +738,7 @@ async fn actor_that_stalls_many_journals_is_one_line_while_they_wait() {
     let hang = async |_: u64, _: &mut Context| std::future::pending::<()>().await;
     host.spawn("/user/printer", hang).unwrap();
     let printer = sender.resolve(host.path("/user/printer").unwrap()).unwrap();
-    let store = tellwire::service::journal::Store::in_memory();
+    let store = tellwire::journal::Store::in_memory();
     let mut followers = Vec::new();
     for name in 10..50 {
         let journal = sender.journal::<u64>(&format!("j{name}"), &store).unwrap();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tellwire::codec::{Bincode, Codec};
 use tellwire::node::{AskError, Context, ReplyError, TellError};
-use tellwire::service::stream::{ReplyStream, StreamError, StreamSendError, StreamSender};
+use tellwire::stream::{ReplyStream, StreamError, StreamSendError, StreamSender};
 use tellwire::testkit::Network;
 use tellwire::{Node, RemoteMessage, RemoteRef, Settings};
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
@@ -337,7 +337,7 @@ async fn persistent_entity_streams_to_a_caller_behind_another_host() {
         *total += more;
         cx.reply_stream().map(|sender| count_to(sender, *total))
     };
-    let store = tellwire::service::journal::Store::in_memory();
+    let store = tellwire::journal::Store::in_memory();
     let hosts = [0, 1].map(|host| network.node(host).unwrap());
     hosts[0].entities_with("stored", 0_u64, count).persist_in(&store).start().unwrap();
     hosts.iter().for_each(|host| drop(host.entities_with("moving", 0_u64, count).start().unwrap()));

@@ -19,7 +19,7 @@ pub(crate) fn remote_message(input: &DeriveInput) -> Result<TokenStream> {
     }
     let Keys { manifest, codecs, into, schema, older } = Keys::parse(input)?;
     let manifest = manifest.ok_or_else(|| Error::new(input.ident.span(), NO_MANIFEST))?;
-    let codecs = codecs.ok_or_else(|| Error::new(input.ident.span(), NO_CODEC))?;
+    let codecs = codecs.map_or(quote!(::tellwire::codec::Bincode), ToTokens::into_token_stream);
     let schema = match schema.unwrap_or_else(|| Schema::Hash(computed_hash(input))) {
         Schema::None => None,
         Schema::Hash(hash) => Some(quote!(schema = #hash,)),
@@ -132,10 +132,9 @@ const GENERIC_TYPE: &str = "generic types are not supported; register each concr
      with a line of `tellwire::remote_messages!` instead";
 
 const NO_MANIFEST: &str = "a remote message needs a manifest, a wire name with a version: \
-                           `#[remote(manifest = \"shop.v1.AddItem\", codec = Bincode)]`";
+                           `#[remote(manifest = \"shop.v1.AddItem\")]`";
 
-const NO_CODEC: &str = "a remote message needs a codec: add `codec = tellwire::codec::Bincode`, or \
-                        another, to `#[remote(…)]`";
+const NO_CODEC: &str = "expected at least one codec; without this key, the codec is `Bincode`";
 
 const INVALID_SCHEMA: &str = "expected a hash, as in `schema = 0x1f3a`, or `schema = none`";
 

@@ -5,20 +5,20 @@
 //!
 //! ```ignore
 //! #[derive(serde::Serialize, serde::Deserialize, tellwire::RemoteMessage)]
-//! #[remote(manifest = "shop.v1.AddItem", codec = tellwire::codec::Bincode)]
+//! #[remote(manifest = "shop.v1.AddItem")]
 //! struct AddItem {
 //!     sku: String,
 //! }
 //! ```
 //!
-//! Both keys in the example are required. The type is registered at link time. Use
+//! Only the manifest is required. The type is registered at link time. Use
 //! `remote_messages!` instead if you need a table for explicit registration, or to register
 //! concrete instances of a generic type.
 //!
 //! | Key | Meaning |
 //! |---|---|
 //! | `manifest = "shop.v1.AddItem"` | The name of the type on the wire. Required. |
-//! | `codec = Json` or `codecs(Json, Bincode)` | The formats. All are accepted, and the first is preferred for sending. Required. |
+//! | `codec = Json` or `codecs(Json, Bincode)` | The formats. All are accepted, and the first is preferred for sending. The default is `Bincode`. |
 //! | `into = AddItem` | Marks the type as an old version, which is decoded and then converted with `From`. |
 //! | `until_understood("shop.v1.AddItem" => AddItemV1)` | Sends the given older version to peers that are not known to accept this version. |
 //! | `schema = 0x1f3a` or `schema = none` | Overrides or disables the computed schema hash. |
@@ -38,9 +38,9 @@ mod schema_hash;
 
 /// Implements `RemoteMessage` for a message type, and registers the type.
 ///
-/// The attribute `#[remote(manifest = "shop.v1.AddItem", codec =
-/// Json)]` is required. The manifest is 1 to 200 bytes of `[A-Za-z0-9._-]` and must contain a
-/// version segment. The codec is a type. The crate documentation lists all keys.
+/// The attribute `#[remote(manifest = "shop.v1.AddItem")]` is required. The manifest is 1 to 200
+/// bytes of `[A-Za-z0-9._-]` and must contain a version segment. The codec is `Bincode`, unless a
+/// key such as `codec = Json` names another type. The crate documentation lists all keys.
 #[proc_macro_derive(RemoteMessage, attributes(remote))]
 pub fn derive_remote_message(input: TokenStream) -> TokenStream {
     let input = parse_macro_input!(input as DeriveInput);

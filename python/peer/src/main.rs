@@ -23,7 +23,7 @@ use tellwire::Node;
 use tellwire::codec::Bincode;
 use tellwire::node::cluster::ClusterUpdate;
 use tellwire::node::{Context, ReplyError, ReplyTo};
-use tellwire::service::journal::Store;
+use tellwire::Store;
 use tellwire_json::Json;
 use tellwire_messagepack::MessagePack;
 

@@ -99,6 +99,11 @@ use crate::path::ActorPath;
 ///     Ok(())
 /// }
 /// ```
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not an actor",
+    label = "expected an `Actor`, or a closure like `async |message: M, cx: &mut Context| {{ … }}`",
+    note = "if `{Self}` implements `TryActor`, wrap the value in `tellwire::node::Fallible(…)`"
+)]
 pub trait Actor<M>: Send + 'static {
     /// Handles a message. A panic stops only this actor.
     fn receive(&mut self, message: M, cx: &mut Context) -> impl Future<Output = ()> + Send;

@@ -32,8 +32,7 @@ pub(crate) struct ClusterPlan {
     pub(crate) seeds_file: Option<PathBuf>,
     pub(crate) seeds_from: Option<Arc<dyn Seeds>>,
     pub(crate) members_file: Option<PathBuf>,
-    /// Whether the node never forms a cluster, even when other nodes use the node as a seed.
-    pub(crate) is_standalone: bool,
+    pub(crate) without_seeds: WithoutSeeds,
     pub(crate) profile: Profile,
     pub(crate) roles: Option<Vec<String>>,
     pub(crate) app_version: Option<String>,
@@ -49,6 +48,18 @@ pub(crate) struct ClusterPlan {
     pub(crate) advertises: bool,
     /// A sink that receives gossip instead of the membership state machine.
     pub(crate) sink: Option<Arc<dyn GossipSink>>,
+}
+
+/// What a node does if it has no source of seeds.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum WithoutSeeds {
+    /// The node forms a cluster when another node uses it as a seed.
+    #[default]
+    ActsAsSeed,
+    /// The node never forms a cluster by itself.
+    StandsAlone,
+    /// The node is its own seed.
+    FormsCluster,
 }
 
 /// The parts of a node's membership, before their tasks start.
@@ -73,6 +84,14 @@ struct KnownNodes {
 }
 
 impl ClusterPlan {
+    /// Removes all sources of seeds.
+    pub(crate) fn clear_seeds(&mut self, without_seeds: WithoutSeeds) {
+        self.seeds.clear();
+        self.seeds_file = None;
+        self.seeds_from = None;
+        self.without_seeds = without_seeds;
+    }
+
     /// Creates the membership state machine, its inbox and the `Cluster` handle. The machine starts
     /// joining if there are seeds.
     ///
@@ -93,8 +112,9 @@ impl ClusterPlan {
         let join = self.settings.join.clone();
         let profile = self.profile()?;
         let may_get_seeds = source.is_some() || known.file.is_some();
+        let is_standalone = self.without_seeds == WithoutSeeds::StandsAlone;
         // A node without any source of seeds acts as a seed for other nodes.
-        let is_seed = seeds.is_empty() && !self.is_standalone && !may_get_seeds;
+        let is_seed = seeds.is_empty() && !is_standalone && !may_get_seeds;
         let founding = if is_seed { Founding::WhenAsked } else { Founding::Never };
         let strategy = self.strategy.unwrap_or_else(|| Box::new(KeepMajority::new()));
         let failover = roster::Config {
@@ -127,7 +147,7 @@ impl ClusterPlan {
         if self.advertises {
             machine.ask_first();
         }
-        let remembered = known.remembered.filter(|_| !self.is_standalone);
+        let remembered = known.remembered.filter(|_| !is_standalone);
         match remembered
             .map(|remembered| (members_file_use(&remembered, local.address(), &seeds), remembered))
         {
@@ -179,7 +199,10 @@ impl ClusterPlan {
 
     /// Reads the seeds and the members file. Seeds are an error if a sink replaces the membership.
     fn known_nodes(&self, rules: &SeedRules) -> Result<KnownNodes, StartError> {
-        let given = rules.parse(&self.seeds)?;
+        let given = match self.without_seeds {
+            WithoutSeeds::FormsCluster => vec![rules.own_address.clone()],
+            WithoutSeeds::ActsAsSeed | WithoutSeeds::StandsAlone => rules.parse(&self.seeds)?,
+        };
         let file = self.seeds_file.clone().map(|path| SeedsFile { path, rules: rules.clone() });
         let file_seeds = file.as_ref().map(SeedsFile::read).transpose()?.unwrap_or_default();
         let has_seeds = file.is_some() || self.seeds_from.is_some() || !given.is_empty();

@@ -29,7 +29,7 @@ use crate::membership::settings::ClusterSettings;
 use crate::node::Node;
 use crate::node::actor::Actor;
 use crate::node::builder::client::NoGossip;
-use crate::node::builder::cluster_plan::{ClusterPlan, Prepared};
+use crate::node::builder::cluster_plan::{ClusterPlan, Prepared, WithoutSeeds};
 use crate::node::builder::listen_plan::{Bound, ListenPlan};
 #[cfg(feature = "testkit")]
 use crate::node::clock::TestClock;
@@ -414,7 +414,9 @@ impl NodeBuilder {
     /// resulting addresses are contacted.
     pub fn seeds<S: ToString>(mut self, seeds: impl IntoIterator<Item = S>) -> Self {
         self.cluster.seeds = seeds.into_iter().map(|seed| seed.to_string()).collect();
-        self.cluster.is_standalone &= self.cluster.seeds.iter().all(|seed| seed.trim().is_empty());
+        if self.cluster.seeds.iter().any(|seed| !seed.trim().is_empty()) {
+            self.cluster.without_seeds = WithoutSeeds::default();
+        }
         self
     }
 
@@ -426,7 +428,7 @@ impl NodeBuilder {
     /// If there are no seeds at first, the node joins as soon as seeds appear.
     pub fn seeds_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.cluster.seeds_file = Some(path.into());
-        self.cluster.is_standalone = false;
+        self.cluster.without_seeds = WithoutSeeds::default();
         self
     }
 
@@ -439,7 +441,7 @@ impl NodeBuilder {
     /// are no seeds.
     pub fn seeds_from(mut self, seeds: impl Seeds) -> Self {
         self.cluster.seeds_from = Some(Arc::new(seeds));
-        self.cluster.is_standalone = false;
+        self.cluster.without_seeds = WithoutSeeds::default();
         self
     }
 
@@ -457,12 +459,20 @@ impl NodeBuilder {
         self
     }
 
+    /// Makes the node form a cluster by itself, as if its own address were its only seed.
+    ///
+    /// Entities and singletons run only in a cluster, so a single process or a test needs this
+    /// method. Other nodes can still join through this node. Seeds that are set later, for example
+    /// by [`from_env`](Self::from_env), take precedence.
+    pub fn single_node(mut self) -> Self {
+        self.cluster.clear_seeds(WithoutSeeds::FormsCluster);
+        self
+    }
+
     /// Keeps the node out of any cluster until [`Cluster::join`](crate::node::Cluster::join) is
     /// called. Tells and asks work as usual.
     pub fn standalone(mut self) -> Self {
-        (self.cluster.seeds, self.cluster.seeds_file) = (Vec::new(), None);
-        self.cluster.seeds_from = None;
-        self.cluster.is_standalone = true;
+        self.cluster.clear_seeds(WithoutSeeds::StandsAlone);
         self
     }
 

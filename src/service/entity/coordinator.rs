@@ -12,8 +12,6 @@ use super::kind::{Kind, OrphanEntries};
 use super::members::{UID_BITS, allowed_queries, token_for_query};
 use super::service::{KindRegistry, SERVICE_PATH};
 use crate::address::UniqueAddress;
-use crate::entity::pdu::{Body, EntityAnswer, EntityPdu, Holdings, Order};
-use crate::entity::{Ask, Coordinator, Duty, View};
 use crate::event::Reason;
 use crate::membership::state::ClusterState;
 use crate::node::clock::{now, sleep_until};
@@ -22,6 +20,8 @@ use crate::node::{Actor, AskError, Context, Node, RemoteRef, TellError};
 use crate::service::group::service::INTERNAL_SINGLETON_PREFIX;
 use crate::service::group::topic::Selector;
 use crate::service::singleton::{Run, Singleton, SingletonError};
+use crate::sharding::pdu::{Body, EntityAnswer, EntityPdu, Holdings, Order};
+use crate::sharding::{Ask, Coordinator, Duty, View};
 
 /// The actor of the coordinator singleton. The actor receives no messages, and the coordinator runs
 /// for as long as the actor exists.

@@ -7,7 +7,6 @@ use super::kind::Kind;
 use super::members::Members;
 use super::routing_table::FileStore;
 use crate::diagnostic::{Code, Diagnostic, Subject};
-use crate::entity::Duty;
 use crate::membership::explain::list;
 use crate::membership::{Member, MemberStatus};
 use crate::node::clock::now;
@@ -16,6 +15,7 @@ use crate::node::core::Core;
 use crate::node::hooks;
 use crate::service::group::service::INTERNAL_SINGLETON_PREFIX;
 use crate::service::singleton::not_running_reason;
+use crate::sharding::Duty;
 
 /// Reports a failure of an entity of this kind. The detail distinguishes the occurrences.
 pub(super) fn report(core: &Core, kind: &str, code: Code, message: &str, detail: impl Display) {

@@ -14,13 +14,13 @@ use super::watch_list;
 use crate::address::UniqueAddress;
 use crate::codec::Bytes;
 use crate::diagnostic::Code;
-use crate::entity::HostStep;
-use crate::entity::pdu::{Body, Cargo, EntityAnswer, EntityPdu, Shards};
 use crate::event::Reason;
 use crate::node::clock::{now, sleep_until};
 use crate::node::core::Core;
 use crate::node::{AskError, RemoteRef, TellError};
 use crate::service::watch::FlushBarrier;
+use crate::sharding::HostStep;
+use crate::sharding::pdu::{Body, Cargo, EntityAnswer, EntityPdu, Shards};
 
 /// The key, wire name and encoded state of an entity.
 type StateEntry = (String, String, Bytes);

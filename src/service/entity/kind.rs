@@ -27,8 +27,6 @@ use crate::address::{Address, UniqueAddress};
 use crate::codec::Bytes;
 use crate::deterministic::{HashMap, HashSet, watch};
 use crate::diagnostic::Code;
-use crate::entity::pdu::{Cargo, EntityAnswer, Order};
-use crate::entity::{Host, HostStep, Offer, View};
 use crate::event::Reason;
 use crate::node::clock::now;
 use crate::node::core::Core;
@@ -38,6 +36,8 @@ use crate::service::routing::pending::PendingQueue;
 use crate::service::state::pdu::{Content, Entry};
 use crate::service::state::service::StateService;
 use crate::service::takeover::Takeover;
+use crate::sharding::pdu::{Cargo, EntityAnswer, Order};
+use crate::sharding::{Host, HostStep, Offer, View};
 
 /// The state of one entity kind on this node.
 pub(super) struct Kind {

@@ -3,10 +3,10 @@
 use std::ops::Range;
 
 use crate::address::UniqueAddress;
-use crate::entity::{self, Duty, View};
 use crate::membership::{Member, MemberStatus, Phase};
 use crate::node::cluster::ClusterView;
 use crate::roster::Standing;
+use crate::sharding::{self, Duty, View};
 
 /// A consistent snapshot of the cluster, as input for all kinds.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -39,7 +39,7 @@ impl Members {
         let describe = |node: &&UniqueAddress| {
             // Gossip about a new seat may not have arrived yet.
             let member = state.member(node);
-            let standing = entity::Standing {
+            let standing = sharding::Standing {
                 age: member.and_then(Member::up_number).map_or(u32::MAX, |number| number.get()),
                 is_reachable: *node == local || !state.unreachable().contains(node),
                 duty: Duty::None,

@@ -101,8 +101,6 @@ use self::runtime::{
 use self::service::{KindRegistry, StoreCheck};
 pub use self::typed::{PersistentEntity, TypedEntityRef};
 use crate::codec::RemoteMessage;
-use crate::entity::Offer;
-use crate::entity::pdu::{EntityAnswer, EntityPdu};
 use crate::hash::fnv1a;
 #[doc(hidden)]
 #[expect(deprecated, reason = "released programs use this path")]
@@ -122,8 +120,12 @@ use crate::service::group::rendezvous::spread;
 use crate::service::group::topic::Selector;
 #[cfg(feature = "store")]
 use crate::service::journal::{DeliveryRegistry, Store};
+#[doc(no_inline)]
+pub use crate::service::routing::{RouteAskError, RouteError};
 use crate::service::singleton::{Singleton, SingletonError};
 use crate::service::takeover::Takeover;
+use crate::sharding::Offer;
+use crate::sharding::pdu::{EntityAnswer, EntityPdu};
 
 tokio::task_local! {
     /// The entity whose task is currently running.
@@ -142,8 +144,7 @@ tokio::task_local! {
 /// # use std::time::Duration;
 /// # use tellwire::{Node, node::Context};
 /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").start().await?;
-/// # node.cluster().join([node.address()]).await?;
+/// # let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").single_node().start().await?;
 /// let add = async |total: &mut u64, cents: u64, cx: &mut Context| {
 ///     *total += cents;
 ///     cx.reply(total)
@@ -189,8 +190,7 @@ pub struct Entities {
 /// # use std::time::Duration;
 /// # use tellwire::{Node, node::Context};
 /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").start().await?;
-/// # node.cluster().join([node.address()]).await?;
+/// # let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").single_node().start().await?;
 /// let add = async |total: &mut u64, cents: u64, cx: &mut Context| {
 ///     *total += cents;
 ///     cx.reply(total)
@@ -324,8 +324,7 @@ impl Node {
     /// # use std::time::Duration;
     /// # use tellwire::{Node, node::Context};
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").start().await?;
-    /// # node.cluster().join([node.address()]).await?;
+    /// # let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").single_node().start().await?;
     /// let add = async |total: &mut u64, cents: u64, cx: &mut Context| {
     ///     *total += cents;
     ///     cx.reply(total)
@@ -508,7 +507,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     ///
     /// The keys are divided among the shards, and a shard always moves as a whole. The number must
     /// be a power of two from 16 to 16,384, and should be at least ten times the number of hosts.
-    /// All hosts of a kind must use the same number, and the number cannot be changed later.
+    /// All hosts of a kind must use the same number, so a change requires a restart of all hosts.
     pub fn shards(self, shards: u16) -> Self {
         Self { shards, ..self }
     }
@@ -538,6 +537,9 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// write is durable. An entity is passivated after two idle minutes, unless
     /// [`idle_after`](Self::idle_after) sets another timeout. The next message reloads the state
     /// from the store.
+    ///
+    /// Writes of different entities share a transaction. With [group commit](Self::group_commit),
+    /// the default for a [`PersistentEntity`], queued messages for one entity also share a write.
     ///
     /// With a database that all hosts share, the states outlive the hosts. A file store exists on
     /// only one node, so all entities run on that node, and other nodes host no entities of the

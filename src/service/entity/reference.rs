@@ -40,8 +40,7 @@ use crate::wire::TEXT_LIMIT;
 /// # use std::time::Duration;
 /// # use tellwire::{Node, node::Context};
 /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").start().await?;
-/// # node.cluster().join([node.address()]).await?;
+/// # let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").single_node().start().await?;
 /// let add = async |total: &mut u64, cents: u64, cx: &mut Context| {
 ///     *total += cents;
 ///     cx.reply(total)

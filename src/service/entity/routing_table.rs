@@ -13,10 +13,10 @@ use serde::{Deserialize, Serialize};
 use super::shard_of;
 use crate::address::{Address, UniqueAddress};
 use crate::deterministic::HashMap;
-use crate::entity::{Duty, Offer};
 use crate::node::RemoteRef;
 use crate::node::core::Core;
 use crate::service::state::pdu::{Content, Entry};
+use crate::sharding::{Duty, Offer};
 
 /// The shard owners of one kind.
 #[derive(Debug, Default)]

@@ -21,8 +21,6 @@ use crate::address::{Address, UniqueAddress};
 use crate::codec::{Bincode, RemoteMessage};
 use crate::deterministic::{HashMap, watch};
 use crate::diagnostic::{Code, Diagnostic};
-use crate::entity::View;
-use crate::entity::pdu::{Body, EntityAnswer, EntityPdu, Order};
 use crate::membership::MemberStatus;
 use crate::node::ReplyTo;
 use crate::node::clock::now;
@@ -34,6 +32,8 @@ use crate::node::mailbox::route::Acceptor;
 use crate::service::catalog::{Replica, Server};
 use crate::service::state::service::StateService;
 use crate::service::watch::entity::EntityWatchesSlot;
+use crate::sharding::View;
+use crate::sharding::pdu::{Body, EntityAnswer, EntityPdu, Order};
 
 /// The entity kinds that this node knows, as a host or as a sender.
 pub(super) struct KindRegistry {

@@ -25,12 +25,12 @@ use super::kind::{Kind, LeaseStatus};
 use super::runtime::RuntimeControl;
 use super::service::{STORE_CHECK_PATH, StoreCheck};
 use crate::diagnostic::{Code, Diagnostic, Subject};
-use crate::entity::pdu::EntityAnswer;
 use crate::event::OneLine;
 use crate::lease::{Lease, Taken};
 use crate::node::RemoteRef;
 use crate::node::cluster::Cluster;
 use crate::node::core::Core;
+use crate::sharding::pdu::EntityAnswer;
 
 /// The background checks of one host.
 pub(super) struct Monitor {

@@ -17,11 +17,11 @@ use tokio::task::JoinSet;
 
 use super::service::SERVICE_PATH;
 use crate::address::UniqueAddress;
-use crate::entity::pdu::{Body, EntityAnswer, EntityPdu};
 use crate::node::core::Core;
 use crate::node::gate::Gate;
 use crate::node::{AskError, RemoteRef, TellError};
 use crate::service::pause::PauseDetector;
+use crate::sharding::pdu::{Body, EntityAnswer, EntityPdu};
 
 /// Tracks whether the membership of this node is confirmed, so that its entities may run.
 #[derive(Debug)]

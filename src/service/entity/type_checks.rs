@@ -9,7 +9,7 @@ macro_rules! example {
         /// use std::time::Duration;
         ///
         /// use tellwire::node::Context;
-        /// use tellwire::service::entity::{PersistentEntity, TypedEntityRef};
+        /// use tellwire::entity::{PersistentEntity, TypedEntityRef};
         ///
         /// async fn check<E>(entity: TypedEntityRef<E>, cx: &mut Context, wait: Duration)
         /// where

@@ -37,10 +37,7 @@ use crate::service::routing::{RouteAskError, RouteError};
 ///
 /// ```standalone_crate
 /// # use std::time::Duration;
-/// use tellwire::Node;
-/// use tellwire::node::Context;
-/// use tellwire::service::entity::PersistentEntity;
-/// use tellwire::service::journal::Store;
+/// use tellwire::prelude::*;
 ///
 /// struct Account {
 ///     overdraft: i64,
@@ -65,8 +62,7 @@ use crate::service::routing::{RouteAskError, RouteError};
 /// }
 ///
 /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let node = Node::builder("Bank").listen("tcp://127.0.0.1:0").start().await?;
-/// # node.cluster().join([node.address()]).await?;
+/// # let node = Node::builder("Bank").listen("tcp://127.0.0.1:0").single_node().start().await?;
 /// let store = Store::in_memory();
 /// node.entities_of(|_| Account { overdraft: 50 }).persist_in(&store).start()?;
 ///
@@ -227,6 +223,12 @@ impl<E> TypedEntityRef<E> {
     #[must_use]
     pub fn untyped(&self) -> &EntityRef {
         &self.untyped
+    }
+
+    /// Returns the address of the node that owns the entity, like [`EntityRef::location`].
+    #[must_use]
+    pub fn location(&self) -> Option<Address> {
+        self.untyped.location()
     }
 
     /// Routes all messages through `host`, like [`EntityRef::via`].

@@ -9,11 +9,11 @@ use parking_lot::Mutex;
 use super::reference::EntityRef;
 use super::service::SERVICE_PATH;
 use crate::deterministic::HashMap;
-use crate::entity::pdu::{Body, EntityAnswer, EntityPdu};
 use crate::node::clock::now;
 use crate::node::{AskError, RemoteRef, ReplyTo};
 use crate::service::watch::entity::{TerminationFuture, WatchableEntity};
 use crate::service::watch::{Cause, Terminated, Watch, WatchError};
+use crate::sharding::pdu::{Body, EntityAnswer, EntityPdu};
 
 /// The watchers of the local entities of one kind.
 #[derive(Debug, Default)]

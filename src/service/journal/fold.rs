@@ -40,7 +40,7 @@ impl<M: RemoteMessage> Journal<M> {
     ///
     /// ```standalone_crate
     /// # use tellwire::Node;
-    /// # use tellwire::service::journal::Store;
+    /// # use tellwire::Store;
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let node = Node::builder("Clinic").listen("tcp://127.0.0.1:0").start().await?;
     /// let payments = node.journal::<u64>("payments", &Store::in_memory())?;

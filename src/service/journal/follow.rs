@@ -60,7 +60,7 @@ use crate::store::{OpenJournal, Record, Store, StoreError};
 ///
 /// ```no_run
 /// # use tellwire::node::RemoteRef;
-/// # use tellwire::service::journal::{FollowError, Journal};
+/// # use tellwire::journal::{FollowError, Journal};
 /// # fn start(visits: Journal<String>, billing: RemoteRef) -> Result<(), FollowError> {
 /// let follower = visits.follow(&billing).max_attempts(10).start()?;
 /// println!("{} resumes after record {}", follower.name(), follower.confirmed());
@@ -101,7 +101,7 @@ pub(super) enum Target {
 /// # Examples
 ///
 /// ```no_run
-/// # use tellwire::service::journal::{Follower, Journal, JournalError};
+/// # use tellwire::journal::{Follower, Journal, JournalError};
 /// # async fn bill(visits: Journal<String>, follower: Follower) -> Result<(), JournalError> {
 /// let number = visits.append(&"ada, 9:15".to_owned()).await?;
 /// if follower.when_confirmed(number).await {

@@ -75,8 +75,10 @@ use crate::node::{Node, NodeBuilder, Peers, RemoteRef};
 use crate::service::group::Group;
 #[doc(hidden)]
 pub use crate::store::Retention as Keep;
+pub use crate::store::Retention;
 use crate::store::{DELETED_FORMAT, FormatName, OpenJournal, Outcome, WriteOp};
-pub use crate::store::{Retention, Store, StoreError};
+#[doc(no_inline)]
+pub use crate::store::{Store, StoreError};
 #[cfg(feature = "entities")]
 pub(crate) use crate::store::{Version, slot_of};
 
@@ -130,7 +132,7 @@ pub type Synced = SyncReport;
 /// ```
 /// use tellwire::Node;
 /// use tellwire::node::Context;
-/// use tellwire::service::journal::Store;
+/// use tellwire::Store;
 ///
 /// #[tokio::main]
 /// async fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -93,7 +93,7 @@ impl<M> Journal<M> {
     /// After a crash during a retry, the follower may receive the record once more.
     ///
     /// ```no_run
-    /// # use tellwire::service::journal::Journal;
+    /// # use tellwire::journal::Journal;
     /// # async fn start(photos: Journal<String>) -> Result<(), Box<dyn std::error::Error>> {
     /// for record in photos.parked().await? {
     ///     println!("record {} of {} failed: {}", record.number, record.follower, record.why);

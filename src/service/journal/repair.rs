@@ -18,7 +18,7 @@ use crate::store::{EncodedState, Store, StoreError, Version};
 /// next write. That write is refused, the message fails, and the entity restarts from the store.
 ///
 /// ```no_run
-/// # use tellwire::service::journal::Store;
+/// # use tellwire::Store;
 /// # async fn repair(store: Store) -> Result<(), Box<dyn std::error::Error>> {
 /// if let Some(stored) = store.entity_state("account", "ada").await? {
 ///     println!("{}: {:02x?}", stored.wire_name(), stored.bytes());

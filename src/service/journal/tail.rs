@@ -52,7 +52,7 @@ impl<M: RemoteMessage> Journal<M> {
     /// # Examples
     ///
     /// ```no_run
-    /// use tellwire::service::journal::{Journal, JournalError};
+    /// use tellwire::journal::{Journal, JournalError};
     ///
     /// async fn print(bids: &Journal<u64>) -> Result<(), JournalError> {
     ///     let mut tail = bids.tail(1);

@@ -32,7 +32,7 @@ use crate::store::{Outcome, RecordStamp, Store, StoreError, WriteOp};
 ///
 /// ```no_run
 /// use tellwire::node::Context;
-/// use tellwire::service::journal::{Committed, Journal, JournalError, Store};
+/// use tellwire::journal::{Committed, Journal, JournalError, Store};
 ///
 /// async fn bill(
 ///     store: &Store,

@@ -38,8 +38,7 @@ use crate::service::takeover::Takeover;
 /// # use std::time::Duration;
 /// # use tellwire::{Node, node::Context};
 /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").start().await?;
-/// # node.cluster().join([node.address()]).await?;
+/// # let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").single_node().start().await?;
 /// let doubler = |_run| async |number: u64, cx: &mut Context| cx.reply(&(2 * number));
 /// let singleton = node.singleton::<u64, _>("doubler", doubler).start()?;
 ///
@@ -144,8 +143,7 @@ impl Node {
     /// # use std::time::Duration;
     /// # use tellwire::{Node, node::Context};
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").start().await?;
-    /// # node.cluster().join([node.address()]).await?;
+    /// # let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").single_node().start().await?;
     /// let billing =
     ///     |_run| async |cents: u64, cx: &mut Context| cx.reply(&format!("bill: {cents}"));
     /// node.singleton::<u64, _>("billing", billing).start()?;

@@ -378,7 +378,7 @@ impl Write {
     ///
     /// ```no_run
     /// # use std::time::Duration;
-    /// use tellwire::service::state::{Members, State};
+    /// use tellwire::state::{Members, State};
     ///
     /// # async fn raise(prices: State<u32>) -> Result<(), Box<dyn std::error::Error>> {
     /// let write = prices.set("tea", &270)?;

@@ -26,7 +26,7 @@ use crate::settings::{PushTo, StateSettings};
 /// members.run_for(Duration::from_secs(10));
 /// assert!(members.agree());
 /// assert_eq!(members.read(49, "stock", "tea"), Some(b"250".to_vec()));
-/// # Ok::<(), tellwire::service::state::StateError>(())
+/// # Ok::<(), tellwire::state::StateError>(())
 /// ```
 pub struct Spread {
     start: Instant,

@@ -112,7 +112,7 @@ impl Store {
     ///
     /// ```no_run
     /// # async fn start() -> Result<(), Box<dyn std::error::Error>> {
-    /// use tellwire::service::journal::Store;
+    /// use tellwire::Store;
     ///
     /// let store = Store::connect("postgres://shop:secret@db-1,db-2/shop").await?;
     /// # Ok(()) }

@@ -8,7 +8,7 @@
 //!
 //! ```
 //! use std::time::Duration;
-//! use tellwire::service::journal::Store;
+//! use tellwire::Store;
 //! use tellwire::testkit::simulation::BoxError;
 //! use tellwire::testkit::{Simulation, World};
 //! use tellwire::{Node, node::Context};
@@ -50,7 +50,6 @@ mod triggers;
 mod watchdog;
 mod world;
 
-use std::error::Error;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,7 +64,7 @@ pub use self::scenario::Scenario;
 pub use self::world::World;
 
 /// The error type of start functions and tests.
-pub type BoxError = Box<dyn Error + Send + Sync>;
+pub type BoxError = crate::BoxError;
 
 /// A runner that tests an application under many seeded sequences of faults.
 ///

@@ -21,8 +21,7 @@ pub(crate) const SINGLETON: &str = "singleton";
 /// Starts the singleton and the entities on a node. The node on `OBSERVER` also keeps asking them.
 pub(crate) fn start(node: &Node) {
     let host: usize = node.address().host().rsplit('.').next().unwrap().parse().unwrap();
-    let singleton =
-        move |run: tellwire::service::singleton::Run| Worker { host, token: run.number };
+    let singleton = move |run: tellwire::singleton::Run| Worker { host, token: run.number };
     node.singleton::<u64, _>(SINGLETON, singleton).start().unwrap();
     let entity = move |entity: EntityId| Worker { host, token: entity.number };
     node.entities::<u64, _>("k", entity).shards(64).start().unwrap();

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
+use tellwire::Store;
 use tellwire::lease::{Lease, LeaseError, Taken};
-use tellwire::service::journal::Store;
 use tellwire::testkit::{Leases, Postgres};
 use tokio::task::JoinSet;
 use tokio::time::sleep;

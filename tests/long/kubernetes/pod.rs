@@ -4,7 +4,7 @@ use tellwire::Node;
 use tellwire::kubernetes::Api;
 use tellwire::membership::{MemberStatus, Phase};
 use tellwire::node::{Actor, Context, Peers};
-use tellwire::service::singleton::Run;
+use tellwire::singleton::Run;
 use tellwire::testkit::processes;
 
 use crate::SECOND;

@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tellwire::Node;
+use tellwire::Store;
 use tellwire::address::Address;
 use tellwire::diagnostic::{Code, Subject};
+use tellwire::entity::Entities;
 use tellwire::node::Context;
-use tellwire::service::entity::Entities;
-use tellwire::service::journal::Store;
 use tellwire::settings::Preset;
 use tellwire::testkit::{Postgres, Process, processes};
 use tokio::time::{Instant, sleep};

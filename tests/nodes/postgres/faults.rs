@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 #[cfg(feature = "admin")]
 use tellwire::diagnostic::Code;
+use tellwire::journal::{Journal, JournalError, Store, StoreError};
 use tellwire::lease::{Lease, Taken};
 use tellwire::node::Context;
-use tellwire::service::journal::{Journal, JournalError, Store, StoreError};
 use tellwire::testkit::Postgres;
 use tokio::sync::mpsc;
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 use tellwire::Node;
 #[cfg(feature = "admin")]
 use tellwire::diagnostic::{Code, Diagnostic, Subject};
+use tellwire::journal::{Committed, Journal, JournalError, Store};
 use tellwire::lease::{Lease, Taken};
 use tellwire::node::Context;
-use tellwire::service::journal::{Committed, Journal, JournalError, Store};
 use tellwire::testkit::Postgres;
 use tokio::sync::mpsc;
 use tokio::task::{JoinSet, spawn_blocking};

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use tellwire::service::journal::Store;
+use tellwire::Store;
 use tellwire::testkit::Postgres;
 use tempfile::TempDir;
 

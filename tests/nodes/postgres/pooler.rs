@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use tellwire::journal::{Committed, JournalError, Store};
 use tellwire::node::Context;
-use tellwire::service::journal::{Committed, JournalError, Store};
 use tokio::sync::mpsc;
 
 use super::{check_concurrent_writers, node, rounds};
@@ -83,8 +83,7 @@ async fn check_through_pooler() {
     let entries = node.journal::<u64>("entries", &store).unwrap();
     let (sender, mut inbox) = mpsc::unbounded_channel();
     let state = (store, entries.clone(), sender);
-    type LedgerState =
-        (Store, tellwire::service::journal::Journal<u64>, mpsc::UnboundedSender<Committed>);
+    type LedgerState = (Store, tellwire::journal::Journal<u64>, mpsc::UnboundedSender<Committed>);
     let enter =
         async |(store, entries, sender): &mut LedgerState, number: u64, cx: &mut Context| {
             let entry = store.transaction().append(entries, &number)?.handled(cx);

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 use std::{env, fs};
 
+use tellwire::Store;
 use tellwire::lease::{Lease, Taken};
-use tellwire::service::journal::Store;
 use tellwire::testkit::processes::{self, Process};
 
 use super::rounds;

@@ -1,8 +1,8 @@
 //! Tests of the resource usage of the PostgreSQL store with long journals, large records and
 //! long-running transactions.
 
+use tellwire::Store;
 use tellwire::node::Context;
-use tellwire::service::journal::Store;
 use tellwire::testkit::Postgres;
 
 use super::relay::Relay;

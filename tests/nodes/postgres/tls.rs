@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use tellwire::service::journal::Store;
+use tellwire::Store;
 use tellwire::testkit::Postgres;
 
 use super::node;

@@ -5,10 +5,10 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 use tellwire::Node;
+use tellwire::Store;
 use tellwire::codec::Bincode;
+use tellwire::entity::PersistentEntity;
 use tellwire::node::{Actor, Context};
-use tellwire::service::entity::PersistentEntity;
-use tellwire::service::journal::Store;
 use tellwire::testkit::World;
 use tellwire::testkit::simulation::BoxError;
 use tellwire::time::Schedule;
@@ -150,11 +150,7 @@ impl Host {
         move |_| create(host.clone())
     }
 
-    fn leader(
-        &self,
-        node: &Node,
-        target: Target,
-    ) -> tellwire::service::singleton::SingletonBuilder {
+    fn leader(&self, node: &Node, target: Target) -> tellwire::singleton::SingletonBuilder {
         let host = self.clone();
         node.singleton::<u64, _>(target.name(), move |run| {
             let leader = || Leader { host: host.clone(), target, token: run.number };

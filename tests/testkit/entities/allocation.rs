@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tellwire::diagnostic::Code;
+use tellwire::entity::EntitiesError;
+use tellwire::group::RouteAskError;
 use tellwire::node::NodeBuilder;
-use tellwire::service::entity::EntitiesError;
-use tellwire::service::group::RouteAskError;
 use tellwire::testkit::Network;
 use tokio::time::{Instant, sleep};
 

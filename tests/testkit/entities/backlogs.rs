@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use tellwire::Node;
+use tellwire::entity::{Entities, EntityRef};
 use tellwire::event::Reason;
 use tellwire::node::Context;
-use tellwire::service::entity::{Entities, EntityRef};
 use tellwire::testkit::Network;
 use tellwire::testkit::network::Conditions;
 use tokio::sync::mpsc;
@@ -30,7 +30,7 @@ async fn count_in_order(count: &mut u64, number: u64, cx: &mut Context) {
 enum Storage {
     Memory,
     #[cfg(feature = "store")]
-    Store(tellwire::service::journal::Store),
+    Store(tellwire::journal::Store),
 }
 
 impl Storage {
@@ -38,7 +38,7 @@ impl Storage {
         vec![
             Self::Memory,
             #[cfg(feature = "store")]
-            Self::Store(tellwire::service::journal::Store::in_memory()),
+            Self::Store(tellwire::journal::Store::in_memory()),
         ]
     }
 

@@ -5,11 +5,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tellwire::Node;
+use tellwire::Store;
+use tellwire::entity::Entities;
 use tellwire::event::Reason;
+use tellwire::group::RouteAskError;
 use tellwire::node::{AskError, Context, ReplyTo};
-use tellwire::service::entity::Entities;
-use tellwire::service::group::RouteAskError;
-use tellwire::service::journal::Store;
 use tellwire::testkit::Network;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};

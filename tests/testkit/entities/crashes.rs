@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use tellwire::diagnostic::Code;
+use tellwire::entity::EntityRef;
 use tellwire::node::NodeBuilder;
-use tellwire::service::entity::EntityRef;
 use tellwire::settings::Preset;
 use tellwire::testkit::Network;
 use tokio::time::{Instant, sleep};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tellwire::entity::Entities;
 use tellwire::node::{Context, NodeBuilder};
-use tellwire::service::entity::Entities;
 use tellwire::settings::Preset;
 use tellwire::testkit::Network;
 use tellwire::testkit::network::Conditions;

@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tellwire::event::Reason;
+use tellwire::group::{RouteAskError, RouteError};
 use tellwire::node::{AskError, Context, Encoded, NodeBuilder};
-use tellwire::service::group::{RouteAskError, RouteError};
 use tellwire::settings::Preset;
 use tellwire::testkit::Network;
 use tellwire::testkit::network::Conditions;
@@ -290,7 +290,7 @@ async fn client_reaches_entities_through_any_host() {
         assert_eq!(entity.ask::<u64, u64>(&1, WAIT).await, Ok(1), "{key}");
         entity.tell(&1_u64).unwrap();
         assert_eq!(entity.ask::<u64, u64>(&1, WAIT).await, Ok(3), "{key}");
-        assert_eq!(entity.watch().await, Err(tellwire::service::watch::WatchError::Via));
+        assert_eq!(entity.watch().await, Err(tellwire::watch::WatchError::Via));
     }
 }
 

@@ -30,8 +30,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tellwire::Node;
+use tellwire::entity::Entities;
 use tellwire::node::{Context, NodeBuilder};
-use tellwire::service::entity::Entities;
 use tellwire::settings::Preset;
 use tellwire::testkit::Network;
 use tokio::time::{Instant, sleep};

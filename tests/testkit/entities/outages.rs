@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tellwire::Node;
 use tellwire::diagnostic::Code;
+use tellwire::entity::Entities;
 use tellwire::node::Context;
-use tellwire::service::entity::Entities;
 use tellwire::testkit::{DatabaseConnection, Network, SimulatedDatabase};
 use tokio::time::{Instant, sleep};
 

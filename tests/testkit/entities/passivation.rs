@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use tellwire::Node;
+use tellwire::entity::EntityRef;
 use tellwire::event::Reason;
+use tellwire::group::RouteAskError;
 use tellwire::node::{AskError, Context};
-use tellwire::service::entity::EntityRef;
-use tellwire::service::group::RouteAskError;
-use tellwire::service::watch::Cause;
+use tellwire::watch::Cause;
 use tokio::time::sleep;
 
 use super::{WAIT, add, start};

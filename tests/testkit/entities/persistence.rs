@@ -5,11 +5,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tellwire::Node;
+use tellwire::Store;
 use tellwire::diagnostic::{Code, Diagnostic};
+use tellwire::entity::{Entities, EntitiesBuilder, EntitiesError, EntityId};
 use tellwire::event::Reason;
 use tellwire::node::{AskError, Context};
-use tellwire::service::entity::{Entities, EntitiesBuilder, EntitiesError, EntityId};
-use tellwire::service::journal::Store;
 use tokio::time::{Instant, sleep};
 
 use tellwire::testkit::Network;

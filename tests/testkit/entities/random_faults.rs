@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use tellwire::Node;
-use tellwire::service::entity::Entities;
+use tellwire::entity::Entities;
 use tellwire::testkit::Network;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};

@@ -5,10 +5,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tellwire::Node;
+use tellwire::Store;
 use tellwire::diagnostic::Code;
+use tellwire::entity::{Entities, EntityId};
 use tellwire::node::{Actor, Context};
-use tellwire::service::entity::{Entities, EntityId};
-use tellwire::service::journal::Store;
 use tokio::time::sleep;
 
 use super::{WAIT, start};

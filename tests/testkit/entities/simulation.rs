@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tellwire::Node;
+use tellwire::entity::Entities;
 use tellwire::node::NodeBuilder;
-use tellwire::service::entity::Entities;
 use tellwire::settings::Preset;
 use tellwire::testkit::network::Conditions;
 use tellwire::testkit::{DatabaseConnection, Network, SimulatedDatabase};

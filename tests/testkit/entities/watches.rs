@@ -4,9 +4,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tellwire::entity::Entities;
 use tellwire::node::Context;
-use tellwire::service::entity::Entities;
-use tellwire::service::watch::WatchError;
+use tellwire::watch::WatchError;
 use tellwire::{Node, Terminated};
 use tokio::time::sleep;
 
@@ -199,7 +199,7 @@ async fn entity_that_does_not_accept_terminated_cannot_watch() {
 #[cfg(feature = "store")]
 #[tokio::test(start_paused = true)]
 async fn passivation_of_persistent_entity_does_not_notify_watchers() {
-    use tellwire::service::journal::Store;
+    use tellwire::Store;
 
     let (network, _hosts) = start(1).await;
     let node = network.node(0).unwrap();
@@ -221,7 +221,7 @@ async fn passivation_of_persistent_entity_does_not_notify_watchers() {
 #[cfg(feature = "store")]
 #[tokio::test(start_paused = true)]
 async fn passivated_persistent_watcher_is_still_notified() {
-    use tellwire::service::journal::Store;
+    use tellwire::Store;
 
     let (network, _hosts) = start(1).await;
     let node = network.node(0).unwrap();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tellwire::Node;
 use tellwire::node::{Actor, Context};
-use tellwire::service::singleton::SingletonBuilder;
+use tellwire::singleton::SingletonBuilder;
 use tellwire::time::Schedule;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -72,7 +72,7 @@ impl Polls {
         &self,
         host: usize,
         node: &Node,
-    ) -> tellwire::service::entity::EntitiesBuilder<u64, impl Actor<u64> + use<>> {
+    ) -> tellwire::entity::EntitiesBuilder<u64, impl Actor<u64> + use<>> {
         let polls = self.clone();
         let create = move |entity: tellwire::node::EntityId| Worker {
             polls: polls.clone(),

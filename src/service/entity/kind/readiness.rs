@@ -10,9 +10,9 @@ use std::sync::Arc;
 use super::{Hosted, Hosting, Kind};
 use crate::address::UniqueAddress;
 use crate::diagnostic::Code;
-use crate::entity::Host;
 use crate::node::ReplyTo;
 use crate::node::core::Core;
+use crate::sharding::Host;
 
 /// The results of a host's checks of its database.
 #[derive(Debug)]
@@ -148,7 +148,7 @@ impl Kind {
         let Some((running, permit)) = self.runtime().zip(permit) else { return };
         core.tasks.spawn(async move {
             if crate::service::entity::standby::reaches_store(&*running).await {
-                asker.reply_from_service(&crate::entity::pdu::EntityAnswer::Done);
+                asker.reply_from_service(&crate::sharding::pdu::EntityAnswer::Done);
             }
             drop(permit);
         });

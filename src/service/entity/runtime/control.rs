@@ -15,7 +15,6 @@ use super::task::Task;
 use super::transfer::Arrival;
 use crate::address::Address;
 use crate::codec::DecodeError;
-use crate::entity::pdu::Holdings;
 use crate::event::Reason;
 use crate::node::actor::timers::TimerChange;
 use crate::node::clock::now;
@@ -32,6 +31,7 @@ use crate::service::entity::shard_of;
 use crate::service::entity::watch_list::{Targets, Watchlist};
 use crate::service::watch::Terminated;
 use crate::service::watch::entity::TargetName;
+use crate::sharding::pdu::Holdings;
 
 /// The entities of a kind, with their types erased.
 pub(in crate::service::entity) trait RuntimeControl:

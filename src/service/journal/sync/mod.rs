@@ -134,7 +134,7 @@ impl<M: RemoteMessage> Journal<M> {
     /// ```standalone_crate
     /// # use tellwire::Node;
     /// # use tellwire::node::Peers;
-    /// # use tellwire::service::journal::Store;
+    /// # use tellwire::Store;
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let hub = Node::builder("Clinic").listen("tcp://127.0.0.1:0").start().await?;
     /// # let site = Node::builder("Clinic").listen("tcp://127.0.0.1:0").start().await?;

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tellwire::Node;
+use tellwire::Store;
 use tellwire::address::Address;
+use tellwire::entity::Entities;
 use tellwire::node::{Context, Observed};
-use tellwire::service::entity::Entities;
-use tellwire::service::journal::Store;
 use tokio::time::sleep;
 
 pub(super) const KIND: &str = "ledger";

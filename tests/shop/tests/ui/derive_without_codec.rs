@@ -1,5 +1,0 @@
-#[derive(serde::Serialize, serde::Deserialize, tellwire::RemoteMessage)]
-#[remote(manifest = "shop.v1.AddItem")]
-struct AddItem;
-
-fn main() {}
