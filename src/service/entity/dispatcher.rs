@@ -23,7 +23,7 @@ use super::kind::Kind;
 use super::marks::Marks;
 use super::pending::PendingMessages;
 use super::persistence::{Commit, EntityStore, PersistError};
-use super::runtime::RuntimeControl;
+use super::runtime::EntityRuntime;
 use super::schedules::{self, Schedules};
 use super::store_clock::StoreClock;
 use super::{EntityId, clock_correction, shard_of};
@@ -149,25 +149,20 @@ impl Dispatcher {
         self: Arc<Self>,
         core: Arc<Core>,
         kind: Arc<Kind>,
-        runtime: Arc<dyn RuntimeControl>,
+        runtime: Arc<EntityRuntime>,
     ) {
         let Some(store) = runtime.store() else { return };
         let messages =
             PendingMessages { core, store: store.store().clone(), kind: Arc::clone(&self.kind) };
         tokio::select! { biased;
-            () = self.dispatch(&messages.core, store, &*runtime) => {}
+            () = self.dispatch(&messages.core, store, &runtime) => {}
             () = schedules::compare(&kind, &self, &messages) => {}
             () = clock_correction::run(&messages, &self.clock) => {}
         }
     }
 
     /// Scans the store and wakes entities.
-    async fn dispatch(
-        self: &Arc<Self>,
-        core: &Core,
-        store: &EntityStore,
-        runtime: &dyn RuntimeControl,
-    ) {
+    async fn dispatch(self: &Arc<Self>, core: &Core, store: &EntityStore, runtime: &EntityRuntime) {
         let mut refresh_at = deadline_after(REFRESH_INTERVAL);
         let mut reset_at = deadline_after(RESET_INTERVAL);
         while !core.is_finishing() {
@@ -205,7 +200,7 @@ impl Dispatcher {
         self: &Arc<Self>,
         core: &Core,
         store: &EntityStore,
-        runtime: &dyn RuntimeControl,
+        runtime: &EntityRuntime,
     ) -> Result<bool, PersistError> {
         store.synchronize(core, &self.clock).await?;
         // A changed schedule must replace its old row before that row can be delivered.

@@ -29,8 +29,8 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     ///
     /// A later call for the same type replaces the journal.
     pub fn emits<E: RemoteMessage>(mut self, journal: &Journal<E>) -> Self {
-        self.durable.journals.retain(|journal| journal.event_type != TypeId::of::<E>());
-        self.durable.journals.push(Emitter::new(journal));
+        self.options.durable.journals.retain(|journal| journal.event_type != TypeId::of::<E>());
+        self.options.durable.journals.push(Emitter::new(journal));
         self
     }
 
@@ -49,7 +49,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         schedule: Schedule,
         message: &M,
     ) -> Self {
-        let options = &mut self.durable;
+        let options = &mut self.options.durable;
         let declared = if let Err(error) = check_key(key) {
             Err(error.to_string())
         } else if schedule.recurrence().is_none() {
@@ -57,7 +57,8 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         } else if options.delivery.schedules.contains_key(key) {
             Err("the key already has a schedule; use a separate key for each job".to_owned())
         } else {
-            Declared::new(self.node.core(), schedule, message).map_err(|error| error.to_string())
+            Declared::new(self.options.node.core(), schedule, message)
+                .map_err(|error| error.to_string())
         };
         match declared {
             Ok(declared) => _ = options.delivery.schedules.insert(key.into(), declared),
@@ -73,7 +74,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// recurring reminder skips to its next occurrence instead, unless the host cannot parse its
     /// schedule. A commit that the store refuses counts as an attempt, but an outage does not.
     pub fn max_attempts(mut self, attempts: u32) -> Self {
-        self.durable.delivery.max_attempts = attempts.max(1);
+        self.options.durable.delivery.max_attempts = attempts.max(1);
         self
     }
 
@@ -82,7 +83,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     ///
     /// The limit keeps a backlog from overwhelming the node or the services that handlers call.
     pub fn max_in_flight(mut self, entities: usize) -> Self {
-        self.durable.delivery.max_in_flight = entities.max(1);
+        self.options.durable.delivery.max_in_flight = entities.max(1);
         self
     }
 }

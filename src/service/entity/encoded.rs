@@ -4,10 +4,10 @@ use std::any::TypeId;
 use std::future::Future;
 use std::sync::Arc;
 
-use super::factory::{EntityFactory, Hooks, StateCodec};
-use super::inbox::Inbox;
-use super::runtime::{Message, Wrap};
-use super::{EntitiesBuilder, InboxTarget};
+use super::EntitiesBuilder;
+use super::factory::{EntityFactory, StateCodec};
+use super::inbox::{Inbox, InboxTarget};
+use super::runtime::{AnyActor, Message, Slot, Wrap};
 use crate::codec::DecodeError;
 use crate::format;
 use crate::node::core::Core;
@@ -88,25 +88,19 @@ impl Node {
         let new = move |state| Hosted { state, handler: Arc::clone(&handler) };
         let factory = EntityFactory {
             codec: Some(state_codec(new.clone())),
-            create: Box::new(move |_| new(initial.clone())),
-            hooks: Hooks::None,
-            stop: None,
-            has_stopped: None,
+            ..EntityFactory::new::<Received, _>(move |_| new(initial.clone()))
         };
-        let accept = move |target: &InboxTarget<Received, Hosted<H>>| {
+        let accept = move |target: &InboxTarget| {
             let wrap: Wrap<Received, Received> = Arc::new(|message| {
                 Message::Native(message, |_, message| {
                     Ok(Encoded { wire_name: message.wire_name(), payload: message.payload.clone() })
                 })
             });
-            target.runtime.accept_encoded(wire_names.clone(), Arc::clone(&wrap));
-            let core = Arc::downgrade(&target.core);
-            let kind = Arc::clone(&target.kind);
-            let inbox = Inbox { core, kind, runtime: Arc::clone(&target.runtime), wrap };
-            received::acceptor(wire_names, Arc::new(inbox))
+            target.runtime.accept_encoded(wire_names.clone(), Slot::boxing(&wrap));
+            received::acceptor(wire_names, Arc::new(Inbox { target: target.clone(), wrap }))
         };
-        let mut builder = EntitiesBuilder::with_defaults(self, kind, factory);
-        builder.accepted.push((TypeId::of::<Received>(), Box::new(accept)));
+        let mut builder = EntitiesBuilder::<_, Hosted<H>>::with_defaults(self, kind, factory);
+        builder.options.accepted.push((TypeId::of::<Received>(), Box::new(accept)));
         builder.rollback_on_error().group_commit()
     }
 }
@@ -118,17 +112,17 @@ impl<H: EncodedEntity> Actor<Received> for Hosted<H> {
     }
 }
 
-fn state_codec<H: 'static>(
+fn state_codec<H: EncodedEntity>(
     new: impl Fn(Encoded) -> Hosted<H> + Send + Sync + 'static,
-) -> StateCodec<Hosted<H>> {
+) -> StateCodec {
     StateCodec {
-        pack: Box::new(|actor, _| Ok(actor.state.clone())),
-        unpack: Box::new(move |core, stored| read_state(core, stored).map(&new)),
-        encode_stored: Box::new(|actor, _| Ok(actor.state.clone())),
+        pack: Box::new(|actor, _| Ok(actor.get::<Hosted<H>>().state.clone())),
+        unpack: Box::new(move |core, stored| read_state(core, stored).map(&new).map(AnyActor::new)),
+        encode_stored: Box::new(|actor, _| Ok(actor.get::<Hosted<H>>().state.clone())),
         #[cfg(feature = "store")]
         check_format: |_| {},
         restore: Box::new(|actor, _, state| {
-            actor.state.clone_from(state);
+            actor.get_mut::<Hosted<H>>().state.clone_from(state);
             Ok(())
         }),
     }

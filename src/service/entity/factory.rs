@@ -1,51 +1,82 @@
 //! Entity factories: how the actors of a kind are created and stopped, and how their states are
 //! encoded.
 
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
 use super::EntityId;
+use super::runtime::{ActorVtable, AnyActor, BoxFuture};
 use crate::codec::{CodecError, DecodeError, RemoteMessage};
 use crate::format;
 use crate::node::core::Core;
-use crate::node::stateful::Stateful;
-use crate::node::{Encoded, RemoteRef, TellError};
+use crate::node::stateful::{Stateful, StatefulFn};
+use crate::node::{Actor, Encoded, RemoteRef, TellError};
 
 /// The factory and lifecycle functions for the entities of a kind.
-pub(super) struct EntityFactory<A> {
-    pub(super) create: Box<dyn Fn(EntityId) -> A + Send + Sync>,
+pub(super) struct EntityFactory {
+    pub(super) vtable: ActorVtable,
+    pub(super) create: Box<dyn Fn(EntityId) -> AnyActor + Send + Sync>,
     /// `None` for actors whose state does not move, and that are created again after a handoff.
-    pub(super) codec: Option<StateCodec<A>>,
-    pub(super) hooks: Hooks<A>,
+    pub(super) codec: Option<StateCodec>,
+    pub(super) hooks: Hooks,
     /// Stops an actor for which dropping is not enough.
-    pub(super) stop: Option<StopFn<A>>,
+    pub(super) stop: Option<StopFn>,
     /// Returns whether an actor of another framework has stopped on its own.
     #[cfg_attr(not(feature = "store"), expect(dead_code, reason = "only for remembered entities"))]
-    pub(super) has_stopped: Option<fn(&A) -> bool>,
+    pub(super) has_stopped: Option<HasStopped>,
 }
 
 /// When the start and stop hooks of an [`Actor`](crate::node::Actor) run.
-pub(super) enum Hooks<A> {
+pub(super) enum Hooks {
     /// The actors are known to have no hooks.
     None,
     /// After an actor is created, and before it is dropped.
     PerActor,
     /// Around each activation. The actor keeps its state between two activations, so that the state
     /// can move. `deactivate` ends an activation whether or not its stop hook has run.
-    PerActivation { is_active: fn(&A) -> bool, deactivate: fn(&mut A) },
+    PerActivation { is_active: fn(&AnyActor) -> bool, deactivate: fn(&mut AnyActor) },
 }
 
-impl<A> EntityFactory<A> {
+impl EntityFactory {
+    /// Creates a factory for actors without hooks, whose states do not move.
+    pub(super) fn new<T: Send + 'static, A: Actor<T>>(
+        create: impl Fn(EntityId) -> A + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            vtable: ActorVtable::new::<T, A>(),
+            create: Box::new(move |entity| AnyActor::new(create(entity))),
+            codec: None,
+            hooks: Hooks::None,
+            stop: None,
+            has_stopped: None,
+        }
+    }
+
+    /// Creates a factory that clones a state and a closure for each entity. The state moves with
+    /// its shard.
+    pub(super) fn stateful<S, M, F>(state: S, handler: F) -> Self
+    where
+        S: RemoteMessage + Clone,
+        M: Send + 'static,
+        F: for<'a> StatefulFn<'a, S, M> + Clone + Send + 'static,
+    {
+        // The mutex avoids a `Sync` bound on the state and the closure.
+        let initial = Arc::new(Mutex::new(Stateful { state, handler }));
+        let template = Arc::clone(&initial);
+        let new =
+            move |state: S| Stateful::<S, F> { state, handler: template.lock().handler.clone() };
+        let codec = StateCodec::new(new, |actor| &actor.state, |actor| &mut actor.state);
+        Self { codec: Some(codec), ..Self::new::<M, _>(move |_| initial.lock().clone()) }
+    }
+
     /// Returns whether any actors need more than a drop to stop.
     pub(super) fn needs_graceful_stop(&self) -> bool {
         self.stop.is_some() || !matches!(self.hooks, Hooks::None)
     }
 
     /// Returns whether an actor is stopped or deactivated before its shard moves.
-    pub(super) fn stops_before_move(&self, actor: &A) -> bool {
+    pub(super) fn stops_before_move(&self, actor: &AnyActor) -> bool {
         match self.hooks {
             Hooks::PerActivation { is_active, .. } => is_active(actor),
             Hooks::None | Hooks::PerActor => self.codec.is_none(),
@@ -54,7 +85,7 @@ impl<A> EntityFactory<A> {
 
     /// Returns whether the start hook must run before the next message. `is_new` is whether the
     /// actor has just been created.
-    pub(super) fn needs_start(&self, actor: &A, is_new: bool) -> bool {
+    pub(super) fn needs_start(&self, actor: &AnyActor, is_new: bool) -> bool {
         match self.hooks {
             Hooks::None => false,
             Hooks::PerActor => is_new,
@@ -63,35 +94,34 @@ impl<A> EntityFactory<A> {
     }
 }
 
+type HasStopped = Box<dyn Fn(&AnyActor) -> bool + Send + Sync>;
 /// A function that stops an actor. The next actor for the same key starts only afterwards.
-pub(super) type StopFn<A> = Box<dyn Fn(A) -> StopFuture + Send + Sync>;
-/// A future that completes when an actor has stopped.
-pub(super) type StopFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
+pub(super) type StopFn = Box<dyn Fn(AnyActor) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// The functions that encode and decode entity states for transfer and persistence.
-pub(super) struct StateCodec<A> {
-    pub(super) pack: Box<Pack<A>>,
-    pub(super) unpack: Box<Unpack<A>>,
+pub(super) struct StateCodec {
+    pub(super) pack: Box<Pack>,
+    pub(super) unpack: Box<Unpack>,
     /// Encodes a state for a store, in this node's own version and format.
     ///
     /// The wire name is a [stored format](crate::format), which `unpack` also accepts, but which
     /// must not be sent to a peer.
-    pub(super) encode_stored: Box<EncodeStored<A>>,
+    pub(super) encode_stored: Box<EncodeStored>,
     /// Replaces the state of an actor with an earlier state, and keeps the rest of the actor.
-    pub(super) restore: Box<Restore<A>>,
+    pub(super) restore: Box<Restore>,
     /// Reports the type of the state if it is unsafe to store.
     #[cfg(feature = "store")]
     pub(super) check_format: fn(&Core),
 }
 
-type Pack<A> = dyn Fn(&A, &RemoteRef) -> Result<Encoded, TellError> + Send + Sync;
-type Unpack<A> = dyn Fn(&Core, &Encoded) -> Result<A, DecodeError> + Send + Sync;
-type EncodeStored<A> = dyn Fn(&A, &Core) -> Result<Encoded, CodecError> + Send + Sync;
-type Restore<A> = dyn Fn(&mut A, &Core, &Encoded) -> Result<(), DecodeError> + Send + Sync;
+type Pack = dyn Fn(&AnyActor, &RemoteRef) -> Result<Encoded, TellError> + Send + Sync;
+type Unpack = dyn Fn(&Core, &Encoded) -> Result<AnyActor, DecodeError> + Send + Sync;
+type EncodeStored = dyn Fn(&AnyActor, &Core) -> Result<Encoded, CodecError> + Send + Sync;
+type Restore = dyn Fn(&mut AnyActor, &Core, &Encoded) -> Result<(), DecodeError> + Send + Sync;
 
-impl<A: 'static> StateCodec<A> {
+impl StateCodec {
     /// Creates the codec of actors that contain a state of type `S`.
-    pub(super) fn new<S: RemoteMessage>(
+    pub(super) fn new<S: RemoteMessage, A: Send + 'static>(
         new: impl Fn(S) -> A + Send + Sync + 'static,
         state: fn(&A) -> &S,
         state_mut: fn(&mut A) -> &mut S,
@@ -101,40 +131,18 @@ impl<A: 'static> StateCodec<A> {
         };
         let manifest = format::manifest_with_hashes::<S>();
         Self {
-            pack: Box::new(move |actor, to| to.encode_value(state(actor))),
-            unpack: Box::new(move |core, state| decode(core, state).map(&new)),
+            pack: Box::new(move |actor, to| to.encode_value(state(actor.get()))),
+            unpack: Box::new(move |core, state| Ok(AnyActor::new(new(decode(core, state)?)))),
             encode_stored: Box::new(move |actor, core| {
-                let (codec, payload) = core.encode_stored(state(actor))?;
+                let (codec, payload) = core.encode_stored(state(actor.get()))?;
                 Ok(Encoded { wire_name: [codec, ":", manifest].concat(), payload })
             }),
             #[cfg(feature = "store")]
             check_format: crate::service::journal::check_stored_format::<S>,
             restore: Box::new(move |actor, core, state| {
-                *state_mut(actor) = decode(core, state)?;
+                *state_mut(actor.get_mut()) = decode(core, state)?;
                 Ok(())
             }),
-        }
-    }
-}
-
-impl<S, F> EntityFactory<Stateful<S, F>>
-where
-    S: RemoteMessage + Clone,
-    F: Clone + Send + 'static,
-{
-    /// Creates a factory that clones a state and a closure for each entity. The state moves with
-    /// its shard.
-    pub(super) fn stateful(state: S, handler: F) -> Self {
-        // The mutex avoids a `Sync` bound on the state and the closure.
-        let initial = Arc::new(Mutex::new(Stateful { state, handler }));
-        let template = Arc::clone(&initial);
-        let new = move |state| Stateful { state, handler: template.lock().handler.clone() };
-        Self {
-            create: Box::new(move |_| initial.lock().clone()),
-            codec: Some(StateCodec::new(new, |actor| &actor.state, |actor| &mut actor.state)),
-            hooks: Hooks::None,
-            stop: None,
-            has_stopped: None,
         }
     }
 }

@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use super::diagnostics::report;
 use super::kind::{Hosting, Kind};
-use super::runtime::{Queues, RuntimeControl, Stage};
+use super::runtime::{EntityRuntime, Queues, Stage};
 use super::service::SERVICE_PATH;
 use super::watch_list;
 use crate::address::UniqueAddress;
@@ -181,7 +181,7 @@ impl Kind {
     async fn advance(
         self: Arc<Self>,
         core: Arc<Core>,
-        runtime: Arc<dyn RuntimeControl>,
+        runtime: Arc<EntityRuntime>,
         stage: Stage,
         mut shards: Vec<u16>,
     ) {
@@ -227,7 +227,7 @@ impl Kind {
     async fn transfer(
         self: Arc<Self>,
         core: Arc<Core>,
-        runtime: Arc<dyn RuntimeControl>,
+        runtime: Arc<EntityRuntime>,
         to: UniqueAddress,
         mut shards: Shards,
     ) {

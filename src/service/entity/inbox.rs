@@ -1,14 +1,15 @@
 //! Entity inbox: delivers incoming messages to local entities, or forwards the messages to the
 //! shard's owner.
 
-use std::sync::Arc;
+use std::mem;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::time::sleep;
 
 use super::kind::Kind;
 use super::reference::{EntityRef, check_key};
-use super::runtime::{Admission, EntityRuntime, Wrap};
+use super::runtime::{Admission, EntityRuntime, Slot, Wrap};
 use super::service::KindRegistry;
 use super::shard_of;
 use crate::compat::phrase::NO_ENTITY_KEY;
@@ -16,65 +17,98 @@ use crate::event::Reason;
 use crate::membership::Phase;
 use crate::node::core::Core;
 use crate::node::mailbox::sink::DeliverError;
-use crate::node::{Actor, Delivery, Envelope, Mailbox, Refused, TellError};
+use crate::node::{Delivery, Envelope, Mailbox, Refused, TellError};
 use crate::service::routing::RouteError;
 use crate::service::routing::message::Message;
 
 /// The mailbox for messages `M` to entities that handle `T`.
-pub(super) struct Inbox<M, T, A> {
-    pub(super) core: std::sync::Weak<Core>,
-    pub(super) kind: Arc<Kind>,
-    pub(super) runtime: Arc<EntityRuntime<T, A>>,
+pub(super) struct Inbox<M, T> {
+    pub(super) target: InboxTarget,
     pub(super) wrap: Wrap<M, T>,
 }
 
-impl<M: Message + Send + Sync + 'static, T: Send + 'static, A: Actor<T>> Mailbox<M>
-    for Inbox<M, T, A>
-{
+/// The shared targets of all mailboxes of a kind.
+#[derive(Clone)]
+pub(super) struct InboxTarget {
+    pub(super) core: Weak<Core>,
+    pub(super) kind: Arc<Kind>,
+    pub(super) runtime: Arc<EntityRuntime>,
+}
+
+/// Where an incoming message goes.
+enum Destination {
+    Local {
+        shard: u16,
+        key: Arc<str>,
+    },
+    Owner {
+        key: Arc<str>,
+    },
+    NodeFull,
+    QueueFull,
+    /// The message has been refused.
+    Nowhere,
+}
+
+impl<M: Message + Send + Sync + 'static, T: Send + 'static> Mailbox<M> for Inbox<M, T> {
     fn try_deliver(&self, delivery: Delivery<M>) -> Result<(), Refused<M>> {
         let Delivery { message, mut envelope, .. } = delivery;
+        match self.target.route(&mut envelope) {
+            Destination::Local { shard, key } => {
+                self.target.runtime.push(
+                    shard,
+                    &key,
+                    &mut Slot::new((self.wrap)(message), envelope),
+                );
+                Ok(())
+            }
+            Destination::Owner { key } => self.target.forward(&key, message, envelope),
+            Destination::NodeFull => Err(Refused::Full(Delivery::new(message, envelope))),
+            Destination::QueueFull => Err(Refused::Overflow(Delivery::new(message, envelope))),
+            Destination::Nowhere => Ok(()),
+        }
+    }
+
+    fn is_idle(&self) -> bool {
+        self.target.runtime.is_idle()
+    }
+}
+
+impl InboxTarget {
+    fn route(&self, envelope: &mut Envelope) -> Destination {
         let Some(key) = envelope.key.clone() else {
             let detail = format!("the target is an entity kind, and the message {NO_ENTITY_KEY}");
-            refuse(envelope, Reason::NotAccepted, &detail);
-            return Ok(());
+            refuse(mem::take(envelope), Reason::NotAccepted, &detail);
+            return Destination::Nowhere;
         };
         // An entity with an invalid key would start here, but be unreachable after a move.
         if let Err(error) = check_key(&key) {
-            refuse(envelope, Reason::NotAccepted, &error.to_string());
-            return Ok(());
+            refuse(mem::take(envelope), Reason::NotAccepted, &error.to_string());
+            return Destination::Nowhere;
         }
         let shard = shard_of(&key, self.runtime.shard_count());
         let is_from_client = envelope.source.as_ref().is_some_and(|source| source.is_from_client());
         if is_from_client && self.would_overtake(shard, &key) {
-            return self.forward(key, message, envelope);
+            return Destination::Owner { key };
         }
         match self.runtime.admission(shard, &key, envelope.bytes) {
             Admission::Accepted => {
                 envelope.key = None;
                 // A forwarded message names the forwarding host instead of the original sender.
-                let is_forwarded = |from: &Arc<_>| self.is_forwarded(from);
-                envelope.sender.take_if(|from| is_forwarded(from));
-                let message = Delivery::new((self.wrap)(message), envelope);
-                self.runtime.push(shard, &key, message);
-                Ok(())
+                envelope.sender.take_if(|from| self.is_forwarded(from));
+                Destination::Local { shard, key }
             }
-            Admission::NodeFull => Err(Refused::Full(Delivery::new(message, envelope))),
-            Admission::QueueFull => Err(Refused::Overflow(Delivery::new(message, envelope))),
+            Admission::NodeFull => Destination::NodeFull,
+            Admission::QueueFull => Destination::QueueFull,
             Admission::NotOwner => {
                 if is_from_client && envelope.reply.is_none() {
                     self.kind.forwarded_for_clients.lock().insert(shard);
                 }
-                self.forward(key, message, envelope)
+                Destination::Owner { key }
             }
         }
     }
 
-    fn is_idle(&self) -> bool {
-        self.runtime.is_idle()
-    }
-}
-
-impl<M: Message + Send + Sync + 'static, T: Send + 'static, A: Actor<T>> Inbox<M, T, A> {
     fn is_forwarded(&self, from: &crate::path::ActorPath) -> bool {
         from.local() == self.kind.path
     }
@@ -89,7 +123,12 @@ impl<M: Message + Send + Sync + 'static, T: Send + 'static, A: Actor<T>> Inbox<M
 
     /// Forwards a message to the owner of its key. The sender either had outdated routing
     /// information or is a client.
-    fn forward(&self, key: Arc<str>, message: M, envelope: Envelope) -> Result<(), Refused<M>> {
+    fn forward<M: Message + Send + Sync + 'static>(
+        &self,
+        key: &str,
+        message: M,
+        envelope: Envelope,
+    ) -> Result<(), Refused<M>> {
         let is_forwarded = envelope.sender.as_ref().is_some_and(|from| self.is_forwarded(from));
         let Some(core) = self.core.upgrade() else {
             return Err(Refused::Gone(Delivery::new(message, envelope)));
@@ -102,7 +141,7 @@ impl<M: Message + Send + Sync + 'static, T: Send + 'static, A: Actor<T>> Inbox<M
             refuse(envelope, Reason::UnknownPath, "this node is no longer a cluster member");
             return Ok(());
         }
-        let entity = EntityRef::new(&core, Some(Arc::clone(&self.kind)), &self.kind.name, &key);
+        let entity = EntityRef::new(&core, Some(Arc::clone(&self.kind)), &self.kind.name, key);
         let entity = entity.sent_by_local(self.kind.path.as_str().into());
         if envelope.reply.is_none() && !is_forwarded {
             return match entity.forward_tell(&message) {

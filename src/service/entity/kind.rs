@@ -21,7 +21,7 @@ use super::members::Members;
 use super::routing_table::{
     Database, FileStore, FormerHighestEpoch, HostRoute, HostStatus, KindProperty, RoutingTable,
 };
-use super::runtime::RuntimeControl;
+use super::runtime::EntityRuntime;
 use super::shard_of;
 use crate::address::{Address, UniqueAddress};
 use crate::codec::Bytes;
@@ -116,7 +116,7 @@ pub(super) struct Hosted {
     is_file_unused: bool,
     pub(super) is_leaving: bool,
     readiness: Readiness,
-    pub(super) runtime: Arc<dyn RuntimeControl>,
+    pub(super) runtime: Arc<EntityRuntime>,
     /// Ends the background tasks of the host.
     _tasks: DropGuard,
 }
@@ -188,7 +188,7 @@ impl Kind {
         core: &Arc<Core>,
         offer: Offer,
         has_file: bool,
-        runtime: Arc<dyn RuntimeControl>,
+        runtime: Arc<EntityRuntime>,
         tasks: DropGuard,
     ) -> bool {
         let mut hosting = self.hosting.lock();
@@ -230,7 +230,7 @@ impl Kind {
     }
 
     /// Returns the entity runtime, if this node is a host.
-    pub(super) fn runtime(&self) -> Option<Arc<dyn RuntimeControl>> {
+    pub(super) fn runtime(&self) -> Option<Arc<EntityRuntime>> {
         self.hosting.lock().hosted.as_ref().map(|hosted| Arc::clone(&hosted.runtime))
     }
 

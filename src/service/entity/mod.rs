@@ -76,6 +76,7 @@ mod watch_list;
 mod watchers;
 
 use std::any::TypeId;
+use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -88,15 +89,15 @@ pub use self::effects::PostTarget;
 pub use self::encoded::{EncodedEntity, LeaseGate};
 use self::factory::{EntityFactory, Hooks};
 use self::idle::IdleTracker;
-use self::inbox::Inbox;
+use self::inbox::{Inbox, InboxTarget};
 use self::kind::Kind;
 #[cfg(feature = "store")]
 pub use self::pending::{MessageOrigin, PendingError, PendingMessage};
 use self::persistence::EntityStore;
 pub use self::reference::EntityRef;
 use self::runtime::{
-    EntityRuntime, Message, MovedTimers, QueueLimits, QueuedTell, RuntimeConfig, RuntimeControl,
-    TurnOptions, Wrap,
+    EntityRuntime, Message, MovedTimers, QueueLimits, QueuedTell, RuntimeConfig, Slot, TurnOptions,
+    Wrap,
 };
 use self::service::{KindRegistry, StoreCheck};
 pub use self::typed::{PersistentEntity, TypedEntityRef};
@@ -168,7 +169,7 @@ pub struct Entities {
     node: crate::node::WeakNode,
     kind: Arc<Kind>,
     /// `None` if the placement restrictions exclude this node.
-    runtime: Option<Arc<dyn RuntimeControl>>,
+    runtime: Option<Arc<EntityRuntime>>,
     coordinator: Singleton,
     /// The store that the builder was given, even if this node is not a host.
     #[cfg(feature = "store")]
@@ -209,9 +210,15 @@ pub struct Entities {
 /// starts successfully, but hosts no entities, and reports the mismatch as a diagnostic.
 #[must_use = "the entities do not run until `start` is called"]
 pub struct EntitiesBuilder<T, A> {
+    options: KindOptions,
+    types: PhantomData<fn(T) -> A>,
+}
+
+/// The content of an [`EntitiesBuilder`], without its types.
+struct KindOptions {
     node: Node,
     kind: String,
-    factory: EntityFactory<A>,
+    factory: EntityFactory,
     selector: Selector,
     shards: u16,
     idle: IdleTracker,
@@ -226,17 +233,10 @@ pub struct EntitiesBuilder<T, A> {
     #[cfg(feature = "store")]
     durable: DurableOptions,
     turns: TurnOptions,
-    accepted: Vec<(TypeId, AcceptorFactory<T, A>)>,
+    accepted: Vec<(TypeId, AcceptorFactory)>,
 }
 
-type AcceptorFactory<T, A> = Box<dyn FnOnce(&InboxTarget<T, A>) -> Box<dyn Acceptor> + Send>;
-
-/// The shared targets of all mailboxes of a kind.
-struct InboxTarget<T, A> {
-    core: Arc<Core>,
-    kind: Arc<Kind>,
-    runtime: Arc<EntityRuntime<T, A>>,
-}
+type AcceptorFactory = Box<dyn FnOnce(&InboxTarget) -> Box<dyn Acceptor> + Send>;
 
 /// Where a host keeps the entities of a kind: in memory, and optionally in a store.
 struct Storage {
@@ -348,8 +348,8 @@ impl Node {
         M: RemoteMessage + Sync,
         F: for<'a> StatefulFn<'a, S, M> + Clone + Send + 'static,
     {
-        let factory = EntityFactory::<Stateful<S, F>>::stateful(state, handler);
-        EntitiesBuilder::new(self, kind, factory)
+        let factory = EntityFactory::stateful::<S, M, F>(state, handler);
+        EntitiesBuilder::<M, Stateful<S, F>>::new(self, kind, factory)
     }
 
     /// Returns a builder for a kind of entities (sharded actors) with a custom actor type.
@@ -366,17 +366,8 @@ impl Node {
         M: RemoteMessage + Sync,
         A: Actor<M>,
     {
-        EntitiesBuilder::new(
-            self,
-            kind,
-            EntityFactory {
-                create: Box::new(factory),
-                codec: None,
-                hooks: Hooks::PerActor,
-                stop: None,
-                has_stopped: None,
-            },
-        )
+        let factory = EntityFactory { hooks: Hooks::PerActor, ..EntityFactory::new(factory) };
+        EntitiesBuilder::new(self, kind, factory)
     }
 
     /// Returns a reference to an entity, regardless of which node runs the entity.
@@ -408,7 +399,7 @@ fn entity_ref(core: &Arc<Core>, kind: &str, key: &str) -> EntityRef {
 }
 
 impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
-    fn new(node: &Node, kind: &str, factory: EntityFactory<A>) -> Self
+    fn new(node: &Node, kind: &str, factory: EntityFactory) -> Self
     where
         T: RemoteMessage + Sync,
     {
@@ -428,18 +419,226 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let stop = move |actor: A| -> self::factory::StopFuture { Box::pin(stop(actor)) };
         let factory = EntityFactory {
-            create: Box::new(create),
-            codec: None,
-            hooks: Hooks::None,
-            stop: Some(Box::new(stop)),
-            has_stopped: Some(has_stopped),
+            stop: Some(Box::new(move |actor| Box::pin(stop(actor.into_inner())))),
+            has_stopped: Some(Box::new(move |actor| has_stopped(actor.get()))),
+            ..EntityFactory::new(create)
         };
         Self::with_defaults(node, kind, factory).takes_over_slowly()
     }
 
-    fn with_defaults(node: &Node, kind: &str, factory: EntityFactory<A>) -> Self {
+    fn with_defaults(node: &Node, kind: &str, factory: EntityFactory) -> Self {
+        Self { options: KindOptions::new(node, kind, factory), types: PhantomData }
+    }
+
+    /// Restricts the entities to members with this role. After several calls, a member needs all of
+    /// the roles.
+    ///
+    /// Nodes without the role can start the kind with the same code, and host no entities.
+    pub fn role(mut self, role: impl Into<String>) -> Self {
+        self.options.selector.roles.push(role.into());
+        self
+    }
+
+    /// Restricts the entities to members in this data centre.
+    pub fn data_centre(mut self, name: impl Into<String>) -> Self {
+        self.options.selector.data_centre = Some(name.into());
+        self
+    }
+
+    /// Makes the entities also accept messages of type `M`, which are converted into `T`.
+    ///
+    /// Messages of all accepted types share one queue, and keep their order.
+    pub fn accept<M: RemoteMessage + Sync + Into<T>>(self) -> Self {
+        self.accept_as(<M as Into<T>>::into)
+    }
+
+    pub(crate) fn accept_as<M: RemoteMessage + Sync>(
+        self,
+        convert: impl Fn(M) -> T + Send + Sync + 'static,
+    ) -> Self {
+        self.accept_wrapped(Message::converted(convert))
+    }
+
+    fn accept_wrapped<M: RemoteMessage + Sync>(mut self, wrap: Wrap<M, T>) -> Self {
+        let accept = move |target: &InboxTarget| {
+            target.runtime.accept(Slot::boxing(&wrap));
+            let inbox = Inbox { target: target.clone(), wrap };
+            rejecting_acceptor(Arc::new(inbox) as Arc<dyn Mailbox<M>>)
+        };
+        self.options.accepted.push((TypeId::of::<M>(), Box::new(accept)));
+        self
+    }
+
+    /// Sets the number of shards. The default is 1,024.
+    ///
+    /// The keys are divided among the shards, and a shard always moves as a whole. The number must
+    /// be a power of two from 16 to 16,384, and should be at least ten times the number of hosts.
+    /// All hosts of a kind must use the same number, so a change requires a restart of all hosts.
+    pub fn shards(mut self, shards: u16) -> Self {
+        self.options.shards = shards;
+        self
+    }
+
+    /// Passivates an entity that has received no message for `time`.
+    ///
+    /// Passivation discards a state that is not persistent, so such entities have no idle timeout
+    /// by default.
+    #[doc(alias = "passivation")]
+    pub fn idle_after(mut self, time: Duration) -> Self {
+        self.options.idle.timeout = Some(time);
+        self
+    }
+
+    /// Limits the number of entities in memory on this node.
+    ///
+    /// Above the limit, the entities that have been idle longest are passivated, which discards
+    /// states that are not persistent. An entity that has messages to handle is never passivated.
+    pub fn max_active(mut self, count: usize) -> Self {
+        self.options.idle.max_entities = Some(count);
+        self
+    }
+
+    /// Persists the states of the entities in a store.
+    ///
+    /// A state is written after each message that changes the state, and the reply is sent once the
+    /// write is durable. An entity is passivated after two idle minutes, unless
+    /// [`idle_after`](Self::idle_after) sets another timeout. The next message reloads the state
+    /// from the store.
+    ///
+    /// Writes of different entities share a transaction. With [group commit](Self::group_commit),
+    /// the default for a [`PersistentEntity`], queued messages for one entity also share a write.
+    ///
+    /// With a database that all hosts share, the states outlive the hosts. A file store exists on
+    /// only one node, so all entities run on that node, and other nodes host no entities of the
+    /// kind.
+    ///
+    /// For [custom actor types](Node::entities), only the keys are stored, so that the entities can
+    /// be [remembered](Self::remembered).
+    #[cfg(feature = "store")]
+    pub fn persist_in(mut self, store: &Store) -> Self {
+        self.options.store = Some(store.clone());
+        self
+    }
+
+    /// Starts all stored entities without a message whenever their shard opens: after a move, a
+    /// crash, or a full cluster restart.
+    ///
+    /// Each node starts 1,000 entities per second, but an entity that receives a message starts
+    /// immediately. Remembered entities are not passivated when idle, unless
+    /// [`idle_after`](Self::idle_after) is set. To end an entity permanently, call
+    /// [`forget`](Context::forget).
+    ///
+    /// The key of an entity is stored before its first message is handled. An entity that panics,
+    /// stops or fails to start is restarted, with a backoff from 1 s to 30 s.
+    #[cfg(feature = "store")]
+    pub fn remembered(mut self) -> Self {
+        self.options.is_remembered = true;
+        self
+    }
+
+    /// Restarts the entities of a failed node as soon as the node's lease has expired. This is the
+    /// default for built-in actors.
+    ///
+    /// The node cannot suspend an actor of another framework, and only stops delivering messages.
+    /// Use this method for such actors if they have no timers or tasks, and their handlers are
+    /// brief. All hosts should use the same setting.
+    pub fn takes_over_quickly(mut self) -> Self {
+        self.options.takeover = Takeover::Quick;
+        self
+    }
+
+    /// Stops the entities when their node has had no lease for 5 s, and delays their restart by
+    /// 6 s. This is the default for actors of other frameworks.
+    ///
+    /// Use this method for built-in actors that own tasks or threads. All hosts should use the same
+    /// setting.
+    pub fn takes_over_slowly(mut self) -> Self {
+        self.options.takeover = Takeover::Slow;
+        self
+    }
+
+    /// Lets other hosts take over the entities of a node that has been unreachable for `time`, and
+    /// continue from the persistent states.
+    ///
+    /// Most clusters do not need this option, because they
+    /// [fail over](crate::membership::failover::FailoverSettings) sooner and without an overlap. It
+    /// helps in a cluster without a roster, where the entities otherwise wait until the node is
+    /// removed. Five seconds are enough for most networks.
+    ///
+    /// The old owner may only be partitioned, and may still be running the entities. The store
+    /// rejects the old owner's writes, so a message that changes a state fails there, but a
+    /// read-only message may get a stale reply. Side effects outside the store may happen twice.
+    ///
+    /// A takeover requires more than half of the members, so the cluster needs at least three
+    /// members. All hosts should use the same value.
+    #[cfg(feature = "store")]
+    pub fn takes_over_after(mut self, time: Duration) -> Self {
+        self.options.takes_over_after = Some(time);
+        self
+    }
+
+    /// Rolls a turn back if the handler returns an error: the state is restored, the staged effects
+    /// and replies are discarded, and an ask fails with the text of the error.
+    ///
+    /// By default, the changes of a closure are kept even after an error, unless the message is a
+    /// reminder or a post. A [`PersistentEntity`] always rolls back.
+    pub fn rollback_on_error(mut self) -> Self {
+        self.options.turns.rolls_back = true;
+        self
+    }
+
+    /// Lets a persistent entity handle its queued messages while a commit is in flight, and commits
+    /// those turns together. This multiplies the throughput of a single key.
+    ///
+    /// Replies and staged effects still wait for their commit. If a commit fails, all turns that
+    /// have seen its state fail too. However, a handler's direct side effects, such as a `tell` or
+    /// an HTTP request, may now depend on earlier turns that are never stored.
+    ///
+    /// Group commit is the default for a [`PersistentEntity`].
+    pub fn group_commit(mut self) -> Self {
+        self.options.turns.groups_commits = true;
+        self
+    }
+
+    /// Disables [group commit](Self::group_commit), so that each turn starts from a durable state.
+    pub fn commit_each_turn(mut self) -> Self {
+        self.options.turns.groups_commits = false;
+        self
+    }
+
+    /// Sets the maximum number of queued messages per entity. The default is 65,536.
+    ///
+    /// A queue is also limited to 16 MiB. Further messages are refused, so that a slow entity does
+    /// not delay other entities.
+    pub fn mailbox_capacity(mut self, messages: usize) -> Self {
+        self.options.max_queued = messages;
+        self
+    }
+
+    /// Accepts messages only from `peers`. By default, every admitted node may send to the
+    /// entities.
+    ///
+    /// All hosts should use the same setting. The setting should admit the members, because hosts
+    /// forward misrouted messages.
+    pub fn only_from(mut self, peers: Peers) -> Self {
+        self.options.from = Some(peers);
+        self
+    }
+
+    /// Starts the kind on this node.
+    ///
+    /// # Errors
+    ///
+    /// Returns `EntitiesError` if the name or the options are invalid, the kind has already been
+    /// started, or the node has stopped. Nothing was started.
+    pub fn start(self) -> Result<Entities, EntitiesError> {
+        self.options.start()
+    }
+}
+
+impl KindOptions {
+    fn new(node: &Node, kind: &str, factory: EntityFactory) -> Self {
         Self {
             node: node.clone(),
             kind: kind.to_owned(),
@@ -462,203 +661,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         }
     }
 
-    /// Restricts the entities to members with this role. After several calls, a member needs all of
-    /// the roles.
-    ///
-    /// Nodes without the role can start the kind with the same code, and host no entities.
-    pub fn role(mut self, role: impl Into<String>) -> Self {
-        self.selector.roles.push(role.into());
-        self
-    }
-
-    /// Restricts the entities to members in this data centre.
-    pub fn data_centre(mut self, name: impl Into<String>) -> Self {
-        self.selector.data_centre = Some(name.into());
-        self
-    }
-
-    /// Makes the entities also accept messages of type `M`, which are converted into `T`.
-    ///
-    /// Messages of all accepted types share one queue, and keep their order.
-    pub fn accept<M: RemoteMessage + Sync + Into<T>>(self) -> Self {
-        self.accept_as(<M as Into<T>>::into)
-    }
-
-    pub(crate) fn accept_as<M: RemoteMessage + Sync>(
-        self,
-        convert: impl Fn(M) -> T + Send + Sync + 'static,
-    ) -> Self {
-        self.accept_wrapped(Message::converted(convert))
-    }
-
-    fn accept_wrapped<M: RemoteMessage + Sync>(mut self, wrap: Wrap<M, T>) -> Self {
-        let accept = move |target: &InboxTarget<T, A>| {
-            target.runtime.accept(&wrap);
-            let core = Arc::downgrade(&target.core);
-            let kind = Arc::clone(&target.kind);
-            let inbox = Inbox { core, kind, runtime: Arc::clone(&target.runtime), wrap };
-            rejecting_acceptor(Arc::new(inbox) as Arc<dyn Mailbox<M>>)
-        };
-        self.accepted.push((TypeId::of::<M>(), Box::new(accept)));
-        self
-    }
-
-    /// Sets the number of shards. The default is 1,024.
-    ///
-    /// The keys are divided among the shards, and a shard always moves as a whole. The number must
-    /// be a power of two from 16 to 16,384, and should be at least ten times the number of hosts.
-    /// All hosts of a kind must use the same number, so a change requires a restart of all hosts.
-    pub fn shards(self, shards: u16) -> Self {
-        Self { shards, ..self }
-    }
-
-    /// Passivates an entity that has received no message for `time`.
-    ///
-    /// Passivation discards a state that is not persistent, so such entities have no idle timeout
-    /// by default.
-    #[doc(alias = "passivation")]
-    pub fn idle_after(mut self, time: Duration) -> Self {
-        self.idle.timeout = Some(time);
-        self
-    }
-
-    /// Limits the number of entities in memory on this node.
-    ///
-    /// Above the limit, the entities that have been idle longest are passivated, which discards
-    /// states that are not persistent. An entity that has messages to handle is never passivated.
-    pub fn max_active(mut self, count: usize) -> Self {
-        self.idle.max_entities = Some(count);
-        self
-    }
-
-    /// Persists the states of the entities in a store.
-    ///
-    /// A state is written after each message that changes the state, and the reply is sent once the
-    /// write is durable. An entity is passivated after two idle minutes, unless
-    /// [`idle_after`](Self::idle_after) sets another timeout. The next message reloads the state
-    /// from the store.
-    ///
-    /// Writes of different entities share a transaction. With [group commit](Self::group_commit),
-    /// the default for a [`PersistentEntity`], queued messages for one entity also share a write.
-    ///
-    /// With a database that all hosts share, the states outlive the hosts. A file store exists on
-    /// only one node, so all entities run on that node, and other nodes host no entities of the
-    /// kind.
-    ///
-    /// For [custom actor types](Node::entities), only the keys are stored, so that the entities can
-    /// be [remembered](Self::remembered).
-    #[cfg(feature = "store")]
-    pub fn persist_in(mut self, store: &Store) -> Self {
-        self.store = Some(store.clone());
-        self
-    }
-
-    /// Starts all stored entities without a message whenever their shard opens: after a move, a
-    /// crash, or a full cluster restart.
-    ///
-    /// Each node starts 1,000 entities per second, but an entity that receives a message starts
-    /// immediately. Remembered entities are not passivated when idle, unless
-    /// [`idle_after`](Self::idle_after) is set. To end an entity permanently, call
-    /// [`forget`](Context::forget).
-    ///
-    /// The key of an entity is stored before its first message is handled. An entity that panics,
-    /// stops or fails to start is restarted, with a backoff from 1 s to 30 s.
-    #[cfg(feature = "store")]
-    pub fn remembered(self) -> Self {
-        Self { is_remembered: true, ..self }
-    }
-
-    /// Restarts the entities of a failed node as soon as the node's lease has expired. This is the
-    /// default for built-in actors.
-    ///
-    /// The node cannot suspend an actor of another framework, and only stops delivering messages.
-    /// Use this method for such actors if they have no timers or tasks, and their handlers are
-    /// brief. All hosts should use the same setting.
-    pub fn takes_over_quickly(self) -> Self {
-        Self { takeover: Takeover::Quick, ..self }
-    }
-
-    /// Stops the entities when their node has had no lease for 5 s, and delays their restart by
-    /// 6 s. This is the default for actors of other frameworks.
-    ///
-    /// Use this method for built-in actors that own tasks or threads. All hosts should use the same
-    /// setting.
-    pub fn takes_over_slowly(self) -> Self {
-        Self { takeover: Takeover::Slow, ..self }
-    }
-
-    /// Lets other hosts take over the entities of a node that has been unreachable for `time`, and
-    /// continue from the persistent states.
-    ///
-    /// Most clusters do not need this option, because they
-    /// [fail over](crate::membership::failover::FailoverSettings) sooner and without an overlap. It
-    /// helps in a cluster without a roster, where the entities otherwise wait until the node is
-    /// removed. Five seconds are enough for most networks.
-    ///
-    /// The old owner may only be partitioned, and may still be running the entities. The store
-    /// rejects the old owner's writes, so a message that changes a state fails there, but a
-    /// read-only message may get a stale reply. Side effects outside the store may happen twice.
-    ///
-    /// A takeover requires more than half of the members, so the cluster needs at least three
-    /// members. All hosts should use the same value.
-    #[cfg(feature = "store")]
-    pub fn takes_over_after(self, time: Duration) -> Self {
-        Self { takes_over_after: Some(time), ..self }
-    }
-
-    /// Rolls a turn back if the handler returns an error: the state is restored, the staged effects
-    /// and replies are discarded, and an ask fails with the text of the error.
-    ///
-    /// By default, the changes of a closure are kept even after an error, unless the message is a
-    /// reminder or a post. A [`PersistentEntity`] always rolls back.
-    pub fn rollback_on_error(mut self) -> Self {
-        self.turns.rolls_back = true;
-        self
-    }
-
-    /// Lets a persistent entity handle its queued messages while a commit is in flight, and commits
-    /// those turns together. This multiplies the throughput of a single key.
-    ///
-    /// Replies and staged effects still wait for their commit. If a commit fails, all turns that
-    /// have seen its state fail too. However, a handler's direct side effects, such as a `tell` or
-    /// an HTTP request, may now depend on earlier turns that are never stored.
-    ///
-    /// Group commit is the default for a [`PersistentEntity`].
-    pub fn group_commit(mut self) -> Self {
-        self.turns.groups_commits = true;
-        self
-    }
-
-    /// Disables [group commit](Self::group_commit), so that each turn starts from a durable state.
-    pub fn commit_each_turn(mut self) -> Self {
-        self.turns.groups_commits = false;
-        self
-    }
-
-    /// Sets the maximum number of queued messages per entity. The default is 65,536.
-    ///
-    /// A queue is also limited to 16 MiB. Further messages are refused, so that a slow entity does
-    /// not delay other entities.
-    pub fn mailbox_capacity(self, messages: usize) -> Self {
-        Self { max_queued: messages, ..self }
-    }
-
-    /// Accepts messages only from `peers`. By default, every admitted node may send to the
-    /// entities.
-    ///
-    /// All hosts should use the same setting. The setting should admit the members, because hosts
-    /// forward misrouted messages.
-    pub fn only_from(self, peers: Peers) -> Self {
-        Self { from: Some(peers), ..self }
-    }
-
-    /// Starts the kind on this node.
-    ///
-    /// # Errors
-    ///
-    /// Returns `EntitiesError` if the name or the options are invalid, the kind has already been
-    /// started, or the node has stopped. Nothing was started.
-    pub fn start(self) -> Result<Entities, EntitiesError> {
+    fn start(self) -> Result<Entities, EntitiesError> {
         let path = "/entity".parse::<ActorPath>()?.child(&self.kind)?;
         if !self.shards.is_power_of_two() || !(16..=MAX_SHARDS).contains(&self.shards) {
             return Err(EntitiesError::Shards { shards: self.shards });
@@ -711,7 +714,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         kind: &Arc<Kind>,
         kinds: &KindRegistry,
         path: ActorPath,
-    ) -> Result<Arc<dyn RuntimeControl>, EntitiesError> {
+    ) -> Result<Arc<EntityRuntime>, EntitiesError> {
         let core = Arc::clone(self.node.core());
         let full_path = path.at(core.address())?;
         let name = Arc::clone(&kind.name);
@@ -776,7 +779,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
             runtime.remember();
         }
         let target = InboxTarget {
-            core: Arc::clone(&core),
+            core: Arc::downgrade(&core),
             kind: Arc::clone(kind),
             runtime: Arc::clone(&runtime),
         };
@@ -788,7 +791,6 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
             other => EntitiesError::Register(other),
         })?;
         runtime.registered.get_or_init(|| registration);
-        let runtime: Arc<dyn RuntimeControl> = runtime;
         let stopped = core.tasks.interrupted.child_token();
         let offer = Offer { of: self.shards, store: store_id };
         kind.host(&core, offer, has_file, Arc::clone(&runtime), stopped.clone().drop_guard());
@@ -869,7 +871,7 @@ impl Entities {
 }
 
 debug_by!(Entities, |entities| entities.kind.name);
-debug_by!(EntitiesBuilder<T, A>, |builder| builder.kind);
+debug_by!(EntitiesBuilder<T, A>, |builder| builder.options.kind);
 
 /// Returns the shard of a key, given the shard count `shard_count`, which must be a power of two.
 ///

@@ -9,15 +9,19 @@
 //!
 //! One lock per shard covers queueing a message, taking the next message and removing a row. As a
 //! result, no message is missed, and no message reaches an entity that is being removed.
+//!
+//! Only [`actor`] and the queue know the types of a kind, so that the rest is compiled once.
 
 mod access;
 mod activation;
+mod actor;
 mod commit;
 mod control;
 mod decoders;
 #[cfg(feature = "store")]
 mod delivery;
 mod gate;
+mod message;
 mod passivation;
 mod queue;
 #[cfg(feature = "store")]
@@ -37,14 +41,14 @@ use std::sync::{Arc, OnceLock, Weak};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::Notify;
 
-pub(super) use self::control::RuntimeControl;
+pub(super) use self::actor::{ActorVtable, AnyActor, BoxFuture};
 use self::decoders::Decoders;
 pub(super) use self::gate::{Queues, Stage};
-pub(super) use self::queue::{Message, Wrap};
-use self::queue::{Queued, reject};
+use self::message::AnySlot;
+pub(super) use self::message::{Message, Slot, Wrap, WrapBoxed};
 #[cfg(feature = "store")]
 use self::remember::Remembered;
-use self::shard::{EntityState, Shard, Step};
+use self::shard::{Row, Shard, Step};
 use self::task::Task;
 use self::timers::Alarm;
 pub(super) use self::timers::MovedTimers;
@@ -59,15 +63,15 @@ use super::suspension::MembershipGuard;
 use super::watchers::Watchers;
 use crate::codec::RemoteMessage;
 use crate::event::Reason;
+use crate::node::Received;
 use crate::node::actor::staged::EntityHost;
 use crate::node::core::Core;
 use crate::node::mailbox::directory::RegistrationState;
-use crate::node::{Actor, Received};
 use crate::path::ActorPath;
 use crate::service::watch::Terminated;
 
 /// The entities of one kind on this node.
-pub(super) struct EntityRuntime<T, A> {
+pub(super) struct EntityRuntime {
     this: Weak<Self>,
     core: Weak<Core>,
     kind: Arc<str>,
@@ -75,7 +79,7 @@ pub(super) struct EntityRuntime<T, A> {
     path: ActorPath,
     /// The registration at `path`.
     pub(super) registered: OnceLock<Arc<RegistrationState>>,
-    factory: EntityFactory<A>,
+    factory: EntityFactory,
     /// The store of a persistent kind.
     store: Option<EntityStore>,
     /// The delivery of stored messages, for a persistent kind.
@@ -93,7 +97,7 @@ pub(super) struct EntityRuntime<T, A> {
     membership: Arc<MembershipGuard>,
     limits: QueueLimits,
     /// One slot for each shard of the kind, empty unless this node owns the shard.
-    shards: Box<[ShardSlot<T, A>]>,
+    shards: Box<[ShardSlot]>,
     /// The counter that assigns [`Shard::instance`].
     instances: AtomicU64,
     idle: IdleTracker,
@@ -106,20 +110,20 @@ pub(super) struct EntityRuntime<T, A> {
     progress: Notify,
     /// Whether handoffs cancel running turns instead of waiting for them.
     is_urgent: AtomicBool,
-    arrivals: Mutex<Arrivals<A>>,
-    decoders: RwLock<Decoders<T>>,
+    arrivals: Mutex<Arrivals>,
+    decoders: RwLock<Decoders>,
     /// Present if the entities accept `Terminated` notifications.
-    wrap_terminated: OnceLock<Wrap<Terminated, T>>,
+    wrap_terminated: OnceLock<WrapBoxed<Terminated>>,
 }
 
-type ShardSlot<T, A> = Mutex<Option<Shard<T, A>>>;
+type ShardSlot = Mutex<Option<Shard>>;
 
 /// The configuration of an [`EntityRuntime`].
-pub(super) struct RuntimeConfig<A> {
+pub(super) struct RuntimeConfig {
     pub(super) kind: Arc<str>,
     /// The path of the kind on this node.
     pub(super) path: ActorPath,
-    pub(super) factory: EntityFactory<A>,
+    pub(super) factory: EntityFactory,
     /// The store of a persistent kind.
     pub(super) store: Option<EntityStore>,
     #[cfg(feature = "store")]
@@ -162,12 +166,12 @@ pub(super) enum Admission {
     NotOwner,
 }
 
-impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
+impl EntityRuntime {
     pub(super) fn new(
         core: &Arc<Core>,
         membership: Arc<MembershipGuard>,
         queued_bytes: Arc<AtomicUsize>,
-        config: RuntimeConfig<A>,
+        config: RuntimeConfig,
     ) -> Arc<Self> {
         let RuntimeConfig { kind, path, factory, store, turns, shard_count, limits, idle, .. } =
             config;
@@ -204,15 +208,15 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
     }
 
     /// Registers `M` as a message type that the entities accept.
-    pub(super) fn accept<M: RemoteMessage>(&self, wrap: &Wrap<M, T>) {
-        if let Some(wrap) = (wrap as &dyn Any).downcast_ref::<Wrap<Terminated, T>>() {
+    pub(super) fn accept<M: RemoteMessage>(&self, wrap: WrapBoxed<M>) {
+        if let Some(wrap) = (&wrap as &dyn Any).downcast_ref::<WrapBoxed<Terminated>>() {
             self.wrap_terminated.get_or_init(|| Arc::clone(wrap));
         }
-        self.decoders.write().add(Arc::clone(wrap));
+        self.decoders.write().add(wrap);
     }
 
     /// Registers the wire names that the entities accept in encoded form.
-    pub(super) fn accept_encoded(&self, wire_names: Vec<String>, wrap: Wrap<Received, T>) {
+    pub(super) fn accept_encoded(&self, wire_names: Vec<String>, wrap: WrapBoxed<Received>) {
         self.decoders.write().add_encoded(wire_names, wrap);
     }
 
@@ -235,8 +239,8 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
         let Some(local) = guard.as_ref().filter(|local| !local.gate.is_closed()) else {
             return Admission::NotOwner;
         };
-        match local.rows.get(key).map(|row| &row.state) {
-            Some(EntityState::Active(active))
+        match local.rows.get(key) {
+            Some(Row::Active(active))
                 if active.queue.len() >= self.limits.messages
                     || active.queue.bytes() + size > self.limits.bytes =>
             {
@@ -248,53 +252,54 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
 
     /// Queues a message that has passed the [capacity check](Self::admission), and starts the
     /// entity's task if necessary.
-    pub(super) fn push(&self, shard: u16, key: &Arc<str>, queued: Queued<T>) {
-        self.push_to(self.lock_shard(shard), shard, key, queued);
+    pub(super) fn push(&self, shard: u16, key: &Arc<str>, slot: &mut dyn AnySlot) {
+        self.push_to(self.lock_shard(shard), shard, key, slot);
     }
 
     fn push_to(
         &self,
-        mut guard: MutexGuard<'_, Option<Shard<T, A>>>,
+        mut guard: MutexGuard<'_, Option<Shard>>,
         shard: u16,
         key: &Arc<str>,
-        queued: Queued<T>,
+        slot: &mut dyn AnySlot,
     ) {
         let Some(local) = guard.as_mut().filter(|local| !local.gate.is_closed()) else {
             drop(guard);
-            return reject(queued.envelope, Reason::MailboxGone);
+            return slot.reject(Reason::MailboxGone);
         };
-        let task = self.enqueue(local, shard, key, queued);
+        let task = self.enqueue(local, shard, key, slot);
         drop(guard);
         if let Some(task) = task {
-            task.spawn();
+            task.spawn_with(slot);
             self.passivate_surplus();
         }
     }
 
-    /// Queues a message. Returns a new task to spawn if the entity had no task.
+    /// Queues a message. Returns a new task if the entity had no task, which must be
+    /// [spawned with the slot](Task::spawn_with).
     fn enqueue(
         &self,
-        local: &mut Shard<T, A>,
+        local: &mut Shard,
         shard: u16,
         key: &Arc<str>,
-        queued: Queued<T>,
-    ) -> Option<Task<T, A>> {
+        slot: &mut dyn AnySlot,
+    ) -> Option<Task> {
         if let Some((queue, total)) = local.queue(key) {
-            queue.push_back(queued, total);
+            queue.push_back(slot, total);
             return None;
         }
         if local.gate.admits_turns() {
-            return Task::new(self, local, shard, key, Some(Step::Handle(queued)));
+            return Task::new(self, local, shard, key, Some(Step::Handle));
         }
         let task = Task::new(self, local, shard, key, None)?;
         let (queue, total) = local.queue(key)?;
-        queue.push_back(queued, total);
+        queue.push_back(slot, total);
         Some(task)
     }
 
     /// Makes an entity look for due timers and stored messages. Returns a new task to spawn if the
     /// entity had no task.
-    fn wake(&self, local: &mut Shard<T, A>, shard: u16, key: &Arc<str>) -> Option<Task<T, A>> {
+    fn wake(&self, local: &mut Shard, shard: u16, key: &Arc<str>) -> Option<Task> {
         let Some((queue, _)) = local.queue(key) else {
             return Task::new(self, local, shard, key, None);
         };
@@ -307,13 +312,13 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
         self.store.is_some() && self.factory.codec.is_some()
     }
 
-    fn lock_shard(&self, shard: u16) -> MutexGuard<'_, Option<Shard<T, A>>> {
+    fn lock_shard(&self, shard: u16) -> MutexGuard<'_, Option<Shard>> {
         let slot = self.shards.get(usize::from(shard));
         slot.unwrap_or_else(|| unreachable!("a host opens only shards of its kind")).lock()
     }
 }
 
-impl<T: Send + 'static, A: Actor<T>> EntityHost for EntityRuntime<T, A> {
+impl EntityHost for EntityRuntime {
     fn accepts(&self, message_type: TypeId) -> bool {
         self.decoders.read().accepts(message_type)
     }

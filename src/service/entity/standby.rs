@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::kind::{Kind, LeaseStatus};
-use super::runtime::RuntimeControl;
+use super::runtime::EntityRuntime;
 use super::service::{STORE_CHECK_PATH, StoreCheck};
 use crate::diagnostic::{Code, Diagnostic, Subject};
 use crate::event::OneLine;
@@ -37,7 +37,7 @@ pub(super) struct Monitor {
     pub(super) core: Arc<Core>,
     pub(super) cluster: Cluster,
     pub(super) kind: Arc<Kind>,
-    pub(super) runtime: Arc<dyn RuntimeControl>,
+    pub(super) runtime: Arc<EntityRuntime>,
     pub(super) lease: Box<dyn Lease>,
 }
 
@@ -169,7 +169,7 @@ impl Monitor {
 
     async fn is_connected(&self) -> bool {
         self.runtime.take_has_committed()
-            || reaches_store(&*self.runtime).await
+            || reaches_store(&self.runtime).await
             || self.runtime.take_has_committed()
     }
 
@@ -213,7 +213,7 @@ impl Monitor {
 }
 
 /// Returns whether this node can currently read and write the states of a kind.
-pub(super) async fn reaches_store(runtime: &dyn RuntimeControl) -> bool {
+pub(super) async fn reaches_store(runtime: &EntityRuntime) -> bool {
     let Some(store) = runtime.store() else { return false };
     store.probe().await.is_ok()
 }

@@ -152,16 +152,16 @@ impl Node {
         let new = move |state| Hosted { state, entity: None, factory: Arc::clone(&factory) };
         let codec = StateCodec::new(new.clone(), |actor| &actor.state, |actor| &mut actor.state);
         let factory = EntityFactory {
-            create: Box::new(move |_| new(E::State::default())),
             codec: Some(codec),
             hooks: Hooks::PerActivation {
-                is_active: |actor| actor.entity.is_some(),
-                deactivate: |actor| actor.entity = None,
+                is_active: |actor| actor.get::<Hosted<E>>().entity.is_some(),
+                deactivate: |actor| actor.get_mut::<Hosted<E>>().entity = None,
             },
-            stop: None,
-            has_stopped: None,
+            ..EntityFactory::new::<E::Message, _>(move |_| new(E::State::default()))
         };
-        EntitiesBuilder::new(self, E::KIND, factory).rollback_on_error().group_commit()
+        EntitiesBuilder::<_, Hosted<E>>::new(self, E::KIND, factory)
+            .rollback_on_error()
+            .group_commit()
     }
 
     /// Returns a typed reference to an entity, regardless of which node runs the entity.

@@ -15,7 +15,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::entity_ref;
 use super::reference::EntityRef;
-use super::runtime::RuntimeControl;
+use super::runtime::EntityRuntime;
 use super::service::KindRegistry;
 use crate::codec::{Bincode, Codec};
 use crate::deterministic::HashMap;
@@ -144,7 +144,7 @@ impl KindRegistry {
 /// Starts a watch by an entity, unless the entity already watches the target.
 fn start_watch(
     core: &Arc<Core>,
-    runtime: &Arc<dyn RuntimeControl>,
+    runtime: &Arc<EntityRuntime>,
     key: &Arc<str>,
     path: &str,
     watch: Watch,
@@ -180,7 +180,7 @@ fn start_watch(
 pub(super) fn resume(
     core: &Arc<Core>,
     path: &str,
-    runtime: &Arc<dyn RuntimeControl>,
+    runtime: &Arc<EntityRuntime>,
     arrived: Vec<(Arc<str>, Targets)>,
 ) {
     if arrived.is_empty() {

@@ -147,7 +147,7 @@ impl Kind {
         let permit = Arc::clone(&self.store_checks).try_acquire_owned().ok();
         let Some((running, permit)) = self.runtime().zip(permit) else { return };
         core.tasks.spawn(async move {
-            if crate::service::entity::standby::reaches_store(&*running).await {
+            if crate::service::entity::standby::reaches_store(&running).await {
                 asker.reply_from_service(&crate::sharding::pdu::EntityAnswer::Done);
             }
             drop(permit);

@@ -8,13 +8,13 @@ use std::sync::atomic::Ordering;
 
 use super::EntityRuntime;
 use super::shard::Shard;
+use crate::node::EntityId;
 use crate::node::core::Core;
-use crate::node::{Actor, EntityId};
 use crate::service::entity::persistence::{Commit, PersistError, Stored, Version};
 
 /// The identity of an entity's task. A commit owns a copy, so that it can run beside a handler.
-pub(super) struct Access<T, A> {
-    pub(super) runtime: Arc<EntityRuntime<T, A>>,
+pub(super) struct Access {
+    pub(super) runtime: Arc<EntityRuntime>,
     pub(super) core: Arc<Core>,
     pub(super) shard: u16,
     /// The [`Shard::instance`] to which the task belongs.
@@ -23,9 +23,9 @@ pub(super) struct Access<T, A> {
     pub(super) entity: EntityId,
 }
 
-impl<T: Send + 'static, A: Actor<T>> Access<T, A> {
+impl Access {
     /// Runs `action` on the shard, unless this node has released the shard since the task began.
-    pub(super) fn with_shard<R>(&self, action: impl FnOnce(&mut Shard<T, A>) -> R) -> Option<R> {
+    pub(super) fn with_shard<R>(&self, action: impl FnOnce(&mut Shard) -> R) -> Option<R> {
         let mut guard = self.runtime.lock_shard(self.shard);
         guard.as_mut().filter(|local| local.instance == self.instance).map(action)
     }
@@ -78,7 +78,7 @@ impl<T: Send + 'static, A: Actor<T>> Access<T, A> {
     }
 }
 
-impl<T, A> Clone for Access<T, A> {
+impl Clone for Access {
     fn clone(&self) -> Self {
         Self {
             runtime: Arc::clone(&self.runtime),

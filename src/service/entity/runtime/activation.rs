@@ -3,7 +3,8 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::EntityRuntime;
-use super::queue::reject;
+use super::actor::AnyActor;
+use super::message::reject;
 use super::shard::Cached;
 use super::task::{Absence, Task};
 use super::turn::{Input, TurnEnd};
@@ -12,7 +13,7 @@ use crate::diagnostic::Code;
 use crate::event::{OneLine, Reason};
 use crate::node::core::Core;
 use crate::node::mailbox::sink::DeliverError;
-use crate::node::{Actor, Context, Encoded, EntityId, Envelope};
+use crate::node::{Context, Encoded, EntityId, Envelope};
 use crate::service::entity::diagnostics::report;
 use crate::service::entity::persistence::{Commit, PersistError, Stored, version_of};
 
@@ -32,7 +33,7 @@ pub(super) enum ActivationError {
     Interrupted,
 }
 
-impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
+impl Task {
     /// Returns whether the entity can handle a message without [`activate`](Self::activate).
     pub(super) fn is_ready(&self) -> bool {
         let runtime = &self.access.runtime;
@@ -118,14 +119,14 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     }
 }
 
-impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
+impl EntityRuntime {
     /// Returns the state of an actor in its stored form, or `None` if the kind neither stores nor
     /// rolls back states. For a custom actor type, the state is empty, because only the key is
     /// stored.
     pub(super) fn encode_state(
         &self,
         core: &Core,
-        actor: &A,
+        actor: &AnyActor,
     ) -> Result<Option<Encoded>, CodecError> {
         match &self.factory.codec {
             _ if self.store.is_none() && !self.turns.rolls_back => Ok(None),
@@ -149,7 +150,7 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
         core: &Core,
         entity: &EntityId,
         state: Option<&Encoded>,
-    ) -> Result<A, ActivationError> {
+    ) -> Result<AnyActor, ActivationError> {
         if let Some((state, codec)) = state.zip(self.factory.codec.as_ref()) {
             return (codec.unpack)(core, state).map_err(|error| {
                 let error = ActivationError::Unreadable(error.to_string());

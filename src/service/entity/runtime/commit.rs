@@ -22,10 +22,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::access::Access;
 use crate::compat::phrase;
+use crate::node::Encoded;
 use crate::node::actor::staged::HeldTurn;
 use crate::node::actor::timers::TimerChange;
 use crate::node::clock::now;
-use crate::node::{Actor, Encoded};
 use crate::service::entity::persistence::{Commit, PersistError, Version, Writes, version_of};
 
 /// The result of one turn.
@@ -39,8 +39,8 @@ pub(super) struct Change {
 }
 
 /// The uncommitted turns of an entity. The pipeline makes progress only while it is polled.
-pub(super) struct Pipeline<T, A> {
-    access: Arc<Access<T, A>>,
+pub(super) struct Pipeline {
+    access: Arc<Access>,
     cancel: CancellationToken,
     /// The version of the stored state after the last commit, if a turn has depended on it.
     version: Option<Version>,
@@ -70,8 +70,8 @@ impl Change {
 
 /// Awaits a handler. Whenever the handler has to wait, the earlier turns are committed, because
 /// the handler may be waiting for one of their replies.
-pub(super) fn drive<T: Send + 'static, A: Actor<T>, F: Future>(
-    pipeline: &mut Option<Box<Pipeline<T, A>>>,
+pub(super) fn drive<F: Future>(
+    pipeline: &mut Option<Box<Pipeline>>,
     mut handler: Pin<&mut F>,
 ) -> impl Future<Output = F::Output> {
     poll_fn(move |cx| {
@@ -85,8 +85,8 @@ pub(super) fn drive<T: Send + 'static, A: Actor<T>, F: Future>(
     })
 }
 
-impl<T: Send + 'static, A: Actor<T>> Pipeline<T, A> {
-    pub(super) fn new(access: Access<T, A>, cancel: CancellationToken) -> Self {
+impl Pipeline {
+    pub(super) fn new(access: Access, cancel: CancellationToken) -> Self {
         let access = Arc::new(access);
         Self { access, cancel, version: None, open: None, in_flight: None, error: None }
     }
@@ -158,9 +158,9 @@ impl<T: Send + 'static, A: Actor<T>> Pipeline<T, A> {
 
 impl Batch {
     /// Writes the batch and releases its turns. Returns the new version if the state has changed.
-    async fn commit<T: Send + 'static, A: Actor<T>>(
+    async fn commit(
         mut self,
-        access: Arc<Access<T, A>>,
+        access: Arc<Access>,
         base: Option<Version>,
         cancel: CancellationToken,
     ) -> Result<Option<Version>, PersistError> {
@@ -211,7 +211,7 @@ impl PersistError {
     }
 }
 
-impl<T, A> Access<T, A> {
+impl Access {
     pub(super) fn log_commit_failure(&self, error: &str) {
         if let Some(held_back) = self.core.log.admit_once((&self.runtime.kind, error)) {
             tracing::warn!(entity = ?self.entity, error, held_back, "failed to persist entity state");

@@ -1,4 +1,4 @@
-//! Runtime control: the type-erased interface through which a host controls the entities of a kind.
+//! Runtime control: the methods through which a host controls the entities of a kind.
 
 use std::mem;
 use std::sync::Arc;
@@ -9,8 +9,8 @@ use tokio::sync::futures::Notified;
 
 use super::EntityRuntime;
 use super::gate::{Poll, Queues, Stage};
-use super::queue::{Queued, record_lost_messages, reject};
-use super::shard::{Cached, EntityState, Row, Shard, Step, unconfirmed};
+use super::message::{BoxedMessage, record_lost_messages};
+use super::shard::{Cached, Shard, Step, unconfirmed};
 use super::task::Task;
 use super::transfer::Arrival;
 use crate::address::Address;
@@ -20,7 +20,7 @@ use crate::node::actor::timers::TimerChange;
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::mailbox::sink::DeliverError;
-use crate::node::{Actor, Delivery, Encoded, Envelope, RemoteRef, ReplyTo, TellError};
+use crate::node::{Encoded, Envelope, RemoteRef, ReplyTo, TellError};
 #[cfg(feature = "store")]
 use crate::service::entity::dispatcher::{Dispatcher, Ticket};
 #[cfg(feature = "store")]
@@ -33,92 +33,10 @@ use crate::service::watch::Terminated;
 use crate::service::watch::entity::TargetName;
 use crate::sharding::pdu::Holdings;
 
-/// The entities of a kind, with their types erased.
-pub(in crate::service::entity) trait RuntimeControl:
-    Send + Sync
-{
-    /// Opens shards in new epochs, with any data that has been [unpacked](Self::unpack) for the
-    /// shards. Returns the transferred watches.
-    fn open(&self, shards: &[(u16, u64)]) -> Vec<(Arc<str>, Targets)>;
-    /// Begins to pause shards for a handoff.
-    fn pause(&self, shards: &[u16]);
-    /// Returns how to handle the queues of a shard that moves to `next_owner`.
-    fn queues_for(&self, next_owner: &Address) -> Queues;
-    /// Begins to close a shard.
-    fn close(&self, shard: u16, queues: Queues);
-    /// Advances shards towards a stage, and removes the shards that need no more polling from
-    /// `shards`.
-    fn poll(&self, stage: Stage, shards: &mut Vec<u16>) -> Progress;
-    /// Returns a future that completes when [`poll`](Self::poll) may have more to do.
-    fn progress(&self) -> Notified<'_>;
-    /// Sets whether handoffs cancel running turns instead of waiting for them.
-    fn set_urgent(&self, is_urgent: bool);
-    /// Encodes a closed shard for its next owner, and counts an attempt to transfer it. Returns
-    /// `None` if the shard has been reopened or ended.
-    fn pack(&self, shard: u16, next_epoch: u64, to: &RemoteRef) -> Option<Packed>;
-    /// Records that the next owner has definitely not accepted one attempt to transfer a shard.
-    fn transfer_failed(&self, shard: u16, next_epoch: u64);
-    /// Decodes the transferred data of shards that may open next.
-    fn unpack(&self, from: &Address, entries: Vec<(String, Encoded)>) -> Result<(), DecodeError>;
-    /// Discards the unpacked data of shards that have not opened. The old owner remains responsible
-    /// for the tells, except in the shards that the old owner considers `transferred`.
-    fn discard_arrivals(&self, transferred: &[u16]);
-    /// Ends shards immediately, cancelling any running turns. Each shard is paired with the last
-    /// epoch in which the shard is known to have been open on any node.
-    fn end(&self, shards: &[(u16, u64)]);
-    /// Returns the number of entities in each shard that has any, as [`Holdings::active`].
-    fn entities_per_shard(&self) -> Vec<(u16, u32)>;
-    /// Returns the entity whose queued messages have waited longest, as observed by repeated calls.
-    #[cfg(feature = "admin")]
-    fn oldest_backlog(&self) -> Option<(Instant, Arc<str>)>;
-    /// Returns the number of entities in memory.
-    fn entity_count(&self) -> usize;
-    /// Returns the number of entities whose state is only in memory.
-    fn volatile_state_count(&self) -> usize;
-    /// Passivates idle entities, and restarts remembered entities.
-    fn maintain(&self);
-    /// Passivates the idle persistent entities, as if their idle timeout had expired.
-    #[cfg(feature = "simulation")]
-    fn passivate_early(&self);
-    /// Returns whether the actors need a graceful stop instead of just being dropped.
-    fn needs_graceful_stop(&self) -> bool;
-    /// Returns whether a shard accepts messages on this node.
-    fn accepts_shard(&self, shard: u16) -> bool;
-    /// Returns the shards for which the store has reported a later epoch.
-    fn take_overtaken(&self) -> Vec<(u16, u64)>;
-    /// Returns the store of a persistent kind.
-    #[cfg(feature = "store")]
-    fn store(&self) -> Option<&EntityStore>;
-    /// Returns the dispatcher of a persistent kind.
-    #[cfg(feature = "store")]
-    fn dispatcher(&self) -> Option<&Arc<Dispatcher>>;
-    /// Wakes an entity to handle its due reminders and posts.
-    #[cfg(feature = "store")]
-    fn deliver(&self, ticket: Ticket);
-    /// Records that a stored message in `slot` is due at the given time.
-    fn hint(&self, slot: u16, due: u64);
-    /// Returns whether a commit has succeeded since the last call.
-    #[cfg(feature = "store")]
-    fn take_has_committed(&self) -> bool;
-    /// Replies to `asker` when an entity terminates, or immediately if the entity is not on this
-    /// node.
-    fn watch(&self, key: Arc<str>, asker: ReplyTo);
-    /// Modifies the watch list of an entity, if its shard is on this node.
-    fn with_watchlist(&self, key: &Arc<str>, change: &mut dyn FnMut(&mut Watchlist));
-    /// Notifies an entity that a watched actor has terminated. Returns `false` if the entity's
-    /// shard is not open on this node.
-    fn notify_terminated(
-        &self,
-        key: &Arc<str>,
-        watched: &TargetName,
-        terminated: &Terminated,
-    ) -> bool;
-}
-
 /// The entries of a shard transfer, by entity key.
 pub(in crate::service::entity) type Packed = Result<Vec<(String, Encoded)>, TellError>;
 
-/// The result of [`RuntimeControl::poll`].
+/// The result of [`EntityRuntime::poll`].
 #[derive(Debug, Default)]
 pub(in crate::service::entity) struct Progress {
     /// The shards that have reached the stage.
@@ -127,8 +45,13 @@ pub(in crate::service::entity) struct Progress {
     pub(in crate::service::entity) deadline: Option<Instant>,
 }
 
-impl<T: Send + 'static, A: Actor<T>> RuntimeControl for EntityRuntime<T, A> {
-    fn open(&self, shards: &[(u16, u64)]) -> Vec<(Arc<str>, Targets)> {
+impl EntityRuntime {
+    /// Opens shards in new epochs, with any data that has been [unpacked](Self::unpack) for the
+    /// shards. Returns the transferred watches.
+    pub(in crate::service::entity) fn open(
+        &self,
+        shards: &[(u16, u64)],
+    ) -> Vec<(Arc<str>, Targets)> {
         let mut watches = Vec::new();
         let Some(core) = self.core.upgrade() else { return watches };
         for (shard, epoch) in shards {
@@ -144,7 +67,8 @@ impl<T: Send + 'static, A: Actor<T>> RuntimeControl for EntityRuntime<T, A> {
         watches
     }
 
-    fn pause(&self, shards: &[u16]) {
+    /// Begins to pause shards for a handoff.
+    pub(in crate::service::entity) fn pause(&self, shards: &[u16]) {
         for shard in shards {
             if let Some(local) = self.lock_shard(*shard).as_mut() {
                 local.gate.pause(now());
@@ -152,13 +76,15 @@ impl<T: Send + 'static, A: Actor<T>> RuntimeControl for EntityRuntime<T, A> {
         }
     }
 
-    fn queues_for(&self, next_owner: &Address) -> Queues {
+    /// Returns how to handle the queues of a shard that moves to `next_owner`.
+    pub(in crate::service::entity) fn queues_for(&self, next_owner: &Address) -> Queues {
         let core = self.core.upgrade();
         let can_move = core.is_some_and(|core| self.exchanges_queues_with(&core, next_owner));
         if can_move { Queues::Move } else { Queues::Drain }
     }
 
-    fn close(&self, shard: u16, queues: Queues) {
+    /// Begins to close a shard.
+    pub(in crate::service::entity) fn close(&self, shard: u16, queues: Queues) {
         let Some(core) = self.core.upgrade() else { return };
         let mut guard = self.lock_shard(shard);
         let Some(local) = guard.as_mut().filter(|local| !local.gate.is_closed()) else { return };
@@ -166,17 +92,14 @@ impl<T: Send + 'static, A: Actor<T>> RuntimeControl for EntityRuntime<T, A> {
         #[cfg(feature = "store")]
         self.dispatcher.iter().for_each(|dispatcher| dispatcher.release_marks(shard));
         local.wake_tasks(&core.tasks.interrupted);
-        let must_stop = |row: &Row<T, A>| {
-            matches!(&row.state, EntityState::Idle { cached, .. }
-                if self.factory.stops_before_move(&cached.actor))
-        };
-        let keys = local.rows.iter().filter(|(_, row)| must_stop(row));
-        for key in Vec::from_iter(keys.map(|(key, _)| Arc::clone(key))) {
+        for key in local.idle_keys(|actor| self.factory.stops_before_move(actor)) {
             Task::new(self, local, shard, &key, Some(Step::Stop)).into_iter().for_each(Task::spawn);
         }
     }
 
-    fn poll(&self, stage: Stage, shards: &mut Vec<u16>) -> Progress {
+    /// Advances shards towards a stage, and removes the shards that need no more polling from
+    /// `shards`.
+    pub(in crate::service::entity) fn poll(&self, stage: Stage, shards: &mut Vec<u16>) -> Progress {
         let mut progress = Progress::default();
         let core = self.core.upgrade();
         shards.retain(|shard| {
@@ -195,17 +118,26 @@ impl<T: Send + 'static, A: Actor<T>> RuntimeControl for EntityRuntime<T, A> {
         progress
     }
 
-    fn progress(&self) -> Notified<'_> {
+    /// Returns a future that completes when [`poll`](Self::poll) may have more to do.
+    pub(in crate::service::entity) fn progress(&self) -> Notified<'_> {
         self.progress.notified()
     }
 
-    fn set_urgent(&self, is_urgent: bool) {
+    /// Sets whether handoffs cancel running turns instead of waiting for them.
+    pub(in crate::service::entity) fn set_urgent(&self, is_urgent: bool) {
         if self.is_urgent.swap(is_urgent, Ordering::Relaxed) != is_urgent {
             self.progress.notify_waiters();
         }
     }
 
-    fn pack(&self, shard: u16, next_epoch: u64, to: &RemoteRef) -> Option<Packed> {
+    /// Encodes a closed shard for its next owner, and counts an attempt to transfer it. Returns
+    /// `None` if the shard has been reopened or ended.
+    pub(in crate::service::entity) fn pack(
+        &self,
+        shard: u16,
+        next_epoch: u64,
+        to: &RemoteRef,
+    ) -> Option<Packed> {
         let mut left_behind = Vec::new();
         let mut guard = self.lock_shard(shard);
         let local =
@@ -217,7 +149,8 @@ impl<T: Send + 'static, A: Actor<T>> RuntimeControl for EntityRuntime<T, A> {
         Some(packed)
     }
 
-    fn transfer_failed(&self, shard: u16, next_epoch: u64) {
+    /// Records that the next owner has definitely not accepted one attempt to transfer a shard.
+    pub(in crate::service::entity) fn transfer_failed(&self, shard: u16, next_epoch: u64) {
         let mut guard = self.lock_shard(shard);
         let transfer = guard.as_mut().and_then(|local| local.transfer.as_mut());
         if let Some(transfer) = transfer.filter(|transfer| transfer.next_epoch == next_epoch) {
@@ -225,13 +158,20 @@ impl<T: Send + 'static, A: Actor<T>> RuntimeControl for EntityRuntime<T, A> {
         }
     }
 
-    fn unpack(&self, from: &Address, entries: Vec<(String, Encoded)>) -> Result<(), DecodeError> {
+    /// Decodes the transferred data of shards that may open next.
+    pub(in crate::service::entity) fn unpack(
+        &self,
+        from: &Address,
+        entries: Vec<(String, Encoded)>,
+    ) -> Result<(), DecodeError> {
         let Some(core) = self.core.upgrade() else { return Ok(()) };
         *self.arrivals.lock() = self.unpack_entries(&core, from, entries)?;
         Ok(())
     }
 
-    fn discard_arrivals(&self, transferred: &[u16]) {
+    /// Discards the unpacked data of shards that have not opened. The old owner remains responsible
+    /// for the tells, except in the shards that the old owner considers `transferred`.
+    pub(in crate::service::entity) fn discard_arrivals(&self, transferred: &[u16]) {
         let arrivals = mem::take(&mut *self.arrivals.lock());
         let Some(core) = self.core.upgrade() else { return };
         for arrival in transferred.iter().filter_map(|shard| arrivals.get(shard)) {
@@ -241,7 +181,9 @@ impl<T: Send + 'static, A: Actor<T>> RuntimeControl for EntityRuntime<T, A> {
         }
     }
 
-    fn end(&self, shards: &[(u16, u64)]) {
+    /// Ends shards immediately, cancelling any running turns. Each shard is paired with the last
+    /// epoch in which the shard is known to have been open on any node.
+    pub(in crate::service::entity) fn end(&self, shards: &[(u16, u64)]) {
         for (shard, last_epoch) in shards {
             let Some(mut ended) = self.lock_shard(*shard).take() else { continue };
             #[cfg(feature = "store")]
@@ -250,7 +192,7 @@ impl<T: Send + 'static, A: Actor<T>> RuntimeControl for EntityRuntime<T, A> {
             ended.wake.cancel();
             // Active entities are subtracted from the count by their own tasks.
             self.idle.decrement(ended.rows.len() - ended.tasks);
-            let queued = ended.extract(|_| true);
+            let queued = ended.extract(&mut |_| true);
             let is_transferred = ended.is_in_doubt()
                 && ended.transfer.is_some_and(|transfer| transfer.next_epoch == *last_epoch);
             if is_transferred {
@@ -264,15 +206,17 @@ impl<T: Send + 'static, A: Actor<T>> RuntimeControl for EntityRuntime<T, A> {
         self.progress.notify_waiters();
     }
 
+    /// Returns the entity whose queued messages have waited longest, as observed by repeated calls.
     #[cfg(feature = "admin")]
-    fn oldest_backlog(&self) -> Option<(Instant, Arc<str>)> {
+    pub(in crate::service::entity) fn oldest_backlog(&self) -> Option<(Instant, Arc<str>)> {
         let shard_backlog = |shard| {
             self.lock_shard(shard).as_mut().filter(|local| local.tasks > 0)?.oldest_backlog()
         };
         (0..self.shard_count()).filter_map(shard_backlog).min()
     }
 
-    fn entities_per_shard(&self) -> Vec<(u16, u32)> {
+    /// Returns the number of entities in each shard that has any, as [`Holdings::active`].
+    pub(in crate::service::entity) fn entities_per_shard(&self) -> Vec<(u16, u32)> {
         let count = |shard: u16| {
             let guard = self.lock_shard(shard);
             let local = guard.as_ref().filter(|local| !local.rows.is_empty())?;
@@ -283,43 +227,51 @@ impl<T: Send + 'static, A: Actor<T>> RuntimeControl for EntityRuntime<T, A> {
         (0..self.shard_count()).filter_map(count).collect()
     }
 
-    fn entity_count(&self) -> usize {
+    /// Returns the number of entities in memory.
+    pub(in crate::service::entity) fn entity_count(&self) -> usize {
         self.idle.count()
     }
 
-    fn volatile_state_count(&self) -> usize {
+    /// Returns the number of entities whose state is only in memory.
+    pub(in crate::service::entity) fn volatile_state_count(&self) -> usize {
         if self.store.is_none() && self.factory.codec.is_some() { self.entity_count() } else { 0 }
     }
 
-    fn maintain(&self) {
+    /// Passivates idle entities, and restarts remembered entities.
+    pub(in crate::service::entity) fn maintain(&self) {
         self.passivate_due(now());
         #[cfg(feature = "store")]
         self.restart_remembered();
     }
 
+    /// Passivates the idle persistent entities, as if their idle timeout had expired.
     #[cfg(feature = "simulation")]
-    fn passivate_early(&self) {
+    pub(in crate::service::entity) fn passivate_early(&self) {
         if let Some(timeout) = self.idle.timeout.filter(|_| self.store.is_some()) {
             self.passivate_due(now().checked_add(timeout).unwrap_or_else(now));
         }
     }
 
-    fn take_overtaken(&self) -> Vec<(u16, u64)> {
+    /// Returns the shards for which the store has reported a later epoch.
+    pub(in crate::service::entity) fn take_overtaken(&self) -> Vec<(u16, u64)> {
         mem::take(&mut *self.overtaken.lock())
     }
 
+    /// Returns the store of a persistent kind.
     #[cfg(feature = "store")]
-    fn store(&self) -> Option<&EntityStore> {
+    pub(in crate::service::entity) fn store(&self) -> Option<&EntityStore> {
         self.store.as_ref()
     }
 
+    /// Returns the dispatcher of a persistent kind.
     #[cfg(feature = "store")]
-    fn dispatcher(&self) -> Option<&Arc<Dispatcher>> {
+    pub(in crate::service::entity) fn dispatcher(&self) -> Option<&Arc<Dispatcher>> {
         self.dispatcher.as_ref()
     }
 
+    /// Wakes an entity to handle its due reminders and posts.
     #[cfg(feature = "store")]
-    fn deliver(&self, ticket: Ticket) {
+    pub(in crate::service::entity) fn deliver(&self, ticket: Ticket) {
         let key = Arc::clone(ticket.key());
         let shard = shard_of(&key, self.shard_count());
         let mut guard = self.lock_shard(shard);
@@ -330,7 +282,7 @@ impl<T: Send + 'static, A: Actor<T>> RuntimeControl for EntityRuntime<T, A> {
         if task.is_none() {
             ticket.wait();
         }
-        if let Some(active) = local.rows.get_mut(&key).and_then(|row| row.state.active()) {
+        if let Some(active) = local.rows.get_mut(&key).and_then(|row| row.active()) {
             active.ticket = Some(ticket);
         }
         drop(guard);
@@ -338,21 +290,25 @@ impl<T: Send + 'static, A: Actor<T>> RuntimeControl for EntityRuntime<T, A> {
         self.passivate_surplus();
     }
 
+    /// Records that a stored message in `slot` is due at the given time.
     #[cfg_attr(not(feature = "store"), expect(unused_variables, reason = "nothing is stored"))]
-    fn hint(&self, slot: u16, due: u64) {
+    pub(in crate::service::entity) fn hint(&self, slot: u16, due: u64) {
         #[cfg(feature = "store")]
         self.dispatcher.iter().for_each(|dispatcher| dispatcher.hint(slot, due));
     }
 
+    /// Returns whether a commit has succeeded since the last call.
     #[cfg(feature = "store")]
-    fn take_has_committed(&self) -> bool {
+    pub(in crate::service::entity) fn take_has_committed(&self) -> bool {
         self.has_committed.swap(false, Ordering::Relaxed)
     }
 
-    fn watch(&self, key: Arc<str>, asker: ReplyTo) {
+    /// Replies to `asker` when an entity terminates, or immediately if the entity is not on this
+    /// node.
+    pub(in crate::service::entity) fn watch(&self, key: Arc<str>, asker: ReplyTo) {
         let guard = self.lock_shard(shard_of(&key, self.shard_count()));
         // A persistent entity exists even while passivated.
-        let exists = |local: &Shard<T, A>| self.store.is_some() || local.rows.contains_key(&key);
+        let exists = |local: &Shard| self.store.is_some() || local.rows.contains_key(&key);
         if guard.as_ref().is_some_and(exists) {
             self.watchers.add(key, asker);
         } else {
@@ -360,7 +316,12 @@ impl<T: Send + 'static, A: Actor<T>> RuntimeControl for EntityRuntime<T, A> {
         }
     }
 
-    fn with_watchlist(&self, key: &Arc<str>, change: &mut dyn FnMut(&mut Watchlist)) {
+    /// Modifies the watch list of an entity, if its shard is on this node.
+    pub(in crate::service::entity) fn with_watchlist(
+        &self,
+        key: &Arc<str>,
+        change: &mut dyn FnMut(&mut Watchlist),
+    ) {
         if let Some(local) = self.lock_shard(shard_of(key, self.shard_count())).as_mut() {
             let list = local.watches.entry(Arc::clone(key)).or_default();
             change(list);
@@ -370,7 +331,9 @@ impl<T: Send + 'static, A: Actor<T>> RuntimeControl for EntityRuntime<T, A> {
         }
     }
 
-    fn notify_terminated(
+    /// Notifies an entity that a watched actor has terminated. Returns `false` if the entity's
+    /// shard is not open on this node.
+    pub(in crate::service::entity) fn notify_terminated(
         &self,
         key: &Arc<str>,
         watched: &TargetName,
@@ -386,22 +349,25 @@ impl<T: Send + 'static, A: Actor<T>> RuntimeControl for EntityRuntime<T, A> {
         };
         local.watches.get_mut(key).into_iter().for_each(|list| list.remove(watched));
         let sender = Some(Arc::new(terminated.path.clone()));
-        let envelope = Envelope { sender, ..Envelope::default() };
-        self.push_to(guard, shard, key, Delivery::new(wrap(terminated.clone()), envelope));
+        let mut message = wrap(terminated.clone());
+        message.set_envelope(Envelope { sender, ..Envelope::default() });
+        self.push_to(guard, shard, key, &mut *message);
         true
     }
 
-    fn needs_graceful_stop(&self) -> bool {
+    /// Returns whether the actors need a graceful stop instead of just being dropped.
+    pub(in crate::service::entity) fn needs_graceful_stop(&self) -> bool {
         self.factory.needs_graceful_stop()
     }
 
-    fn accepts_shard(&self, shard: u16) -> bool {
+    /// Returns whether a shard accepts messages on this node.
+    pub(in crate::service::entity) fn accepts_shard(&self, shard: u16) -> bool {
         self.lock_shard(shard).as_ref().is_some_and(|local| !local.gate.is_closed())
     }
 }
 
-impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
-    fn open_shard(&self, core: &Core, shard: u16, epoch: u64, mut arrival: Option<Arrival<A>>) {
+impl EntityRuntime {
+    fn open_shard(&self, core: &Core, shard: u16, epoch: u64, mut arrival: Option<Arrival>) {
         let timers = arrival.as_mut().map(|arrival| mem::take(&mut arrival.timers));
         let (actors, tells) = arrival.map_or_else(Default::default, |arrival| {
             let unpack = |(key, tell)| Some((key, self.unpack_tell(core, &arrival.from, &tell)?));
@@ -438,19 +404,19 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
             let since = now();
             self.idle.increment();
             self.idle.push_idle(shard, &key, since);
-            let state =
-                EntityState::Idle { cached: Cached { actor, version: Version::NONE }, since };
-            local.rows.insert(key, Row { state, is_listed: self.idle.is_bounded() });
+            local.insert_idle(key, Cached { actor, version: Version::NONE }, since);
         }
-        for (key, queued) in tells {
-            self.enqueue(local, shard, &key, queued).into_iter().for_each(Task::spawn);
+        for (key, mut message) in tells {
+            if let Some(task) = self.enqueue(local, shard, &key, &mut *message) {
+                task.spawn_with(&mut *message);
+            }
         }
     }
 
     /// Takes back a shard whose handoff has failed. Another node may have owned the shard in the
     /// meantime.
-    fn reopen(&self, core: &Core, local: &mut Shard<T, A>) {
-        let in_doubt = if local.is_in_doubt() { local.extract(|_| true) } else { Vec::new() };
+    fn reopen(&self, core: &Core, local: &mut Shard) {
+        let in_doubt = if local.is_in_doubt() { local.extract(&mut |_| true) } else { Vec::new() };
         let (stale, removed_rows) =
             if self.caches_stored_state() { local.evict() } else { Default::default() };
         self.idle.decrement(removed_rows);
@@ -487,9 +453,11 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
             }
             // Asks are not transferred. Their callers retry at the next owner.
             Poll::Reached if stage == Stage::Closed => {
-                let asks = local.extract(|queued| queued.envelope.reply.is_some());
+                let asks = local.extract(&mut |slot| {
+                    slot.envelope().is_some_and(|envelope| envelope.reply.is_some())
+                });
                 drop(guard);
-                let askers = asks.into_iter().filter_map(|ask| ask.envelope.reply);
+                let askers = asks.into_iter().filter_map(|mut ask| ask.take_envelope().reply);
                 askers.for_each(|asker| asker.fail(Reason::MailboxGone));
             }
             Poll::Reached | Poll::Wait(_) | Poll::Abandoned => {}
@@ -499,11 +467,11 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
 
     /// Rejects messages and drops `values` on a separate task, because the caller holds locks and
     /// `Drop` runs application code. A shutdown waits for the task.
-    fn dispose(&self, lost: Vec<Queued<T>>, error: DeliverError, values: impl Send + 'static) {
+    fn dispose(&self, lost: Vec<BoxedMessage>, error: DeliverError, values: impl Send + 'static) {
         let Some(core) = self.core.upgrade() else { return };
         record_lost_messages(&core, &lost);
         core.tasks.spawn_actor(async move {
-            lost.into_iter().for_each(|queued| reject(queued.envelope, error.clone()));
+            lost.into_iter().for_each(|mut message| message.reject(error.clone()));
             drop(values);
         });
     }

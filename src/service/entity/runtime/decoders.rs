@@ -4,31 +4,31 @@
 use std::any::TypeId;
 
 use super::EntityRuntime;
-use super::queue::{Message, Wrap};
+use super::message::{AnyMessage, BoxedMessage, WrapBoxed};
 use crate::codec::{DecodeError, RemoteMessage};
 use crate::format;
+use crate::node::Received;
 use crate::node::actor::timers::TimerMessage;
 use crate::node::core::Core;
-use crate::node::{Actor, Received};
 
 /// One decoder for each accepted message type.
-pub(super) struct Decoders<T>(Vec<Decoder<T>>);
+#[derive(Default)]
+pub(super) struct Decoders(Vec<Decoder>);
 
-struct Decoder<T> {
+struct Decoder {
     message_type: TypeId,
     /// The manifest of the type, with its schema hashes.
     manifest: &'static str,
-    decode: Box<Decode<T>>,
+    decode: Box<Decode>,
     /// Converts any readable format into the current version.
     transcode: fn(&Core, &str, &[u8]) -> Option<TimerMessage>,
 }
 
 /// Returns `None` if the format is known to belong to another type.
-type Decode<T> =
-    dyn Fn(&Core, &str, &[u8]) -> Option<Result<Message<T>, DecodeError>> + Send + Sync;
+type Decode = dyn Fn(&Core, &str, &[u8]) -> Option<Result<BoxedMessage, DecodeError>> + Send + Sync;
 
-impl<T: 'static> Decoders<T> {
-    pub(super) fn add<M: RemoteMessage>(&mut self, wrap: Wrap<M, T>) {
+impl Decoders {
+    pub(super) fn add<M: RemoteMessage>(&mut self, wrap: WrapBoxed<M>) {
         self.0.push(Decoder {
             message_type: TypeId::of::<M>(),
             manifest: format::manifest_with_hashes::<M>(),
@@ -42,7 +42,7 @@ impl<T: 'static> Decoders<T> {
     }
 
     /// Adds the types with these wire names, whose messages stay encoded.
-    pub(super) fn add_encoded(&mut self, wire_names: Vec<String>, wrap: Wrap<Received, T>) {
+    pub(super) fn add_encoded(&mut self, wire_names: Vec<String>, wrap: WrapBoxed<Received>) {
         self.0.push(Decoder {
             message_type: TypeId::of::<Received>(),
             manifest: "",
@@ -76,7 +76,7 @@ impl<T: 'static> Decoders<T> {
         core: &Core,
         format: &str,
         bytes: &[u8],
-    ) -> Result<Message<T>, String> {
+    ) -> Result<BoxedMessage, String> {
         let mut first_error = None;
         for result in self.0.iter().filter_map(|decoder| (decoder.decode)(core, format, bytes)) {
             match result {
@@ -99,21 +99,24 @@ impl<T: 'static> Decoders<T> {
     }
 }
 
-impl<T> Default for Decoders<T> {
-    fn default() -> Self {
-        Self(Vec::new())
-    }
-}
-
-impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
+impl EntityRuntime {
     /// Decodes a message in a stored format, and converts it into the type that the entities
     /// handle.
-    pub(super) fn decode(&self, core: &Core, format: &str, bytes: &[u8]) -> Result<T, String> {
-        let message = self.decoders.read().decode(core, format, bytes)?;
-        message.into_inner().ok_or_else(|| "the conversion of the message panicked".to_owned())
+    pub(super) fn decode(
+        &self,
+        core: &Core,
+        format: &str,
+        bytes: &[u8],
+    ) -> Result<AnyMessage, String> {
+        let mut message = self.decoders.read().decode(core, format, bytes)?;
+        message.convert().ok_or_else(|| "the conversion of the message panicked".to_owned())
     }
 
-    pub(super) fn decode_tick(&self, core: &Core, tick: &TimerMessage) -> Result<T, String> {
+    pub(super) fn decode_tick(
+        &self,
+        core: &Core,
+        tick: &TimerMessage,
+    ) -> Result<AnyMessage, String> {
         let format = self.decoders.read().format(tick).unwrap_or_default();
         self.decode(core, &format, &tick.payload)
     }

@@ -13,6 +13,7 @@ use sha2::{Digest, Sha256};
 use super::access::Access;
 use super::activation::ActivationError;
 use super::commit::Change;
+use super::message::AnyMessage;
 use super::task::Task;
 use super::turn::{Input, TurnEnd};
 use crate::diagnostic::Code;
@@ -20,7 +21,7 @@ use crate::event::{DeadLetter, OneLine, Reason};
 use crate::format;
 use crate::node::actor::staged::{Failure, StoredMessage};
 use crate::node::clock::now;
-use crate::node::{Actor, Context, Envelope};
+use crate::node::{Context, Envelope};
 use crate::service::entity::agenda::Rest;
 use crate::service::entity::diagnostics::report;
 use crate::service::entity::dispatcher::{Dispatcher, Ticket};
@@ -83,7 +84,7 @@ impl Delivery<'_> {
     }
 }
 
-impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
+impl Task {
     /// Handles some of the entity's due messages.
     pub(super) async fn deliver(&mut self, cx: &mut Context, ticket: Ticket) {
         let Some(dispatcher) = self.access.runtime.dispatcher.clone() else { return };
@@ -329,7 +330,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     }
 }
 
-impl<T: Send + 'static, A: Actor<T>> Access<T, A> {
+impl Access {
     /// Tells the dispatchers about the rows that a commit has stored.
     pub(super) fn announce(&self, writes: Writes) {
         let mut last_post = None;
@@ -374,7 +375,7 @@ impl<T: Send + 'static, A: Actor<T>> Access<T, A> {
             && !dispatcher.schedules.is_declared(&self.core, &self.entity.kind, &self.entity.key)
     }
 
-    fn decode_row(&self, Due { row, recurrence }: &Due) -> Result<T, String> {
+    fn decode_row(&self, Due { row, recurrence }: &Due) -> Result<AnyMessage, String> {
         let decode = |_| self.runtime.decode(&self.core, &row.format, &row.message);
         recurrence.as_ref().map_err(String::clone).and_then(decode).inspect_err(|error| {
             self.report_failing("a stored message cannot be decoded, and is retried", row, error);

@@ -4,12 +4,11 @@
 use std::time::Instant;
 
 use super::EntityRuntime;
-use super::shard::{EntityState, Step};
+use super::shard::Step;
 use super::task::Task;
-use crate::node::Actor;
 use crate::service::entity::idle::IdleEntry;
 
-impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
+impl EntityRuntime {
     /// Passivates the entities whose idle timeout has expired by `time`.
     pub(super) fn passivate_due(&self, time: Instant) {
         while let Some(entry) = self.idle.pop_expired(time) {
@@ -28,23 +27,20 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
     fn passivate(&self, IdleEntry { shard, key, since: listed_at }: IdleEntry) {
         let mut guard = self.lock_shard(shard);
         let Some(local) = guard.as_mut() else { return };
-        let Some(row) = local.rows.get_mut(&key) else { return };
-        match &row.state {
-            EntityState::Active(_) => row.is_listed = false,
-            EntityState::Idle { since, .. } if *since != listed_at => {
-                self.idle.push_idle(shard, &key, *since)
-            }
+        match local.idle_since(&key) {
+            None => local.unlist(&key),
+            Some(since) if since != listed_at => self.idle.push_idle(shard, &key, since),
             // A stop hook takes time. New messages wait until the actor has stopped.
-            EntityState::Idle { .. } if self.factory.needs_graceful_stop() => {
-                row.is_listed = false;
+            Some(_) if self.factory.needs_graceful_stop() => {
                 let task = Task::new(self, local, shard, &key, Some(Step::Passivate));
+                local.unlist(&key);
                 drop(guard);
                 if let Some(task) = task {
                     self.idle.decrement(1);
                     task.spawn();
                 }
             }
-            EntityState::Idle { .. } => {
+            Some(_) => {
                 let row = local.rows.remove(&key);
                 let watches = self.store.is_none().then(|| local.end_subscriptions(&key));
                 // Drop the actor outside the lock, because `Drop` runs application code.

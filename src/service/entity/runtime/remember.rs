@@ -10,12 +10,12 @@ use tokio::task::JoinSet;
 use tokio::time::{Interval, interval, sleep};
 
 use super::EntityRuntime;
-use super::shard::{EntityState, Step};
+use super::actor::AnyActor;
+use super::shard::Step;
 use super::task::{Absence, Task};
 use crate::backoff::Backoff;
 use crate::deterministic::HashMap;
 use crate::diagnostic::Code;
-use crate::node::Actor;
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::service::entity::diagnostics::report;
@@ -42,7 +42,7 @@ struct Restart {
 
 type RateLimiter = Arc<tokio::sync::Mutex<Interval>>;
 
-impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
+impl EntityRuntime {
     /// Enables remembered entities for this kind.
     pub(in crate::service::entity) fn remember(&self) {
         self.remembered.get_or_init(Remembered::default);
@@ -88,7 +88,7 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
         for key in due.iter().take_while(|_| !self.idle.is_full()) {
             self.activate_absent(key);
         }
-        if let Some(has_stopped) = self.factory.has_stopped {
+        if let Some(has_stopped) = &self.factory.has_stopped {
             let mut checked_at = remembered.checked_at.lock();
             if checked_at.is_none_or(|checked_at| checked_at + CHECK_INTERVAL <= now) {
                 *checked_at = Some(now);
@@ -99,13 +99,10 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
     }
 
     /// Removes the idle actors of other frameworks that have stopped on their own.
-    fn stop_ended_actors(&self, shard: u16, has_stopped: fn(&A) -> bool) {
+    fn stop_ended_actors(&self, shard: u16, has_stopped: &dyn Fn(&AnyActor) -> bool) {
         let mut guard = self.lock_shard(shard);
         let Some(local) = guard.as_mut().filter(|local| local.gate.is_open()) else { return };
-        let ended = local.rows.iter().filter(
-            |(_, row)| matches!(&row.state, EntityState::Idle { cached, .. } if has_stopped(&cached.actor)),
-        );
-        for key in ended.map(|(key, _)| Arc::clone(key)).collect::<Vec<_>>() {
+        for key in local.idle_keys(has_stopped) {
             Task::new(self, local, shard, &key, Some(Step::Stop)).into_iter().for_each(Task::spawn);
         }
     }

@@ -11,8 +11,10 @@ use std::time::{Duration, Instant};
 
 use tokio_util::sync::CancellationToken;
 
+use super::actor::AnyActor;
 use super::gate::Gate;
-use super::queue::{Queue, Queued};
+use super::message::{AnySlot, BoxedMessage};
+use super::queue::{Queue, Select};
 use super::timers::ShardTimers;
 use crate::deterministic::HashMap;
 use crate::event::Reason;
@@ -28,10 +30,11 @@ use crate::service::entity::persistence::Version;
 use crate::service::entity::watch_list::Watchlist;
 
 /// A shard that this node owns.
-pub(super) struct Shard<T, A> {
+pub(super) struct Shard {
     /// Distinguishes this value from earlier instances of the same shard, whose tasks may still be
     /// running.
     pub(super) instance: u64,
+    created_at: Instant,
     pub(super) epoch: u64,
     pub(super) gate: Gate,
     /// The permission to pass the node's gate, from the membership in which the shard opened.
@@ -42,7 +45,7 @@ pub(super) struct Shard<T, A> {
     pub(super) wake: CancellationToken,
     /// The number of active entities, each of which has a task.
     pub(super) tasks: usize,
-    pub(super) rows: HashMap<Arc<str>, Row<T, A>>,
+    pub(super) rows: HashMap<Arc<str>, Row>,
     /// The number of bytes queued for all entities of the node.
     pub(super) queued_bytes: Arc<AtomicUsize>,
     /// The state of the queue transfer, after the first attempt.
@@ -67,46 +70,46 @@ pub(super) struct Transfer {
     pub(super) in_doubt: u32,
 }
 
-pub(super) struct Row<T, A> {
-    pub(super) state: EntityState<T, A>,
-    /// Whether the entity is in the list of candidates for passivation.
-    pub(super) is_listed: bool,
-}
-
-pub(super) enum EntityState<T, A> {
+pub(super) enum Row {
+    /// An idle entity is always in the list of candidates for passivation.
     Idle {
-        cached: Cached<A>,
-        since: Instant,
+        cached: Cached,
+        /// The time since the shard's [`created_at`](Shard::created_at) at which the entity became
+        /// idle. An `Instant` would make each row a quarter larger.
+        since_nanos: u64,
     },
     /// Boxed, so that the rows of millions of idle entities stay small.
-    Active(Box<Active<T, A>>),
+    Active(Box<Active>),
 }
 
 /// An actor in memory.
-pub(super) struct Cached<A> {
-    pub(super) actor: A,
+pub(super) struct Cached {
+    pub(super) actor: AnyActor,
     /// The version of the stored state that the actor was last known to match.
     pub(super) version: Version,
 }
 
 /// An entity that has a task.
-pub(super) struct Active<T, A> {
-    pub(super) queue: Queue<T>,
+pub(super) struct Active<Q: ?Sized = dyn Queue> {
     /// The start time of the running turn. Activating or stopping the actor also counts as a turn.
     pub(super) turn_began: Option<Instant>,
     /// Holds the actor between turns, so that a handoff can access the actor. During a turn, the
     /// task owns the actor.
-    pub(super) parked: Option<Cached<A>>,
+    pub(super) parked: Option<Cached>,
     /// Present if the entity has due reminders or posts.
     #[cfg(feature = "store")]
     pub(super) ticket: Option<Ticket>,
     /// Whether the last step was a timer or a stored message. Those alternate with the queue.
     is_queue_next: bool,
+    /// Whether the entity is in the list of candidates for passivation.
+    pub(super) is_listed: bool,
+    pub(super) queue: Q,
 }
 
 /// The next step of an entity's task.
-pub(super) enum Step<T> {
-    Handle(Queued<T>),
+pub(super) enum Step {
+    /// Handle the message that has been put into the task's slot.
+    Handle,
     /// Handle a timer that is due.
     Tick,
     /// Handle the reminders and posts that are due.
@@ -130,7 +133,7 @@ pub(super) enum Step<T> {
     Gone,
 }
 
-impl<T, A> Shard<T, A> {
+impl Shard {
     pub(super) fn new(
         instance: u64,
         pass: Pass,
@@ -139,6 +142,7 @@ impl<T, A> Shard<T, A> {
     ) -> Self {
         Self {
             instance,
+            created_at: now(),
             pass,
             epoch: 0,
             gate: Gate::default(),
@@ -158,32 +162,49 @@ impl<T, A> Shard<T, A> {
 
     /// Makes an idle or absent entity active, and parks its actor. Returns whether the entity was
     /// absent.
-    pub(super) fn activate(&mut self, key: &Arc<str>) -> bool {
+    pub(super) fn activate(&mut self, key: &Arc<str>, active: Box<Active>) -> bool {
         self.tasks += 1;
-        let active = || {
-            EntityState::Active(Box::new(Active {
-                queue: Queue::default(),
-                turn_began: None,
-                parked: None,
-                #[cfg(feature = "store")]
-                ticket: None,
-                is_queue_next: false,
-            }))
-        };
         let Some(row) = self.rows.get_mut(key) else {
-            self.rows.insert(Arc::clone(key), Row { state: active(), is_listed: false });
+            self.rows.insert(Arc::clone(key), Row::Active(active));
             return true;
         };
-        let parked = mem::replace(&mut row.state, active()).into_cached();
-        if let Some(active) = row.state.active() {
+        let parked = mem::replace(row, Row::Active(active)).into_cached();
+        if let Some(active) = row.active() {
             active.parked = parked;
+            active.is_listed = true;
         }
         false
     }
 
+    /// Adds an entity that has been idle since the given time.
+    pub(super) fn insert_idle(&mut self, key: Arc<str>, cached: Cached, since: Instant) {
+        self.rows.insert(key, Row::idle(cached, since - self.created_at));
+    }
+
+    /// Returns the time at which an entity became idle, or `None` if it is active or absent.
+    pub(super) fn idle_since(&self, key: &str) -> Option<Instant> {
+        let Row::Idle { since_nanos, .. } = self.rows.get(key)? else { return None };
+        Some(self.created_at + Duration::from_nanos(*since_nanos))
+    }
+
+    /// Records that an active entity is no longer in the list of candidates for passivation.
+    pub(super) fn unlist(&mut self, key: &str) {
+        if let Some(active) = self.rows.get_mut(key).and_then(Row::active) {
+            active.is_listed = false;
+        }
+    }
+
+    /// Returns the keys of the idle entities whose actors `select` picks.
+    pub(super) fn idle_keys(&self, select: impl Fn(&AnyActor) -> bool) -> Vec<Arc<str>> {
+        let is_selected =
+            |row: &Row| matches!(row, Row::Idle { cached, .. } if select(&cached.actor));
+        let selected = self.rows.iter().filter(|(_, row)| is_selected(row));
+        selected.map(|(key, _)| Arc::clone(key)).collect()
+    }
+
     /// Begins a turn of an active entity, and returns its parked actor.
-    pub(super) fn begin_turn(&mut self, key: &str) -> Option<Cached<A>> {
-        let active = self.rows.get_mut(key)?.state.active()?;
+    pub(super) fn begin_turn(&mut self, key: &str) -> Option<Cached> {
+        let active = self.rows.get_mut(key)?.active()?;
         active.turn_began = Some(now());
         self.gate.turn_began();
         active.parked.take()
@@ -197,11 +218,12 @@ impl<T, A> Shard<T, A> {
         &mut self,
         core: &Core,
         key: &Arc<str>,
-        cached: &mut Option<Cached<A>>,
-        factory: &EntityFactory<A>,
-    ) -> Step<T> {
+        cached: &mut Option<Cached>,
+        slot: &mut dyn AnySlot,
+        factory: &EntityFactory,
+    ) -> Step {
         let Some(row) = self.rows.get_mut(key) else { return Step::Gone };
-        let EntityState::Active(active) = &mut row.state else { return Step::Gone };
+        let Row::Active(active) = row else { return Step::Gone };
         let now = now();
         if let Some(began) = active.turn_began.take() {
             self.gate.turn_ended(began, now);
@@ -211,18 +233,18 @@ impl<T, A> Shard<T, A> {
         }
         let has_wakeup = active.has_ticket() || self.timers.is_due(key);
         let has_wakeup = has_wakeup && self.gate.admits_wakeups() && !core.is_finishing();
-        let message = if self.gate.is_draining() {
+        let has_message = if self.gate.is_draining() {
             // A handoff must not wait for a peer that does not read its replies.
-            active.queue.pop_any(&self.queued_bytes)
+            active.queue.pop_any(slot, &self.queued_bytes)
         } else if self.gate.admits_turns() && (active.is_queue_next || !has_wakeup) {
-            active.queue.pop_ready(&self.queued_bytes, core)
+            active.queue.pop_ready(slot, &self.queued_bytes, core)
         } else {
-            None
+            false
         };
-        active.is_queue_next = message.is_none();
+        active.is_queue_next = !has_message;
         let must_stop = self.gate.is_closing()
             && cached.as_ref().is_some_and(|cached| factory.stops_before_move(&cached.actor));
-        let step = message.map(Step::Handle).or_else(|| active.take_wakeup(has_wakeup));
+        let step = has_message.then_some(Step::Handle).or_else(|| active.take_wakeup(has_wakeup));
         if let Some(step) = step.or(must_stop.then_some(Step::Stop)) {
             if !self.backlog_since.is_empty() {
                 self.backlog_since.remove(key);
@@ -243,22 +265,28 @@ impl<T, A> Shard<T, A> {
             self.rows.remove(key);
             return Step::Gone;
         };
-        row.state = EntityState::Idle { cached, since: now };
-        Step::Idle((!mem::replace(&mut row.is_listed, true)).then_some(now))
+        let unlisted_since = (!active.is_listed).then_some(now);
+        *row = Row::idle(cached, now - self.created_at);
+        Step::Idle(unlisted_since)
     }
 
     /// Continues the running turn of an entity with its next message, unless a handoff, a timer or
     /// a stored message is waiting for the turn to end.
-    pub(super) fn next_in_group(&mut self, core: &Core, entity: &EntityId) -> Option<Queued<T>> {
+    pub(super) fn next_in_group(
+        &mut self,
+        core: &Core,
+        entity: &EntityId,
+        slot: &mut dyn AnySlot,
+    ) -> Option<Step> {
         let may_continue = self.is_open_in(entity.number) && !self.timers.is_due(&entity.key);
-        let active = self.rows.get_mut(&entity.key)?.state.active();
+        let active = self.rows.get_mut(&entity.key)?.active();
         let active = active.filter(|active| may_continue && !active.has_ticket())?;
-        let message = active.queue.pop_ready(&self.queued_bytes, core)?;
+        active.queue.pop_ready(slot, &self.queued_bytes, core).then_some(())?;
         active.turn_began = Some(now());
         if !self.backlog_since.is_empty() {
             self.backlog_since.remove(&entity.key);
         }
-        Some(message)
+        Some(Step::Handle)
     }
 
     /// Returns whether the shard is in the given epoch, and is not being handed off or cancelled.
@@ -273,15 +301,15 @@ impl<T, A> Shard<T, A> {
     }
 
     /// Returns the queue of an active entity, with the counter of all queued bytes.
-    pub(super) fn queue(&mut self, key: &str) -> Option<(&mut Queue<T>, &AtomicUsize)> {
-        Some((&mut self.rows.get_mut(key)?.state.active()?.queue, &self.queued_bytes))
+    pub(super) fn queue(&mut self, key: &str) -> Option<(&mut dyn Queue, &AtomicUsize)> {
+        Some((&mut self.rows.get_mut(key)?.active()?.queue, &self.queued_bytes))
     }
 
     /// Removes all messages of an active entity.
-    pub(super) fn take_queue(&mut self, key: &str) -> Vec<Queued<T>> {
+    pub(super) fn take_queue(&mut self, key: &str) -> Vec<BoxedMessage> {
         let mut removed = Vec::new();
         if let Some((queue, total)) = self.queue(key) {
-            queue.extract(&mut removed, total, |_| true);
+            queue.extract(&mut removed, total, &mut |_| true);
         }
         removed
     }
@@ -296,38 +324,37 @@ impl<T, A> Shard<T, A> {
     }
 
     /// Removes the queued messages that `select` picks.
-    pub(super) fn extract(&mut self, mut select: impl FnMut(&Queued<T>) -> bool) -> Vec<Queued<T>> {
+    pub(super) fn extract(&mut self, select: Select<'_>) -> Vec<BoxedMessage> {
         let mut removed = Vec::new();
         if self.tasks > 0 {
-            for active in self.rows.values_mut().filter_map(|row| row.state.active()) {
-                active.queue.extract(&mut removed, &self.queued_bytes, &mut select);
+            for active in self.rows.values_mut().filter_map(Row::active) {
+                active.queue.extract(&mut removed, &self.queued_bytes, select);
             }
         }
         removed
     }
 
     /// Removes the actors that no task is using, and returns them with the number of removed rows.
-    pub(super) fn evict(&mut self) -> (Vec<Cached<A>>, usize) {
+    pub(super) fn evict(&mut self) -> (Vec<Cached>, usize) {
         let mut evicted = Vec::new();
         let before = self.rows.len();
         for (key, mut row) in mem::take(&mut self.rows) {
-            if let Some(active) = row.state.active() {
+            if let Some(active) = row.active() {
                 evicted.extend(active.parked.take());
                 self.rows.insert(key, row);
             } else {
-                evicted.extend(row.state.into_cached());
+                evicted.extend(row.into_cached());
             }
         }
         (evicted, before - self.rows.len())
     }
 
     /// Returns whether actors must still be stopped, or queues drained, before the shard is closed.
-    pub(super) fn has_work(&self, factory: &EntityFactory<A>) -> bool {
-        let has_work = |row: &Row<T, A>| {
-            let has_queue =
-                matches!(&row.state, EntityState::Active(active) if !active.queue.is_empty());
+    pub(super) fn has_work(&self, factory: &EntityFactory) -> bool {
+        let has_work = |row: &Row| {
+            let has_queue = matches!(row, Row::Active(active) if !active.queue.is_empty());
             has_queue && self.gate.is_draining()
-                || row.state.cached().is_some_and(|cached| factory.stops_before_move(&cached.actor))
+                || row.cached().is_some_and(|cached| factory.stops_before_move(&cached.actor))
         };
         self.gate.is_closing() && (self.gate.running() > 0 || self.rows.values().any(has_work))
     }
@@ -335,11 +362,9 @@ impl<T, A> Shard<T, A> {
     /// Returns whether a turn has been running for `duration` or longer.
     pub(super) fn has_turn_older_than(&self, duration: Duration) -> bool {
         let now = now();
-        let is_old = |row: &Row<T, A>| match &row.state {
-            EntityState::Active(active) => {
-                active.turn_began.is_some_and(|began| began + duration <= now)
-            }
-            EntityState::Idle { .. } => false,
+        let is_old = |row: &Row| match row {
+            Row::Active(active) => active.turn_began.is_some_and(|began| began + duration <= now),
+            Row::Idle { .. } => false,
         };
         self.gate.running() > 0 && self.rows.values().any(is_old)
     }
@@ -358,7 +383,7 @@ impl<T, A> Shard<T, A> {
     #[cfg(feature = "admin")]
     pub(super) fn oldest_backlog(&mut self) -> Option<(Instant, Arc<str>)> {
         for (key, row) in &self.rows {
-            if matches!(&row.state, EntityState::Active(active) if !active.queue.is_empty()) {
+            if matches!(row, Row::Active(active) if !active.queue.is_empty()) {
                 self.backlog_since.entry(Arc::clone(key)).or_insert_with(now);
             }
         }
@@ -366,7 +391,21 @@ impl<T, A> Shard<T, A> {
     }
 }
 
-impl<T, A> Active<T, A> {
+impl<Q> Active<Q> {
+    pub(super) fn new(queue: Q) -> Self {
+        Self {
+            turn_began: None,
+            parked: None,
+            #[cfg(feature = "store")]
+            ticket: None,
+            is_queue_next: false,
+            is_listed: false,
+            queue,
+        }
+    }
+}
+
+impl Active {
     fn has_ticket(&self) -> bool {
         #[cfg(feature = "store")]
         return self.ticket.is_some();
@@ -376,7 +415,7 @@ impl<T, A> Active<T, A> {
 
     /// Returns the step for a stored message or a timer if `has_wakeup` is set. Otherwise gives up
     /// any ticket, so that the dispatcher tries again later.
-    fn take_wakeup(&mut self, has_wakeup: bool) -> Option<Step<T>> {
+    fn take_wakeup(&mut self, has_wakeup: bool) -> Option<Step> {
         #[cfg(feature = "store")]
         if let Some(ticket) = self.ticket.take() {
             return has_wakeup.then_some(Step::Deliver(ticket));
@@ -385,8 +424,12 @@ impl<T, A> Active<T, A> {
     }
 }
 
-impl<T, A> EntityState<T, A> {
-    pub(super) fn active(&mut self) -> Option<&mut Active<T, A>> {
+impl Row {
+    fn idle(cached: Cached, since: Duration) -> Self {
+        Self::Idle { cached, since_nanos: u64::try_from(since.as_nanos()).unwrap_or(u64::MAX) }
+    }
+
+    pub(super) fn active(&mut self) -> Option<&mut Active> {
         match self {
             Self::Active(active) => Some(active),
             Self::Idle { .. } => None,
@@ -394,14 +437,14 @@ impl<T, A> EntityState<T, A> {
     }
 
     /// Returns the actor, unless a turn is in progress.
-    pub(super) fn cached(&self) -> Option<&Cached<A>> {
+    pub(super) fn cached(&self) -> Option<&Cached> {
         match self {
             Self::Idle { cached, .. } => Some(cached),
             Self::Active(active) => active.parked.as_ref(),
         }
     }
 
-    fn into_cached(self) -> Option<Cached<A>> {
+    fn into_cached(self) -> Option<Cached> {
         match self {
             Self::Idle { cached, .. } => Some(cached),
             Self::Active(active) => active.parked,

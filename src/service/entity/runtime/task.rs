@@ -8,38 +8,37 @@ use tokio_util::sync::CancellationToken;
 use super::EntityRuntime;
 use super::access::Access;
 use super::activation::ActivationError;
+use super::actor::BoxFuture;
 use super::commit::Pipeline;
-use super::queue::{Queued, record_lost_messages, reject};
+use super::message::{AnySlot, record_lost_messages};
 use super::shard::{Cached, Shard, Step};
-use super::turn::Input;
 use crate::event::Reason;
 use crate::node::gate::Pass;
 use crate::node::mailbox::paused::must_wait;
-use crate::node::{Actor, Context, Encoded, EntityId};
-use crate::service::entity::HANDLING;
+use crate::node::{Context, Encoded, EntityId};
 use crate::service::entity::factory::Hooks;
 use crate::service::entity::persistence::{Cancelled, PersistError};
 
 /// The state of an entity's task.
-pub(super) struct Task<T, A> {
-    pub(super) access: Access<T, A>,
+pub(super) struct Task {
+    pub(super) access: Access,
     /// Cancels the current turn.
     pub(super) cancel: CancellationToken,
     /// The application's code runs only while the node's gate is open for this pass.
     pub(super) pass: Pass,
-    pub(super) cached: Option<Cached<A>>,
+    pub(super) cached: Option<Cached>,
     /// The encoded state of `cached` before the current turn.
     pub(super) snapshot: Option<Arc<Encoded>>,
     /// The turns that have not been committed yet. For the shard, they are part of the running
     /// turn, so a handoff waits for them.
-    pub(super) pipeline: Option<Box<Pipeline<T, A>>>,
+    pub(super) pipeline: Option<Box<Pipeline>>,
     /// The reason why the entity has no actor.
     pub(super) absence: Absence,
     /// What the turns have cancelled since the due rows were read.
     pub(super) cancelled: Cancelled,
     /// The error of a commit that has failed since the delivery of stored messages began.
     pub(super) failed_commit: Option<Box<PersistError>>,
-    first: Option<Step<T>>,
+    first: Option<Step>,
 }
 
 /// The reason why an entity has no actor in memory.
@@ -54,20 +53,20 @@ pub(super) enum Absence {
     Retired,
 }
 
-impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
+impl Task {
     /// Makes an idle or absent entity active. A `first` step begins a turn without consulting the
     /// gate. Returns `None` if the node has been dropped.
     pub(super) fn new(
-        runtime: &EntityRuntime<T, A>,
-        local: &mut Shard<T, A>,
+        runtime: &EntityRuntime,
+        local: &mut Shard,
         shard: u16,
         key: &Arc<str>,
-        first: Option<Step<T>>,
+        first: Option<Step>,
     ) -> Option<Self> {
         let core = runtime.core.upgrade()?;
         let runtime = runtime.this.upgrade()?;
         runtime.tasks.fetch_add(1, Ordering::Relaxed);
-        if local.activate(key) {
+        if local.activate(key, (runtime.factory.vtable.new_active)()) {
             runtime.idle.increment();
         }
         let entity = EntityId::new(Arc::clone(&runtime.kind), Arc::clone(key), local.epoch);
@@ -86,51 +85,94 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     }
 
     pub(super) fn spawn(self) {
-        let core = Arc::clone(&self.access.core);
-        core.tasks.spawn_actor(HANDLING.scope(self.access.entity.clone(), self.run()));
+        (self.access.runtime.factory.vtable.spawn)(self, None);
     }
 
-    /// Runs the steps of the entity. Rare steps are boxed, because the size of this future is paid
-    /// for each time an idle entity receives a message.
-    async fn run(mut self) {
-        let mut cx = self.context();
+    /// Spawns the task, which takes the message that is still in the slot, if any.
+    pub(super) fn spawn_with(self, slot: &mut dyn AnySlot) {
+        (self.access.runtime.factory.vtable.spawn)(self, Some(slot));
+    }
+
+    /// Runs the steps of the entity until `slot` holds a message whose turn can begin. Returns
+    /// `false` if the task must end.
+    ///
+    /// Rare steps are boxed, because the size of this future is paid for each time an idle entity
+    /// receives a message.
+    pub(super) async fn next_message(&mut self, cx: &mut Context, slot: &mut dyn AnySlot) -> bool {
         loop {
-            let mut step = self.first.take().or_else(|| self.next_in_group());
+            let mut step = self.first.take().or_else(|| self.next_in_group(slot));
             if step.is_none() && self.pipeline.is_some() {
-                Box::pin(self.flush()).await;
+                self.flush_boxed().await;
             }
-            let step = step.take().unwrap_or_else(|| self.next());
+            let step = step.take().unwrap_or_else(|| self.next(slot));
             if cx.entity().is_some_and(|entity| entity.number != self.access.entity.number) {
-                cx = self.context();
+                *cx = self.context();
             }
             match step {
-                Step::Handle(queued) => self.handle(&mut cx, queued).await,
-                Step::Tick => Box::pin(self.tick(&mut cx)).await,
-                #[cfg(feature = "store")]
-                Step::Deliver(ticket) => Box::pin(self.deliver(&mut cx, ticket)).await,
-                #[cfg(feature = "store")]
-                Step::Activate => Box::pin(self.activate_if_stored(&mut cx)).await,
-                Step::Stop => Box::pin(self.deactivate(&mut cx, Absence::Stopped)).await,
-                Step::Passivate => {
-                    Box::pin(self.deactivate(&mut cx, Absence::Passivated)).await;
-                    // The entity was excluded from the count while its actor was stopping.
-                    self.access.runtime.idle.increment();
+                Step::Handle => {
+                    let needs_activation = !self.is_ready() && !is_cancelled(slot);
+                    let is_active = !needs_activation || self.activate_for(cx, slot).await;
+                    if is_active && self.may_begin(slot) {
+                        return true;
+                    }
                 }
-                Step::Wait(wake) => wake.cancelled().await,
-                Step::WaitForPeers(ready) => ready.await,
                 Step::Idle(None) => break,
                 Step::Idle(Some(since)) => {
                     let Access { runtime, shard, entity, .. } = &self.access;
                     break runtime.idle.push_idle(*shard, &entity.key, since);
                 }
                 Step::Gone => break self.report_gone(),
+                step => self.run_rare_step(cx, step).await,
             }
             tokio::task::consume_budget().await;
         }
         self.access.runtime.tasks.fetch_sub(1, Ordering::Release);
+        false
     }
 
-    fn context(&self) -> Context {
+    // The boxing functions are not `async`, so that their futures are compiled in this crate
+    // instead of the application's.
+    fn run_rare_step<'a>(&'a mut self, cx: &'a mut Context, step: Step) -> BoxFuture<'a, ()> {
+        match step {
+            Step::Tick => Box::pin(self.tick(cx)),
+            #[cfg(feature = "store")]
+            Step::Deliver(ticket) => Box::pin(self.deliver(cx, ticket)),
+            #[cfg(feature = "store")]
+            Step::Activate => Box::pin(self.activate_if_stored(cx)),
+            Step::Stop => Box::pin(self.deactivate(cx, Absence::Stopped)),
+            Step::Passivate => Box::pin(async {
+                self.deactivate(cx, Absence::Passivated).await;
+                // The entity was excluded from the count while its actor was stopping.
+                self.access.runtime.idle.increment();
+            }),
+            Step::Wait(wake) => Box::pin(wake.cancelled_owned()),
+            Step::WaitForPeers(ready) => ready,
+            Step::Handle | Step::Idle(_) | Step::Gone => Box::pin(async {}),
+        }
+    }
+
+    fn flush_boxed(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(self.flush())
+    }
+
+    /// Activates the entity for the message in `slot`. After a failure, the slot is empty.
+    fn activate_for<'a>(
+        &'a mut self,
+        cx: &'a mut Context,
+        slot: &'a mut dyn AnySlot,
+    ) -> BoxFuture<'a, bool> {
+        Box::pin(async {
+            match self.activate(cx).await {
+                Ok(()) => return true,
+                Err(ActivationError::Interrupted) => self.requeue(slot),
+                Err(error) => error.refuse(slot.take_envelope()),
+            }
+            slot.clear();
+            false
+        })
+    }
+
+    pub(super) fn context(&self) -> Context {
         let Access { runtime, core, entity, .. } = &self.access;
         let registration = runtime.registered.get().map_or(0, |registered| registered.number);
         let host = Arc::clone(runtime);
@@ -144,15 +186,14 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     }
 
     /// Returns a message that can share its commit with the turns in the pipeline.
-    fn next_in_group(&mut self) -> Option<Step<T>> {
+    fn next_in_group(&mut self, slot: &mut dyn AnySlot) -> Option<Step> {
         self.pipeline.as_ref().filter(|pipeline| pipeline.has_capacity())?;
         let Access { core, entity, .. } = &self.access;
-        let next = self.access.with_shard(|local| local.next_in_group(core, entity));
-        next.flatten().map(Step::Handle)
+        self.access.with_shard(|local| local.next_in_group(core, entity, slot))?
     }
 
     /// Ends the current turn, and returns the next step.
-    fn next(&mut self) -> Step<T> {
+    fn next(&mut self, slot: &mut dyn AnySlot) -> Step {
         let Access { runtime, core, shard, instance, entity } = &mut self.access;
         // Declared before the guard, so that the application's `Drop` does not run under the lock.
         let mut _stale = None;
@@ -172,7 +213,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
                 lost = Some((local.take_queue(&entity.key), local.loss_error()));
             }
         }
-        let step = local.next(core, &entity.key, &mut self.cached, &runtime.factory);
+        let step = local.next(core, &entity.key, &mut self.cached, slot, &runtime.factory);
         let is_last = matches!(step, Step::Idle(_) | Step::Gone);
         let alarm = is_last.then(|| local.timers.reindex(&entity.key)).flatten();
         let needs_poll = local.gate.needs_poll();
@@ -183,45 +224,37 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         }
         if let Some((queue, error)) = lost {
             record_lost_messages(core, &queue);
-            queue.into_iter().for_each(|queued| reject(queued.envelope, error.clone()));
+            queue.into_iter().for_each(|mut message| message.reject(error.clone()));
         }
         step
     }
 
-    /// Handles a message from the queue, unless it has to be rejected or requeued.
-    async fn handle(&mut self, cx: &mut Context, queued: Queued<T>) {
-        if !self.is_ready() && !queued.envelope.is_cancelled() {
-            match Box::pin(self.activate(cx)).await {
-                Ok(()) => {}
-                Err(ActivationError::Interrupted) => return self.requeue(queued),
-                Err(error) => return error.refuse(queued.envelope),
-            }
-        }
-        if queued.envelope.is_cancelled() {
-            return queued.envelope.skip();
-        }
+    /// Returns whether the message in `slot` can be handled now. Otherwise, skips or requeues it.
+    fn may_begin(&self, slot: &mut dyn AnySlot) -> bool {
+        let Some(envelope) = slot.envelope() else { return false };
         // Other entities may have filled the outbox to the ask's caller since this turn was
         // admitted.
         let is_draining = || self.access.with_shard(|local| local.gate.is_draining()) == Some(true);
-        if must_wait(&queued.envelope) && !is_draining() {
-            return self.requeue(queued);
+        if envelope.is_cancelled() {
+            slot.take_envelope().skip();
+            slot.clear();
+        } else if must_wait(envelope) && !is_draining() {
+            self.requeue(slot);
+        } else {
+            return true;
         }
-        match queued.message.into_inner() {
-            Some(message) => _ = self.turn(cx, Input::new(message, queued.envelope)).await,
-            None => reject(queued.envelope, Reason::Panicked),
-        }
+        false
     }
 
     /// Puts a message whose handler has not started back at the front of the queue.
-    fn requeue(&self, queued: Queued<T>) {
-        let mut queued = Some(queued);
-        self.access.with_shard(|local| {
+    fn requeue(&self, slot: &mut dyn AnySlot) {
+        let requeued = self.access.with_shard(|local| {
             let (queue, total) = local.queue(&self.access.entity.key)?;
-            queue.push_front(queued.take()?, total);
+            queue.push_front(slot, total);
             Some(())
         });
-        if let Some(queued) = queued {
-            reject(queued.envelope, Reason::ActorStopped);
+        if requeued.flatten().is_none() {
+            slot.reject(Reason::ActorStopped);
         }
     }
 
@@ -236,9 +269,10 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
 
     pub(super) async fn run_stop_hook(&mut self, cx: &mut Context) {
         if let Some(cached) = &mut self.cached {
+            let hook = (self.access.runtime.factory.vtable.run_stop_hook)(&mut cached.actor, cx);
             // The hook starts even in a cancelled turn, but never without a lease.
             tokio::select! { biased;
-                () = self.access.core.gate.guard_with(self.pass, cx.run_stop_hook(&mut cached.actor)) => {}
+                () = self.access.core.gate.guard_with(self.pass, hook) => {}
                 () = self.cancel.cancelled() => {}
             }
             if let Hooks::PerActivation { deactivate, .. } = self.access.runtime.factory.hooks {
@@ -286,4 +320,8 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             runtime.schedule_restart(&self.access.core, &entity.key, self.absence);
         }
     }
+}
+
+fn is_cancelled(slot: &mut dyn AnySlot) -> bool {
+    slot.envelope().is_some_and(|envelope| envelope.is_cancelled())
 }

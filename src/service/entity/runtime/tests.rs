@@ -5,19 +5,16 @@ use std::time::Duration;
 use super::*;
 use crate::Node;
 use crate::node::clock::now;
-use crate::node::stateful::Stateful;
-use crate::node::{Actor, Context, Delivery, Envelope};
+use crate::node::{Actor, Context, Envelope};
 use crate::service::entity::factory::Hooks;
 use crate::service::entity::shard_of;
 use crate::transport::InProcessNetwork;
 
-fn delivery(bytes: usize) -> Queued<u64> {
-    Delivery::new(Message::native()(1), Envelope { bytes, ..Envelope::default() })
+fn delivery(bytes: usize) -> Slot<u64> {
+    Slot::new(Message::native()(1), Envelope { bytes, ..Envelope::default() })
 }
 
-async fn runtime_of<A: Actor<u64>>(
-    factory: EntityFactory<A>,
-) -> (Node, Arc<EntityRuntime<u64, A>>) {
+async fn runtime_of(factory: EntityFactory) -> (Node, Arc<EntityRuntime>) {
     let builder = Node::builder("Shop").transport(InProcessNetwork::new());
     let node = builder.listen("mem://shop:1").start().await.unwrap();
     let membership =
@@ -42,7 +39,7 @@ async fn runtime_of<A: Actor<u64>>(
 #[tokio::test]
 async fn queued_messages_are_limited_per_entity_and_per_node() {
     let stuck = async |(): &mut (), _: u64, _: &mut Context| std::future::pending::<()>().await;
-    let (_node, runtime) = runtime_of(EntityFactory::<Stateful<(), _>>::stateful((), stuck)).await;
+    let (_node, runtime) = runtime_of(EntityFactory::stateful((), stuck)).await;
     let a = shard_of("a", 16);
     let b = shard_of("b", 16);
     assert_eq!(runtime.admission(a, "a", 1), Admission::NotOwner);
@@ -50,11 +47,11 @@ async fn queued_messages_are_limited_per_entity_and_per_node() {
     // The first message starts a turn, and does not count against the queue limit.
     for _ in 0..4 {
         assert_eq!(runtime.admission(a, "a", 1), Admission::Accepted);
-        runtime.push(a, &"a".into(), delivery(1));
+        runtime.push(a, &"a".into(), &mut delivery(1));
     }
     assert_eq!(runtime.admission(a, "a", 1), Admission::QueueFull, "per-entity message limit");
     for bytes in [1, 90, 60] {
-        runtime.push(b, &"b".into(), delivery(bytes));
+        runtime.push(b, &"b".into(), &mut delivery(bytes));
     }
     assert_eq!(runtime.admission(b, "b", 1), Admission::NodeFull, "node-wide byte limit");
     runtime.end(&[(b, 1)]);
@@ -62,7 +59,7 @@ async fn queued_messages_are_limited_per_entity_and_per_node() {
     assert_eq!(runtime.queued_bytes.load(Ordering::Relaxed), 3);
     runtime.open(&[(b, 2)]);
     for bytes in [1, 90] {
-        runtime.push(b, &"b".into(), delivery(bytes));
+        runtime.push(b, &"b".into(), &mut delivery(bytes));
     }
     assert_eq!(runtime.admission(b, "b", 11), Admission::QueueFull, "per-entity byte limit");
     assert_eq!(runtime.admission(b, "b", 10), Admission::Accepted);
@@ -85,14 +82,11 @@ async fn closing_entity_ends_when_its_node_stops_without_a_lease() {
     }
 
     let (node, runtime) = runtime_of(EntityFactory {
-        create: Box::new(|_| Switch(false)),
-        codec: None,
         hooks: Hooks::PerActivation {
-            is_active: |actor| actor.0,
-            deactivate: |actor| actor.0 = false,
+            is_active: |actor| actor.get::<Switch>().0,
+            deactivate: |actor| actor.get_mut::<Switch>().0 = false,
         },
-        stop: None,
-        has_stopped: None,
+        ..EntityFactory::new(|_| Switch(false))
     })
     .await;
     let all_tasks_end = async || {
@@ -105,7 +99,7 @@ async fn closing_entity_ends_when_its_node_stops_without_a_lease() {
     };
     let shard = shard_of("a", 16);
     runtime.open(&[(shard, 1)]);
-    runtime.push(shard, &"a".into(), delivery(1));
+    runtime.push(shard, &"a".into(), &mut delivery(1));
     assert!(all_tasks_end().await);
     node.core().gate.set_lease(Some(now()));
     runtime.close(shard, Queues::Move);

@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout_at};
 use super::EntityRuntime;
 use super::access::Access;
 use super::activation::ActivationError;
+use super::message::AnyMessage;
 use super::task::Task;
 use super::turn::{Input, TurnEnd};
 use crate::codec::{Bincode, Bytes, RemoteMessage};
@@ -28,7 +29,7 @@ use crate::node::actor::effect_error::check_name;
 use crate::node::actor::timers::{MAX_TIMERS, Repeat, Timer, TimerChange, Timers};
 use crate::node::clock::{WallClock, deadline_after, now};
 use crate::node::core::Core;
-use crate::node::{Actor, Context, Envelope};
+use crate::node::{Context, Envelope};
 use crate::time::Recurrence;
 
 /// The timers of the entities in one shard.
@@ -133,7 +134,7 @@ impl ShardTimers {
     }
 }
 
-impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
+impl EntityRuntime {
     /// Makes the alarm visit a shard at the time `due`, if any.
     pub(super) fn set_alarm(&self, shard: u16, due: Option<Instant>) {
         let Some(due) = due else { return };
@@ -259,7 +260,7 @@ impl Alarm {
     }
 }
 
-impl<T: Send + 'static, A: Actor<T>> Access<T, A> {
+impl Access {
     pub(super) fn change_timers(&self, changes: Vec<TimerChange>) {
         if !changes.is_empty() {
             self.with_timers(|timers| changes.into_iter().for_each(|change| timers.apply(change)));
@@ -272,7 +273,7 @@ impl<T: Send + 'static, A: Actor<T>> Access<T, A> {
     }
 }
 
-impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
+impl Task {
     /// Handles the message of the entity's earliest due timer.
     ///
     /// The timer stays due while the store prevents the activation. Once the handler has run, the
@@ -308,7 +309,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         runtime.report_lost_timer(core, &entity.key, reason, &error);
     }
 
-    async fn handle_tick(&mut self, cx: &mut Context, message: T) -> Result<(), String> {
+    async fn handle_tick(&mut self, cx: &mut Context, message: AnyMessage) -> Result<(), String> {
         match self.turn(cx, Input::new(message, Envelope::default())).await {
             TurnEnd::Succeeded => self.try_flush().await.map_err(|error| error.to_string()),
             TurnEnd::Failed(_) => Ok(()),

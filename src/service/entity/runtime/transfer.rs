@@ -11,7 +11,8 @@ use std::sync::atomic::Ordering;
 use serde::{Deserialize, Serialize};
 
 use super::EntityRuntime;
-use super::queue::{Queued, reject};
+use super::actor::AnyActor;
+use super::message::{AnySlot, BoxedMessage, reject};
 use super::shard::{Shard, Transfer};
 use super::timers::{MovedTimers, ShardTimers, TIMERS};
 use crate::address::Address;
@@ -22,7 +23,7 @@ use crate::node::actor::timers::Timer;
 use crate::node::core::Core;
 use crate::node::mailbox::rejected::{TellOrigin, TellSource};
 use crate::node::mailbox::sink::DeliverError;
-use crate::node::{Actor, Delivery, Encoded, Envelope, RemoteRef, TellError};
+use crate::node::{Encoded, Envelope, RemoteRef, TellError};
 use crate::service::entity::shard_of;
 use crate::service::entity::watch_list::{self, Targets};
 
@@ -39,13 +40,13 @@ pub(in crate::service::entity) struct QueuedTell {
 }
 
 /// The received data of shards that have not opened yet.
-pub(super) type Arrivals<A> = HashMap<u16, Arrival<A>>;
+pub(super) type Arrivals = HashMap<u16, Arrival>;
 
 /// The received data of one shard, by entity key.
-pub(super) struct Arrival<A> {
+pub(super) struct Arrival {
     /// The old owner.
     pub(super) from: Address,
-    pub(super) actors: Vec<(Arc<str>, A)>,
+    pub(super) actors: Vec<(Arc<str>, AnyActor)>,
     pub(super) watches: Vec<(Arc<str>, Targets)>,
     pub(super) timers: Vec<(Arc<str>, Vec<Timer>)>,
     pub(super) tells: Vec<(Arc<str>, QueuedTell)>,
@@ -58,7 +59,7 @@ impl RemoteMessage for QueuedTell {
 
 const QUEUED_TELL: &str = "bincode:tellwire.v1.QueuedTell";
 
-impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
+impl EntityRuntime {
     /// Returns whether queues can be transferred between this node and `node`.
     pub(super) fn exchanges_queues_with(&self, core: &Core, node: &Address) -> bool {
         let lists = core.peers.view(node, |peer| peer.negotiation.lists::<QueuedTell>());
@@ -68,10 +69,10 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
     /// Encodes a closed shard for its next owner.
     pub(super) fn pack_shard(
         &self,
-        local: &mut Shard<T, A>,
+        local: &mut Shard,
         next_epoch: u64,
         to: &RemoteRef,
-        left_behind: &mut Vec<Queued<T>>,
+        left_behind: &mut Vec<BoxedMessage>,
     ) -> Result<Vec<(String, Encoded)>, TellError> {
         let mut entries = self.pack_states(local, to)?;
         entries.extend(self.pack_shard_timers(local, to)?);
@@ -79,8 +80,8 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
         let is_urgent = self.is_urgent.load(Ordering::Relaxed);
         let mut failure = None;
         for (key, row) in &mut local.rows {
-            let Some(active) = row.state.active() else { continue };
-            active.queue.extract(left_behind, &local.queued_bytes, |queued| {
+            let Some(active) = row.active() else { continue };
+            active.queue.extract(left_behind, &local.queued_bytes, &mut |queued| {
                 let unknown = TellError::UnknownToPeer { manifest: QueuedTell::MANIFEST };
                 match if accepts_queues { pack_tell(queued, to) } else { Err(unknown) } {
                     Ok(tell) => entries.push((key.to_string(), tell)),
@@ -100,7 +101,7 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
 
     fn pack_states(
         &self,
-        local: &Shard<T, A>,
+        local: &Shard,
         to: &RemoteRef,
     ) -> Result<Vec<(String, Encoded)>, TellError> {
         let Some(codec) = &self.factory.codec else { return Ok(Vec::new()) };
@@ -108,7 +109,7 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
         // The next owner reads persistent states from the store.
         let rows = local.rows.iter().filter(|_| self.store.is_none());
         let states = rows.filter_map(|(key, row)| {
-            let state = (codec.pack)(&row.state.cached()?.actor, to);
+            let state = (codec.pack)(&row.cached()?.actor, to);
             Some(state.map(|state| (key.to_string(), state)))
         });
         watches.chain(states).collect()
@@ -118,7 +119,7 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
     /// timers, they become dead letters.
     fn pack_shard_timers(
         &self,
-        local: &mut Shard<T, A>,
+        local: &mut Shard,
         to: &RemoteRef,
     ) -> Result<Vec<(String, Encoded)>, TellError> {
         if self.factory.codec.is_none() || local.timers.is_empty() {
@@ -144,7 +145,7 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
         core: &Core,
         from: &Address,
         entries: Vec<(String, Encoded)>,
-    ) -> Result<Arrivals<A>, DecodeError> {
+    ) -> Result<Arrivals, DecodeError> {
         let mut arrivals = Arrivals::default();
         for (key, entry) in entries {
             let arrival =
@@ -180,13 +181,14 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
         core: &Core,
         from: &Address,
         tell: &QueuedTell,
-    ) -> Option<Queued<T>> {
+    ) -> Option<BoxedMessage> {
         let decode = || self.decoders.read().decode(core, &tell.wire_name, &tell.payload.0).ok();
-        let Some(message) = self.admits(core, from).then(decode).flatten() else {
+        let Some(mut message) = self.admits(core, from).then(decode).flatten() else {
             self.reject_tell(core, from, tell, Reason::NotAccepted.into());
             return None;
         };
-        Some(Delivery::new(message, self.envelope_of(core, from, tell)))
+        message.set_envelope(self.envelope_of(core, from, tell));
+        Some(message)
     }
 
     /// Turns a tell that has arrived from the old owner `from` into a dead letter.
@@ -234,11 +236,11 @@ impl<T: Send + 'static, A: Actor<T>> EntityRuntime<T, A> {
     }
 }
 
-fn pack_tell<T: Send + 'static>(queued: &Queued<T>, to: &RemoteRef) -> Result<Encoded, TellError> {
-    let Encoded { wire_name, payload } = queued.message.encode(to)?;
+fn pack_tell(queued: &mut dyn AnySlot, to: &RemoteRef) -> Result<Encoded, TellError> {
+    let (Encoded { wire_name, payload }, envelope) = queued.encode(to)?;
     to.encode_value(&QueuedTell {
-        origin: queued.envelope.source.as_ref().map(|source| source.origin.address().clone()),
-        sender: queued.envelope.sender.as_ref().map(ToString::to_string),
+        origin: envelope.source.as_ref().map(|source| source.origin.address().clone()),
+        sender: envelope.sender.as_ref().map(ToString::to_string),
         wire_name,
         payload: Bytes(payload),
     })

@@ -3,28 +3,44 @@
 //! A rollback restores the state from its encoding before the turn, which is also needed to detect
 //! whether the state has changed.
 
-use std::pin::pin;
+use std::future::Future;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 
+use super::actor::BoxFuture;
 use super::commit::{Change, Pipeline, drive};
+use super::message::AnyMessage;
 use super::shard::Cached;
 use super::task::{Absence, Task};
 use crate::diagnostic::Code;
 use crate::event::{OneLine, Reason};
 use crate::node::actor::entity::Handled;
 use crate::node::actor::staged::{Failure, FinishedTurn};
-use crate::node::{Actor, Context, Envelope};
+use crate::node::{Context, Envelope};
 use crate::service::entity::diagnostics::report;
 use crate::service::entity::factory::Hooks;
 use crate::service::entity::persistence::{PersistError, Writes};
 
-/// What a turn handles.
-pub(super) struct Input<T> {
+/// What a turn handles, if that is not a queued message.
+pub(super) struct Input {
     /// `None` for the start hook.
-    pub(super) message: Option<T>,
+    pub(super) message: Option<AnyMessage>,
     pub(super) envelope: Envelope,
     /// For a stored message, the writes that consume it. They precede the handler's own effects.
     pub(super) consume: Option<Writes>,
+}
+
+/// A turn whose handler is about to run, or is running.
+pub(super) struct OpenTurn {
+    pub(super) cached: Cached,
+    consume: Option<Writes>,
+    /// Whether an error from the handler discards the turn.
+    must_succeed: bool,
+}
+
+/// The cancellation of a handler by a handoff or a shutdown.
+pub(super) struct Interruption {
+    has_begun: bool,
 }
 
 /// The outcome of a turn. Its commit may still be in flight.
@@ -38,30 +54,57 @@ pub(super) enum TurnEnd {
     Interrupted,
 }
 
-impl<T> Input<T> {
+/// The end of a turn. Only the cases that are rare or wait for the store need a future.
+#[must_use]
+pub(super) enum Ending<'a> {
+    Done(TurnEnd),
+    Waiting(BoxFuture<'a, TurnEnd>),
+}
+
+impl Input {
     pub(super) fn start() -> Self {
         Self { message: None, envelope: Envelope::default(), consume: None }
     }
 
-    pub(super) fn new(message: T, envelope: Envelope) -> Self {
+    pub(super) fn new(message: AnyMessage, envelope: Envelope) -> Self {
         Self { message: Some(message), envelope, consume: None }
     }
 }
 
-impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
+impl Task {
     /// Runs a turn of an entity that has been activated.
-    pub(super) async fn turn(&mut self, cx: &mut Context, input: Input<T>) -> TurnEnd {
+    pub(super) async fn turn(&mut self, cx: &mut Context, input: Input) -> TurnEnd {
         let Input { message, envelope, consume } = input;
-        let Some(mut cached) = self.cached.take() else { return TurnEnd::Interrupted };
-        let runtime = &self.access.runtime;
-        let must_succeed = runtime.turns.rolls_back || consume.is_some() || message.is_none();
-        if self.snapshot.is_none() {
-            self.snapshot = runtime
-                .encode_state(&self.access.core, &cached.actor)
-                .unwrap_or_default()
-                .map(Arc::new);
+        let Some(mut turn) = self.begin_turn(consume) else { return TurnEnd::Interrupted };
+        turn.must_succeed |= message.is_none();
+        let handled = {
+            let handle = self.access.runtime.factory.vtable.handle;
+            let mut handling = handle(&mut turn.cached.actor, cx, message, envelope);
+            self.run_handler(handling.as_mut()).await
+        };
+        match self.end_turn(cx, turn, handled) {
+            Ending::Done(end) => end,
+            Ending::Waiting(end) => end.await,
         }
-        let handling = cx.handle(&mut cached.actor, message, envelope);
+    }
+
+    /// Takes the actor for a turn, and records the state to which a rollback returns.
+    pub(super) fn begin_turn(&mut self, consume: Option<Writes>) -> Option<OpenTurn> {
+        let cached = self.cached.take()?;
+        let runtime = &self.access.runtime;
+        if self.snapshot.is_none() {
+            let state = runtime.encode_state(&self.access.core, &cached.actor);
+            self.snapshot = state.unwrap_or_default().map(Arc::new);
+        }
+        let must_succeed = runtime.turns.rolls_back || consume.is_some();
+        Some(OpenTurn { cached, consume, must_succeed })
+    }
+
+    /// Polls a handler while the node has a lease, until the handler ends or is cancelled.
+    pub(super) async fn run_handler(
+        &mut self,
+        handling: Pin<&mut (dyn Future<Output = Handled> + Send + '_)>,
+    ) -> Result<Handled, Interruption> {
         let mut has_begun = false;
         let handled = {
             let handling = pin!(async {
@@ -72,13 +115,24 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             let gated = self.access.core.gate.guard(move || Some(pass), handling);
             drive(&mut self.pipeline, pin!(self.cancel.run_until_cancelled(gated))).await
         };
-        let Some(handled) = handled else {
-            cx.fail_unfinished(has_begun);
-            drop((cx.staged().finish(), cached));
-            self.flush().await;
-            // The handler may have left the state half changed.
-            self.mark_stopped(Absence::Stopped);
-            return TurnEnd::Interrupted;
+        handled.ok_or(Interruption { has_begun })
+    }
+
+    /// Commits or rolls back what a handler has done.
+    pub(super) fn end_turn<'a>(
+        &'a mut self,
+        cx: &'a mut Context,
+        turn: OpenTurn,
+        handled: Result<Handled, Interruption>,
+    ) -> Ending<'a> {
+        let OpenTurn { mut cached, consume, must_succeed } = turn;
+        let handled = match handled {
+            Ok(handled) => handled,
+            Err(Interruption { has_begun }) => {
+                cx.fail_unfinished(has_begun);
+                drop((cx.staged().finish(), cached));
+                return Ending::Waiting(Box::pin(self.abandon()));
+            }
         };
         let mut finished = cx.staged().finish();
         let failure =
@@ -90,17 +144,25 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         };
         self.cached = Some(cached);
         match recorded {
-            Ok(end) if handled == Handled::Continues && self.may_defer_commit() => end,
-            // The remaining cases are rare or wait for the store, so they need not be inline.
-            Ok(end) => Box::pin(self.conclude(cx, end, handled)).await,
-            Err(failure) => Box::pin(self.recover(failure)).await,
+            Ok(end) if handled == Handled::Continues && self.may_defer_commit() => {
+                Ending::Done(end)
+            }
+            Ok(end) => Ending::Waiting(Box::pin(self.conclude(cx, end, handled))),
+            Err(failure) => Ending::Waiting(Box::pin(self.recover(failure))),
         }
+    }
+
+    /// Ends a turn whose handler was cancelled, and may have left the state half changed.
+    async fn abandon(&mut self) -> TurnEnd {
+        self.flush().await;
+        self.mark_stopped(Absence::Stopped);
+        TurnEnd::Interrupted
     }
 
     /// Adds a successful turn to the next commit. Fails if the state cannot be encoded.
     fn record(
         &mut self,
-        cached: &Cached<A>,
+        cached: &Cached,
         mut finished: FinishedTurn,
         consume: Option<Writes>,
         handled: Handled,
@@ -136,7 +198,7 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     /// restored.
     fn roll_back(
         &mut self,
-        cached: &mut Cached<A>,
+        cached: &mut Cached,
         finished: FinishedTurn,
         failure: Failure,
     ) -> Result<TurnEnd, Failure> {
@@ -148,14 +210,14 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
     }
 
     /// Resets the state to the snapshot, and returns whether that has succeeded.
-    fn restore(&self, cached: &mut Cached<A>) -> bool {
+    fn restore(&self, cached: &mut Cached) -> bool {
         let Some(codec) = &self.access.runtime.factory.codec else { return true };
         let restore = |state| (codec.restore)(&mut cached.actor, &self.access.core, state);
         self.snapshot.as_deref().map(restore).is_some_and(|restored| restored.is_ok())
     }
 
     /// Passes a change to the pipeline, or applies it immediately if it has nothing to wait for.
-    pub(super) fn stage(&mut self, cached: Option<&Cached<A>>, change: Change) {
+    pub(super) fn stage(&mut self, cached: Option<&Cached>, change: Change) {
         let access = &self.access;
         if self.pipeline.is_none() && (access.runtime.store.is_none() || change.is_read_only()) {
             access.change_timers(change.timers);

@@ -1,0 +1,116 @@
+//! The part of the runtime that is compiled for each kind.
+//!
+//! The rest of the runtime knows neither the type of the actors nor that of their messages, so it is
+//! compiled once. Only the loop that passes queued messages to the handler is generic, because a
+//! call through a trait object would allocate a future for each message.
+
+use std::any::Any;
+use std::future::Future;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+
+use super::message::{AnyMessage, AnySlot, Slot, reject};
+use super::queue::TypedQueue;
+use super::shard::Active;
+use super::task::Task;
+use super::turn::Ending;
+use crate::event::Reason;
+use crate::node::actor::entity::Handled;
+use crate::node::{Actor, Context, Envelope};
+use crate::service::entity::HANDLING;
+
+/// An actor of any type. All actors that a runtime sees have the type of its kind.
+pub(in crate::service::entity) struct AnyActor(Box<dyn Any + Send>);
+
+/// The functions that depend on the types of a kind.
+#[derive(Clone, Copy)]
+pub(in crate::service::entity) struct ActorVtable {
+    /// Creates the row of an active entity, with an empty queue.
+    pub(super) new_active: fn() -> Box<Active>,
+    /// Spawns a task, and takes its first message, if any, from the slot.
+    pub(super) spawn: fn(Task, Option<&mut dyn AnySlot>),
+    /// Runs the handler for a message that was not queued, or the start hook without a message.
+    pub(super) handle: Handle,
+    pub(super) run_stop_hook: for<'a> fn(&'a mut AnyActor, &'a mut Context) -> BoxFuture<'a, ()>,
+}
+
+pub(in crate::service::entity) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+type Handle = for<'a> fn(
+    &'a mut AnyActor,
+    &'a mut Context,
+    Option<AnyMessage>,
+    Envelope,
+) -> BoxFuture<'a, Handled>;
+
+impl AnyActor {
+    pub(in crate::service::entity) fn new<A: Send + 'static>(actor: A) -> Self {
+        Self(Box::new(actor))
+    }
+
+    pub(in crate::service::entity) fn get<A: 'static>(&self) -> &A {
+        self.0.downcast_ref().unwrap_or_else(|| wrong_type())
+    }
+
+    pub(in crate::service::entity) fn get_mut<A: 'static>(&mut self) -> &mut A {
+        self.0.downcast_mut().unwrap_or_else(|| wrong_type())
+    }
+
+    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
+    pub(in crate::service::entity) fn into_inner<A: 'static>(self) -> A {
+        *self.0.downcast().unwrap_or_else(|_| wrong_type())
+    }
+}
+
+impl ActorVtable {
+    pub(in crate::service::entity) fn new<T: Send + 'static, A: Actor<T>>() -> Self {
+        Self {
+            new_active: || Box::new(Active::new(TypedQueue::<T>::new())),
+            spawn: spawn::<T, A>,
+            handle: handle::<T, A>,
+            run_stop_hook: |actor, cx| Box::pin(cx.run_stop_hook::<T, A>(actor.get_mut())),
+        }
+    }
+}
+
+fn spawn<T: Send + 'static, A: Actor<T>>(task: Task, first: Option<&mut dyn AnySlot>) {
+    let first = Slot::<T>(first.and_then(|first| Slot::of(first).take()));
+    let core = Arc::clone(&task.access.core);
+    core.tasks.spawn_actor(HANDLING.scope(task.access.entity.clone(), run::<T, A>(task, first)));
+}
+
+/// Handles the queued messages of an entity, until the entity is idle or gone.
+async fn run<T: Send + 'static, A: Actor<T>>(mut task: Task, mut slot: Slot<T>) {
+    let mut cx = task.context();
+    while task.next_message(&mut cx, &mut slot).await {
+        let Some(queued) = slot.0.take() else { continue };
+        if let Some(message) = queued.message.into_inner() {
+            let Some(mut turn) = task.begin_turn(None) else { continue };
+            let handled = {
+                let actor = turn.cached.actor.get_mut::<A>();
+                task.run_handler(pin!(cx.handle(actor, Some(message), queued.envelope))).await
+            };
+            if let Ending::Waiting(end) = task.end_turn(&mut cx, turn, handled) {
+                end.await;
+            }
+        } else {
+            reject(queued.envelope, Reason::Panicked);
+        }
+        tokio::task::consume_budget().await;
+    }
+}
+
+fn handle<'a, T: Send + 'static, A: Actor<T>>(
+    actor: &'a mut AnyActor,
+    cx: &'a mut Context,
+    message: Option<AnyMessage>,
+    envelope: Envelope,
+) -> BoxFuture<'a, Handled> {
+    let message = message.map(|message| *message.downcast::<T>().unwrap_or_else(|_| wrong_type()));
+    Box::pin(cx.handle(actor.get_mut::<A>(), message, envelope))
+}
+
+#[cold]
+fn wrong_type() -> ! {
+    unreachable!("the value was created for this kind")
+}
