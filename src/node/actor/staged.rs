@@ -2,6 +2,7 @@
 //! turn.
 
 use std::any::{Any, TypeId};
+use std::fmt::Display;
 use std::mem;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -143,11 +144,13 @@ impl HeldTurn {
     /// Ends the turn with the result of its commit, and runs the staged effects.
     ///
     /// After a failed commit an ask fails with the error, and a tell becomes a dead letter.
-    pub(crate) fn release(mut self, commit: Result<(), &str>) {
-        let error = commit.err().map(Arc::from).or(self.rollback.take());
+    pub(crate) fn release(mut self, commit: Result<(), impl Display>) {
+        let commit = commit.map_err(|error| error.to_string());
+        let error =
+            commit.as_ref().err().map(|error| Arc::from(error.as_str())).or(self.rollback.take());
         self.end(&error.map_or(Ok(()), |error| Err(TurnError::CommitFailed(error))));
         if let Some((error, source)) = commit.err().zip(self.source.take()) {
-            let detail = Some(error.to_owned());
+            let detail = Some(error);
             source
                 .reject(DeliverError { reason: Reason::ActorStopped, detail }, Envelope::default());
         }

@@ -47,6 +47,7 @@ mod members;
 pub(crate) mod metrics;
 #[cfg(feature = "store")]
 pub(crate) mod pending;
+mod persist_error;
 #[cfg(feature = "store")]
 mod persistence;
 #[cfg(not(feature = "store"))]

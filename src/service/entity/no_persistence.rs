@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 
 use super::EntityId;
+pub(super) use super::persist_error::PersistError;
 use crate::node::Encoded;
 use crate::node::actor::staged::FinishedTurn;
 use crate::node::core::Core;
@@ -45,17 +46,6 @@ pub(super) struct Writes(Vec<Infallible>);
 pub(super) enum Cancelled {
     #[default]
     Nothing,
-}
-
-/// The reason why a state could not be read or written.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum PersistError {
-    #[error("{0}")]
-    Failed(String),
-    #[error("{0}")]
-    Rejected(String),
-    #[error("another node has taken over the entity")]
-    Fenced(u64),
 }
 
 impl EntityStore {

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 pub(super) use self::writes::{Cancelled, Writes, token_of};
 use super::EntityId;
+pub(super) use super::persist_error::PersistError;
 use super::store_clock::StoreClock;
 use crate::deterministic::HashMap;
 use crate::node::Encoded;
@@ -45,24 +46,6 @@ pub(super) struct Stored {
     pub(super) state: Option<Encoded>,
     /// The base for the entity's next write.
     pub(super) version: Version,
-}
-
-/// The reason why a state could not be read or written.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum PersistError {
-    /// The store failed, with a message for the caller of the ask. A write may have been committed
-    /// anyway.
-    #[error("{0}")]
-    Failed(String),
-    /// The store has rejected the content of a commit. Nothing was written.
-    #[error("{0}")]
-    Rejected(String),
-    /// The shard has been claimed with this later epoch.
-    #[error("another node has taken over the entity")]
-    Fenced(u64),
-    /// The stored state or a stored message has changed since the last read. Nothing was written.
-    #[error("the stored state changed since the entity read it")]
-    Stale,
 }
 
 impl EntityStore {
@@ -275,15 +258,6 @@ impl EntityStore {
 /// Returns the version that the store has after `state` is written.
 pub(super) fn version_of(state: Option<&Encoded>) -> Version {
     state.map_or(Version::NONE, |state| Version::of(&state.wire_name, &state.payload))
-}
-
-impl PersistError {
-    fn from_store(error: StoreError) -> Self {
-        match error {
-            StoreError::Refused { highest } => Self::Fenced(highest),
-            error => Self::Failed(error.to_string()),
-        }
-    }
 }
 
 /// The number of keys per page of a listing.

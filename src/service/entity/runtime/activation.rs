@@ -105,9 +105,9 @@ impl Task {
         // Store the key before the first turn, so that the entity is remembered even after a crash
         // during that turn.
         if stored.state.is_none() && runtime.stores_keys() {
-            let state = runtime.encode_state(&access.core, &actor).map_err(|error| {
-                PersistError::Rejected(format!("failed to persist the state: {error}"))
-            })?;
+            let state = runtime
+                .encode_state(&access.core, &actor)
+                .map_err(|error| PersistError::Unencodable(error.to_string()))?;
             let commit = Commit { base: Some(version), state: Some(state.as_ref()), ops: &[] };
             access.commit(&commit).await?;
             version = version_of(state.as_ref());

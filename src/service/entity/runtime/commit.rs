@@ -21,7 +21,6 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::access::Access;
-use crate::compat::phrase;
 use crate::node::Encoded;
 use crate::node::actor::staged::HeldTurn;
 use crate::node::actor::timers::TimerChange;
@@ -175,7 +174,7 @@ impl Batch {
             };
             tokio::select! { biased;
                 result = access.commit(&commit) => result.map_err(PersistError::of_commit),
-                () = cancelled => Err(PersistError::Failed(COMMIT_CANCELLED.to_owned()).of_commit()),
+                () = cancelled => Err(PersistError::Cancelled),
             }
         };
         match &result {
@@ -184,7 +183,7 @@ impl Batch {
                 #[cfg(feature = "store")]
                 access.announce(mem::take(&mut self.writes));
             }
-            Err(error) => access.log_commit_failure(&error.to_string()),
+            Err(error) => access.log_commit_failure(error),
         }
         release(self.held, result.as_ref().map(drop));
         result.map(|()| state.map(version_of))
@@ -193,27 +192,13 @@ impl Batch {
 
 /// Ends turns with the result of their commit.
 fn release(turns: impl IntoIterator<Item = HeldTurn>, result: Result<(), &PersistError>) {
-    let error = result.err().map(PersistError::to_string);
-    turns.into_iter().for_each(|held| held.release(error.as_deref().map_or(Ok(()), Err)));
-}
-
-impl PersistError {
-    /// Adds the phrase by which callers recognize a commit with an unknown outcome.
-    fn of_commit(self) -> Self {
-        let Self::Failed(mut text) = self else { return self };
-        // A long error is cut off on its way to the caller.
-        let ends = text.char_indices().map(|(index, _)| index);
-        text.truncate(ends.into_iter().find(|end| *end > MAX_ERROR_BYTES).unwrap_or(text.len()));
-        if !phrase::says_outcome_is_unknown(&text) {
-            text.push_str(phrase::MAY_BE_STORED);
-        }
-        Self::Failed(text)
-    }
+    turns.into_iter().for_each(|held| held.release(result));
 }
 
 impl Access {
-    pub(super) fn log_commit_failure(&self, error: &str) {
-        if let Some(held_back) = self.core.log.admit_once((&self.runtime.kind, error)) {
+    pub(super) fn log_commit_failure(&self, error: &PersistError) {
+        let error = error.to_string();
+        if let Some(held_back) = self.core.log.admit_once((&self.runtime.kind, &error)) {
             tracing::warn!(entity = ?self.entity, error, held_back, "failed to persist entity state");
         }
     }
@@ -227,5 +212,3 @@ const MAX_BATCH_BYTES: usize = 1 << 20;
 const MAX_BATCH_DELAY: Duration = Duration::from_millis(1);
 /// The grace period for a commit whose turn was cancelled.
 const COMMIT_GRACE: Duration = Duration::from_millis(100);
-const COMMIT_CANCELLED: &str = "the entity left this node before the store confirmed the commit";
-const MAX_ERROR_BYTES: usize = 900;

@@ -168,8 +168,7 @@ impl Task {
 
     /// Takes the error of the failed commit, if the store has rejected its content.
     fn take_rejection(&mut self) -> Option<Failure> {
-        let error =
-            self.failed_commit.take_if(|error| matches!(**error, PersistError::Rejected(_)));
+        let error = self.failed_commit.take_if(|error| error.is_rejection());
         error.map(|error| Failure { reason: Reason::ActorStopped, text: error.to_string() })
     }
 
@@ -234,8 +233,8 @@ impl Task {
             Ok(()) if self.failed_commit.is_some() => None,
             Ok(()) if self.cancelled.may_include(&due.row) => return Ok(false),
             Ok(()) => self.handle_row(cx, delivery, &due).await?,
-            Err(ActivationError::Store(PersistError::Rejected(text))) => {
-                Some(Failure { reason: Reason::ActorStopped, text })
+            Err(ActivationError::Store(error)) if error.is_rejection() => {
+                Some(Failure { reason: Reason::ActorStopped, text: error.to_string() })
             }
             Err(ActivationError::Store(_) | ActivationError::Interrupted) => return Err(Abandoned),
             Err(error) => Some(Failure { reason: Reason::Undecodable, text: error.to_string() }),
@@ -308,10 +307,16 @@ impl Task {
         event: Event<'_>,
         failure: Option<&Failure>,
     ) {
+        let has_crashed = matches!(event, Event::TooManyCrashes);
         let transition = delivery.after(due, event);
         let letter = match (&transition, failure) {
             (Transition::Exhausted(status), Some(failure)) => {
-                Some(self.access.dead_letter(&due.row, status.due == PARKED, failure))
+                let is_parked = status.due == PARKED;
+                if has_crashed && !is_parked {
+                    let message = "a recurring reminder is paused after crashes";
+                    self.access.report_failing(message, &due.row, CRASHED);
+                }
+                Some(self.access.dead_letter(&due.row, is_parked, failure))
             }
             _ => None,
         };
@@ -389,9 +394,6 @@ impl Access {
     }
 
     fn dead_letter(&self, row: &PendingRow, is_parked: bool, failure: &Failure) -> DeadLetter {
-        if !is_parked && failure.text == CRASHED {
-            self.report_failing("a recurring reminder is paused after crashes", row, CRASHED);
-        }
         let mut letter = DeadLetter::new(failure.reason);
         letter.target = Some(self.runtime.path.clone());
         letter.manifest = Some(format::wire_name(&row.format).to_owned());

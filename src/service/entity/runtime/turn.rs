@@ -175,10 +175,10 @@ impl Task {
             let message = "a state cannot be persisted";
             let detail = format!("`{}`: {error}", OneLine(&self.access.entity.key));
             report(&self.access.core, &runtime.kind, Code::EntityStateFailed, message, detail);
-            let text = format!("failed to persist the state: {error}");
-            self.access.log_commit_failure(&text);
-            finished.held.take().into_iter().for_each(|held| held.release(Err(&text)));
-            Failure { reason: Reason::NoReply, text }
+            let error = PersistError::Unencodable(error.to_string());
+            self.access.log_commit_failure(&error);
+            finished.held.take().into_iter().for_each(|held| held.release(Err(&error)));
+            Failure { reason: Reason::NoReply, text: error.to_string() }
         })?;
         let has_changed = forgets || state.as_ref() != self.snapshot.as_deref();
         if has_changed {
@@ -221,7 +221,10 @@ impl Task {
         let access = &self.access;
         if self.pipeline.is_none() && (access.runtime.store.is_none() || change.is_read_only()) {
             access.change_timers(change.timers);
-            return change.held.into_iter().for_each(|held| held.release(Ok(())));
+            return change
+                .held
+                .into_iter()
+                .for_each(|held| held.release(Ok::<_, PersistError>(())));
         }
         let new = || Box::new(Pipeline::new(access.clone(), self.cancel.clone()));
         self.pipeline.get_or_insert_with(new).push(cached.map(|cached| cached.version), change);
