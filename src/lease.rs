@@ -237,7 +237,8 @@ impl Holder {
         self.acquire_for_until(ttl, Instant::now() + REQUEST_TIMEOUT).await
     }
 
-    async fn acquire_for_until(
+    /// Like [`acquire_for`](Self::acquire_for), with a deadline.
+    pub(crate) async fn acquire_for_until(
         &self,
         ttl: Duration,
         deadline: Instant,

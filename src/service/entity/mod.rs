@@ -814,7 +814,7 @@ impl KindOptions {
                 cluster: kinds.cluster.clone(),
                 kind: Arc::clone(kind),
                 runtime: Arc::clone(&runtime),
-                lease: Box::new(lease),
+                lease: Arc::new(lease),
             };
             monitor.spawn(stopped);
         }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::kind::{Kind, LeaseStatus};
@@ -26,7 +26,7 @@ use super::runtime::EntityRuntime;
 use super::service::{STORE_CHECK_PATH, StoreCheck};
 use crate::diagnostic::{Code, Diagnostic, Subject};
 use crate::event::OneLine;
-use crate::lease::{Lease, Taken};
+use crate::lease::{Holder, Lease, Taken};
 use crate::node::RemoteRef;
 use crate::node::cluster::Cluster;
 use crate::node::core::Core;
@@ -38,12 +38,12 @@ pub(super) struct Monitor {
     pub(super) cluster: Cluster,
     pub(super) kind: Arc<Kind>,
     pub(super) runtime: Arc<EntityRuntime>,
-    pub(super) lease: Box<dyn Lease>,
+    pub(super) lease: Arc<dyn Lease>,
 }
 
 /// The details of the lease at this host's last successful renewal.
 struct HeldLease {
-    holder: String,
+    holder: Holder,
     is_last_host: bool,
 }
 
@@ -62,7 +62,7 @@ impl Monitor {
             // Releasing the lease lets the next cluster start immediately. If the release fails,
             // the lease expires.
             if let Some(HeldLease { holder, is_last_host: true }) = held {
-                drop(self.lease.give_back(&self.lease_name(), &holder).await);
+                drop(holder.release().await);
             }
             drop(final_write);
         });
@@ -71,7 +71,7 @@ impl Monitor {
     /// Renews the lease periodically. All hosts renew in the name of their cluster, so the lease
     /// survives the loss of any one host.
     async fn renew_lease(&self, held: &mut Option<HeldLease>) {
-        let name = self.lease_name();
+        let name = format!("tellwire/entities/{}", self.kind.name);
         let mut changes = self.kind.changes.subscribe();
         let mut renew_at = Instant::now();
         let mut is_owner = false;
@@ -96,10 +96,10 @@ impl Monitor {
                 continue;
             }
             renew_at = Instant::now() + CHECK_INTERVAL;
-            let holder = format!("cluster {cluster}");
+            let holder = Holder::shared(&self.lease, &name, &format!("cluster {cluster}"));
             // Without an answer, keep the current lease status. The data stays safe even if the
             // lease expires.
-            let Some(status) = self.take_leases(&name, &holder, &mut is_owner).await else {
+            let Some(status) = self.take_leases(&holder, &mut is_owner).await else {
                 continue;
             };
             *held = (status == LeaseStatus::Held).then_some(HeldLease { holder, is_last_host });
@@ -109,20 +109,15 @@ impl Monitor {
 
     /// Takes the kind's lease and, unless `is_owner` is set, the kind's ownership. The lease comes
     /// first, because a running cluster of an earlier release has recorded no ownership.
-    async fn take_leases(
-        &self,
-        name: &str,
-        holder: &str,
-        is_owner: &mut bool,
-    ) -> Option<LeaseStatus> {
+    async fn take_leases(&self, holder: &Holder, is_owner: &mut bool) -> Option<LeaseStatus> {
         if self.kind.lease_status() == LeaseStatus::OtherSystem && !self.take_ownership().await? {
             return Some(LeaseStatus::OtherSystem);
-        } else if self.take(name, holder, LEASE_DURATION).await?.is_err() {
+        } else if take(holder, LEASE_DURATION).await?.is_err() {
             return Some(LeaseStatus::HeldByOther);
         }
         *is_owner = *is_owner || self.take_ownership().await?;
         if !*is_owner {
-            drop(timeout(CHECK_TIMEOUT, self.lease.give_back(name, holder)).await);
+            drop(holder.release().await);
         }
         Some(if *is_owner { LeaseStatus::Held } else { LeaseStatus::OtherSystem })
     }
@@ -132,7 +127,8 @@ impl Monitor {
         let name = format!("tellwire/systems/{}", self.kind.name);
         let system = self.core.address().system();
         let subject = Subject::entities(&self.kind.name);
-        let Err(owner) = self.take(&name, system, OWNERSHIP_DURATION).await? else {
+        let holder = Holder::shared(&self.lease, &name, system);
+        let Err(owner) = take(&holder, OWNERSHIP_DURATION).await? else {
             self.core.diagnostics().clear(Code::EntityOtherSystem, subject);
             return Some(true);
         };
@@ -145,14 +141,6 @@ impl Monitor {
         );
         self.core.diagnostics().raise(Diagnostic::new(Code::EntityOtherSystem, subject, message));
         Some(false)
-    }
-
-    /// Returns the other holder as the error, or `None` if the database has not answered.
-    async fn take(&self, name: &str, holder: &str, time: Duration) -> Option<Result<(), String>> {
-        match timeout(CHECK_TIMEOUT, self.lease.take(name, holder, time)).await.ok()?.ok()? {
-            Taken::Yours { .. } => Some(Ok(())),
-            Taken::Others { holder } => Some(Err(holder)),
-        }
     }
 
     async fn check_store(&self) {
@@ -206,9 +194,13 @@ impl Monitor {
         }
         false
     }
+}
 
-    fn lease_name(&self) -> String {
-        format!("tellwire/entities/{}", self.kind.name)
+/// Returns the other holder as the error, or `None` if the database has not answered.
+async fn take(holder: &Holder, time: Duration) -> Option<Result<(), String>> {
+    match holder.acquire_for_until(time, Instant::now() + CHECK_TIMEOUT).await.ok()? {
+        Taken::Yours { .. } => Some(Ok(())),
+        Taken::Others { holder } => Some(Err(holder)),
     }
 }
 
