@@ -105,6 +105,7 @@ const NODE_LAYERS: &[(&str, u8)] = &[
 const SERVICE_LAYERS: &[(&str, u8)] = &[
     ("first_contact", 0),
     ("pause", 0),
+    ("redelivery", 0),
     ("routing", 0),
     ("takeover", 0),
     ("state", 1),

@@ -21,6 +21,8 @@ pub mod group;
 #[cfg(feature = "store")]
 pub mod journal;
 mod pause;
+#[cfg(feature = "store")]
+mod redelivery;
 mod routing;
 pub mod singleton;
 pub mod state;

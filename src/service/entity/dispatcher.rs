@@ -30,7 +30,8 @@ use super::{EntityId, clock_correction, shard_of};
 use crate::deterministic::HashMap;
 use crate::node::clock::{deadline_after, now};
 use crate::node::core::Core;
-use crate::service::journal::{DEFAULT_MAX_ATTEMPTS, Store};
+use crate::service::journal::Store;
+use crate::service::redelivery::DEFAULT_MAX_ATTEMPTS;
 use crate::store::WriteOp;
 use crate::store::pending::{IMMEDIATE, PendingChange, SCHEDULE_NAME};
 

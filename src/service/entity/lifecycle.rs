@@ -25,7 +25,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::backoff::Backoff;
+use crate::service::redelivery::BACKOFF;
 use crate::store::pending::{DueRows, IMMEDIATE, PARKED, PendingRow, RowStatus, TRIAL_TAKEOVERS};
 use crate::time::{CLOCK_TOLERANCE_MS, Recurrence};
 
@@ -286,8 +286,6 @@ fn ms(duration: Duration) -> u64 {
 
 /// The error of a message that has been given up because of crashes.
 pub(super) const CRASHED: &str = "several hosts in a row stopped without completing it";
-/// The delays between attempts, before jitter.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
 /// The shortest and the longest pause before the trial of a reminder that has crashed its hosts.
 const MIN_TRIAL_PAUSE_MS: u64 = 60_000;
 const MAX_TRIAL_PAUSE_MS: u64 = 6 * 3_600_000;

@@ -38,6 +38,7 @@ use crate::node::clock::{now, sleep_until};
 use crate::node::core::Core;
 use crate::node::{AskError, RemoteRef, TellError};
 use crate::service::group::Group;
+use crate::service::redelivery::BACKOFF;
 use crate::store::{OpenJournal, Record, Store, StoreError};
 
 /// A builder for a follower, which is either a single actor or a group of workers. Created by
@@ -678,8 +679,3 @@ const PROGRESS_QUERY_DELAY: Duration = Duration::from_secs(5);
 pub(super) const STALL_THRESHOLD: Duration = Duration::from_secs(10);
 /// The interval at which the link is checked while a batch is in flight.
 const LINK_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The delays between the attempts to deliver a record.
-pub(super) const BACKOFF: Backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
-/// The initial backoff delay, which doubles after each further failure.
-pub(super) const MIN_BACKOFF: Duration = Duration::from_millis(100);
-pub(super) const MAX_BACKOFF: Duration = Duration::from_secs(10);

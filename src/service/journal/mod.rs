@@ -73,6 +73,7 @@ use crate::node::core::Core;
 use crate::node::hooks::ServicePlan;
 use crate::node::{Node, NodeBuilder, Peers, RemoteRef};
 use crate::service::group::Group;
+use crate::service::redelivery::DEFAULT_MAX_ATTEMPTS;
 #[doc(hidden)]
 pub use crate::store::Retention as Keep;
 pub use crate::store::Retention;
@@ -567,9 +568,6 @@ static CODECS: &[CodecEntry] = &[
 
 /// The maximum length of a journal name in bytes.
 const MAX_NAME_BYTES: usize = 1_024;
-/// The default number of attempts per record or stored message. With backoff, the attempts take up
-/// to an hour.
-pub(super) const DEFAULT_MAX_ATTEMPTS: u32 = 370;
 /// The number of bytes reserved for framing when a record is sent.
 const FRAMING_BYTES: usize = 8 * 1_024;
 

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use tokio::time::sleep;
 
-use super::follow::{BACKOFF, FollowError};
+use super::follow::FollowError;
 use super::source::Source;
 use crate::path::ActorPath;
+use crate::service::redelivery::BACKOFF;
 use crate::store::{Backend, StoreError, WriteOp};
 
 /// The name of a follower.

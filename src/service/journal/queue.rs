@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::follow::{BACKOFF, MAX_BACKOFF};
 use super::retry::{Crashes, RetryPolicy};
 use super::source::MAX_BATCH_BYTES;
+use crate::service::redelivery::{BACKOFF, MAX_BACKOFF};
 use crate::store::Record;
 
 /// The unassigned records, ordered by number.

@@ -15,10 +15,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::follow::{
-    BACKOFF, BATCH_TIMEOUT, MIN_BACKOFF, SERVICE_PATH, STALL_THRESHOLD, batch_result,
-    next_batch_size,
-};
+use super::follow::{BATCH_TIMEOUT, SERVICE_PATH, STALL_THRESHOLD, batch_result, next_batch_size};
 use super::link::wait_for_link;
 use super::pdu::{BatchResult, Failure};
 use super::queue::{Assignee, Attempts, MAX_QUEUED_RECORDS, Queue};
@@ -31,6 +28,7 @@ use crate::node::clock::sleep_until;
 use crate::node::{AskError, RemoteRef};
 use crate::path::ActorPath;
 use crate::service::group::Group;
+use crate::service::redelivery::{BACKOFF, MIN_BACKOFF};
 use crate::store::{Progress, Record};
 
 /// Delivers each record to one member of a group.

@@ -10,9 +10,9 @@ use crate::event::DeadLetter;
 use crate::format;
 use crate::node::clock::now;
 use crate::path::ActorPath;
-use crate::service::journal::follow::MAX_BACKOFF;
 use crate::service::journal::pdu::{BatchResult, Failure};
 use crate::service::journal::status::DeliveryMode;
+use crate::service::redelivery::MAX_BACKOFF;
 use crate::store::{Outcome, Record, StoreError, WriteOp};
 
 /// The state of the retries of parked records.
