@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Entities;
 use crate::Node;
 use crate::membership::MemberStatus;
 use crate::node::Context;
 use crate::node::hooks::ServicePlan;
+use crate::service::entity::Entities;
 use crate::service::{group, singleton, state, watch};
 use crate::transport::InProcessNetwork;
 

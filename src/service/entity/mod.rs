@@ -13,68 +13,14 @@
 //! `tellwire_proto::entity` assign the shards and define the handoff protocol. This module drives
 //! the state machines and runs the entities.
 
-#[cfg(feature = "store")]
-mod agenda;
-#[cfg(feature = "store")]
-mod backlog;
-#[cfg(feature = "store")]
-mod clock_correction;
+mod api;
 #[cfg(test)]
 mod compat_tests;
-mod coordinator;
-mod diagnostics;
-#[cfg(feature = "store")]
-mod dispatcher;
-#[cfg(feature = "store")]
-mod durable_options;
-#[cfg(feature = "store")]
-mod effects;
-mod encoded;
-mod factory;
-mod failover_log;
-mod gateway;
-mod handoff;
-mod hints;
-mod idle;
-mod inbox;
-mod kind;
-#[cfg(feature = "store")]
-mod lifecycle;
-#[cfg(feature = "store")]
-mod marks;
-mod members;
-#[cfg(feature = "admin")]
-pub(crate) mod metrics;
-#[cfg(feature = "store")]
-pub(crate) mod pending;
-mod persist_error;
-#[cfg(feature = "store")]
-mod persistence;
-#[cfg(not(feature = "store"))]
-#[path = "no_persistence.rs"]
-mod persistence;
-mod reference;
-mod routing_table;
+mod host;
+mod inspect;
+mod routing;
 mod runtime;
-#[cfg(feature = "store")]
-mod schedules;
-mod service;
-#[cfg(feature = "simulation")]
-pub(crate) mod simulation;
-#[cfg(feature = "store")]
-mod standby;
-#[cfg(feature = "store")]
-mod store_clock;
-mod streams;
-mod suspension;
-#[cfg(all(feature = "store", feature = "testkit"))]
-mod timetable;
-#[cfg(doctest)]
-mod type_checks;
-mod typed;
-mod untyped;
-mod watch_list;
-mod watchers;
+mod storage;
 
 use std::any::TypeId;
 use std::marker::PhantomData;
@@ -82,26 +28,37 @@ use std::sync::Arc;
 use std::time::Duration;
 
 #[cfg(feature = "store")]
-use self::dispatcher::Dispatcher;
+use self::api::durable_options::DurableOptions;
 #[cfg(feature = "store")]
-use self::durable_options::DurableOptions;
+pub use self::api::effects::PostTarget;
+pub use self::api::encoded::{EncodedEntity, LeaseGate};
+pub use self::api::typed::{PersistentEntity, TypedEntityRef};
+use self::host::inbox::{Inbox, InboxTarget};
+use self::host::kind::Kind;
+use self::host::service::{KindRegistry, StoreCheck};
+#[cfg(all(feature = "store", feature = "testkit"))]
+use self::host::timetable;
+use self::host::{coordinator, handoff, hints, service};
 #[cfg(feature = "store")]
-pub use self::effects::PostTarget;
-pub use self::encoded::{EncodedEntity, LeaseGate};
-use self::factory::{EntityFactory, Hooks};
-use self::idle::IdleTracker;
-use self::inbox::{Inbox, InboxTarget};
-use self::kind::Kind;
+use self::host::{schedules, standby};
+#[cfg(feature = "admin")]
+pub(crate) use self::inspect::metrics;
 #[cfg(feature = "store")]
-pub use self::pending::{MessageOrigin, PendingError, PendingMessage};
-use self::persistence::EntityStore;
-pub use self::reference::EntityRef;
+pub(crate) use self::inspect::pending;
+#[cfg(feature = "store")]
+pub use self::inspect::pending::{MessageOrigin, PendingError, PendingMessage};
+#[cfg(feature = "simulation")]
+pub(crate) use self::inspect::simulation;
+pub use self::routing::reference::EntityRef;
+#[cfg(feature = "store")]
+use self::runtime::dispatcher::Dispatcher;
+use self::runtime::factory::{EntityFactory, Hooks};
+use self::runtime::idle::IdleTracker;
 use self::runtime::{
     EntityRuntime, Message, MovedTimers, QueueLimits, QueuedTell, RuntimeConfig, Slot, TurnOptions,
-    Wrap,
+    Wrap, watch_list,
 };
-use self::service::{KindRegistry, StoreCheck};
-pub use self::typed::{PersistentEntity, TypedEntityRef};
+use self::storage::persistence::EntityStore;
 use crate::codec::RemoteMessage;
 use crate::hash::fnv1a;
 #[doc(hidden)]

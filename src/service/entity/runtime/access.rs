@@ -10,7 +10,7 @@ use super::EntityRuntime;
 use super::shard::Shard;
 use crate::node::EntityId;
 use crate::node::core::Core;
-use crate::service::entity::persistence::{Commit, PersistError, Stored, Version};
+use crate::service::entity::storage::persistence::{Commit, PersistError, Stored, Version};
 
 /// The identity of an entity's task. A commit owns a copy, so that it can run beside a handler.
 pub(super) struct Access {

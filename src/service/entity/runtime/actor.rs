@@ -20,11 +20,11 @@ use crate::node::{Actor, Context, Envelope};
 use crate::service::entity::HANDLING;
 
 /// An actor of any type. All actors that a runtime sees have the type of its kind.
-pub(in crate::service::entity) struct AnyActor(Box<dyn Any + Send>);
+pub(crate) struct AnyActor(Box<dyn Any + Send>);
 
 /// The functions that depend on the types of a kind.
 #[derive(Clone, Copy)]
-pub(in crate::service::entity) struct ActorVtable {
+pub(crate) struct ActorVtable {
     /// Creates the row of an active entity, with an empty queue.
     pub(super) new_active: fn() -> Box<Active>,
     /// Spawns a task, and takes its first message, if any, from the slot.
@@ -34,7 +34,7 @@ pub(in crate::service::entity) struct ActorVtable {
     pub(super) run_stop_hook: for<'a> fn(&'a mut AnyActor, &'a mut Context) -> BoxFuture<'a, ()>,
 }
 
-pub(in crate::service::entity) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 type Handle = for<'a> fn(
     &'a mut AnyActor,
@@ -44,26 +44,26 @@ type Handle = for<'a> fn(
 ) -> BoxFuture<'a, Handled>;
 
 impl AnyActor {
-    pub(in crate::service::entity) fn new<A: Send + 'static>(actor: A) -> Self {
+    pub(crate) fn new<A: Send + 'static>(actor: A) -> Self {
         Self(Box::new(actor))
     }
 
-    pub(in crate::service::entity) fn get<A: 'static>(&self) -> &A {
+    pub(crate) fn get<A: 'static>(&self) -> &A {
         self.0.downcast_ref().unwrap_or_else(|| wrong_type())
     }
 
-    pub(in crate::service::entity) fn get_mut<A: 'static>(&mut self) -> &mut A {
+    pub(crate) fn get_mut<A: 'static>(&mut self) -> &mut A {
         self.0.downcast_mut().unwrap_or_else(|| wrong_type())
     }
 
     #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
-    pub(in crate::service::entity) fn into_inner<A: 'static>(self) -> A {
+    pub(crate) fn into_inner<A: 'static>(self) -> A {
         *self.0.downcast().unwrap_or_else(|_| wrong_type())
     }
 }
 
 impl ActorVtable {
-    pub(in crate::service::entity) fn new<T: Send + 'static, A: Actor<T>>() -> Self {
+    pub(crate) fn new<T: Send + 'static, A: Actor<T>>() -> Self {
         Self {
             new_active: || Box::new(Active::new(TypedQueue::<T>::new())),
             spawn: spawn::<T, A>,

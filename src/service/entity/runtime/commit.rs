@@ -25,7 +25,9 @@ use crate::node::Encoded;
 use crate::node::actor::staged::HeldTurn;
 use crate::node::actor::timers::TimerChange;
 use crate::node::clock::now;
-use crate::service::entity::persistence::{Commit, PersistError, Version, Writes, version_of};
+use crate::service::entity::storage::persistence::{
+    Commit, PersistError, Version, Writes, version_of,
+};
 
 /// The result of one turn.
 #[derive(Default)]

@@ -8,11 +8,14 @@ use std::time::{Duration, Instant};
 use tokio::sync::futures::Notified;
 
 use super::EntityRuntime;
+#[cfg(feature = "store")]
+use super::dispatcher::{Dispatcher, Ticket};
 use super::gate::{Poll, Queues, Stage};
 use super::message::{BoxedMessage, record_lost_messages};
 use super::shard::{Cached, Shard, Step, unconfirmed};
 use super::task::Task;
 use super::transfer::Arrival;
+use super::watch_list::{Targets, Watchlist};
 use crate::address::Address;
 use crate::codec::DecodeError;
 use crate::event::Reason;
@@ -21,37 +24,31 @@ use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::{Encoded, Envelope, RemoteRef, ReplyTo, TellError};
-#[cfg(feature = "store")]
-use crate::service::entity::dispatcher::{Dispatcher, Ticket};
-#[cfg(feature = "store")]
-use crate::service::entity::persistence::EntityStore;
-use crate::service::entity::persistence::Version;
-use crate::service::entity::service::NOT_HERE;
+use crate::service::entity::host::service::NOT_HERE;
 use crate::service::entity::shard_of;
-use crate::service::entity::watch_list::{Targets, Watchlist};
+#[cfg(feature = "store")]
+use crate::service::entity::storage::persistence::EntityStore;
+use crate::service::entity::storage::persistence::Version;
 use crate::service::watch::Terminated;
 use crate::service::watch::entity::TargetName;
 use crate::sharding::pdu::Holdings;
 
 /// The entries of a shard transfer, by entity key.
-pub(in crate::service::entity) type Packed = Result<Vec<(String, Encoded)>, TellError>;
+pub(crate) type Packed = Result<Vec<(String, Encoded)>, TellError>;
 
 /// The result of [`EntityRuntime::poll`].
 #[derive(Debug, Default)]
-pub(in crate::service::entity) struct Progress {
+pub(crate) struct Progress {
     /// The shards that have reached the stage.
-    pub(in crate::service::entity) reached: Vec<u16>,
+    pub(crate) reached: Vec<u16>,
     /// The latest time for the next poll.
-    pub(in crate::service::entity) deadline: Option<Instant>,
+    pub(crate) deadline: Option<Instant>,
 }
 
 impl EntityRuntime {
     /// Opens shards in new epochs, with any data that has been [unpacked](Self::unpack) for the
     /// shards. Returns the transferred watches.
-    pub(in crate::service::entity) fn open(
-        &self,
-        shards: &[(u16, u64)],
-    ) -> Vec<(Arc<str>, Targets)> {
+    pub(crate) fn open(&self, shards: &[(u16, u64)]) -> Vec<(Arc<str>, Targets)> {
         let mut watches = Vec::new();
         let Some(core) = self.core.upgrade() else { return watches };
         for (shard, epoch) in shards {
@@ -68,7 +65,7 @@ impl EntityRuntime {
     }
 
     /// Begins to pause shards for a handoff.
-    pub(in crate::service::entity) fn pause(&self, shards: &[u16]) {
+    pub(crate) fn pause(&self, shards: &[u16]) {
         for shard in shards {
             if let Some(local) = self.lock_shard(*shard).as_mut() {
                 local.gate.pause(now());
@@ -77,14 +74,14 @@ impl EntityRuntime {
     }
 
     /// Returns how to handle the queues of a shard that moves to `next_owner`.
-    pub(in crate::service::entity) fn queues_for(&self, next_owner: &Address) -> Queues {
+    pub(crate) fn queues_for(&self, next_owner: &Address) -> Queues {
         let core = self.core.upgrade();
         let can_move = core.is_some_and(|core| self.exchanges_queues_with(&core, next_owner));
         if can_move { Queues::Move } else { Queues::Drain }
     }
 
     /// Begins to close a shard.
-    pub(in crate::service::entity) fn close(&self, shard: u16, queues: Queues) {
+    pub(crate) fn close(&self, shard: u16, queues: Queues) {
         let Some(core) = self.core.upgrade() else { return };
         let mut guard = self.lock_shard(shard);
         let Some(local) = guard.as_mut().filter(|local| !local.gate.is_closed()) else { return };
@@ -99,7 +96,7 @@ impl EntityRuntime {
 
     /// Advances shards towards a stage, and removes the shards that need no more polling from
     /// `shards`.
-    pub(in crate::service::entity) fn poll(&self, stage: Stage, shards: &mut Vec<u16>) -> Progress {
+    pub(crate) fn poll(&self, stage: Stage, shards: &mut Vec<u16>) -> Progress {
         let mut progress = Progress::default();
         let core = self.core.upgrade();
         shards.retain(|shard| {
@@ -119,12 +116,12 @@ impl EntityRuntime {
     }
 
     /// Returns a future that completes when [`poll`](Self::poll) may have more to do.
-    pub(in crate::service::entity) fn progress(&self) -> Notified<'_> {
+    pub(crate) fn progress(&self) -> Notified<'_> {
         self.progress.notified()
     }
 
     /// Sets whether handoffs cancel running turns instead of waiting for them.
-    pub(in crate::service::entity) fn set_urgent(&self, is_urgent: bool) {
+    pub(crate) fn set_urgent(&self, is_urgent: bool) {
         if self.is_urgent.swap(is_urgent, Ordering::Relaxed) != is_urgent {
             self.progress.notify_waiters();
         }
@@ -132,12 +129,7 @@ impl EntityRuntime {
 
     /// Encodes a closed shard for its next owner, and counts an attempt to transfer it. Returns
     /// `None` if the shard has been reopened or ended.
-    pub(in crate::service::entity) fn pack(
-        &self,
-        shard: u16,
-        next_epoch: u64,
-        to: &RemoteRef,
-    ) -> Option<Packed> {
+    pub(crate) fn pack(&self, shard: u16, next_epoch: u64, to: &RemoteRef) -> Option<Packed> {
         let mut left_behind = Vec::new();
         let mut guard = self.lock_shard(shard);
         let local =
@@ -150,7 +142,7 @@ impl EntityRuntime {
     }
 
     /// Records that the next owner has definitely not accepted one attempt to transfer a shard.
-    pub(in crate::service::entity) fn transfer_failed(&self, shard: u16, next_epoch: u64) {
+    pub(crate) fn transfer_failed(&self, shard: u16, next_epoch: u64) {
         let mut guard = self.lock_shard(shard);
         let transfer = guard.as_mut().and_then(|local| local.transfer.as_mut());
         if let Some(transfer) = transfer.filter(|transfer| transfer.next_epoch == next_epoch) {
@@ -159,7 +151,7 @@ impl EntityRuntime {
     }
 
     /// Decodes the transferred data of shards that may open next.
-    pub(in crate::service::entity) fn unpack(
+    pub(crate) fn unpack(
         &self,
         from: &Address,
         entries: Vec<(String, Encoded)>,
@@ -171,7 +163,7 @@ impl EntityRuntime {
 
     /// Discards the unpacked data of shards that have not opened. The old owner remains responsible
     /// for the tells, except in the shards that the old owner considers `transferred`.
-    pub(in crate::service::entity) fn discard_arrivals(&self, transferred: &[u16]) {
+    pub(crate) fn discard_arrivals(&self, transferred: &[u16]) {
         let arrivals = mem::take(&mut *self.arrivals.lock());
         let Some(core) = self.core.upgrade() else { return };
         for arrival in transferred.iter().filter_map(|shard| arrivals.get(shard)) {
@@ -183,7 +175,7 @@ impl EntityRuntime {
 
     /// Ends shards immediately, cancelling any running turns. Each shard is paired with the last
     /// epoch in which the shard is known to have been open on any node.
-    pub(in crate::service::entity) fn end(&self, shards: &[(u16, u64)]) {
+    pub(crate) fn end(&self, shards: &[(u16, u64)]) {
         for (shard, last_epoch) in shards {
             let Some(mut ended) = self.lock_shard(*shard).take() else { continue };
             #[cfg(feature = "store")]
@@ -208,7 +200,7 @@ impl EntityRuntime {
 
     /// Returns the entity whose queued messages have waited longest, as observed by repeated calls.
     #[cfg(feature = "admin")]
-    pub(in crate::service::entity) fn oldest_backlog(&self) -> Option<(Instant, Arc<str>)> {
+    pub(crate) fn oldest_backlog(&self) -> Option<(Instant, Arc<str>)> {
         let shard_backlog = |shard| {
             self.lock_shard(shard).as_mut().filter(|local| local.tasks > 0)?.oldest_backlog()
         };
@@ -216,7 +208,7 @@ impl EntityRuntime {
     }
 
     /// Returns the number of entities in each shard that has any, as [`Holdings::active`].
-    pub(in crate::service::entity) fn entities_per_shard(&self) -> Vec<(u16, u32)> {
+    pub(crate) fn entities_per_shard(&self) -> Vec<(u16, u32)> {
         let count = |shard: u16| {
             let guard = self.lock_shard(shard);
             let local = guard.as_ref().filter(|local| !local.rows.is_empty())?;
@@ -228,17 +220,17 @@ impl EntityRuntime {
     }
 
     /// Returns the number of entities in memory.
-    pub(in crate::service::entity) fn entity_count(&self) -> usize {
+    pub(crate) fn entity_count(&self) -> usize {
         self.idle.count()
     }
 
     /// Returns the number of entities whose state is only in memory.
-    pub(in crate::service::entity) fn volatile_state_count(&self) -> usize {
+    pub(crate) fn volatile_state_count(&self) -> usize {
         if self.store.is_none() && self.factory.codec.is_some() { self.entity_count() } else { 0 }
     }
 
     /// Passivates idle entities, and restarts remembered entities.
-    pub(in crate::service::entity) fn maintain(&self) {
+    pub(crate) fn maintain(&self) {
         self.passivate_due(now());
         #[cfg(feature = "store")]
         self.restart_remembered();
@@ -246,32 +238,32 @@ impl EntityRuntime {
 
     /// Passivates the idle persistent entities, as if their idle timeout had expired.
     #[cfg(feature = "simulation")]
-    pub(in crate::service::entity) fn passivate_early(&self) {
+    pub(crate) fn passivate_early(&self) {
         if let Some(timeout) = self.idle.timeout.filter(|_| self.store.is_some()) {
             self.passivate_due(now().checked_add(timeout).unwrap_or_else(now));
         }
     }
 
     /// Returns the shards for which the store has reported a later epoch.
-    pub(in crate::service::entity) fn take_overtaken(&self) -> Vec<(u16, u64)> {
+    pub(crate) fn take_overtaken(&self) -> Vec<(u16, u64)> {
         mem::take(&mut *self.overtaken.lock())
     }
 
     /// Returns the store of a persistent kind.
     #[cfg(feature = "store")]
-    pub(in crate::service::entity) fn store(&self) -> Option<&EntityStore> {
+    pub(crate) fn store(&self) -> Option<&EntityStore> {
         self.store.as_ref()
     }
 
     /// Returns the dispatcher of a persistent kind.
     #[cfg(feature = "store")]
-    pub(in crate::service::entity) fn dispatcher(&self) -> Option<&Arc<Dispatcher>> {
+    pub(crate) fn dispatcher(&self) -> Option<&Arc<Dispatcher>> {
         self.dispatcher.as_ref()
     }
 
     /// Wakes an entity to handle its due reminders and posts.
     #[cfg(feature = "store")]
-    pub(in crate::service::entity) fn deliver(&self, ticket: Ticket) {
+    pub(crate) fn deliver(&self, ticket: Ticket) {
         let key = Arc::clone(ticket.key());
         let shard = shard_of(&key, self.shard_count());
         let mut guard = self.lock_shard(shard);
@@ -292,20 +284,20 @@ impl EntityRuntime {
 
     /// Records that a stored message in `slot` is due at the given time.
     #[cfg_attr(not(feature = "store"), expect(unused_variables, reason = "nothing is stored"))]
-    pub(in crate::service::entity) fn hint(&self, slot: u16, due: u64) {
+    pub(crate) fn hint(&self, slot: u16, due: u64) {
         #[cfg(feature = "store")]
         self.dispatcher.iter().for_each(|dispatcher| dispatcher.hint(slot, due));
     }
 
     /// Returns whether a commit has succeeded since the last call.
     #[cfg(feature = "store")]
-    pub(in crate::service::entity) fn take_has_committed(&self) -> bool {
+    pub(crate) fn take_has_committed(&self) -> bool {
         self.has_committed.swap(false, Ordering::Relaxed)
     }
 
     /// Replies to `asker` when an entity terminates, or immediately if the entity is not on this
     /// node.
-    pub(in crate::service::entity) fn watch(&self, key: Arc<str>, asker: ReplyTo) {
+    pub(crate) fn watch(&self, key: Arc<str>, asker: ReplyTo) {
         let guard = self.lock_shard(shard_of(&key, self.shard_count()));
         // A persistent entity exists even while passivated.
         let exists = |local: &Shard| self.store.is_some() || local.rows.contains_key(&key);
@@ -317,11 +309,7 @@ impl EntityRuntime {
     }
 
     /// Modifies the watch list of an entity, if its shard is on this node.
-    pub(in crate::service::entity) fn with_watchlist(
-        &self,
-        key: &Arc<str>,
-        change: &mut dyn FnMut(&mut Watchlist),
-    ) {
+    pub(crate) fn with_watchlist(&self, key: &Arc<str>, change: &mut dyn FnMut(&mut Watchlist)) {
         if let Some(local) = self.lock_shard(shard_of(key, self.shard_count())).as_mut() {
             let list = local.watches.entry(Arc::clone(key)).or_default();
             change(list);
@@ -333,7 +321,7 @@ impl EntityRuntime {
 
     /// Notifies an entity that a watched actor has terminated. Returns `false` if the entity's
     /// shard is not open on this node.
-    pub(in crate::service::entity) fn notify_terminated(
+    pub(crate) fn notify_terminated(
         &self,
         key: &Arc<str>,
         watched: &TargetName,
@@ -356,12 +344,12 @@ impl EntityRuntime {
     }
 
     /// Returns whether the actors need a graceful stop instead of just being dropped.
-    pub(in crate::service::entity) fn needs_graceful_stop(&self) -> bool {
+    pub(crate) fn needs_graceful_stop(&self) -> bool {
         self.factory.needs_graceful_stop()
     }
 
     /// Returns whether a shard accepts messages on this node.
-    pub(in crate::service::entity) fn accepts_shard(&self, shard: u16) -> bool {
+    pub(crate) fn accepts_shard(&self, shard: u16) -> bool {
         self.lock_shard(shard).as_ref().is_some_and(|local| !local.gate.is_closed())
     }
 }

@@ -1,7 +1,7 @@
 //! Delivery of stored messages: an entity reads its due reminders and posts, and handles each in a
 //! turn whose commit also consumes the row.
 //!
-//! The [lifecycle](crate::service::entity::lifecycle) decides what happens to a row. This module
+//! The [lifecycle](crate::service::entity::storage::lifecycle) decides what happens to a row. This module
 //! carries out those decisions.
 
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use sha2::{Digest, Sha256};
 use super::access::Access;
 use super::activation::ActivationError;
 use super::commit::Change;
+use super::dispatcher::{Dispatcher, Ticket};
 use super::message::AnyMessage;
 use super::task::Task;
 use super::turn::{Input, TurnEnd};
@@ -22,15 +23,15 @@ use crate::format;
 use crate::node::actor::staged::{Failure, StoredMessage};
 use crate::node::clock::now;
 use crate::node::{Context, Envelope};
-use crate::service::entity::agenda::Rest;
-use crate::service::entity::diagnostics::report;
-use crate::service::entity::dispatcher::{Dispatcher, Ticket};
-use crate::service::entity::lifecycle::{
+use crate::service::entity::host::diagnostics::report;
+use crate::service::entity::host::hints;
+use crate::service::entity::inspect::backlog;
+use crate::service::entity::storage::agenda::Rest;
+use crate::service::entity::storage::lifecycle::{
     Admission, CRASHED, Event, Life, Lineup, Transition, due_since,
 };
-use crate::service::entity::persistence::{Cancelled, PersistError, Writes, token_of};
-use crate::service::entity::store_clock::elapsed_ms;
-use crate::service::entity::{backlog, hints};
+use crate::service::entity::storage::persistence::{Cancelled, PersistError, Writes, token_of};
+use crate::service::entity::storage::store_clock::elapsed_ms;
 use crate::store::pending::{DueRows, IMMEDIATE, PARKED, PendingChange, PendingRow, SCHEDULE_NAME};
 use crate::store::{WriteOp, slot_of};
 use crate::time::{Recurrence, system_time};

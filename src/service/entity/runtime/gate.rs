@@ -44,14 +44,14 @@ enum Phase {
 
 /// The step of a handoff for which a caller waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::service::entity) enum Stage {
+pub(crate) enum Stage {
     Paused,
     Closed,
 }
 
 /// The handling of the queued messages of a closing shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::service::entity) enum Queues {
+pub(crate) enum Queues {
     /// The messages are transferred to the next owner.
     Move,
     /// The messages are handled on this node first.

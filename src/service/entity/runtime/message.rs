@@ -19,7 +19,7 @@ use crate::node::mailbox::sink::DeliverError;
 use crate::node::{Delivery, Encoded, Envelope, RemoteRef, TellError};
 
 /// A message for an entity that handles `T`.
-pub(in crate::service::entity) enum Message<T> {
+pub(crate) enum Message<T> {
     Native(T, Encode<T>),
     Convertible(Box<dyn Convertible<T>>),
 }
@@ -27,12 +27,12 @@ pub(in crate::service::entity) enum Message<T> {
 /// A queued message with its envelope.
 pub(super) type Queued<T> = Delivery<Message<T>>;
 /// Prepares an accepted message `M` for the queue of an entity that handles `T`.
-pub(in crate::service::entity) type Wrap<M, T> = Arc<dyn Fn(M) -> Message<T> + Send + Sync>;
+pub(crate) type Wrap<M, T> = Arc<dyn Fn(M) -> Message<T> + Send + Sync>;
 
 type Encode<T> = fn(&RemoteRef, &T) -> Result<Encoded, TellError>;
 
 /// A message of an accepted type other than `T`.
-pub(in crate::service::entity) trait Convertible<T>: Send {
+pub(crate) trait Convertible<T>: Send {
     fn convert(self: Box<Self>) -> T;
     fn encode(&self, to: &RemoteRef) -> Result<Encoded, TellError>;
 }
@@ -43,10 +43,10 @@ struct Unconverted<M, F> {
 }
 
 /// The place for one message and its envelope.
-pub(in crate::service::entity) struct Slot<T>(pub(super) Option<Queued<T>>);
+pub(crate) struct Slot<T>(pub(super) Option<Queued<T>>);
 
 /// A [`Slot`] for messages of any type. All slots that a runtime sees have the type of its kind.
-pub(in crate::service::entity) trait AnySlot: Send {
+pub(crate) trait AnySlot: Send {
     fn envelope(&mut self) -> Option<&mut Envelope>;
     /// Encodes the message in a version and format that the peer accepts, and returns it with its
     /// envelope. The slot must not be empty.
@@ -59,15 +59,15 @@ pub(in crate::service::entity) trait AnySlot: Send {
 }
 
 /// A slot that owns its message.
-pub(in crate::service::entity) type BoxedMessage = Box<dyn AnySlot>;
+pub(crate) type BoxedMessage = Box<dyn AnySlot>;
 /// A value of the type that an entity handles.
-pub(in crate::service::entity) type AnyMessage = Box<dyn Any + Send>;
+pub(crate) type AnyMessage = Box<dyn Any + Send>;
 /// Prepares an accepted message `M` that does not arrive through a mailbox.
-pub(in crate::service::entity) type WrapBoxed<M> = Arc<dyn Fn(M) -> BoxedMessage + Send + Sync>;
+pub(crate) type WrapBoxed<M> = Arc<dyn Fn(M) -> BoxedMessage + Send + Sync>;
 
 impl<T: Send + 'static> Message<T> {
     /// Returns the wrapper for messages that need no conversion.
-    pub(in crate::service::entity) fn native() -> Wrap<T, T>
+    pub(crate) fn native() -> Wrap<T, T>
     where
         T: RemoteMessage,
     {
@@ -75,7 +75,7 @@ impl<T: Send + 'static> Message<T> {
     }
 
     /// Returns the wrapper for messages that `convert` turns into `T`.
-    pub(in crate::service::entity) fn converted<M: RemoteMessage>(
+    pub(crate) fn converted<M: RemoteMessage>(
         convert: impl Fn(M) -> T + Send + Sync + 'static,
     ) -> Wrap<M, T> {
         let convert = Arc::new(convert);
@@ -112,12 +112,12 @@ impl<M: RemoteMessage, T, F: Fn(M) -> T + Send + Sync> Convertible<T> for Unconv
 }
 
 impl<T: Send + 'static> Slot<T> {
-    pub(in crate::service::entity) fn new(message: Message<T>, envelope: Envelope) -> Self {
+    pub(crate) fn new(message: Message<T>, envelope: Envelope) -> Self {
         Self(Some(Delivery::new(message, envelope)))
     }
 
     /// Returns the boxing counterpart of a wrapper.
-    pub(in crate::service::entity) fn boxing<M: 'static>(wrap: &Wrap<M, T>) -> WrapBoxed<M> {
+    pub(crate) fn boxing<M: 'static>(wrap: &Wrap<M, T>) -> WrapBoxed<M> {
         let wrap = Arc::clone(wrap);
         Arc::new(move |message| Box::new(Self::new(wrap(message), Envelope::default())))
     }

@@ -6,7 +6,7 @@ use std::time::Instant;
 use super::EntityRuntime;
 use super::shard::Step;
 use super::task::Task;
-use crate::service::entity::idle::IdleEntry;
+use crate::service::entity::runtime::idle::IdleEntry;
 
 impl EntityRuntime {
     /// Passivates the entities whose idle timeout has expired by `time`.

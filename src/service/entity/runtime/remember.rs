@@ -18,7 +18,7 @@ use crate::deterministic::HashMap;
 use crate::diagnostic::Code;
 use crate::node::clock::now;
 use crate::node::core::Core;
-use crate::service::entity::diagnostics::report;
+use crate::service::entity::host::diagnostics::report;
 use crate::service::entity::shard_of;
 use crate::service::journal::slot_of;
 
@@ -44,7 +44,7 @@ type RateLimiter = Arc<tokio::sync::Mutex<Interval>>;
 
 impl EntityRuntime {
     /// Enables remembered entities for this kind.
-    pub(in crate::service::entity) fn remember(&self) {
+    pub(crate) fn remember(&self) {
         self.remembered.get_or_init(Remembered::default);
     }
 

@@ -12,10 +12,14 @@ use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::actor::AnyActor;
+#[cfg(feature = "store")]
+use super::dispatcher::Ticket;
+use super::factory::EntityFactory;
 use super::gate::Gate;
 use super::message::{AnySlot, BoxedMessage};
 use super::queue::{Queue, Select};
 use super::timers::ShardTimers;
+use super::watch_list::Watchlist;
 use crate::deterministic::HashMap;
 use crate::event::Reason;
 use crate::node::clock::now;
@@ -23,11 +27,7 @@ use crate::node::core::Core;
 use crate::node::gate::Pass;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::{EntityId, Room};
-#[cfg(feature = "store")]
-use crate::service::entity::dispatcher::Ticket;
-use crate::service::entity::factory::EntityFactory;
-use crate::service::entity::persistence::Version;
-use crate::service::entity::watch_list::Watchlist;
+use crate::service::entity::storage::persistence::Version;
 
 /// A shard that this node owns.
 pub(super) struct Shard {

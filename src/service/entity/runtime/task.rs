@@ -10,14 +10,14 @@ use super::access::Access;
 use super::activation::ActivationError;
 use super::actor::BoxFuture;
 use super::commit::Pipeline;
+use super::factory::Hooks;
 use super::message::{AnySlot, record_lost_messages};
 use super::shard::{Cached, Shard, Step};
 use crate::event::Reason;
 use crate::node::gate::Pass;
 use crate::node::mailbox::paused::must_wait;
 use crate::node::{Context, Encoded, EntityId};
-use crate::service::entity::factory::Hooks;
-use crate::service::entity::persistence::{Cancelled, PersistError};
+use crate::service::entity::storage::persistence::{Cancelled, PersistError};
 
 /// The state of an entity's task.
 pub(super) struct Task {

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use super::factory::Hooks;
 use super::*;
 use crate::Node;
 use crate::node::clock::now;
 use crate::node::{Actor, Context, Envelope};
-use crate::service::entity::factory::Hooks;
 use crate::service::entity::shard_of;
 use crate::transport::InProcessNetwork;
 

@@ -50,7 +50,7 @@ pub(super) struct Alarm {
 
 /// The timers of an entity in a shard transfer. Sent only to peers that list this manifest.
 #[derive(Debug, Serialize, Deserialize)]
-pub(in crate::service::entity) struct MovedTimers(Vec<MovedTimer>);
+pub(crate) struct MovedTimers(Vec<MovedTimer>);
 
 #[derive(Debug, Serialize, Deserialize)]
 struct MovedTimer {

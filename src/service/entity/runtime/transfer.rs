@@ -10,11 +10,12 @@ use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize};
 
-use super::EntityRuntime;
 use super::actor::AnyActor;
 use super::message::{AnySlot, BoxedMessage, reject};
 use super::shard::{Shard, Transfer};
 use super::timers::{MovedTimers, ShardTimers, TIMERS};
+use super::watch_list::Targets;
+use super::{EntityRuntime, watch_list};
 use crate::address::Address;
 use crate::codec::{Bincode, Bytes, DecodeError, RemoteMessage, decode_reply};
 use crate::deterministic::HashMap;
@@ -25,12 +26,11 @@ use crate::node::mailbox::rejected::{TellOrigin, TellSource};
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::{Encoded, Envelope, RemoteRef, TellError};
 use crate::service::entity::shard_of;
-use crate::service::entity::watch_list::{self, Targets};
 
 /// A tell that was queued for an entity when its shard moved. Sent only to peers that list this
 /// manifest.
 #[derive(Debug, Serialize, Deserialize)]
-pub(in crate::service::entity) struct QueuedTell {
+pub(crate) struct QueuedTell {
     /// The node that sent the tell, which is informed if the tell becomes a dead letter.
     origin: Option<Address>,
     /// The path of the sending actor.

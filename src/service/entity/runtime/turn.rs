@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use super::actor::BoxFuture;
 use super::commit::{Change, Pipeline, drive};
+use super::factory::Hooks;
 use super::message::AnyMessage;
 use super::shard::Cached;
 use super::task::{Absence, Task};
@@ -17,9 +18,8 @@ use crate::event::{OneLine, Reason};
 use crate::node::actor::entity::Handled;
 use crate::node::actor::staged::{Failure, FinishedTurn};
 use crate::node::{Context, Envelope};
-use crate::service::entity::diagnostics::report;
-use crate::service::entity::factory::Hooks;
-use crate::service::entity::persistence::{PersistError, Writes};
+use crate::service::entity::host::diagnostics::report;
+use crate::service::entity::storage::persistence::{PersistError, Writes};
 
 /// What a turn handles, if that is not a queued message.
 pub(super) struct Input {

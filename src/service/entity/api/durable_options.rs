@@ -1,0 +1,116 @@
+//! The builder options for events, reminders and posts.
+
+use std::any::TypeId;
+use std::sync::Arc;
+
+use super::effects::Declared;
+use crate::codec::RemoteMessage;
+use crate::node::{Actor, EffectError};
+use crate::service::entity::routing::reference::check_key;
+use crate::service::entity::runtime::dispatcher::DeliveryOptions;
+use crate::service::entity::{EntitiesBuilder, EntitiesError};
+use crate::service::journal::{Emitter, Journal, Store};
+use crate::time::Schedule;
+
+/// The options of a kind that require a store.
+#[derive(Default)]
+pub(crate) struct DurableOptions {
+    pub(crate) journals: Vec<Emitter>,
+    pub(crate) delivery: DeliveryOptions,
+    /// The key, message type and manifest of each declared schedule.
+    scheduled_types: Vec<(Arc<str>, TypeId, &'static str)>,
+    /// The key of the first invalid schedule, and the reason.
+    invalid_schedule: Option<(String, String)>,
+}
+
+impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
+    /// Registers the journal to which [`Context::emit`](crate::node::Context::emit) appends events
+    /// of type `E`. The journal must be in the kind's store.
+    ///
+    /// A later call for the same type replaces the journal.
+    pub fn emits<E: RemoteMessage>(mut self, journal: &Journal<E>) -> Self {
+        self.options.durable.journals.retain(|journal| journal.event_type != TypeId::of::<E>());
+        self.options.durable.journals.push(Emitter::new(journal));
+        self
+    }
+
+    /// Sends `message` to the entity `key` on a recurring schedule: a job for the whole cluster.
+    ///
+    /// The schedule behaves like a [reminder](crate::node::Context::set_reminder) that the entity
+    /// need not set. Each occurrence takes effect once, regardless of the number of hosts, and a
+    /// restart keeps the due time. All hosts should declare the same schedules, and each key can
+    /// have one.
+    ///
+    /// To change or remove a schedule, deploy hosts that declare the new schedule or none. A
+    /// schedule runs as long as any host declares it, and `explain` reports hosts that differ.
+    pub fn schedule<M: RemoteMessage>(
+        mut self,
+        key: &str,
+        schedule: Schedule,
+        message: &M,
+    ) -> Self {
+        let options = &mut self.options.durable;
+        let declared = if let Err(error) = check_key(key) {
+            Err(error.to_string())
+        } else if schedule.recurrence().is_none() {
+            Err("it does not recur; use `Schedule::every` or `Schedule::cron`".to_owned())
+        } else if options.delivery.schedules.contains_key(key) {
+            Err("the key already has a schedule; use a separate key for each job".to_owned())
+        } else {
+            Declared::new(self.options.node.core(), schedule, message)
+                .map_err(|error| error.to_string())
+        };
+        match declared {
+            Ok(declared) => _ = options.delivery.schedules.insert(key.into(), declared),
+            Err(reason) => _ = options.invalid_schedule.get_or_insert((key.to_owned(), reason)),
+        }
+        options.scheduled_types.push((key.into(), TypeId::of::<M>(), M::MANIFEST));
+        self
+    }
+
+    /// Sets how often a reminder or post is attempted before it is parked. The minimum is 1.
+    ///
+    /// The default is 370, which takes about 45 minutes with the backoff of 0.1 s to 10 s. A
+    /// recurring reminder skips to its next occurrence instead, unless the host cannot parse its
+    /// schedule. A commit that the store refuses counts as an attempt, but an outage does not.
+    pub fn max_attempts(mut self, attempts: u32) -> Self {
+        self.options.durable.delivery.max_attempts = attempts.max(1);
+        self
+    }
+
+    /// Sets how many entities on this node may handle reminders and posts at the same time. The
+    /// default is 256, and the minimum is 1.
+    ///
+    /// The limit keeps a backlog from overwhelming the node or the services that handlers call.
+    pub fn max_in_flight(mut self, entities: usize) -> Self {
+        self.options.durable.delivery.max_in_flight = entities.max(1);
+        self
+    }
+}
+
+impl DurableOptions {
+    /// Validates the options against the kind's store and the message types that it accepts.
+    pub(crate) fn check(
+        &self,
+        kind: &str,
+        store: Option<&Store>,
+        accepts: impl Fn(TypeId) -> bool,
+    ) -> Result<(), EntitiesError> {
+        let kind = kind.to_owned();
+        let is_used = !self.journals.is_empty() || !self.scheduled_types.is_empty();
+        let Some(store) = store else {
+            return if is_used { Err(EntitiesError::NotKept { kind }) } else { Ok(()) };
+        };
+        if let Some(journal) = self.journals.iter().find(|journal| !journal.is_in(store)) {
+            return Err(EntitiesError::OtherStore { kind, journal: journal.name().to_string() });
+        }
+        let unaccepted = self.scheduled_types.iter().find(|(_, message, _)| !accepts(*message));
+        let unaccepted = unaccepted.map(|(key, _, manifest)| {
+            (key.to_string(), EffectError::NotAccepted { manifest }.to_string())
+        });
+        match self.invalid_schedule.clone().or(unaccepted) {
+            Some((key, reason)) => Err(EntitiesError::Schedule { kind, key, reason }),
+            None => Ok(()),
+        }
+    }
+}

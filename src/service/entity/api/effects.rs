@@ -1,0 +1,316 @@
+//! Durable effects: the events, posts and reminders that a turn commits together with its state.
+
+use std::any::TypeId;
+use std::sync::Arc;
+
+use crate::codec::{CodecEntry, RemoteMessage};
+use crate::format;
+use crate::node::actor::effect_error::{check_name, check_size, encode_payload};
+use crate::node::core::Core;
+use crate::node::{Context, EffectError, Encoded};
+use crate::path::ActorPath;
+use crate::service::entity::host::hints;
+use crate::service::entity::routing::reference::check_key;
+use crate::service::entity::storage::lifecycle::timed;
+use crate::service::entity::storage::persistence::{EntityStore, Writes};
+use crate::service::entity::{EntityRef, PersistentEntity, TypedEntityRef};
+use crate::service::journal::{Transaction, check_stored_format};
+use crate::store::WriteOp;
+use crate::store::pending::{Attributes, IMMEDIATE, PendingChange, PendingRow, RowStatus};
+use crate::time::{Schedule, unix_ms};
+use crate::trace::Trace;
+
+/// A reference to an entity that can receive a post of type `M`: an [`EntityRef`], or a
+/// [`TypedEntityRef`] whose entity handles `M`.
+#[diagnostic::on_unimplemented(message = "`{Self}` cannot receive a post of type `{M}`")]
+pub trait PostTarget<M> {
+    /// Returns the untyped reference.
+    fn entity_ref(&self) -> &EntityRef;
+}
+
+impl<M> PostTarget<M> for EntityRef {
+    fn entity_ref(&self) -> &EntityRef {
+        self
+    }
+}
+
+impl<E: PersistentEntity> PostTarget<E::Message> for TypedEntityRef<E> {
+    fn entity_ref(&self) -> &EntityRef {
+        self.untyped()
+    }
+}
+
+/// A schedule with its encoded message.
+pub(crate) struct Declared {
+    schedule: Schedule,
+    format: String,
+    message: Vec<u8>,
+}
+
+impl Context {
+    /// Appends an event to the journal that the kind has registered for its type with
+    /// [`emits`](crate::service::entity::EntitiesBuilder::emits).
+    ///
+    /// The event is written in the same transaction as the entity's state, so either both are
+    /// stored or neither. A record does not name its writer, so include the entity's key in the
+    /// event.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`EffectError`] if the entity is not persistent, if the kind has no journal for the
+    /// event, or if the event cannot be encoded or exceeds a limit. Nothing is staged.
+    pub fn emit<E: RemoteMessage>(&mut self, event: &E) -> Result<(), EffectError> {
+        let journal = self.entity_store()?.journal(TypeId::of::<E>());
+        let journal = journal.ok_or(EffectError::NoJournal { manifest: E::MANIFEST })?;
+        if journal.is_deleted() {
+            return Err(EffectError::JournalDeleted { journal: journal.name().to_string() });
+        }
+        let (codec, payload) = encode_payload(self.core(), event)?;
+        if payload.len() > journal.max_bytes {
+            return Err(EffectError::TooLarge { size: payload.len(), limit: journal.max_bytes });
+        }
+        let op = journal.append_op(codec, payload);
+        self.stage(op)
+    }
+
+    /// Sends a message to an entity in the same store, with exactly-once effect.
+    ///
+    /// The message is stored in the same transaction as this entity's state. The receiver deletes
+    /// it in the transaction that stores its own state, so the message changes the store exactly
+    /// once, even across crashes and full restarts. The receiver's handler may run more than once.
+    ///
+    /// Posts from one entity to another are first attempted in the order in which they were posted.
+    /// If the handler fails, the post is retried and eventually
+    /// [parked](crate::service::entity::EntitiesBuilder::max_attempts), without holding back later posts. There is
+    /// no order between posts and tells. Replies are discarded, and `only_from` does not apply.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`EffectError`] if this entity is not persistent, if the receiver is invalid or
+    /// known to use another store, or if the message cannot be encoded or exceeds a limit. Nothing
+    /// is staged.
+    pub fn post<M: RemoteMessage>(
+        &mut self,
+        to: &impl PostTarget<M>,
+        message: &M,
+    ) -> Result<(), EffectError> {
+        let status = RowStatus { scheduled: unix_ms(self.now()), ..RowStatus::default() };
+        self.stage_post(to.entity_ref(), status, message)
+    }
+
+    /// Like [`post`](Self::post), but the message is not delivered before `time`. It cannot be
+    /// cancelled.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`post`](Self::post).
+    pub fn post_at<M: RemoteMessage>(
+        &mut self,
+        to: &impl PostTarget<M>,
+        time: std::time::SystemTime,
+        message: &M,
+    ) -> Result<(), EffectError> {
+        let status = timed(unix_ms(time));
+        self.stage_post(to.entity_ref(), status, message)
+    }
+
+    /// Sends `message` to this entity according to `schedule`, even after passivation, a crash or a
+    /// restart of the whole cluster.
+    ///
+    /// The reminder is stored in the same transaction as the entity's state. It never fires early,
+    /// and each occurrence changes the store exactly once, although the handler may run more than
+    /// once. Occurrences that are missed during an outage are coalesced into one message; see
+    /// [`stored`](Self::stored).
+    ///
+    /// Setting a name again replaces the reminder, unless the time and the message are the same. If
+    /// both have the same recurring schedule, the due time is kept. An entity can therefore set its
+    /// reminders on every activation.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`EffectError`] if the entity is not persistent, if the name is not 1 to 128 bytes
+    /// long, or if the message is not accepted by the kind, cannot be encoded or exceeds a limit.
+    /// Nothing is staged.
+    pub fn set_reminder<M: RemoteMessage>(
+        &mut self,
+        name: &str,
+        schedule: Schedule,
+        message: &M,
+    ) -> Result<(), EffectError> {
+        self.entity_store()?;
+        check_name(name)?;
+        self.check_accepts::<M>()?;
+        let row = Declared::new(self.core(), schedule, message)?.row(name, unix_ms(self.now()));
+        self.change_reminders(PendingChange::Put(row))
+    }
+
+    /// Like [`set_reminder`](Self::set_reminder), but with an already encoded message.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`set_reminder`](Self::set_reminder).
+    pub fn set_reminder_encoded(
+        &mut self,
+        name: &str,
+        schedule: Schedule,
+        message: Encoded,
+    ) -> Result<(), EffectError> {
+        self.entity_store()?;
+        check_name(name)?;
+        check_size(&message.payload)?;
+        let core = self.core();
+        let path = self.path().local();
+        let codec = core.codec(path, &message.wire_name);
+        if !core.directory.accepts(path, codec, &core.observers, core.peers.local()) {
+            let manifest = codec.map_or("an unregistered type", CodecEntry::manifest);
+            return Err(EffectError::NotAccepted { manifest });
+        }
+        let declared = Declared { schedule, format: message.wire_name, message: message.payload };
+        self.change_reminders(PendingChange::Put(declared.row(name, unix_ms(self.now()))))
+    }
+
+    /// Cancels a reminder. Once this turn is committed, the reminder's message is not handled, even
+    /// if it is already due. Has no effect if there is no such reminder.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`EffectError`] if the entity is not persistent, if the name is not 1 to 128 bytes
+    /// long, or if the turn has too many effects. Nothing is staged.
+    pub fn cancel_reminder(&mut self, name: &str) -> Result<(), EffectError> {
+        self.entity_store()?;
+        check_name(name)?;
+        self.change_reminders(PendingChange::Cancel { name: name.into() })
+    }
+
+    fn stage_post<M: RemoteMessage>(
+        &mut self,
+        to: &EntityRef,
+        status: RowStatus,
+        message: &M,
+    ) -> Result<(), EffectError> {
+        let is_own =
+            self.entity().is_some_and(|own| (&*own.kind, &*own.key) == (to.kind(), to.key()));
+        self.stage(post_op(self.entity_store()?.id(), to, is_own, status, message)?)
+    }
+
+    fn change_reminders(&mut self, change: PendingChange) -> Result<(), EffectError> {
+        let entity = self.entity().ok_or(EffectError::NotPersistent)?;
+        let kind = Arc::clone(&entity.kind);
+        self.stage(WriteOp::Pending { kind, key: Arc::clone(&entity.key), change })
+    }
+
+    fn entity_store(&self) -> Result<&EntityStore, EffectError> {
+        let store = self.entity_host().and_then(|host| host.durability()?.downcast_ref());
+        store.filter(|_| self.is_in_turn()).ok_or(EffectError::NotPersistent)
+    }
+
+    fn stage(&mut self, op: WriteOp) -> Result<(), EffectError> {
+        let writes = self.staged().writes.get_or_insert_with(|| Box::new(Writes::default()));
+        let writes: &mut Writes = writes.downcast_mut().ok_or(EffectError::NotPersistent)?;
+        let size = writes.bytes() + op.size();
+        if writes.len() >= MAX_EFFECTS {
+            return Err(EffectError::TooMany { limit: MAX_EFFECTS });
+        } else if size > MAX_EFFECT_BYTES {
+            return Err(EffectError::TooLarge { size, limit: MAX_EFFECT_BYTES });
+        }
+        writes.push(op);
+        Ok(())
+    }
+}
+
+impl Transaction {
+    /// Adds a message to an entity in this store, which is delivered like a
+    /// [post](Context::post) from another entity.
+    ///
+    /// Together with [`handled`](Self::handled), this lets a follower pass each record of a journal
+    /// to an entity exactly once.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`EffectError`] if the receiver is invalid or known to use another store, or if the
+    /// message cannot be encoded or exceeds 1 MiB. The transaction is then dropped, and nothing is
+    /// written.
+    pub fn post<M: RemoteMessage>(
+        self,
+        to: &impl PostTarget<M>,
+        message: &M,
+    ) -> Result<Self, EffectError> {
+        let to = to.entity_ref().clone();
+        // The time orders the post among timed messages, so it has to be the store's.
+        let store = self.store();
+        let local_time = || store.simulated_time().unwrap_or_else(|| to.core().clock.ms());
+        let scheduled = if store.backend().shared().is_some() { 0 } else { local_time() };
+        let status = RowStatus { scheduled, ..RowStatus::default() };
+        let op = post_op(store.id(), &to, false, status, message)?;
+        Ok(self.with_op(op, move || hints::notify_owner(to.core(), to.kind(), to.key(), IMMEDIATE)))
+    }
+}
+
+impl Declared {
+    pub(crate) fn new<M: RemoteMessage>(
+        core: &Core,
+        schedule: Schedule,
+        message: &M,
+    ) -> Result<Self, EffectError> {
+        let (format, message) = encode_message(core, message)?;
+        Ok(Self { schedule, format, message })
+    }
+
+    /// Returns the row of a reminder that is set at the time `now`.
+    pub(crate) fn row(&self, name: &str, now: u64) -> PendingRow {
+        PendingRow {
+            id: 0,
+            name: Some(name.into()),
+            status: timed(self.schedule.first(now)),
+            recurrence: self.recurrence(),
+            format: self.format.clone(),
+            message: self.message.clone(),
+            attributes: Attributes::default(),
+        }
+    }
+
+    /// Returns the text form of a recurring schedule.
+    pub(crate) fn recurrence(&self) -> Option<String> {
+        self.schedule.recurrence().map(ToString::to_string)
+    }
+}
+
+fn post_op<M: RemoteMessage>(
+    store_id: u128,
+    to: &EntityRef,
+    is_own: bool,
+    status: RowStatus,
+    message: &M,
+) -> Result<WriteOp, EffectError> {
+    check_key(to.key()).map_err(|_| EffectError::Key { length: to.key().len() })?;
+    let kind = || to.kind().to_owned();
+    let is_valid_kind = || "/entity".parse::<ActorPath>().and_then(|path| path.child(to.kind()));
+    match to.store_id() {
+        Some(other) if other != store_id => return Err(EffectError::OtherStore { kind: kind() }),
+        None if is_valid_kind().is_err() => return Err(EffectError::Kind { kind: kind() }),
+        _ => {}
+    }
+    let (format, message) = encode_message(to.core(), message)?;
+    let trace = Trace::current();
+    let trace = trace.bytes().map(|bytes| [bytes, trace.state().as_bytes()].concat());
+    let attributes = Attributes { is_own, token: None, trace: trace.unwrap_or_default() };
+    let row =
+        PendingRow { id: 0, name: None, status, recurrence: None, format, message, attributes };
+    let change = PendingChange::Put(row);
+    Ok(WriteOp::Pending { kind: to.kind().into(), key: to.key().into(), change })
+}
+
+/// Returns the format and the bytes of a stored message.
+fn encode_message<M: RemoteMessage>(
+    core: &Core,
+    message: &M,
+) -> Result<(String, Vec<u8>), EffectError> {
+    check_stored_format::<M>(core);
+    let (codec, bytes) = encode_payload(core, message)?;
+    Ok((format::with_codec::<M>(codec), bytes))
+}
+
+/// The maximum number of effects in one turn.
+const MAX_EFFECTS: usize = 1_024;
+/// The maximum total size of the effects in one turn, in bytes.
+const MAX_EFFECT_BYTES: usize = 16 << 20;

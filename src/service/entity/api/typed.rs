@@ -1,0 +1,294 @@
+//! Typed entities: the [`PersistentEntity`] trait, and references that are checked at compile time.
+
+use std::fmt::Display;
+use std::future::Future;
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::address::Address;
+use crate::codec::RemoteMessage;
+use crate::node::{Actor, Context, EntityId, Node};
+use crate::service::entity::runtime::factory::{EntityFactory, Hooks, StateCodec};
+use crate::service::entity::{EntitiesBuilder, EntityRef};
+use crate::service::routing::{RouteAskError, RouteError};
+
+/// An entity with persistent state, dependencies and lifecycle hooks.
+///
+/// The implementing type holds the dependencies, such as an HTTP client. It is created by a factory
+/// for each activation, and is never stored. The [`State`](Self::State) is loaded from the kind's
+/// store, and is passed to each handler.
+///
+/// Start the kind with [`Node::entities_of`], and send messages through [`Node::entity_of`].
+///
+/// # Turns
+///
+/// The handling of one message is a *turn*. If [`handle`](Self::handle) returns `Ok`, the new state
+/// and all staged effects (events, posts and reminders) are committed in one transaction, and then
+/// the reply is sent. If it returns `Err` or panics, the state is rolled back and the effects are
+/// discarded. The caller of an ask receives the text of the error as
+/// [`AskError::ActorFailed`](crate::node::AskError::ActorFailed).
+///
+/// The entity may handle further messages while a commit is in flight. A direct side effect, such
+/// as an HTTP request, can therefore act on a state that is never stored. Make such calls from a
+/// reminder or a post, which is handled only after the turn that staged it is committed.
+///
+/// # Examples
+///
+/// ```standalone_crate
+/// # use std::time::Duration;
+/// use tellwire::prelude::*;
+///
+/// struct Account {
+///     overdraft: i64,
+/// }
+///
+/// impl PersistentEntity for Account {
+///     const KIND: &'static str = "account";
+///     type State = i64;
+///     type Message = i64;
+///     type Reply = i64;
+///     type Error = &'static str;
+///
+///     async fn handle(
+///         &mut self,
+///         balance: &mut i64,
+///         change: i64,
+///         _: &mut Context,
+///     ) -> Result<i64, Self::Error> {
+///         *balance += change;
+///         if *balance < -self.overdraft { Err("insufficient funds") } else { Ok(*balance) }
+///     }
+/// }
+///
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let node = Node::builder("Bank").listen("tcp://127.0.0.1:0").single_node().start().await?;
+/// let store = Store::in_memory();
+/// node.entities_of(|_| Account { overdraft: 50 }).persist_in(&store).start()?;
+///
+/// let ada = node.entity_of::<Account>("ada");
+/// let timeout = Duration::from_secs(30);
+/// assert!(ada.ask(&-100, timeout).await.is_err());
+/// assert_eq!(ada.ask(&-20, timeout).await?, -20);
+/// # Ok(()) }
+/// ```
+pub trait PersistentEntity: Send + 'static {
+    /// The name of the kind. It is part of the stored data, and must not change.
+    const KIND: &'static str;
+    /// The persistent state. A new entity starts with the default value.
+    type State: RemoteMessage + Default;
+    /// The messages that the entity handles, usually an enum.
+    type Message: RemoteMessage + Sync;
+    /// The reply to an ask. For any other message, the reply is discarded.
+    type Reply: RemoteMessage;
+    /// The error that rolls a turn back.
+    type Error: Display;
+
+    /// Handles a message, and returns the reply.
+    fn handle(
+        &mut self,
+        state: &mut Self::State,
+        message: Self::Message,
+        cx: &mut Context,
+    ) -> impl Future<Output = Result<Self::Reply, Self::Error>> + Send;
+
+    /// Runs as a turn of its own before the first message of an activation.
+    ///
+    /// After an error, the message that activated the entity fails, and the next message tries a
+    /// new activation.
+    fn on_activate(
+        &mut self,
+        state: &mut Self::State,
+        cx: &mut Context,
+    ) -> impl Future<Output = Result<(), Self::Error>> + Send {
+        _ = (state, cx);
+        async { Ok(()) }
+    }
+
+    /// Runs before the entity is passivated, moved, stopped or forgotten, and at a graceful
+    /// shutdown. Use it to release resources.
+    ///
+    /// The hook does not run after a crash, a panic, a failed commit or the loss of the shard, or
+    /// if the node stops without a lease.
+    fn on_deactivate(&mut self, state: &Self::State) -> impl Future<Output = ()> + Send {
+        _ = state;
+        async {}
+    }
+}
+
+/// An [`EntityRef`] to an entity of type `E`. Sending another type of message, or expecting another
+/// type of reply, is a compile error.
+///
+/// [`Node::entity_of`] and [`Context::entity_of`] create a typed reference.
+pub struct TypedEntityRef<E> {
+    untyped: EntityRef,
+    entity_type: PhantomData<fn(E)>,
+}
+
+/// The actor that runs a [`PersistentEntity`].
+struct Hosted<E: PersistentEntity> {
+    state: E::State,
+    /// `None` until the activation has succeeded. A handler takes the value while it runs, so that
+    /// a panic drops the dependencies.
+    entity: Option<E>,
+    factory: Arc<dyn Fn(EntityId) -> E + Send + Sync>,
+}
+
+impl Node {
+    /// Returns a builder for the kind of a [`PersistentEntity`]. `factory` creates the dependencies
+    /// each time an entity is activated.
+    ///
+    /// Call `persist_in` on the builder to store the states. Without a store, the states are kept
+    /// in memory and move with their shards, and reminders, posts and events are unavailable.
+    pub fn entities_of<E, F>(
+        &self,
+        factory: F,
+    ) -> EntitiesBuilder<E::Message, impl Actor<E::Message> + use<E, F>>
+    where
+        E: PersistentEntity,
+        F: Fn(EntityId) -> E + Send + Sync + 'static,
+    {
+        let factory: Arc<dyn Fn(EntityId) -> E + Send + Sync> = Arc::new(factory);
+        let new = move |state| Hosted { state, entity: None, factory: Arc::clone(&factory) };
+        let codec = StateCodec::new(new.clone(), |actor| &actor.state, |actor| &mut actor.state);
+        let factory = EntityFactory {
+            codec: Some(codec),
+            hooks: Hooks::PerActivation {
+                is_active: |actor| actor.get::<Hosted<E>>().entity.is_some(),
+                deactivate: |actor| actor.get_mut::<Hosted<E>>().entity = None,
+            },
+            ..EntityFactory::new::<E::Message, _>(move |_| new(E::State::default()))
+        };
+        EntitiesBuilder::<_, Hosted<E>>::new(self, E::KIND, factory)
+            .rollback_on_error()
+            .group_commit()
+    }
+
+    /// Returns a typed reference to an entity, regardless of which node runs the entity.
+    ///
+    /// A key must be 1 to 512 bytes long.
+    #[must_use]
+    pub fn entity_of<E: PersistentEntity>(&self, key: &str) -> TypedEntityRef<E> {
+        TypedEntityRef::new(self.entity(E::KIND, key))
+    }
+}
+
+impl Context {
+    /// Returns a typed reference to an entity, like [`Node::entity_of`].
+    #[must_use]
+    pub fn entity_of<E: PersistentEntity>(&self, key: &str) -> TypedEntityRef<E> {
+        TypedEntityRef::new(self.resolve_entity(E::KIND, key))
+    }
+}
+
+impl<E: PersistentEntity> Actor<E::Message> for Hosted<E> {
+    async fn receive(&mut self, message: E::Message, cx: &mut Context) {
+        let Some(mut entity) = self.entity.take() else { return };
+        let result = entity.handle(&mut self.state, message, cx).await;
+        self.entity = Some(entity);
+        match result {
+            Ok(reply) if cx.is_ask() => {
+                // The caller is informed of the error too.
+                if let Err(error) = cx.reply(&reply) {
+                    tracing::debug!(entity = ?cx.entity(), %error, "failed to send a reply");
+                }
+            }
+            Ok(_) => {}
+            Err(error) => cx.log_failure(Some(format!("{error:#}"))),
+        }
+    }
+
+    async fn on_start(&mut self, cx: &mut Context) {
+        let Some(mut entity) = cx.entity().cloned().map(&*self.factory) else { return };
+        match entity.on_activate(&mut self.state, cx).await {
+            Ok(()) => self.entity = Some(entity),
+            Err(error) => cx.log_failure(Some(format!("{error:#}"))),
+        }
+    }
+
+    async fn on_stop(&mut self, _: &mut Context) {
+        if let Some(mut entity) = self.entity.take() {
+            let deactivation = entity.on_deactivate(&self.state);
+            deactivation.await;
+        }
+    }
+}
+
+impl<E> TypedEntityRef<E> {
+    fn new(untyped: EntityRef) -> Self {
+        Self { untyped, entity_type: PhantomData }
+    }
+
+    /// Returns the underlying reference, which can send messages of any type.
+    #[must_use]
+    pub fn untyped(&self) -> &EntityRef {
+        &self.untyped
+    }
+
+    /// Returns the address of the node that owns the entity, like [`EntityRef::location`].
+    #[must_use]
+    pub fn location(&self) -> Option<Address> {
+        self.untyped.location()
+    }
+
+    /// Routes all messages through `host`, like [`EntityRef::via`].
+    #[must_use]
+    pub fn via(self, host: &Address) -> Self {
+        Self::new(self.untyped.via(host))
+    }
+
+    /// Retries asks whose outcome is unknown, like [`EntityRef::repeat_lost_asks`].
+    #[must_use]
+    pub fn repeat_lost_asks(self) -> Self {
+        Self::new(self.untyped.repeat_lost_asks())
+    }
+}
+
+impl<E: PersistentEntity> TypedEntityRef<E> {
+    /// Sends a message without waiting.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`EntityRef::tell`].
+    pub fn tell(&self, message: &E::Message) -> Result<(), RouteError> {
+        self.untyped.tell(message)
+    }
+
+    /// Sends a message, waiting until the kind has a host and the queue has capacity.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped before it completes, nothing is sent.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`EntityRef::send`].
+    pub async fn send(&self, message: &E::Message) -> Result<(), RouteError> {
+        self.untyped.send(message).await
+    }
+
+    /// Sends a message and waits for the reply, with the timeout `wait`.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe, but the entity may still process the message.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`EntityRef::ask`].
+    pub async fn ask(
+        &self,
+        message: &E::Message,
+        wait: Duration,
+    ) -> Result<E::Reply, RouteAskError> {
+        self.untyped.ask(message, wait).await
+    }
+}
+
+impl<E> Clone for TypedEntityRef<E> {
+    fn clone(&self) -> Self {
+        Self::new(self.untyped.clone())
+    }
+}
+
+debug_by!(TypedEntityRef<E>, |typed| kind: typed.untyped.kind(), key: typed.untyped.key());

@@ -1,0 +1,167 @@
+//! Shard coordinator task: drives the `Coordinator` state machine and sends its queries and
+//! commands to the members. The task runs while the kind's coordinator singleton is on this node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::kind::{Kind, OrphanEntries};
+use super::service::{KindRegistry, SERVICE_PATH};
+use crate::address::UniqueAddress;
+use crate::event::Reason;
+use crate::membership::state::ClusterState;
+use crate::node::clock::{now, sleep_until};
+use crate::node::core::Core;
+use crate::node::{Actor, AskError, Context, Node, RemoteRef, TellError};
+use crate::service::entity::routing::members::{UID_BITS, allowed_queries, token_for_query};
+use crate::service::group::service::INTERNAL_SINGLETON_PREFIX;
+use crate::service::group::topic::Selector;
+use crate::service::singleton::{Run, Singleton, SingletonError};
+use crate::sharding::pdu::{Body, EntityAnswer, EntityPdu, Holdings, Order};
+use crate::sharding::{Ask, Coordinator, Duty, View};
+
+/// The actor of the coordinator singleton. The actor receives no messages, and the coordinator runs
+/// for as long as the actor exists.
+struct CoordinatorActor(
+    #[expect(dead_code, reason = "dropping the guard stops the coordinator")] DropGuard,
+);
+
+impl Actor<()> for CoordinatorActor {
+    async fn receive(&mut self, (): (), _: &mut Context) {}
+}
+
+/// Registers this node as a candidate for the coordinator singleton of a kind.
+pub(crate) fn register_singleton(
+    node: &Node,
+    kinds: &Arc<KindRegistry>,
+    kind: &Arc<Kind>,
+    selector: Selector,
+    takes_over_after: Option<Duration>,
+) -> Result<Singleton, SingletonError> {
+    let kinds = Arc::clone(kinds);
+    let kind = Arc::clone(kind);
+    let name = format!("{INTERNAL_SINGLETON_PREFIX}{}", kind.name);
+    let centre = selector.data_centre.clone();
+    let start = move |node: &Node, run: Run| {
+        let stopped = CancellationToken::new();
+        let actor = node.spawn(run.path, CoordinatorActor(stopped.clone().drop_guard()))?;
+        let core = Arc::clone(node.core());
+        let kinds = Arc::clone(&kinds);
+        let kind = Arc::clone(&kind);
+        let centre = centre.clone();
+        node.core().tasks.spawn(async move {
+            let coordinator = Coordinator::new(now(), kinds.cluster.detection_time());
+            let coordinator = match takes_over_after {
+                Some(time) => coordinator.taking_over_after(time),
+                None => coordinator,
+            };
+            let coordinating =
+                coordinate(core, kinds, Arc::clone(&kind), run.number, centre, coordinator);
+            stopped.run_until_cancelled(coordinating).await;
+            kind.missing.lock().clear();
+        });
+        Ok(actor)
+    };
+    node.singleton_with(&name, start).restrict_to(selector).takes_over_immediately().start()
+}
+
+async fn coordinate(
+    core: Arc<Core>,
+    kinds: Arc<KindRegistry>,
+    kind: Arc<Kind>,
+    run: u64,
+    centre: Option<String>,
+    mut coordinator: Coordinator,
+) {
+    let mut answers = JoinSet::new();
+    let mut changes = kind.changes.subscribe();
+    let mut tick = interval(TICK_INTERVAL);
+    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut orphans = OrphanEntries::default();
+    let mut snapshots = kinds.members.subscribe();
+    loop {
+        let mut asks = Vec::new();
+        let members = Arc::clone(&snapshots.borrow_and_update());
+        let hold_until = kind.takeover.lock().hold_until(&members.standing);
+        let hold_until = hold_until.filter(|until| now() < *until);
+        coordinator.restrict(hold_until, allowed_queries(&members.standing));
+        let mut view = kind.view(&core.local(), &members);
+        if let Some(centre) = &centre {
+            exclude_remote_unreachable(&mut view, &kinds.cluster.state(), centre);
+        }
+        coordinator.note_homeless(now(), kind.routes.read().has_unassigned());
+        coordinator.look(now(), initial_epoch(&core), view, &mut asks);
+        kinds.cluster.failover().request_token(token_for_query(coordinator.query_number()));
+        for ask in asks {
+            tracing::trace!(kind = %kind.name, ?ask, "sending shard coordinator request");
+            let request = send(Arc::clone(&core), kind.name.to_string(), run, ask);
+            core.tasks.spawn_in(&mut answers, request);
+        }
+        *kind.missing.lock() = coordinator.waits_for().cloned().collect();
+        tokio::select! { biased;
+            _ = tick.tick() => kind.remove_orphans(&core, &members.view, &mut orphans),
+            Some(Ok((to, order, answer))) = answers.join_next() => {
+                let answer: Option<EntityAnswer> = answer;
+                if let Some(answer) = answer {
+                    coordinator.answered(now(), (&to, &order), answer);
+                }
+            }
+            _ = changes.changed() => {}
+            _ = snapshots.changed() => {}
+            () = sleep_until(coordinator.next_release(now())) => {}
+        }
+    }
+}
+
+/// Removes the unreachable members of other data centres from the view, unless they are hosts. Such
+/// members might never be downed, so the coordinator must not wait for them.
+fn exclude_remote_unreachable(view: &mut View, state: &ClusterState, centre: &str) {
+    view.members.retain(|node, standing| {
+        let Some(member_centre) = state.member(node).map(|member| member.profile().data_centre())
+        else {
+            return true;
+        };
+        let is_reachable =
+            standing.is_reachable && !state.unreachable_data_centres().contains(member_centre);
+        is_reachable || member_centre.as_str() == centre || standing.duty != Duty::None
+    });
+}
+
+/// Returns the epoch for shard assignments that begin now.
+///
+/// The time in the upper bits makes later epochs higher. The UID in the lower bits distinguishes
+/// the epochs from those of another cluster that uses the same store by mistake.
+fn initial_epoch(core: &Core) -> u64 {
+    core.clock.ms() << UID_BITS | core.local().uid().get() & ((1 << UID_BITS) - 1)
+}
+
+async fn send(
+    core: Arc<Core>,
+    kind: String,
+    run: u64,
+    Ask { to, order }: Ask,
+) -> (UniqueAddress, Order, Option<EntityAnswer>) {
+    let Some(service) = RemoteRef::to_service(&core, SERVICE_PATH, to.address()) else {
+        return (to, order, None);
+    };
+    let pdu = EntityPdu { kind, body: Body::Order { run, order: order.clone() } };
+    let answer = match service.ask(&pdu, COMMAND_TIMEOUT).await {
+        Ok(answer) => Some(answer),
+        // A node of an earlier release does not support entities, and therefore has no shards.
+        Err(
+            AskError::Tell(TellError::UnknownToPeer { .. })
+            | AskError::Failed(Reason::UnknownManifest | Reason::UnknownPath),
+        ) => Some(EntityAnswer::Has(Holdings::default())),
+        Err(_) => None,
+    };
+    (to, order, answer)
+}
+
+/// The period of the tick that drives the timeouts of the coordinator and removes stale entries.
+const TICK_INTERVAL: Duration = Duration::from_millis(250);
+/// The timeout for a member's answer. A handoff command is answered only when the handoff has
+/// finished.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);

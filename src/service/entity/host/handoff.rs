@@ -1,0 +1,323 @@
+//! Shard handoff: executes the steps of the `Host` state machine, and reports the results back to
+//! the state machine.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::time::{sleep, timeout};
+
+use super::diagnostics::report;
+use super::kind::{Hosting, Kind};
+use super::service::SERVICE_PATH;
+use crate::address::UniqueAddress;
+use crate::codec::Bytes;
+use crate::diagnostic::Code;
+use crate::event::Reason;
+use crate::node::clock::{now, sleep_until};
+use crate::node::core::Core;
+use crate::node::{AskError, RemoteRef, TellError};
+use crate::service::entity::runtime::{EntityRuntime, Queues, Stage, watch_list};
+use crate::service::watch::FlushBarrier;
+use crate::sharding::HostStep;
+use crate::sharding::pdu::{Body, Cargo, EntityAnswer, EntityPdu, Shards};
+
+/// The key, wire name and encoded state of an entity.
+type StateEntry = (String, String, Bytes);
+
+/// The reason why a shard transfer got no answer.
+enum TransferError {
+    /// The last part was not accepted, so the next owner has not opened the shards.
+    Incomplete,
+    InDoubt,
+}
+
+/// Waits up to `limit` until this node has handed off its shards of `kinds`. Returns whether the
+/// handoffs finished in time.
+///
+/// Shortly before the limit, running turns are cancelled, so that the other entities of their
+/// shards can still move.
+pub(crate) async fn wait_for_handoffs(
+    core: &Core,
+    kinds: &[Arc<Kind>],
+    discovery_deadline: Instant,
+    limit: Duration,
+) -> bool {
+    let started_at = now();
+    let urgent_after = limit - (limit / 4).min(URGENT_PERIOD);
+    let set_urgent = |is_urgent| {
+        kinds
+            .iter()
+            .filter_map(|kind| kind.runtime())
+            .for_each(|runtime| runtime.set_urgent(is_urgent));
+    };
+    let handoffs = async {
+        while kinds.iter().any(|kind| kind.has_shards_to_hand_off(core, discovery_deadline)) {
+            if now() - started_at >= urgent_after {
+                set_urgent(true);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    let is_in_time = timeout(limit, handoffs).await.is_ok();
+    set_urgent(false);
+    if !kinds.is_empty() {
+        core.wait_for_clients_to_reroute(started_at.into(), limit / 2).await;
+    }
+    is_in_time
+}
+
+impl Kind {
+    /// Pauses the shards whose handoff has begun.
+    pub(crate) fn pause_requested(self: &Arc<Self>, core: &Arc<Core>, hosting: &mut Hosting) {
+        let shards = hosting.machine.take_pause_requests();
+        if let Some(hosted) = hosting.hosted.as_ref().filter(|_| !shards.is_empty()) {
+            hosted.runtime.pause(&shards);
+            let runtime = Arc::clone(&hosted.runtime);
+            core.tasks.spawn(Arc::clone(self).advance(
+                Arc::clone(core),
+                runtime,
+                Stage::Paused,
+                shards,
+            ));
+        }
+    }
+
+    /// Executes one step of the state machine. Slow work runs on a separate task.
+    pub(crate) fn execute(
+        self: &Arc<Self>,
+        core: &Arc<Core>,
+        hosting: &mut Hosting,
+        step: HostStep,
+    ) {
+        let Some(runtime) = hosting.hosted.as_ref().map(|hosted| Arc::clone(&hosted.runtime))
+        else {
+            return;
+        };
+        match step {
+            HostStep::Open(shards) => {
+                let watches = runtime.open(&shards);
+                watch_list::resume(core, &self.path, &runtime, watches);
+            }
+            HostStep::End(shards) => hosting.end(shards),
+            HostStep::Hold { to, shards } => {
+                let tell = |member: &UniqueAddress| {
+                    self.tell(core, SERVICE_PATH, member, Body::Hold(shards.clone()))
+                };
+                // A member whose release does not support entities cannot have sent messages to
+                // these shards.
+                let lacks_entities = |member: &UniqueAddress| {
+                    matches!(tell(member), Err(TellError::UnknownToPeer { .. }))
+                };
+                let unsupported: Vec<_> = to.into_iter().filter(lacks_entities).collect();
+                if !unsupported.is_empty() {
+                    let kind = Arc::clone(self);
+                    let task_core = Arc::clone(core);
+                    core.tasks.spawn(async move {
+                        kind.act(&task_core, |host, now, steps| {
+                            unsupported
+                                .iter()
+                                .for_each(|member| host.last(now, member, &shards, steps));
+                        });
+                    });
+                }
+            }
+            HostStep::Finish(shards) => {
+                for shard in &shards {
+                    // A later step of the same batch may have reopened the shard.
+                    if let Some(next_owner) = hosting.machine.next_owner(*shard) {
+                        runtime.close(*shard, runtime.queues_for(next_owner.address()));
+                    }
+                }
+                core.tasks.spawn(Arc::clone(self).advance(
+                    Arc::clone(core),
+                    runtime,
+                    Stage::Closed,
+                    shards,
+                ));
+            }
+            HostStep::Carry { to, mut shards } => {
+                // A large transfer may outlast the state machine's retry interval, so skip the
+                // shards that are already being sent.
+                shards.retain(|shard| hosting.outgoing.insert(*shard));
+                if !shards.is_empty() {
+                    let transfer = Arc::clone(self).transfer(Arc::clone(core), runtime, to, shards);
+                    core.tasks.spawn(transfer);
+                }
+            }
+        }
+    }
+
+    /// Waits until all messages that peers sent to this node's former shards have arrived. A
+    /// leaving host waits only briefly for senders during a handoff, and forwards late messages.
+    pub(crate) async fn wait_for_late_messages(&self, core: &Arc<Core>) {
+        if !self.shards().is_empty() {
+            return;
+        }
+        let mut senders = core.peers.remote();
+        senders.retain(|peer| !peer.address.is_nowhere());
+        let mut in_flight = FlushBarrier::start(core, senders, &self.path);
+        while !in_flight.is_complete() {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Sends a protocol message about this kind to a member. If the outbox is full, the message is
+    /// dropped, and the protocol retries later.
+    pub(crate) fn tell(
+        &self,
+        core: &Arc<Core>,
+        path: &str,
+        member: &UniqueAddress,
+        body: Body,
+    ) -> Result<(), TellError> {
+        let to = RemoteRef::to_service(core, path, member.address()).ok_or(TellError::Stopped)?;
+        to.tell(&EntityPdu { kind: self.name.to_string(), body }).inspect_err(|error| {
+            tracing::debug!(%member, %error, "failed to send entity protocol message");
+        })
+    }
+
+    /// Reports shards to the state machine as they reach a stage of their handoff.
+    async fn advance(
+        self: Arc<Self>,
+        core: Arc<Core>,
+        runtime: Arc<EntityRuntime>,
+        stage: Stage,
+        mut shards: Vec<u16>,
+    ) {
+        loop {
+            let changed = runtime.progress();
+            // Poll under the state machine's lock, because the state machine may reopen the shards
+            // at any time.
+            let deadline = self.act(&core, |host, now, steps| {
+                let progress = runtime.poll(stage, &mut shards);
+                match stage {
+                    _ if progress.reached.is_empty() => {}
+                    Stage::Paused => host.paused(now, &progress.reached, steps),
+                    Stage::Closed => host.finished(now, &progress.reached, steps),
+                }
+                progress.deadline
+            });
+            if shards.is_empty() {
+                return;
+            }
+            tokio::select! { biased;
+                () = changed => {}
+                () = sleep_until(deadline) => {}
+            }
+        }
+    }
+
+    /// Lets the remaining local entities drain their queues, and stops their actors.
+    pub(crate) async fn drain(&self) {
+        let Some(runtime) = self.runtime() else { return };
+        let mut shards: Vec<u16> = self.shards().into_iter().map(|(shard, _)| shard).collect();
+        shards.iter().for_each(|shard| runtime.close(*shard, Queues::Drain));
+        loop {
+            let changed = runtime.progress();
+            runtime.poll(Stage::Closed, &mut shards);
+            if shards.is_empty() {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Transfers the states of shards to their new owner.
+    async fn transfer(
+        self: Arc<Self>,
+        core: Arc<Core>,
+        runtime: Arc<EntityRuntime>,
+        to: UniqueAddress,
+        mut shards: Shards,
+    ) {
+        let all_shards = shards.clone();
+        if let Some(service) = RemoteRef::to_service(&core, SERVICE_PATH, to.address()) {
+            let mut states = Vec::new();
+            shards.retain(|(shard, epoch)| match runtime.pack(*shard, *epoch, &service) {
+                None => false,
+                Some(Ok(packed)) => {
+                    let state = |(key, encoded): (_, crate::node::Encoded)| {
+                        (key, encoded.wire_name, Bytes(encoded.payload))
+                    };
+                    states.extend(packed.into_iter().map(state));
+                    true
+                }
+                Some(Err(error)) => {
+                    let detail = format!("cannot transfer a state to {to}: {error}");
+                    report(
+                        &core,
+                        &self.name,
+                        Code::EntityStateFailed,
+                        "a shard cannot be handed off",
+                        detail,
+                    );
+                    self.act(&core, |host, now, steps| host.cannot_go(now, &[*shard], steps));
+                    false
+                }
+            });
+            let answer = self.send(&service, &shards, states).await;
+            let has_failed = |shard: &u16| match &answer {
+                Ok(EntityAnswer::Refused { shards: refused, .. }) => refused.contains(shard),
+                Err(TransferError::Incomplete) => true,
+                Ok(_) | Err(TransferError::InDoubt) => false,
+            };
+            for (shard, epoch) in shards.iter().filter(|(shard, _)| has_failed(shard)) {
+                runtime.transfer_failed(*shard, *epoch);
+            }
+            if let Ok(answer) = answer {
+                self.act(&core, |host, _, steps| host.carried(&to, &shards, &answer, steps));
+            }
+        }
+        self.transfer_ended(&all_shards);
+    }
+
+    /// Sends the states in parts. Returns the answer to the last part if all parts have arrived.
+    async fn send(
+        &self,
+        to: &RemoteRef,
+        shards: &Shards,
+        states: Vec<StateEntry>,
+    ) -> Result<EntityAnswer, TransferError> {
+        let parts = if shards.is_empty() { Vec::new() } else { split_into_parts(states) };
+        let count = u32::try_from(parts.len()).map_err(|_| TransferError::Incomplete)?;
+        let mut answer = Err(TransferError::Incomplete);
+        for (part, states) in (0..).zip(parts) {
+            let cargo = Cargo { shards: shards.clone(), part, parts: count, states };
+            let pdu = EntityPdu { kind: self.name.to_string(), body: Body::Cargo(cargo) };
+            answer = Ok(to.ask(&pdu, PART_TIMEOUT).await.map_err(|error| {
+                // A host always answers a transfer whose shards it opens.
+                let is_ignored = error == AskError::Failed(Reason::NoReply);
+                let may_have_opened = part + 1 == count && error.may_have_run() && !is_ignored;
+                if may_have_opened { TransferError::InDoubt } else { TransferError::Incomplete }
+            })?);
+        }
+        answer
+    }
+}
+
+/// Splits states into parts that each fit into a message. Always returns at least one part.
+fn split_into_parts(states: Vec<StateEntry>) -> Vec<Vec<StateEntry>> {
+    let mut parts = vec![Vec::new()];
+    let mut bytes = 0;
+    for state in states {
+        if bytes > PART_BYTES {
+            parts.push(Vec::new());
+            bytes = 0;
+        }
+        let (key, wire_name, Bytes(payload)) = &state;
+        bytes += key.len() + wire_name.len() + payload.len();
+        if let Some(part) = parts.last_mut() {
+            part.push(state);
+        }
+    }
+    parts
+}
+
+/// The size in bytes above which no further state is added to a part.
+const PART_BYTES: usize = 1024 * 1024;
+/// The final portion of a leaving host's time limit, during which running turns are cancelled.
+const URGENT_PERIOD: Duration = Duration::from_secs(2);
+/// How often a leaving host checks whether its shards have moved and all senders have finished.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The timeout for the new owner's answer to one part.
+const PART_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,0 +1,110 @@
+//! Due hints: tell the host of an entity that a message has been stored for it.
+//!
+//! A hint only shortens the delay. If it is lost, the host finds the message with its next refresh.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::service::KindRegistry;
+use crate::codec::{Bincode, RemoteMessage};
+use crate::node::cluster::Cluster;
+use crate::node::core::Core;
+use crate::node::hooks;
+use crate::node::mailbox::route::Acceptor;
+
+/// Announces stored messages. Sent only to peers that list this manifest.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Due {
+    kind: String,
+    /// The slots of the receivers' keys, each with the due time in milliseconds.
+    slots: Vec<(u16, u64)>,
+}
+
+impl RemoteMessage for Due {
+    const MANIFEST: &'static str = "tellwire.v1.Due";
+    type Codec = Bincode;
+}
+
+/// Asks a client's gateway to pass a hint on to the owner. Sent only to peers that list this
+/// manifest.
+#[cfg(feature = "store")]
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct RelayedDue {
+    kind: String,
+    key: String,
+    due: u64,
+}
+
+#[cfg(feature = "store")]
+impl RemoteMessage for RelayedDue {
+    const MANIFEST: &'static str = "tellwire.v1.RelayedDue";
+    type Codec = Bincode;
+}
+
+/// Starts the service that passes on the hints of clients.
+#[cfg(feature = "store")]
+pub(crate) fn start_relay(core: &Arc<Core>, _: &Cluster) -> Option<Box<dyn Acceptor>> {
+    let kinds: Arc<KindRegistry> = core.slots.get()?;
+    hooks::service_acceptor(&kinds, |kinds, hint: RelayedDue, _, _| {
+        if let Some(core) = kinds.core.upgrade().filter(|core| !core.address().is_nowhere()) {
+            notify_owner(&core, &hint.kind, &hint.key, hint.due);
+        }
+    })
+}
+
+/// Starts the service that receives hints.
+pub(crate) fn start(core: &Arc<Core>, _: &Cluster) -> Option<Box<dyn Acceptor>> {
+    let kinds: Arc<KindRegistry> = core.slots.get()?;
+    hooks::service_acceptor(&kinds, |kinds, hint: Due, _, _| {
+        if let Some(runtime) = kinds.known_kind(&hint.kind).and_then(|kind| kind.runtime()) {
+            hint.slots.iter().for_each(|(slot, due)| runtime.hint(*slot, *due));
+        }
+    })
+}
+
+/// Notifies the owner of an entity that a committed message is due at the time `due`.
+#[cfg(feature = "store")]
+pub(crate) fn notify_owner(core: &Arc<Core>, kind: &str, key: &str, due: u64) {
+    let kind = core.slots.get::<KindRegistry>().and_then(|kinds| kinds.known_kind(kind));
+    let Some(kind) = kind else { return };
+    let slot = crate::store::slot_of(key);
+    let owner = kind.routes.read().owner(key).map(|owner| owner.node.address().clone());
+    let Some(owner) = owner.filter(|owner| owner != core.address()) else {
+        return kind.runtime().into_iter().for_each(|runtime| runtime.hint(slot, due));
+    };
+    let kind = kind.name.to_string();
+    if core.address().is_nowhere() {
+        send(core, RELAY_PATH, &owner, &RelayedDue { kind, key: key.to_owned(), due });
+    } else {
+        send(core, PATH, &owner, &Due { kind, slots: vec![(slot, due)] });
+    }
+}
+
+#[cfg(feature = "store")]
+fn send<M: RemoteMessage>(core: &Arc<Core>, path: &str, to: &crate::address::Address, hint: &M) {
+    let is_listed = core.peers.view(to, |peer| peer.negotiation.lists::<M>());
+    // Anything else would turn the hint into a dead letter.
+    let service = crate::node::RemoteRef::to_service(core, path, to)
+        .filter(|service| is_listed == Some(Some(true)) && !service.is_unreachable());
+    service.into_iter().for_each(|service| drop(service.tell(hint)));
+}
+
+/// The path of the service that passes on the hints of clients.
+#[cfg(feature = "store")]
+pub(crate) const RELAY_PATH: &str = "/system/entity-due-relay";
+/// The path of the service that receives hints.
+pub(crate) const PATH: &str = "/system/entity-due";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hint_wire_format_is_stable() {
+        let mut bytes = Vec::new();
+        crate::codec::encode(&Due { kind: "k".to_owned(), slots: vec![(7, 9)] }, &mut bytes)
+            .unwrap();
+        assert_eq!(bytes, b"\x01k\x01\x07\x09");
+    }
+}

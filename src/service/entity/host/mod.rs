@@ -1,0 +1,18 @@
+//! The hosting side of entities: takes part in the assignment and the handoff of shards, and feeds
+//! the runtime.
+
+#[cfg(feature = "store")]
+pub(super) mod clock_correction;
+pub(super) mod coordinator;
+pub(super) mod diagnostics;
+pub(super) mod handoff;
+pub(super) mod hints;
+pub(super) mod inbox;
+pub(super) mod kind;
+#[cfg(feature = "store")]
+pub(super) mod schedules;
+pub(super) mod service;
+#[cfg(feature = "store")]
+pub(super) mod standby;
+#[cfg(all(feature = "store", feature = "testkit"))]
+pub(super) mod timetable;

@@ -1,0 +1,225 @@
+//! Host standby: a host of a kind that is persisted in a database accepts shards only while the
+//! host can serve them.
+//!
+//! Three conditions are checked in the background. A host that fails a check reports itself as
+//! leaving, so the coordinator assigns no shards to the host and moves its current shards away.
+//!
+//! - **The cluster holds the kind's lease.** Without the lease, a second cluster on the same
+//!   database would take shards from a live cluster just by starting. The lease protects
+//!   availability only: the store's epochs and versions keep the data safe if the lease expires. A
+//!   host that finds the lease taken by another cluster stops its entities.
+//! - **The kind belongs to this system.** The first system that holds the kind's lease records its
+//!   name in a lease that never expires. Another system would otherwise take over the states and
+//!   the reminders during a restart.
+//! - **The host reaches the database,** or no other host does. In a general outage, moving shards
+//!   would fail the commits that are waiting for the database to return.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::sync::CancellationToken;
+
+use super::kind::{Kind, LeaseStatus};
+use super::service::{STORE_CHECK_PATH, StoreCheck};
+use crate::diagnostic::{Code, Diagnostic, Subject};
+use crate::event::OneLine;
+use crate::lease::{Holder, Lease, Taken};
+use crate::node::RemoteRef;
+use crate::node::cluster::Cluster;
+use crate::node::core::Core;
+use crate::service::entity::runtime::EntityRuntime;
+use crate::sharding::pdu::EntityAnswer;
+
+/// The background checks of one host.
+pub(crate) struct Monitor {
+    pub(crate) core: Arc<Core>,
+    pub(crate) cluster: Cluster,
+    pub(crate) kind: Arc<Kind>,
+    pub(crate) runtime: Arc<EntityRuntime>,
+    pub(crate) lease: Arc<dyn Lease>,
+}
+
+/// The details of the lease at this host's last successful renewal.
+struct HeldLease {
+    holder: Holder,
+    is_last_host: bool,
+}
+
+impl Monitor {
+    /// Runs the checks until `stopped` is cancelled.
+    pub(crate) fn spawn(self, stopped: CancellationToken) {
+        let core = Arc::clone(&self.core);
+        let final_write = core.tasks.final_writes.token();
+        core.tasks.spawn(async move {
+            let mut held = None;
+            let checks = async { tokio::join!(self.renew_lease(&mut held), self.check_store()) };
+            stopped.run_until_cancelled(checks).await;
+            self.core
+                .diagnostics()
+                .clear(Code::EntityOtherSystem, Subject::entities(&self.kind.name));
+            // Releasing the lease lets the next cluster start immediately. If the release fails,
+            // the lease expires.
+            if let Some(HeldLease { holder, is_last_host: true }) = held {
+                drop(holder.release().await);
+            }
+            drop(final_write);
+        });
+    }
+
+    /// Renews the lease periodically. All hosts renew in the name of their cluster, so the lease
+    /// survives the loss of any one host.
+    async fn renew_lease(&self, held: &mut Option<HeldLease>) {
+        let name = format!("tellwire/entities/{}", self.kind.name);
+        let mut changes = self.kind.changes.subscribe();
+        let mut renew_at = Instant::now();
+        let mut is_owner = false;
+        loop {
+            tokio::select! { biased;
+                _ = changes.changed() => {}
+                () = sleep_until(renew_at) => {}
+            }
+            let local = self.core.local();
+            let (is_member, is_last_host) = {
+                let routes = self.kind.routes.read();
+                (routes.host(local.address()).is_some(), !routes.has_other_hosts(local.address()))
+            };
+            let Some(cluster) = self.cluster.state().cluster().filter(|_| is_member) else {
+                renew_at = Instant::now() + CHECK_INTERVAL;
+                continue;
+            };
+            if let Some(held) = held {
+                held.is_last_host = is_last_host;
+            }
+            if Instant::now() < renew_at && self.kind.lease_status() != LeaseStatus::Unknown {
+                continue;
+            }
+            renew_at = Instant::now() + CHECK_INTERVAL;
+            let holder = Holder::shared(&self.lease, &name, &format!("cluster {cluster}"));
+            // Without an answer, keep the current lease status. The data stays safe even if the
+            // lease expires.
+            let Some(status) = self.take_leases(&holder, &mut is_owner).await else {
+                continue;
+            };
+            *held = (status == LeaseStatus::Held).then_some(HeldLease { holder, is_last_host });
+            self.kind.set_lease_status(&self.core, &local, status);
+        }
+    }
+
+    /// Takes the kind's lease and, unless `is_owner` is set, the kind's ownership. The lease comes
+    /// first, because a running cluster of an earlier release has recorded no ownership.
+    async fn take_leases(&self, holder: &Holder, is_owner: &mut bool) -> Option<LeaseStatus> {
+        if self.kind.lease_status() == LeaseStatus::OtherSystem && !self.take_ownership().await? {
+            return Some(LeaseStatus::OtherSystem);
+        } else if take(holder, LEASE_DURATION).await?.is_err() {
+            return Some(LeaseStatus::HeldByOther);
+        }
+        *is_owner = *is_owner || self.take_ownership().await?;
+        if !*is_owner {
+            drop(holder.release().await);
+        }
+        Some(if *is_owner { LeaseStatus::Held } else { LeaseStatus::OtherSystem })
+    }
+
+    /// Returns whether the kind belongs to this system, and reports another owner.
+    async fn take_ownership(&self) -> Option<bool> {
+        let name = format!("tellwire/systems/{}", self.kind.name);
+        let system = self.core.address().system();
+        let subject = Subject::entities(&self.kind.name);
+        let holder = Holder::shared(&self.lease, &name, system);
+        let Err(owner) = take(&holder, OWNERSHIP_DURATION).await? else {
+            self.core.diagnostics().clear(Code::EntityOtherSystem, subject);
+            return Some(true);
+        };
+        let owner = OneLine(&owner);
+        let message = format!(
+            "this node runs no entities, because the database holds this kind for the system \
+             `{owner}`; use another database or kind, or, to rename that system, stop it and run \
+             `UPDATE tellwire.leases SET holder = '{system}' WHERE name = '{}'`",
+            name.replace('\'', "''")
+        );
+        self.core.diagnostics().raise(Diagnostic::new(Code::EntityOtherSystem, subject, message));
+        Some(false)
+    }
+
+    async fn check_store(&self) {
+        let mut is_cut_off = false;
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let was_cut_off = is_cut_off;
+            is_cut_off = !self.is_connected().await && (was_cut_off || self.fails_alone().await);
+            if is_cut_off != was_cut_off {
+                self.kind.set_cut_off(&self.core, is_cut_off);
+            }
+        }
+    }
+
+    async fn is_connected(&self) -> bool {
+        self.runtime.take_has_committed()
+            || reaches_store(&self.runtime).await
+            || self.runtime.take_has_committed()
+    }
+
+    /// Returns whether this host keeps failing right after another host has succeeded.
+    ///
+    /// The checks follow each other without a delay. Otherwise, one general outage could end and
+    /// the next outage begin between two checks, which would look like a failure of this host
+    /// alone.
+    async fn fails_alone(&self) -> bool {
+        for _ in 0..CONFIRMATIONS {
+            if !self.another_host_reaches_store().await || self.is_connected().await {
+                return false;
+            }
+        }
+        true
+    }
+
+    async fn another_host_reaches_store(&self) -> bool {
+        let mut hosts: Vec<_> =
+            self.kind.routes.read().successors(self.core.address()).cloned().collect();
+        hosts.sort_by_cached_key(|_| self.core.entropy.next_u64());
+        let mut answers = JoinSet::new();
+        for host in hosts.iter().take(MAX_HOSTS_ASKED) {
+            let service = RemoteRef::to_service(&self.core, STORE_CHECK_PATH, host.address());
+            let check = StoreCheck { kind: self.kind.name.to_string() };
+            let ask =
+                async move { service?.ask::<_, EntityAnswer>(&check, CHECK_TIMEOUT).await.ok() };
+            self.core.tasks.spawn_in(&mut answers, ask);
+        }
+        while let Some(answer) = answers.join_next().await {
+            if matches!(answer, Ok(Some(EntityAnswer::Done))) {
+                return true;
+            }
+        }
+        false
+    }
+}
+
+/// Returns the other holder as the error, or `None` if the database has not answered.
+async fn take(holder: &Holder, time: Duration) -> Option<Result<(), String>> {
+    match holder.acquire_for_until(time, Instant::now() + CHECK_TIMEOUT).await.ok()? {
+        Taken::Yours { .. } => Some(Ok(())),
+        Taken::Others { holder } => Some(Err(holder)),
+    }
+}
+
+/// Returns whether this node can currently read and write the states of a kind.
+pub(crate) async fn reaches_store(runtime: &EntityRuntime) -> bool {
+    let Some(store) = runtime.store() else { return false };
+    store.probe().await.is_ok()
+}
+
+/// The time between two renewals of the lease, and between two checks of the store.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// The lease duration. The duration is short, because a cluster that restarts after a crash of all
+/// its hosts waits this long.
+const LEASE_DURATION: Duration = Duration::from_secs(6);
+/// A century.
+const OWNERSHIP_DURATION: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
+/// The timeout for a renewal or for another host's check.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
+const MAX_HOSTS_ASKED: usize = 5;
+/// The number of failed checks before a host counts as cut off. Each failed check takes 3 s, so
+/// hosts may reconnect up to 6 s apart after a general outage.
+const CONFIRMATIONS: usize = 2;

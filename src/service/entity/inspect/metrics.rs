@@ -1,0 +1,158 @@
+//! Entity metrics and lookups for operators: per-kind counts on a node, and the location of a key.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+#[cfg(feature = "store")]
+use super::pending::{PendingError, PendingMessages, kinds_in};
+use crate::address::Address;
+use crate::node::Node;
+use crate::node::core::Core;
+use crate::service::entity::host::kind::{Kind, PREFIX};
+use crate::service::entity::host::service::KindRegistry;
+pub(crate) use crate::service::entity::routing::reference::check_key;
+#[cfg(feature = "store")]
+use crate::service::journal::DeliveryRegistry;
+use crate::service::routing::RouteError;
+use crate::service::state::service::StateService;
+
+/// The metrics of one entity kind on this node.
+pub(crate) struct KindMetrics {
+    pub(crate) kind: Arc<str>,
+    /// The number of entities in memory.
+    pub(crate) entities: usize,
+    /// The number of local shards, including the `moving` shards that are being handed off.
+    pub(crate) shards: usize,
+    pub(crate) moving: usize,
+    /// The kind's total number of shards, or 0 if this node knows no host of the kind.
+    pub(crate) total_shards: usize,
+    /// The number of tells buffered until the owner of their shard is reachable.
+    pub(crate) buffered: usize,
+    /// `None` unless this node hosts the kind with a store, or has found parked messages.
+    pub(crate) stored: Option<StoredMetrics>,
+}
+
+/// The outcomes of a kind's stored messages on this node, and the parked messages in its store.
+#[cfg_attr(not(feature = "store"), allow(dead_code, reason = "stored messages need a store"))]
+#[derive(Default)]
+pub(crate) struct StoredMetrics {
+    pub(crate) delivered: u64,
+    pub(crate) lateness_ms: u64,
+    pub(crate) retried: u64,
+    pub(crate) exhausted: u64,
+    pub(crate) parked: u64,
+}
+
+/// Returns the metrics of all kinds that a node hosts or sends to, sorted by name.
+pub(crate) fn kind_metrics(node: &Node) -> Vec<KindMetrics> {
+    let kinds: Option<Arc<KindRegistry>> = node.core().slots.get();
+    let all = kinds.map(|kinds| kinds.all()).unwrap_or_default();
+    let mut metrics: Vec<_> = all.iter().map(|kind| kind.metrics(node.core())).collect();
+    metrics.sort_unstable_by(|one, other| one.kind.cmp(&other.kind));
+    metrics
+}
+
+/// Finds, for each kind, the entity whose queued messages have waited longest.
+///
+/// Returns the kind's path, the entity's key, and the time of the call that first observed the
+/// backlog.
+pub(crate) fn oldest_backlogs(core: &Core) -> Vec<(String, Arc<str>, Instant)> {
+    let all = core.slots.get::<KindRegistry>().map(|kinds| kinds.all()).unwrap_or_default();
+    let backlog = |kind: &Arc<Kind>| {
+        let (since, key) = kind.runtime()?.oldest_backlog()?;
+        Some((kind.path.clone(), key, since))
+    };
+    all.iter().filter_map(backlog).collect()
+}
+
+/// Returns the node that owns a key's shard, whether or not the entity has started. Returns `None`
+/// while the shard has no owner.
+pub(crate) fn locate(node: &Node, kind: &str, key: &str) -> Result<Option<Address>, RouteError> {
+    check_key(key)?;
+    let core = node.core();
+    // A lookup adds the kind to this node's table permanently, so look up only kinds that some node
+    // has hosted.
+    let states: Option<Arc<StateService>> = core.slots.get();
+    let host_entries = states.map(|states| states.entries(&format!("{PREFIX}{kind}")));
+    let kinds: Option<Arc<KindRegistry>> = core.slots.get();
+    let kinds = kinds.filter(|_| host_entries.is_some_and(|entries| !entries.is_empty()));
+    let found = kinds.and_then(|kinds| kinds.kind(core, kind));
+    let no_host = || RouteError::NoHost { kind: kind.to_owned() };
+    let found = found.ok_or_else(no_host)?;
+    let routes = found.routes.read();
+    if routes.has_hosts() {
+        Ok(routes.owner(key).map(|owner| owner.node.address().clone()))
+    } else {
+        Err(no_host())
+    }
+}
+
+/// Finds the stored messages of a kind in this node's stores, even if the kind has no host. Returns
+/// `None` if the kind is neither known to be persistent nor has any stored messages.
+#[cfg(feature = "store")]
+pub(crate) async fn pending_messages(
+    core: Arc<Core>,
+    kind: &str,
+) -> Result<Option<PendingMessages>, PendingError> {
+    let known = core.slots.get::<KindRegistry>().and_then(|kinds| kinds.known_kind(kind));
+    let store_id =
+        known.and_then(|kind| kind.store_in_use().or_else(|| Some(kind.runtime()?.store()?.id())));
+    for store in DeliveryRegistry::of(&core).open_stores() {
+        let is_match = match store_id {
+            Some(id) => id == store.id(),
+            None => kinds_in(&core, &store).await?.iter().any(|found| **found == *kind),
+        };
+        if is_match {
+            return Ok(Some(PendingMessages { core, store, kind: kind.into() }));
+        }
+    }
+    store_id.map_or(Ok(None), |_| Err(PendingError::OtherStore { kind: kind.to_owned() }))
+}
+
+impl Kind {
+    #[cfg(feature = "store")]
+    fn stored_metrics(&self, core: &Core) -> Option<StoredMetrics> {
+        use std::sync::atomic::Ordering::Relaxed;
+
+        let parked = super::backlog::parked_count(core, &self.name);
+        let Some(dispatcher) = self.runtime().and_then(|runtime| runtime.dispatcher().cloned())
+        else {
+            return parked.map(|parked| StoredMetrics { parked, ..StoredMetrics::default() });
+        };
+        let counters = &dispatcher.counters;
+        Some(StoredMetrics {
+            delivered: counters.delivered.load(Relaxed),
+            lateness_ms: counters.lateness_ms.load(Relaxed),
+            retried: counters.retried.load(Relaxed),
+            exhausted: counters.exhausted.load(Relaxed),
+            parked: parked.unwrap_or(0),
+        })
+    }
+
+    #[cfg(not(feature = "store"))]
+    fn stored_metrics(&self, _: &Core) -> Option<StoredMetrics> {
+        None
+    }
+
+    fn metrics(&self, core: &Core) -> KindMetrics {
+        let stored = self.stored_metrics(core);
+        let (_, total) = self.routes.read().unassigned();
+        let buffered = self.pending.len();
+        let hosting = self.hosting.lock();
+        let shards = hosting.machine.stays().len();
+        let hosted = hosting.hosted.as_ref();
+        KindMetrics {
+            kind: Arc::clone(&self.name),
+            entities: hosted.map_or(0, |hosted| hosted.runtime.entity_count()),
+            shards,
+            moving: shards - hosting.machine.open_shards().count(),
+            total_shards: if total > 0 {
+                total
+            } else {
+                hosted.map_or(0, |hosted| hosted.offer.of.into())
+            },
+            buffered,
+            stored,
+        }
+    }
+}

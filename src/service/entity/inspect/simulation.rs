@@ -1,0 +1,35 @@
+//! The access that a simulation needs to the entities of a node.
+
+use std::sync::Arc;
+
+use crate::node::Node;
+use crate::service::entity::host::service::KindRegistry;
+use crate::service::entity::host::timetable;
+
+/// Passivates the idle persistent entities of a node, as if their idle timeout had expired.
+pub(crate) fn passivate_early(node: &Node) {
+    let kinds = kinds(node).into_iter().flat_map(|kinds| kinds.all());
+    kinds.filter_map(|kind| kind.runtime()).for_each(|runtime| runtime.passivate_early());
+}
+
+/// Returns whether all kinds that a node hosts are ready for messages.
+pub(crate) fn is_ready(node: &Node) -> bool {
+    let mut kinds = kinds(node).into_iter().flat_map(|kinds| kinds.all());
+    kinds.all(|kind| kind.runtime().is_none() || timetable::is_complete(&kind))
+}
+
+/// Returns the kinds that a node hosts.
+pub(crate) fn hosted_kinds(node: &Node) -> Vec<Arc<str>> {
+    let kinds = kinds(node).into_iter().flat_map(|kinds| kinds.all());
+    kinds.filter(|kind| kind.runtime().is_some()).map(|kind| Arc::clone(&kind.name)).collect()
+}
+
+/// Returns the kinds that a node hosts or has sent to.
+pub(crate) fn used_kinds(node: &Node) -> Vec<Arc<str>> {
+    let kinds = kinds(node).into_iter().flat_map(|kinds| kinds.all());
+    kinds.map(|kind| Arc::clone(&kind.name)).collect()
+}
+
+fn kinds(node: &Node) -> Option<Arc<KindRegistry>> {
+    node.core().slots.get()
+}

@@ -1,0 +1,8 @@
+//! The sending side of entities: finds the owner of a key, and buffers messages while there is
+//! none.
+
+pub(super) mod failover_log;
+pub(super) mod gateway;
+pub(super) mod members;
+pub(super) mod reference;
+pub(super) mod routing_table;

@@ -1,0 +1,576 @@
+//! Entity references: routes messages to the current owner of an entity's shard.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::time::{timeout, timeout_at};
+
+use super::routing_table::HostRoute;
+use crate::address::Address;
+use crate::backoff::Backoff;
+use crate::codec::RemoteMessage;
+use crate::event::Reason;
+use crate::node::clock::{deadline_after, now, sleep_until};
+use crate::node::core::Core;
+use crate::node::{AskError, EntityId, Envelope, RemoteRef, TellError};
+use crate::path::ActorPath;
+use crate::service::entity::HANDLING;
+use crate::service::entity::host::kind::Kind;
+use crate::service::first_contact::FirstContact;
+use crate::service::routing::message::{Askable, Message};
+use crate::service::routing::pending::Limits;
+use crate::service::routing::retry::{IndeterminateAsk, is_receiver_gone, may_have_started};
+use crate::service::routing::{RouteAskError, RouteError};
+use crate::wire::TEXT_LIMIT;
+
+/// A reference to an entity, identified by its kind and key.
+///
+/// References are cheap to clone and never become stale, because the entity's location is looked up
+/// for each message. Tells from one node to one key arrive in order and at most once, even while
+/// the entity moves.
+///
+/// [`Node::entity`](crate::Node::entity) creates a reference. The entity starts with its first
+/// message.
+///
+/// # Examples
+///
+/// ```standalone_crate
+/// # use std::time::Duration;
+/// # use tellwire::{Node, node::Context};
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").single_node().start().await?;
+/// let add = async |total: &mut u64, cents: u64, cx: &mut Context| {
+///     *total += cents;
+///     cx.reply(total)
+/// };
+/// node.entities_with("cart", 0_u64, add).start()?;
+///
+/// let cart = node.entity("cart", "ada");
+/// let _: u64 = cart.ask(&250_u64, Duration::from_secs(5)).await?;
+/// let total: u64 = cart.ask(&100_u64, Duration::from_secs(5)).await?;
+/// assert_eq!(total, 350);
+/// # Ok(()) }
+/// ```
+///
+/// # Failure behavior
+///
+/// While the entity is moving or its node is unreachable, tells are buffered on this node up to a
+/// limit, and asks wait until their timeout. If the kind has no host, [`tell`](Self::tell) fails,
+/// [`send`](Self::send) waits for a host, and [`ask`](Self::ask) waits until its timeout.
+///
+/// Messages that a node has not yet processed are lost if that node crashes. After a failed ask,
+/// [`RouteAskError::may_have_run`] tells whether the entity may have processed the message.
+pub struct EntityRef {
+    core: Arc<Core>,
+    kind: Option<Arc<Kind>>,
+    name: Arc<str>,
+    key: Arc<str>,
+    sender: Option<Arc<str>>,
+    repeats_lost_asks: bool,
+    /// The host that forwards all messages, if the reference is used by a client.
+    via: Option<Arc<RemoteRef>>,
+    /// The cached route to the most recently used owner.
+    cached_route: Mutex<Option<(Arc<HostRoute>, Arc<RemoteRef>)>>,
+}
+
+impl EntityRef {
+    pub(crate) fn new(core: &Arc<Core>, kind: Option<Arc<Kind>>, name: &str, key: &str) -> Self {
+        let core = Arc::clone(core);
+        let cached_route = Mutex::default();
+        let name = name.into();
+        let key = key.into();
+        Self {
+            core,
+            kind,
+            name,
+            key,
+            sender: None,
+            repeats_lost_asks: false,
+            via: None,
+            cached_route,
+        }
+    }
+
+    pub(crate) fn core(&self) -> &Arc<Core> {
+        &self.core
+    }
+
+    /// Returns the ID of the store that the kind's hosts use, if known. Hosts without a store have
+    /// the ID 0.
+    #[cfg(feature = "store")]
+    pub(crate) fn store_id(&self) -> Option<u128> {
+        let routes = self.kind.as_ref()?.routes.read();
+        let announced = routes.file.as_ref().map(|file| file.store);
+        let announced = announced.or(routes.database.map(|database| database.0));
+        announced.or_else(|| Some(routes.offer()?.store))
+    }
+
+    /// Returns whether messages go through a host that forwards them to the owner.
+    pub(crate) fn is_via(&self) -> bool {
+        self.via.is_some() || self.core.address().is_nowhere()
+    }
+
+    /// Returns the entity's kind.
+    #[must_use]
+    pub fn kind(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns the entity's key.
+    #[must_use]
+    pub fn key(&self) -> &str {
+        &self.key
+    }
+
+    /// Returns the address of the node that owns the entity, whether or not the entity has started.
+    ///
+    /// Returns `None` while the entity's shard has no owner, for example during a handoff, and
+    /// always on a client.
+    #[must_use]
+    pub fn location(&self) -> Option<Address> {
+        self.next_hop().filter(|_| !self.core.address().is_nowhere())
+    }
+
+    /// Returns the owner, or on a client the gateway.
+    fn next_hop(&self) -> Option<Address> {
+        let routes = self.kind.as_ref()?.routes.read();
+        Some(routes.owner(&self.key)?.node.address().clone())
+    }
+
+    /// Waits until the entity has an owner, and returns the owner's address. Returns `None` if this
+    /// node stops first.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    pub async fn wait_for_location(&self) -> Option<Address> {
+        let kind = self.kind.as_ref()?;
+        let mut changes = kind.changes.subscribe();
+        while !self.core.tasks.closing.is_cancelled() {
+            if let Some(owner) = self.location() {
+                return Some(owner);
+            }
+            // `Kind::poll` signals a change whenever a shard gets an owner.
+            self.core.tasks.closing.run_until_cancelled(changes.changed()).await?.ok()?;
+        }
+        None
+    }
+
+    /// Names the local actor `sender` as the sender of all messages sent through this reference.
+    #[must_use]
+    pub fn sent_by(self, sender: &ActorPath) -> Self {
+        self.sent_by_local(sender.local().into())
+    }
+
+    pub(crate) fn sent_by_local(self, sender: Arc<str>) -> Self {
+        Self { sender: Some(sender), cached_route: Mutex::default(), ..self }
+    }
+
+    /// Makes [`ask`](Self::ask) retry if the entity goes away before replying.
+    ///
+    /// Use this option only for idempotent messages, because the entity may already have processed
+    /// the first attempt.
+    #[must_use]
+    pub fn repeat_lost_asks(self) -> Self {
+        Self { repeats_lost_asks: true, ..self }
+    }
+
+    /// Routes all messages through `host`, which forwards them to the entity.
+    ///
+    /// A client without seeds needs this method, because it knows no hosts. Forwarded messages
+    /// arrive without a sender path.
+    #[must_use]
+    pub fn via(self, host: &Address) -> Self {
+        let path = format!("/entity/{}", self.name).parse::<ActorPath>();
+        let located = path.ok().and_then(|path| Some(self.core.locate(path.at(host).ok()?)));
+        let located = located.transpose().unwrap_or_else(|error| {
+            if let Some(held_back) = self.core.log.admit_once(format!("via {host} {error}")) {
+                tracing::warn!(
+                    %host,
+                    %error,
+                    held_back,
+                    "cannot route entity messages via this host"
+                );
+            }
+            None
+        });
+        let via = located.map(|(path, peer)| {
+            let route = RemoteRef::new(Arc::clone(&self.core), peer, path);
+            Arc::new(self.with_sender(route.with_key(Arc::clone(&self.key))))
+        });
+        Self { via, ..self }
+    }
+
+    /// Sends a message without waiting.
+    ///
+    /// While the entity is moving, the message is buffered on this node, within the limit of
+    /// [`OutboxSettings::max_held_bytes`](crate::settings::OutboxSettings::max_held_bytes).
+    ///
+    /// # Errors
+    ///
+    /// Returns `RouteError` if the key is invalid, the kind has no host, or the message could not
+    /// be queued. Nothing was sent.
+    pub fn tell<M: RemoteMessage>(&self, message: &M) -> Result<(), RouteError> {
+        self.tell_message(message)
+    }
+
+    pub(crate) fn tell_message<M: Message>(&self, message: &M) -> Result<(), RouteError> {
+        let tell = |route: &RemoteRef| message.tell(route, self.sender.as_deref(), false);
+        if let Some(via) = &self.via {
+            check_key(&self.key)?;
+            return Ok(tell(via)?);
+        }
+        let kind = self.known_kind()?;
+        // Hold the lock until the message is in the outbox, so that no message is queued behind the
+        // `Last` marker that this node sends for a moving shard.
+        let routes = kind.routes.read();
+        let owner = routes.owner(&self.key).filter(|owner| !owner.is_unreachable());
+        match owner.filter(|_| !kind.pending.contains(&self.key)) {
+            Some(owner) => Ok(tell(&self.route_to(owner))?),
+            None if !routes.has_hosts() && !kind.expects_first_host(&self.core) => {
+                Err(self.no_host())
+            }
+            None => self.buffer(kind, message),
+        }
+    }
+
+    /// Sends a message, waiting until the kind has a host and the queue has capacity.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped before it completes, nothing is sent.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`RouteError`] as `tell` does, but never [`TellError::Full`] or `NoHost`.
+    pub async fn send<M: RemoteMessage + Sync>(&self, message: &M) -> Result<(), RouteError> {
+        self.send_message(message).await
+    }
+
+    pub(crate) async fn send_message<M: Message + Sync>(
+        &self,
+        message: &M,
+    ) -> Result<(), RouteError> {
+        loop {
+            let route = self.via.clone().or_else(|| self.current_route());
+            let capacity = route.as_ref().map(|route| route.capacity_available());
+            // A buffered tell could expire, whereas this method waits for a host.
+            if route.is_none() && self.awaits_first_host() {
+                drop(timeout(POLL_INTERVAL, self.changed()).await);
+                continue;
+            }
+            match self.tell_message(message) {
+                Err(RouteError::Tell(TellError::Full)) => {}
+                Err(RouteError::NoHost { .. }) if !self.core.tasks.closing.is_cancelled() => {}
+                result => return result,
+            }
+            let has_capacity = async {
+                match capacity {
+                    Some(capacity) => capacity.await,
+                    None => std::future::pending().await,
+                }
+            };
+            drop(timeout(POLL_INTERVAL, has_capacity).await);
+        }
+    }
+
+    /// Sends a message and waits for the reply, with the timeout `wait`.
+    ///
+    /// If the entity moves before starting to process the message, the ask is retried at the new
+    /// owner. If processing may have started, the ask fails instead, unless
+    /// [`repeat_lost_asks`](Self::repeat_lost_asks) is set.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. Dropping the future cancels the ask and stops any
+    /// retries, but the entity may still process the message.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`RouteAskError`] if the key is invalid, the entity has no owner before the timeout,
+    /// or the ask fails.
+    pub async fn ask<M, R>(&self, message: &M, wait: Duration) -> Result<R, RouteAskError>
+    where
+        M: RemoteMessage,
+        R: RemoteMessage,
+    {
+        self.ask_message(message, wait).await
+    }
+
+    pub(crate) async fn ask_message<M, R>(
+        &self,
+        message: &M,
+        wait: Duration,
+    ) -> Result<R, RouteAskError>
+    where
+        M: Askable<R>,
+    {
+        if self.is_calling_entity() {
+            return Err(AskError::SelfAsk.into());
+        }
+        let deadline = deadline_after(wait);
+        // A client is not notified of handoffs, and each failed attempt is a dead letter at its
+        // host, so only a client backs off.
+        let max_delay = if self.is_via() { MAX_RETRY_DELAY } else { MIN_RETRY_DELAY };
+        let mut backoff = Backoff::new(MIN_RETRY_DELAY, max_delay);
+        let mut last_error = None;
+        let mut lost = IndeterminateAsk::default();
+        loop {
+            let Some(route) = self.wait_for_route(deadline).await? else {
+                return Err(lost.or(last_error.map_or_else(|| self.no_owner(), RouteAskError::Ask)));
+            };
+            // A queued ask cannot be withdrawn, and would reach the next process at that address.
+            // Only an ask that has not been queued can still go to another owner.
+            if self.via.is_none() && !route.peer().is_linked() {
+                Box::pin(self.wait_for_link(&route, deadline)).await;
+                continue;
+            }
+            let remaining = deadline.saturating_duration_since(now());
+            let answer = tokio::select! { biased;
+                answer = message.ask(&route, remaining) => answer,
+                // The entity has a new owner, and the old owner will never fail the ask.
+                () = self.moved_from(&route) => Err(AskError::Failed(Reason::LinkLost)),
+            };
+            match answer {
+                Ok(reply) => return Ok(reply),
+                // The host that the client was given does not run this kind.
+                Err(AskError::Failed(Reason::UnknownPath)) if self.via.is_some() => {
+                    return Err(lost.or(RouteAskError::NoHost { kind: self.name.to_string() }));
+                }
+                Err(error)
+                    if is_receiver_gone(&error)
+                        && (self.repeats_lost_asks || !may_have_started(&error)) =>
+                {
+                    lost.record(&error);
+                    last_error = Some(error);
+                    drop(timeout(backoff.next_delay().min(remaining), self.changed()).await);
+                }
+                Err(AskError::Timeout(_)) => return Err(AskError::Timeout(wait).into()),
+                Err(error) => return Err(lost.or(error.into())),
+            }
+        }
+    }
+
+    /// Returns whether the caller is a handler of the target entity.
+    fn is_calling_entity(&self) -> bool {
+        // Compare pointers, because two nodes in one process may have kinds with the same name.
+        let is_target = |caller: &EntityId| {
+            caller.key == self.key
+                && self.kind.as_ref().is_some_and(|kind| Arc::ptr_eq(&kind.name, &caller.kind))
+        };
+        HANDLING.try_with(is_target).unwrap_or(false)
+    }
+
+    /// Forwards an incoming tell.
+    ///
+    /// Backpressure on the tell's sender would also stall all other senders to local entities. If
+    /// the outbox is full, the tell is therefore buffered, and later tells queue behind it.
+    pub(crate) fn forward_tell<M: Message>(&self, message: &M) -> Result<(), RouteError> {
+        match self.tell_message(message) {
+            Err(RouteError::Tell(TellError::Full) | RouteError::NoHost { .. }) => {
+                self.buffer(self.known_kind()?, message)
+            }
+            result => result,
+        }
+    }
+
+    /// Forwards an incoming message as soon as the entity has an owner.
+    pub(crate) async fn forward<M: Message + Sync>(
+        &self,
+        sender: &str,
+        message: &M,
+        mut envelope: Envelope,
+    ) {
+        let Some(asker) = envelope.reply.take() else {
+            let sent = self.send_message(message).await;
+            if let (Err(_), Some(source)) = (sent, envelope.source.take()) {
+                source.reject(Reason::MailboxGone, envelope);
+            }
+            return;
+        };
+        let deadline = now() + asker.wait().unwrap_or(DEFAULT_FORWARD_TIMEOUT);
+        match self.wait_for_route(deadline).await {
+            Ok(Some(route)) => drop(message.relay(&route, sender, asker)),
+            Ok(None) | Err(_) => asker.fail(Reason::MailboxGone),
+        }
+    }
+
+    /// Waits for a route to the entity. Returns `None` if the deadline passes or the node stops
+    /// first.
+    pub(crate) async fn wait_for_route(
+        &self,
+        deadline: Instant,
+    ) -> Result<Option<Arc<RemoteRef>>, RouteAskError> {
+        if let Some(via) = &self.via {
+            check_key(&self.key)?;
+            return Ok(Some(Arc::clone(via)).filter(|_| now() < deadline));
+        }
+        let kind = self.known_kind()?;
+        let mut changes = kind.changes.subscribe();
+        while now() < deadline && !self.core.tasks.closing.is_cancelled() {
+            changes.mark_unchanged();
+            // Earlier buffered tells must be sent first.
+            if !kind.pending.contains(&self.key) {
+                let is_caller_entity = HANDLING.try_with(|_| ()).is_ok();
+                let local_route =
+                    || kind.local_route(&self.core, &self.key).filter(|_| is_caller_entity);
+                if let Some(route) =
+                    self.current_route().or_else(|| Some(self.route_to(&local_route()?)))
+                {
+                    return Ok(Some(route));
+                }
+            }
+            let next_poll = now() + POLL_INTERVAL;
+            drop(timeout_at(deadline.min(next_poll).into(), changes.changed()).await);
+        }
+        Ok(None)
+    }
+
+    /// Dials the target of `route`, and waits until the link is up or the route may have changed.
+    async fn wait_for_link(&self, route: &RemoteRef, deadline: Instant) {
+        let peer = route.peer();
+        let linked = peer.linked.notified();
+        if !peer.is_linked() {
+            peer.request_dial();
+            tokio::select! { biased;
+                () = linked => {}
+                () = self.changed() => {}
+                () = sleep_until(Some(deadline.min(now() + POLL_INTERVAL))) => {}
+            }
+        }
+    }
+
+    /// Waits until the entity is owned by a node other than the target of `route`.
+    async fn moved_from(&self, route: &RemoteRef) {
+        let Some(kind) = self.kind.as_ref().filter(|_| self.via.is_none()) else {
+            return std::future::pending().await;
+        };
+        let mut changes = kind.changes.subscribe();
+        // A reachable host that is still in the table will either reply or fail the ask.
+        let is_live_host = |address: &Address| {
+            !route.is_unreachable() && kind.routes.read().host(address).is_some()
+        };
+        while route.path().address().is_none_or(is_live_host)
+            || self.next_hop().is_none_or(|owner| Some(&owner) == route.path().address())
+        {
+            drop(timeout(Duration::from_secs(1), changes.changed()).await);
+        }
+    }
+
+    async fn changed(&self) {
+        if let Some(kind) = &self.kind {
+            kind.changes.subscribe().changed().await.ok();
+        }
+    }
+
+    fn current_route(&self) -> Option<Arc<RemoteRef>> {
+        let routes = self.kind.as_ref()?.routes.read();
+        let owner = routes.owner(&self.key).filter(|owner| !owner.is_unreachable())?;
+        Some(self.route_to(owner))
+    }
+
+    fn route_to(&self, owner: &Arc<HostRoute>) -> Arc<RemoteRef> {
+        let mut cached = self.cached_route.lock();
+        if let Some((_, route)) =
+            cached.as_ref().filter(|(cached_owner, _)| Arc::ptr_eq(cached_owner, owner))
+        {
+            return Arc::clone(route);
+        }
+        let route = owner.remote.clone().with_key(Arc::clone(&self.key));
+        let route = Arc::new(self.with_sender(route));
+        *cached = Some((Arc::clone(owner), Arc::clone(&route)));
+        route
+    }
+
+    fn with_sender(&self, route: RemoteRef) -> RemoteRef {
+        match &self.sender {
+            Some(sender) => route.sent_by_local(Arc::clone(sender)),
+            None => route.without_sender(),
+        }
+    }
+
+    #[cold]
+    fn buffer<M: Message>(&self, kind: &Arc<Kind>, message: &M) -> Result<(), RouteError> {
+        if self.core.tasks.closing.is_cancelled() {
+            return Err(TellError::Stopped.into());
+        }
+        let tell = message.buffer(self.sender.as_deref())?;
+        let outbox = &self.core.settings.outbox;
+        let limits = Limits { messages: outbox.max_held_frames, bytes: outbox.max_held_bytes };
+        if kind.pending.push(Arc::clone(&self.key), tell, limits)? {
+            kind.flush_buffered(&self.core);
+        }
+        Ok(())
+    }
+
+    fn known_kind(&self) -> Result<&Arc<Kind>, RouteError> {
+        check_key(&self.key)?;
+        self.kind.as_ref().ok_or_else(|| self.no_host())
+    }
+
+    #[cold]
+    fn no_owner(&self) -> RouteAskError {
+        let has_hosts = self.kind.as_ref().is_some_and(|kind| kind.routes.read().has_hosts());
+        if has_hosts && !self.core.tasks.closing.is_cancelled() {
+            RouteAskError::NoHome { kind: self.name.to_string() }
+        } else {
+            self.no_host().into()
+        }
+    }
+
+    fn awaits_first_host(&self) -> bool {
+        FirstContact::missing(&self.core).is_some()
+            && !self.core.tasks.closing.is_cancelled()
+            && self.known_kind().is_ok_and(|kind| !kind.routes.read().has_hosts())
+    }
+
+    #[cold]
+    fn no_host(&self) -> RouteError {
+        if self.core.tasks.closing.is_cancelled() {
+            TellError::Stopped.into()
+        } else if let Some(why) = FirstContact::missing(&self.core) {
+            RouteError::NoContact { why }
+        } else {
+            let kind = self.kind.iter();
+            kind.for_each(|kind| kind.is_wanted.store(true, Ordering::Relaxed));
+            RouteError::NoHost { kind: self.name.to_string() }
+        }
+    }
+}
+
+/// Validates the length of a key. The wire format cannot carry a longer text alongside a message.
+pub(crate) fn check_key(key: &str) -> Result<(), RouteError> {
+    match key.len() {
+        1..=TEXT_LIMIT => Ok(()),
+        length => Err(RouteError::Key { length }),
+    }
+}
+
+impl Clone for EntityRef {
+    fn clone(&self) -> Self {
+        Self {
+            core: Arc::clone(&self.core),
+            kind: self.kind.clone(),
+            name: Arc::clone(&self.name),
+            key: Arc::clone(&self.key),
+            sender: self.sender.clone(),
+            repeats_lost_asks: self.repeats_lost_asks,
+            via: self.via.clone(),
+            cached_route: Mutex::new(self.cached_route.lock().clone()),
+        }
+    }
+}
+
+debug_by!(EntityRef, |entity| kind: entity.name, key: entity.key);
+
+/// How often a waiting sender checks the link to the owner and the pending queue. Neither of the
+/// two signals that the entity is reachable again.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The delay before an ask is retried, unless a change of owners is signalled earlier.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
+/// The maximum delay between two attempts of a client's ask.
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
+/// How long a forwarded ask waits for an owner if the caller did not specify a timeout.
+const DEFAULT_FORWARD_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,0 +1,321 @@
+//! The dispatcher of a persistent kind: wakes the local entities that have due reminders or posts.
+//!
+//! ```text
+//! commit ── hint ──▶ agenda ──▶ scan of the store ──▶ entity is woken with a `Ticket`
+//!                      ▲                                   │ reads and handles its own rows
+//!                      └───────────── next due time ◀──────┘
+//! ```
+//!
+//! The dispatcher handles only keys. Each entity reads its own rows between its commits, so no
+//! message is ever queued in memory, and a cancelled reminder cannot reach the handler.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout_at};
+
+use super::EntityRuntime;
+use crate::deterministic::HashMap;
+use crate::node::EntityId;
+use crate::node::clock::{deadline_after, now};
+use crate::node::core::Core;
+use crate::service::entity::api::effects::Declared;
+use crate::service::entity::host::kind::Kind;
+use crate::service::entity::host::schedules::Schedules;
+use crate::service::entity::host::{clock_correction, schedules};
+use crate::service::entity::inspect::pending::PendingMessages;
+use crate::service::entity::shard_of;
+use crate::service::entity::storage::agenda::{Agenda, Plan, Rest, Wakeup};
+use crate::service::entity::storage::marks::Marks;
+use crate::service::entity::storage::persistence::{Commit, EntityStore, PersistError};
+use crate::service::entity::storage::store_clock::StoreClock;
+use crate::service::journal::Store;
+use crate::service::redelivery::DEFAULT_MAX_ATTEMPTS;
+use crate::store::WriteOp;
+use crate::store::pending::{IMMEDIATE, PendingChange, SCHEDULE_NAME};
+
+/// The delivery of stored messages to the entities of one kind on this node.
+pub(crate) struct Dispatcher {
+    kind: Arc<str>,
+    shard_count: u16,
+    pub(crate) max_attempts: u32,
+    pub(crate) schedules: Schedules,
+    pub(crate) marks: Marks,
+    pub(crate) clock: StoreClock,
+    pub(crate) counters: DeliveryCounters,
+    agenda: Mutex<Agenda>,
+    /// Wakes the dispatcher's task when the agenda changes.
+    changed: Notify,
+    /// The declared schedules that still have to be stored, by key, each with its shard's epoch.
+    unstored: Mutex<HashMap<Arc<str>, u64>>,
+}
+
+/// The options of [`EntitiesBuilder`](crate::service::entity::EntitiesBuilder) that concern stored messages.
+pub(crate) struct DeliveryOptions {
+    pub(crate) max_attempts: u32,
+    pub(crate) max_in_flight: usize,
+    /// The declared schedules, by key.
+    pub(crate) schedules: HashMap<Arc<str>, Declared>,
+}
+
+/// The outcomes of stored messages on this node since the kind was started.
+#[derive(Debug, Default)]
+pub(crate) struct DeliveryCounters {
+    pub(crate) delivered: AtomicU64,
+    /// The total delay between the due time and the start of the turn, over all delivered messages.
+    pub(crate) lateness_ms: AtomicU64,
+    pub(crate) retried: AtomicU64,
+    /// The number of parked messages, plus the occurrences skipped after their last attempt.
+    pub(crate) exhausted: AtomicU64,
+}
+
+/// The permission for an entity to handle its due messages. If the ticket is dropped without
+/// [`finish`](Self::finish), the entity is woken again after a delay.
+pub(crate) struct Ticket {
+    dispatcher: Arc<Dispatcher>,
+    wakeup: Wakeup,
+    is_finished: bool,
+}
+
+impl Dispatcher {
+    pub(crate) fn new(
+        core: &Arc<Core>,
+        store: Store,
+        kind: Arc<str>,
+        shard_count: u16,
+        options: DeliveryOptions,
+    ) -> Self {
+        Self {
+            agenda: Mutex::new(Agenda::new(Arc::clone(&kind), shard_count, options.max_in_flight)),
+            marks: Marks::new(core, store, Arc::clone(&kind)),
+            kind,
+            shard_count,
+            max_attempts: options.max_attempts,
+            schedules: Schedules::new(options.schedules),
+            clock: StoreClock::new(core.clock.clone()),
+            counters: DeliveryCounters::default(),
+            changed: Notify::new(),
+            unstored: Mutex::default(),
+        }
+    }
+
+    /// Starts delivering to shards that have opened, each in the given epoch.
+    pub(crate) fn open(&self, shards: &[(u16, u64)]) {
+        for key in self.schedules.local.keys() {
+            let shard = shard_of(key, self.shard_count);
+            if let Some((_, epoch)) = shards.iter().find(|(opened, _)| *opened == shard) {
+                self.unstored.lock().insert(Arc::clone(key), *epoch);
+            }
+        }
+        let mut agenda = self.agenda.lock();
+        agenda.delay_first_isolation(self.clock.now());
+        shards.iter().for_each(|(shard, _)| agenda.set_hosted(*shard, true));
+        self.changed.notify_one();
+    }
+
+    pub(crate) fn end(&self, shard: u16) {
+        self.unstored.lock().retain(|key, _| shard_of(key, self.shard_count) != shard);
+        self.agenda.lock().set_hosted(shard, false);
+        self.release_marks(shard);
+    }
+
+    /// Withdraws the crash marks in a shard that this host gives up.
+    pub(crate) fn release_marks(&self, shard: u16) {
+        self.marks.release(|key| shard_of(key, self.shard_count) == shard);
+    }
+
+    /// Records that a committed row in `slot` is due at the given time.
+    pub(crate) fn hint(&self, slot: u16, due: u64) {
+        if self.agenda.lock().hint(slot, due) {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Returns whether the declared schedules of the open shards are in the store.
+    #[cfg(feature = "testkit")]
+    pub(crate) fn has_stored_schedules(&self) -> bool {
+        self.unstored.lock().is_empty()
+    }
+
+    /// Scans all ranges again, because the clock has skipped ahead.
+    #[cfg(feature = "testkit")]
+    pub(crate) fn refresh(&self) {
+        self.agenda.lock().refresh();
+        self.changed.notify_one();
+    }
+
+    /// Delivers the stored messages of the kind, until the node shuts down.
+    pub(crate) async fn run(
+        self: Arc<Self>,
+        core: Arc<Core>,
+        kind: Arc<Kind>,
+        runtime: Arc<EntityRuntime>,
+    ) {
+        let Some(store) = runtime.store() else { return };
+        let messages =
+            PendingMessages { core, store: store.store().clone(), kind: Arc::clone(&self.kind) };
+        tokio::select! { biased;
+            () = self.dispatch(&messages.core, store, &runtime) => {}
+            () = schedules::compare(&kind, &self, &messages) => {}
+            () = clock_correction::run(&messages, &self.clock) => {}
+        }
+    }
+
+    /// Scans the store and wakes entities.
+    async fn dispatch(self: &Arc<Self>, core: &Core, store: &EntityStore, runtime: &EntityRuntime) {
+        let mut refresh_at = deadline_after(REFRESH_INTERVAL);
+        let mut reset_at = deadline_after(RESET_INTERVAL);
+        while !core.is_finishing() {
+            if refresh_at <= now() {
+                refresh_at = deadline_after(REFRESH_INTERVAL);
+                let mut agenda = self.agenda.lock();
+                agenda.refresh();
+                if reset_at <= now() {
+                    reset_at = deadline_after(RESET_INTERVAL);
+                    agenda.reset();
+                }
+            }
+            match self.step(core, store, runtime).await {
+                Ok(true) => tokio::task::yield_now().await,
+                Ok(false) => {
+                    let due = self.agenda.lock().next_wakeup();
+                    let delay = due.map_or(u64::MAX, |due| due.saturating_sub(self.clock.now()));
+                    let deadline = deadline_after(Duration::from_millis(delay.max(1)));
+                    drop(
+                        timeout_at(deadline.min(refresh_at).into(), self.changed.notified()).await,
+                    );
+                }
+                // Store failures are reported through the store's health status.
+                Err(error) => {
+                    tracing::debug!(kind = %self.kind, ?error, "failed to look for due messages");
+                    self.agenda.lock().reset();
+                    sleep(RETRY_INTERVAL).await;
+                }
+            }
+        }
+    }
+
+    /// Wakes the queued entities, or those that a scan finds. Returns `false` if nothing is due.
+    async fn step(
+        self: &Arc<Self>,
+        core: &Core,
+        store: &EntityStore,
+        runtime: &EntityRuntime,
+    ) -> Result<bool, PersistError> {
+        store.synchronize(core, &self.clock).await?;
+        // A changed schedule must replace its old row before that row can be delivered.
+        self.store_schedules(core, store).await?;
+        let plan = {
+            let mut agenda = self.agenda.lock();
+            // Another shard may have opened during the write, with schedules to store first.
+            if !self.unstored.lock().is_empty() {
+                return Ok(true);
+            }
+            agenda.plan(self.clock.now())
+        };
+        let woken = match plan {
+            None => return Ok(false),
+            Some(Plan::Wake(woken)) => woken,
+            Some(Plan::Scan(scan)) => {
+                let mut found = store.due_keys(core, scan.clone(), &self.clock).await?;
+                if self.clock.skew().is_some() {
+                    found.keys.retain(|row| row.due == IMMEDIATE);
+                }
+                self.agenda.lock().complete(&scan, found, self.clock.now())
+            }
+        };
+        for wakeup in woken {
+            runtime.deliver(Ticket { dispatcher: Arc::clone(self), wakeup, is_finished: false });
+        }
+        Ok(true)
+    }
+
+    async fn store_schedules(&self, core: &Core, store: &EntityStore) -> Result<(), PersistError> {
+        let unstored = self.unstored.lock().clone();
+        for (key, epoch) in unstored {
+            let Some(declared) = self.schedules.local.get(&key) else { continue };
+            let row = declared.row(SCHEDULE_NAME, self.clock.now());
+            let kind = Arc::clone(&self.kind);
+            let entity = EntityId::new(Arc::clone(&kind), Arc::clone(&key), epoch);
+            let change = PendingChange::Put(row);
+            let ops = [WriteOp::Pending { kind, key: Arc::clone(&key), change }];
+            let commit = Commit { base: None, state: None, ops: &ops };
+            match store.commit(core, (shard_of(&key, self.shard_count), &entity), &commit).await {
+                // After a takeover, the new owner stores the schedule.
+                Ok(()) | Err(PersistError::Fenced(_)) => {}
+                Err(error) => return Err(error),
+            }
+            let mut unstored = self.unstored.lock();
+            if unstored.get(&key) == Some(&epoch) {
+                unstored.remove(&key);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Ticket {
+    pub(crate) fn key(&self) -> &Arc<str> {
+        &self.wakeup.key
+    }
+
+    /// Returns the ID up to which the entity has no posts.
+    pub(crate) fn posts_after(&self) -> u64 {
+        self.wakeup.posts_after
+    }
+
+    /// Reports that the entity has to end another turn first.
+    pub(crate) fn wait(&self) {
+        self.dispatcher.agenda.lock().wait(self.key());
+        self.dispatcher.changed.notify_one();
+    }
+
+    /// Begins the delivery. Returns `None` if too many deliveries are running.
+    pub(crate) fn start(mut self) -> Option<Self> {
+        self.is_finished = !self.dispatcher.agenda.lock().start(&self.wakeup.key);
+        (!self.is_finished).then_some(self)
+    }
+
+    /// Returns whether the entity may run messages that are suspected of crashing their hosts.
+    pub(crate) fn isolate(&self) -> bool {
+        self.dispatcher.agenda.lock().isolate(self.key(), self.dispatcher.clock.now())
+    }
+
+    /// Reports that the entity has committed its messages, including its posts up to `last_post`.
+    pub(crate) fn finish(mut self, last_post: u64, rest: Rest) {
+        self.is_finished = true;
+        self.dispatcher.agenda.lock().finish(self.key(), last_post, rest);
+    }
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        let dispatcher = &self.dispatcher;
+        if !self.is_finished {
+            dispatcher.agenda.lock().fail(self.key(), dispatcher.clock.now());
+        }
+        dispatcher.changed.notify_one();
+    }
+}
+
+impl Default for DeliveryOptions {
+    fn default() -> Self {
+        Self {
+            max_attempts: DEFAULT_MAX_ATTEMPTS,
+            max_in_flight: 256,
+            schedules: HashMap::default(),
+        }
+    }
+}
+
+/// The interval at which all ranges are scanned. It bounds the delay of a message whose hint was
+/// lost, and the time until a step of the clock is noticed.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval at which a scan starts at the first ID. It bounds the delay of posts after a
+/// restore or a failover of the database that this host has not noticed.
+const RESET_INTERVAL: Duration = Duration::from_secs(60);
+/// The delay after a failure of the store.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);

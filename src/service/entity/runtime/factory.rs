@@ -1,0 +1,147 @@
+//! Entity factories: how the actors of a kind are created and stopped, and how their states are
+//! encoded.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::{ActorVtable, AnyActor, BoxFuture};
+use crate::codec::{CodecError, DecodeError, RemoteMessage};
+use crate::format;
+use crate::node::core::Core;
+use crate::node::stateful::{Stateful, StatefulFn};
+use crate::node::{Actor, Encoded, EntityId, RemoteRef, TellError};
+
+/// The factory and lifecycle functions for the entities of a kind.
+pub(crate) struct EntityFactory {
+    pub(crate) vtable: ActorVtable,
+    pub(crate) create: Box<dyn Fn(EntityId) -> AnyActor + Send + Sync>,
+    /// `None` for actors whose state does not move, and that are created again after a handoff.
+    pub(crate) codec: Option<StateCodec>,
+    pub(crate) hooks: Hooks,
+    /// Stops an actor for which dropping is not enough.
+    pub(crate) stop: Option<StopFn>,
+    /// Returns whether an actor of another framework has stopped on its own.
+    #[cfg_attr(not(feature = "store"), expect(dead_code, reason = "only for remembered entities"))]
+    pub(crate) has_stopped: Option<HasStopped>,
+}
+
+/// When the start and stop hooks of an [`Actor`](crate::node::Actor) run.
+pub(crate) enum Hooks {
+    /// The actors are known to have no hooks.
+    None,
+    /// After an actor is created, and before it is dropped.
+    PerActor,
+    /// Around each activation. The actor keeps its state between two activations, so that the state
+    /// can move. `deactivate` ends an activation whether or not its stop hook has run.
+    PerActivation { is_active: fn(&AnyActor) -> bool, deactivate: fn(&mut AnyActor) },
+}
+
+impl EntityFactory {
+    /// Creates a factory for actors without hooks, whose states do not move.
+    pub(crate) fn new<T: Send + 'static, A: Actor<T>>(
+        create: impl Fn(EntityId) -> A + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            vtable: ActorVtable::new::<T, A>(),
+            create: Box::new(move |entity| AnyActor::new(create(entity))),
+            codec: None,
+            hooks: Hooks::None,
+            stop: None,
+            has_stopped: None,
+        }
+    }
+
+    /// Creates a factory that clones a state and a closure for each entity. The state moves with
+    /// its shard.
+    pub(crate) fn stateful<S, M, F>(state: S, handler: F) -> Self
+    where
+        S: RemoteMessage + Clone,
+        M: Send + 'static,
+        F: for<'a> StatefulFn<'a, S, M> + Clone + Send + 'static,
+    {
+        // The mutex avoids a `Sync` bound on the state and the closure.
+        let initial = Arc::new(Mutex::new(Stateful { state, handler }));
+        let template = Arc::clone(&initial);
+        let new =
+            move |state: S| Stateful::<S, F> { state, handler: template.lock().handler.clone() };
+        let codec = StateCodec::new(new, |actor| &actor.state, |actor| &mut actor.state);
+        Self { codec: Some(codec), ..Self::new::<M, _>(move |_| initial.lock().clone()) }
+    }
+
+    /// Returns whether any actors need more than a drop to stop.
+    pub(crate) fn needs_graceful_stop(&self) -> bool {
+        self.stop.is_some() || !matches!(self.hooks, Hooks::None)
+    }
+
+    /// Returns whether an actor is stopped or deactivated before its shard moves.
+    pub(crate) fn stops_before_move(&self, actor: &AnyActor) -> bool {
+        match self.hooks {
+            Hooks::PerActivation { is_active, .. } => is_active(actor),
+            Hooks::None | Hooks::PerActor => self.codec.is_none(),
+        }
+    }
+
+    /// Returns whether the start hook must run before the next message. `is_new` is whether the
+    /// actor has just been created.
+    pub(crate) fn needs_start(&self, actor: &AnyActor, is_new: bool) -> bool {
+        match self.hooks {
+            Hooks::None => false,
+            Hooks::PerActor => is_new,
+            Hooks::PerActivation { is_active, .. } => !is_active(actor),
+        }
+    }
+}
+
+type HasStopped = Box<dyn Fn(&AnyActor) -> bool + Send + Sync>;
+/// A function that stops an actor. The next actor for the same key starts only afterwards.
+pub(crate) type StopFn = Box<dyn Fn(AnyActor) -> BoxFuture<'static, ()> + Send + Sync>;
+
+/// The functions that encode and decode entity states for transfer and persistence.
+pub(crate) struct StateCodec {
+    pub(crate) pack: Box<Pack>,
+    pub(crate) unpack: Box<Unpack>,
+    /// Encodes a state for a store, in this node's own version and format.
+    ///
+    /// The wire name is a [stored format](crate::format), which `unpack` also accepts, but which
+    /// must not be sent to a peer.
+    pub(crate) encode_stored: Box<EncodeStored>,
+    /// Replaces the state of an actor with an earlier state, and keeps the rest of the actor.
+    pub(crate) restore: Box<Restore>,
+    /// Reports the type of the state if it is unsafe to store.
+    #[cfg(feature = "store")]
+    pub(crate) check_format: fn(&Core),
+}
+
+type Pack = dyn Fn(&AnyActor, &RemoteRef) -> Result<Encoded, TellError> + Send + Sync;
+type Unpack = dyn Fn(&Core, &Encoded) -> Result<AnyActor, DecodeError> + Send + Sync;
+type EncodeStored = dyn Fn(&AnyActor, &Core) -> Result<Encoded, CodecError> + Send + Sync;
+type Restore = dyn Fn(&mut AnyActor, &Core, &Encoded) -> Result<(), DecodeError> + Send + Sync;
+
+impl StateCodec {
+    /// Creates the codec of actors that contain a state of type `S`.
+    pub(crate) fn new<S: RemoteMessage, A: Send + 'static>(
+        new: impl Fn(S) -> A + Send + Sync + 'static,
+        state: fn(&A) -> &S,
+        state_mut: fn(&mut A) -> &mut S,
+    ) -> Self {
+        let decode = |core: &Core, state: &Encoded| {
+            format::decode::<S>(&core.registry, &state.wire_name, &state.payload)
+        };
+        let manifest = format::manifest_with_hashes::<S>();
+        Self {
+            pack: Box::new(move |actor, to| to.encode_value(state(actor.get()))),
+            unpack: Box::new(move |core, state| Ok(AnyActor::new(new(decode(core, state)?)))),
+            encode_stored: Box::new(move |actor, core| {
+                let (codec, payload) = core.encode_stored(state(actor.get()))?;
+                Ok(Encoded { wire_name: [codec, ":", manifest].concat(), payload })
+            }),
+            #[cfg(feature = "store")]
+            check_format: crate::service::journal::check_stored_format::<S>,
+            restore: Box::new(move |actor, core, state| {
+                *state_mut(actor.get_mut()) = decode(core, state)?;
+                Ok(())
+            }),
+        }
+    }
+}

@@ -1,0 +1,358 @@
+//! Entity runtime: the entities of one kind that run on this node.
+//!
+//! An idle entity is a row in its shard's table. An entity with messages also has a task, which
+//! ends after the last message, so millions of idle entities cost only memory.
+//!
+//! ```text
+//!  message ─▶ idle or absent entity ─▶ a task handles the queue ─▶ idle ─▶ passivated
+//! ```
+//!
+//! One lock per shard covers queueing a message, taking the next message and removing a row. As a
+//! result, no message is missed, and no message reaches an entity that is being removed.
+//!
+//! Only [`actor`] and the queue know the types of a kind, so that the rest is compiled once.
+
+mod access;
+mod activation;
+mod actor;
+mod commit;
+mod control;
+mod decoders;
+#[cfg(feature = "store")]
+mod delivery;
+#[cfg(feature = "store")]
+pub(super) mod dispatcher;
+pub(super) mod factory;
+mod gate;
+pub(super) mod idle;
+mod message;
+mod passivation;
+mod queue;
+#[cfg(feature = "store")]
+mod remember;
+mod shard;
+pub(super) mod suspension;
+mod task;
+#[cfg(test)]
+mod tests;
+mod timers;
+mod transfer;
+mod turn;
+pub(super) mod watch_list;
+pub(super) mod watchers;
+
+use std::any::{Any, TypeId};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+
+use parking_lot::{Mutex, MutexGuard, RwLock};
+use tokio::sync::Notify;
+
+pub(crate) use self::actor::{ActorVtable, AnyActor, BoxFuture};
+use self::decoders::Decoders;
+#[cfg(feature = "store")]
+use self::dispatcher::Dispatcher;
+use self::factory::EntityFactory;
+pub(crate) use self::gate::{Queues, Stage};
+use self::idle::IdleTracker;
+use self::message::AnySlot;
+pub(crate) use self::message::{Message, Slot, Wrap, WrapBoxed};
+#[cfg(feature = "store")]
+use self::remember::Remembered;
+use self::shard::{Row, Shard, Step};
+use self::suspension::MembershipGuard;
+use self::task::Task;
+use self::timers::Alarm;
+pub(crate) use self::timers::MovedTimers;
+use self::transfer::Arrivals;
+pub(crate) use self::transfer::QueuedTell;
+use self::watchers::Watchers;
+use crate::codec::RemoteMessage;
+use crate::event::Reason;
+use crate::node::Received;
+use crate::node::actor::staged::EntityHost;
+use crate::node::core::Core;
+use crate::node::mailbox::directory::RegistrationState;
+use crate::path::ActorPath;
+use crate::service::entity::storage::persistence::EntityStore;
+use crate::service::watch::Terminated;
+
+/// The entities of one kind on this node.
+pub(crate) struct EntityRuntime {
+    this: Weak<Self>,
+    core: Weak<Core>,
+    kind: Arc<str>,
+    /// The path of the kind on this node.
+    path: ActorPath,
+    /// The registration at `path`.
+    pub(crate) registered: OnceLock<Arc<RegistrationState>>,
+    factory: EntityFactory,
+    /// The store of a persistent kind.
+    store: Option<EntityStore>,
+    /// The delivery of stored messages, for a persistent kind.
+    #[cfg(feature = "store")]
+    dispatcher: Option<Arc<Dispatcher>>,
+    turns: TurnOptions,
+    alarm: Arc<Alarm>,
+    /// Whether a commit has succeeded since the last check of the store.
+    has_committed: AtomicBool,
+    /// Present if the entities are remembered, and thus start without a message.
+    #[cfg(feature = "store")]
+    remembered: OnceLock<Remembered>,
+    /// The shards for which the store knows a later epoch, each with that epoch.
+    overtaken: Mutex<Vec<(u16, u64)>>,
+    membership: Arc<MembershipGuard>,
+    limits: QueueLimits,
+    /// One slot for each shard of the kind, empty unless this node owns the shard.
+    shards: Box<[ShardSlot]>,
+    /// The counter that assigns [`Shard::instance`].
+    instances: AtomicU64,
+    idle: IdleTracker,
+    watchers: Watchers,
+    /// The number of entity tasks.
+    tasks: AtomicUsize,
+    /// The number of bytes queued for all entities of this node, across all kinds.
+    queued_bytes: Arc<AtomicUsize>,
+    /// Wakes the handoffs that wait for shards to pause or close.
+    progress: Notify,
+    /// Whether handoffs cancel running turns instead of waiting for them.
+    is_urgent: AtomicBool,
+    arrivals: Mutex<Arrivals>,
+    decoders: RwLock<Decoders>,
+    /// Present if the entities accept `Terminated` notifications.
+    wrap_terminated: OnceLock<WrapBoxed<Terminated>>,
+}
+
+type ShardSlot = Mutex<Option<Shard>>;
+
+/// The configuration of an [`EntityRuntime`].
+pub(crate) struct RuntimeConfig {
+    pub(crate) kind: Arc<str>,
+    /// The path of the kind on this node.
+    pub(crate) path: ActorPath,
+    pub(crate) factory: EntityFactory,
+    /// The store of a persistent kind.
+    pub(crate) store: Option<EntityStore>,
+    #[cfg(feature = "store")]
+    pub(crate) dispatcher: Option<Arc<Dispatcher>>,
+    pub(crate) turns: TurnOptions,
+    pub(crate) shard_count: u16,
+    pub(crate) limits: QueueLimits,
+    pub(crate) idle: IdleTracker,
+}
+
+/// The options that determine how turns end.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct TurnOptions {
+    /// Whether an error from the handler discards the turn's changes.
+    pub(crate) rolls_back: bool,
+    /// Whether an entity handles further messages before its earlier turns are committed.
+    pub(crate) groups_commits: bool,
+}
+
+/// The limits on queued messages.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct QueueLimits {
+    /// The maximum number of messages per entity.
+    pub(crate) messages: usize,
+    /// The maximum number of bytes per entity.
+    pub(crate) bytes: usize,
+    /// The maximum number of bytes for all entities of the node.
+    pub(crate) total_bytes: usize,
+}
+
+/// Whether a message can be queued.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Admission {
+    Accepted,
+    /// The node-wide limit is reached.
+    NodeFull,
+    /// The entity's queue is full.
+    QueueFull,
+    /// The shard is not open on this node.
+    NotOwner,
+}
+
+impl EntityRuntime {
+    pub(crate) fn new(
+        core: &Arc<Core>,
+        membership: Arc<MembershipGuard>,
+        queued_bytes: Arc<AtomicUsize>,
+        config: RuntimeConfig,
+    ) -> Arc<Self> {
+        let RuntimeConfig { kind, path, factory, store, turns, shard_count, limits, idle, .. } =
+            config;
+        Arc::new_cyclic(|this| Self {
+            this: Weak::clone(this),
+            core: Arc::downgrade(core),
+            kind,
+            path,
+            registered: OnceLock::new(),
+            factory,
+            store,
+            #[cfg(feature = "store")]
+            dispatcher: config.dispatcher,
+            turns,
+            alarm: Arc::default(),
+            has_committed: AtomicBool::new(false),
+            #[cfg(feature = "store")]
+            remembered: OnceLock::new(),
+            overtaken: Mutex::default(),
+            membership,
+            limits,
+            shards: (0..shard_count).map(|_| Mutex::new(None)).collect(),
+            instances: AtomicU64::new(0),
+            idle,
+            watchers: Watchers::default(),
+            tasks: AtomicUsize::new(0),
+            queued_bytes,
+            progress: Notify::new(),
+            is_urgent: AtomicBool::new(false),
+            arrivals: Mutex::default(),
+            decoders: RwLock::default(),
+            wrap_terminated: OnceLock::new(),
+        })
+    }
+
+    /// Registers `M` as a message type that the entities accept.
+    pub(crate) fn accept<M: RemoteMessage>(&self, wrap: WrapBoxed<M>) {
+        if let Some(wrap) = (&wrap as &dyn Any).downcast_ref::<WrapBoxed<Terminated>>() {
+            self.wrap_terminated.get_or_init(|| Arc::clone(wrap));
+        }
+        self.decoders.write().add(wrap);
+    }
+
+    /// Registers the wire names that the entities accept in encoded form.
+    pub(crate) fn accept_encoded(&self, wire_names: Vec<String>, wrap: WrapBoxed<Received>) {
+        self.decoders.write().add_encoded(wire_names, wrap);
+    }
+
+    /// Returns how many shards the kind has.
+    pub(crate) fn shard_count(&self) -> u16 {
+        u16::try_from(self.shards.len()).unwrap_or(u16::MAX)
+    }
+
+    /// Returns whether all entities are idle.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.tasks.load(Ordering::Acquire) == 0
+    }
+
+    /// Returns whether a message of this size can be queued.
+    pub(crate) fn admission(&self, shard: u16, key: &str, size: usize) -> Admission {
+        if self.queued_bytes.load(Ordering::Relaxed) >= self.limits.total_bytes {
+            return Admission::NodeFull;
+        }
+        let guard = self.lock_shard(shard);
+        let Some(local) = guard.as_ref().filter(|local| !local.gate.is_closed()) else {
+            return Admission::NotOwner;
+        };
+        match local.rows.get(key) {
+            Some(Row::Active(active))
+                if active.queue.len() >= self.limits.messages
+                    || active.queue.bytes() + size > self.limits.bytes =>
+            {
+                Admission::QueueFull
+            }
+            _ => Admission::Accepted,
+        }
+    }
+
+    /// Queues a message that has passed the [capacity check](Self::admission), and starts the
+    /// entity's task if necessary.
+    pub(crate) fn push(&self, shard: u16, key: &Arc<str>, slot: &mut dyn AnySlot) {
+        self.push_to(self.lock_shard(shard), shard, key, slot);
+    }
+
+    fn push_to(
+        &self,
+        mut guard: MutexGuard<'_, Option<Shard>>,
+        shard: u16,
+        key: &Arc<str>,
+        slot: &mut dyn AnySlot,
+    ) {
+        let Some(local) = guard.as_mut().filter(|local| !local.gate.is_closed()) else {
+            drop(guard);
+            return slot.reject(Reason::MailboxGone);
+        };
+        let task = self.enqueue(local, shard, key, slot);
+        drop(guard);
+        if let Some(task) = task {
+            task.spawn_with(slot);
+            self.passivate_surplus();
+        }
+    }
+
+    /// Queues a message. Returns a new task if the entity had no task, which must be
+    /// [spawned with the slot](Task::spawn_with).
+    fn enqueue(
+        &self,
+        local: &mut Shard,
+        shard: u16,
+        key: &Arc<str>,
+        slot: &mut dyn AnySlot,
+    ) -> Option<Task> {
+        if let Some((queue, total)) = local.queue(key) {
+            queue.push_back(slot, total);
+            return None;
+        }
+        if local.gate.admits_turns() {
+            return Task::new(self, local, shard, key, Some(Step::Handle));
+        }
+        let task = Task::new(self, local, shard, key, None)?;
+        let (queue, total) = local.queue(key)?;
+        queue.push_back(slot, total);
+        Some(task)
+    }
+
+    /// Makes an entity look for due timers and stored messages. Returns a new task to spawn if the
+    /// entity had no task.
+    fn wake(&self, local: &mut Shard, shard: u16, key: &Arc<str>) -> Option<Task> {
+        let Some((queue, _)) = local.queue(key) else {
+            return Task::new(self, local, shard, key, None);
+        };
+        queue.wake();
+        None
+    }
+
+    /// Returns whether actors are copies of a stored state, which another owner may change.
+    fn caches_stored_state(&self) -> bool {
+        self.store.is_some() && self.factory.codec.is_some()
+    }
+
+    fn lock_shard(&self, shard: u16) -> MutexGuard<'_, Option<Shard>> {
+        let slot = self.shards.get(usize::from(shard));
+        slot.unwrap_or_else(|| unreachable!("a host opens only shards of its kind")).lock()
+    }
+}
+
+impl EntityHost for EntityRuntime {
+    fn accepts(&self, message_type: TypeId) -> bool {
+        self.decoders.read().accepts(message_type)
+    }
+
+    fn count_timers(&self, key: &str, filter: &dyn Fn(&str) -> bool) -> usize {
+        let guard = self.lock_shard(super::shard_of(key, self.shard_count()));
+        let timers = guard.as_ref().and_then(|local| local.timers.get(key));
+        timers.map_or(0, |timers| timers.iter().filter(|timer| filter(&timer.name)).count())
+    }
+
+    fn store_time(&self) -> Option<u64> {
+        #[cfg(feature = "store")]
+        return self.dispatcher.as_ref().map(|dispatcher| dispatcher.clock.now());
+        #[cfg(not(feature = "store"))]
+        None
+    }
+
+    #[cfg(feature = "store")]
+    fn durability(&self) -> Option<&dyn Any> {
+        self.store.as_ref().map(|store| store as _)
+    }
+
+    fn is_transactional(&self) -> bool {
+        self.store.is_some() || self.turns.rolls_back
+    }
+
+    fn rolls_back(&self) -> bool {
+        self.turns.rolls_back
+    }
+}

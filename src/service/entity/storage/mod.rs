@@ -1,0 +1,16 @@
+//! The stored data of entities: states, reminders and posts.
+
+#[cfg(feature = "store")]
+pub(super) mod agenda;
+#[cfg(feature = "store")]
+pub(super) mod lifecycle;
+#[cfg(feature = "store")]
+pub(super) mod marks;
+pub(super) mod persist_error;
+#[cfg(feature = "store")]
+pub(super) mod persistence;
+#[cfg(not(feature = "store"))]
+#[path = "no_persistence.rs"]
+pub(super) mod persistence;
+#[cfg(feature = "store")]
+pub(super) mod store_clock;

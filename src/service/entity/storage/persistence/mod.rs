@@ -1,0 +1,266 @@
+//! Entity persistence: a state is read from the store on activation, and committed together with
+//! the effects of each turn that changes anything.
+
+mod writes;
+
+use std::any::TypeId;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+pub(crate) use self::writes::{Cancelled, Writes, token_of};
+pub(crate) use super::persist_error::PersistError;
+use super::store_clock::StoreClock;
+use crate::deterministic::HashMap;
+use crate::node::core::Core;
+use crate::node::{Encoded, EntityId};
+pub(crate) use crate::service::journal::Version;
+use crate::service::journal::{Emitter, JournalError, Store, StoreError};
+use crate::store::pending::{DueKeys, DueRows, DueScan};
+use crate::store::{Outcome, WriteError, WriteOp};
+
+/// The store of a kind on this node.
+pub(crate) struct EntityStore {
+    kind: Arc<str>,
+    store: Store,
+    /// The epoch that this node has claimed in the store, by shard.
+    claims: Mutex<HashMap<u16, u64>>,
+    /// The journals to which the entities emit events.
+    journals: Vec<Emitter>,
+}
+
+/// The content of a commit.
+pub(crate) struct Commit<'a> {
+    /// The version that the stored state must have, or `None` if the commit does not depend on it.
+    pub(crate) base: Option<Version>,
+    /// The new state, if it has changed. The inner `None` removes the state. Requires `base`.
+    pub(crate) state: Option<Option<&'a Encoded>>,
+    pub(crate) ops: &'a [WriteOp],
+}
+
+/// The result of reading an entity.
+pub(crate) struct Stored {
+    /// `None` if the entity has no stored state.
+    pub(crate) state: Option<Encoded>,
+    /// The base for the entity's next write.
+    pub(crate) version: Version,
+}
+
+impl EntityStore {
+    pub(crate) fn new(kind: Arc<str>, store: Store, journals: Vec<Emitter>) -> Self {
+        Self { kind, store, claims: Mutex::default(), journals }
+    }
+
+    pub(crate) fn id(&self) -> u128 {
+        self.store.id()
+    }
+
+    pub(crate) fn store(&self) -> &Store {
+        &self.store
+    }
+
+    pub(crate) fn journal(&self, event_type: TypeId) -> Option<&Emitter> {
+        self.journals.iter().find(|journal| journal.event_type == event_type)
+    }
+
+    /// Fences off earlier owners of the shard, and returns the entity's latest state. Concurrent
+    /// calls share round trips.
+    pub(crate) async fn read(
+        &self,
+        core: &Core,
+        (shard, entity): (u16, &EntityId),
+    ) -> Result<Stored, PersistError> {
+        if !self.has_claimed(shard, entity.number) {
+            // The read runs concurrently with the claim, and may miss a last write by an earlier
+            // owner. The versions then differ, and the state is read again.
+            let claim = async {
+                let claim = self.store.begin_epoch_with_version(
+                    &self.kind,
+                    shard,
+                    entity.number,
+                    &entity.key,
+                );
+                claim.await.map_err(PersistError::from_store)
+            };
+            let both = Box::pin(async { tokio::try_join!(claim, self.read_state(core, entity)) });
+            let (version, stored) = both.await?;
+            self.claims.lock().insert(shard, entity.number);
+            if stored.version == version {
+                return Ok(stored);
+            }
+        }
+        self.read_state(core, entity).await
+    }
+
+    async fn read_state(&self, core: &Core, entity: &EntityId) -> Result<Stored, PersistError> {
+        let state = self.store.entity(core, &self.kind, &entity.key).await;
+        let state = state.map_err(PersistError::from_store)?;
+        let state = state.map(|(wire_name, payload)| Encoded { wire_name, payload });
+        Ok(Stored { version: version_of(state.as_ref()), state })
+    }
+
+    /// Reads the database's time, unless `clock` already follows it.
+    pub(crate) async fn synchronize(
+        &self,
+        core: &Core,
+        clock: &StoreClock,
+    ) -> Result<(), PersistError> {
+        if clock.synchronized.initialized() || !self.store.is_shared() {
+            return Ok(());
+        }
+        let nothing = DueScan { kind: Arc::clone(&self.kind), ..DueScan::default() };
+        let scan = async || self.due_keys(core, nothing, clock).await.map(drop);
+        // Boxed, so that this rare read does not enlarge every activation.
+        Box::pin(clock.synchronized.get_or_try_init(scan)).await.map(drop)
+    }
+
+    /// Runs a scan for entities with stored messages.
+    pub(crate) async fn due_keys(
+        &self,
+        core: &Core,
+        scan: DueScan,
+        clock: &StoreClock,
+    ) -> Result<DueKeys, PersistError> {
+        let requested_at = clock.instant();
+        let found = self.store.due_keys(core, scan).await.map_err(PersistError::from_store)?;
+        clock.observe(requested_at, found.server_time);
+        Ok(found.value)
+    }
+
+    /// Claims the shard's epoch, and then reads the due messages of an entity.
+    pub(crate) async fn due_rows(
+        &self,
+        core: &Core,
+        (shard, entity): (u16, &EntityId),
+        posts_after: u64,
+        clock: &StoreClock,
+    ) -> Result<DueRows, PersistError> {
+        self.claim(shard, entity.number).await?;
+        let requested_at = clock.instant();
+        let rows =
+            self.store.due_rows(core, &self.kind, &entity.key, posts_after, clock.now()).await;
+        let rows = rows.map_err(PersistError::from_store)?;
+        clock.observe(requested_at, rows.server_time);
+        Ok(rows.value)
+    }
+
+    /// Lists a page of the keys of stored entities in a range of slots, starting after the key
+    /// `after` in the first slot. Concurrent calls share round trips.
+    pub(crate) async fn keys(
+        &self,
+        core: &Core,
+        slots: RangeInclusive<u16>,
+        after: Arc<str>,
+    ) -> Result<Vec<Arc<str>>, PersistError> {
+        self.store
+            .keys(core, &self.kind, slots, after, KEYS_PER_PAGE)
+            .await
+            .map_err(PersistError::from_store)
+    }
+
+    /// Writes a commit atomically, and waits until it is durable. After an error, read the entity
+    /// again.
+    pub(crate) async fn commit(
+        &self,
+        core: &Core,
+        (shard, entity): (u16, &EntityId),
+        commit: &Commit<'_>,
+    ) -> Result<(), PersistError> {
+        self.check_event_types(core, commit.ops).await?;
+        self.write_commit((shard, entity), commit).await
+    }
+
+    async fn write_commit(
+        &self,
+        (shard, entity): (u16, &EntityId),
+        commit: &Commit<'_>,
+    ) -> Result<(), PersistError> {
+        for _ in 0..2 {
+            let ops = [self.state_op(shard, entity, commit)].into_iter();
+            let ops = ops.chain(commit.ops.iter().cloned()).collect();
+            let error = match self.store.write_or_reject(ops).await {
+                Ok(Outcome::Stale) => return Err(PersistError::Stale),
+                Ok(_) => return Ok(()),
+                Err(WriteError { error, is_rejected: true }) => {
+                    return Err(PersistError::Rejected(error.to_string()));
+                }
+                Err(WriteError { error, .. }) => error,
+            };
+            // The write may still be in transit to the database. The next read has to claim the
+            // epoch again, and the store commits that claim only after this write has arrived or
+            // can no longer arrive.
+            self.claims.lock().remove(&shard);
+            match error {
+                // A database failover has lost the claim, and may have lost a later owner's claim
+                // too. Only the version check makes the second attempt safe.
+                StoreError::Refused { highest } if highest < entity.number => {
+                    self.claim(shard, entity.number).await?;
+                }
+                error => return Err(PersistError::from_store(error)),
+            }
+        }
+        Err(PersistError::Failed(
+            "the store keeps losing the epoch of the entity's shard".to_owned(),
+        ))
+    }
+
+    /// Returns the operation that fences a commit, and writes its state.
+    fn state_op(&self, shard: u16, entity: &EntityId, commit: &Commit<'_>) -> WriteOp {
+        let kind = Arc::clone(&self.kind);
+        let key = Arc::clone(&entity.key);
+        let epoch = entity.number;
+        let Some((state, base)) = commit.state.zip(commit.base) else {
+            return WriteOp::CheckEntity { kind, shard, epoch, key, base: commit.base };
+        };
+        let state = state.map(|state| (state.wire_name.clone(), state.payload.clone()));
+        WriteOp::WriteEntity { kind, shard, epoch, key, base, state }
+    }
+
+    /// Fails if `ops` append to a journal whose records are of another type.
+    async fn check_event_types(&self, core: &Core, ops: &[WriteOp]) -> Result<(), PersistError> {
+        for emitter in &self.journals {
+            let appends = |op: &WriteOp| matches!(op, WriteOp::Append { journal, .. } if journal == emitter.name());
+            if ops.iter().any(appends) {
+                let checked = emitter.check_stored_type(core).await;
+                checked.map_err(|error| match error {
+                    JournalError::Store(_) => PersistError::Failed(error.to_string()),
+                    _ => PersistError::Rejected(error.to_string()),
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks whether this node can currently read and write entity states. Times out after 3 s.
+    pub(crate) async fn probe(&self) -> Result<(), PersistError> {
+        self.store.probe_entities().await.map_err(PersistError::from_store)
+    }
+
+    fn has_claimed(&self, shard: u16, epoch: u64) -> bool {
+        self.claims.lock().get(&shard) == Some(&epoch)
+    }
+
+    /// Stores the shard's epoch, so that no earlier owner can write any more.
+    async fn claim(&self, shard: u16, epoch: u64) -> Result<(), PersistError> {
+        if !self.has_claimed(shard, epoch) {
+            self.store
+                .begin_epoch(&self.kind, shard, epoch)
+                .await
+                .map_err(PersistError::from_store)?;
+            self.claims.lock().insert(shard, epoch);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the version that the store has after `state` is written.
+pub(crate) fn version_of(state: Option<&Encoded>) -> Version {
+    state.map_or(Version::NONE, |state| Version::of(&state.wire_name, &state.payload))
+}
+
+/// The number of keys per page of a listing.
+const KEYS_PER_PAGE: usize = 1_000;
+
+#[cfg(all(test, feature = "testkit", feature = "tcp"))]
+mod tests;
