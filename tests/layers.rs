@@ -119,6 +119,19 @@ const SERVICE_LAYERS: &[(&str, u8)] = &[
     ("mod", 6),
 ];
 
+/// The layer of each module within `service/entity/`. A module imports only from lower layers.
+const ENTITY_LAYERS: &[(&str, u8)] = &[
+    ("ids", 0),
+    ("error", 0),
+    ("storage", 1),
+    ("runtime", 2),
+    ("routing", 3),
+    ("host", 4),
+    ("inspect", 5),
+    ("api", 6),
+    ("mod", 7),
+];
+
 /// Names that the protocol crate must not use, because its caller supplies the time and the random
 /// numbers.
 const FORBIDDEN_IN_PROTO: &[&str] =
@@ -152,18 +165,25 @@ fn modules_import_only_from_lower_layers() {
 #[test]
 fn submodules_import_only_from_lower_layers() {
     let mut violations = Vec::new();
-    for (parent, submodules) in [("node", NODE_LAYERS), ("service", SERVICE_LAYERS)] {
+    let parents =
+        [("node", NODE_LAYERS), ("service", SERVICE_LAYERS), ("service/entity", ENTITY_LAYERS)];
+    for (parent, submodules) in parents {
         let layers: BTreeMap<&str, u8> = submodules.iter().copied().collect();
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src").join(parent);
-        for (_, file, code) in library().into_iter().filter(|(module, ..)| module == parent) {
-            let submodule = first_module(&file, &root);
+        for (submodule, file, code) in files_in(&format!("src/{parent}")) {
             let own_layer = *layers
                 .get(submodule.as_str())
                 .unwrap_or_else(|| panic!("{submodule} has no layer"));
-            for used in paths_in(&code, &format!("crate::{parent}::")) {
+            let absolute = paths_in(&code, &format!("crate::{}::", parent.replace('/', "::")));
+            let depth = module_depth(&file, &root);
+            let relative = (depth > 0).then(|| paths_in(&code, &"super::".repeat(depth)));
+            for used in absolute.into_iter().chain(relative.into_iter().flatten()) {
                 // A name that is not a listed module is an item exported by the parent's `mod.rs`.
                 let layer = layers.get(used.as_str()).or(layers.get("mod"));
-                if used != submodule && layer.is_some_and(|layer| *layer >= own_layer) {
+                if submodule != "mod"
+                    && used != submodule
+                    && layer.is_some_and(|layer| *layer >= own_layer)
+                {
                     violations.push(format!("{}: {submodule} uses {used}", file.display()));
                 }
             }
@@ -321,6 +341,11 @@ fn first_module(file: &Path, root: &Path) -> String {
     Path::new(first.as_os_str()).file_stem().unwrap().to_str().unwrap().to_owned()
 }
 
+/// Returns how many modules lie between `root` and the items in `file`.
+fn module_depth(file: &Path, root: &Path) -> usize {
+    file.strip_prefix(root).unwrap().components().count() - usize::from(file.ends_with("mod.rs"))
+}
+
 fn collect(directory: &Path, files: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
@@ -335,7 +360,10 @@ fn collect(directory: &Path, files: &mut Vec<PathBuf>) {
 
 /// Strips comment lines, and everything from the start of the test module to the end of the file.
 fn code(text: &str) -> String {
-    let text = text.split("\n#[cfg(test)]\nmod ").next().unwrap_or_default();
+    let marker = "\n#[cfg(test)]\nmod ";
+    let is_inline = |rest: &str| rest.lines().nth(2).is_some_and(|line| line.ends_with('{'));
+    let mut starts = text.match_indices(marker).map(|(start, _)| start);
+    let text = &text[..starts.find(|start| is_inline(&text[*start..])).unwrap_or(text.len())];
     let lines = text.lines().filter(|line| !line.trim_start().starts_with("//"));
     lines.collect::<Vec<_>>().join("\n")
 }

@@ -7,8 +7,8 @@ use tokio::time::timeout;
 use super::handlers::NODE_STOPPED;
 use super::report::PendingReport;
 use crate::node::WeakNode;
+use crate::service::entity::PendingMessages;
 use crate::service::entity::metrics::{check_key, pending_messages};
-use crate::service::entity::pending::PendingMessages;
 use crate::service::entity::{MessageOrigin, PendingError, PendingMessage};
 
 /// Lists the stored messages of the entity `key`, or the parked messages of the kind.

@@ -3,12 +3,13 @@
 use std::any::TypeId;
 use std::sync::Arc;
 
-use super::effects::Declared;
+use super::builder::EntitiesBuilder;
 use crate::codec::RemoteMessage;
 use crate::node::{Actor, EffectError};
-use crate::service::entity::routing::reference::check_key;
+use crate::service::entity::error::EntitiesError;
+use crate::service::entity::ids::check_key;
 use crate::service::entity::runtime::dispatcher::DeliveryOptions;
-use crate::service::entity::{EntitiesBuilder, EntitiesError};
+use crate::service::entity::storage::declared::Declared;
 use crate::service::journal::{Emitter, Journal, Store};
 use crate::time::Schedule;
 

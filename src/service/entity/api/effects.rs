@@ -3,18 +3,18 @@
 use std::any::TypeId;
 use std::sync::Arc;
 
+use super::typed::{PersistentEntity, TypedEntityRef};
 use crate::codec::{CodecEntry, RemoteMessage};
-use crate::format;
 use crate::node::actor::effect_error::{check_name, check_size, encode_payload};
-use crate::node::core::Core;
 use crate::node::{Context, EffectError, Encoded};
 use crate::path::ActorPath;
 use crate::service::entity::host::hints;
-use crate::service::entity::routing::reference::check_key;
+use crate::service::entity::ids::check_key;
+use crate::service::entity::routing::reference::EntityRef;
+use crate::service::entity::storage::declared::{Declared, encode_message};
 use crate::service::entity::storage::lifecycle::timed;
 use crate::service::entity::storage::persistence::{EntityStore, Writes};
-use crate::service::entity::{EntityRef, PersistentEntity, TypedEntityRef};
-use crate::service::journal::{Transaction, check_stored_format};
+use crate::service::journal::Transaction;
 use crate::store::WriteOp;
 use crate::store::pending::{Attributes, IMMEDIATE, PendingChange, PendingRow, RowStatus};
 use crate::time::{Schedule, unix_ms};
@@ -40,16 +40,9 @@ impl<E: PersistentEntity> PostTarget<E::Message> for TypedEntityRef<E> {
     }
 }
 
-/// A schedule with its encoded message.
-pub(crate) struct Declared {
-    schedule: Schedule,
-    format: String,
-    message: Vec<u8>,
-}
-
 impl Context {
     /// Appends an event to the journal that the kind has registered for its type with
-    /// [`emits`](crate::service::entity::EntitiesBuilder::emits).
+    /// [`emits`](crate::entity::EntitiesBuilder::emits).
     ///
     /// The event is written in the same transaction as the entity's state, so either both are
     /// stored or neither. A record does not name its writer, so include the entity's key in the
@@ -81,7 +74,7 @@ impl Context {
     ///
     /// Posts from one entity to another are first attempted in the order in which they were posted.
     /// If the handler fails, the post is retried and eventually
-    /// [parked](crate::service::entity::EntitiesBuilder::max_attempts), without holding back later posts. There is
+    /// [parked](crate::entity::EntitiesBuilder::max_attempts), without holding back later posts. There is
     /// no order between posts and tells. Replies are discarded, and `only_from` does not apply.
     ///
     /// # Errors
@@ -246,35 +239,6 @@ impl Transaction {
     }
 }
 
-impl Declared {
-    pub(crate) fn new<M: RemoteMessage>(
-        core: &Core,
-        schedule: Schedule,
-        message: &M,
-    ) -> Result<Self, EffectError> {
-        let (format, message) = encode_message(core, message)?;
-        Ok(Self { schedule, format, message })
-    }
-
-    /// Returns the row of a reminder that is set at the time `now`.
-    pub(crate) fn row(&self, name: &str, now: u64) -> PendingRow {
-        PendingRow {
-            id: 0,
-            name: Some(name.into()),
-            status: timed(self.schedule.first(now)),
-            recurrence: self.recurrence(),
-            format: self.format.clone(),
-            message: self.message.clone(),
-            attributes: Attributes::default(),
-        }
-    }
-
-    /// Returns the text form of a recurring schedule.
-    pub(crate) fn recurrence(&self) -> Option<String> {
-        self.schedule.recurrence().map(ToString::to_string)
-    }
-}
-
 fn post_op<M: RemoteMessage>(
     store_id: u128,
     to: &EntityRef,
@@ -298,16 +262,6 @@ fn post_op<M: RemoteMessage>(
         PendingRow { id: 0, name: None, status, recurrence: None, format, message, attributes };
     let change = PendingChange::Put(row);
     Ok(WriteOp::Pending { kind: to.kind().into(), key: to.key().into(), change })
-}
-
-/// Returns the format and the bytes of a stored message.
-fn encode_message<M: RemoteMessage>(
-    core: &Core,
-    message: &M,
-) -> Result<(String, Vec<u8>), EffectError> {
-    check_stored_format::<M>(core);
-    let (codec, bytes) = encode_payload(core, message)?;
-    Ok((format::with_codec::<M>(codec), bytes))
 }
 
 /// The maximum number of effects in one turn.

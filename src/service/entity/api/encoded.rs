@@ -4,13 +4,13 @@ use std::any::TypeId;
 use std::future::Future;
 use std::sync::Arc;
 
+use super::builder::EntitiesBuilder;
 use crate::codec::DecodeError;
 use crate::format;
 use crate::node::core::Core;
 use crate::node::gate::{Gate, Pass};
 use crate::node::mailbox::received;
 use crate::node::{Actor, Context, Encoded, Node, Received};
-use crate::service::entity::EntitiesBuilder;
 use crate::service::entity::host::inbox::{Inbox, InboxTarget};
 use crate::service::entity::runtime::factory::{EntityFactory, StateCodec};
 use crate::service::entity::runtime::{AnyActor, Message, Slot, Wrap};
@@ -20,7 +20,7 @@ use crate::service::entity::runtime::{AnyActor, Message, Slot, Wrap};
 /// One value handles all entities of the kind on a node, so calls for different keys run
 /// concurrently. Start the kind with [`Node::entities_encoded`].
 pub trait EncodedEntity: Send + Sync + 'static {
-    /// Handles a message as one turn, like [`PersistentEntity::handle`](crate::service::entity::PersistentEntity).
+    /// Handles a message as one turn, like [`PersistentEntity::handle`](crate::entity::PersistentEntity).
     ///
     /// Reply through [`Context::take_reply`]. An error rolls the turn back, and an ask fails with
     /// the text of the error.
@@ -76,7 +76,7 @@ impl Node {
     ///
     /// The names must be in the node's registry; see
     /// [`CodecRegistry::with_names`](crate::codec::CodecRegistry::with_names). Turns roll back on
-    /// errors and share commits, as for a [`PersistentEntity`](crate::service::entity::PersistentEntity).
+    /// errors and share commits, as for a [`PersistentEntity`](crate::entity::PersistentEntity).
     pub fn entities_encoded<H: EncodedEntity>(
         &self,
         kind: &str,

@@ -1,10 +1,16 @@
 //! The public interface for defining, starting and addressing entities.
 
+pub(super) mod builder;
 #[cfg(feature = "store")]
 pub(super) mod durable_options;
 #[cfg(feature = "store")]
 pub(super) mod effects;
 pub(super) mod encoded;
+pub(super) mod entities;
+pub(super) mod node;
+#[cfg(feature = "store")]
+pub(super) mod pending;
+pub(super) mod start;
 pub(super) mod streams;
 #[cfg(doctest)]
 pub(super) mod type_checks;

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use super::typed::{PersistentEntity, TypedEntityRef};
 use crate::codec::RemoteMessage;
 use crate::node::Encoded;
-use crate::service::entity::{EntityRef, PersistentEntity, TypedEntityRef};
+use crate::service::entity::routing::reference::EntityRef;
 use crate::service::routing::RouteAskError;
 use crate::service::stream::ReplyStream;
 

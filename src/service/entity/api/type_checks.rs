@@ -1,4 +1,4 @@
-//! Compile-time checks of [`TypedEntityRef`](crate::service::entity::TypedEntityRef).
+//! Compile-time checks of [`TypedEntityRef`](crate::entity::TypedEntityRef).
 //!
 //! The first example must compile. Each of the others differs from it in one type.
 

@@ -6,11 +6,12 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::builder::EntitiesBuilder;
 use crate::address::Address;
 use crate::codec::RemoteMessage;
 use crate::node::{Actor, Context, EntityId, Node};
+use crate::service::entity::routing::reference::EntityRef;
 use crate::service::entity::runtime::factory::{EntityFactory, Hooks, StateCodec};
-use crate::service::entity::{EntitiesBuilder, EntityRef};
 use crate::service::routing::{RouteAskError, RouteError};
 
 /// An entity with persistent state, dependencies and lifecycle hooks.

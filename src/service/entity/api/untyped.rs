@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::node::Encoded;
-use crate::service::entity::EntityRef;
+use crate::service::entity::routing::reference::EntityRef;
 use crate::service::routing::message::Untyped;
 use crate::service::routing::{RouteAskError, RouteError};
 

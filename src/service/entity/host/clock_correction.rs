@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::service::entity::inspect::pending::PendingMessages;
+use super::stored::PendingMessages;
 use crate::service::entity::storage::lifecycle::{Event, Life};
 use crate::service::entity::storage::store_clock::{StoreClock, ms_between};
 use crate::service::journal::StoreError;

@@ -9,13 +9,14 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::kind::{Kind, OrphanEntries};
-use super::service::{KindRegistry, SERVICE_PATH};
+use super::service::KindRegistry;
 use crate::address::UniqueAddress;
 use crate::event::Reason;
 use crate::membership::state::ClusterState;
 use crate::node::clock::{now, sleep_until};
 use crate::node::core::Core;
 use crate::node::{Actor, AskError, Context, Node, RemoteRef, TellError};
+use crate::service::entity::ids::SERVICE_PATH;
 use crate::service::entity::routing::members::{UID_BITS, allowed_queries, token_for_query};
 use crate::service::group::service::INTERNAL_SINGLETON_PREFIX;
 use crate::service::group::topic::Selector;
@@ -77,7 +78,7 @@ async fn coordinate(
     mut coordinator: Coordinator,
 ) {
     let mut answers = JoinSet::new();
-    let mut changes = kind.changes.subscribe();
+    let mut changes = kind.router.changes.subscribe();
     let mut tick = interval(TICK_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut orphans = OrphanEntries::default();
@@ -92,7 +93,7 @@ async fn coordinate(
         if let Some(centre) = &centre {
             exclude_remote_unreachable(&mut view, &kinds.cluster.state(), centre);
         }
-        coordinator.note_homeless(now(), kind.routes.read().has_unassigned());
+        coordinator.note_homeless(now(), kind.router.routes.read().has_unassigned());
         coordinator.look(now(), initial_epoch(&core), view, &mut asks);
         kinds.cluster.failover().request_token(token_for_query(coordinator.query_number()));
         for ask in asks {

@@ -17,12 +17,6 @@ use crate::service::group::service::INTERNAL_SINGLETON_PREFIX;
 use crate::service::singleton::not_running_reason;
 use crate::sharding::Duty;
 
-/// Reports a failure of an entity of this kind. The detail distinguishes the occurrences.
-pub(crate) fn report(core: &Core, kind: &str, code: Code, message: &str, detail: impl Display) {
-    let problem = Diagnostic::new(code, Subject::entities(kind), message);
-    core.diagnostics().report(problem.on_node(core.address()).with_detail(detail));
-}
-
 /// Reports each kind on each connected host whose latest ask from this node has timed out. The
 /// cause, such as a slow store or a long backlog, may be known only to that host.
 pub(crate) fn unresponsive_hosts(core: &Core) -> Vec<Diagnostic> {
@@ -47,7 +41,7 @@ impl Kind {
     /// Reports the in-memory states that remain on this node when the node stops hosting the kind.
     pub(crate) fn report_remaining_states(&self, core: &Core, is_in_time: bool) {
         let Some(runtime) = self.runtime() else { return };
-        let has_other_hosts = self.routes.read().has_other_hosts(core.address());
+        let has_other_hosts = self.router.routes.read().has_other_hosts(core.address());
         let reason = match (has_other_hosts, is_in_time) {
             (false, _) => "this node is their last host",
             (true, true) => {
@@ -91,7 +85,7 @@ impl Kind {
         let is_file_unused = self.is_file_unused();
         let standby_reason = self.standby_reason();
         let lacks_store = self.lacks_store();
-        let routes = self.routes.read();
+        let routes = self.router.routes.read();
         let address = core.address();
         let mut problems = Vec::new();
         let mut add = |code, message: String| problems.push(self.problem(code, message));
@@ -107,7 +101,7 @@ impl Kind {
         } else if routes.database.is_some() && lacks_store {
             let reason = "the states are in a database that the node does not use";
             add(Code::EntityHostMismatch, format!("{address} hosts no entities, because {reason}"));
-        } else if !routes.has_hosts() && self.is_wanted.load(Ordering::Relaxed) {
+        } else if !routes.has_hosts() && self.router.is_wanted.load(Ordering::Relaxed) {
             let placement = self.placement.lock();
             let placement =
                 if placement.is_empty() { String::new() } else { format!(" with {placement}") };
@@ -155,7 +149,7 @@ impl Kind {
     pub(crate) fn shard_problems(&self, blocker: Option<Diagnostic>) -> Vec<Diagnostic> {
         let is_host = self.runtime().is_some();
         let lacks_store = self.lacks_store();
-        let routes = self.routes.read();
+        let routes = self.router.routes.read();
         let (unassigned, total) = routes.unassigned();
         let mut problems = Vec::new();
         let mut add = |problem: Diagnostic, shards: usize| {
@@ -215,7 +209,7 @@ impl Kind {
                 // A joining node may not know about the other hosts yet.
                 self.runtime().is_some() && member.status() != MemberStatus::Joining
             } else {
-                self.routes.read().duty(member.node()) == Duty::Host
+                self.router.routes.read().duty(member.node()) == Duty::Host
                     && !state.unreachable().contains(member.node())
             }
         };

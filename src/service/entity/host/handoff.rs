@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 
 use tokio::time::{sleep, timeout};
 
-use super::diagnostics::report;
 use super::kind::{Hosting, Kind};
-use super::service::SERVICE_PATH;
+use super::watches;
 use crate::address::UniqueAddress;
 use crate::codec::Bytes;
 use crate::diagnostic::Code;
@@ -16,7 +15,9 @@ use crate::event::Reason;
 use crate::node::clock::{now, sleep_until};
 use crate::node::core::Core;
 use crate::node::{AskError, RemoteRef, TellError};
-use crate::service::entity::runtime::{EntityRuntime, Queues, Stage, watch_list};
+use crate::service::entity::error::report;
+use crate::service::entity::ids::SERVICE_PATH;
+use crate::service::entity::runtime::{EntityRuntime, Queues, Stage};
 use crate::service::watch::FlushBarrier;
 use crate::sharding::HostStep;
 use crate::sharding::pdu::{Body, Cargo, EntityAnswer, EntityPdu, Shards};
@@ -96,31 +97,10 @@ impl Kind {
         match step {
             HostStep::Open(shards) => {
                 let watches = runtime.open(&shards);
-                watch_list::resume(core, &self.path, &runtime, watches);
+                watches::resume(core, &self.router.path, &runtime, watches);
             }
             HostStep::End(shards) => hosting.end(shards),
-            HostStep::Hold { to, shards } => {
-                let tell = |member: &UniqueAddress| {
-                    self.tell(core, SERVICE_PATH, member, Body::Hold(shards.clone()))
-                };
-                // A member whose release does not support entities cannot have sent messages to
-                // these shards.
-                let lacks_entities = |member: &UniqueAddress| {
-                    matches!(tell(member), Err(TellError::UnknownToPeer { .. }))
-                };
-                let unsupported: Vec<_> = to.into_iter().filter(lacks_entities).collect();
-                if !unsupported.is_empty() {
-                    let kind = Arc::clone(self);
-                    let task_core = Arc::clone(core);
-                    core.tasks.spawn(async move {
-                        kind.act(&task_core, |host, now, steps| {
-                            unsupported
-                                .iter()
-                                .for_each(|member| host.last(now, member, &shards, steps));
-                        });
-                    });
-                }
-            }
+            HostStep::Hold { to, shards } => self.hold(core, to, shards),
             HostStep::Finish(shards) => {
                 for shard in &shards {
                     // A later step of the same batch may have reopened the shard.
@@ -147,6 +127,27 @@ impl Kind {
         }
     }
 
+    /// Asks the members `to` to stop sending to shards.
+    fn hold(self: &Arc<Self>, core: &Arc<Core>, to: Vec<UniqueAddress>, shards: Shards) {
+        let tell = |member: &UniqueAddress| {
+            self.tell(core, SERVICE_PATH, member, Body::Hold(shards.clone()))
+        };
+        // A member whose release does not support entities cannot have sent messages to
+        // these shards.
+        let lacks_entities =
+            |member: &UniqueAddress| matches!(tell(member), Err(TellError::UnknownToPeer { .. }));
+        let unsupported: Vec<_> = to.into_iter().filter(lacks_entities).collect();
+        if !unsupported.is_empty() {
+            let kind = Arc::clone(self);
+            let task_core = Arc::clone(core);
+            core.tasks.spawn(async move {
+                kind.act(&task_core, |host, now, steps| {
+                    unsupported.iter().for_each(|member| host.last(now, member, &shards, steps));
+                });
+            });
+        }
+    }
+
     /// Waits until all messages that peers sent to this node's former shards have arrived. A
     /// leaving host waits only briefly for senders during a handoff, and forwards late messages.
     pub(crate) async fn wait_for_late_messages(&self, core: &Arc<Core>) {
@@ -155,7 +156,7 @@ impl Kind {
         }
         let mut senders = core.peers.remote();
         senders.retain(|peer| !peer.address.is_nowhere());
-        let mut in_flight = FlushBarrier::start(core, senders, &self.path);
+        let mut in_flight = FlushBarrier::start(core, senders, &self.router.path);
         while !in_flight.is_complete() {
             sleep(POLL_INTERVAL).await;
         }

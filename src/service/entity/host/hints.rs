@@ -69,7 +69,7 @@ pub(crate) fn notify_owner(core: &Arc<Core>, kind: &str, key: &str, due: u64) {
     let kind = core.slots.get::<KindRegistry>().and_then(|kinds| kinds.known_kind(kind));
     let Some(kind) = kind else { return };
     let slot = crate::store::slot_of(key);
-    let owner = kind.routes.read().owner(key).map(|owner| owner.node.address().clone());
+    let owner = kind.router.routes.read().owner(key).map(|owner| owner.node.address().clone());
     let Some(owner) = owner.filter(|owner| owner != core.address()) else {
         return kind.runtime().into_iter().for_each(|runtime| runtime.hint(slot, due));
     };

@@ -15,9 +15,9 @@ use crate::membership::Phase;
 use crate::node::core::Core;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::{Delivery, Envelope, Mailbox, Refused, TellError};
-use crate::service::entity::routing::reference::{EntityRef, check_key};
+use crate::service::entity::ids::{check_key, shard_of};
+use crate::service::entity::routing::reference::EntityRef;
 use crate::service::entity::runtime::{Admission, EntityRuntime, Slot, Wrap};
-use crate::service::entity::shard_of;
 use crate::service::routing::RouteError;
 use crate::service::routing::message::Message;
 
@@ -110,7 +110,7 @@ impl InboxTarget {
     }
 
     fn is_forwarded(&self, from: &crate::path::ActorPath) -> bool {
-        from.local() == self.kind.path
+        from.local() == self.kind.router.path
     }
 
     /// Returns whether earlier tells from clients may still be in transit to a shard that has since
@@ -118,7 +118,8 @@ impl InboxTarget {
     fn would_overtake(&self, shard: u16, key: &Arc<str>) -> bool {
         let has_queued = |core: Arc<Core>| !core.peers.local().outbox.is_empty();
         self.kind.forwarded_for_clients.lock().contains(&shard)
-            && (self.kind.pending.contains(key) || self.core.upgrade().is_some_and(has_queued))
+            && (self.kind.router.pending.contains(key)
+                || self.core.upgrade().is_some_and(has_queued))
     }
 
     /// Forwards a message to the owner of its key. The sender either had outdated routing
@@ -137,12 +138,13 @@ impl InboxTarget {
             // Do not forward an ask twice. The caller retries at the current owner.
             return Err(Refused::Gone(Delivery::new(message, envelope)));
         }
-        if !self.kind.routes.read().has_hosts() && has_left_cluster(&core) {
+        if !self.kind.router.routes.read().has_hosts() && has_left_cluster(&core) {
             refuse(envelope, Reason::UnknownPath, "this node is no longer a cluster member");
             return Ok(());
         }
-        let entity = EntityRef::new(&core, Some(Arc::clone(&self.kind)), &self.kind.name, key);
-        let entity = entity.sent_by_local(self.kind.path.as_str().into());
+        let entity =
+            EntityRef::new(&core, Some(Arc::clone(&self.kind.router)), &self.kind.name, key);
+        let entity = entity.sent_by_local(self.kind.router.path.as_str().into());
         if envelope.reply.is_none() && !is_forwarded {
             return match entity.forward_tell(&message) {
                 Ok(()) => Ok(()),
@@ -164,7 +166,7 @@ impl InboxTarget {
                 // host the owner.
                 sleep(REFORWARD_DELAY).await;
             }
-            entity.forward(&kind.path, &message, envelope).await;
+            entity.forward(&kind.router.path, &message, envelope).await;
         });
         Ok(())
     }

@@ -3,7 +3,10 @@
 
 #[cfg(feature = "store")]
 pub(super) mod clock_correction;
+pub(super) mod confirmation;
 pub(super) mod coordinator;
+#[cfg(feature = "store")]
+pub(super) mod delivery;
 pub(super) mod diagnostics;
 pub(super) mod handoff;
 pub(super) mod hints;
@@ -14,5 +17,8 @@ pub(super) mod schedules;
 pub(super) mod service;
 #[cfg(feature = "store")]
 pub(super) mod standby;
+#[cfg(feature = "store")]
+pub(super) mod stored;
 #[cfg(all(feature = "store", feature = "testkit"))]
 pub(super) mod timetable;
+pub(super) mod watches;

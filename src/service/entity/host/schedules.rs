@@ -6,39 +6,28 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::hints;
 use super::kind::Kind;
 use super::service::KindRegistry;
+use super::stored::PendingMessages;
 use crate::address::UniqueAddress;
 use crate::codec::{Bincode, RemoteMessage};
-use crate::deterministic::HashMap;
 use crate::diagnostic::{Code, Diagnostic, Subject};
 use crate::event::OneLine;
-use crate::hash::fnv1a;
 use crate::membership::explain::list;
 use crate::node::cluster::Cluster;
 use crate::node::core::Core;
 use crate::node::mailbox::route::Acceptor;
 use crate::node::{RemoteRef, hooks};
-use crate::service::entity::api::effects::Declared;
-use crate::service::entity::inspect::pending::PendingMessages;
 use crate::service::entity::runtime::dispatcher::Dispatcher;
+use crate::service::entity::runtime::schedules::{ScheduleList, Schedules, entry};
 use crate::service::journal::StoreError;
 use crate::store::WriteOp;
 use crate::store::pending::{PendingChange, SCHEDULE_NAME};
 use crate::store::pending_listing::Selection;
-
-/// The schedules that the hosts of a kind declare.
-pub(crate) struct Schedules {
-    /// The declarations of this host, by key.
-    pub(crate) local: HashMap<Arc<str>, Declared>,
-    /// The answers of the other hosts. Hosts of earlier releases never answer.
-    others: Mutex<HashMap<UniqueAddress, ScheduleList>>,
-}
 
 /// Asks a host for its [`ScheduleList`]. Sent only to peers that list this manifest.
 #[derive(Debug, Serialize, Deserialize)]
@@ -46,17 +35,8 @@ pub(crate) struct ScheduleQuery {
     kind: String,
 }
 
-/// The hashes of the key and of the recurrence of each schedule, in ascending order.
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ScheduleList(Vec<(u64, u64)>);
-
 impl RemoteMessage for ScheduleQuery {
     const MANIFEST: &'static str = "tellwire.v1.ScheduleQuery";
-    type Codec = Bincode;
-}
-
-impl RemoteMessage for ScheduleList {
-    const MANIFEST: &'static str = "tellwire.v1.ScheduleList";
     type Codec = Bincode;
 }
 
@@ -74,26 +54,6 @@ pub(crate) fn start(core: &Arc<Core>, _: &Cluster) -> Option<Box<dyn Acceptor>> 
 }
 
 impl Schedules {
-    pub(crate) fn new(local: HashMap<Arc<str>, Declared>) -> Self {
-        Self { local, others: Mutex::default() }
-    }
-
-    /// Returns whether any host may declare a schedule for `key`.
-    pub(crate) fn is_declared(&self, core: &Core, kind: &str, key: &str) -> bool {
-        let kind = core.slots.get::<KindRegistry>().and_then(|kinds| kinds.known_kind(kind));
-        let hosts = kind.map(|kind| other_hosts(core, &kind)).unwrap_or_default();
-        let others = self.others.lock();
-        self.local.contains_key(key)
-            || hosts.iter().any(|host| others.get(host).is_none_or(|list| list.contains(key)))
-    }
-
-    fn list(&self) -> ScheduleList {
-        let entries = self.local.iter().map(|(key, declared)| entry(key, declared.recurrence()));
-        let mut entries = Vec::from_iter(entries);
-        entries.sort_unstable();
-        ScheduleList(entries)
-    }
-
     /// Asks the hosts that have not answered yet.
     async fn survey(&self, core: &Arc<Core>, kind: &Kind) {
         let hosts = other_hosts(core, kind);
@@ -150,7 +110,7 @@ impl Schedules {
         now: u64,
     ) -> Result<(), StoreError> {
         for (key, declared) in &self.local {
-            let owner = kind.routes.read().owner(key).map(|owner| owner.node.clone());
+            let owner = kind.router.routes.read().owner(key).map(|owner| owner.node.clone());
             let lacks_key = |owner| self.others.lock().get(&owner).map(|list| !list.contains(key));
             if owner.and_then(lacks_key) != Some(true) {
                 continue;
@@ -175,17 +135,11 @@ impl Schedules {
     }
 }
 
-impl ScheduleList {
-    fn contains(&self, key: &str) -> bool {
-        self.0.binary_search_by_key(&fnv1a(key.bytes()), |(key, _)| *key).is_ok()
-    }
-}
-
 /// Compares the declarations of this host with those of the other hosts. Never returns.
-pub(crate) async fn compare(kind: &Kind, dispatcher: &Dispatcher, messages: &PendingMessages) {
+pub(super) async fn compare(kind: &Kind, dispatcher: &Dispatcher, messages: &PendingMessages) {
     let (core, schedules) = (&messages.core, &dispatcher.schedules);
     let _problem = ClearOnDrop(core, kind);
-    let mut changes = kind.changes.subscribe();
+    let mut changes = kind.router.changes.subscribe();
     loop {
         schedules.survey(core, kind).await;
         let difference = schedules.difference(core, kind);
@@ -214,12 +168,8 @@ impl Drop for ClearOnDrop<'_> {
     }
 }
 
-fn other_hosts(core: &Core, kind: &Kind) -> Vec<UniqueAddress> {
-    kind.routes.read().successors(core.address()).cloned().collect()
-}
-
-fn entry(key: &str, recurrence: Option<String>) -> (u64, u64) {
-    (fnv1a(key.bytes()), fnv1a(recurrence.unwrap_or_default().bytes()))
+pub(super) fn other_hosts(core: &Core, kind: &Kind) -> Vec<UniqueAddress> {
+    kind.router.routes.read().successors(core.address()).cloned().collect()
 }
 
 /// The path of the service that answers [`ScheduleQuery`].

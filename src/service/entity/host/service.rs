@@ -10,9 +10,11 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout_at};
 
+use super::confirmation::is_member;
 use super::diagnostics::unresponsive_hosts;
 use super::handoff::wait_for_handoffs;
-use super::kind::{Kind, PREFIX};
+use super::kind::Kind;
+use super::watches;
 use crate::address::{Address, UniqueAddress};
 use crate::codec::{Bincode, RemoteMessage};
 use crate::deterministic::{HashMap, watch};
@@ -25,11 +27,12 @@ use crate::node::core::Core;
 use crate::node::mailbox::route::Acceptor;
 use crate::node::{ReplyTo, hooks};
 use crate::service::catalog::{Replica, Server};
+use crate::service::entity::ids::{NOT_HERE, PREFIX, UNCONFIRMED};
 use crate::service::entity::routing::failover_log::FailoverLog;
 use crate::service::entity::routing::gateway;
 use crate::service::entity::routing::members::{Members, allowed_queries};
-use crate::service::entity::runtime::suspension::{MembershipGuard, UNCONFIRMED, is_member};
-use crate::service::entity::runtime::watch_list;
+use crate::service::entity::routing::reference::EntityRef;
+use crate::service::entity::runtime::suspension::MembershipGuard;
 use crate::service::state::service::StateService;
 use crate::service::watch::entity::EntityWatchesSlot;
 use crate::sharding::View;
@@ -55,7 +58,7 @@ pub(crate) struct KindRegistry {
     /// Whether a request to confirm this node's membership is in progress.
     is_confirming: AtomicBool,
     /// The watches that ordinary actors of this node hold on entities.
-    pub(crate) actor_watches: watch_list::ActorWatchlists,
+    pub(crate) actor_watches: watches::ActorWatchlists,
 }
 
 /// Asks a host whether the store of a kind is reachable from that host. If so, the answer is
@@ -100,13 +103,11 @@ pub(crate) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
         )),
         queued_bytes: Arc::default(),
         is_confirming: AtomicBool::new(false),
-        actor_watches: watch_list::ActorWatchlists::default(),
+        actor_watches: watches::ActorWatchlists::default(),
     });
     core.slots.insert(Arc::clone(&kinds));
     core.slots.insert(Arc::new(EntityWatchesSlot(Arc::new(Arc::clone(&kinds)))));
     hooks::on_end(core, &kinds, KindRegistry::actor_ended);
-    #[cfg(feature = "store")]
-    crate::service::entity::inspect::backlog::start(core);
     let listener = Arc::downgrade(&kinds);
     states.listen(move |entry| {
         if entry.state.starts_with(PREFIX) {
@@ -131,6 +132,12 @@ pub(crate) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
             kinds.handle_pdu(&core, pdu, from, asker);
         }
     })
+}
+
+/// Returns a reference to an entity, and starts to track the entity's kind if necessary.
+pub(crate) fn entity_ref(core: &Arc<Core>, kind: &str, key: &str) -> EntityRef {
+    let known = core.slots.get::<KindRegistry>().and_then(|kinds| kinds.kind(core, kind));
+    EntityRef::new(core, known.map(|known| Arc::clone(&known.router)), kind, key)
 }
 
 impl KindRegistry {
@@ -161,7 +168,7 @@ impl KindRegistry {
     /// Updates a kind immediately, without waiting for the next poll.
     pub(crate) fn poll_kind(&self, core: &Arc<Core>, kind: &Arc<Kind>) {
         match &self.catalog {
-            Some(catalog) => kind.choose_gateway(core, catalog),
+            Some(catalog) => kind.router.choose_gateway(core, catalog),
             None => kind.poll(core, &self.refresh_view(core)),
         }
     }
@@ -235,10 +242,10 @@ impl KindRegistry {
                 }
             }
             (Body::Hold(shards), _) => {
-                kind.routes.write().hold(from.address(), &shards);
+                kind.router.routes.write().hold(from.address(), &shards);
                 // Send the marker to the kind's path, so that the marker is ordered behind all
                 // earlier messages to the entities.
-                drop(kind.tell(core, &kind.path, &from, Body::Last(shards)));
+                drop(kind.tell(core, &kind.router.path, &from, Body::Last(shards)));
             }
             (Body::Last(shards), _) => {
                 kind.act(core, |host, now, steps| host.last(now, &from, &shards, steps));
@@ -285,7 +292,7 @@ impl KindRegistry {
             for kind in self.all() {
                 let log = failovers.entry(Arc::clone(&kind.name)).or_default();
                 let mut record_losses = || {
-                    let routes = kind.routes.read();
+                    let routes = kind.router.routes.read();
                     routes.mark_lost_hosts(|node| self.has_lost(&core, node));
                     log.update(&kind.name, &routes);
                 };
@@ -405,12 +412,6 @@ impl KindRegistry {
     }
 }
 
-/// The answer to a watch request for an entity that is not on this node.
-pub(crate) const NOT_HERE: EntityAnswer = EntityAnswer::Refused { highest: 0, shards: Vec::new() };
-/// The path of this service on each node.
-pub(crate) const SERVICE_PATH: &str = "/system/entity";
-/// The path of the service that answers [`StoreCheck`]s.
-pub(crate) const STORE_CHECK_PATH: &str = "/system/entity-store";
 /// The maximum number of kinds per node.
 const MAX_KINDS: usize = 1_024;
 /// The period of the tick that drives timeouts, maintenance and pause detection. Changes of the

@@ -22,13 +22,14 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::kind::{Kind, LeaseStatus};
-use super::service::{STORE_CHECK_PATH, StoreCheck};
+use super::service::StoreCheck;
 use crate::diagnostic::{Code, Diagnostic, Subject};
 use crate::event::OneLine;
 use crate::lease::{Holder, Lease, Taken};
 use crate::node::RemoteRef;
 use crate::node::cluster::Cluster;
 use crate::node::core::Core;
+use crate::service::entity::ids::STORE_CHECK_PATH;
 use crate::service::entity::runtime::EntityRuntime;
 use crate::sharding::pdu::EntityAnswer;
 
@@ -72,7 +73,7 @@ impl Monitor {
     /// survives the loss of any one host.
     async fn renew_lease(&self, held: &mut Option<HeldLease>) {
         let name = format!("tellwire/entities/{}", self.kind.name);
-        let mut changes = self.kind.changes.subscribe();
+        let mut changes = self.kind.router.changes.subscribe();
         let mut renew_at = Instant::now();
         let mut is_owner = false;
         loop {
@@ -82,7 +83,7 @@ impl Monitor {
             }
             let local = self.core.local();
             let (is_member, is_last_host) = {
-                let routes = self.kind.routes.read();
+                let routes = self.kind.router.routes.read();
                 (routes.host(local.address()).is_some(), !routes.has_other_hosts(local.address()))
             };
             let Some(cluster) = self.cluster.state().cluster().filter(|_| is_member) else {
@@ -177,7 +178,7 @@ impl Monitor {
 
     async fn another_host_reaches_store(&self) -> bool {
         let mut hosts: Vec<_> =
-            self.kind.routes.read().successors(self.core.address()).cloned().collect();
+            self.kind.router.routes.read().successors(self.core.address()).cloned().collect();
         hosts.sort_by_cached_key(|_| self.core.entropy.next_u64());
         let mut answers = JoinSet::new();
         for host in hosts.iter().take(MAX_HOSTS_ASKED) {

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use super::kind::Kind;
+use super::stored::PendingMessages;
 use crate::node::clock::test_clock::Timetable;
 use crate::node::core::Core;
-use crate::service::entity::inspect::pending::PendingMessages;
 use crate::store::pending::IMMEDIATE;
 
 struct KindTimetable {
@@ -34,7 +34,7 @@ pub(crate) fn register_during<F: Future>(
 /// Returns whether each shard has an owner, and this node has stored its declared schedules.
 pub(crate) fn is_complete(kind: &Kind) -> bool {
     let dispatcher = kind.runtime().and_then(|runtime| runtime.dispatcher().cloned());
-    !kind.routes.read().has_unassigned()
+    !kind.router.routes.read().has_unassigned()
         && dispatcher.is_none_or(|dispatcher| dispatcher.has_stored_schedules())
 }
 

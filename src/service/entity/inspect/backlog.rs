@@ -7,31 +7,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
-use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::pending::{PendingMessages, kinds_in};
 use crate::deterministic::HashMap;
 use crate::diagnostic::{Code, Diagnostic, Subject};
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::service::entity::host::kind::Kind;
 use crate::service::entity::host::service::KindRegistry;
+use crate::service::entity::host::stored::{PendingMessages, kinds_in};
+use crate::service::entity::storage::parked::ParkedCounts;
 use crate::service::journal::{DeliveryRegistry, Store, StoreError};
 use crate::store::pending_listing::MAX_COUNTED;
 
-/// The part of the monitor that other tasks use.
-#[derive(Default)]
-struct Shared {
-    requested: Notify,
-    /// The number of parked messages of each kind that has had any since the node started.
-    parked: Mutex<HashMap<Arc<str>, u64>>,
-}
-
 #[derive(Default)]
 struct Monitor {
-    shared: Arc<Shared>,
+    shared: Arc<ParkedCounts>,
     /// The findings of the latest successful poll of each store, by store ID.
     findings: HashMap<u128, Vec<Finding>>,
     /// The time of the first of the consecutive polls that have found a kind overdue.
@@ -55,17 +46,6 @@ pub(crate) fn start(core: &Arc<Core>) {
     let polling = monitor.run(Arc::downgrade(core));
     let interrupted = core.tasks.interrupted.clone();
     core.tasks.spawn(async move { _ = interrupted.run_until_cancelled(polling).await });
-}
-
-/// Makes the monitor poll soon, because the number of parked messages has changed.
-pub(crate) fn request_poll(core: &Core) {
-    core.slots.get::<Shared>().into_iter().for_each(|shared| shared.requested.notify_one());
-}
-
-/// Returns the number of parked messages at the latest poll, or `None` if the kind never had any.
-#[cfg(feature = "admin")]
-pub(crate) fn parked_count(core: &Core, kind: &str) -> Option<u64> {
-    core.slots.get::<Shared>()?.parked.lock().get(kind).copied()
 }
 
 impl Monitor {
@@ -165,7 +145,7 @@ fn parked_problem(kind: &Arc<str>, count: u64) -> (Arc<str>, Diagnostic) {
 }
 
 fn overdue_problem(kind: &Kind, delay: Duration) -> (Arc<str>, Diagnostic) {
-    let message = if kind.routes.read().has_hosts() {
+    let message = if kind.router.routes.read().has_hosts() {
         "stored messages are overdue"
     } else {
         "stored messages are overdue, and no member hosts this kind"

@@ -4,13 +4,16 @@ use std::sync::Arc;
 use std::time::Instant;
 
 #[cfg(feature = "store")]
-use super::pending::{PendingError, PendingMessages, kinds_in};
+use super::pending::PendingError;
 use crate::address::Address;
 use crate::node::Node;
 use crate::node::core::Core;
-use crate::service::entity::host::kind::{Kind, PREFIX};
+use crate::service::entity::host::kind::Kind;
 use crate::service::entity::host::service::KindRegistry;
-pub(crate) use crate::service::entity::routing::reference::check_key;
+#[cfg(feature = "store")]
+use crate::service::entity::host::stored::{PendingMessages, kinds_in};
+use crate::service::entity::ids::PREFIX;
+pub(crate) use crate::service::entity::ids::check_key;
 #[cfg(feature = "store")]
 use crate::service::journal::DeliveryRegistry;
 use crate::service::routing::RouteError;
@@ -60,7 +63,7 @@ pub(crate) fn oldest_backlogs(core: &Core) -> Vec<(String, Arc<str>, Instant)> {
     let all = core.slots.get::<KindRegistry>().map(|kinds| kinds.all()).unwrap_or_default();
     let backlog = |kind: &Arc<Kind>| {
         let (since, key) = kind.runtime()?.oldest_backlog()?;
-        Some((kind.path.clone(), key, since))
+        Some((kind.router.path.clone(), key, since))
     };
     all.iter().filter_map(backlog).collect()
 }
@@ -79,7 +82,7 @@ pub(crate) fn locate(node: &Node, kind: &str, key: &str) -> Result<Option<Addres
     let found = kinds.and_then(|kinds| kinds.kind(core, kind));
     let no_host = || RouteError::NoHost { kind: kind.to_owned() };
     let found = found.ok_or_else(no_host)?;
-    let routes = found.routes.read();
+    let routes = found.router.routes.read();
     if routes.has_hosts() {
         Ok(routes.owner(key).map(|owner| owner.node.address().clone()))
     } else {
@@ -95,8 +98,9 @@ pub(crate) async fn pending_messages(
     kind: &str,
 ) -> Result<Option<PendingMessages>, PendingError> {
     let known = core.slots.get::<KindRegistry>().and_then(|kinds| kinds.known_kind(kind));
-    let store_id =
-        known.and_then(|kind| kind.store_in_use().or_else(|| Some(kind.runtime()?.store()?.id())));
+    let store_id = known.and_then(|kind| {
+        kind.router.store_in_use().or_else(|| Some(kind.runtime()?.store()?.id()))
+    });
     for store in DeliveryRegistry::of(&core).open_stores() {
         let is_match = match store_id {
             Some(id) => id == store.id(),
@@ -114,7 +118,7 @@ impl Kind {
     fn stored_metrics(&self, core: &Core) -> Option<StoredMetrics> {
         use std::sync::atomic::Ordering::Relaxed;
 
-        let parked = super::backlog::parked_count(core, &self.name);
+        let parked = crate::service::entity::storage::parked::parked_count(core, &self.name);
         let Some(dispatcher) = self.runtime().and_then(|runtime| runtime.dispatcher().cloned())
         else {
             return parked.map(|parked| StoredMetrics { parked, ..StoredMetrics::default() });
@@ -136,8 +140,8 @@ impl Kind {
 
     fn metrics(&self, core: &Core) -> KindMetrics {
         let stored = self.stored_metrics(core);
-        let (_, total) = self.routes.read().unassigned();
-        let buffered = self.pending.len();
+        let (_, total) = self.router.routes.read().unassigned();
+        let buffered = self.router.pending.len();
         let hosting = self.hosting.lock();
         let shards = hosting.machine.stays().len();
         let hosted = hosting.hosted.as_ref();

@@ -1,20 +1,15 @@
 //! Stored messages for operators: lists the reminders and posts of a kind, and retries or discards
 //! parked messages.
 
-use std::sync::Arc;
 use std::time::SystemTime;
 
-use super::backlog;
 use crate::format;
-use crate::node::core::Core;
-use crate::service::entity::Entities;
-use crate::service::entity::host::hints;
-use crate::service::entity::host::kind::Kind;
-use crate::service::entity::storage::lifecycle::{Event, Life, Transition};
-use crate::service::journal::{Store, StoreError};
-use crate::store::pending::{IMMEDIATE, PARKED, PendingChange, RowStatus, SCHEDULE_NAME, Timed};
-use crate::store::pending_listing::{Backlog, ListedRow, Selection};
-use crate::store::{Outcome, RedbBackend, WriteOp};
+use crate::service::entity::host::stored::PendingMessages;
+use crate::service::entity::storage::lifecycle::{Event, Life};
+use crate::service::entity::storage::parked;
+use crate::service::journal::StoreError;
+use crate::store::pending::{IMMEDIATE, PARKED, RowStatus, SCHEDULE_NAME};
+use crate::store::pending_listing::{ListedRow, Selection};
 use crate::time::system_time;
 
 /// A reminder or a post that waits in the store, without its payload.
@@ -46,7 +41,7 @@ pub enum MessageOrigin {
     Reminder(String),
     /// An entity has posted the message.
     Post,
-    /// The kind declares a [`schedule`](crate::service::entity::EntitiesBuilder::schedule) for the key.
+    /// The kind declares a [`schedule`](crate::entity::EntitiesBuilder::schedule) for the key.
     Schedule,
 }
 
@@ -54,7 +49,7 @@ pub enum MessageOrigin {
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum PendingError {
-    /// The kind was started without [`persist_in`](crate::service::entity::EntitiesBuilder::persist_in).
+    /// The kind was started without [`persist_in`](crate::entity::EntitiesBuilder::persist_in).
     #[error("entity kind `{kind}` is not persistent, so it has no stored messages")]
     NotPersistent {
         /// The name of the kind.
@@ -84,79 +79,6 @@ pub enum PendingError {
 
 debug_in_words!(PendingError);
 
-/// The stored messages of one kind in one store.
-pub(crate) struct PendingMessages {
-    pub(crate) core: Arc<Core>,
-    pub(crate) store: Store,
-    pub(crate) kind: Arc<str>,
-}
-
-impl Entities {
-    /// Returns the first 1,000 stored messages of an entity, without starting the entity.
-    ///
-    /// New posts come first, then the other messages by due time, and then the parked messages.
-    /// The entity may live on any node.
-    ///
-    /// # Errors
-    /// Returns a [`PendingError`] if this node cannot read the store of the kind.
-    pub async fn pending(&self, key: &str) -> Result<Vec<PendingMessage>, PendingError> {
-        self.messages()?.of_entity(key).await
-    }
-
-    /// Returns the oldest 1,000 parked messages of all entities of the kind, ordered by ID.
-    ///
-    /// A message is parked after [`max_attempts`](crate::service::entity::EntitiesBuilder::max_attempts) failures,
-    /// or when several hosts in a row have stopped while handling it. The message then stays in
-    /// the store until it is [retried](Self::retry) or [discarded](Self::discard).
-    ///
-    /// # Errors
-    /// Returns a [`PendingError`] if this node cannot read the store of the kind.
-    pub async fn parked(&self) -> Result<Vec<PendingMessage>, PendingError> {
-        self.messages()?.parked().await
-    }
-
-    /// Makes a parked message due again, and resets its number of attempts.
-    ///
-    /// This method returns once the change is durable, and does not wait for the delivery. The
-    /// message keeps its ID and its idempotency token.
-    ///
-    /// # Errors
-    /// Returns [`PendingError::NotParked`] if the kind has no parked message with this ID, or
-    /// another `PendingError` if this node cannot write to the store of the kind.
-    ///
-    /// # Cancel safety
-    /// If the future is dropped, the message may or may not be retried.
-    pub async fn retry(&self, id: u64) -> Result<(), PendingError> {
-        self.messages()?.retry(id).await
-    }
-
-    /// Deletes a parked message permanently. For a recurring reminder, this ends the recurrence. A
-    /// declared schedule is stored again when its shard next opens.
-    ///
-    /// # Errors
-    /// Returns [`PendingError::NotParked`] if the kind has no parked message with this ID, or
-    /// another `PendingError` if this node cannot write to the store of the kind.
-    ///
-    /// # Cancel safety
-    /// If the future is dropped, the message may or may not be deleted.
-    pub async fn discard(&self, id: u64) -> Result<(), PendingError> {
-        self.messages()?.discard(id).await
-    }
-
-    fn messages(&self) -> Result<PendingMessages, PendingError> {
-        let node = self.node.upgrade().filter(|node| !node.core().is_finishing());
-        let core = Arc::clone(node.ok_or(PendingError::Stopped)?.core());
-        let kind = Arc::clone(&self.kind.name);
-        let Some(store) = self.store.clone() else {
-            return Err(PendingError::NotPersistent { kind: kind.to_string() });
-        };
-        if self.kind.store_in_use().is_some_and(|id| id != store.id()) {
-            return Err(PendingError::OtherStore { kind: kind.to_string() });
-        }
-        Ok(PendingMessages { core, store, kind })
-    }
-}
-
 impl PendingMessages {
     pub(crate) async fn of_entity(&self, key: &str) -> Result<Vec<PendingMessage>, PendingError> {
         Ok(self.list(Selection::Entity(key.into())).await?.into_iter().map(describe).collect())
@@ -174,25 +96,6 @@ impl PendingMessages {
         self.change_parked(id, Event::Cancel).await
     }
 
-    pub(crate) async fn backlog(&self) -> Result<Timed<Backlog>, StoreError> {
-        let kind = Arc::clone(&self.kind);
-        if let Some(shared) = self.store.backend().shared() {
-            return shared.backlog(&kind).await;
-        }
-        self.store.read_timed(&self.core, move |tables, _| tables.backlog(&kind)).await
-    }
-
-    pub(crate) async fn list(&self, selection: Selection) -> Result<Vec<ListedRow>, StoreError> {
-        let kind = Arc::clone(&self.kind);
-        match self.store.backend().shared() {
-            Some(shared) => shared.list_pending(&kind, selection).await,
-            None => {
-                let list = move |tables: &RedbBackend| tables.list_pending(&kind, &selection);
-                self.store.read_local(&self.core, list).await
-            }
-        }
-    }
-
     async fn change_parked(&self, id: u64, event: Event<'_>) -> Result<(), PendingError> {
         let not_parked = || PendingError::NotParked { kind: self.kind.to_string(), id };
         let row = self.list(Selection::ParkedWithId(id)).await?.pop().ok_or_else(not_parked)?;
@@ -200,43 +103,8 @@ impl PendingMessages {
         if !self.apply(&row, life.after(event, self.core.clock.ms())).await? {
             return Err(not_parked());
         }
-        backlog::request_poll(&self.core);
+        parked::request_poll(&self.core);
         Ok(())
-    }
-
-    /// Stores a transition of a row, and returns whether the row has changed. The write needs no
-    /// fence, because it fails if the row's due time has changed since the listing.
-    pub(crate) async fn apply(
-        &self,
-        row: &ListedRow,
-        transition: Transition,
-    ) -> Result<bool, StoreError> {
-        let Some(status) = transition.into_change() else { return Ok(false) };
-        let due = status.as_ref().map(|status| status.due);
-        let change = PendingChange::Settle { id: row.id, due: row.status.due, status };
-        let kind = Arc::clone(&self.kind);
-        let op = WriteOp::Pending { kind, key: row.key.as_str().into(), change };
-        if self.store.write(vec![op]).await? == Outcome::Stale {
-            return Ok(false);
-        }
-        due.into_iter().for_each(|due| hints::notify_owner(&self.core, &self.kind, &row.key, due));
-        Ok(true)
-    }
-}
-
-impl Kind {
-    /// Returns the ID of the store that the cluster uses for this kind, if this node knows it.
-    pub(crate) fn store_in_use(&self) -> Option<u128> {
-        let routes = self.routes.read();
-        routes.file.as_ref().map(|file| file.store).or(routes.database.map(|database| database.0))
-    }
-}
-
-/// Returns the kinds that have stored messages in a store.
-pub(crate) async fn kinds_in(core: &Core, store: &Store) -> Result<Vec<Arc<str>>, StoreError> {
-    match store.backend().shared() {
-        Some(shared) => shared.pending_kinds().await,
-        None => store.read_local(core, RedbBackend::pending_kinds).await,
     }
 }
 

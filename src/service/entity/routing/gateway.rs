@@ -9,11 +9,11 @@ use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize};
 
+use super::router::Router;
 use super::routing_table::HostStatus;
 use crate::address::UniqueAddress;
 use crate::node::core::Core;
 use crate::service::catalog::Replica;
-use crate::service::entity::host::kind::Kind;
 use crate::service::state::pdu::{Content, Entry};
 
 /// What a client needs to know about a host. Unlike the host's status, the value does not change
@@ -37,9 +37,9 @@ pub(crate) fn summarize(entry: &Entry) -> Option<Content> {
     Some(Content::encode(LISTED_HOST, &ListedHost { uid, is_leaving }))
 }
 
-impl Kind {
+impl Router {
     /// Updates the routing table of a client from the catalog.
-    pub(crate) fn choose_gateway(&self, core: &Arc<Core>, catalog: &Replica) {
+    pub(in crate::service) fn choose_gateway(&self, core: &Arc<Core>, catalog: &Replica) {
         let mut routes = self.routes.write();
         let hosts = self.listed_hosts(core, catalog);
         let best = hosts.iter().map(|(_, condition)| *condition).min();

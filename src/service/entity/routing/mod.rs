@@ -5,4 +5,6 @@ pub(super) mod failover_log;
 pub(super) mod gateway;
 pub(super) mod members;
 pub(super) mod reference;
+pub(super) mod router;
 pub(super) mod routing_table;
+pub(super) mod watch;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::time::{timeout, timeout_at};
 
+use super::router::Router;
 use super::routing_table::HostRoute;
 use crate::address::Address;
 use crate::backoff::Backoff;
@@ -16,14 +17,12 @@ use crate::node::clock::{deadline_after, now, sleep_until};
 use crate::node::core::Core;
 use crate::node::{AskError, EntityId, Envelope, RemoteRef, TellError};
 use crate::path::ActorPath;
-use crate::service::entity::HANDLING;
-use crate::service::entity::host::kind::Kind;
+use crate::service::entity::ids::{HANDLING, check_key};
 use crate::service::first_contact::FirstContact;
 use crate::service::routing::message::{Askable, Message};
 use crate::service::routing::pending::Limits;
 use crate::service::routing::retry::{IndeterminateAsk, is_receiver_gone, may_have_started};
 use crate::service::routing::{RouteAskError, RouteError};
-use crate::wire::TEXT_LIMIT;
 
 /// A reference to an entity, identified by its kind and key.
 ///
@@ -64,7 +63,7 @@ use crate::wire::TEXT_LIMIT;
 /// [`RouteAskError::may_have_run`] tells whether the entity may have processed the message.
 pub struct EntityRef {
     core: Arc<Core>,
-    kind: Option<Arc<Kind>>,
+    router: Option<Arc<Router>>,
     name: Arc<str>,
     key: Arc<str>,
     sender: Option<Arc<str>>,
@@ -76,14 +75,19 @@ pub struct EntityRef {
 }
 
 impl EntityRef {
-    pub(crate) fn new(core: &Arc<Core>, kind: Option<Arc<Kind>>, name: &str, key: &str) -> Self {
+    pub(crate) fn new(
+        core: &Arc<Core>,
+        router: Option<Arc<Router>>,
+        name: &str,
+        key: &str,
+    ) -> Self {
         let core = Arc::clone(core);
         let cached_route = Mutex::default();
         let name = name.into();
         let key = key.into();
         Self {
             core,
-            kind,
+            router,
             name,
             key,
             sender: None,
@@ -101,7 +105,7 @@ impl EntityRef {
     /// the ID 0.
     #[cfg(feature = "store")]
     pub(crate) fn store_id(&self) -> Option<u128> {
-        let routes = self.kind.as_ref()?.routes.read();
+        let routes = self.router.as_ref()?.routes.read();
         let announced = routes.file.as_ref().map(|file| file.store);
         let announced = announced.or(routes.database.map(|database| database.0));
         announced.or_else(|| Some(routes.offer()?.store))
@@ -135,7 +139,7 @@ impl EntityRef {
 
     /// Returns the owner, or on a client the gateway.
     fn next_hop(&self) -> Option<Address> {
-        let routes = self.kind.as_ref()?.routes.read();
+        let routes = self.router.as_ref()?.routes.read();
         Some(routes.owner(&self.key)?.node.address().clone())
     }
 
@@ -146,13 +150,13 @@ impl EntityRef {
     ///
     /// This method is cancel safe.
     pub async fn wait_for_location(&self) -> Option<Address> {
-        let kind = self.kind.as_ref()?;
-        let mut changes = kind.changes.subscribe();
+        let router = self.router.as_ref()?;
+        let mut changes = router.changes.subscribe();
         while !self.core.tasks.closing.is_cancelled() {
             if let Some(owner) = self.location() {
                 return Some(owner);
             }
-            // `Kind::poll` signals a change whenever a shard gets an owner.
+            // The router signals a change whenever a shard gets an owner.
             self.core.tasks.closing.run_until_cancelled(changes.changed()).await?.ok()?;
         }
         None
@@ -216,23 +220,26 @@ impl EntityRef {
         self.tell_message(message)
     }
 
-    pub(crate) fn tell_message<M: Message>(&self, message: &M) -> Result<(), RouteError> {
+    pub(in crate::service) fn tell_message<M: Message>(
+        &self,
+        message: &M,
+    ) -> Result<(), RouteError> {
         let tell = |route: &RemoteRef| message.tell(route, self.sender.as_deref(), false);
         if let Some(via) = &self.via {
             check_key(&self.key)?;
             return Ok(tell(via)?);
         }
-        let kind = self.known_kind()?;
+        let router = self.known_router()?;
         // Hold the lock until the message is in the outbox, so that no message is queued behind the
         // `Last` marker that this node sends for a moving shard.
-        let routes = kind.routes.read();
+        let routes = router.routes.read();
         let owner = routes.owner(&self.key).filter(|owner| !owner.is_unreachable());
-        match owner.filter(|_| !kind.pending.contains(&self.key)) {
+        match owner.filter(|_| !router.pending.contains(&self.key)) {
             Some(owner) => Ok(tell(&self.route_to(owner))?),
-            None if !routes.has_hosts() && !kind.expects_first_host(&self.core) => {
+            None if !routes.has_hosts() && !router.expects_first_host(&self.core) => {
                 Err(self.no_host())
             }
-            None => self.buffer(kind, message),
+            None => self.buffer(router, message),
         }
     }
 
@@ -249,7 +256,7 @@ impl EntityRef {
         self.send_message(message).await
     }
 
-    pub(crate) async fn send_message<M: Message + Sync>(
+    pub(in crate::service) async fn send_message<M: Message + Sync>(
         &self,
         message: &M,
     ) -> Result<(), RouteError> {
@@ -299,7 +306,7 @@ impl EntityRef {
         self.ask_message(message, wait).await
     }
 
-    pub(crate) async fn ask_message<M, R>(
+    pub(in crate::service) async fn ask_message<M, R>(
         &self,
         message: &M,
         wait: Duration,
@@ -358,7 +365,10 @@ impl EntityRef {
         // Compare pointers, because two nodes in one process may have kinds with the same name.
         let is_target = |caller: &EntityId| {
             caller.key == self.key
-                && self.kind.as_ref().is_some_and(|kind| Arc::ptr_eq(&kind.name, &caller.kind))
+                && self
+                    .router
+                    .as_ref()
+                    .is_some_and(|router| Arc::ptr_eq(&router.name, &caller.kind))
         };
         HANDLING.try_with(is_target).unwrap_or(false)
     }
@@ -367,17 +377,20 @@ impl EntityRef {
     ///
     /// Backpressure on the tell's sender would also stall all other senders to local entities. If
     /// the outbox is full, the tell is therefore buffered, and later tells queue behind it.
-    pub(crate) fn forward_tell<M: Message>(&self, message: &M) -> Result<(), RouteError> {
+    pub(in crate::service) fn forward_tell<M: Message>(
+        &self,
+        message: &M,
+    ) -> Result<(), RouteError> {
         match self.tell_message(message) {
             Err(RouteError::Tell(TellError::Full) | RouteError::NoHost { .. }) => {
-                self.buffer(self.known_kind()?, message)
+                self.buffer(self.known_router()?, message)
             }
             result => result,
         }
     }
 
     /// Forwards an incoming message as soon as the entity has an owner.
-    pub(crate) async fn forward<M: Message + Sync>(
+    pub(in crate::service) async fn forward<M: Message + Sync>(
         &self,
         sender: &str,
         message: &M,
@@ -407,15 +420,15 @@ impl EntityRef {
             check_key(&self.key)?;
             return Ok(Some(Arc::clone(via)).filter(|_| now() < deadline));
         }
-        let kind = self.known_kind()?;
-        let mut changes = kind.changes.subscribe();
+        let router = self.known_router()?;
+        let mut changes = router.changes.subscribe();
         while now() < deadline && !self.core.tasks.closing.is_cancelled() {
             changes.mark_unchanged();
             // Earlier buffered tells must be sent first.
-            if !kind.pending.contains(&self.key) {
+            if !router.pending.contains(&self.key) {
                 let is_caller_entity = HANDLING.try_with(|_| ()).is_ok();
                 let local_route =
-                    || kind.local_route(&self.core, &self.key).filter(|_| is_caller_entity);
+                    || router.local_route(&self.core, &self.key).filter(|_| is_caller_entity);
                 if let Some(route) =
                     self.current_route().or_else(|| Some(self.route_to(&local_route()?)))
                 {
@@ -444,13 +457,13 @@ impl EntityRef {
 
     /// Waits until the entity is owned by a node other than the target of `route`.
     async fn moved_from(&self, route: &RemoteRef) {
-        let Some(kind) = self.kind.as_ref().filter(|_| self.via.is_none()) else {
+        let Some(router) = self.router.as_ref().filter(|_| self.via.is_none()) else {
             return std::future::pending().await;
         };
-        let mut changes = kind.changes.subscribe();
+        let mut changes = router.changes.subscribe();
         // A reachable host that is still in the table will either reply or fail the ask.
         let is_live_host = |address: &Address| {
-            !route.is_unreachable() && kind.routes.read().host(address).is_some()
+            !route.is_unreachable() && router.routes.read().host(address).is_some()
         };
         while route.path().address().is_none_or(is_live_host)
             || self.next_hop().is_none_or(|owner| Some(&owner) == route.path().address())
@@ -460,13 +473,13 @@ impl EntityRef {
     }
 
     async fn changed(&self) {
-        if let Some(kind) = &self.kind {
-            kind.changes.subscribe().changed().await.ok();
+        if let Some(router) = &self.router {
+            router.changes.subscribe().changed().await.ok();
         }
     }
 
     fn current_route(&self) -> Option<Arc<RemoteRef>> {
-        let routes = self.kind.as_ref()?.routes.read();
+        let routes = self.router.as_ref()?.routes.read();
         let owner = routes.owner(&self.key).filter(|owner| !owner.is_unreachable())?;
         Some(self.route_to(owner))
     }
@@ -492,27 +505,27 @@ impl EntityRef {
     }
 
     #[cold]
-    fn buffer<M: Message>(&self, kind: &Arc<Kind>, message: &M) -> Result<(), RouteError> {
+    fn buffer<M: Message>(&self, router: &Arc<Router>, message: &M) -> Result<(), RouteError> {
         if self.core.tasks.closing.is_cancelled() {
             return Err(TellError::Stopped.into());
         }
         let tell = message.buffer(self.sender.as_deref())?;
         let outbox = &self.core.settings.outbox;
         let limits = Limits { messages: outbox.max_held_frames, bytes: outbox.max_held_bytes };
-        if kind.pending.push(Arc::clone(&self.key), tell, limits)? {
-            kind.flush_buffered(&self.core);
+        if router.pending.push(Arc::clone(&self.key), tell, limits)? {
+            router.flush_buffered(&self.core);
         }
         Ok(())
     }
 
-    fn known_kind(&self) -> Result<&Arc<Kind>, RouteError> {
+    fn known_router(&self) -> Result<&Arc<Router>, RouteError> {
         check_key(&self.key)?;
-        self.kind.as_ref().ok_or_else(|| self.no_host())
+        self.router.as_ref().ok_or_else(|| self.no_host())
     }
 
     #[cold]
     fn no_owner(&self) -> RouteAskError {
-        let has_hosts = self.kind.as_ref().is_some_and(|kind| kind.routes.read().has_hosts());
+        let has_hosts = self.router.as_ref().is_some_and(|router| router.routes.read().has_hosts());
         if has_hosts && !self.core.tasks.closing.is_cancelled() {
             RouteAskError::NoHome { kind: self.name.to_string() }
         } else {
@@ -523,7 +536,7 @@ impl EntityRef {
     fn awaits_first_host(&self) -> bool {
         FirstContact::missing(&self.core).is_some()
             && !self.core.tasks.closing.is_cancelled()
-            && self.known_kind().is_ok_and(|kind| !kind.routes.read().has_hosts())
+            && self.known_router().is_ok_and(|router| !router.routes.read().has_hosts())
     }
 
     #[cold]
@@ -533,18 +546,10 @@ impl EntityRef {
         } else if let Some(why) = FirstContact::missing(&self.core) {
             RouteError::NoContact { why }
         } else {
-            let kind = self.kind.iter();
-            kind.for_each(|kind| kind.is_wanted.store(true, Ordering::Relaxed));
+            let router = self.router.iter();
+            router.for_each(|router| router.is_wanted.store(true, Ordering::Relaxed));
             RouteError::NoHost { kind: self.name.to_string() }
         }
-    }
-}
-
-/// Validates the length of a key. The wire format cannot carry a longer text alongside a message.
-pub(crate) fn check_key(key: &str) -> Result<(), RouteError> {
-    match key.len() {
-        1..=TEXT_LIMIT => Ok(()),
-        length => Err(RouteError::Key { length }),
     }
 }
 
@@ -552,7 +557,7 @@ impl Clone for EntityRef {
     fn clone(&self) -> Self {
         Self {
             core: Arc::clone(&self.core),
-            kind: self.kind.clone(),
+            router: self.router.clone(),
             name: Arc::clone(&self.name),
             key: Arc::clone(&self.key),
             sender: self.sender.clone(),

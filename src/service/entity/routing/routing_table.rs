@@ -14,7 +14,7 @@ use crate::address::{Address, UniqueAddress};
 use crate::deterministic::HashMap;
 use crate::node::RemoteRef;
 use crate::node::core::Core;
-use crate::service::entity::shard_of;
+use crate::service::entity::ids::shard_of;
 use crate::service::state::pdu::{Content, Entry};
 use crate::sharding::{Duty, Offer};
 
@@ -399,7 +399,7 @@ impl HostStatus {
             Some(Self { overtaken, ..status })
         })?;
         let is_valid =
-            status.of.is_power_of_two() && status.of <= crate::service::entity::MAX_SHARDS;
+            status.of.is_power_of_two() && status.of <= crate::service::entity::ids::MAX_SHARDS;
         is_valid.then_some(status)
     }
 

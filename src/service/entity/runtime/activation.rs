@@ -14,7 +14,7 @@ use crate::event::{OneLine, Reason};
 use crate::node::core::Core;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::{Context, Encoded, EntityId, Envelope};
-use crate::service::entity::host::diagnostics::report;
+use crate::service::entity::error::report;
 use crate::service::entity::storage::persistence::{Commit, PersistError, Stored, version_of};
 
 /// The reason why an entity could not be activated.

@@ -17,7 +17,7 @@ use super::turn::Ending;
 use crate::event::Reason;
 use crate::node::actor::entity::Handled;
 use crate::node::{Actor, Context, Envelope};
-use crate::service::entity::HANDLING;
+use crate::service::entity::ids::HANDLING;
 
 /// An actor of any type. All actors that a runtime sees have the type of its kind.
 pub(crate) struct AnyActor(Box<dyn Any + Send>);

@@ -24,8 +24,7 @@ use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::{Encoded, Envelope, RemoteRef, ReplyTo, TellError};
-use crate::service::entity::host::service::NOT_HERE;
-use crate::service::entity::shard_of;
+use crate::service::entity::ids::{NOT_HERE, shard_of};
 #[cfg(feature = "store")]
 use crate::service::entity::storage::persistence::EntityStore;
 use crate::service::entity::storage::persistence::Version;
@@ -48,7 +47,7 @@ pub(crate) struct Progress {
 impl EntityRuntime {
     /// Opens shards in new epochs, with any data that has been [unpacked](Self::unpack) for the
     /// shards. Returns the transferred watches.
-    pub(crate) fn open(&self, shards: &[(u16, u64)]) -> Vec<(Arc<str>, Targets)> {
+    pub(in crate::service) fn open(&self, shards: &[(u16, u64)]) -> Vec<(Arc<str>, Targets)> {
         let mut watches = Vec::new();
         let Some(core) = self.core.upgrade() else { return watches };
         for (shard, epoch) in shards {
@@ -321,7 +320,7 @@ impl EntityRuntime {
 
     /// Notifies an entity that a watched actor has terminated. Returns `false` if the entity's
     /// shard is not open on this node.
-    pub(crate) fn notify_terminated(
+    pub(in crate::service) fn notify_terminated(
         &self,
         key: &Arc<str>,
         watched: &TargetName,

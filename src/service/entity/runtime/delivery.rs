@@ -23,13 +23,12 @@ use crate::format;
 use crate::node::actor::staged::{Failure, StoredMessage};
 use crate::node::clock::now;
 use crate::node::{Context, Envelope};
-use crate::service::entity::host::diagnostics::report;
-use crate::service::entity::host::hints;
-use crate::service::entity::inspect::backlog;
+use crate::service::entity::error::report;
 use crate::service::entity::storage::agenda::Rest;
 use crate::service::entity::storage::lifecycle::{
     Admission, CRASHED, Event, Life, Lineup, Transition, due_since,
 };
+use crate::service::entity::storage::parked;
 use crate::service::entity::storage::persistence::{Cancelled, PersistError, Writes, token_of};
 use crate::service::entity::storage::store_clock::elapsed_ms;
 use crate::store::pending::{DueRows, IMMEDIATE, PARKED, PendingChange, PendingRow, SCHEDULE_NAME};
@@ -328,7 +327,7 @@ impl Task {
             dispatcher.counters.retried.fetch_add(is_retried.into(), Ordering::Relaxed);
             if let Some(letter) = letter {
                 dispatcher.counters.exhausted.fetch_add(1, Ordering::Relaxed);
-                backlog::request_poll(&core);
+                parked::request_poll(&core);
                 core.observers.dead_letter(letter.reason, 1, || letter);
             }
         });
@@ -339,6 +338,7 @@ impl Task {
 impl Access {
     /// Tells the dispatchers about the rows that a commit has stored.
     pub(super) fn announce(&self, writes: Writes) {
+        let Some(dispatcher) = &self.runtime.dispatcher else { return };
         let mut last_post = None;
         for op in writes.ops() {
             let WriteOp::Pending { kind, key, change } = op else { continue };
@@ -350,9 +350,9 @@ impl Access {
                 _ => continue,
             };
             if *kind == self.entity.kind && *key == self.entity.key {
-                self.runtime.dispatcher.iter().for_each(|own| own.hint(slot_of(key), due));
+                dispatcher.hint(slot_of(key), due);
             } else if last_post.replace((kind, key, due)) != Some((kind, key, due)) {
-                hints::notify_owner(&self.core, kind, key, due);
+                dispatcher.hosts.notify_owner(&self.core, kind, key, due);
             }
         }
         writes.committed();
@@ -377,8 +377,9 @@ impl Access {
 
     /// Returns whether the row is a schedule that no host declares any more.
     fn is_undeclared(&self, dispatcher: &Dispatcher, row: &PendingRow) -> bool {
+        let others = || dispatcher.hosts.others(&self.core, &self.entity.kind);
         row.name.as_deref() == Some(SCHEDULE_NAME)
-            && !dispatcher.schedules.is_declared(&self.core, &self.entity.kind, &self.entity.key)
+            && !dispatcher.schedules.is_declared(&self.entity.key, &others())
     }
 
     fn decode_row(&self, Due { row, recurrence }: &Due) -> Result<AnyMessage, String> {

@@ -18,17 +18,15 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout_at};
 
 use super::EntityRuntime;
+use super::schedules::Schedules;
+use crate::address::UniqueAddress;
 use crate::deterministic::HashMap;
 use crate::node::EntityId;
 use crate::node::clock::{deadline_after, now};
 use crate::node::core::Core;
-use crate::service::entity::api::effects::Declared;
-use crate::service::entity::host::kind::Kind;
-use crate::service::entity::host::schedules::Schedules;
-use crate::service::entity::host::{clock_correction, schedules};
-use crate::service::entity::inspect::pending::PendingMessages;
-use crate::service::entity::shard_of;
+use crate::service::entity::ids::shard_of;
 use crate::service::entity::storage::agenda::{Agenda, Plan, Rest, Wakeup};
+use crate::service::entity::storage::declared::Declared;
 use crate::service::entity::storage::marks::Marks;
 use crate::service::entity::storage::persistence::{Commit, EntityStore, PersistError};
 use crate::service::entity::storage::store_clock::StoreClock;
@@ -41,6 +39,7 @@ use crate::store::pending::{IMMEDIATE, PendingChange, SCHEDULE_NAME};
 pub(crate) struct Dispatcher {
     kind: Arc<str>,
     shard_count: u16,
+    pub(super) hosts: &'static dyn Hosts,
     pub(crate) max_attempts: u32,
     pub(crate) schedules: Schedules,
     pub(crate) marks: Marks,
@@ -53,7 +52,15 @@ pub(crate) struct Dispatcher {
     unstored: Mutex<HashMap<Arc<str>, u64>>,
 }
 
-/// The options of [`EntitiesBuilder`](crate::service::entity::EntitiesBuilder) that concern stored messages.
+/// The hosts of all kinds, as far as the delivery of stored messages needs to know them.
+pub(crate) trait Hosts: Send + Sync {
+    /// Notifies the owner of an entity that a committed message is due at the time `due`.
+    fn notify_owner(&self, core: &Arc<Core>, kind: &str, key: &str, due: u64);
+    /// Returns the hosts of a kind, except this node.
+    fn others(&self, core: &Core, kind: &str) -> Vec<UniqueAddress>;
+}
+
+/// The options of [`EntitiesBuilder`](crate::entity::EntitiesBuilder) that concern stored messages.
 pub(crate) struct DeliveryOptions {
     pub(crate) max_attempts: u32,
     pub(crate) max_in_flight: usize,
@@ -87,12 +94,14 @@ impl Dispatcher {
         kind: Arc<str>,
         shard_count: u16,
         options: DeliveryOptions,
+        hosts: &'static dyn Hosts,
     ) -> Self {
         Self {
             agenda: Mutex::new(Agenda::new(Arc::clone(&kind), shard_count, options.max_in_flight)),
             marks: Marks::new(core, store, Arc::clone(&kind)),
             kind,
             shard_count,
+            hosts,
             max_attempts: options.max_attempts,
             schedules: Schedules::new(options.schedules),
             clock: StoreClock::new(core.clock.clone()),
@@ -147,25 +156,13 @@ impl Dispatcher {
         self.changed.notify_one();
     }
 
-    /// Delivers the stored messages of the kind, until the node shuts down.
-    pub(crate) async fn run(
-        self: Arc<Self>,
-        core: Arc<Core>,
-        kind: Arc<Kind>,
-        runtime: Arc<EntityRuntime>,
+    /// Scans the store and wakes entities, until the node shuts down.
+    pub(crate) async fn dispatch(
+        self: &Arc<Self>,
+        core: &Core,
+        store: &EntityStore,
+        runtime: &EntityRuntime,
     ) {
-        let Some(store) = runtime.store() else { return };
-        let messages =
-            PendingMessages { core, store: store.store().clone(), kind: Arc::clone(&self.kind) };
-        tokio::select! { biased;
-            () = self.dispatch(&messages.core, store, &runtime) => {}
-            () = schedules::compare(&kind, &self, &messages) => {}
-            () = clock_correction::run(&messages, &self.clock) => {}
-        }
-    }
-
-    /// Scans the store and wakes entities.
-    async fn dispatch(self: &Arc<Self>, core: &Core, store: &EntityStore, runtime: &EntityRuntime) {
         let mut refresh_at = deadline_after(REFRESH_INTERVAL);
         let mut reset_at = deadline_after(RESET_INTERVAL);
         while !core.is_finishing() {

@@ -30,6 +30,8 @@ mod passivation;
 mod queue;
 #[cfg(feature = "store")]
 mod remember;
+#[cfg(feature = "store")]
+pub(super) mod schedules;
 mod shard;
 pub(super) mod suspension;
 mod task;
@@ -331,7 +333,7 @@ impl EntityHost for EntityRuntime {
     }
 
     fn count_timers(&self, key: &str, filter: &dyn Fn(&str) -> bool) -> usize {
-        let guard = self.lock_shard(super::shard_of(key, self.shard_count()));
+        let guard = self.lock_shard(crate::service::entity::ids::shard_of(key, self.shard_count()));
         let timers = guard.as_ref().and_then(|local| local.timers.get(key));
         timers.map_or(0, |timers| timers.iter().filter(|timer| filter(&timer.name)).count())
     }

@@ -18,8 +18,8 @@ use crate::deterministic::HashMap;
 use crate::diagnostic::Code;
 use crate::node::clock::now;
 use crate::node::core::Core;
-use crate::service::entity::host::diagnostics::report;
-use crate::service::entity::shard_of;
+use crate::service::entity::error::report;
+use crate::service::entity::ids::shard_of;
 use crate::service::journal::slot_of;
 
 /// The supervision state of a kind whose entities are remembered.

@@ -13,15 +13,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::task::JoinSet;
 
-use crate::address::UniqueAddress;
-use crate::node::core::Core;
 use crate::node::gate::Gate;
-use crate::node::{AskError, RemoteRef, TellError};
-use crate::service::entity::host::service::SERVICE_PATH;
 use crate::service::pause::PauseDetector;
-use crate::sharding::pdu::{Body, EntityAnswer, EntityPdu};
 
 /// Tracks whether the membership of this node is confirmed, so that its entities may run.
 #[derive(Debug)]
@@ -80,43 +74,6 @@ impl MembershipGuard {
         }
     }
 }
-
-/// Asks all other members whether this node is still a member.
-///
-/// Returns `true` as soon as one member that was not paused confirms the membership. Also returns
-/// `true` if all members answer without certainty, because then no member has downed this node.
-pub(crate) async fn is_member(core: &Arc<Core>, others: Vec<UniqueAddress>) -> bool {
-    let mut answers = JoinSet::new();
-    let mut missing = others.len();
-    for member in others {
-        let service = RemoteRef::to_service(core, SERVICE_PATH, member.address());
-        let ask = async move {
-            // The service answers only members, so any answer implies membership.
-            let pdu = EntityPdu { kind: String::new(), body: Body::Member };
-            match service?.ask::<_, EntityAnswer>(&pdu, CONFIRM_TIMEOUT).await {
-                // A member without entity support cannot confirm, but has not taken over any shards
-                // either.
-                Err(AskError::Tell(TellError::UnknownToPeer { .. })) => Some(UNCONFIRMED),
-                answer => answer.ok(),
-            }
-        };
-        core.tasks.spawn_in(&mut answers, ask);
-    }
-    while let Some(answer) = answers.join_next().await {
-        match answer {
-            Ok(Some(EntityAnswer::Done)) => return true,
-            Ok(Some(_)) => missing -= 1,
-            Ok(None) | Err(_) => {}
-        }
-    }
-    missing == 0
-}
-
-/// The answer of a member that has been paused itself.
-pub(crate) const UNCONFIRMED: EntityAnswer =
-    EntityAnswer::Refused { highest: 0, shards: Vec::new() };
-/// The timeout for the answers of the other members.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {

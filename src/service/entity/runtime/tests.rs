@@ -7,7 +7,7 @@ use super::*;
 use crate::Node;
 use crate::node::clock::now;
 use crate::node::{Actor, Context, Envelope};
-use crate::service::entity::shard_of;
+use crate::service::entity::ids::shard_of;
 use crate::transport::InProcessNetwork;
 
 fn delivery(bytes: usize) -> Slot<u64> {

@@ -25,7 +25,7 @@ use crate::node::core::Core;
 use crate::node::mailbox::rejected::{TellOrigin, TellSource};
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::{Encoded, Envelope, RemoteRef, TellError};
-use crate::service::entity::shard_of;
+use crate::service::entity::ids::shard_of;
 
 /// A tell that was queued for an entity when its shard moved. Sent only to peers that list this
 /// manifest.

@@ -18,7 +18,7 @@ use crate::event::{OneLine, Reason};
 use crate::node::actor::entity::Handled;
 use crate::node::actor::staged::{Failure, FinishedTurn};
 use crate::node::{Context, Envelope};
-use crate::service::entity::host::diagnostics::report;
+use crate::service::entity::error::report;
 use crate::service::entity::storage::persistence::{PersistError, Writes};
 
 /// What a turn handles, if that is not a queued message.

@@ -1,28 +1,16 @@
-//! Death watch through [`Context::watch`], for entities that watch and for actors that watch
-//! entities.
+//! Watch lists: the targets that an entity or actor watches.
 //!
 //! An entity's watches belong to its state: the watches move with the state, and end when the state
-//! is lost. The watches are therefore stored in the entity's shard. Each watch has a task that
-//! notifies the entity of the termination.
+//! is lost. The watches are therefore stored in the entity's shard.
 
-use std::future::IntoFuture;
-use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::EntityRuntime;
 use crate::codec::{Bincode, Codec};
 use crate::deterministic::HashMap;
-use crate::node::core::Core;
-use crate::node::{Context, Encoded, RemoteRef};
-use crate::service::entity::entity_ref;
-use crate::service::entity::host::service::KindRegistry;
-use crate::service::entity::routing::reference::EntityRef;
-use crate::service::watch::entity::{EntityWatches, TargetName, deliver_terminated};
-use crate::service::watch::{Watch, WatchError};
+use crate::node::Encoded;
+use crate::service::watch::entity::TargetName;
 
 /// The watches of one entity or actor, each with a guard that cancels the watch when dropped.
 #[derive(Debug, Default)]
@@ -32,13 +20,10 @@ pub(crate) struct Watchlist(HashMap<TargetName, (Option<Duration>, DropGuard)>);
 /// unreachable.
 pub(crate) type Targets = Vec<(TargetName, Option<Duration>)>;
 
-/// The watch lists of the actors that watch entities, by registration number.
-pub(crate) type ActorWatchlists = Mutex<HashMap<u64, Watchlist>>;
-
 impl Watchlist {
     /// Adds a watch that lasts until `cancel` is cancelled. Returns `false` if the target is
     /// already watched.
-    fn add(
+    pub(in crate::service) fn add(
         &mut self,
         watched: &TargetName,
         unreachable_after: Option<Duration>,
@@ -55,7 +40,7 @@ impl Watchlist {
         self.0.is_empty()
     }
 
-    pub(crate) fn remove(&mut self, watched: &TargetName) {
+    pub(in crate::service) fn remove(&mut self, watched: &TargetName) {
         self.0.remove(watched);
     }
 
@@ -72,160 +57,6 @@ impl Watchlist {
     }
 }
 
-impl EntityWatches for Arc<KindRegistry> {
-    fn watch_for(&self, watcher: &Context, watch: Watch) -> Result<(), WatchError> {
-        let core = watcher.core();
-        let Some(entity) = watcher.entity() else {
-            self.watch_for_actor(watcher, watch);
-            return Ok(());
-        };
-        let runtime = self.kind(core, &entity.kind).and_then(|kind| kind.runtime());
-        let runtime = runtime.ok_or(WatchError::Stopped)?;
-        start_watch(core, &runtime, &entity.key, watcher.path().local(), watch)
-    }
-
-    fn unwatch_for(&self, watcher: &Context, watch: Watch) {
-        let (watched, _) = watch.target_name();
-        let Some(entity) = watcher.entity() else {
-            if let Some(list) = self.actor_watches.lock().get_mut(&watcher.registration()) {
-                list.remove(&watched);
-            }
-            return;
-        };
-        let runtime = self.kind(watcher.core(), &entity.kind).and_then(|kind| kind.runtime());
-        if let Some(runtime) = runtime {
-            runtime.with_watchlist(&entity.key, &mut |list| list.remove(&watched));
-        }
-    }
-}
-
-/// Cancels the watch that an actor or entity holds on an entity.
-pub(crate) fn unwatch(watcher: &Context, entity: &EntityRef) {
-    let kinds: Option<Arc<KindRegistry>> = watcher.core().slots.get();
-    kinds.into_iter().for_each(|kinds| kinds.unwatch_for(watcher, entity.into()));
-}
-
-impl KindRegistry {
-    /// Starts a watch by an ordinary actor on an entity.
-    fn watch_for_actor(self: &Arc<Self>, watcher: &Context, watch: Watch) {
-        let (watched, unreachable_after) = watch.target_name();
-        let cancel = CancellationToken::new();
-        let actor = watcher.registration();
-        if !self.actor_watches.lock().entry(actor).or_default().add(
-            &watched,
-            unreachable_after,
-            &cancel,
-        ) {
-            return;
-        }
-        let kinds = Arc::downgrade(self);
-        let path = watcher.path().clone();
-        let core = Arc::clone(watcher.core());
-        watcher.core().tasks.spawn(async move {
-            let Some(Ok(terminated)) = cancel.run_until_cancelled(watch.into_future()).await else {
-                return;
-            };
-            if let Some(kinds) = kinds.upgrade() {
-                let mut lists = kinds.actor_watches.lock();
-                lists.get_mut(&actor).into_iter().for_each(|list| list.remove(&watched));
-            }
-            deliver_terminated(&core, path.local(), actor, &terminated);
-        });
-    }
-
-    /// Cancels the watches of an actor that has terminated.
-    pub(crate) fn actor_ended(self: &Arc<Self>, actor: u64, _: bool) {
-        // Drop the list outside the lock, because dropping the list wakes tasks.
-        let list = self.actor_watches.lock().remove(&actor);
-        drop(list);
-    }
-}
-
-/// Starts a watch by an entity, unless the entity already watches the target.
-fn start_watch(
-    core: &Arc<Core>,
-    runtime: &Arc<EntityRuntime>,
-    key: &Arc<str>,
-    path: &str,
-    watch: Watch,
-) -> Result<(), WatchError> {
-    let (watched, unreachable_after) = watch.target_name();
-    let cancel = CancellationToken::new();
-    let mut is_new = false;
-    runtime
-        .with_watchlist(key, &mut |list| is_new = list.add(&watched, unreachable_after, &cancel));
-    if !is_new {
-        return Ok(());
-    }
-    let termination = watch.start_at_path(path).inspect_err(|_| {
-        runtime.with_watchlist(key, &mut |list| list.remove(&watched));
-    })?;
-    let runtime = Arc::clone(runtime);
-    let key = Arc::clone(key);
-    core.tasks.spawn(async move {
-        let notification = async {
-            let Ok(terminated) = termination.await else { return };
-            // The entity cannot be notified while its shard is in transit. If the handoff succeeds,
-            // the next owner takes over the watch.
-            while !runtime.notify_terminated(&key, &watched, &terminated) {
-                sleep(NOTIFY_RETRY_INTERVAL).await;
-            }
-        };
-        cancel.run_until_cancelled(notification).await;
-    });
-    Ok(())
-}
-
-/// Resumes the watches that have arrived in a shard transfer.
-pub(crate) fn resume(
-    core: &Arc<Core>,
-    path: &str,
-    runtime: &Arc<EntityRuntime>,
-    arrived: Vec<(Arc<str>, Targets)>,
-) {
-    if arrived.is_empty() {
-        return;
-    }
-    let task_core = Arc::clone(core);
-    let runtime = Arc::clone(runtime);
-    let path = path.to_owned();
-    core.tasks.spawn(async move {
-        let core = &task_core;
-        for (key, targets) in arrived {
-            for (watched, unreachable_after) in targets {
-                let started = restore_watch(core, &watched, unreachable_after)
-                    .map(|watch| start_watch(core, &runtime, &key, &path, watch));
-                if let Some(Err(error)) = started {
-                    tracing::warn!(
-                        path,
-                        ?watched,
-                        %error,
-                        "failed to resume a watch after the watching entity moved"
-                    );
-                }
-            }
-        }
-    });
-}
-
-fn restore_watch(
-    core: &Arc<Core>,
-    watched: &TargetName,
-    unreachable_after: Option<Duration>,
-) -> Option<Watch> {
-    let watch = match watched {
-        TargetName::Actor(path) => {
-            let (path, peer) = core.locate(path.clone()).ok()?;
-            Watch::from(&RemoteRef::new(Arc::clone(core), peer, path))
-        }
-        TargetName::Entity { kind, key } => Watch::from(&entity_ref(core, kind, key)),
-    };
-    Some(match unreachable_after {
-        Some(unreachable_after) => watch.unreachable_after(unreachable_after),
-        None => watch,
-    })
-}
-
 /// Decodes a transferred watch list. Returns `None` if the entry is not a valid watch list.
 pub(crate) fn unpack(state: &Encoded) -> Option<Targets> {
     (state.wire_name == WATCHES).then(|| Bincode::decode(&state.payload).ok())?
@@ -233,5 +64,3 @@ pub(crate) fn unpack(state: &Encoded) -> Option<Targets> {
 
 /// The wire name of an entity's watch list, which is transferred alongside the entity's state.
 const WATCHES: &str = "bincode:tellwire.v1.Watches";
-/// The retry interval for notifying an entity whose shard is in transit.
-const NOTIFY_RETRY_INTERVAL: Duration = Duration::from_millis(20);

@@ -3,9 +3,13 @@
 #[cfg(feature = "store")]
 pub(super) mod agenda;
 #[cfg(feature = "store")]
+pub(super) mod declared;
+#[cfg(feature = "store")]
 pub(super) mod lifecycle;
 #[cfg(feature = "store")]
 pub(super) mod marks;
+#[cfg(feature = "store")]
+pub(super) mod parked;
 pub(super) mod persist_error;
 #[cfg(feature = "store")]
 pub(super) mod persistence;

@@ -77,7 +77,7 @@ impl Kind {
         let uid = hosting.local.uid().get();
         let is_synchronized = hosting.synchronized_uid.load(Ordering::Acquire) == uid;
         if !is_synchronized && !hosting.is_synchronizing.swap(true, Ordering::AcqRel) {
-            let states = Arc::clone(&self.states);
+            let states = Arc::clone(&self.router.states);
             let task_core = Arc::clone(core);
             let synchronized_uid = Arc::clone(&hosting.synchronized_uid);
             let is_synchronizing = Arc::clone(&hosting.is_synchronizing);

@@ -1,7 +1,7 @@
 //! Tests of the agenda, with single steps and against a model of the store.
 
 use super::*;
-use crate::service::entity::shard_of;
+use crate::service::entity::ids::shard_of;
 
 /// Returns an agenda that hosts all shards, and has scanned them once.
 fn agenda(max_placed: usize) -> Agenda {

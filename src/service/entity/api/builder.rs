@@ -1,0 +1,298 @@
+//! The builder that configures how this node hosts a kind.
+
+use std::any::TypeId;
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::entities::Entities;
+use super::start::KindOptions;
+use crate::codec::RemoteMessage;
+use crate::node::mailbox::route::rejecting_acceptor;
+use crate::node::{Actor, EntityId, Mailbox, Node, Peers};
+use crate::service::entity::error::EntitiesError;
+use crate::service::entity::host::inbox::{Inbox, InboxTarget};
+use crate::service::entity::runtime::factory::EntityFactory;
+use crate::service::entity::runtime::{Message, Slot, Wrap};
+#[cfg(feature = "store")]
+use crate::service::journal::Store;
+use crate::service::takeover::Takeover;
+
+/// Configures how this node hosts a kind of entities (sharded actors) that handle messages `T`.
+///
+/// [`Node::entities`] and [`Node::entities_with`] create the builder, and [`start`](Self::start)
+/// makes the node a host of the kind. Every host of a kind should use the same options.
+///
+/// By default, an entity starts with its first message, stays in memory until its shard moves, and
+/// loses its state if its node crashes. Use `persist_in` to persist the state, and
+/// [`idle_after`](Self::idle_after) or [`max_active`](Self::max_active) to passivate idle entities.
+///
+/// # Examples
+///
+/// ```standalone_crate
+/// # use std::time::Duration;
+/// # use tellwire::{Node, node::Context};
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").single_node().start().await?;
+/// let add = async |total: &mut u64, cents: u64, cx: &mut Context| {
+///     *total += cents;
+///     cx.reply(total)
+/// };
+/// node.entities_with("cart", 0_u64, add)
+///     .shards(256)
+///     .idle_after(Duration::from_secs(30 * 60))
+///     .start()?;
+/// # Ok(()) }
+/// ```
+///
+/// # Failure behavior
+///
+/// The options are not validated until [`start`](Self::start), which returns an [`EntitiesError`]
+/// if they are invalid. A node whose shard count or store differs from those of the other hosts
+/// starts successfully, but hosts no entities, and reports the mismatch as a diagnostic.
+#[must_use = "the entities do not run until `start` is called"]
+pub struct EntitiesBuilder<T, A> {
+    pub(super) options: KindOptions,
+    types: PhantomData<fn(T) -> A>,
+}
+
+impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
+    pub(super) fn new(node: &Node, kind: &str, factory: EntityFactory) -> Self
+    where
+        T: RemoteMessage + Sync,
+    {
+        Self::with_defaults(node, kind, factory).accept_wrapped(Message::native())
+    }
+
+    /// Creates a builder for actors of other frameworks, which must finish stopping before the next
+    /// actor for the same key starts. The builder accepts no message types yet.
+    #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
+    pub(crate) fn for_adapter<F>(
+        node: &Node,
+        kind: &str,
+        create: impl Fn(EntityId) -> A + Send + Sync + 'static,
+        stop: fn(A) -> F,
+        has_stopped: fn(&A) -> bool,
+    ) -> Self
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let factory = EntityFactory {
+            stop: Some(Box::new(move |actor| Box::pin(stop(actor.into_inner())))),
+            has_stopped: Some(Box::new(move |actor| has_stopped(actor.get()))),
+            ..EntityFactory::new(create)
+        };
+        Self::with_defaults(node, kind, factory).takes_over_slowly()
+    }
+
+    pub(super) fn with_defaults(node: &Node, kind: &str, factory: EntityFactory) -> Self {
+        Self { options: KindOptions::new(node, kind, factory), types: PhantomData }
+    }
+
+    /// Restricts the entities to members with this role. After several calls, a member needs all of
+    /// the roles.
+    ///
+    /// Nodes without the role can start the kind with the same code, and host no entities.
+    pub fn role(mut self, role: impl Into<String>) -> Self {
+        self.options.selector.roles.push(role.into());
+        self
+    }
+
+    /// Restricts the entities to members in this data centre.
+    pub fn data_centre(mut self, name: impl Into<String>) -> Self {
+        self.options.selector.data_centre = Some(name.into());
+        self
+    }
+
+    /// Makes the entities also accept messages of type `M`, which are converted into `T`.
+    ///
+    /// Messages of all accepted types share one queue, and keep their order.
+    pub fn accept<M: RemoteMessage + Sync + Into<T>>(self) -> Self {
+        self.accept_as(<M as Into<T>>::into)
+    }
+
+    pub(crate) fn accept_as<M: RemoteMessage + Sync>(
+        self,
+        convert: impl Fn(M) -> T + Send + Sync + 'static,
+    ) -> Self {
+        self.accept_wrapped(Message::converted(convert))
+    }
+
+    fn accept_wrapped<M: RemoteMessage + Sync>(mut self, wrap: Wrap<M, T>) -> Self {
+        let accept = move |target: &InboxTarget| {
+            target.runtime.accept(Slot::boxing(&wrap));
+            let inbox = Inbox { target: target.clone(), wrap };
+            rejecting_acceptor(Arc::new(inbox) as Arc<dyn Mailbox<M>>)
+        };
+        self.options.accepted.push((TypeId::of::<M>(), Box::new(accept)));
+        self
+    }
+
+    /// Sets the number of shards. The default is 1,024.
+    ///
+    /// The keys are divided among the shards, and a shard always moves as a whole. The number must
+    /// be a power of two from 16 to 16,384, and should be at least ten times the number of hosts.
+    /// All hosts of a kind must use the same number, so a change requires a restart of all hosts.
+    pub fn shards(mut self, shards: u16) -> Self {
+        self.options.shards = shards;
+        self
+    }
+
+    /// Passivates an entity that has received no message for `time`.
+    ///
+    /// Passivation discards a state that is not persistent, so such entities have no idle timeout
+    /// by default.
+    #[doc(alias = "passivation")]
+    pub fn idle_after(mut self, time: Duration) -> Self {
+        self.options.idle.timeout = Some(time);
+        self
+    }
+
+    /// Limits the number of entities in memory on this node.
+    ///
+    /// Above the limit, the entities that have been idle longest are passivated, which discards
+    /// states that are not persistent. An entity that has messages to handle is never passivated.
+    pub fn max_active(mut self, count: usize) -> Self {
+        self.options.idle.max_entities = Some(count);
+        self
+    }
+
+    /// Persists the states of the entities in a store.
+    ///
+    /// A state is written after each message that changes the state, and the reply is sent once the
+    /// write is durable. An entity is passivated after two idle minutes, unless
+    /// [`idle_after`](Self::idle_after) sets another timeout. The next message reloads the state
+    /// from the store.
+    ///
+    /// Writes of different entities share a transaction. With [group commit](Self::group_commit),
+    /// the default for a [`PersistentEntity`], queued messages for one entity also share a write.
+    ///
+    /// With a database that all hosts share, the states outlive the hosts. A file store exists on
+    /// only one node, so all entities run on that node, and other nodes host no entities of the
+    /// kind.
+    ///
+    /// For [custom actor types](Node::entities), only the keys are stored, so that the entities can
+    /// be [remembered](Self::remembered).
+    #[cfg(feature = "store")]
+    pub fn persist_in(mut self, store: &Store) -> Self {
+        self.options.store = Some(store.clone());
+        self
+    }
+
+    /// Starts all stored entities without a message whenever their shard opens: after a move, a
+    /// crash, or a full cluster restart.
+    ///
+    /// Each node starts 1,000 entities per second, but an entity that receives a message starts
+    /// immediately. Remembered entities are not passivated when idle, unless
+    /// [`idle_after`](Self::idle_after) is set. To end an entity permanently, call
+    /// [`forget`](Context::forget).
+    ///
+    /// The key of an entity is stored before its first message is handled. An entity that panics,
+    /// stops or fails to start is restarted, with a backoff from 1 s to 30 s.
+    #[cfg(feature = "store")]
+    pub fn remembered(mut self) -> Self {
+        self.options.is_remembered = true;
+        self
+    }
+
+    /// Restarts the entities of a failed node as soon as the node's lease has expired. This is the
+    /// default for built-in actors.
+    ///
+    /// The node cannot suspend an actor of another framework, and only stops delivering messages.
+    /// Use this method for such actors if they have no timers or tasks, and their handlers are
+    /// brief. All hosts should use the same setting.
+    pub fn takes_over_quickly(mut self) -> Self {
+        self.options.takeover = Takeover::Quick;
+        self
+    }
+
+    /// Stops the entities when their node has had no lease for 5 s, and delays their restart by
+    /// 6 s. This is the default for actors of other frameworks.
+    ///
+    /// Use this method for built-in actors that own tasks or threads. All hosts should use the same
+    /// setting.
+    pub fn takes_over_slowly(mut self) -> Self {
+        self.options.takeover = Takeover::Slow;
+        self
+    }
+
+    /// Lets other hosts take over the entities of a node that has been unreachable for `time`, and
+    /// continue from the persistent states.
+    ///
+    /// Most clusters do not need this option, because they
+    /// [fail over](crate::membership::failover::FailoverSettings) sooner and without an overlap. It
+    /// helps in a cluster without a roster, where the entities otherwise wait until the node is
+    /// removed. Five seconds are enough for most networks.
+    ///
+    /// The old owner may only be partitioned, and may still be running the entities. The store
+    /// rejects the old owner's writes, so a message that changes a state fails there, but a
+    /// read-only message may get a stale reply. Side effects outside the store may happen twice.
+    ///
+    /// A takeover requires more than half of the members, so the cluster needs at least three
+    /// members. All hosts should use the same value.
+    #[cfg(feature = "store")]
+    pub fn takes_over_after(mut self, time: Duration) -> Self {
+        self.options.takes_over_after = Some(time);
+        self
+    }
+
+    /// Rolls a turn back if the handler returns an error: the state is restored, the staged effects
+    /// and replies are discarded, and an ask fails with the text of the error.
+    ///
+    /// By default, the changes of a closure are kept even after an error, unless the message is a
+    /// reminder or a post. A [`PersistentEntity`] always rolls back.
+    pub fn rollback_on_error(mut self) -> Self {
+        self.options.turns.rolls_back = true;
+        self
+    }
+
+    /// Lets a persistent entity handle its queued messages while a commit is in flight, and commits
+    /// those turns together. This multiplies the throughput of a single key.
+    ///
+    /// Replies and staged effects still wait for their commit. If a commit fails, all turns that
+    /// have seen its state fail too. However, a handler's direct side effects, such as a `tell` or
+    /// an HTTP request, may now depend on earlier turns that are never stored.
+    ///
+    /// Group commit is the default for a [`PersistentEntity`].
+    pub fn group_commit(mut self) -> Self {
+        self.options.turns.groups_commits = true;
+        self
+    }
+
+    /// Disables [group commit](Self::group_commit), so that each turn starts from a durable state.
+    pub fn commit_each_turn(mut self) -> Self {
+        self.options.turns.groups_commits = false;
+        self
+    }
+
+    /// Sets the maximum number of queued messages per entity. The default is 65,536.
+    ///
+    /// A queue is also limited to 16 MiB. Further messages are refused, so that a slow entity does
+    /// not delay other entities.
+    pub fn mailbox_capacity(mut self, messages: usize) -> Self {
+        self.options.max_queued = messages;
+        self
+    }
+
+    /// Accepts messages only from `peers`. By default, every admitted node may send to the
+    /// entities.
+    ///
+    /// All hosts should use the same setting. The setting should admit the members, because hosts
+    /// forward misrouted messages.
+    pub fn only_from(mut self, peers: Peers) -> Self {
+        self.options.from = Some(peers);
+        self
+    }
+
+    /// Starts the kind on this node.
+    ///
+    /// # Errors
+    ///
+    /// Returns `EntitiesError` if the name or the options are invalid, the kind has already been
+    /// started, or the node has stopped. Nothing was started.
+    pub fn start(self) -> Result<Entities, EntitiesError> {
+        self.options.start()
+    }
+}
+
+debug_by!(EntitiesBuilder<T, A>, |builder| builder.options.kind);

@@ -1,0 +1,271 @@
+//! Starts a kind: validates its options, and connects its runtime to the node.
+
+use std::any::TypeId;
+use std::sync::Arc;
+use std::time::Duration;
+
+#[cfg(feature = "store")]
+use super::durable_options::DurableOptions;
+use super::entities::Entities;
+use crate::node::mailbox::WhenFull;
+use crate::node::mailbox::route::Acceptor;
+use crate::node::{Node, Peers, RegisterError};
+use crate::path::ActorPath;
+use crate::service::entity::error::EntitiesError;
+use crate::service::entity::host::coordinator;
+#[cfg(feature = "store")]
+use crate::service::entity::host::delivery::KnownHosts;
+use crate::service::entity::host::inbox::InboxTarget;
+use crate::service::entity::host::kind::Kind;
+use crate::service::entity::host::service::KindRegistry;
+#[cfg(all(feature = "store", feature = "testkit"))]
+use crate::service::entity::host::timetable;
+#[cfg(feature = "store")]
+use crate::service::entity::host::{delivery, standby};
+use crate::service::entity::ids::MAX_SHARDS;
+#[cfg(feature = "store")]
+use crate::service::entity::runtime::dispatcher::Dispatcher;
+use crate::service::entity::runtime::factory::EntityFactory;
+use crate::service::entity::runtime::idle::IdleTracker;
+use crate::service::entity::runtime::{EntityRuntime, QueueLimits, RuntimeConfig, TurnOptions};
+use crate::service::entity::storage::persistence::EntityStore;
+use crate::service::group::topic::Selector;
+#[cfg(feature = "store")]
+use crate::service::journal::{DeliveryRegistry, Store};
+use crate::service::singleton::SingletonError;
+use crate::service::takeover::Takeover;
+use crate::sharding::Offer;
+
+/// The content of an [`EntitiesBuilder`], without its types.
+pub(super) struct KindOptions {
+    pub(super) node: Node,
+    pub(super) kind: String,
+    pub(super) factory: EntityFactory,
+    pub(super) selector: Selector,
+    pub(super) shards: u16,
+    pub(super) idle: IdleTracker,
+    pub(super) max_queued: usize,
+    pub(super) from: Option<Peers>,
+    #[cfg(feature = "store")]
+    pub(super) store: Option<Store>,
+    pub(super) takes_over_after: Option<Duration>,
+    pub(super) takeover: Takeover,
+    #[cfg(feature = "store")]
+    pub(super) is_remembered: bool,
+    #[cfg(feature = "store")]
+    pub(super) durable: DurableOptions,
+    pub(super) turns: TurnOptions,
+    pub(super) accepted: Vec<(TypeId, AcceptorFactory)>,
+}
+
+type AcceptorFactory = Box<dyn FnOnce(&InboxTarget) -> Box<dyn Acceptor> + Send>;
+
+/// Where a host keeps the entities of a kind: in memory, and optionally in a store.
+struct Storage {
+    store: Option<EntityStore>,
+    /// The ID of the store, or 0 without a store.
+    store_id: u128,
+    /// Whether the store is a file that only this node has.
+    has_file: bool,
+    /// The passivation limits, whose defaults depend on the store.
+    idle: IdleTracker,
+}
+
+impl Storage {
+    fn in_memory(idle: IdleTracker) -> Self {
+        Self { store: None, store_id: 0, has_file: false, idle }
+    }
+}
+
+impl KindOptions {
+    pub(super) fn new(node: &Node, kind: &str, factory: EntityFactory) -> Self {
+        Self {
+            node: node.clone(),
+            kind: kind.to_owned(),
+            factory,
+            selector: Selector::default(),
+            shards: 1_024,
+            idle: IdleTracker::default(),
+            max_queued: 65_536,
+            from: None,
+            #[cfg(feature = "store")]
+            store: None,
+            takes_over_after: None,
+            takeover: Takeover::Quick,
+            #[cfg(feature = "store")]
+            is_remembered: false,
+            #[cfg(feature = "store")]
+            durable: DurableOptions::default(),
+            turns: TurnOptions::default(),
+            accepted: Vec::new(),
+        }
+    }
+
+    pub(super) fn start(self) -> Result<Entities, EntitiesError> {
+        let path = "/entity".parse::<ActorPath>()?.child(&self.kind)?;
+        if !self.shards.is_power_of_two() || !(16..=MAX_SHARDS).contains(&self.shards) {
+            return Err(EntitiesError::Shards { shards: self.shards });
+        }
+        #[cfg(feature = "store")]
+        if (self.takes_over_after.is_some() || self.is_remembered) && self.store.is_none() {
+            return Err(EntitiesError::NotKept { kind: self.kind });
+        }
+        #[cfg(feature = "store")]
+        self.durable.check(&self.kind, self.store.as_ref(), |message_type| {
+            self.accepted.iter().any(|(accepted, _)| *accepted == message_type)
+        })?;
+        let core = Arc::clone(self.node.core());
+        let kinds: Arc<KindRegistry> = core.slots.get().ok_or(EntitiesError::Stopped)?;
+        let kind = kinds.kind(&core, &self.kind).ok_or(EntitiesError::Stopped)?;
+        let node = self.node.clone();
+        let selector = self.selector.clone();
+        *kind.placement.lock() = selector.to_string();
+        *kind.takeover.lock() = self.takeover;
+        let takes_over_after = self.takes_over_after;
+        #[cfg(feature = "store")]
+        let store = self.store.clone();
+        let runtime = if selector.includes(kinds.cluster.profile()) {
+            Some(self.host(&kind, &kinds, path)?)
+        } else {
+            None
+        };
+        let coordinator =
+            coordinator::register_singleton(&node, &kinds, &kind, selector, takes_over_after);
+        let coordinator = coordinator.map_err(|error| match error {
+            SingletonError::Taken { .. } => EntitiesError::Taken { kind: kind.name.to_string() },
+            _ => EntitiesError::Stopped,
+        })?;
+        // Update the routing table now, so that this node immediately knows that the kind has a
+        // host.
+        kinds.poll_kind(&core, &kind);
+        Ok(Entities {
+            node: node.downgrade(),
+            kind,
+            runtime,
+            coordinator,
+            #[cfg(feature = "store")]
+            store,
+        })
+    }
+
+    /// Makes this node a host of the kind.
+    fn host(
+        self,
+        kind: &Arc<Kind>,
+        kinds: &KindRegistry,
+        path: ActorPath,
+    ) -> Result<Arc<EntityRuntime>, EntitiesError> {
+        let core = Arc::clone(self.node.core());
+        let full_path = path.at(core.address())?;
+        let name = Arc::clone(&kind.name);
+        let total_bytes = core.settings.entity.max_waiting;
+        let limits = QueueLimits { messages: self.max_queued, bytes: MAX_QUEUE_BYTES, total_bytes };
+        #[cfg(feature = "store")]
+        let lease = self.store.as_ref().filter(|store| store.is_shared()).map(Store::leases);
+        #[cfg(feature = "store")]
+        let dispatcher = self.store.clone().map(|store| {
+            let options = self.durable.delivery;
+            Arc::new(Dispatcher::new(
+                &core,
+                store,
+                Arc::clone(&name),
+                self.shards,
+                options,
+                &KnownHosts,
+            ))
+        });
+        #[cfg(feature = "store")]
+        let storage = match self.store {
+            Some(store) => {
+                // Register the store, so that its errors are reported as problems of this node.
+                DeliveryRegistry::of(&core).add_store(&store);
+                self.factory.codec.iter().for_each(|codec| (codec.check_format)(&core));
+                let persists_state = self.factory.codec.is_some();
+                if !persists_state && !self.is_remembered {
+                    tracing::warn!(
+                        kind = %name,
+                        "only the keys of these entities are stored, not their fields; implement \
+                         `PersistentEntity` to store a state"
+                    );
+                }
+                let has_default_timeout = persists_state && !self.is_remembered;
+                let idle = if has_default_timeout {
+                    self.idle.or_timeout(DEFAULT_IDLE_TIMEOUT)
+                } else {
+                    self.idle
+                };
+                let store_id = store.id();
+                let has_file = !store.is_shared();
+                let has_states = has_file && store.has_local_states(&name);
+                kind.has_used_file.store(has_states, std::sync::atomic::Ordering::Relaxed);
+                let store = Some(EntityStore::new(Arc::clone(&name), store, self.durable.journals));
+                Storage { store, store_id, has_file, idle }
+            }
+            None => Storage::in_memory(self.idle),
+        };
+        #[cfg(not(feature = "store"))]
+        let storage = Storage::in_memory(self.idle);
+        let Storage { store, store_id, has_file, idle } = storage;
+        let config = RuntimeConfig {
+            kind: name,
+            path: full_path,
+            factory: self.factory,
+            store,
+            #[cfg(feature = "store")]
+            dispatcher,
+            turns: self.turns,
+            shard_count: self.shards,
+            limits,
+            idle,
+        };
+        let membership = Arc::clone(&kinds.membership);
+        let runtime =
+            EntityRuntime::new(&core, membership, Arc::clone(&kinds.queued_bytes), config);
+        #[cfg(feature = "store")]
+        if self.is_remembered {
+            runtime.remember();
+        }
+        let target = InboxTarget {
+            core: Arc::downgrade(&core),
+            kind: Arc::clone(kind),
+            runtime: Arc::clone(&runtime),
+        };
+        let acceptors = self.accepted.into_iter().map(|(_, accept)| accept(&target)).collect();
+        let registered = core.register(&path, acceptors, WhenFull::HoldBack, self.from);
+        let (registration, _) = registered.map_err(|error| match error {
+            RegisterError::Taken { .. } => EntitiesError::Taken { kind: kind.name.to_string() },
+            RegisterError::Stopped => EntitiesError::Stopped,
+            other => EntitiesError::Register(other),
+        })?;
+        runtime.registered.get_or_init(|| registration);
+        let stopped = core.tasks.interrupted.child_token();
+        let offer = Offer { of: self.shards, store: store_id };
+        kind.host(&core, offer, has_file, Arc::clone(&runtime), stopped.clone().drop_guard());
+        #[cfg(feature = "store")]
+        if runtime.dispatcher().is_some() {
+            let delivery = delivery::run(Arc::clone(&core), Arc::clone(kind), Arc::clone(&runtime));
+            #[cfg(feature = "testkit")]
+            let delivery = timetable::register_during(&core, kind, delivery);
+            let stopped = stopped.clone();
+            core.tasks.spawn(async move { _ = stopped.run_until_cancelled(delivery).await });
+        }
+        #[cfg(feature = "store")]
+        if let Some(lease) = lease {
+            let monitor = standby::Monitor {
+                core,
+                cluster: kinds.cluster.clone(),
+                kind: Arc::clone(kind),
+                runtime: Arc::clone(&runtime),
+                lease: Arc::new(lease),
+            };
+            monitor.spawn(stopped);
+        }
+        Ok(runtime)
+    }
+}
+
+/// The default idle timeout of a persistent entity.
+#[cfg(feature = "store")]
+const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// The maximum number of queued bytes per entity.
+const MAX_QUEUE_BYTES: usize = 16 * 1024 * 1024;

@@ -1,0 +1,38 @@
+//! Connects the dispatcher of a persistent kind to the other hosts and to the clock.
+
+use std::sync::Arc;
+
+use super::kind::Kind;
+use super::service::KindRegistry;
+use super::stored::PendingMessages;
+use super::{clock_correction, hints, schedules};
+use crate::address::UniqueAddress;
+use crate::node::core::Core;
+use crate::service::entity::runtime::EntityRuntime;
+use crate::service::entity::runtime::dispatcher::Hosts;
+
+/// The hosts according to this node's routing tables.
+pub(crate) struct KnownHosts;
+
+impl Hosts for KnownHosts {
+    fn notify_owner(&self, core: &Arc<Core>, kind: &str, key: &str, due: u64) {
+        hints::notify_owner(core, kind, key, due);
+    }
+
+    fn others(&self, core: &Core, kind: &str) -> Vec<UniqueAddress> {
+        let kind = core.slots.get::<KindRegistry>().and_then(|kinds| kinds.known_kind(kind));
+        kind.map(|kind| schedules::other_hosts(core, &kind)).unwrap_or_default()
+    }
+}
+
+/// Delivers the stored messages of a persistent kind, until the node shuts down.
+pub(crate) async fn run(core: Arc<Core>, kind: Arc<Kind>, runtime: Arc<EntityRuntime>) {
+    let Some((store, dispatcher)) = runtime.store().zip(runtime.dispatcher()) else { return };
+    let messages =
+        PendingMessages { core, store: store.store().clone(), kind: Arc::clone(&kind.name) };
+    tokio::select! { biased;
+        () = dispatcher.dispatch(&messages.core, store, &runtime) => {}
+        () = schedules::compare(&kind, dispatcher, &messages) => {}
+        () = clock_correction::run(&messages, &dispatcher.clock) => {}
+    }
+}

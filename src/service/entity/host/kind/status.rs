@@ -1,0 +1,206 @@
+//! The shared state of a kind: reads the statuses of all hosts, and publishes this host's status.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::{Hosting, Kind, OrphanEntries};
+use crate::address::{Address, UniqueAddress};
+use crate::node::clock::now;
+use crate::node::core::Core;
+use crate::service::entity::routing::members::Members;
+use crate::service::entity::routing::routing_table::{
+    Database, FileStore, FormerHighestEpoch, HostStatus, KindProperty,
+};
+use crate::service::state::pdu::Content;
+use crate::sharding::View;
+use crate::sharding::pdu::Shards;
+
+/// What a poll has found in the shared state.
+struct Statuses {
+    /// The status that the entry of this node holds.
+    published: Option<HostStatus>,
+    /// The hosts whose status has changed, each with its shards.
+    updates: Vec<(UniqueAddress, Shards)>,
+}
+
+impl Kind {
+    /// Updates the routing table and the state machine from the membership and the statuses that
+    /// hosts have published.
+    pub(crate) fn poll(self: &Arc<Self>, core: &Arc<Core>, members: &Members) {
+        let local = core.local();
+        let Statuses { published, updates } = self.update_routes(core, &local, members);
+        let former = self.router.routes.read().former_highest();
+        if let Some(former) = former.filter(|epoch| Some(*epoch) > self.property()) {
+            self.announce(core, &former);
+        }
+        let view = self.view(&local, members);
+        let successors: Vec<_> =
+            self.router.routes.read().successors(local.address()).cloned().collect();
+        let mut hosting = self.hosting.lock();
+        if hosting.local != local {
+            hosting.rejoin(local.clone());
+        }
+        hosting.published = published;
+        if view.members.contains_key(&local) {
+            self.select_store(core, &mut hosting);
+        } else if let Some(hosted) = &hosting.hosted {
+            let has_shards = !hosting.machine.stays().is_empty() && !hosting.is_closed;
+            let states = if has_shards { hosted.runtime.volatile_state_count() } else { 0 };
+            let reason = "this node is no longer a member, or may have been downed";
+            self.report_lost_states(core, states, reason, hosted.is_leaving);
+        }
+        let overtaken = hosting.hosted.as_ref().map(|hosted| hosted.runtime.take_overtaken());
+        let overtaken = overtaken.unwrap_or_default();
+        hosting.expire_transfers();
+        self.act_on(core, &mut hosting, |host, now, steps| {
+            host.look(now, view, steps);
+            host.give_unasked(now, &successors, steps);
+            if !overtaken.is_empty() {
+                host.refused(&overtaken, steps);
+            }
+            for (node, shards) in updates.iter().filter(|(node, _)| *node != local) {
+                host.heard_from(node, shards, steps);
+            }
+        });
+        self.publish(core, &mut hosting);
+        let runtime = hosting.hosted.as_ref().map(|hosted| Arc::clone(&hosted.runtime));
+        drop(hosting);
+        runtime.into_iter().for_each(|runtime| runtime.maintain());
+    }
+
+    /// Applies the statuses that hosts have published to the routing table.
+    fn update_routes(
+        &self,
+        core: &Arc<Core>,
+        local: &UniqueAddress,
+        members: &Members,
+    ) -> Statuses {
+        let mut updates = Vec::new();
+        let mut published = None;
+        let has_changed = {
+            let mut routes = self.router.routes.write();
+            let hosting = self.hosting.lock();
+            if hosting.local != *local {
+                routes.clear();
+            }
+            let mut has_changed = routes.retain(|node| members.view.members.contains_key(node));
+            for entry in self.router.states.entries(&self.router.state) {
+                if entry.key == FileStore::KEY {
+                    routes.file = FileStore::read(&entry);
+                } else if entry.key == Database::KEY {
+                    routes.database = Database::read(&entry);
+                }
+                let Ok(address) = entry.key.parse::<Address>() else { continue };
+                if address == *local.address() {
+                    // Other members may have changed this node's entry, or may have lacked the
+                    // entry when they joined.
+                    published = HostStatus::read(&entry);
+                }
+                let node = members.view.members.keys().find(|node| *node.address() == address);
+                let Some(node) = node else { continue };
+                if let Some(shards) = routes.apply_status(core, &self.router.path, node, &entry) {
+                    has_changed = true;
+                    updates.push((node.clone(), shards));
+                }
+            }
+            self.router.has_had_hosts.fetch_or(routes.has_hosts(), Ordering::Relaxed);
+            has_changed
+        };
+        if has_changed {
+            self.router.changes.send_replace(());
+        }
+        Statuses { published, updates }
+    }
+
+    /// Returns the membership view, extended with each member's duty and the epoch information of
+    /// this kind.
+    pub(crate) fn view(&self, local: &UniqueAddress, members: &Members) -> View {
+        let former_highest = self.property().map_or(0, |FormerHighestEpoch(epoch)| epoch);
+        let mut view = View { former_highest, ..members.view.clone() };
+        if self.takeover.lock().must_stop(&members.standing) {
+            view.members.remove(local);
+        }
+        let routes = self.router.routes.read();
+        view.members.iter_mut().for_each(|(node, standing)| standing.duty = routes.duty(node));
+        view.overtaken = routes.overtaken();
+        view
+    }
+
+    pub(super) fn property<F: KindProperty>(&self) -> Option<F> {
+        self.router.states.get(&self.router.state, F::KEY).and_then(|entry| F::read(&entry))
+    }
+
+    pub(super) fn announce<F: KindProperty>(&self, core: &Arc<Core>, property: &F) {
+        // A failed write is retried at the next poll.
+        drop(self.router.states.write(core, &self.router.state, F::KEY, property.content(), None));
+    }
+
+    /// Removes the shared state entries of nodes that are no longer members.
+    pub(crate) fn remove_orphans(
+        &self,
+        core: &Arc<Core>,
+        view: &View,
+        orphans: &mut OrphanEntries,
+    ) {
+        let now = now();
+        let known = std::mem::take(orphans);
+        for entry in self.router.states.entries(&self.router.state) {
+            let owns_entry = |node: &UniqueAddress| {
+                let is_current =
+                    HostStatus::read(&entry).is_some_and(|status| status.uid == node.uid().get());
+                is_current && entry.key == node.address().as_str()
+            };
+            if [FileStore::KEY, Database::KEY, FormerHighestEpoch::KEY].contains(&&*entry.key)
+                || matches!(entry.content, Content::Removed { .. })
+                || view.members.keys().any(owns_entry)
+            {
+                continue;
+            }
+            // The entry of a joining node may arrive before this node sees the new member.
+            let entry_id = (entry.key.clone(), entry.version);
+            let since = known.get(&entry_id).copied().unwrap_or(now);
+            if now.saturating_duration_since(since) < ORPHAN_RETENTION {
+                orphans.insert(entry_id, since);
+            } else {
+                drop(self.router.states.write(
+                    core,
+                    &self.router.state,
+                    &entry.key,
+                    Content::TOMBSTONE,
+                    None,
+                ));
+            }
+        }
+    }
+
+    /// Publishes this host's status and shards in the shared state table, if they have changed.
+    pub(super) fn publish(&self, core: &Arc<Core>, hosting: &mut Hosting) {
+        let hosted = hosting.hosted.as_ref().filter(|_| hosting.machine.is_host());
+        let status = hosted.map(|hosted| {
+            let is_leaving = !hosted.accepts_shards() || hosting.machine.gives_way();
+            let status = HostStatus::new(hosting.local.uid().get(), hosted.offer, is_leaving);
+            let status = status.with_overtaken(hosting.machine.overtaken());
+            status.with_shards(hosting.machine.served_shards().filter(|_| !hosting.is_closed))
+        });
+        if status == hosting.published {
+            return;
+        }
+        let content = status.as_ref().map_or(Content::TOMBSTONE, HostStatus::content);
+        match self.router.states.write(
+            core,
+            &self.router.state,
+            core.address().as_str(),
+            content,
+            None,
+        ) {
+            Ok(_) => hosting.published = status,
+            Err(error) => {
+                tracing::debug!(kind = %self.name, %error, "failed to publish host status")
+            }
+        }
+    }
+}
+
+/// How long the entry of a non-member is retained.
+const ORPHAN_RETENTION: Duration = Duration::from_secs(30);

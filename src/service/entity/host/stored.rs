@@ -1,0 +1,66 @@
+//! Access to the stored messages of a kind from outside their entities.
+
+use std::sync::Arc;
+
+use super::hints;
+use crate::node::core::Core;
+use crate::service::entity::storage::lifecycle::Transition;
+use crate::service::journal::{Store, StoreError};
+use crate::store::pending::{PendingChange, Timed};
+use crate::store::pending_listing::{Backlog, ListedRow, Selection};
+use crate::store::{Outcome, RedbBackend, WriteOp};
+
+/// The stored messages of one kind in one store.
+pub(crate) struct PendingMessages {
+    pub(crate) core: Arc<Core>,
+    pub(crate) store: Store,
+    pub(crate) kind: Arc<str>,
+}
+
+impl PendingMessages {
+    pub(crate) async fn backlog(&self) -> Result<Timed<Backlog>, StoreError> {
+        let kind = Arc::clone(&self.kind);
+        if let Some(shared) = self.store.backend().shared() {
+            return shared.backlog(&kind).await;
+        }
+        self.store.read_timed(&self.core, move |tables, _| tables.backlog(&kind)).await
+    }
+
+    pub(crate) async fn list(&self, selection: Selection) -> Result<Vec<ListedRow>, StoreError> {
+        let kind = Arc::clone(&self.kind);
+        match self.store.backend().shared() {
+            Some(shared) => shared.list_pending(&kind, selection).await,
+            None => {
+                let list = move |tables: &RedbBackend| tables.list_pending(&kind, &selection);
+                self.store.read_local(&self.core, list).await
+            }
+        }
+    }
+
+    /// Stores a transition of a row, and returns whether the row has changed. The write needs no
+    /// fence, because it fails if the row's due time has changed since the listing.
+    pub(crate) async fn apply(
+        &self,
+        row: &ListedRow,
+        transition: Transition,
+    ) -> Result<bool, StoreError> {
+        let Some(status) = transition.into_change() else { return Ok(false) };
+        let due = status.as_ref().map(|status| status.due);
+        let change = PendingChange::Settle { id: row.id, due: row.status.due, status };
+        let kind = Arc::clone(&self.kind);
+        let op = WriteOp::Pending { kind, key: row.key.as_str().into(), change };
+        if self.store.write(vec![op]).await? == Outcome::Stale {
+            return Ok(false);
+        }
+        due.into_iter().for_each(|due| hints::notify_owner(&self.core, &self.kind, &row.key, due));
+        Ok(true)
+    }
+}
+
+/// Returns the kinds that have stored messages in a store.
+pub(crate) async fn kinds_in(core: &Core, store: &Store) -> Result<Vec<Arc<str>>, StoreError> {
+    match store.backend().shared() {
+        Some(shared) => shared.pending_kinds().await,
+        None => store.read_local(core, RedbBackend::pending_kinds).await,
+    }
+}
