@@ -30,6 +30,7 @@ mod records;
 mod repair;
 mod restored;
 mod retry;
+mod single_follower;
 mod source;
 mod status;
 mod subscriptions;

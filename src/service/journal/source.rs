@@ -8,6 +8,7 @@
 //! ```
 
 mod parked;
+mod stalls;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -22,23 +23,17 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use self::parked::ParkedRetries;
 use super::follow::{FollowError, Follower};
 use super::lease::FollowerLease;
-use super::link::is_silent;
 use super::missed::MissedRecords;
 use super::naming::Naming;
 use super::pdu::{Batch, Bytes, Failure};
-use super::receive::JournalReceiver;
 use super::records::Formats;
 use super::retry::RetryPolicy;
-use super::status::{
-    DeliveryMode, DeliveryRegistry, DeliveryStatus, MIN_STALL_DURATION, StallKind,
-};
+use super::status::{DeliveryMode, DeliveryRegistry, DeliveryStatus};
 use crate::deterministic::watch;
 use crate::event::Reason;
 use crate::format;
-use crate::membership::Phase;
 use crate::node::clock::now;
 use crate::node::core::Core;
-use crate::node::peer::Peer;
 use crate::path::ActorPath;
 use crate::store::{
     Backend, DeliveryTask, OpenJournal, Progress, ReadLimit, Record, RecordStamp, Store,
@@ -370,94 +365,6 @@ impl Source {
         }
     }
 
-    /// Notes why the follower is stalled at the record `number`, and logs the stall if it persists.
-    /// The stall clears when the follower passes the record.
-    pub(super) fn record_stall(&self, number: u64, reason: String) {
-        self.record_stall_with(number, StallKind::Other, &reason, MIN_STALL_DURATION);
-    }
-
-    /// Reports that the group has no known member. A joining node cannot know any members yet, so
-    /// its log message is delayed for longer.
-    pub(super) fn record_empty_group(&self, number: u64) {
-        let receiver: Option<Arc<JournalReceiver>> = self.core.slots.get();
-        if receiver.is_some_and(|receiver| receiver.cluster.phase() == Phase::Joining) {
-            return self.record_stall_with(
-                number,
-                StallKind::NotJoined,
-                NOT_JOINED,
-                SLOW_STALL_LOG_DELAY,
-            );
-        }
-        self.status.clear_stall_of_kind(StallKind::NotJoined);
-        self.record_stall_with(number, StallKind::NoMember, GROUP_EMPTY, MIN_STALL_DURATION);
-    }
-
-    /// Notes that the group has no member left, after a record has failed for the reason `reason`.
-    pub(super) fn record_empty_group_after(&self, number: u64, reason: &str) {
-        self.record_stall_with(
-            number,
-            StallKind::NoMember,
-            &format!("{reason}, and {GROUP_EMPTY}"),
-            MIN_STALL_DURATION,
-        );
-    }
-
-    /// Clears any stall that was caused by an empty group.
-    pub(super) fn clear_empty_group(&self) {
-        self.status.clear_stall_of_kind(StallKind::NoMember);
-        self.status.clear_stall_of_kind(StallKind::NotJoined);
-    }
-
-    /// Returns whether more than one record waits.
-    pub(super) fn has_others_waiting(&self) -> bool {
-        self.status.waiting() > 1
-    }
-
-    /// Reports a stall if the receiver's node is silent, or if the receiver has had the record
-    /// `number` for too long.
-    ///
-    /// The limit is `threshold` while other records are waiting, and `IDLE_STALL_THRESHOLD`
-    /// otherwise. A slow receiver may be healthy, so the log reports the stall later than the
-    /// diagnostics do. `describe_others` describes which other records or members may be hanging.
-    pub(super) fn check_stall(
-        &self,
-        number: u64,
-        receiver: &str,
-        peer: &Peer,
-        elapsed: Duration,
-        threshold: Duration,
-        describe_others: impl FnOnce() -> String,
-    ) {
-        if is_silent(&self.core, peer) {
-            return self.record_stall_with(
-                number,
-                StallKind::SilentNode,
-                NODE_SILENT,
-                MIN_STALL_DURATION,
-            );
-        }
-        self.status.clear_stall_of_kind(StallKind::SilentNode);
-        let threshold = if self.has_others_waiting() { threshold } else { IDLE_STALL_THRESHOLD };
-        if elapsed >= threshold {
-            let reason = slow_receiver_message(receiver, threshold) + &describe_others();
-            self.record_stall_with(number, StallKind::Other, &reason, SLOW_STALL_LOG_DELAY);
-        }
-    }
-
-    fn record_stall_with(
-        &self,
-        number: u64,
-        kind: StallKind,
-        reason: &str,
-        min_duration: Duration,
-    ) {
-        // A failure to read beyond the last record is reported as a store problem. The follower is
-        // not stalled, because no record is waiting.
-        if number <= self.store.backend().last(&self.journal) {
-            self.status.record_stall(&self.core, number, kind, reason, min_duration);
-        }
-    }
-
     /// Returns the offset: the highest record number up to which all records are handled.
     pub(super) fn confirmed(&self) -> u64 {
         *self.confirmed.borrow()
@@ -635,17 +542,6 @@ impl Drop for FollowerGuard {
     }
 }
 
-/// The stall reason for a node that may be paused or partitioned.
-const NODE_SILENT: &str = "the follower's node is not responding";
-/// The stall reason for an empty group.
-const GROUP_EMPTY: &str = "the group has no members";
-const NOT_JOINED: &str =
-    "this node has not joined a cluster yet, so it knows no members of the group";
-/// The time that a receiver may spend on the only waiting record before a stall is reported. Long
-/// jobs are common, but in a quiet journal nothing else would reveal a hanging actor.
-const IDLE_STALL_THRESHOLD: Duration = Duration::from_secs(300);
-/// How long a slow receiver appears in the diagnostics before the stall is also logged.
-const SLOW_STALL_LOG_DELAY: Duration = Duration::from_secs(20);
 /// The maximum size of a batch in bytes. A single record may exceed the limit.
 pub(super) const MAX_BATCH_BYTES: usize = 256 << 10;
 /// The minimum interval between two writes of the offset while the follower is making progress.
