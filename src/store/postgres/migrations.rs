@@ -45,7 +45,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration {
         marker: "pending",
         revision: 2,
-        sql: include_str!("pending.sql"),
+        sql: concat!(include_str!("pending.sql"), include_str!("released/pending.sql")),
         is_present: "to_regclass('tellwire.pending') IS NOT NULL \
             AND to_regproc('tellwire.due_rows_4') IS NOT NULL",
     },
@@ -61,7 +61,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration {
         marker: "writes",
         revision: 2,
-        sql: include_str!("writes.sql"),
+        sql: concat!(include_str!("writes.sql"), include_str!("released/writes.sql")),
         is_present: "to_regproc('tellwire.write_4') IS NOT NULL",
     },
 ];

@@ -1,7 +1,8 @@
 //! Journal sync in PostgreSQL: merges records from other stores, and reads the records that other
 //! stores lack.
 //!
-//! `tables.sql` represents the parts of a journal in the same way as `redb/version_vector.rs` does
+//! `released/tables.sql` represents the parts of a journal in the same way as
+//! `redb/version_vector.rs` does
 //! for files.
 
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 -- Nodes of version 1 continue to call their own functions.
 --
 -- This file is the schema as released; changes belong in a migration (`migrations.rs`).
--- `safe_writes.sql` replaces `careful_2`, `again_2` and `name_2`. `writes.sql` adds `write_3`.
+-- `safe_writes.sql` replaces `careful_2`, `again_2` and `name_2`. `writes.sql` adds `write_4`.
 -- `schema_hashes.sql` patches `write_2` and `merge_2`.
 
 -- The version vector for journal sync: the last record that the store holds of each writer's part.
