@@ -34,4 +34,15 @@ BEGIN
             'SET format = NULL, number = excluded.number, state');
         EXECUTE definition;
     END LOOP;
+    -- A function whose text differs from the release would leave stale hashes behind.
+    SELECT proname INTO definition FROM pg_proc
+        WHERE pronamespace = 'tellwire'::regnamespace
+            AND proname IN ('write_1', 'write_2', 'merge_2')
+            AND (strpos(prosrc, 'JOIN tellwire.formats it ON it.label =') = 0
+                OR proname <> 'merge_2' AND (strpos(prosrc, 'SET hashes = NULL, format') = 0
+                    OR strpos(prosrc, 'SET format = NULL, number') = 0));
+    IF FOUND THEN
+        RAISE 'the function tellwire.% has been modified, and cannot be migrated; '
+            'restore its original definition', definition;
+    END IF;
 END;

@@ -26,6 +26,21 @@ async fn follow(store: &Store, journal: &'static str) -> Result<u64, StoreError>
 }
 
 #[tokio::test]
+async fn migration_fails_if_released_function_cannot_be_patched() {
+    let Some(server) = Postgres::start().unwrap() else { return };
+    let dump = fs::read_to_string("tests/golden/postgres-2.sql").unwrap();
+    for patched in ["ON it.name =", "SET format = excluded.format", "SET number = excluded.number"]
+    {
+        let url = server.database().unwrap();
+        server.run(&url, &dump.replace(patched, &patched.replacen(' ', "  ", 1))).unwrap();
+        let error = Store::connect(&url).await.unwrap_err().to_string();
+        assert!(error.contains("cannot be migrated"), "{error}");
+        let marker = "SELECT count(*) FROM tellwire.about WHERE name = 'schema_hashes'";
+        assert_eq!(server.run(&url, marker).unwrap(), "0");
+    }
+}
+
+#[tokio::test]
 async fn synchronous_commit_is_raised_to_on_and_never_lowered() {
     let Some(server) = Postgres::start().unwrap() else { return };
     let url = server.database().unwrap();
