@@ -1,16 +1,13 @@
 //! Python bindings for references to entities.
 
-use std::time::Duration;
-
 use pyo3::prelude::*;
-use pyo3::types::PyBytes;
 use tellwire::address::Address;
 use tellwire::entity::EntityRef;
 
 use crate::failure::{Failure, snake_case_name};
-use crate::port::{Payload, Port, Success, run};
+use crate::port::{Port, Success, run};
 use crate::runtime::{ProcessLocal, runtime};
-use crate::stream::Stream;
+use crate::sending::receiver_methods;
 
 #[pyclass(frozen)]
 pub(crate) struct Entity(ProcessLocal<EntityRef>);
@@ -21,8 +18,9 @@ impl Entity {
     }
 }
 
-#[pymethods]
-impl Entity {
+receiver_methods! {
+    Entity, tell_encoded, send_encoded, ask_encoded;
+
     fn via(&self, host: &str) -> PyResult<Self> {
         let entity = self.0.get()?;
         let _guard = runtime()?.enter();
@@ -32,57 +30,6 @@ impl Entity {
 
     fn repeat_lost_asks(&self) -> PyResult<Self> {
         Ok(Self::new(self.0.get()?.clone().repeat_lost_asks()))
-    }
-
-    fn tell(&self, wire_name: &str, payload: &[u8]) -> PyResult<()> {
-        let entity = self.0.get()?;
-        let _guard = runtime()?.enter();
-        Ok(entity.tell_encoded(wire_name, payload).map_err(Failure::from)?)
-    }
-
-    fn send(
-        &self,
-        py: Python<'_>,
-        port: Option<&Port>,
-        wire_name: String,
-        payload: Bound<'_, PyBytes>,
-    ) -> PyResult<Py<PyAny>> {
-        let entity = self.0.get()?.clone();
-        let payload = Payload::new(payload);
-        run(py, port, async move {
-            entity.send_encoded(&wire_name, &payload).await?;
-            Ok(Success::Nothing)
-        })
-    }
-
-    fn ask(
-        &self,
-        py: Python<'_>,
-        port: Option<&Port>,
-        wire_name: String,
-        payload: Bound<'_, PyBytes>,
-        wait: Duration,
-    ) -> PyResult<Py<PyAny>> {
-        let entity = self.0.get()?.clone();
-        let payload = Payload::new(payload);
-        run(py, port, async move {
-            Ok(Success::Reply(entity.ask_encoded(&wire_name, &payload, wait).await?))
-        })
-    }
-
-    fn ask_stream(
-        &self,
-        py: Python<'_>,
-        port: Option<&Port>,
-        wire_name: String,
-        payload: Bound<'_, PyBytes>,
-        wait: Duration,
-    ) -> PyResult<Py<PyAny>> {
-        let entity = self.0.get()?.clone();
-        let payload = Payload::new(payload);
-        run(py, port, async move {
-            Ok(Stream::opened(entity.ask_stream_encoded(&wire_name, &payload, wait).await?))
-        })
     }
 
     /// Waits until the entity terminates on its current host, and returns its path and the cause.

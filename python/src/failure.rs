@@ -4,8 +4,8 @@ use std::fmt::Debug;
 
 use pyo3::prelude::*;
 use tellwire::event::Reason;
-use tellwire::node::{AskError, RegisterError, ResolveError, StartError, TellError};
 use tellwire::group::{BroadcastError, GroupError, RouteAskError, RouteError};
+use tellwire::node::{AskError, RegisterError, ResolveError, StartError, TellError};
 use tellwire::stream::StreamError;
 
 /// An error that can be converted to a Python exception.

@@ -1,19 +1,17 @@
 //! Python bindings for groups, which are sets of actors addressed by a common name.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use pyo3::prelude::*;
-use pyo3::types::PyBytes;
-use tellwire::path::ActorPath;
 use tellwire::group::{self, GroupChange};
+use tellwire::path::ActorPath;
 use tokio::sync::Mutex;
 
 use crate::failure::Failure;
-use crate::port::{Payload, Port, Success, run};
+use crate::port::{Port, Success, run};
 use crate::refs::Ref;
 use crate::runtime::{ProcessLocal, runtime};
-use crate::stream::Stream;
+use crate::sending::receiver_methods;
 
 #[pyclass(frozen)]
 pub(crate) struct Group(ProcessLocal<group::Group>);
@@ -28,8 +26,9 @@ fn path_strings(paths: &[ActorPath]) -> Vec<String> {
     paths.iter().map(ToString::to_string).collect()
 }
 
-#[pymethods]
-impl Group {
+receiver_methods! {
+    Group, tell_any_encoded, send_any_encoded, ask_any_encoded;
+
     fn role(&self, role: String) -> PyResult<Self> {
         Ok(Self::new(self.0.get()?.clone().role(role)))
     }
@@ -73,61 +72,10 @@ impl Group {
         Ok(self.0.get()?.member_for(key).map(Ref::new))
     }
 
-    fn tell(&self, wire_name: &str, payload: &[u8]) -> PyResult<()> {
-        let group = self.0.get()?;
-        let _guard = runtime()?.enter();
-        Ok(group.tell_any_encoded(wire_name, payload).map_err(Failure::from)?)
-    }
-
     fn tell_all(&self, wire_name: &str, payload: &[u8]) -> PyResult<usize> {
         let group = self.0.get()?;
         let _guard = runtime()?.enter();
         Ok(group.tell_all_encoded(wire_name, payload).map_err(Failure::from)?)
-    }
-
-    fn send(
-        &self,
-        py: Python<'_>,
-        port: Option<&Port>,
-        wire_name: String,
-        payload: Bound<'_, PyBytes>,
-    ) -> PyResult<Py<PyAny>> {
-        let group = self.0.get()?.clone();
-        let payload = Payload::new(payload);
-        run(py, port, async move {
-            group.send_any_encoded(&wire_name, &payload).await?;
-            Ok(Success::Nothing)
-        })
-    }
-
-    fn ask(
-        &self,
-        py: Python<'_>,
-        port: Option<&Port>,
-        wire_name: String,
-        payload: Bound<'_, PyBytes>,
-        wait: Duration,
-    ) -> PyResult<Py<PyAny>> {
-        let group = self.0.get()?.clone();
-        let payload = Payload::new(payload);
-        run(py, port, async move {
-            Ok(Success::Reply(group.ask_any_encoded(&wire_name, &payload, wait).await?))
-        })
-    }
-
-    fn ask_stream(
-        &self,
-        py: Python<'_>,
-        port: Option<&Port>,
-        wire_name: String,
-        payload: Bound<'_, PyBytes>,
-        wait: Duration,
-    ) -> PyResult<Py<PyAny>> {
-        let group = self.0.get()?.clone();
-        let payload = Payload::new(payload);
-        run(py, port, async move {
-            Ok(Stream::opened(group.ask_stream_encoded(&wire_name, &payload, wait).await?))
-        })
     }
 
     fn changes(&self) -> PyResult<GroupChanges> {

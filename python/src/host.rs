@@ -10,10 +10,10 @@ use std::time::{Duration, SystemTime};
 use parking_lot::Mutex;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use tellwire::membership::Phase;
-use tellwire::node::{Context, Delivery, Encoded, Envelope, Received};
 use tellwire::entity::{EncodedEntity, LeaseGate, StoredMessage};
 use tellwire::journal;
+use tellwire::membership::Phase;
+use tellwire::node::{Context, Delivery, Encoded, Envelope, Received};
 use tellwire::time;
 use tokio::sync::{oneshot, watch};
 

@@ -22,6 +22,7 @@ mod plain;
 mod port;
 mod refs;
 mod runtime;
+mod sending;
 mod stream;
 
 #[pyo3::pymodule(gil_used = false)]

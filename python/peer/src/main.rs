@@ -20,10 +20,10 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use tellwire::Node;
+use tellwire::Store;
 use tellwire::codec::Bincode;
 use tellwire::node::cluster::ClusterUpdate;
 use tellwire::node::{Context, ReplyError, ReplyTo};
-use tellwire::Store;
 use tellwire_json::Json;
 use tellwire_messagepack::MessagePack;
 
