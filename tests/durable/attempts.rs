@@ -12,9 +12,9 @@ use tellwire::testkit::SimulatedDatabase;
 use tellwire::time::Schedule;
 use tokio::time::sleep;
 
+use crate::common::log::Log;
 use crate::deployments::{Deployment, simulated_cluster};
 use crate::fixtures::{Backend, WAIT, eventually, problem, single_node};
-use crate::log::Log;
 use crate::recorder::{HOUR, Options, Signal, When, committed, remind, stage};
 use crate::script::Step::{Error, Note, Panic, Push};
 use crate::script::{ERROR, KEY, Rig, SECOND, Scripted, Step, Trace, script};

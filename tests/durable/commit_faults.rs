@@ -1,13 +1,9 @@
 //! Atomic commits with a real PostgreSQL server whose connections or writes fail.
 
-#[expect(dead_code, clippy::unwrap_used, reason = "these tests use only some of the faults")]
-#[path = "../nodes/postgres/relay.rs"]
-mod relay;
-
 use tellwire::Store;
 
-use self::relay::{Fault, Relay};
 use crate::fixtures::{Backend, eventually, single_node};
+use crate::postgres::relay::{Fault, Relay};
 use crate::script::Step::{Apply, Gate, Note};
 use crate::script::{KEY, Rig, Scripted, Trace, script};
 

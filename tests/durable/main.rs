@@ -1,15 +1,21 @@
-//! Tests of durable actors: typed entities, atomic commits, reminders, posts and timers.
+//! Tests of durable actors: typed entities, atomic commits, reminders, posts and timers, and the
+//! sharding and the PostgreSQL store that they rely on.
 
 mod attempts;
 mod basics;
 mod clock_steps;
 mod commit_faults;
 mod commits;
+#[path = "../common/mod.rs"]
+#[expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+mod common;
 mod composites;
 mod database;
 mod deletion;
 mod deployments;
 mod deploys;
+#[path = "../common/problems.rs"]
+mod diagnostics;
 mod first_contact;
 mod fixtures;
 mod followers;
@@ -17,17 +23,23 @@ mod formats;
 mod journals;
 mod lifecycle;
 mod limits;
-#[path = "../common/log.rs"]
-mod log;
 mod malformed;
 mod operations;
 mod order;
 mod poison;
+#[expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+mod postgres;
 mod posts;
 mod recorder;
 mod reminders;
 mod schedules;
 mod script;
+mod sharding;
+#[path = "../common/simulated.rs"]
+mod simulated;
+#[path = "../common/stores.rs"]
+#[expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+mod store_fixtures;
 mod switchover;
 mod timers;
 mod transfers;

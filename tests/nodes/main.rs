@@ -5,15 +5,11 @@
 #![expect(clippy::unwrap_used, reason = "a panic in a helper fails the test")]
 
 mod access_control;
-#[cfg(all(feature = "page", feature = "store", feature = "tls"))]
-mod access_table;
 mod acknowledgements;
 mod actors;
 mod asks;
 #[cfg(feature = "store")]
 mod backup_restore;
-#[cfg(all(feature = "quic", feature = "tls"))]
-mod client_certificates;
 mod clients;
 mod cluster;
 #[path = "../common/mod.rs"]
@@ -22,8 +18,6 @@ mod common;
 mod corruption;
 mod dead_letters;
 mod decoding;
-#[cfg(feature = "dns")]
-mod dns;
 mod encoded;
 mod failed_asks;
 mod flow;
@@ -39,13 +33,7 @@ mod large_messages;
 mod lifecycle;
 mod link_errors;
 mod link_failures;
-#[cfg(feature = "lz4")]
-mod lz4;
 mod order;
-#[cfg(all(feature = "postgres", unix))]
-mod postgres;
-#[cfg(feature = "quic")]
-mod quic;
 mod refusals;
 mod seeds;
 mod shutdown;
@@ -56,8 +44,7 @@ mod state;
 #[cfg(feature = "store")]
 mod store;
 #[cfg(feature = "store")]
+#[path = "../common/stores.rs"]
 mod store_fixtures;
 mod sync;
-#[cfg(feature = "tls")]
-mod tls;
 mod watch;

@@ -13,9 +13,8 @@ mod clocks;
 #[cfg(feature = "store")]
 mod competing_consumers;
 mod data_centres;
+#[path = "../common/problems.rs"]
 mod diagnostics;
-#[cfg(feature = "entities")]
-mod entities;
 mod failover;
 #[cfg(all(feature = "store", feature = "admin"))]
 mod inactive_followers;
@@ -38,6 +37,8 @@ mod round_trips;
 mod routing;
 #[cfg(feature = "admin")]
 mod settings;
+#[path = "../common/simulated.rs"]
+mod simulated;
 mod singletons;
 mod state_replication;
 mod streams;

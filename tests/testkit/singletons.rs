@@ -19,7 +19,8 @@ use tellwire::{Node, Settings};
 use tokio::time::{Instant, sleep};
 
 use crate::diagnostics::{assert_mentions, expect_one, explained, has};
-use crate::failover::without_roster;
+use crate::simulated::during_crash_loop;
+use crate::simulated::without_roster;
 
 /// The state shared by all instances of a singleton, used to detect overlapping instances and
 /// fencing tokens that do not increase.
@@ -708,28 +709,6 @@ async fn crash_looping_node_does_not_block_singleton_failover() {
         };
         during_crash_loop(&network, 4, Duration::from_millis(uptime), moving).await;
         assert_eq!(*checker.violations.lock().unwrap(), [""; 0]);
-    }
-}
-
-/// Runs `work` while `node` is in a crash loop: the node crashes, restarts two seconds later, and
-/// runs for `uptime`.
-pub(crate) async fn during_crash_loop(
-    network: &Network,
-    node: usize,
-    uptime: Duration,
-    work: impl Future<Output = ()>,
-) {
-    let crashing = async {
-        loop {
-            network.crash(node).await.unwrap();
-            sleep(Duration::from_secs(2)).await;
-            network.restart(node).await.unwrap();
-            sleep(uptime).await;
-        }
-    };
-    tokio::select! { biased;
-        () = work => {}
-        () = crashing => {}
     }
 }
 

@@ -22,17 +22,11 @@ use tellwire::testkit::Network;
 use tokio::time::{Instant, sleep};
 
 use self::workload::{Activation, Polls, Target};
+use crate::simulated::HOLD;
 
-/// The time from an eviction to the start of the evicted node's work elsewhere.
-pub(crate) const HOLD: Duration = Duration::from_millis(800);
 const SECOND: Duration = Duration::from_secs(1);
 /// A timeout that never expires in a passing test.
 const LONG: Duration = Duration::from_secs(90);
-
-/// Configures a node whose singletons and entities wait for downing after a failure.
-pub(crate) fn without_roster(_: usize, node: NodeBuilder) -> NodeBuilder {
-    node.preset(Preset::Lan).setting("failover.enabled", "false").unwrap()
-}
 
 /// A cluster in which every node runs the workload. Node 0 is the oldest.
 struct Cluster {

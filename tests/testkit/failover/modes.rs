@@ -14,7 +14,8 @@ use tellwire::transport::InProcessNetwork;
 use tokio::time::sleep;
 
 use super::workload::Target;
-use super::{Cluster, LONG, SECOND, without_roster};
+use super::{Cluster, LONG, SECOND};
+use crate::simulated::without_roster;
 
 #[tokio::test(start_paused = true)]
 async fn no_roster_frame_is_sent_unless_all_members_need_and_support_a_roster() {

@@ -1,14 +1,27 @@
 //! Transport tests: the conformance suite for every transport, followed by transport-specific
-//! tests.
+//! tests. The modules test whole nodes with the optional features for links and discovery.
 //!
 //! A new transport needs one test that calls [`conforms`].
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
+#[cfg(all(feature = "page", feature = "store", feature = "tls"))]
+mod access_table;
+#[cfg(all(feature = "quic", feature = "tls"))]
+mod client_certificates;
+#[cfg(any(feature = "dns", feature = "lz4", feature = "tls"))]
+#[path = "../common/mod.rs"]
+mod common;
+#[cfg(feature = "dns")]
+mod dns;
+#[cfg(feature = "lz4")]
+mod lz4;
+#[cfg(feature = "quic")]
+mod quic;
 #[cfg(feature = "tls")]
-#[allow(dead_code, reason = "each test binary uses its part of this file")]
-#[path = "common/pki.rs"]
-mod pki;
+mod tls;
 
+#[cfg(feature = "tls")]
+use crate::common::pki;
 use std::{future::Future, io, sync::Arc, time::Duration};
 
 use tellwire::{
@@ -178,7 +191,7 @@ mod tcp {
 }
 
 #[cfg(feature = "tls")]
-mod tls {
+mod tls_transport {
     use std::sync::Arc;
 
     use tellwire::transport::{Privacy, Tls, Transport};
@@ -296,7 +309,7 @@ mod unix {
 }
 
 #[cfg(feature = "quic")]
-mod quic {
+mod quic_transport {
     use std::{net::UdpSocket, sync::Arc};
 
     use tellwire::transport::{Privacy, Quic, Transport};

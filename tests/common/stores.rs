@@ -1,5 +1,6 @@
 //! Store fixtures: in-memory stores, and PostgreSQL databases on a server shared by all tests of
 //! the process.
+#![allow(dead_code, reason = "each test binary uses only part of this file")]
 
 #[cfg(all(feature = "postgres", unix))]
 use std::sync::OnceLock;
@@ -22,11 +23,7 @@ pub(crate) async fn on_each_store<F: AsyncFn(Store)>(test: F) {
 #[cfg(all(feature = "postgres", unix))]
 pub(crate) fn server() -> Option<&'static Postgres> {
     static SERVER: OnceLock<Option<Postgres>> = OnceLock::new();
-    let server = SERVER.get_or_init(|| Postgres::start().unwrap());
-    if server.is_none() {
-        eprintln!("PostgreSQL is not installed; skipping the PostgreSQL tests");
-    }
-    server.as_ref()
+    SERVER.get_or_init(|| Postgres::start().unwrap()).as_ref()
 }
 
 /// Creates a database and returns its URL, or `None` if PostgreSQL is not installed.

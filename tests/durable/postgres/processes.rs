@@ -101,7 +101,6 @@ async fn lease_duration_is_unaffected_by_clock_skew() {
     within("the lease to expire", expiry).await;
 }
 
-#[cfg(feature = "entities")]
 mod paused {
     use tellwire::Node;
     use tellwire::node::Context;

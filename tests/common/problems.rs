@@ -1,5 +1,6 @@
 //! Helpers for assertions on diagnostics.
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+#![allow(dead_code, reason = "each test binary uses only part of this file")]
 
 use tellwire::Node;
 use tellwire::diagnostic::{Code, Diagnostic};

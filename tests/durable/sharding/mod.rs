@@ -4,24 +4,19 @@
 
 mod allocation;
 mod backlogs;
-#[cfg(feature = "store")]
 mod commits;
 mod crashes;
 mod handoffs;
 mod logs;
 mod messages;
-#[cfg(feature = "store")]
 mod outages;
 mod partitions;
 mod passivation;
-#[cfg(feature = "store")]
 mod persistence;
 mod random_faults;
 mod rebalancing;
-#[cfg(feature = "store")]
 mod remembered;
 mod rolling_updates;
-#[cfg(feature = "store")]
 mod simulation;
 mod watches;
 
@@ -109,7 +104,7 @@ async fn start(nodes: usize) -> (Network, Vec<Entities>) {
 
 /// Like `start`, but the entities of a failed node wait for downing.
 async fn start_without_roster(nodes: usize) -> (Network, Vec<Entities>) {
-    start_with(nodes, crate::failover::without_roster).await
+    start_with(nodes, crate::simulated::without_roster).await
 }
 
 async fn start_with(

@@ -29,24 +29,18 @@ async fn count_in_order(count: &mut u64, number: u64, cx: &mut Context) {
 #[derive(Debug, Clone)]
 enum Storage {
     Memory,
-    #[cfg(feature = "store")]
     Store(tellwire::journal::Store),
 }
 
 impl Storage {
     fn all() -> Vec<Self> {
-        vec![
-            Self::Memory,
-            #[cfg(feature = "store")]
-            Self::Store(tellwire::journal::Store::in_memory()),
-        ]
+        vec![Self::Memory, Self::Store(tellwire::journal::Store::in_memory())]
     }
 
     fn host(&self, node: &Node) -> Entities {
         let builder = node.entities_with("c", 0_u64, count_in_order).shards(16);
         match self {
             Self::Memory => builder.start().unwrap(),
-            #[cfg(feature = "store")]
             Self::Store(store) => builder.persist_in(store).start().unwrap(),
         }
     }

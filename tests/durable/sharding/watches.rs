@@ -196,7 +196,6 @@ async fn entity_that_does_not_accept_terminated_cannot_watch() {
     assert!(matches!(*refused.lock().unwrap(), Some(WatchError::NotAccepted { .. })));
 }
 
-#[cfg(feature = "store")]
 #[tokio::test(start_paused = true)]
 async fn passivation_of_persistent_entity_does_not_notify_watchers() {
     use tellwire::Store;
@@ -218,7 +217,6 @@ async fn passivation_of_persistent_entity_does_not_notify_watchers() {
     assert_eq!(wait_for_entries(&node, "bob").await, ["/entity/g ada: Stopped"]);
 }
 
-#[cfg(feature = "store")]
 #[tokio::test(start_paused = true)]
 async fn passivated_persistent_watcher_is_still_notified() {
     use tellwire::Store;

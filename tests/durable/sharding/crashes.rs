@@ -272,5 +272,5 @@ async fn shards_of_crash_looping_node_move_to_other_hosts() {
     let (network, hosts) = start(3).await;
     settle(&hosts, &[21, 21, 22]).await;
     let moving = settle(&hosts[..2], &[32, 32]);
-    crate::singletons::during_crash_loop(&network, 2, Duration::from_secs(2), moving).await;
+    crate::simulated::during_crash_loop(&network, 2, Duration::from_secs(2), moving).await;
 }

@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream, UnixStream};
 
 /// A fault to inject into the next write call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fault {
+pub(crate) enum Fault {
     /// The server executes the call, but the connection closes and the response is lost.
     LostResponse,
     /// The connection breaks while the server is executing the call.
@@ -25,7 +25,7 @@ pub(super) enum Fault {
 }
 
 /// A proxy that forwards traffic between a store and its server.
-pub(super) struct Relay {
+pub(crate) struct Relay {
     url: String,
     shared: Arc<Shared>,
 }
@@ -56,7 +56,7 @@ impl Shared {
 
 impl Relay {
     /// Starts a relay to the server's Unix `socket`. The database name is taken from `url`.
-    pub(super) async fn start(socket: PathBuf, url: &str) -> Self {
+    pub(crate) async fn start(socket: PathBuf, url: &str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let shared = Arc::<Shared>::default();
@@ -74,20 +74,20 @@ impl Relay {
         Self { url: format!("postgres://postgres@{address}/{database}"), shared }
     }
 
-    pub(super) fn url(&self) -> &str {
+    pub(crate) fn url(&self) -> &str {
         &self.url
     }
 
-    pub(super) fn calls(&self) -> usize {
+    pub(crate) fn calls(&self) -> usize {
         self.shared.calls.load(Ordering::Relaxed)
     }
 
-    pub(super) fn bytes_from_server(&self) -> usize {
+    pub(crate) fn bytes_from_server(&self) -> usize {
         self.shared.bytes_from_server.load(Ordering::Relaxed)
     }
 
     /// Delivers the delayed call, and waits until the server has processed the call.
-    pub(super) async fn deliver_delayed(&self) {
+    pub(crate) async fn deliver_delayed(&self) {
         let (call, mut server) = self.shared.delayed.lock().unwrap().take().unwrap();
         server.write_all(&call).await.unwrap();
         server.shutdown().await.unwrap();
@@ -96,15 +96,15 @@ impl Relay {
 
     /// Closes or reopens the relay. A closed relay refuses new connections, and ends each open
     /// connection at its next call.
-    pub(super) fn set_closed(&self, is_closed: bool) {
+    pub(crate) fn set_closed(&self, is_closed: bool) {
         self.shared.is_closed.store(is_closed, Ordering::Relaxed);
     }
 
-    pub(super) fn slow_down(&self) {
+    pub(crate) fn slow_down(&self) {
         self.shared.is_slow.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn inject(&self, fault: Fault) {
+    pub(crate) fn inject(&self, fault: Fault) {
         *self.shared.next_fault.lock().unwrap() = Some(fault);
     }
 }

@@ -1,14 +1,11 @@
 //! Tests of log output during entity failover and rolling restarts.
 
-#[path = "../../common/log.rs"]
-mod log;
-
 use tellwire::diagnostic::Code;
 use tokio::time::sleep;
 use tracing::Level;
 
-use self::log::Log;
 use super::{WAIT, host, settle, start};
+use crate::common::log::Log;
 
 #[tokio::test(start_paused = true)]
 async fn survivors_log_the_start_and_the_end_of_a_failover_once() {

@@ -11,7 +11,7 @@ use tellwire::testkit::network::Conditions;
 use tokio::time::{Instant, sleep};
 
 use super::{WAIT, add_to, host, settle, start, start_without_roster};
-use crate::failover::HOLD;
+use crate::simulated::HOLD;
 
 const KEYS: usize = 1_000;
 /// The size in bytes of a state that fills one part of a shard transfer.

@@ -1,13 +1,12 @@
 //! Tests of the PostgreSQL store, which several nodes can share.
 
-#[cfg(feature = "entities")]
 mod entities;
 mod faults;
 mod followers;
 mod libpq;
 mod pooler;
 mod processes;
-mod relay;
+pub(crate) mod relay;
 mod resource_usage;
 mod tls;
 
