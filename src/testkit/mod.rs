@@ -113,6 +113,7 @@ pub mod proxy;
 pub mod raw;
 #[cfg(feature = "simulation")]
 pub mod simulation;
+mod skip;
 pub mod transport;
 
 use std::sync::Arc;
@@ -138,6 +139,8 @@ pub use self::processes::Process;
 pub use self::proxy::FaultProxy;
 #[cfg(feature = "simulation")]
 pub use self::simulation::{Faults, Simulation, World};
+#[doc(hidden)]
+pub use self::skip::report_skipped;
 pub use crate::node::clock::test_clock::{Overdue, TestClock};
 pub use crate::service::state::simulation::Spread;
 

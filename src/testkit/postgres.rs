@@ -24,10 +24,7 @@ use parking_lot::Mutex;
 /// # async fn test() -> Result<(), Box<dyn std::error::Error>> {
 /// use tellwire::testkit::Postgres;
 ///
-/// let Some(server) = Postgres::start()? else {
-///     eprintln!("skipped because PostgreSQL is not installed");
-///     return Ok(());
-/// };
+/// let Some(server) = Postgres::start()? else { return Ok(()) };
 /// let url = server.database()?;           // a new database, for `Store::connect`
 /// server.run(&url, "CREATE TABLE bills (cents bigint)")?;
 /// # Ok(()) }
@@ -61,7 +58,8 @@ struct Supervisor {
 }
 
 impl Postgres {
-    /// Starts a server, or returns `None` if PostgreSQL is not installed. Blocks for a few seconds.
+    /// Starts a server, which blocks for a few seconds. If PostgreSQL is not installed, prints that
+    /// the test is skipped, and returns `None`.
     ///
     /// Searches for `postgres` in `PATH` and in Debian's installation directories. Set the
     /// environment variable `TELLWIRE_POSTGRES` to use the programs in another directory.
@@ -79,7 +77,10 @@ impl Postgres {
     /// # Errors
     /// Returns the same errors as [`start`](Self::start).
     pub fn start_with(settings: &[&str]) -> io::Result<Option<Self>> {
-        let Some(bin_dir) = find_bin_dir()? else { return Ok(None) };
+        let Some(bin_dir) = find_bin_dir()? else {
+            super::report_skipped("PostgreSQL is not installed");
+            return Ok(None);
+        };
         let name = format!("tellwire-{:08x}", fastrand::u32(..));
         let dir = env::temp_dir().join(name);
         fs::create_dir(&dir)?;

@@ -198,7 +198,7 @@ def run_storage_scenarios(old: Version, durable: Version, new: Version) -> None:
     with ExitStack() as cleanup:
         url = start(new, cleanup, "--database").address
         if url == "none":
-            print("shared database: skipped, because PostgreSQL is not installed")
+            print("SKIPPED shared database: PostgreSQL is not installed")
         else:
             StorageScenario(old, new, url, cleanup).run()
             url = start(new, cleanup, "--database").address

@@ -32,7 +32,7 @@ struct Pipe {
 pub(crate) fn is_installed() -> bool {
     let is_installed = std::process::Command::new("chromium").arg("--version").output().is_ok();
     if !is_installed {
-        eprintln!("skipped: chromium is not installed");
+        tellwire::testkit::report_skipped("Chromium is not installed");
     }
     is_installed
 }

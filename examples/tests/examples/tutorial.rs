@@ -129,9 +129,7 @@ fn invalid_requests_are_client_errors() {
 
 #[test]
 fn postgres_backed_auctions_fail_over_when_node_is_killed() {
-    let Some(server) = Postgres::start().unwrap() else {
-        return eprintln!("skipped: PostgreSQL is not installed");
-    };
+    let Some(server) = Postgres::start().unwrap() else { return };
     let url = server.database().unwrap();
     let mut cluster = Cluster::new();
     for node in 0..NODES {

@@ -13,15 +13,16 @@
 //! wait, the batch is sent again to query the actor's progress. The answer identifies the record
 //! that the actor is processing.
 
-use std::pin::pin;
 use std::iter;
+use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::follow::{LINK_LOST, is_too_large, 
-    BATCH_TIMEOUT, STALL_THRESHOLD, batch_result, missing_service_reason, next_batch_size,
+use super::follow::{
+    BATCH_TIMEOUT, LINK_LOST, STALL_THRESHOLD, batch_result, is_too_large, missing_service_reason,
+    next_batch_size,
 };
 use super::link::{is_up, unreached_error, wait_for_link};
 use super::pdu::{Batch, BatchResult, Failure, NamedBatch};

@@ -20,7 +20,7 @@ fn faketime_library() -> Option<PathBuf> {
     let mut files = folders.map(|folder| folder.join("faketime/libfaketimeMT.so.1"));
     let library = files.find(|file| file.is_file());
     if library.is_none() {
-        eprintln!("libfaketime is not installed; skipping the clock skew test");
+        tellwire::testkit::report_skipped("libfaketime is not installed");
     }
     library
 }

@@ -6,7 +6,6 @@
 //! destroyed when the scenario exits, and the scenario exits when its parent process does.
 
 use std::env;
-use std::io::{self, Write};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -52,9 +51,9 @@ pub(crate) async fn namespaced_process(test: &str) -> Option<ProcessBuilder> {
             Err(error) => errors += &format!("unshare: {error}\n"),
         }
     }
-    // Avoid `eprintln`, because the test harness hides its output when a test passes.
-    let text = format!("{test} SKIPPED: this system does not allow network namespaces\n{errors}");
-    io::stderr().write_all(text.as_bytes()).unwrap();
+    tellwire::testkit::report_skipped(&format!(
+        "this system does not allow network namespaces\n{errors}"
+    ));
     None
 }
 

@@ -1,8 +1,7 @@
 //! A control plane with RBAC and service account tokens, to which the example manifest is applied.
 
-use std::io::{self, Write};
 use std::path::PathBuf;
-use std::{env, fs};
+use std::{env, fs, io};
 
 use serde_json::{Value, json};
 use tellwire::kubernetes::Api;
@@ -35,9 +34,7 @@ impl ControlPlane {
     /// Otherwise reruns the test in new namespaces, or skips it, and returns `None`.
     pub(crate) async fn start(test: &str) -> Option<Self> {
         let Some(programs) = env::var_os("TELLWIRE_KUBERNETES").map(PathBuf::from) else {
-            // Avoid `eprintln`, because the test harness hides its output when a test passes.
-            let notice = format!("{test} SKIPPED: TELLWIRE_KUBERNETES is not set\n");
-            io::stderr().write_all(notice.as_bytes()).unwrap();
+            tellwire::testkit::report_skipped("TELLWIRE_KUBERNETES is not set");
             return None;
         };
         let _permit = CONTROL_PLANES.acquire().await.unwrap();

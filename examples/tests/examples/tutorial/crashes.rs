@@ -18,9 +18,7 @@ use super::{Cluster, NODES, now, wait_for};
 
 #[test]
 fn auctions_close_once_and_are_invoiced_once_despite_random_kills() {
-    let Some(server) = Postgres::start().unwrap() else {
-        return eprintln!("skipped: PostgreSQL is not installed");
-    };
+    let Some(server) = Postgres::start().unwrap() else { return };
     let kills = std::env::var("TELLWIRE_KILLS").map_or(3, |kills| kills.parse().unwrap());
     let url = server.database().unwrap();
     let mut cluster = Cluster::new();
