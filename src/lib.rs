@@ -197,12 +197,12 @@ mod manual {
     struct Tutorial;
     #[doc = include_str!("../docs/concepts.md")]
     struct Concepts;
-    #[cfg(all(feature = "actix", feature = "kameo", feature = "ractor", feature = "tower"))]
+    #[cfg(feature = "kameo")]
     #[doc = include_str!("../docs/guides/actors.md")]
     struct GuidesActors;
     #[doc = include_str!("../docs/guides/messages.md")]
     struct GuidesMessages;
-    #[cfg(all(feature = "dns", feature = "postgres"))]
+    #[cfg(feature = "postgres")]
     #[doc = include_str!("../docs/guides/cluster.md")]
     struct GuidesCluster;
     #[doc = include_str!("../docs/guides/groups.md")]
@@ -210,7 +210,6 @@ mod manual {
     #[cfg(all(feature = "entities", feature = "store"))]
     #[doc = include_str!("../docs/guides/entities.md")]
     struct GuidesEntities;
-    #[cfg(feature = "postgres")]
     #[doc = include_str!("../docs/guides/failover.md")]
     struct GuidesFailover;
     #[cfg(all(feature = "cron", feature = "entities", feature = "store", feature = "testkit"))]
@@ -250,6 +249,16 @@ mod manual {
     struct ReferenceSettings;
     #[doc = include_str!("../docs/reference/command-line.md")]
     struct ReferenceCommandLine;
+    #[doc = include_str!("../docs/reference/entities.md")]
+    struct ReferenceEntities;
+    #[doc = include_str!("../docs/reference/leases.md")]
+    struct ReferenceLeases;
+    #[doc = include_str!("../docs/reference/python.md")]
+    struct ReferencePython;
+    #[doc = include_str!("../docs/reference/diagnostics.md")]
+    struct ReferenceDiagnostics;
+    #[doc = include_str!("../docs/reference/metrics.md")]
+    struct ReferenceMetrics;
     #[doc = include_str!("../docs/reference/guarantees.md")]
     struct ReferenceGuarantees;
     #[cfg(feature = "postgres")]
@@ -275,4 +284,6 @@ mod manual {
     struct InternalsSimulation;
     #[doc = include_str!("../docs/internals/wire-format.md")]
     struct InternalsWireFormat;
+    #[doc = include_str!("../docs/internals/compatibility.md")]
+    struct InternalsCompatibility;
 }

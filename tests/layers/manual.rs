@@ -21,11 +21,22 @@ fn links_and_anchors_resolve() {
 }
 
 #[test]
-fn troubleshooting_page_lists_every_code() {
-    let page = read(&root().join("docs/operations/troubleshooting.md"));
+fn diagnostics_page_lists_every_code() {
+    let page = read(&root().join("docs/reference/diagnostics.md"));
     let codes = tellwire::diagnostic::Code::ALL.iter();
     let missing = Vec::from_iter(codes.filter(|code| !page.contains(&format!("`{code}`"))));
     assert!(missing.is_empty(), "{missing:?}");
+}
+
+#[test]
+fn test_files_that_pages_name_exist() {
+    for page in book_pages() {
+        let text = read(&root().join(&page));
+        let paths = text.split('`').filter(|part| part.starts_with("tests/"));
+        for path in paths.filter(|path| !path.contains([' ', '*'])) {
+            assert!(root().join(path).exists(), "{page}: {path}");
+        }
+    }
 }
 
 #[test]
@@ -48,7 +59,13 @@ fn every_page_is_included_in_the_doctests() {
 /// doctests.
 #[test]
 fn tutorial_listings_equal_the_example() {
-    let listings = Page::read(&root().join("docs/tutorial.md")).ignored_examples;
+    let mut listings = Page::read(&root().join("docs/tutorial.md")).ignored_examples;
+    // The last listing replaces two lines of `main.rs`, to add PostgreSQL.
+    let replacement = listings.pop().unwrap();
+    let main = listings.last_mut().unwrap();
+    let start = main.find("    let builder =").unwrap();
+    let length: usize = main[start..].split_inclusive('\n').take(2).map(str::len).sum();
+    main.replace_range(start..start + length, &replacement);
     let files = ["auction.rs", "http.rs", "main.rs"];
     assert_eq!(listings.len(), files.len());
     for (listing, file) in listings.iter().zip(files) {
