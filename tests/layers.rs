@@ -360,10 +360,13 @@ fn collect(directory: &Path, files: &mut Vec<PathBuf>) {
 
 /// Strips comment lines, and everything from the start of the test module to the end of the file.
 fn code(text: &str) -> String {
-    let marker = "\n#[cfg(test)]\nmod ";
-    let is_inline = |rest: &str| rest.lines().nth(2).is_some_and(|line| line.ends_with('{'));
-    let mut starts = text.match_indices(marker).map(|(start, _)| start);
-    let text = &text[..starts.find(|start| is_inline(&text[*start..])).unwrap_or(text.len())];
+    let is_test_module = |rest: &str| {
+        let mut lines = rest.lines().skip(1);
+        lines.next().is_some_and(|line| line.contains("(test"))
+            && lines.next().is_some_and(|line| line.starts_with("mod ") && line.ends_with('{'))
+    };
+    let mut starts = text.match_indices("\n#[cfg(").map(|(start, _)| start);
+    let text = &text[..starts.find(|start| is_test_module(&text[*start..])).unwrap_or(text.len())];
     let lines = text.lines().filter(|line| !line.trim_start().starts_with("//"));
     lines.collect::<Vec<_>>().join("\n")
 }

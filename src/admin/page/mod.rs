@@ -59,8 +59,8 @@ impl NodeBuilder {
 }
 
 impl Node {
-    /// Returns the listen address of this node's [dashboard](NodeBuilder::dashboard), or `None` if the
-    /// dashboard is disabled.
+    /// Returns the listen address of this node's [dashboard](NodeBuilder::dashboard), or `None` if
+    /// the dashboard is disabled.
     #[must_use]
     pub fn page_address(&self) -> Option<SocketAddr> {
         self.core().slots.get::<PageAddress>().map(|page| page.0)

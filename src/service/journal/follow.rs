@@ -76,9 +76,9 @@ pub(super) enum Target {
 /// # Failures
 ///
 /// A failure of the actor, the link or the store does not end delivery. The follower
-/// [retries](FollowerBuilder#failures), and [`last_error`](Self::last_error) describes the current stall.
-/// The offset also advances past a parked record, so a confirmed record was either handled or
-/// parked, unless the [retention policy](super::Retention) deleted the record first.
+/// [retries](FollowerBuilder#failures), and [`last_error`](Self::last_error) describes the current
+/// stall. The offset also advances past a parked record, so a confirmed record was either handled
+/// or parked, unless the [retention policy](super::Retention) deleted the record first.
 ///
 /// # Examples
 ///
@@ -199,7 +199,8 @@ impl Follower {
     }
 
     /// Returns the follower's name: the full path of the actor, or the word `group` followed by the
-    /// name of the group. A [given name](FollowerBuilder::named) replaces the path or the group's name.
+    /// name of the group. A [given name](FollowerBuilder::named) replaces the path or the group's
+    /// name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.status.receiver

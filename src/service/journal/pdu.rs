@@ -39,8 +39,8 @@ pub(super) struct Batch {
     pub(super) name: Option<String>,
 }
 
-/// A batch for a [named](super::FollowerBuilder::named) follower. The actor's node keeps the position under
-/// that name instead of its own address.
+/// A batch for a [named](super::FollowerBuilder::named) follower. The actor's node keeps the
+/// position under that name instead of its own address.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct NamedBatch {
     pub(super) name: String,

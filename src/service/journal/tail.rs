@@ -17,8 +17,8 @@ use crate::store::StoreError;
 /// A reader that returns the records of a journal in order, and waits for new records. Created by
 /// [`Journal::tail`].
 ///
-/// A tail stores no offset and does not hold back [retention](Journal::set_retention). A slow tail does not
-/// delay writers or other tails.
+/// A tail stores no offset and does not hold back [retention](Journal::set_retention). A slow tail
+/// does not delay writers or other tails.
 ///
 /// As a [`Stream`], a tail yields the results of [`next`](Self::next). The stream ends when the
 /// node stops, or after it has yielded [`StoreError::Deleted`].

@@ -74,8 +74,9 @@ impl Context {
     ///
     /// Posts from one entity to another are first attempted in the order in which they were posted.
     /// If the handler fails, the post is retried and eventually
-    /// [parked](crate::entity::EntitiesBuilder::max_attempts), without holding back later posts. There is
-    /// no order between posts and tells. Replies are discarded, and `only_from` does not apply.
+    /// [parked](crate::entity::EntitiesBuilder::max_attempts), without holding back later posts.
+    /// There is no order between posts and tells. Replies are discarded, and `only_from` does not
+    /// apply.
     ///
     /// # Errors
     ///

@@ -20,7 +20,8 @@ use crate::service::entity::runtime::{AnyActor, Message, Slot, Wrap};
 /// One value handles all entities of the kind on a node, so calls for different keys run
 /// concurrently. Start the kind with [`Node::entities_encoded`].
 pub trait EncodedEntity: Send + Sync + 'static {
-    /// Handles a message as one turn, like [`PersistentEntity::handle`](crate::entity::PersistentEntity).
+    /// Handles a message as one turn, like
+    /// [`PersistentEntity::handle`](crate::entity::PersistentEntity).
     ///
     /// Reply through [`Context::take_reply`]. An error rolls the turn back, and an ask fails with
     /// the text of the error.

@@ -20,9 +20,9 @@ impl Entities {
 
     /// Returns the oldest 1,000 parked messages of all entities of the kind, ordered by ID.
     ///
-    /// A message is parked after [`max_attempts`](crate::entity::EntitiesBuilder::max_attempts) failures,
-    /// or when several hosts in a row have stopped while handling it. The message then stays in
-    /// the store until it is [retried](Self::retry) or [discarded](Self::discard).
+    /// A message is parked after [`max_attempts`](crate::entity::EntitiesBuilder::max_attempts)
+    /// failures, or when several hosts in a row have stopped while handling it. The message then
+    /// stays in the store until it is [retried](Self::retry) or [discarded](Self::discard).
     ///
     /// # Errors
     /// Returns a [`PendingError`] if this node cannot read the store of the kind.

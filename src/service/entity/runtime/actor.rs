@@ -1,7 +1,7 @@
 //! The part of the runtime that is compiled for each kind.
 //!
-//! The rest of the runtime knows neither the type of the actors nor that of their messages, so it is
-//! compiled once. Only the loop that passes queued messages to the handler is generic, because a
+//! The rest of the runtime knows neither the type of the actors nor that of their messages, so it
+//! is compiled once. Only the loop that passes queued messages to the handler is generic, because a
 //! call through a trait object would allocate a future for each message.
 
 use std::any::Any;

@@ -1,8 +1,8 @@
 //! Delivery of stored messages: an entity reads its due reminders and posts, and handles each in a
 //! turn whose commit also consumes the row.
 //!
-//! The [lifecycle](crate::service::entity::storage::lifecycle) decides what happens to a row. This module
-//! carries out those decisions.
+//! The [lifecycle](crate::service::entity::storage::lifecycle) decides what happens to a row. This
+//! module carries out those decisions.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

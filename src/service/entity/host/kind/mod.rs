@@ -1,4 +1,5 @@
-//! Per-node state of an entity kind: its router, and the state machine that tracks the local shards.
+//! Per-node state of an entity kind: its router, and the state machine that tracks the local
+//! shards.
 
 mod incoming;
 mod readiness;
