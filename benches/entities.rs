@@ -27,6 +27,7 @@ use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 use tellwire::Node;
 use tellwire::entity::Entities;
 use tellwire::node::Context;
+use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 #[global_allocator]
@@ -83,6 +84,8 @@ async fn idle(nodes: usize, entities: u64) -> Result<(), BoxError> {
     }
     let shards = || hosts.iter().map(|host| host.shards().len());
     wait_until(|| shards().all(|shards| shards >= 1_024 / nodes)).await;
+    let tasks = || Handle::current().metrics().num_alive_tasks();
+    let tasks_before = tasks();
     let region = Region::new(ALLOCATOR);
     let started = Instant::now();
     for key in 0..entities {
@@ -92,8 +95,8 @@ async fn idle(nodes: usize, entities: u64) -> Result<(), BoxError> {
     // The count includes the extra entity that `host` asked to confirm that a host is ready.
     wait_until(|| counts().sum::<u64>() > entities).await;
     let elapsed = started.elapsed();
-    // Wait for the entities' tasks to finish.
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    // An entity counts from the start of its task, and is idle only when that task has finished.
+    wait_until(|| tasks() < tasks_before + 100).await;
     let change = region.change();
     let allocated = change.bytes_allocated - change.bytes_deallocated;
     // Subtract the keys (a byte per digit) and the states (a `u64` in each actor).
