@@ -47,10 +47,11 @@ async fn start(url: &str, folder: &Path) -> Option<(Pooler, String)> {
     fs::set_permissions(folder, std::os::unix::fs::PermissionsExt::from_mode(0o1777)).unwrap();
     let is_root = std::os::unix::fs::MetadataExt::uid(&fs::metadata(&file).unwrap()) == 0;
     let program = ["/usr/sbin/pgbouncer", "/usr/bin/pgbouncer"];
-    let Some(program) = program.into_iter().find(|program| fs::exists(program).unwrap_or(false)) else {
-tellwire::testkit::report_skipped("PgBouncer is not installed");
-return None;
-};
+    let Some(program) = program.into_iter().find(|program| fs::exists(program).unwrap_or(false))
+    else {
+        tellwire::testkit::report_skipped("PgBouncer is not installed");
+        return None;
+    };
     let mut pooler = Command::new(program);
     pooler.args(is_root.then_some(["-u", "postgres"]).into_iter().flatten()).arg(file);
     pooler.stdout(Stdio::null()).stderr(fs::File::create(&log).unwrap());

@@ -9,7 +9,7 @@ use super::entities::Entities;
 use super::start::KindOptions;
 use crate::codec::RemoteMessage;
 use crate::node::mailbox::route::rejecting_acceptor;
-use crate::node::{Actor, EntityId, Mailbox, Node, Peers};
+use crate::node::{Actor, Mailbox, Node, Peers};
 use crate::service::entity::error::EntitiesError;
 use crate::service::entity::host::inbox::{Inbox, InboxTarget};
 use crate::service::entity::runtime::factory::EntityFactory;
@@ -70,7 +70,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     pub(crate) fn for_adapter<F>(
         node: &Node,
         kind: &str,
-        create: impl Fn(EntityId) -> A + Send + Sync + 'static,
+        create: impl Fn(crate::node::EntityId) -> A + Send + Sync + 'static,
         stop: fn(A) -> F,
         has_stopped: fn(&A) -> bool,
     ) -> Self

@@ -1,6 +1,5 @@
 //! Death watch on entities: the requests that a watcher sends to the owner of an entity.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::reference::EntityRef;
@@ -78,7 +77,7 @@ impl EntityRef {
 
 impl WatchableEntity for EntityRef {
     #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]
-    fn node(&self) -> &Arc<crate::node::core::Core> {
+    fn node(&self) -> &std::sync::Arc<crate::node::core::Core> {
         self.core()
     }
 
