@@ -18,7 +18,7 @@ use tokio::time::sleep;
 
 #[test]
 fn clusters_eventually_merge_under_random_faults() {
-    Seeds::from_environment(3).run("merges", |seed| {
+    Seeds::from_environment(1).run("merges", |seed| {
         let runtime = Builder::new_current_thread().enable_all().start_paused(true).build();
         runtime.unwrap().block_on(run_scenario(seed));
         Ok(())

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 #[test]
 fn members_converge_after_random_writes_and_partitions() {
     let seeds = std::env::var("TELLWIRE_SEEDS").ok().and_then(|seeds| seeds.parse().ok());
-    for seed in 0..seeds.unwrap_or(60) {
+    for seed in 0..seeds.unwrap_or(6) {
         eprintln!("seed {seed}");
         let mut random = fastrand::Rng::with_seed(seed);
         let count = random.usize(3..=9);

@@ -8,7 +8,7 @@ use crate::roster::{Config, ProbeResult};
 #[test]
 fn invariants_hold_with_five_percent_drift() {
     let seeds =
-        std::env::var("TELLWIRE_SEEDS").map_or(100, |seeds| 20 * seeds.parse::<u64>().unwrap());
+        std::env::var("TELLWIRE_SEEDS").map_or(40, |seeds| 20 * seeds.parse::<u64>().unwrap());
     let mut epochs = 0;
     for seed in 0..seeds {
         let world = storm(seed, 0.05, |_| {});

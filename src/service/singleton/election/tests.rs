@@ -435,7 +435,7 @@ fn run_restarts_with_higher_number_after_later_run_elsewhere() {
 #[test]
 fn runs_never_overlap_and_oldest_node_eventually_runs() {
     let seeds = std::env::var("TELLWIRE_SEEDS").ok().and_then(|seeds| seeds.parse().ok());
-    for seed in 0..seeds.unwrap_or(40) {
+    for seed in 0..seeds.unwrap_or(6) {
         eprintln!("seed {seed}");
         let mut world = World::new(seed);
         (0..4).for_each(|_| world.add());

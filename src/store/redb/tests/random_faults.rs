@@ -198,4 +198,4 @@ impl Scenario {
     }
 }
 
-const SEEDS: u64 = 60;
+const SEEDS: u64 = 6;

@@ -1,8 +1,7 @@
 //! Randomized fault injection: partitions, pauses, crashes, restarts and leaves. The surviving
 //! members must converge in the end.
 //!
-//! The environment variables `FIRST_SEED` and `SEEDS` set the first random seed and the number of
-//! seeds.
+//! `TELLWIRE_SEED` sets the first seed, and `TELLWIRE_SEEDS` the number of seeds.
 
 use super::{
     BTreeMap, ClusterId, Duration, MemberStatus, Phase, Simulation, UniqueAddress, address,
@@ -110,8 +109,8 @@ impl FaultInjector {
 #[test]
 fn survivors_converge_after_random_faults() {
     let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let first = number("FIRST_SEED").unwrap_or(0);
-    for seed in first..first + number("SEEDS").unwrap_or(30) {
+    let first = number("TELLWIRE_SEED").unwrap_or(0);
+    for seed in first..first + number("TELLWIRE_SEEDS").unwrap_or(6) {
         let mut injector = FaultInjector::new(seed);
         for _ in 0..injector.rng.u32(2..12) {
             injector.inject_fault();

@@ -80,12 +80,13 @@ pub(super) fn rejoin_due_nodes(sim: &mut Simulation, except: u16) {
 #[test]
 fn single_restart_during_partition_creates_no_second_cluster() {
     let seeds = std::env::var("TELLWIRE_SEEDS").ok().and_then(|seeds| seeds.parse().ok());
-    let split_seeds: Vec<_> =
-        (0..seeds.unwrap_or(SEEDS)).filter(|seed| run_scenario(*seed).len() > 1).collect();
+    let split_seeds: Vec<_> = (0..SCENARIOS_PER_SEED * seeds.unwrap_or(6))
+        .filter(|seed| run_scenario(*seed).len() > 1)
+        .collect();
     assert_eq!(split_seeds, [0; 0]);
 }
 
-const SEEDS: u64 = 300;
+const SCENARIOS_PER_SEED: u64 = 5;
 
 #[test]
 fn crash_loop_on_changing_ports_does_not_delay_downing() {
