@@ -173,6 +173,8 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     ///
     /// For [custom actor types](Node::entities), only the keys are stored, so that the entities can
     /// be [remembered](Self::remembered).
+    ///
+    /// [`PersistentEntity`]: crate::entity::PersistentEntity
     #[cfg(feature = "store")]
     pub fn persist_in(mut self, store: &Store) -> Self {
         self.options.store = Some(store.clone());
@@ -185,7 +187,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// Each node starts 1,000 entities per second, but an entity that receives a message starts
     /// immediately. Remembered entities are not passivated when idle, unless
     /// [`idle_after`](Self::idle_after) is set. To end an entity permanently, call
-    /// [`forget`](Context::forget).
+    /// [`forget`](crate::node::Context::forget).
     ///
     /// The key of an entity is stored before its first message is handled. An entity that panics,
     /// stops or fails to start is restarted, with a backoff from 1 s to 30 s.
@@ -241,6 +243,8 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     ///
     /// By default, the changes of a closure are kept even after an error, unless the message is a
     /// reminder or a post. A [`PersistentEntity`] always rolls back.
+    ///
+    /// [`PersistentEntity`]: crate::entity::PersistentEntity
     pub fn rollback_on_error(mut self) -> Self {
         self.options.turns.rolls_back = true;
         self
@@ -254,6 +258,8 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// an HTTP request, may now depend on earlier turns that are never stored.
     ///
     /// Group commit is the default for a [`PersistentEntity`].
+    ///
+    /// [`PersistentEntity`]: crate::entity::PersistentEntity
     pub fn group_commit(mut self) -> Self {
         self.options.turns.groups_commits = true;
         self

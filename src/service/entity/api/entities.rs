@@ -43,6 +43,10 @@ use crate::service::singleton::Singleton;
 /// off to other hosts. The states of entities created with [`Node::entities_with`] move with their
 /// shards. A state that is not persistent is lost if this node crashes or is downed, if no other
 /// host exists, or if the handoff does not finish in time.
+///
+/// [`Node::entities_with`]: crate::Node::entities_with
+/// [`Node::entity`]: crate::Node::entity
+/// [`EntitiesBuilder::start`]: crate::entity::EntitiesBuilder::start
 #[derive(Clone)]
 pub struct Entities {
     pub(super) node: crate::node::WeakNode,

@@ -53,6 +53,8 @@ impl Node {
     /// `factory` creates the actor for each key. The actor's state does not move with its shard, so
     /// the factory creates a new actor after a move. The actor's fields are never stored; for
     /// persistent state together with dependencies, implement [`PersistentEntity`].
+    ///
+    /// [`PersistentEntity`]: crate::entity::PersistentEntity
     pub fn entities<M, A>(
         &self,
         kind: &str,
