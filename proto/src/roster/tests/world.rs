@@ -358,7 +358,12 @@ impl World {
             .map(|seat| index(seat.node.uid()))
             .collect();
         let floor = if self.ignores_token_floor { 1 } else { roster.terms().token_floor };
-        if former.iter().any(|former| self.nodes[*former].highest_token >= floor) {
+        // A node that never knew of its seat may have got another seat in a later epoch.
+        let reaches_floor = |former: &usize| {
+            let former = &self.nodes[*former];
+            former.seated_since < Some(key) && former.highest_token >= floor
+        };
+        if former.iter().any(reaches_floor) {
             self.violation.get_or_insert("a token may be reused");
         }
         let node = &mut self.nodes[node];
