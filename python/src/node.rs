@@ -122,7 +122,10 @@ fn builder(options: Options) -> Result<NodeBuilder, Failure> {
             })*
         };
     }
-    set!(listen, advertise, members_file, data_centre, app_version, page);
+    set!(listen, advertise, members_file, data_centre, app_version);
+    if let Some(address) = options.page {
+        builder = builder.dashboard(address);
+    }
     if let Some(secret) = options.secret {
         builder = builder.shared_secret(secret.as_str());
     }
