@@ -16,6 +16,7 @@ use parking_lot::MappedRwLockReadGuard;
 use super::health::Health;
 use super::pending::{DueKeys, DueRows, DueScan, Timed};
 use super::pending_listing::{Backlog, ListedRow, Selection};
+use super::receipts::{ReceiptQuery, StoredReplies};
 use super::{
     EncodedState, ParkedEntry, ParkedRun, PartDelta, Position, Progress, ReadLimit, Record,
     RecordStamp, RedbBackend, SharedPosition, Snapshot, StoreError, StoredRecord, Term,
@@ -250,6 +251,15 @@ pub(crate) trait SharedBackend: Send + Sync {
         key: Arc<str>,
         posts_after: u64,
     ) -> Result<Timed<DueRows>, StoreError>;
+    /// Looks up receipts of an entity.
+    #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used by entities"))]
+    async fn receipts(&self, query: ReceiptQuery) -> Result<StoredReplies, StoreError>;
+
+    /// Deletes a bounded number of the receipts that have expired by the time `now`. Returns their
+    /// count.
+    #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used by entities"))]
+    async fn expire_receipts(&self, now: u64) -> Result<u64, StoreError>;
+
     /// Returns the kinds that have stored messages.
     #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used by entities"))]
     async fn pending_kinds(&self) -> Result<Vec<Arc<str>>, StoreError>;
@@ -260,6 +270,14 @@ pub(crate) trait SharedBackend: Send + Sync {
         kind: &str,
         selection: Selection,
     ) -> Result<Vec<ListedRow>, StoreError>;
+    /// Returns the payload of a listed message, or `None` if its row has changed.
+    #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used by entities"))]
+    async fn pending_payload(
+        &self,
+        kind: &str,
+        row: &ListedRow,
+    ) -> Result<Option<Vec<u8>>, StoreError>;
+
     /// Summarizes the stored messages of a kind.
     #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used by entities"))]
     async fn backlog(&self, kind: &str) -> Result<Timed<Backlog>, StoreError>;

@@ -26,6 +26,8 @@ pub(crate) mod pending_listing;
 mod position;
 #[cfg(feature = "postgres")]
 mod postgres;
+#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have receipts"))]
+pub(crate) mod receipts;
 mod record;
 mod redb;
 #[cfg(feature = "testkit")]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use super::pending::PendingChange;
+use super::receipts::Receipt;
 use super::{EncodedState, Gaps, PartDelta, Progress, Record, Retention, StoreError, Version};
 
 /// A group of operations that is applied atomically.
@@ -129,6 +130,11 @@ pub(crate) enum WriteOp {
     CheckEntity { kind: Arc<str>, shard: u16, epoch: u64, key: Arc<str>, base: Option<Version> },
     /// Changes the stored messages of an entity.
     Pending { kind: Arc<str>, key: Arc<str>, change: PendingChange },
+    /// Adds a receipt. If the receipt exists, the whole write is [stale](Outcome::Stale).
+    AddReceipt { kind: Arc<str>, key: Arc<str>, receipt: Receipt },
+    /// Deletes a bounded number of the receipts in a file that have expired by the time `now`. The
+    /// outcome is their count.
+    ExpireReceipts { now: u64 },
     /// Tests whether a commit succeeds. The outcome is the number of missing privileges for writing
     /// entity states.
     Probe,
@@ -163,7 +169,7 @@ pub(crate) enum Outcome {
     /// shard has a different epoch. `highest` is the last record or the current epoch.
     Refused { highest: u64 },
     /// Nothing was written, because the state of an entity or a stored message changed since it
-    /// was read, or because a journal was deleted.
+    /// was read, because a receipt exists, or because a journal was deleted.
     Stale,
     /// A merge added `new` records from other stores. `has_conflict` is set if records were skipped
     /// because they conflict with local records.
@@ -186,6 +192,7 @@ impl Write {
             | WriteOp::Park { .. }
             | WriteOp::Snapshot { .. }
             | WriteOp::BeginEpoch { .. }
+            | WriteOp::AddReceipt { .. }
             | WriteOp::WriteEntity { state: Some(_), .. }
             | WriteOp::Pending { change: PendingChange::Put(_), .. } => true,
             WriteOp::Expect { .. }
@@ -200,6 +207,7 @@ impl Write {
             | WriteOp::SaveProgress { .. }
             | WriteOp::SetPosition { .. }
             | WriteOp::WriteEntity { state: None, .. }
+            | WriteOp::ExpireReceipts { .. }
             | WriteOp::Probe
             | WriteOp::Trim
             | WriteOp::SetRetention { .. } => false,
@@ -220,6 +228,7 @@ impl Write {
             | WriteOp::Delete { .. }
             | WriteOp::BeginEpoch { .. }
             | WriteOp::WriteEntity { .. }
+            | WriteOp::AddReceipt { .. }
             | WriteOp::Pending { .. } => true,
             // These operations either concern records, or store data that is written again if lost.
             WriteOp::Append { .. }
@@ -231,6 +240,7 @@ impl Write {
             | WriteOp::Confirm { .. }
             | WriteOp::SaveProgress { .. }
             | WriteOp::SetPosition { .. }
+            | WriteOp::ExpireReceipts { .. }
             | WriteOp::Probe
             | WriteOp::Trim
             | WriteOp::SetRetention { .. } => false,
@@ -280,6 +290,7 @@ impl WriteOp {
                 state.len()
             }
             Self::Pending { change: PendingChange::Put(row), .. } => row.message.len(),
+            Self::AddReceipt { receipt, .. } => receipt.reply.len(),
             Self::Park { record, .. } => record.message.0.len(),
             _ => 0,
         }

@@ -132,6 +132,15 @@ pub(crate) struct Timed<T> {
 }
 
 impl PendingRow {
+    /// Creates the row of a post from its format and its bytes.
+    pub(crate) fn post(
+        status: RowStatus,
+        (format, message): (String, Vec<u8>),
+        attributes: Attributes,
+    ) -> Self {
+        Self { id: 0, name: None, status, recurrence: None, format, message, attributes }
+    }
+
     /// Returns this reminder after `new` has been set under the same name, or `None` if `new`
     /// replaces it. `write_messages_3` in `writes.sql` applies the same rule.
     ///

@@ -21,7 +21,7 @@ pub(crate) enum Selection {
 }
 
 /// A stored message without its payload.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct ListedRow {
     pub(crate) id: u64,
     pub(crate) key: String,

@@ -59,10 +59,17 @@ const MIGRATIONS: &[Migration] = &[
                 AND strpos(prosrc, 'RETURN NULL') > 0)",
     },
     Migration {
+        marker: "receipts",
+        revision: 1,
+        sql: include_str!("receipts.sql"),
+        is_present: "to_regclass('tellwire.receipts') IS NOT NULL \
+                     AND to_regproc('tellwire.write_receipts_5') IS NOT NULL",
+    },
+    Migration {
         marker: "writes",
-        revision: 2,
+        revision: 3,
         sql: concat!(include_str!("writes.sql"), include_str!("released/writes.sql")),
-        is_present: "to_regproc('tellwire.write_4') IS NOT NULL",
+        is_present: "to_regproc('tellwire.write_5') IS NOT NULL",
     },
 ];
 

@@ -2,7 +2,7 @@
 //! node.
 //!
 //! ```text
-//! writes ─▶ Writer ─ one call of `write_4`, in one transaction ─▶ database (writes.sql)
+//! writes ─▶ Writer ─ one call of `write_5`, in one transaction ─▶ database (writes.sql)
 //! reads  ─▶ two read connections ◀───────────────────────────────────┤
 //!           polling for writes by other nodes ◀──────────────────────┘
 //! ```
@@ -29,6 +29,7 @@ mod policies;
 mod polling;
 mod pool;
 mod reads;
+mod receipts;
 mod retention;
 mod sync;
 mod target;
@@ -59,6 +60,7 @@ use self::writer::Writer;
 use super::Write;
 use super::health::Health;
 use super::pending::DueScan;
+use super::receipts::ReceiptQuery;
 use super::{Inner, Journals, Store, StoreError, WRITE_QUEUE_CAPACITY};
 use crate::backoff::Backoff;
 use crate::deterministic::watch;
@@ -77,6 +79,7 @@ pub(super) struct PostgresBackend {
     key_reads: Queue<ListKeys>,
     due_scans: Queue<DueScan>,
     due_reads: Queue<ReadDue>,
+    receipt_reads: Queue<ReceiptQuery>,
     lease_queue: LeaseQueue,
     /// Limits the number of concurrent read queries to `MAX_READERS`.
     read_permits: Semaphore,
@@ -191,6 +194,7 @@ fn run(
         backend.runtime.spawn(entities::run::<ListKeys>(Arc::clone(&backend)));
         backend.runtime.spawn(entities::run::<DueScan>(Arc::clone(&backend)));
         backend.runtime.spawn(entities::run::<ReadDue>(Arc::clone(&backend)));
+        backend.runtime.spawn(entities::run::<ReceiptQuery>(Arc::clone(&backend)));
         backend.runtime.spawn(retention::run(Arc::clone(&backend), Weak::clone(&journals)));
         backend.runtime.spawn(polling::run(
             Arc::clone(&backend),
@@ -223,6 +227,7 @@ impl PostgresBackend {
             key_reads: Queue::new(),
             due_scans: Queue::new(),
             due_reads: Queue::new(),
+            receipt_reads: Queue::new(),
             lease_queue: LeaseQueue::default(),
             read_permits: Semaphore::new(MAX_READERS),
             cache: MetadataCache::default(),

@@ -14,7 +14,7 @@ use super::link::{Arg, number};
 use super::reads::unescape;
 use super::target::QUERY_TIMEOUT;
 use super::writer::closed_error;
-use crate::store::pending::{Attributes, PARKED, RowStatus, Timed};
+use crate::store::pending::{Attributes, PARKED, RowStatus, Timed, bucket_of};
 use crate::store::pending_listing::{
     Backlog, ListedRow, MAX_COUNTED, MAX_KINDS, MAX_LISTED, Selection,
 };
@@ -45,6 +45,16 @@ impl PostgresBackend {
         Ok(self.inspect(sql, args.collect()).await?.iter().map(listed).collect())
     }
 
+    pub(super) async fn read_payload(
+        self: &Arc<Self>,
+        kind: &str,
+        row: &ListedRow,
+    ) -> Result<Option<Vec<u8>>, StoreError> {
+        let mut args = vec![Arg::text(escape(kind)), Arg::text(escape(&row.key))];
+        args.extend([bucket_of(&row.key).into(), row.status.due, row.id].map(Arg::number));
+        Ok(self.inspect(PAYLOAD, args).await?.first().map(|row| row.get(0)))
+    }
+
     pub(super) async fn read_backlog(
         self: &Arc<Self>,
         kind: &str,
@@ -58,7 +68,7 @@ impl PostgresBackend {
     }
 
     /// Runs a query without retries, so that an operator learns of an outage immediately.
-    async fn inspect(
+    pub(super) async fn inspect(
         self: &Arc<Self>,
         sql: &'static str,
         args: Vec<Arg>,
@@ -107,6 +117,8 @@ const KINDS: &str = "WITH RECURSIVE kinds (kind) AS (\
     SELECT kind FROM kinds LIMIT $1";
 const OF_ENTITY: &str = "SELECT id, key, name, due, scheduled, attempts, takeovers, error, format, \
     recurrence FROM tellwire.pending WHERE kind = $1 AND key = $3 ORDER BY due, id LIMIT $2";
+const PAYLOAD: &str = "SELECT message FROM tellwire.pending \
+    WHERE kind = $1 AND key = $2 AND bucket = $3 AND due = $4 AND id = $5";
 const AFTER: &str = "SELECT id, key, name, due, scheduled, attempts, takeovers, error, format, \
     recurrence FROM tellwire.pending WHERE kind = $1 AND (key, due, id) > ($3, $4, $5) \
     ORDER BY key, due, id LIMIT $2";

@@ -22,6 +22,7 @@ use crate::store::backend::{Backend, LogStorage, OffsetStorage, SharedBackend};
 use crate::store::health::Health;
 use crate::store::pending::{DueKeys, DueRows, DueScan, Timed};
 use crate::store::pending_listing::{Backlog, ListedRow, Selection};
+use crate::store::receipts::{ReceiptQuery, StoredReplies};
 use crate::store::{
     EncodedState, LaggingFollower, ParkedEntry, ParkedRun, Position, Progress, ReadLimit, Record,
     RecordStamp, SharedPosition, Snapshot, StoreError, StoredRecord, Term, blocking,
@@ -322,6 +323,22 @@ impl SharedBackend for Arc<PostgresBackend> {
         posts_after: u64,
     ) -> Result<Timed<DueRows>, StoreError> {
         self.request(ReadDue { kind, key, posts_after }).await
+    }
+
+    async fn receipts(&self, query: ReceiptQuery) -> Result<StoredReplies, StoreError> {
+        self.request(query).await
+    }
+
+    async fn expire_receipts(&self, now: u64) -> Result<u64, StoreError> {
+        self.delete_expired_receipts(now).await
+    }
+
+    async fn pending_payload(
+        &self,
+        kind: &str,
+        row: &ListedRow,
+    ) -> Result<Option<Vec<u8>>, StoreError> {
+        self.read_payload(kind, row).await
     }
 
     async fn pending_kinds(&self) -> Result<Vec<Arc<str>>, StoreError> {

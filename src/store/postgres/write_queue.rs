@@ -148,7 +148,8 @@ fn lane_of(write: &Write) -> Lane {
             WriteOp::WriteEntity { kind, key, .. }
             | WriteOp::CheckEntity { kind, key, .. }
             | WriteOp::BeginEpoch { kind, key: Some(key), .. }
-            | WriteOp::Pending { kind, key, .. },
+            | WriteOp::Pending { kind, key, .. }
+            | WriteOp::AddReceipt { kind, key, .. },
         ) => (kind, Some(key)),
         Some(WriteOp::BeginEpoch { kind, shard, .. }) => {
             return (Arc::clone(kind), format!("\0{shard}").into());
@@ -172,7 +173,9 @@ fn lane_of(write: &Write) -> Lane {
             | WriteOp::SetRetention { journal, .. },
         ) => (journal, None),
         Some(WriteOp::SetPosition { key, .. }) => (key, None),
-        Some(WriteOp::Probe | WriteOp::Trim) | None => return Lane::default(),
+        Some(WriteOp::Probe | WriteOp::Trim | WriteOp::ExpireReceipts { .. }) | None => {
+            return Lane::default();
+        }
     };
     (Arc::clone(first), second.cloned().unwrap_or_default())
 }

@@ -1,6 +1,6 @@
--- The migration `writes`: the function `write_4`, which commits a batch of writes.
+-- The migration `writes`: the function `write_5`, which commits a batch of writes.
 --
--- A batch is divided by table into five parts. Each part is a set of parallel arrays with one
+-- A batch is divided by table into six parts. Each part is a set of parallel arrays with one
 -- element per operation, and `write` is the index of the operation's write. A part that the batch
 -- does not use is NULL, and is skipped. The functions for the parts take and return the outcomes
 -- of the writes, and skip every write whose outcome is negative.
@@ -418,8 +418,8 @@ BEGIN
     RETURN outcomes;
 END $$;
 
--- Commits a batch of writes. Nodes of earlier releases call `write_3`, or `write_2` in
--- `functions.sql`. All conditions of a write are evaluated before any of its steps is applied, and
+-- Commits a batch of writes. Nodes of earlier releases call `write_2` to `write_4`, which are in
+-- `released/`. All conditions of a write are evaluated before any of its steps is applied, and
 -- a refused write does not affect the others. Rows are locked in the order of the parts, and
 -- `patience` is the lock timeout.
 --
@@ -428,13 +428,14 @@ END $$;
 --             or the number of privileges that a probe lacks
 --   -1        the record was handled before
 --   -2 - n    refused, because the journal's last record or the shard's epoch is n
---   -2^63     refused, because a state or a stored message has changed, or a journal was deleted
+--   -2^63     refused, because a state or a stored message has changed, a receipt exists, or a
+--             journal was deleted
 -- If the batch appends, the result continues as `append_3` describes. Returns NULL if a journal or
 -- a format does not exist yet. Only the claims have then been applied, which can be repeated.
-CREATE OR REPLACE FUNCTION tellwire.write_4(
+CREATE OR REPLACE FUNCTION tellwire.write_5(
     of_store text, batch bigint, writes integer, patience text,
     entities tellwire.entities_3, messages tellwire.messages_3, positions tellwire.positions_3,
-    appends tellwire.appends_3, steps tellwire.steps_3
+    appends tellwire.appends_3, steps tellwire.steps_3, receipts tellwire.receipts_5
 ) RETURNS bigint[] LANGUAGE plpgsql AS $$
 DECLARE
     successes CONSTANT bigint[] := array_fill(0::bigint, ARRAY[writes]);
@@ -459,6 +460,9 @@ BEGIN
     IF positions.write IS NOT NULL THEN
         outcomes := tellwire.check_positions_3(positions, outcomes);
     END IF;
+    IF receipts.write IS NOT NULL THEN
+        outcomes := tellwire.check_receipts_5(receipts, outcomes);
+    END IF;
     IF appends.write IS NOT NULL THEN
         outcomes := tellwire.append_3(appends, outcomes);
         IF outcomes IS NULL THEN
@@ -475,6 +479,9 @@ BEGIN
     END IF;
     IF positions.write IS NOT NULL THEN
         outcomes := tellwire.write_positions_3(positions, outcomes);
+    END IF;
+    IF receipts.write IS NOT NULL THEN
+        outcomes := tellwire.write_receipts_5(receipts, outcomes);
     END IF;
     IF steps.write IS NOT NULL THEN
         outcomes := tellwire.write_steps_3(steps, outcomes);

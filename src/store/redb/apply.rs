@@ -32,7 +32,7 @@ impl Writer {
             if let Some(refusal) = tables.check_epoch(op)? {
                 return Ok(refusal);
             }
-            if tables.is_stale(op)? || tables.is_row_missing(op)? {
+            if tables.is_stale(op)? || tables.is_row_missing(op)? || tables.repeats_receipt(op)? {
                 return Ok(Outcome::Stale);
             }
             if op.appends_to().map_or(Ok(false), |journal| self.is_deleted(tables, journal))? {
@@ -80,6 +80,10 @@ impl Writer {
             }
             WriteOp::Expect { .. } | WriteOp::CheckEntity { .. } | WriteOp::Probe => Ok(()),
             WriteOp::Pending { kind, key, change } => tables.change_pending(kind, key, change),
+            WriteOp::AddReceipt { kind, key, receipt } => tables.add_receipt(kind, key, receipt),
+            WriteOp::ExpireReceipts { now } => {
+                return tables.expire_receipts(*now).map(Outcome::Written);
+            }
             WriteOp::BeginEpoch { .. } | WriteOp::WriteEntity { .. } => {
                 return tables.write_entity(op);
             }

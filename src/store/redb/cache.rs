@@ -89,6 +89,8 @@ impl RedbBackend {
                 | WriteOp::WriteEntity { .. }
                 | WriteOp::CheckEntity { .. }
                 | WriteOp::Pending { .. }
+                | WriteOp::AddReceipt { .. }
+                | WriteOp::ExpireReceipts { .. }
                 | WriteOp::SetRetention { .. }
                 | WriteOp::Probe
                 | WriteOp::Trim

@@ -14,6 +14,7 @@ use super::exact::EXACT;
 use super::gaps::GAPS;
 use super::parked::{ACKS, PARKED, RETRIES, open_optional};
 use super::pending::{BY_BUCKET, PENDING, REMINDERS};
+use super::receipts::{BY_EXPIRY, RECEIPTS};
 use super::schema::{
     ABOUT, CONFIRMED, DbError, FORMATS, HANDLED, JOURNALS, RECORDS, RedbBackend, SNAPSHOTS,
     check_contiguous,
@@ -106,6 +107,8 @@ fn copy_other_tables(old: &ReadTransaction, new: &WriteTransaction) -> Result<()
     copy_table(old, new, PENDING)?;
     copy_table(old, new, BY_BUCKET)?;
     copy_table(old, new, REMINDERS)?;
+    copy_table(old, new, RECEIPTS)?;
+    copy_table(old, new, BY_EXPIRY)?;
     let table = old.open_table(RECORDS)?;
     let mut copied = new.open_table(RECORDS)?;
     for journal in old.open_table(JOURNALS)?.iter()? {

@@ -28,6 +28,8 @@ mod pending;
 #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities receive messages"))]
 mod pending_listing;
 mod positions;
+#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have receipts"))]
+mod receipts;
 mod receive;
 mod recovery;
 mod replace;

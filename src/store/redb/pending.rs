@@ -15,7 +15,7 @@ use std::sync::Arc;
 use redb::{ReadableTable, Table, TableDefinition, WriteTransaction};
 
 use super::parked::open_optional;
-use super::schema::{ABOUT, DbError, FORMAT_VERSION, RedbBackend, corrupted};
+use super::schema::{ABOUT, DbError, RedbBackend, corrupted, raise_format};
 use super::writer::WriteTables;
 use crate::deterministic::HashSet;
 use crate::store::pending::{
@@ -77,9 +77,9 @@ impl<'a> WriteTables<'a> {
     /// Stores the last assigned ID. Must be called before the commit.
     pub(super) fn finish_pending(&mut self) -> Result<(), DbError> {
         if let Some(last_id) = self.pending.as_ref().and_then(|tables| tables.last_id) {
+            raise_format(self.transaction, FORMAT_VERSION)?;
             let mut about = self.transaction.open_table(ABOUT)?;
             about.insert(LAST_ID_KEY, &last_id.to_le_bytes()[..])?;
-            about.insert("version", &FORMAT_VERSION.to_le_bytes()[..])?;
         }
         Ok(())
     }
@@ -292,3 +292,5 @@ fn decode_row(row_key: RowKey<'_>, value: RowValue<'_>) -> PendingRow {
 
 /// The key in `about` of the last ID of a stored message.
 const LAST_ID_KEY: &str = "pending id";
+/// The first store format with stored messages.
+const FORMAT_VERSION: u32 = 3;

@@ -43,6 +43,20 @@ impl RedbBackend {
         })
     }
 
+    pub(crate) fn pending_payload(
+        &self,
+        kind: &str,
+        row: &ListedRow,
+    ) -> Result<Option<Vec<u8>>, StoreError> {
+        self.read_pending(|tables| {
+            let stored = tables.rows.get((kind, &*row.key, row.status.due, row.id))?;
+            Ok(stored.map(|stored| {
+                let (.., payload) = stored.value();
+                payload.to_vec()
+            }))
+        })
+    }
+
     pub(crate) fn backlog(&self, kind: &str) -> Result<Backlog, StoreError> {
         self.read_pending(|tables| tables.backlog(kind))
     }

@@ -1,5 +1,5 @@
-//! Database schema of store format 3. Format 2 lacks stored messages, and format 1 also lacks the
-//! tables `snapshots`, `parts` and `runs`.
+//! Database schema of store format 4. Format 3 lacks receipts, format 2 also lacks stored messages,
+//! and format 1 also lacks the tables `snapshots`, `parts` and `runs`.
 //!
 //! | table | key | value |
 //! |---|---|---|
@@ -18,6 +18,7 @@
 //! | `seen`, `looks` | | the ages of records with wrong timestamps: [`ages`](super::ages) |
 //! | `stays`, `states` | | shard epochs and entity states: [`entities`](super::entities) |
 //! | `pending`, `pending by bucket`, `reminders` | | stored messages: [`pending`](super::pending) |
+//! | `receipts`, `receipts by expiry` | | the replies to idempotent asks: [`receipts`](super::receipts) |
 //! | `terms` | | the program run that appended each record: [`terms`](super::terms) |
 //! | `state schemas`, `snapshot schemas` | | schema hashes: [`schema_hashes`](super::schema_hashes) |
 //!
@@ -34,7 +35,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
-use redb::{ReadTransaction, ReadableTable, TableDefinition};
+use redb::{ReadTransaction, ReadableTable, TableDefinition, WriteTransaction};
 
 use super::cache::MetadataCache;
 use super::io::disk::{Disk, is_disk_full};
@@ -199,6 +200,16 @@ impl RecordHeader {
     }
 }
 
+/// Sets the format version of the file, unless the file has a later version.
+pub(super) fn raise_format(transaction: &WriteTransaction, version: u32) -> Result<(), DbError> {
+    let mut about = transaction.open_table(ABOUT)?;
+    let stored = about.get("version")?.and_then(|stored| stored.value().try_into().ok());
+    if stored.map_or(0, u32::from_le_bytes) < version {
+        about.insert("version", &version.to_le_bytes()[..])?;
+    }
+    Ok(())
+}
+
 pub(super) fn corrupted(reason: String) -> DbError {
     redb::Error::Corrupted(reason).into()
 }
@@ -244,7 +255,7 @@ impl fmt::Display for RedbBackend {
 }
 
 /// The current store format version.
-pub(super) const FORMAT_VERSION: u32 = 3;
-/// The format version of a file that has never held a stored message. Earlier releases can open
-/// such a file.
+pub(super) const FORMAT_VERSION: u32 = 4;
+/// The format version of a file that has never held a stored message or a receipt. Earlier releases
+/// can open such a file.
 pub(super) const BASE_FORMAT_VERSION: u32 = 2;

@@ -14,6 +14,7 @@ use super::ages::{Ages, WallClockBounds};
 use super::compaction::CompactionState;
 use super::entities::EntityTables;
 use super::pending::PendingTables;
+use super::receipts::ReceiptTables;
 use super::receive::receive;
 use super::retention::RETENTION_INTERVAL;
 use super::schema::{
@@ -133,6 +134,8 @@ pub(super) struct WriteTables<'a> {
     pub(super) entities: Option<EntityTables<'a>>,
     /// Opened on first use.
     pub(super) pending: Option<PendingTables<'a>>,
+    /// Opened on first use.
+    pub(super) receipts: Option<ReceiptTables<'a>>,
 }
 
 /// Runs the writer loop until all senders are dropped.
@@ -439,6 +442,7 @@ impl Writer {
                 gaps: None,
                 entities: None,
                 pending: None,
+                receipts: None,
             };
             for op in deferred.values() {
                 self.apply(&mut tables, slice::from_ref(op))?;

@@ -7,6 +7,7 @@ mod appends;
 mod entities;
 mod messages;
 mod positions;
+mod receipts;
 mod steps;
 
 use std::collections::VecDeque;
@@ -20,6 +21,7 @@ use self::appends::Appends;
 use self::entities::Entities;
 use self::messages::Messages;
 use self::positions::Positions;
+use self::receipts::Receipts;
 use self::steps::Steps;
 use super::link::Arg;
 use super::sync::{format_part, merge_args};
@@ -29,7 +31,7 @@ use crate::store::{Outcome, Write, WriteError, WriteOp};
 pub(super) type QueuedWrite = (Write, Instant);
 type ReplySender = oneshot::Sender<Result<Outcome, WriteError>>;
 
-/// A batch of writes, divided into the parts that `write_4` in `writes.sql` expects.
+/// A batch of writes, divided into the parts that `write_5` in `writes.sql` expects.
 #[derive(Default)]
 pub(super) struct Batch {
     /// The reply channel and queueing time of each write. The channel is `None` if the caller has
@@ -43,6 +45,7 @@ pub(super) struct Batch {
     positions: Positions,
     appends: Appends,
     steps: Steps,
+    receipts: Receipts,
     /// The operation of a sync. If set, the batch contains nothing else.
     sync: Option<WriteOp>,
     /// Whether the server's result encodes the outcome of a merge.
@@ -116,6 +119,9 @@ impl Batch {
             WriteOp::Pending { kind, key, change } => {
                 self.messages.push(write, &kind, &key, change)
             }
+            WriteOp::AddReceipt { kind, key, receipt } => {
+                self.receipts.push(write, &kind, &key, receipt);
+            }
             WriteOp::SetPosition { .. } => self.positions.push(write, op),
             WriteOp::Append { journal, format, message } => {
                 self.appends.push(write, &journal, format, message);
@@ -171,7 +177,7 @@ impl Batch {
         }
     }
 
-    /// Returns a call of `write_4`. The server parses each call, so unused parts are left out.
+    /// Returns a call of `write_5`. The server parses each call, so unused parts are left out.
     fn take_write_call(
         &mut self,
         writer_id: &str,
@@ -184,11 +190,12 @@ impl Batch {
             ("positions_3", mem::take(&mut self.positions).into_args()),
             ("appends_3", self.appends.take_args()),
             ("steps_3", mem::take(&mut self.steps).into_args()),
+            ("receipts_5", mem::take(&mut self.receipts).into_args()),
         ];
         let writes = Arg::index(sql_index(self.callers.len()));
         let mut args = vec![Arg::text(writer_id), Arg::number(call_number), writes];
         args.push(Arg::text(lock_timeout.as_millis().to_string()));
-        let mut sql = "SELECT tellwire.write_4($1, $2, $3, $4".to_owned();
+        let mut sql = "SELECT tellwire.write_5($1, $2, $3, $4".to_owned();
         for (sql_type, fields) in parts {
             if fields.is_empty() {
                 sql.push_str(", NULL");

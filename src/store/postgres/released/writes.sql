@@ -1,4 +1,4 @@
--- The function of the migration `writes` that only nodes of an earlier release call.
+-- The functions of the migration `writes` that only nodes of an earlier release call.
 
 CREATE OR REPLACE FUNCTION tellwire.write_3(
     of_store text, batch bigint, writes integer,
@@ -8,4 +8,14 @@ CREATE OR REPLACE FUNCTION tellwire.write_3(
 BEGIN
     RETURN tellwire.write_4(of_store, batch, writes, '5s', entities, messages, positions, appends,
         steps);
+END $$;
+
+CREATE OR REPLACE FUNCTION tellwire.write_4(
+    of_store text, batch bigint, writes integer, patience text,
+    entities tellwire.entities_3, messages tellwire.messages_3, positions tellwire.positions_3,
+    appends tellwire.appends_3, steps tellwire.steps_3
+) RETURNS bigint[] LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN tellwire.write_5(of_store, batch, writes, patience, entities, messages, positions,
+        appends, steps, NULL);
 END $$;

@@ -15,6 +15,7 @@ use crate::store::pending::{
     ScanRange,
 };
 use crate::store::pending_listing::{ListedRow, Selection};
+use crate::store::receipts::{Receipt, ReceiptQuery, StoredReplies};
 use crate::store::{
     EncodedState, FormatName, Outcome, ReadLimit, Store, StoreError, Version, WriteOp, slot_of,
 };
@@ -60,6 +61,10 @@ async fn file_and_server_give_the_same_results() {
             assert_eq!(file.write_round().await, database.write_round().await, "{place}");
             for key in KEYS {
                 assert_eq!(file.entity(key).await, database.entity(key).await, "{place}");
+                assert_eq!(file.receipts(key).await, database.receipts(key).await, "{place}");
+            }
+            if round % 10 == 9 {
+                assert_eq!(file.expire().await, database.expire().await, "{place}");
             }
             assert_eq!(file.summary().await, database.summary().await, "{place}");
         }
@@ -120,6 +125,9 @@ impl Subject {
         let rows = self.list(Selection::Entity(key.into())).await;
         let settled = self.rng.choice(rows).map(|row| self.settle(&row));
         ops.extend(settled.map(|change| self.pending(key, change)));
+        if self.rng.u8(..3) == 0 {
+            ops.push(self.receipt(key));
+        }
         for _ in 0..self.rng.u8(..4) {
             ops.push(self.effect(key));
         }
@@ -173,6 +181,34 @@ impl Subject {
         row.attributes.is_own = self.rng.bool();
         row.attributes.trace = vec![self.rng.u8(..); self.rng.usize(..2)];
         self.pending(receiver, PendingChange::Put(row))
+    }
+
+    fn receipt(&mut self, key: &str) -> WriteOp {
+        let receipt = Receipt {
+            id: self.pick(KEYS).into(),
+            expires: self.rng.u64(1..5),
+            format: self.format(),
+            // Two large replies end a read early.
+            reply: vec![self.rng.u8(..); self.pick([0, 1, 1, 600_000])],
+        };
+        WriteOp::AddReceipt { kind: Arc::clone(&self.name), key: key.into(), receipt }
+    }
+
+    async fn expire(&mut self) -> Outcome {
+        let now = self.rng.u64(1..5);
+        match self.store.backend().shared() {
+            Some(server) => Outcome::Written(server.expire_receipts(now).await.unwrap()),
+            None => self.store.write(vec![WriteOp::ExpireReceipts { now }]).await.unwrap(),
+        }
+    }
+
+    async fn receipts(&self, key: &str) -> StoredReplies {
+        let ids = KEYS.map(Arc::from).into();
+        let query = ReceiptQuery { kind: Arc::clone(&self.name), key: key.into(), ids };
+        match self.store.backend().shared() {
+            Some(server) => server.receipts(query).await.unwrap(),
+            None => self.store.backend().local().unwrap().receipts(&query).unwrap(),
+        }
     }
 
     fn append(&mut self) -> WriteOp {
