@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 use parking_lot::RwLock;
 
-use crate::codec::{Codec, CodecRegistry, DecodeError, RemoteMessage, decode_reply};
+use crate::codec::{Codec, CodecRegistry, DecodeError, Encoding, RemoteMessage, decode_reply};
 
 /// Returns the format of an `M` that is encoded with the type's own codec.
 pub(crate) fn of<M: RemoteMessage>() -> String {
@@ -27,6 +27,13 @@ pub(crate) fn of<M: RemoteMessage>() -> String {
 /// Returns the format of an `M` that is encoded with `codec`.
 pub(crate) fn with_codec<M: RemoteMessage>(codec: &str) -> String {
     [codec, ":", manifest_with_hashes::<M>()].concat()
+}
+
+/// Returns the format of one of a type's versions and encodings.
+#[cfg(feature = "entities")]
+pub(crate) fn of_encoding<M: 'static>(encoding: &Encoding<M>) -> String {
+    [encoding.codec(), ":", &describe(encoding.manifest(), encoding.schema(), Some(encoding))]
+        .concat()
 }
 
 /// Returns the wire names of `M` or its parts whose stored values would be misread after a change
@@ -42,7 +49,7 @@ pub(crate) fn unguarded<M: RemoteMessage>() -> Vec<String> {
         true
     };
     visit(M::Codec::NAME, M::MANIFEST, M::SCHEMA);
-    visit_parts::<M>(&visit);
+    visit_parts(newest::<M>(), &visit);
     names.into_inner()
 }
 
@@ -53,7 +60,8 @@ pub(crate) fn manifest_with_hashes<M: RemoteMessage>() -> &'static str {
     if let Some(cached) = CACHE.read().get(&TypeId::of::<M>()) {
         return cached;
     }
-    CACHE.write().entry(TypeId::of::<M>()).or_insert_with(|| describe::<M>().leak())
+    let new = || &*describe(M::MANIFEST, M::SCHEMA, newest::<M>()).leak();
+    CACHE.write().entry(TypeId::of::<M>()).or_insert_with(new)
 }
 
 /// Splits a format into its wire name and its hashes, if any.
@@ -113,20 +121,30 @@ fn hashes(format: &str) -> impl Iterator<Item = (&str, u64)> {
     pairs.filter_map(|(name, hash)| Some((name, u64::from_str_radix(hash, 16).ok()?)))
 }
 
-fn describe<M: RemoteMessage>() -> String {
-    let type_hash = M::SCHEMA.map(|hash| format!("{hash:016x}"));
-    let words = RefCell::new(Vec::from_iter([M::MANIFEST.to_owned()].into_iter().chain(type_hash)));
-    visit_parts::<M>(&|codec, manifest, hash| {
+fn describe<M: 'static>(
+    manifest: &str,
+    schema: Option<u64>,
+    encoding: Option<&Encoding<M>>,
+) -> String {
+    let type_hash = schema.map(|hash| format!("{hash:016x}"));
+    let words = RefCell::new(Vec::from_iter([manifest.to_owned()].into_iter().chain(type_hash)));
+    visit_parts(encoding, &|codec, manifest, hash| {
         words.borrow_mut().extend(hash.map(|hash| format!("{codec}:{manifest} {hash:016x}")));
         true
     });
     words.into_inner().join(" ")
 }
 
+fn newest<M: RemoteMessage>() -> Option<&'static Encoding<M>> {
+    M::ENCODINGS.first()?.first()
+}
+
 /// Calls `visit` with the codec, the manifest and the schema hash of each part of a composite.
-fn visit_parts<M: RemoteMessage>(visit: &dyn Fn(&str, &str, Option<u64>) -> bool) {
-    let newest = M::ENCODINGS.first().and_then(|formats| formats.first());
-    if let Some(visit_parts) = newest.and_then(|encoding| encoding.are_taken()) {
+fn visit_parts<M: 'static>(
+    encoding: Option<&Encoding<M>>,
+    visit: &dyn Fn(&str, &str, Option<u64>) -> bool,
+) {
+    if let Some(visit_parts) = encoding.and_then(Encoding::are_taken) {
         visit_parts(visit);
     }
 }

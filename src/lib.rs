@@ -215,6 +215,9 @@ mod manual {
     #[cfg(all(feature = "cron", feature = "entities", feature = "store", feature = "testkit"))]
     #[doc = include_str!("../docs/guides/time.md")]
     struct GuidesTime;
+    #[cfg(all(feature = "derive", feature = "entities", feature = "store"))]
+    #[doc = include_str!("../docs/guides/tasks.md")]
+    struct GuidesTasks;
     #[cfg(feature = "store")]
     #[doc = include_str!("../docs/guides/journals.md")]
     struct GuidesJournals;

@@ -123,6 +123,7 @@ const SERVICE_LAYERS: &[(&str, u8)] = &[
 const ENTITY_LAYERS: &[(&str, u8)] = &[
     ("ids", 0),
     ("error", 0),
+    ("pdu", 0),
     ("storage", 1),
     ("runtime", 2),
     ("routing", 3),

@@ -15,12 +15,16 @@ pub(super) fn list(node: &Node) -> Vec<EntitiesReport> {
         all_shards: metrics.total_shards as u64,
         moving: metrics.moving as u64,
         waiting: metrics.buffered as u64,
+        unknown_outcomes: metrics.unknown_outcomes,
         stored: metrics.stored.map(|stored| StoredCounts {
             delivered: stored.delivered,
             lateness_ms: stored.lateness_ms,
             retried: stored.retried,
             exhausted: stored.exhausted,
             parked: stored.parked,
+            given_up: stored.given_up,
+            repeated: stored.repeated,
+            running_tasks: stored.running_tasks,
         }),
     };
     metrics::kind_metrics(node).into_iter().map(report).collect()

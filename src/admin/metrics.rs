@@ -152,6 +152,14 @@ const METRICS: &[Definition] = &[
         |source| Counters("kind", source.stored(|counts| counts.exhausted))),
     define("tellwire_stored_messages_parked", "Parked reminders and posts in the store",
         |source| Gauges("kind", source.stored(|counts| counts.parked))),
+    define("tellwire_requests_given_up_total", "Requests and tasks that used up their attempts",
+        |source| Counters("kind", source.stored(|counts| counts.given_up))),
+    define("tellwire_running_tasks", "Tasks running on this node",
+        |source| Gauges("kind", source.stored(|counts| counts.running_tasks))),
+    define("tellwire_repeated_asks_total", "Idempotent asks answered with a stored reply",
+        |source| Counters("kind", source.stored(|counts| counts.repeated))),
+    define("tellwire_unknown_outcomes_total", "Idempotent asks that ended with an unknown outcome",
+        |source| Counters("kind", source.per_kind(|kind| kind.unknown_outcomes))),
     define("tellwire_waiting_asks", "Asks waiting for a reply",
         |source| source.sum(|link| link.waiting_asks)),
 ];
@@ -197,10 +205,11 @@ impl Source<'_> {
     }
 
     fn by_kind(&self, value: fn(&EntitiesReport) -> u64) -> Value {
-        Gauges(
-            "kind",
-            self.entities.iter().map(|report| (report.kind.clone(), value(report))).collect(),
-        )
+        Gauges("kind", self.per_kind(value))
+    }
+
+    fn per_kind(&self, value: fn(&EntitiesReport) -> u64) -> Vec<(String, u64)> {
+        self.entities.iter().map(|report| (report.kind.clone(), value(report))).collect()
     }
 
     /// Returns a value for each kind that has stored messages.

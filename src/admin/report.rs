@@ -206,6 +206,8 @@ pub struct EntitiesReport {
     pub moving: u64,
     /// The number of tells buffered on the node until the host of their entity is reachable.
     pub waiting: u64,
+    /// The number of the node's calls of `ask_once` that have ended with an unknown outcome.
+    pub unknown_outcomes: u64,
     /// The metrics of the kind's reminders and posts. `None` unless the node hosts the kind with a
     /// store or has found parked messages, and for a node of an earlier version.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -228,6 +230,12 @@ pub struct StoredCounts {
     pub exhausted: u64,
     /// The number of parked messages in the whole store at the node's latest poll, up to 100,000.
     pub parked: u64,
+    /// The number of requests and tasks that have used up their attempts on the node.
+    pub given_up: u64,
+    /// The number of idempotent asks that the node has answered with a stored reply.
+    pub repeated: u64,
+    /// The number of tasks that are running on the node.
+    pub running_tasks: u64,
 }
 
 /// A reminder or a post that waits in a store, without its payload.
@@ -239,7 +247,8 @@ pub struct PendingReport {
     pub id: u64,
     /// The key of the receiving entity.
     pub key: String,
-    /// `reminder`, `post`, or `schedule` for a declared schedule.
+    /// `reminder`, `post`, `request`, `task`, `cancellation`, `outcome`, or `schedule` for a
+    /// declared schedule.
     pub origin: String,
     /// The name of a reminder.
     pub name: Option<String>,

@@ -72,6 +72,10 @@ fn report(message: PendingMessage) -> PendingReport {
         MessageOrigin::Reminder(name) => ("reminder", Some(name)),
         MessageOrigin::Post => ("post", None),
         MessageOrigin::Schedule => ("schedule", None),
+        MessageOrigin::Request => ("request", None),
+        MessageOrigin::Task => ("task", None),
+        MessageOrigin::Cancellation => ("cancellation", None),
+        MessageOrigin::Outcome => ("outcome", None),
     };
     let since_epoch = |time: SystemTime| time.duration_since(SystemTime::UNIX_EPOCH).ok();
     PendingReport {

@@ -48,6 +48,8 @@ const SERVICES: &[ServicePlan] = &[
     entity::STORE_CHECKS,
     #[cfg(feature = "entities")]
     entity::DUE_HINTS,
+    #[cfg(feature = "entities")]
+    entity::IDEMPOTENT_ASKS,
     #[cfg(all(feature = "entities", feature = "store"))]
     entity::SCHEDULES,
     #[cfg(all(feature = "entities", feature = "store"))]

@@ -132,6 +132,7 @@ codes! {
     EntitySchedulesDiffer "entity.schedules_differ" "entity hosts declare different schedules",
     EntityOtherSystem "entity.other_system" "entity store belongs to another system",
     JournalSyncUnprotected "journal.sync_unprotected" "retention deletes records before they are synced",
+    EntityTasksSaturated "entity.tasks_saturated" "tasks are waiting for capacity",
 }
 
 impl Code {

@@ -1,9 +1,9 @@
 //! The errors and limits of timers, reminders, posts and events.
 
-use crate::codec::{CodecError, RemoteMessage};
+use crate::codec::{CodecError, DecodeError, RemoteMessage};
 use crate::node::core::Core;
 
-/// The error returned when a handler cannot start a timer, or stage a reminder, a post or an event.
+/// The error returned when a handler cannot start a timer, stage an effect, or read an outcome.
 ///
 /// A call that fails has no effect. The handler may continue, and its other effects still apply.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
@@ -27,7 +27,7 @@ pub enum EffectError {
         /// The name of the journal.
         journal: String,
     },
-    /// The actor does not accept the message of its own timer or reminder.
+    /// The actor does not accept the message of its own timer, reminder or continuation.
     #[error("this actor does not accept messages of type `{manifest}`")]
     NotAccepted {
         /// The manifest of the message.
@@ -74,6 +74,12 @@ pub enum EffectError {
     /// The message could not be encoded.
     #[error(transparent)]
     Encode(#[from] CodecError),
+    /// `outcome` was called for a message that is not the continuation of a request or a task.
+    #[error("the current message is not the continuation of a request or a task")]
+    NoOutcome,
+    /// The reply to a request, or the output of a task, is not of the expected type.
+    #[error("failed to decode the outcome: {0}")]
+    Decode(DecodeError),
 }
 
 debug_in_words!(EffectError);
@@ -105,4 +111,4 @@ pub(crate) fn check_size(payload: &[u8]) -> Result<(), EffectError> {
 }
 
 const MAX_NAME_BYTES: usize = 128;
-const MAX_PAYLOAD_BYTES: usize = 1 << 20;
+pub(crate) const MAX_PAYLOAD_BYTES: usize = 1 << 20;

@@ -148,6 +148,12 @@ impl Context {
         self.staged.stored.as_deref()
     }
 
+    /// Returns the entity service's outcome of a request, if the message is a continuation.
+    #[cfg(feature = "store")]
+    pub(crate) fn staged_outcome<T: 'static>(&self) -> Option<&T> {
+        self.staged.outcome.as_ref()?.downcast_ref()
+    }
+
     /// Returns whether a turn is open, which is not the case in a stop hook.
     #[cfg(feature = "store")]
     pub(crate) fn is_in_turn(&self) -> bool {
@@ -174,11 +180,28 @@ impl Context {
                 "the entity stopped before handling this message",
             );
         }
-        if self.reply.is_none() && self.staged.open.as_ref().is_some_and(|open| open.is_ask) {
+        // An idempotent ask or a request is repeated, so it is not a dead letter.
+        #[cfg(feature = "store")]
+        if self.reply.as_ref().is_some_and(crate::node::ReplyTo::is_recording) {
+            return self.fail_current(Reason::ActorStopped, "the handler was interrupted");
+        }
+        if self.has_replied() {
             self.report_interrupted();
         }
         self.fail_interrupted();
         self.fail_current(Reason::ActorStopped, "the entity stopped while handling this message");
+    }
+
+    /// Returns whether the message is an ask whose reply handle has been used or taken.
+    pub(crate) fn has_replied(&self) -> bool {
+        self.reply.is_none() && self.staged.open.as_ref().is_some_and(|open| open.is_ask)
+    }
+
+    /// Fails the current message as a panic would, after its handler has been dropped.
+    #[cold]
+    pub(crate) fn fail_aborted(&mut self, detail: &str) {
+        self.reply.take().into_iter().for_each(|reply_to| reply_to.fail_now(detail));
+        self.fail_current(Reason::Panicked, detail);
     }
 
     /// Fails the current message as unhandled, and reports the reason to the sender.

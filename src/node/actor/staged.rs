@@ -62,7 +62,10 @@ pub(crate) struct StagedEffects {
     /// The entity service's list of writes to the store.
     pub(crate) writes: Option<Box<dyn Any + Send + Sync>>,
     pub(crate) stored: Option<Box<StoredMessage>>,
+    /// The entity service's outcome of a request, if the message is a continuation.
+    pub(crate) outcome: Option<Box<dyn Any + Send + Sync>>,
     pub(super) failure: Option<Failure>,
+    is_refused: bool,
 }
 
 /// The effects of a handler that has ended.
@@ -73,6 +76,8 @@ pub(crate) struct FinishedTurn {
     #[cfg_attr(not(feature = "store"), expect(dead_code, reason = "only a store takes writes"))]
     pub(crate) writes: Option<Box<dyn Any + Send + Sync>>,
     pub(crate) failure: Option<Failure>,
+    /// Whether the state must be rolled back, although the turn has succeeded.
+    pub(crate) is_refused: bool,
 }
 
 /// The reason why a handler did not succeed.
@@ -100,11 +105,24 @@ impl StagedEffects {
     /// Takes the effects of the handler that has just ended.
     pub(crate) fn finish(&mut self) -> FinishedTurn {
         self.stored = None;
+        self.outcome = None;
         FinishedTurn {
             held: self.open.take(),
             timers: mem::take(&mut self.timers),
             writes: self.writes.take(),
             failure: self.failure.take(),
+            is_refused: mem::take(&mut self.is_refused),
+        }
+    }
+
+    /// Discards everything that the handler has done so far, without failing the turn.
+    pub(crate) fn refuse(&mut self) {
+        self.is_refused = true;
+        self.deletes_state = false;
+        self.writes = None;
+        self.timers.clear();
+        if let Some(turn) = self.turn() {
+            turn.discard_effects(&TurnError::CommitFailed("the turn was rolled back".into()));
         }
     }
 
@@ -127,6 +145,7 @@ impl StagedEffects {
     /// Returns whether an error from the handler is sent to a caller.
     pub(super) fn reports_error(&self) -> bool {
         self.open.as_ref().is_some_and(|open| open.is_ask)
+            && self.stored.is_none()
             && self.host().is_some_and(EntityHost::rolls_back)
     }
 }

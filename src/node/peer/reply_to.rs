@@ -1,6 +1,8 @@
 //! Reply handles: the receiving side of an ask, which sends the reply or a failure to the caller.
 
 mod cancel;
+#[cfg(all(feature = "entities", feature = "store"))]
+pub(crate) mod recorded;
 #[cfg(feature = "entities")]
 mod staged;
 
@@ -58,6 +60,11 @@ struct PendingReply {
     /// The turn of a persistent entity whose commit the reply has to wait for.
     #[cfg(feature = "entities")]
     turn: Option<Arc<Turn>>,
+    /// Takes the place of the caller, if the reply is stored.
+    #[cfg(all(feature = "entities", feature = "store"))]
+    recorder: Option<Arc<recorded::Recorder>>,
+    #[cfg(all(feature = "entities", feature = "store"))]
+    idempotency: Option<Box<recorded::Idempotency>>,
 }
 
 /// The timeout of an ask, and the local time by which the timeout has certainly elapsed.
@@ -145,6 +152,10 @@ impl ReplyTo {
             callback: None,
             #[cfg(feature = "entities")]
             turn: None,
+            #[cfg(all(feature = "entities", feature = "store"))]
+            recorder: None,
+            #[cfg(all(feature = "entities", feature = "store"))]
+            idempotency: None,
         }))
     }
 
@@ -363,11 +374,17 @@ impl ReplyTo {
     ///
     /// The message is truncated to 1 KiB.
     pub fn fail_with(self, error: impl fmt::Display) {
+        #[cfg(all(feature = "entities", feature = "store"))]
+        if let Some(recorder) = &self.0.recorder {
+            return recorder.fail(&error);
+        }
+
         let message = error.to_string();
         self.after_commit(move |handle| handle.fail_now(&message));
     }
 
-    fn fail_now(mut self, message: &str) {
+    /// Like [`fail_with`](Self::fail_with), but does not wait for a commit.
+    pub(crate) fn fail_now(mut self, message: &str) {
         if self.is_journal_delivery() {
             let detail = Some(message.to_owned());
             self.run_callback(Err(Unhandled { reason: Reason::NoReply, detail }));
@@ -377,6 +394,11 @@ impl ReplyTo {
     }
 
     fn send_failure_text(&mut self, message: &dyn fmt::Display) {
+        #[cfg(all(feature = "entities", feature = "store"))]
+        if let Some(recorder) = &self.0.recorder {
+            return recorder.fail(message);
+        }
+
         self.0.is_answered = true;
         let peer = &self.0.caller.peer;
         let correlation = self.0.caller.correlation;
@@ -446,6 +468,11 @@ impl ReplyTo {
     }
 
     fn send_failure(&mut self, reason: Reason) {
+        #[cfg(all(feature = "entities", feature = "store"))]
+        if let Some(recorder) = &self.0.recorder {
+            return recorder.fail(&reason);
+        }
+
         if self.run_callback(Err(Unhandled { reason: reason.for_peer(), detail: None })) {
             return;
         }

@@ -56,6 +56,15 @@ impl Turn {
         effect(outcome);
     }
 
+    /// Fails the effects that have been staged so far. The turn stays open.
+    pub(crate) fn discard_effects(&self, error: &TurnError) {
+        let effects = match &mut *self.0.lock() {
+            TurnState::Open(effects) => std::mem::take(effects),
+            TurnState::Ended(_) => return,
+        };
+        effects.into_iter().for_each(|effect| effect(Err(error.clone())));
+    }
+
     /// Ends the turn and runs its effects.
     pub(crate) fn end(&self, outcome: &Result<(), TurnError>) {
         let state = std::mem::replace(&mut *self.0.lock(), TurnState::Ended(outcome.clone()));

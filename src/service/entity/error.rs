@@ -26,11 +26,11 @@ pub enum EntitiesError {
         /// The requested shard count.
         shards: u16,
     },
-    /// `remembered`, `takes_over_after`, `emits` or `schedule` was used without
+    /// `tasks_of`, `remembered`, `takes_over_after`, `emits` or `schedule` was used without
     /// [`persist_in`](crate::entity::EntitiesBuilder::persist_in). These options require a store.
     #[error(
-        "entity kind `{kind}` has no store, which `remembered`, `takes_over_after`, `emits` and \
-         `schedule` require; call `persist_in` as well"
+        "entity kind `{kind}` has no store, which tasks, `remembered`, `takes_over_after`, \
+         `emits` and `schedule` require; call `persist_in` as well"
     )]
     #[doc(alias = "NotPersistent")]
     NotKept {

@@ -13,25 +13,29 @@
 //! `tellwire_proto::entity` assign the shards and define the handoff protocol. This module drives
 //! the state machines and runs the entities.
 
-// The folders are layers, and each imports only from those before it: `ids` and `error`, `storage`,
-// `runtime`, `routing`, `host`, `inspect`, `api`.
+// The folders are layers, and each imports only from those before it: `ids`, `error` and `pdu`,
+// `storage`, `runtime`, `routing`, `host`, `inspect`, `api`.
 
 mod api;
 mod error;
 mod host;
 mod ids;
 mod inspect;
+mod pdu;
 mod routing;
 mod runtime;
 mod storage;
 #[cfg(test)]
 mod tests;
 
+pub use self::api::ask_once::AskOnceError;
 pub use self::api::builder::EntitiesBuilder;
 #[cfg(feature = "store")]
 pub use self::api::effects::PostTarget;
 pub use self::api::encoded::{EncodedEntity, LeaseGate};
 pub use self::api::entities::Entities;
+#[cfg(feature = "store")]
+pub use self::api::tasks::{Task, TaskId};
 pub use self::api::typed::{PersistentEntity, TypedEntityRef};
 pub use self::error::EntitiesError;
 #[cfg(feature = "store")]
@@ -50,6 +54,8 @@ pub use self::routing::reference::EntityRef;
 #[cfg(feature = "store")]
 use self::runtime::schedules::ScheduleList;
 use self::runtime::{MovedTimers, QueuedTell};
+#[cfg(feature = "store")]
+pub use self::storage::request::GaveUp;
 #[doc(hidden)]
 #[expect(deprecated, reason = "released programs use this path")]
 pub use crate::node::Entity;
@@ -109,4 +115,12 @@ pub(super) const SCHEDULES: ServicePlan = ServicePlan {
     codecs: codecs![schedules::ScheduleQuery, ScheduleList],
     allowed_senders: Peers::Members,
     start: schedules::start,
+};
+
+/// The messages of idempotent asks, which go to the path of a kind.
+pub(super) const IDEMPOTENT_ASKS: ServicePlan = ServicePlan {
+    path: None,
+    codecs: codecs![pdu::AskOnce, pdu::Answer],
+    allowed_senders: Peers::Any,
+    start: |_, _| None,
 };

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use crate::node::core::Core;
 use crate::store::pending::{DueKeys, DueRows, DueScan, Timed};
+use crate::store::pending_listing::{ListedRow, Selection};
+use crate::store::receipts::{ReceiptQuery, StoredReplies};
 use crate::store::{EncodedState, RedbBackend, Store, StoreError};
 
 impl Store {
@@ -94,6 +96,47 @@ impl Store {
             tables.due_rows(&kind, &key, posts_after, time.unwrap_or(now))
         })
         .await
+    }
+
+    /// Lists stored messages of a kind, without their payloads.
+    pub(in crate::service) async fn list_pending(
+        &self,
+        core: &Core,
+        kind: &Arc<str>,
+        selection: Selection,
+    ) -> Result<Vec<ListedRow>, StoreError> {
+        if let Some(shared) = self.backend().shared() {
+            return shared.list_pending(kind, selection).await;
+        }
+        let kind = Arc::clone(kind);
+        self.read_local(core, move |tables| tables.list_pending(&kind, &selection)).await
+    }
+
+    /// Returns the payload of a listed message, or `None` if its row has changed.
+    pub(in crate::service) async fn pending_payload(
+        &self,
+        core: &Core,
+        kind: &Arc<str>,
+        row: &ListedRow,
+    ) -> Result<Option<Vec<u8>>, StoreError> {
+        if let Some(shared) = self.backend().shared() {
+            return shared.pending_payload(kind, row).await;
+        }
+        let kind = Arc::clone(kind);
+        let row = row.clone();
+        self.read_local(core, move |tables| tables.pending_payload(&kind, &row)).await
+    }
+
+    /// Looks up receipts of an entity. Concurrent calls share round trips.
+    pub(in crate::service) async fn receipts(
+        &self,
+        core: &Core,
+        query: ReceiptQuery,
+    ) -> Result<StoredReplies, StoreError> {
+        match self.backend().shared() {
+            Some(shared) => shared.receipts(query).await,
+            None => self.read_local(core, move |tables| tables.receipts(&query)).await,
+        }
     }
 
     /// Like [`read_local`](Self::read_local), and also reads the clock of a simulated database.

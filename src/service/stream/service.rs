@@ -40,6 +40,11 @@ pub(super) fn start(core: &Arc<Core>, _: &Cluster) -> Option<Box<dyn Acceptor>> 
 
 /// Answers an ask with a new stream.
 pub(super) fn open(core: &Core, asker: ReplyTo) -> Result<Arc<Producer>, ReplyError> {
+    #[cfg(all(feature = "entities", feature = "store"))]
+    if asker.is_recording() {
+        asker.fail_with("a stream cannot be stored as the reply to `ask_once` or a request");
+        return Err(ReplyError::Nobody);
+    }
     let streams: Arc<Streams> = core.slots.get().ok_or(TellError::Stopped)?;
     let id = u128::from(core.entropy.next_u64()) << 64 | u128::from(core.entropy.next_u64());
     let producer = Arc::new(Producer::new(&asker));

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use super::state::State;
 use crate::event::OneLine;
 use crate::node::clock::test_clock::Timetable;
-use crate::service::entity::simulation::hosted_kinds;
+use crate::service::entity::simulation::{describe_post, hosted_kinds};
 use crate::store::ReadLimit;
 use crate::store::pending::PARKED;
 use crate::store::pending_listing::ListedRow;
@@ -72,7 +72,7 @@ impl State {
 
     fn describe(&self, kind: &str, row: &ListedRow) -> String {
         let origin = match row.name.as_deref() {
-            None => "a post to".to_owned(),
+            None => format!("{} to", describe_post(&row.format)),
             Some("") => "the declared schedule of".to_owned(),
             Some(name) => format!("the reminder `{}` of", OneLine(name)),
         };

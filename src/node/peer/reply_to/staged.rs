@@ -39,6 +39,11 @@ impl ReplyTo {
     /// Encodes a reply immediately, and sends the reply after the commit.
     #[cold]
     pub(super) fn stage_reply<R: RemoteMessage>(mut self, reply: &R) -> Result<(), TellError> {
+        #[cfg(feature = "store")]
+        if let Some(recorder) = &self.0.recorder {
+            return recorder.record(reply);
+        }
+
         if self.is_journal_delivery() {
             let outcome = Unhandled::outcome_of(reply);
             self.after_commit(|mut record| _ = record.run_callback(outcome));
@@ -63,6 +68,10 @@ impl ReplyTo {
         wire_name: &str,
         payload: &[u8],
     ) -> Result<(), TellError> {
+        #[cfg(feature = "store")]
+        if let Some(recorder) = &self.0.recorder {
+            return recorder.record_encoded(Ok((wire_name.to_owned(), payload.to_vec())));
+        }
         if self.is_journal_delivery() {
             self.confirm();
             return Ok(());

@@ -193,7 +193,8 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// stops or fails to start is restarted, with a backoff from 1 s to 30 s.
     #[cfg(feature = "store")]
     pub fn remembered(mut self) -> Self {
-        self.options.is_remembered = true;
+        // A task has no state to remember, and resumes anyway.
+        self.options.is_remembered = !self.options.turns.is_task;
         self
     }
 
@@ -268,6 +269,16 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// Disables [group commit](Self::group_commit), so that each turn starts from a durable state.
     pub fn commit_each_turn(mut self) -> Self {
         self.options.turns.groups_commits = false;
+        self
+    }
+
+    /// Drops a handler that is still waiting after `time`. The default is five minutes for tasks,
+    /// and no limit for entities.
+    ///
+    /// As after a panic, the turn is rolled back and the entity is activated again. An ask fails, a
+    /// tell becomes a dead letter, and a stored message or a task has a failed attempt.
+    pub fn turn_timeout(mut self, time: Duration) -> Self {
+        self.options.turns.timeout = Some(time);
         self
     }
 

@@ -2,8 +2,10 @@
 
 use std::any::TypeId;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::builder::EntitiesBuilder;
+use crate::backoff::Backoff;
 use crate::codec::RemoteMessage;
 use crate::node::{Actor, EffectError};
 use crate::service::entity::error::EntitiesError;
@@ -69,7 +71,8 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         self
     }
 
-    /// Sets how often a reminder or post is attempted before it is parked. The minimum is 1.
+    /// Sets how often a reminder or post is attempted before it is parked. A request or a task ends
+    /// with [`GaveUp`](crate::entity::GaveUp) instead. The minimum is 1.
     ///
     /// The default is 370, which takes about 45 minutes with the backoff of 0.1 s to 10 s. A
     /// recurring reminder skips to its next occurrence instead, unless the host cannot parse its
@@ -79,8 +82,29 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         self
     }
 
-    /// Sets how many entities on this node may handle reminders and posts at the same time. The
-    /// default is 256, and the minimum is 1.
+    /// Sets the backoff between the attempts of a reminder, post, request or task. The defaults are
+    /// 0.1 s and 10 s.
+    ///
+    /// The delay starts at `first`, and doubles after each failure up to `max`. Each delay is
+    /// randomly shortened by up to half. Both values are limited to the range from 1 ms to a year.
+    pub fn retry_delay(mut self, first: Duration, max: Duration) -> Self {
+        let [first, max] = [first, max].map(|delay| delay.clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY));
+        self.options.durable.delivery.backoff = Backoff::new(first, max);
+        self
+    }
+
+    /// Sets how long the reply to [`ask_once`](crate::entity::EntityRef::ask_once) is stored. The
+    /// default is 24 hours.
+    ///
+    /// A reply is kept at least until the timeout of its call, and is deleted within about a minute
+    /// of its expiry. A repeated ID then runs the handler again.
+    pub fn keep_replies(mut self, time: Duration) -> Self {
+        self.options.durable.delivery.keep_replies = time;
+        self
+    }
+
+    /// Sets how many entities on this node may handle stored messages at the same time, or how many
+    /// tasks may run. The default is 256, and the minimum is 1.
     ///
     /// The limit keeps a backlog from overwhelming the node or the services that handlers call.
     pub fn max_in_flight(mut self, entities: usize) -> Self {
@@ -115,3 +139,6 @@ impl DurableOptions {
         }
     }
 }
+
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(365 * 24 * 3_600);

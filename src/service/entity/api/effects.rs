@@ -14,11 +14,11 @@ use crate::service::entity::routing::reference::EntityRef;
 use crate::service::entity::storage::declared::{Declared, encode_message};
 use crate::service::entity::storage::lifecycle::timed;
 use crate::service::entity::storage::persistence::{EntityStore, Writes};
+use crate::service::entity::storage::request::traced;
 use crate::service::journal::Transaction;
 use crate::store::WriteOp;
 use crate::store::pending::{Attributes, IMMEDIATE, PendingChange, PendingRow, RowStatus};
 use crate::time::{Schedule, unix_ms};
-use crate::trace::Trace;
 
 /// A reference to an entity that can receive a post of type `M`: an [`EntityRef`], or a
 /// [`TypedEntityRef`] whose entity handles `M`.
@@ -184,7 +184,24 @@ impl Context {
     ) -> Result<(), EffectError> {
         let is_own =
             self.entity().is_some_and(|own| (&*own.kind, &*own.key) == (to.kind(), to.key()));
-        self.stage(post_op(self.entity_store()?.id(), to, is_own, status, message)?)
+        let store_id = self.entity_store()?.id();
+        let message = encode_message(self.core(), message)?;
+        let row = PendingRow::post(status, message, Attributes { is_own, ..traced() });
+        self.stage(post_op(store_id, to, row)?)
+    }
+
+    /// Posts a message of tellwire itself, which `forget` never deletes.
+    pub(super) fn post_internal(
+        &mut self,
+        to: &EntityRef,
+        format: &str,
+        payload: Vec<u8>,
+        token: Option<u128>,
+    ) -> Result<(), EffectError> {
+        let status = RowStatus { scheduled: unix_ms(self.now()), ..RowStatus::default() };
+        let attributes = Attributes { token, ..traced() };
+        let row = PendingRow::post(status, (format.to_owned(), payload), attributes);
+        self.stage(post_op(self.entity_store()?.id(), to, row)?)
     }
 
     fn change_reminders(&mut self, change: PendingChange) -> Result<(), EffectError> {
@@ -193,7 +210,7 @@ impl Context {
         self.stage(WriteOp::Pending { kind, key: Arc::clone(&entity.key), change })
     }
 
-    fn entity_store(&self) -> Result<&EntityStore, EffectError> {
+    pub(super) fn entity_store(&self) -> Result<&EntityStore, EffectError> {
         let store = self.entity_host().and_then(|host| host.durability()?.downcast_ref());
         store.filter(|_| self.is_in_turn()).ok_or(EffectError::NotPersistent)
     }
@@ -235,18 +252,13 @@ impl Transaction {
         let local_time = || store.simulated_time().unwrap_or_else(|| to.core().clock.ms());
         let scheduled = if store.backend().shared().is_some() { 0 } else { local_time() };
         let status = RowStatus { scheduled, ..RowStatus::default() };
-        let op = post_op(store.id(), &to, false, status, message)?;
+        let row = PendingRow::post(status, encode_message(to.core(), message)?, traced());
+        let op = post_op(store.id(), &to, row)?;
         Ok(self.with_op(op, move || hints::notify_owner(to.core(), to.kind(), to.key(), IMMEDIATE)))
     }
 }
 
-fn post_op<M: RemoteMessage>(
-    store_id: u128,
-    to: &EntityRef,
-    is_own: bool,
-    status: RowStatus,
-    message: &M,
-) -> Result<WriteOp, EffectError> {
+fn post_op(store_id: u128, to: &EntityRef, row: PendingRow) -> Result<WriteOp, EffectError> {
     check_key(to.key()).map_err(|_| EffectError::Key { length: to.key().len() })?;
     let kind = || to.kind().to_owned();
     let is_valid_kind = || "/entity".parse::<ActorPath>().and_then(|path| path.child(to.kind()));
@@ -255,12 +267,6 @@ fn post_op<M: RemoteMessage>(
         None if is_valid_kind().is_err() => return Err(EffectError::Kind { kind: kind() }),
         _ => {}
     }
-    let (format, message) = encode_message(to.core(), message)?;
-    let trace = Trace::current();
-    let trace = trace.bytes().map(|bytes| [bytes, trace.state().as_bytes()].concat());
-    let attributes = Attributes { is_own, token: None, trace: trace.unwrap_or_default() };
-    let row =
-        PendingRow { id: 0, name: None, status, recurrence: None, format, message, attributes };
     let change = PendingChange::Put(row);
     Ok(WriteOp::Pending { kind: to.kind().into(), key: to.key().into(), change })
 }

@@ -1,5 +1,6 @@
 //! The public interface for defining, starting and addressing entities.
 
+pub(super) mod ask_once;
 pub(super) mod builder;
 #[cfg(feature = "store")]
 pub(super) mod durable_options;
@@ -10,8 +11,12 @@ pub(super) mod entities;
 pub(super) mod node;
 #[cfg(feature = "store")]
 pub(super) mod pending;
+#[cfg(feature = "store")]
+pub(super) mod requests;
 pub(super) mod start;
 pub(super) mod streams;
+#[cfg(feature = "store")]
+pub(super) mod tasks;
 #[cfg(doctest)]
 pub(super) mod type_checks;
 pub(super) mod typed;

@@ -8,13 +8,14 @@ use std::time::Duration;
 use super::durable_options::DurableOptions;
 use super::entities::Entities;
 use crate::node::mailbox::WhenFull;
-use crate::node::mailbox::route::Acceptor;
-use crate::node::{Node, Peers, RegisterError};
+use crate::node::mailbox::route::{Acceptor, rejecting_acceptor};
+use crate::node::{Mailbox, Node, Peers, RegisterError};
 use crate::path::ActorPath;
 use crate::service::entity::error::EntitiesError;
 use crate::service::entity::host::coordinator;
 #[cfg(feature = "store")]
 use crate::service::entity::host::delivery::KnownHosts;
+use crate::service::entity::host::idempotent_inbox::IdempotentInbox;
 use crate::service::entity::host::inbox::InboxTarget;
 use crate::service::entity::host::kind::Kind;
 use crate::service::entity::host::service::KindRegistry;
@@ -107,7 +108,9 @@ impl KindOptions {
             return Err(EntitiesError::Shards { shards: self.shards });
         }
         #[cfg(feature = "store")]
-        if (self.takes_over_after.is_some() || self.is_remembered) && self.store.is_none() {
+        if (self.takes_over_after.is_some() || self.is_remembered || self.turns.is_task)
+            && self.store.is_none()
+        {
             return Err(EntitiesError::NotKept { kind: self.kind });
         }
         #[cfg(feature = "store")]
@@ -171,6 +174,7 @@ impl KindOptions {
                 Arc::clone(&name),
                 self.shards,
                 options,
+                self.turns,
                 &KnownHosts,
             ))
         });
@@ -230,7 +234,7 @@ impl KindOptions {
             kind: Arc::clone(kind),
             runtime: Arc::clone(&runtime),
         };
-        let acceptors = self.accepted.into_iter().map(|(_, accept)| accept(&target)).collect();
+        let acceptors = acceptors(self.accepted, target);
         let registered = core.register(&path, acceptors, WhenFull::HoldBack, self.from);
         let (registration, _) = registered.map_err(|error| match error {
             RegisterError::Taken { .. } => EntitiesError::Taken { kind: kind.name.to_string() },
@@ -262,6 +266,19 @@ impl KindOptions {
         }
         Ok(runtime)
     }
+}
+
+fn acceptors(
+    accepted: Vec<(TypeId, AcceptorFactory)>,
+    target: InboxTarget,
+) -> Vec<Box<dyn Acceptor>> {
+    let mut acceptors = Vec::from_iter(accepted.into_iter().map(|(_, accept)| accept(&target)));
+    // The registration must still fail for a kind that accepts nothing.
+    if !acceptors.is_empty() {
+        acceptors
+            .push(rejecting_acceptor(Arc::new(IdempotentInbox(target)) as Arc<dyn Mailbox<_>>));
+    }
+    acceptors
 }
 
 /// The default idle timeout of a persistent entity.

@@ -28,11 +28,12 @@ use crate::service::routing::{RouteAskError, RouteError};
 /// and all staged effects (events, posts and reminders) are committed in one transaction, and then
 /// the reply is sent. If it returns `Err` or panics, the state is rolled back and the effects are
 /// discarded. The caller of an ask receives the text of the error as
-/// [`AskError::ActorFailed`](crate::node::AskError::ActorFailed).
+/// [`AskError::ActorFailed`](crate::node::AskError::ActorFailed), unless the error is a
+/// [`refusal`](Self::refusal).
 ///
 /// The entity may handle further messages while a commit is in flight. A direct side effect, such
 /// as an HTTP request, can therefore act on a state that is never stored. Make such calls from a
-/// reminder or a post, which is handled only after the turn that staged it is committed.
+/// task, which runs only after the turn that started it is committed.
 ///
 /// # Examples
 ///
@@ -92,6 +93,19 @@ pub trait PersistentEntity: Send + 'static {
         message: Self::Message,
         cx: &mut Context,
     ) -> impl Future<Output = Result<Self::Reply, Self::Error>> + Send;
+
+    /// Converts an error of [`handle`](Self::handle) into a typed reply, such as `Err(SoldOut)`. By
+    /// default, every error remains a failure.
+    ///
+    /// A refusal rolls back the state and the effects like any error, but is final: the reply is
+    /// sent, `ask_once` stores it, and a post, reminder or request is consumed without a retry.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error again if it is not a refusal.
+    fn refusal(error: Self::Error) -> Result<Self::Reply, Self::Error> {
+        Err(error)
+    }
 
     /// Runs as a turn of its own before the first message of an activation.
     ///
@@ -187,6 +201,11 @@ impl<E: PersistentEntity> Actor<E::Message> for Hosted<E> {
         let Some(mut entity) = self.entity.take() else { return };
         let result = entity.handle(&mut self.state, message, cx).await;
         self.entity = Some(entity);
+        let result = match result {
+            // A reply that the handler has already given would contradict the refusal.
+            Err(error) if !cx.has_replied() => E::refusal(error).inspect(|_| cx.staged().refuse()),
+            result => result,
+        };
         match result {
             Ok(reply) if cx.is_ask() => {
                 // The caller is informed of the error too.

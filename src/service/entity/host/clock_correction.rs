@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::stored::PendingMessages;
+use crate::backoff::Backoff;
 use crate::service::entity::storage::lifecycle::{Event, Life};
 use crate::service::entity::storage::store_clock::{StoreClock, ms_between};
 use crate::service::journal::StoreError;
@@ -17,12 +18,12 @@ use crate::store::pending_listing::{MAX_LISTED, Selection};
 use crate::time::{CLOCK_TOLERANCE_MS, Recurrence};
 
 /// Watches the clock of a kind. Never returns.
-pub(crate) async fn run(messages: &PendingMessages, clock: &StoreClock) {
+pub(crate) async fn run(messages: &PendingMessages, clock: &StoreClock, backoff: &Backoff) {
     let mut is_needed = !messages.store.is_shared();
     loop {
         if is_needed && clock.skew().is_none() {
             // The store reports its own problems.
-            is_needed = correct(messages, clock).await.is_err();
+            is_needed = correct(messages, clock, backoff).await.is_err();
         }
         let (instant, time) = (clock.instant(), clock.now());
         sleep(CHECK_INTERVAL).await;
@@ -30,7 +31,11 @@ pub(crate) async fn run(messages: &PendingMessages, clock: &StoreClock) {
     }
 }
 
-async fn correct(messages: &PendingMessages, clock: &StoreClock) -> Result<(), StoreError> {
+async fn correct(
+    messages: &PendingMessages,
+    clock: &StoreClock,
+    backoff: &Backoff,
+) -> Result<(), StoreError> {
     let mut selection = Selection::After(Arc::default(), 0, 0);
     let mut corrected = 0_u64;
     loop {
@@ -40,7 +45,7 @@ async fn correct(messages: &PendingMessages, clock: &StoreClock) -> Result<(), S
                 row.recurrence.as_deref().and_then(|text| Recurrence::parse(text).ok());
             let recurrence = recurrence.as_ref();
             let life = Life { status: &row.status, recurrence, is_marked_here: false };
-            let transition = life.after(Event::ClockCorrected, clock.now());
+            let transition = life.after(Event::ClockCorrected { backoff }, clock.now());
             corrected += u64::from(messages.apply(row, transition).await?);
         }
         let Some(last) = rows.last().filter(|_| rows.len() == MAX_LISTED) else { break };

@@ -9,14 +9,18 @@ use super::{clock_correction, hints, schedules};
 use crate::address::UniqueAddress;
 use crate::node::core::Core;
 use crate::service::entity::runtime::EntityRuntime;
-use crate::service::entity::runtime::dispatcher::Hosts;
+use crate::service::entity::runtime::dispatcher::{Dispatcher, Hosts};
+use crate::service::entity::storage::receipts;
 
 /// The hosts according to this node's routing tables.
 pub(crate) struct KnownHosts;
 
 impl Hosts for KnownHosts {
     fn notify_owner(&self, core: &Arc<Core>, kind: &str, key: &str, due: u64) {
-        hints::notify_owner(core, kind, key, due);
+        // The receiver of an outcome may be of a kind whose routes this node has never needed.
+        if core.slots.get::<KindRegistry>().and_then(|kinds| kinds.kind(core, kind)).is_some() {
+            hints::notify_owner(core, kind, key, due);
+        }
     }
 
     fn others(&self, core: &Core, kind: &str) -> Vec<UniqueAddress> {
@@ -30,9 +34,11 @@ pub(crate) async fn run(core: Arc<Core>, kind: Arc<Kind>, runtime: Arc<EntityRun
     let Some((store, dispatcher)) = runtime.store().zip(runtime.dispatcher()) else { return };
     let messages =
         PendingMessages { core, store: store.store().clone(), kind: Arc::clone(&kind.name) };
+    let Dispatcher { clock, backoff, keep_replies, .. } = &**dispatcher;
     tokio::select! { biased;
         () = dispatcher.dispatch(&messages.core, store, &runtime) => {}
         () = schedules::compare(&kind, dispatcher, &messages) => {}
-        () = clock_correction::run(&messages, &dispatcher.clock) => {}
+        () = clock_correction::run(&messages, clock, backoff) => {}
+        () = receipts::expire(&messages.core, &messages.store, clock, *keep_replies) => {}
     }
 }

@@ -36,7 +36,7 @@ pub(crate) struct InboxTarget {
 }
 
 /// Where an incoming message goes.
-enum Destination {
+pub(super) enum Destination {
     Local {
         shard: u16,
         key: Arc<str>,
@@ -75,7 +75,7 @@ impl<M: Message + Send + Sync + 'static, T: Send + 'static> Mailbox<M> for Inbox
 }
 
 impl InboxTarget {
-    fn route(&self, envelope: &mut Envelope) -> Destination {
+    pub(super) fn route(&self, envelope: &mut Envelope) -> Destination {
         let Some(key) = envelope.key.clone() else {
             let detail = format!("the target is an entity kind, and the message {NO_ENTITY_KEY}");
             refuse(mem::take(envelope), Reason::NotAccepted, &detail);
@@ -124,7 +124,7 @@ impl InboxTarget {
 
     /// Forwards a message to the owner of its key. The sender either had outdated routing
     /// information or is a client.
-    fn forward<M: Message + Send + Sync + 'static>(
+    pub(super) fn forward<M: Message + Send + Sync + 'static>(
         &self,
         key: &str,
         message: M,
@@ -181,7 +181,7 @@ fn has_left_cluster(core: &Core) -> bool {
 /// Refuses a message. An ask fails with the text `detail` if the reason is `NotAccepted`, and
 /// otherwise with the reason, which the caller can act on.
 #[cold]
-fn refuse(mut envelope: Envelope, reason: Reason, detail: &str) {
+pub(super) fn refuse(mut envelope: Envelope, reason: Reason, detail: &str) {
     match (envelope.reply.take(), envelope.source.take()) {
         (Some(asker), _) if reason == Reason::NotAccepted => asker.fail_with(detail),
         (Some(asker), _) => asker.fail(reason),

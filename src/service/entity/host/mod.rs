@@ -10,6 +10,7 @@ pub(super) mod delivery;
 pub(super) mod diagnostics;
 pub(super) mod handoff;
 pub(super) mod hints;
+pub(super) mod idempotent_inbox;
 pub(super) mod inbox;
 pub(super) mod kind;
 #[cfg(feature = "store")]

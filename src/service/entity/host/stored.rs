@@ -5,8 +5,9 @@ use std::sync::Arc;
 use super::hints;
 use crate::node::core::Core;
 use crate::service::entity::storage::lifecycle::Transition;
+use crate::service::entity::storage::request::{GaveUp, Requester};
 use crate::service::journal::{Store, StoreError};
-use crate::store::pending::{PendingChange, Timed};
+use crate::store::pending::{Attributes, IMMEDIATE, PendingChange, Timed};
 use crate::store::pending_listing::{Backlog, ListedRow, Selection};
 use crate::store::{Outcome, RedbBackend, WriteOp};
 
@@ -27,14 +28,7 @@ impl PendingMessages {
     }
 
     pub(crate) async fn list(&self, selection: Selection) -> Result<Vec<ListedRow>, StoreError> {
-        let kind = Arc::clone(&self.kind);
-        match self.store.backend().shared() {
-            Some(shared) => shared.list_pending(&kind, selection).await,
-            None => {
-                let list = move |tables: &RedbBackend| tables.list_pending(&kind, &selection);
-                self.store.read_local(&self.core, list).await
-            }
-        }
+        self.store.list_pending(&self.core, &self.kind, selection).await
     }
 
     /// Stores a transition of a row, and returns whether the row has changed. The write needs no
@@ -49,11 +43,25 @@ impl PendingMessages {
         let change = PendingChange::Settle { id: row.id, due: row.status.due, status };
         let kind = Arc::clone(&self.kind);
         let op = WriteOp::Pending { kind, key: row.key.as_str().into(), change };
-        if self.store.write(vec![op]).await? == Outcome::Stale {
+        let outcome = if due.is_none() { self.outcome_of_discarded(row).await? } else { None };
+        let ops = [op].into_iter().chain(outcome.clone()).collect();
+        if self.store.write(ops).await? == Outcome::Stale {
             return Ok(false);
+        }
+        if let Some(WriteOp::Pending { kind, key, .. }) = outcome {
+            hints::notify_owner(&self.core, &kind, &key, IMMEDIATE);
         }
         due.into_iter().for_each(|due| hints::notify_owner(&self.core, &self.kind, &row.key, due));
         Ok(true)
+    }
+
+    /// Returns the write that tells the sender of a request that the request was discarded.
+    async fn outcome_of_discarded(&self, row: &ListedRow) -> Result<Option<WriteOp>, StoreError> {
+        let requester = Requester::read(&self.core, &self.store, &self.kind, row).await?;
+        let error = "an operator has discarded the request".to_owned();
+        let gave_up = GaveUp { attempts: row.status.attempts, error, is_cancelled: false };
+        let now = self.core.clock.ms();
+        Ok(requester.map(|requester| requester.post(Err(gave_up), now, Attributes::default())))
     }
 }
 

@@ -17,8 +17,9 @@ use crate::service::entity::host::kind::Kind;
 use crate::service::entity::host::service::KindRegistry;
 use crate::service::entity::host::stored::{PendingMessages, kinds_in};
 use crate::service::entity::storage::parked::ParkedCounts;
+use crate::service::entity::storage::request;
 use crate::service::journal::{DeliveryRegistry, Store, StoreError};
-use crate::store::pending_listing::MAX_COUNTED;
+use crate::store::pending_listing::{MAX_COUNTED, Selection};
 
 #[derive(Default)]
 struct Monitor {
@@ -37,6 +38,8 @@ struct Finding {
     parked: u64,
     /// The time since the earliest message became due.
     delay: Duration,
+    /// Whether the overdue messages are tasks, which stay due for as long as they run.
+    has_tasks: bool,
 }
 
 /// Starts the monitor of a node.
@@ -92,7 +95,9 @@ impl Monitor {
             if finding.parked > 0 {
                 *parked.entry(Arc::clone(&kind.name)).or_default() += finding.parked;
             }
-            if finding.delay > MAX_DELAY {
+            if finding.has_tasks && kind.router.routes.read().has_hosts() {
+                problems.extend(saturation_problem(core, &kind, finding.delay));
+            } else if finding.delay > MAX_DELAY {
                 let since = self.overdue_since.get(&kind.name).copied().unwrap_or_else(now);
                 overdue_since.insert(Arc::clone(&kind.name), since);
                 problems.extend(is_confirmed(since).then(|| overdue_problem(&kind, finding.delay)));
@@ -127,10 +132,16 @@ async fn inspect(core: &Arc<Core>, store: &Store) -> Result<Vec<Finding>, StoreE
         let delay = Duration::from_millis(delay_ms);
         let parked = backlog.value.parked;
         if parked > 0 || delay > MAX_DELAY {
-            findings.push(Finding { kind: messages.kind, parked, delay });
+            let has_tasks = delay > MAX_DELAY && has_tasks(&messages).await?;
+            findings.push(Finding { kind: messages.kind, parked, delay, has_tasks });
         }
     }
     Ok(findings)
+}
+
+async fn has_tasks(messages: &PendingMessages) -> Result<bool, StoreError> {
+    let first_rows = messages.list(Selection::After(Arc::default(), 0, 0)).await?;
+    Ok(first_rows.iter().any(|row| row.format == request::TASK))
 }
 
 fn is_confirmed(overdue_since: Instant) -> bool {
@@ -156,6 +167,17 @@ fn overdue_problem(kind: &Kind, delay: Duration) -> (Arc<str>, Diagnostic) {
     (Arc::clone(&kind.name), problem.with_detail(detail))
 }
 
+fn saturation_problem(core: &Core, kind: &Kind, delay: Duration) -> Option<(Arc<str>, Diagnostic)> {
+    if !kind.runtime()?.dispatcher()?.take_was_saturated() || delay <= MAX_TASK_DELAY {
+        return None;
+    }
+    let message = "as many tasks are running as `max_in_flight` allows, so further tasks wait";
+    let problem =
+        Diagnostic::new(Code::EntityTasksSaturated, Subject::entities(&kind.name), message);
+    let detail = format!("the oldest was due {} s ago", delay.as_secs());
+    Some((Arc::clone(&kind.name), problem.on_node(core.address()).with_detail(detail)))
+}
+
 fn skew_problem(core: &Core, kind: &Kind) -> Option<(Arc<str>, Diagnostic)> {
     let skew_ms = kind.runtime()?.dispatcher()?.clock.skew()?;
     let address = core.address();
@@ -175,6 +197,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(15);
 const MIN_INTERVAL: Duration = Duration::from_secs(2);
 /// The delay beyond which a message is overdue.
 const MAX_DELAY: Duration = Duration::from_secs(30);
+/// The age of the oldest task beyond which a host without free capacity is reported.
+const MAX_TASK_DELAY: Duration = Duration::from_secs(60);
 /// How long a kind must stay overdue until it is reported. After a restart or a retry, old messages
 /// are overdue for a moment although nothing is wrong.
 const CONFIRMATION_TIME: Duration = Duration::from_secs(4);

@@ -1,6 +1,7 @@
 //! Entity metrics and lookups for operators: per-kind counts on a node, and the location of a key.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 #[cfg(feature = "store")]
@@ -31,6 +32,8 @@ pub(crate) struct KindMetrics {
     pub(crate) total_shards: usize,
     /// The number of tells buffered until the owner of their shard is reachable.
     pub(crate) buffered: usize,
+    /// The number of idempotent asks from this node that have ended with an unknown outcome.
+    pub(crate) unknown_outcomes: u64,
     /// `None` unless this node hosts the kind with a store, or has found parked messages.
     pub(crate) stored: Option<StoredMetrics>,
 }
@@ -44,6 +47,9 @@ pub(crate) struct StoredMetrics {
     pub(crate) retried: u64,
     pub(crate) exhausted: u64,
     pub(crate) parked: u64,
+    pub(crate) given_up: u64,
+    pub(crate) repeated: u64,
+    pub(crate) running_tasks: u64,
 }
 
 /// Returns the metrics of all kinds that a node hosts or sends to, sorted by name.
@@ -116,8 +122,6 @@ pub(crate) async fn pending_messages(
 impl Kind {
     #[cfg(feature = "store")]
     fn stored_metrics(&self, core: &Core) -> Option<StoredMetrics> {
-        use std::sync::atomic::Ordering::Relaxed;
-
         let parked = crate::service::entity::storage::parked::parked_count(core, &self.name);
         let Some(dispatcher) = self.runtime().and_then(|runtime| runtime.dispatcher().cloned())
         else {
@@ -130,6 +134,9 @@ impl Kind {
             retried: counters.retried.load(Relaxed),
             exhausted: counters.exhausted.load(Relaxed),
             parked: parked.unwrap_or(0),
+            given_up: counters.given_up.load(Relaxed),
+            repeated: counters.repeated.load(Relaxed),
+            running_tasks: dispatcher.tasks.as_ref().map_or(0, |tasks| tasks.count() as u64),
         })
     }
 
@@ -156,6 +163,7 @@ impl Kind {
                 hosted.map_or(0, |hosted| hosted.offer.of.into())
             },
             buffered,
+            unknown_outcomes: self.router.unknown_outcomes.load(Relaxed),
             stored,
         }
     }

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use crate::format;
 use crate::service::entity::host::stored::PendingMessages;
 use crate::service::entity::storage::lifecycle::{Event, Life};
-use crate::service::entity::storage::parked;
+use crate::service::entity::storage::{parked, request};
 use crate::service::journal::StoreError;
 use crate::store::pending::{IMMEDIATE, PARKED, RowStatus, SCHEDULE_NAME};
 use crate::store::pending_listing::{ListedRow, Selection};
@@ -43,6 +43,14 @@ pub enum MessageOrigin {
     Post,
     /// The kind declares a [`schedule`](crate::entity::EntitiesBuilder::schedule) for the key.
     Schedule,
+    /// An entity has sent a [request](crate::node::Context::request), and waits for the outcome.
+    Request,
+    /// An entity has [started a task](crate::node::Context::start_task).
+    Task,
+    /// An entity has [cancelled a task](crate::node::Context::cancel_task).
+    Cancellation,
+    /// A request or a task of the entity has ended.
+    Outcome,
 }
 
 /// The error returned when stored messages cannot be listed, retried or discarded.
@@ -114,7 +122,13 @@ fn describe(row: ListedRow) -> PendingMessage {
         id: row.id,
         key: row.key,
         origin: match row.name {
-            None => MessageOrigin::Post,
+            None => match &*row.format {
+                request::REQUEST => MessageOrigin::Request,
+                request::TASK => MessageOrigin::Task,
+                request::CANCEL => MessageOrigin::Cancellation,
+                request::OUTCOME => MessageOrigin::Outcome,
+                _ => MessageOrigin::Post,
+            },
             Some(name) if name == SCHEDULE_NAME => MessageOrigin::Schedule,
             Some(name) => MessageOrigin::Reminder(name),
         },

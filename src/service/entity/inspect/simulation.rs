@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::node::Node;
 use crate::service::entity::host::service::KindRegistry;
 use crate::service::entity::host::timetable;
+use crate::service::entity::storage::request;
 
 /// Passivates the idle persistent entities of a node, as if their idle timeout had expired.
 pub(crate) fn passivate_early(node: &Node) {
@@ -28,6 +29,17 @@ pub(crate) fn hosted_kinds(node: &Node) -> Vec<Arc<str>> {
 pub(crate) fn used_kinds(node: &Node) -> Vec<Arc<str>> {
     let kinds = kinds(node).into_iter().flat_map(|kinds| kinds.all());
     kinds.map(|kind| Arc::clone(&kind.name)).collect()
+}
+
+/// Names the sort of post that has this format.
+pub(crate) fn describe_post(format: &str) -> &'static str {
+    match format {
+        request::REQUEST => "a request",
+        request::TASK => "a task's input",
+        request::CANCEL => "a cancellation",
+        request::OUTCOME => "an outcome",
+        _ => "a post",
+    }
 }
 
 fn kinds(node: &Node) -> Option<Arc<KindRegistry>> {

@@ -1,5 +1,6 @@
 //! Entity references: routes messages to the current owner of an entity's shard.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -175,10 +176,25 @@ impl EntityRef {
     /// Makes [`ask`](Self::ask) retry if the entity goes away before replying.
     ///
     /// Use this option only for idempotent messages, because the entity may already have processed
-    /// the first attempt.
+    /// the first attempt. For a persistent entity, [`ask_once`](Self::ask_once) is always safe.
     #[must_use]
     pub fn repeat_lost_asks(self) -> Self {
         Self { repeats_lost_asks: true, ..self }
+    }
+
+    /// Returns a reference whose asks report every attempt that may have been handled.
+    pub(crate) fn reporting_lost_asks(&self) -> Cow<'_, Self> {
+        if self.repeats_lost_asks {
+            Cow::Owned(Self { repeats_lost_asks: false, ..self.clone() })
+        } else {
+            Cow::Borrowed(self)
+        }
+    }
+
+    pub(crate) fn count_unknown_outcome(&self) {
+        if let Some(router) = &self.router {
+            router.unknown_outcomes.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     /// Routes all messages through `host`, which forwards them to the entity.
@@ -574,8 +590,8 @@ debug_by!(EntityRef, |entity| kind: entity.name, key: entity.key);
 /// two signals that the entity is reachable again.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The delay before an ask is retried, unless a change of owners is signalled earlier.
-const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
+pub(crate) const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// The maximum delay between two attempts of a client's ask.
-const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
+pub(crate) const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long a forwarded ask waits for an owner if the caller did not specify a timeout.
 const DEFAULT_FORWARD_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,7 +1,7 @@
 //! The router of a kind: the shard routing table, and the tells that wait for an owner.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
@@ -35,6 +35,8 @@ pub(crate) struct Router {
     pub(crate) is_wanted: AtomicBool,
     /// Whether the routes have ever had a host.
     pub(crate) has_had_hosts: AtomicBool,
+    /// The number of idempotent asks from this node that have ended with an unknown outcome.
+    pub(crate) unknown_outcomes: AtomicU64,
     /// The local entities, while this node is a host.
     pub(crate) runtime: Mutex<Option<Arc<EntityRuntime>>>,
 }
@@ -51,6 +53,7 @@ impl Router {
             changes: watch::Sender::default(),
             is_wanted: AtomicBool::new(false),
             has_had_hosts: AtomicBool::new(false),
+            unknown_outcomes: AtomicU64::new(0),
             runtime: Mutex::default(),
         }
     }

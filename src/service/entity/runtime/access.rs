@@ -31,7 +31,8 @@ impl Access {
     }
 
     pub(super) async fn read(&self) -> Result<Stored, PersistError> {
-        let Some(store) = &self.runtime.store else {
+        let Some(store) = self.runtime.store.as_ref().filter(|_| !self.runtime.turns.is_task)
+        else {
             return Ok(Stored { state: None, version: Version::NONE });
         };
         #[cfg(feature = "store")]

@@ -39,6 +39,9 @@ pub(super) struct Change {
     pub(super) timers: Vec<TimerChange>,
 }
 
+/// A function that receives the result of a commit.
+pub(super) type Waiter = Box<dyn FnOnce(Result<(), &PersistError>) + Send>;
+
 /// The uncommitted turns of an entity. The pipeline makes progress only while it is polled.
 pub(super) struct Pipeline {
     access: Arc<Access>,
@@ -56,6 +59,7 @@ struct Batch {
     began: Instant,
     turns: usize,
     held: Vec<HeldTurn>,
+    waiters: Vec<Waiter>,
     state: Option<Option<Arc<Encoded>>>,
     writes: Writes,
     timers: Vec<TimerChange>,
@@ -95,17 +99,10 @@ impl Pipeline {
     /// Adds a turn. `version` is that of the state which the entity had when it was last idle.
     pub(super) fn push(&mut self, version: Option<Version>, change: Change) {
         if let Some(error) = &self.error {
-            return release(change.held, Err(error));
+            return change.held.into_iter().for_each(|held| held.release(Err(error)));
         }
         self.version = self.version.or(version);
-        let batch = self.open.get_or_insert_with(|| Batch {
-            began: now(),
-            turns: 0,
-            held: Vec::new(),
-            state: None,
-            writes: Writes::default(),
-            timers: Vec::new(),
-        });
+        let batch = self.open.get_or_insert_with(Batch::new);
         batch.turns += 1;
         batch.held.extend(change.held);
         batch.state = change.state.or(batch.state.take());
@@ -113,10 +110,20 @@ impl Pipeline {
         batch.timers.extend(change.timers);
     }
 
+    /// Calls `waiter` when all turns so far are committed, or have failed.
+    #[cfg(feature = "store")]
+    pub(super) fn push_waiter(&mut self, waiter: Waiter) {
+        match &self.error {
+            Some(error) => waiter(Err(error)),
+            None => self.open.get_or_insert_with(Batch::new).waiters.push(waiter),
+        }
+    }
+
     /// Returns whether another turn may be added before [`finish`](Self::finish).
     pub(super) fn has_capacity(&self) -> bool {
         let has_capacity = |batch: &Batch| {
-            batch.turns.max(batch.writes.len()).max(batch.timers.len()) < MAX_BATCH_ITEMS
+            let counts = [batch.turns, batch.waiters.len(), batch.writes.len(), batch.timers.len()];
+            counts.iter().all(|count| *count < MAX_BATCH_ITEMS)
                 && batch.writes.bytes() < MAX_BATCH_BYTES
         };
         self.error.is_none() && self.open.as_ref().is_none_or(has_capacity)
@@ -152,12 +159,26 @@ impl Pipeline {
     }
 
     fn fail(&mut self, error: PersistError) {
-        release(self.open.take().into_iter().flat_map(|batch| batch.held), Err(&error));
+        if let Some(batch) = self.open.take() {
+            release(batch.held, batch.waiters, Err(&error));
+        }
         self.error = Some(error);
     }
 }
 
 impl Batch {
+    fn new() -> Self {
+        Self {
+            began: now(),
+            turns: 0,
+            held: Vec::new(),
+            waiters: Vec::new(),
+            state: None,
+            writes: Writes::default(),
+            timers: Vec::new(),
+        }
+    }
+
     /// Writes the batch and releases its turns. Returns the new version if the state has changed.
     async fn commit(
         mut self,
@@ -187,14 +208,15 @@ impl Batch {
             }
             Err(error) => access.log_commit_failure(error),
         }
-        release(self.held, result.as_ref().map(drop));
+        release(self.held, self.waiters, result.as_ref().map(drop));
         result.map(|()| state.map(version_of))
     }
 }
 
 /// Ends turns with the result of their commit.
-fn release(turns: impl IntoIterator<Item = HeldTurn>, result: Result<(), &PersistError>) {
+fn release(turns: Vec<HeldTurn>, waiters: Vec<Waiter>, result: Result<(), &PersistError>) {
     turns.into_iter().for_each(|held| held.release(result));
+    waiters.into_iter().for_each(|waiter| waiter(result));
 }
 
 impl Access {

@@ -10,6 +10,8 @@ use crate::format;
 use crate::node::Received;
 use crate::node::actor::timers::TimerMessage;
 use crate::node::core::Core;
+#[cfg(feature = "store")]
+use crate::service::entity::pdu::Payload;
 
 /// One decoder for each accepted message type.
 #[derive(Default)]
@@ -110,6 +112,21 @@ impl EntityRuntime {
     ) -> Result<AnyMessage, String> {
         let mut message = self.decoders.read().decode(core, format, bytes)?;
         message.convert().ok_or_else(|| "the conversion of the message panicked".to_owned())
+    }
+
+    /// Decodes the first form of a message that the kind accepts. Returns the first error if there
+    /// is no such form.
+    #[cfg(feature = "store")]
+    pub(crate) fn decode_any(
+        &self,
+        core: &Core,
+        forms: &[Payload],
+    ) -> Result<BoxedMessage, String> {
+        let decoders = self.decoders.read();
+        let mut results =
+            forms.iter().map(|form| decoders.decode(core, &form.format, &form.bytes.0));
+        let first = results.next().ok_or("the message is missing")?;
+        first.or_else(|error| results.find_map(Result::ok).ok_or(error))
     }
 
     pub(super) fn decode_tick(

@@ -8,31 +8,25 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use sha2::{Digest, Sha256};
-
-use super::access::Access;
 use super::activation::ActivationError;
+use super::cancellation::RunningTask;
 use super::commit::Change;
 use super::dispatcher::{Dispatcher, Ticket};
-use super::message::AnyMessage;
+use super::rows::{Content, Due};
 use super::task::Task;
 use super::turn::{Input, TurnEnd};
-use crate::diagnostic::Code;
-use crate::event::{DeadLetter, OneLine, Reason};
-use crate::format;
+use crate::event::Reason;
 use crate::node::actor::staged::{Failure, StoredMessage};
 use crate::node::clock::now;
 use crate::node::{Context, Envelope};
-use crate::service::entity::error::report;
 use crate::service::entity::storage::agenda::Rest;
 use crate::service::entity::storage::lifecycle::{
     Admission, CRASHED, Event, Life, Lineup, Transition, due_since,
 };
 use crate::service::entity::storage::parked;
-use crate::service::entity::storage::persistence::{Cancelled, PersistError, Writes, token_of};
+use crate::service::entity::storage::persistence::Cancelled;
 use crate::service::entity::storage::store_clock::elapsed_ms;
-use crate::store::pending::{DueRows, IMMEDIATE, PARKED, PendingChange, PendingRow, SCHEDULE_NAME};
-use crate::store::{WriteOp, slot_of};
+use crate::store::pending::{DueRows, IMMEDIATE, PARKED, PendingRow, SCHEDULE_NAME};
 use crate::time::{Recurrence, system_time};
 use crate::trace::Trace;
 
@@ -40,6 +34,8 @@ use crate::trace::Trace;
 struct Delivery<'a> {
     dispatcher: &'a Arc<Dispatcher>,
     ticket: &'a Ticket,
+    /// Present if the entity is a task.
+    task: Option<Arc<RunningTask>>,
     began: Instant,
     /// The time at which the entity's shard has opened, on the clock of the store.
     opened_at: u64,
@@ -49,25 +45,9 @@ struct Delivery<'a> {
     last_post: u64,
 }
 
-/// A row with its parsed schedule.
-struct Due {
-    row: PendingRow,
-    recurrence: Result<Option<Recurrence>, String>,
-}
-
 /// The end of a delivery because of the store or a handoff. The rows remain, and no attempt is
 /// counted.
 struct Abandoned;
-
-impl Due {
-    fn new(row: PendingRow) -> Self {
-        Self { recurrence: row.recurrence.as_deref().map(Recurrence::parse).transpose(), row }
-    }
-
-    fn recurrence(&self) -> Option<&Recurrence> {
-        self.recurrence.as_ref().ok()?.as_ref()
-    }
-}
 
 impl Delivery<'_> {
     fn life<'a>(&self, row: &'a PendingRow, recurrence: Option<&'a Recurrence>) -> Life<'a> {
@@ -77,6 +57,10 @@ impl Delivery<'_> {
 
     fn admission(&self, row: &PendingRow) -> Admission {
         self.life(row, None).admission(self.opened_at)
+    }
+
+    fn is_task_cancelled(&self) -> bool {
+        self.task.as_ref().is_some_and(|task| task.is_cancelled())
     }
 
     fn after(&self, due: &Due, event: Event<'_>) -> Transition {
@@ -95,6 +79,7 @@ impl Task {
             let mut delivery = Delivery {
                 dispatcher: &dispatcher,
                 ticket: &ticket,
+                task: RunningTask::register(&self.access, &dispatcher),
                 began: now(),
                 opened_at: dispatcher.clock.now().saturating_sub(elapsed_ms(opened_at)),
                 commits_singly,
@@ -139,11 +124,17 @@ impl Task {
     /// Reads the due rows after committing all earlier turns.
     async fn read_due(&mut self, delivery: &Delivery<'_>) -> Result<Lineup, Abandoned> {
         let Delivery { dispatcher, ticket, .. } = *delivery;
-        self.settle().await?;
-        self.cancelled = Cancelled::Nothing;
-        let read = self.access.read_due(dispatcher, ticket.posts_after());
-        let read = self.cancel.run_until_cancelled(read).await;
-        let mut due = read.and_then(Result::ok).ok_or(Abandoned)?;
+        let mut due = loop {
+            self.settle().await?;
+            self.cancelled = Cancelled::Nothing;
+            let read = self.access.read_due(dispatcher, ticket.posts_after());
+            let read = self.cancel.run_until_cancelled(read).await;
+            let due = read.and_then(Result::ok).ok_or(Abandoned)?;
+            let Some(task) = &delivery.task else { break due };
+            let ended = self.cancel.run_until_cancelled(task.end_if_cancelled(&due)).await;
+            let Some(writes) = ended.and_then(Result::ok).ok_or(Abandoned)? else { break due };
+            self.stage(None, Change { writes, ..Change::default() });
+        };
         if !DueRows::is_full(&due.rows) {
             dispatcher.marks.retain_rows(ticket.key(), &due.rows);
         }
@@ -198,7 +189,7 @@ impl Task {
         }
     }
 
-    /// Gives a row an outcome. Returns `false` if a turn may have cancelled the row since it was
+    /// Gives a row an outcome. Returns `false` if the row may have been cancelled since it was
     /// read.
     async fn deliver_row(
         &mut self,
@@ -232,7 +223,10 @@ impl Task {
         let failure = match activated {
             Ok(()) if self.failed_commit.is_some() => None,
             Ok(()) if self.cancelled.may_include(&due.row) => return Ok(false),
-            Ok(()) => self.handle_row(cx, delivery, &due).await?,
+            Ok(()) => match self.handle_row(cx, delivery, &due).await {
+                Err(Abandoned) if delivery.is_task_cancelled() => return Ok(false),
+                handled => handled?,
+            },
             Err(ActivationError::Store(error)) if error.is_rejection() => {
                 Some(Failure { reason: Reason::ActorStopped, text: error.to_string() })
             }
@@ -246,9 +240,9 @@ impl Task {
         if self.failed_commit.is_some() {
             return Err(Abandoned);
         } else if let Some(failure) = failure.or(rejection) {
-            let max_attempts = delivery.dispatcher.max_attempts;
+            let Dispatcher { max_attempts, ref backoff, .. } = **delivery.dispatcher;
             let random = self.access.core.entropy.next_u64();
-            let event = Event::Failure { error: &failure.text, max_attempts, random };
+            let event = Event::Failure { error: &failure.text, max_attempts, backoff, random };
             self.conclude_row(delivery, &due, event, Some(&failure));
         }
         if is_suspect {
@@ -265,8 +259,8 @@ impl Task {
         due: &Due,
     ) -> Result<Option<Failure>, Abandoned> {
         let row = &due.row;
-        let message = match self.access.decode_row(due) {
-            Ok(message) => message,
+        let Content { message, requester, outcome } = match self.access.decode_row(due) {
+            Ok(content) => content,
             Err(text) => return Ok(Some(Failure { reason: Reason::Undecodable, text })),
         };
         let now = delivery.dispatcher.clock.now();
@@ -279,6 +273,7 @@ impl Task {
             attempt: row.status.attempts.saturating_add(1),
             token,
         }));
+        cx.staged().outcome = outcome.map(|outcome| Box::new(outcome) as _);
         let success = delivery.life(row, due.recurrence()).after(Event::Success, now);
         let mut consume = self.access.finish_row(delivery.dispatcher, row, success);
         consume.set_cause(token);
@@ -290,9 +285,16 @@ impl Task {
         });
         let trace = row.attributes.trace.split_first_chunk();
         let trace = trace.map(|(bytes, state)| Trace::read(bytes, state)).unwrap_or_default();
-        let envelope = Envelope { trace, ..Envelope::default() };
-        match self.turn(cx, Input { consume: Some(consume), ..Input::new(message, envelope) }).await
-        {
+        let reply = requester.map(|requester| {
+            self.access.reply_to(delivery.dispatcher, row, requester, &mut consume)
+        });
+        let input = Input {
+            message: Some(message),
+            envelope: Envelope { reply, trace, ..Envelope::default() },
+            consume: Some(consume),
+            cancellation: delivery.task.clone().map(|task| task.cancelled(row.id)),
+        };
+        match self.turn(cx, input).await {
             TurnEnd::Succeeded | TurnEnd::NotCommitted(_) => Ok(None),
             TurnEnd::Failed(failure) => Ok(Some(failure)),
             TurnEnd::Interrupted => Err(Abandoned),
@@ -309,6 +311,9 @@ impl Task {
     ) {
         let has_crashed = matches!(event, Event::TooManyCrashes);
         let transition = delivery.after(due, event);
+        if let Some(writes) = self.access.give_up(delivery.dispatcher, &due.row, &transition) {
+            return self.stage(None, Change { writes, ..Change::default() });
+        }
         let letter = match (&transition, failure) {
             (Transition::Exhausted(status), Some(failure)) => {
                 let is_parked = status.due == PARKED;
@@ -332,121 +337,6 @@ impl Task {
             }
         });
         self.stage(None, Change { writes, ..Change::default() });
-    }
-}
-
-impl Access {
-    /// Tells the dispatchers about the rows that a commit has stored.
-    pub(super) fn announce(&self, writes: Writes) {
-        let Some(dispatcher) = &self.runtime.dispatcher else { return };
-        let mut last_post = None;
-        for op in writes.ops() {
-            let WriteOp::Pending { kind, key, change } = op else { continue };
-            let due = match change {
-                PendingChange::Put(row) => row.status.due,
-                PendingChange::Settle { due, status: Some(status), .. } if status.due != *due => {
-                    status.due
-                }
-                _ => continue,
-            };
-            if *kind == self.entity.kind && *key == self.entity.key {
-                dispatcher.hint(slot_of(key), due);
-            } else if last_post.replace((kind, key, due)) != Some((kind, key, due)) {
-                dispatcher.hosts.notify_owner(&self.core, kind, key, due);
-            }
-        }
-        writes.committed();
-    }
-
-    async fn read_due(
-        &self,
-        dispatcher: &Dispatcher,
-        posts_after: u64,
-    ) -> Result<DueRows, PersistError> {
-        let Some(store) = &self.runtime.store else { return Ok(DueRows::default()) };
-        self.runtime.membership.wait_until_confirmed().await;
-        let mut entity = self.entity.clone();
-        let clock = &dispatcher.clock;
-        loop {
-            match store.due_rows(&self.core, (self.shard, &entity), posts_after, clock).await {
-                Err(PersistError::Fenced(epoch)) => self.advance_epoch(&mut entity, epoch)?,
-                read => return read,
-            }
-        }
-    }
-
-    /// Returns whether the row is a schedule that no host declares any more.
-    fn is_undeclared(&self, dispatcher: &Dispatcher, row: &PendingRow) -> bool {
-        let others = || dispatcher.hosts.others(&self.core, &self.entity.kind);
-        row.name.as_deref() == Some(SCHEDULE_NAME)
-            && !dispatcher.schedules.is_declared(&self.entity.key, &others())
-    }
-
-    fn decode_row(&self, Due { row, recurrence }: &Due) -> Result<AnyMessage, String> {
-        let decode = |_| self.runtime.decode(&self.core, &row.format, &row.message);
-        recurrence.as_ref().map_err(String::clone).and_then(decode).inspect_err(|error| {
-            self.report_failing("a stored message cannot be decoded, and is retried", row, error);
-        })
-    }
-
-    fn report_failing(&self, message: &str, row: &PendingRow, error: &str) {
-        let key = OneLine(&self.entity.key);
-        let detail = format!("message {} of `{key}`: {}", row.id, OneLine(error));
-        report(&self.core, &self.entity.kind, Code::EntityMessagesFailing, message, detail);
-    }
-
-    fn dead_letter(&self, row: &PendingRow, is_parked: bool, failure: &Failure) -> DeadLetter {
-        let mut letter = DeadLetter::new(failure.reason);
-        letter.target = Some(self.runtime.path.clone());
-        letter.manifest = Some(format::wire_name(&row.format).to_owned());
-        let outcome = if is_parked { "was parked" } else { "skipped an occurrence" };
-        let key = OneLine(&self.entity.key);
-        let error = OneLine(&failure.text);
-        letter.detail = Some(format!("stored message {} of `{key}` {outcome}: {error}", row.id));
-        letter
-    }
-
-    /// Returns the write that stores a transition of a row.
-    fn settle_row(&self, row: &PendingRow, transition: Transition) -> Writes {
-        let mut writes = Writes::default();
-        if let Some(status) = transition.into_change() {
-            let change = PendingChange::Settle { id: row.id, due: row.status.due, status };
-            let kind = Arc::clone(&self.entity.kind);
-            writes.push(WriteOp::Pending { kind, key: Arc::clone(&self.entity.key), change });
-        }
-        writes
-    }
-
-    /// Like [`settle_row`](Self::settle_row), for an outcome, which ends the row's mark.
-    fn finish_row(
-        &self,
-        dispatcher: &Arc<Dispatcher>,
-        row: &PendingRow,
-        transition: Transition,
-    ) -> Writes {
-        let mut writes = self.settle_row(row, transition);
-        if row.status.takeovers > 0 {
-            let (dispatcher, key) = (Arc::clone(dispatcher), Arc::clone(&self.entity.key));
-            let finished = row.id;
-            writes.after_commit(move || dispatcher.marks.retain(&key, |id| id != finished));
-        }
-        writes
-    }
-
-    /// Returns the idempotency token of a row. A database can reuse an ID after a restore or a
-    /// failover, so the token also depends on the entity and the scheduled time.
-    fn token(&self, row: &PendingRow) -> u128 {
-        row.attributes.token.unwrap_or_else(|| {
-            let store = self.runtime.store.as_ref().map_or(0, |store| store.id());
-            let digest = Sha256::new()
-                .chain_update(store.to_le_bytes())
-                .chain_update(row.id.to_le_bytes())
-                .chain_update(row.status.scheduled.to_le_bytes())
-                .chain_update(&*self.entity.kind)
-                .chain_update("/")
-                .chain_update(&*self.entity.key);
-            token_of(digest)
-        })
     }
 }
 

@@ -10,16 +10,18 @@
 //! message is ever queued in memory, and a cancelled reminder cannot reach the handler.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout_at};
 
-use super::EntityRuntime;
+use super::cancellation::RunningTasks;
 use super::schedules::Schedules;
+use super::{EntityRuntime, TurnOptions};
 use crate::address::UniqueAddress;
+use crate::backoff::Backoff;
 use crate::deterministic::HashMap;
 use crate::node::EntityId;
 use crate::node::clock::{deadline_after, now};
@@ -31,7 +33,7 @@ use crate::service::entity::storage::marks::Marks;
 use crate::service::entity::storage::persistence::{Commit, EntityStore, PersistError};
 use crate::service::entity::storage::store_clock::StoreClock;
 use crate::service::journal::Store;
-use crate::service::redelivery::DEFAULT_MAX_ATTEMPTS;
+use crate::service::redelivery::{BACKOFF, DEFAULT_MAX_ATTEMPTS};
 use crate::store::WriteOp;
 use crate::store::pending::{IMMEDIATE, PendingChange, SCHEDULE_NAME};
 
@@ -41,10 +43,16 @@ pub(crate) struct Dispatcher {
     shard_count: u16,
     pub(super) hosts: &'static dyn Hosts,
     pub(crate) max_attempts: u32,
+    pub(crate) backoff: Backoff,
+    pub(crate) keep_replies: Duration,
     pub(crate) schedules: Schedules,
     pub(crate) marks: Marks,
     pub(crate) clock: StoreClock,
     pub(crate) counters: DeliveryCounters,
+    /// Present if the entities are tasks.
+    pub(crate) tasks: Option<RunningTasks>,
+    /// Whether `max_in_flight` has been reached since the last check.
+    was_saturated: AtomicBool,
     agenda: Mutex<Agenda>,
     /// Wakes the dispatcher's task when the agenda changes.
     changed: Notify,
@@ -63,6 +71,8 @@ pub(crate) trait Hosts: Send + Sync {
 /// The options of [`EntitiesBuilder`](crate::entity::EntitiesBuilder) that concern stored messages.
 pub(crate) struct DeliveryOptions {
     pub(crate) max_attempts: u32,
+    pub(crate) backoff: Backoff,
+    pub(crate) keep_replies: Duration,
     pub(crate) max_in_flight: usize,
     /// The declared schedules, by key.
     pub(crate) schedules: HashMap<Arc<str>, Declared>,
@@ -77,6 +87,10 @@ pub(crate) struct DeliveryCounters {
     pub(crate) retried: AtomicU64,
     /// The number of parked messages, plus the occurrences skipped after their last attempt.
     pub(crate) exhausted: AtomicU64,
+    /// The number of requests and tasks that have used up their attempts.
+    pub(crate) given_up: AtomicU64,
+    /// The number of idempotent asks that were answered from a receipt.
+    pub(crate) repeated: AtomicU64,
 }
 
 /// The permission for an entity to handle its due messages. If the ticket is dropped without
@@ -94,6 +108,7 @@ impl Dispatcher {
         kind: Arc<str>,
         shard_count: u16,
         options: DeliveryOptions,
+        turns: TurnOptions,
         hosts: &'static dyn Hosts,
     ) -> Self {
         Self {
@@ -103,6 +118,10 @@ impl Dispatcher {
             shard_count,
             hosts,
             max_attempts: options.max_attempts,
+            backoff: options.backoff,
+            keep_replies: options.keep_replies,
+            tasks: turns.is_task.then(RunningTasks::default),
+            was_saturated: AtomicBool::new(false),
             schedules: Schedules::new(options.schedules),
             clock: StoreClock::new(core.clock.clone()),
             counters: DeliveryCounters::default(),
@@ -138,9 +157,15 @@ impl Dispatcher {
 
     /// Records that a committed row in `slot` is due at the given time.
     pub(crate) fn hint(&self, slot: u16, due: u64) {
+        self.tasks.iter().for_each(|tasks| tasks.hint(slot));
         if self.agenda.lock().hint(slot, due) {
             self.changed.notify_one();
         }
+    }
+
+    /// Returns whether `max_in_flight` has been reached since the last call.
+    pub(crate) fn take_was_saturated(&self) -> bool {
+        self.was_saturated.swap(false, Ordering::Relaxed) || self.agenda.lock().free() == 0
     }
 
     /// Returns whether the declared schedules of the open shards are in the store.
@@ -224,6 +249,7 @@ impl Dispatcher {
                 self.agenda.lock().complete(&scan, found, self.clock.now())
             }
         };
+        self.was_saturated.fetch_or(self.agenda.lock().free() == 0, Ordering::Relaxed);
         for wakeup in woken {
             runtime.deliver(Ticket { dispatcher: Arc::clone(self), wakeup, is_finished: false });
         }
@@ -302,6 +328,8 @@ impl Default for DeliveryOptions {
     fn default() -> Self {
         Self {
             max_attempts: DEFAULT_MAX_ATTEMPTS,
+            backoff: BACKOFF,
+            keep_replies: Duration::from_secs(24 * 3_600),
             max_in_flight: 256,
             schedules: HashMap::default(),
         }
@@ -310,7 +338,7 @@ impl Default for DeliveryOptions {
 
 /// The interval at which all ranges are scanned. It bounds the delay of a message whose hint was
 /// lost, and the time until a step of the clock is noticed.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval at which a scan starts at the first ID. It bounds the delay of posts after a
 /// restore or a failover of the database that this host has not noticed.
 const RESET_INTERVAL: Duration = Duration::from_secs(60);

@@ -160,7 +160,7 @@ impl dyn AnySlot + '_ {
         self.envelope().map(mem::take).unwrap_or_default()
     }
 
-    pub(super) fn set_envelope(&mut self, envelope: Envelope) {
+    pub(crate) fn set_envelope(&mut self, envelope: Envelope) {
         if let Some(own) = self.envelope() {
             *own = envelope;
         }
@@ -182,7 +182,7 @@ pub(super) fn record_lost_messages(core: &Core, lost: &[BoxedMessage]) {
 }
 
 /// Turns a message into a dead letter, and notifies its sender.
-pub(super) fn reject(mut envelope: Envelope, error: impl Into<DeliverError>) {
+pub(crate) fn reject(mut envelope: Envelope, error: impl Into<DeliverError>) {
     match (envelope.source.take(), envelope.reply.take()) {
         (Some(source), reply) => source.reject(error, Envelope { reply, ..envelope }),
         (None, Some(reply)) => reply.fail(error.into().reason),

@@ -15,6 +15,10 @@
 mod access;
 mod activation;
 mod actor;
+#[cfg(feature = "store")]
+mod ask_once;
+#[cfg(feature = "store")]
+mod cancellation;
 mod commit;
 mod control;
 mod decoders;
@@ -31,6 +35,8 @@ mod queue;
 #[cfg(feature = "store")]
 mod remember;
 #[cfg(feature = "store")]
+mod rows;
+#[cfg(feature = "store")]
 pub(super) mod schedules;
 mod shard;
 pub(super) mod suspension;
@@ -46,6 +52,7 @@ pub(super) mod watchers;
 use std::any::{Any, TypeId};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::Notify;
@@ -58,6 +65,8 @@ use self::factory::EntityFactory;
 pub(crate) use self::gate::{Queues, Stage};
 use self::idle::IdleTracker;
 use self::message::AnySlot;
+#[cfg(feature = "store")]
+pub(crate) use self::message::reject;
 pub(crate) use self::message::{Message, Slot, Wrap, WrapBoxed};
 #[cfg(feature = "store")]
 use self::remember::Remembered;
@@ -150,6 +159,10 @@ pub(crate) struct TurnOptions {
     pub(crate) rolls_back: bool,
     /// Whether an entity handles further messages before its earlier turns are committed.
     pub(crate) groups_commits: bool,
+    /// The time after which a handler is dropped.
+    pub(crate) timeout: Option<Duration>,
+    /// Whether the entities are tasks, which have no state and can be cancelled.
+    pub(crate) is_task: bool,
 }
 
 /// The limits on queued messages.

@@ -27,6 +27,10 @@ pub(super) trait Queue: Send {
     fn pop_any(&mut self, slot: &mut dyn AnySlot, total: &AtomicUsize) -> bool;
     /// Moves the messages that `select` picks to `removed`. Both parts keep their order.
     fn extract(&mut self, removed: &mut Vec<BoxedMessage>, total: &AtomicUsize, select: Select<'_>);
+    /// Returns the envelope of the message at a position, not counting paused messages.
+    #[cfg(feature = "store")]
+    fn peek(&self, index: usize) -> Option<&crate::node::Envelope>;
+
     /// Returns a future that completes when [`pop_ready`](Self::pop_ready) may have a message, or
     /// when `wake` is cancelled.
     fn ready(&mut self, wake: &CancellationToken) -> Room;
@@ -117,6 +121,11 @@ impl<T: Send + 'static> Queue for TypedQueue<T> {
 
     fn ready(&mut self, wake: &CancellationToken) -> Room {
         wait_for_either(self.changed.insert(wake.child_token()).clone(), self.paused.ready())
+    }
+
+    #[cfg(feature = "store")]
+    fn peek(&self, index: usize) -> Option<&crate::node::Envelope> {
+        Some(&self.messages.get(index)?.envelope)
     }
 
     fn wake(&mut self) {

@@ -38,6 +38,9 @@ pub(super) struct Task {
     pub(super) cancelled: Cancelled,
     /// The error of a commit that has failed since the delivery of stored messages began.
     pub(super) failed_commit: Option<Box<PersistError>>,
+    /// What the entity has learned about its receipts.
+    #[cfg(feature = "store")]
+    pub(super) receipts: Option<Box<super::ask_once::KnownReceipts>>,
     first: Option<Step>,
 }
 
@@ -80,6 +83,8 @@ impl Task {
             absence: Absence::Unloaded,
             cancelled: Cancelled::Nothing,
             failed_commit: None,
+            #[cfg(feature = "store")]
+            receipts: None,
             first,
         })
     }
@@ -109,6 +114,10 @@ impl Task {
                 *cx = self.context();
             }
             match step {
+                #[cfg(feature = "store")]
+                Step::Handle if super::ask_once::is_idempotent(slot) => {
+                    self.handle_idempotent(cx, slot).await;
+                }
                 Step::Handle => {
                     let needs_activation = !self.is_ready() && !is_cancelled(slot);
                     let is_active = !needs_activation || self.activate_for(cx, slot).await;
@@ -203,6 +212,8 @@ impl Task {
         };
         if local.epoch != entity.number {
             entity.number = local.epoch;
+            #[cfg(feature = "store")]
+            drop(self.receipts.take());
             _stale = self.cached.take_if(|_| runtime.caches_stored_state());
         }
         let mut lost = None;
@@ -230,7 +241,7 @@ impl Task {
     }
 
     /// Returns whether the message in `slot` can be handled now. Otherwise, skips or requeues it.
-    fn may_begin(&self, slot: &mut dyn AnySlot) -> bool {
+    pub(super) fn may_begin(&self, slot: &mut dyn AnySlot) -> bool {
         let Some(envelope) = slot.envelope() else { return false };
         // Other entities may have filled the outbox to the ask's caller since this turn was
         // admitted.
@@ -247,7 +258,7 @@ impl Task {
     }
 
     /// Puts a message whose handler has not started back at the front of the queue.
-    fn requeue(&self, slot: &mut dyn AnySlot) {
+    pub(super) fn requeue(&self, slot: &mut dyn AnySlot) {
         let requeued = self.access.with_shard(|local| {
             let (queue, total) = local.queue(&self.access.entity.key)?;
             queue.push_front(slot, total);
@@ -295,6 +306,9 @@ impl Task {
     pub(super) fn mark_stopped(&mut self, absence: Absence) {
         self.absence = absence;
         self.snapshot = None;
+        // A failed commit always stops the actor.
+        #[cfg(feature = "store")]
+        drop(self.receipts.take());
         // The watches and timers of a persistent entity outlive its actor.
         if self.access.runtime.store.is_none() {
             self.end_subscriptions();

@@ -3,9 +3,13 @@
 //! A rollback restores the state from its encoding before the turn, which is also needed to detect
 //! whether the state has changed.
 
-use std::future::Future;
+use std::future::{Future, pending, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use tokio::time::sleep;
 
 use super::actor::BoxFuture;
 use super::commit::{Change, Pipeline, drive};
@@ -26,8 +30,11 @@ pub(super) struct Input {
     /// `None` for the start hook.
     pub(super) message: Option<AnyMessage>,
     pub(super) envelope: Envelope,
-    /// For a stored message, the writes that consume it. They precede the handler's own effects.
+    /// The writes that consume a stored message or store a reply. They precede the handler's own
+    /// effects.
     pub(super) consume: Option<Writes>,
+    /// Completes if the handler must be dropped, because its task has been cancelled.
+    pub(super) cancellation: Option<BoxFuture<'static, ()>>,
 }
 
 /// A turn whose handler is about to run, or is running.
@@ -38,9 +45,13 @@ pub(super) struct OpenTurn {
     must_succeed: bool,
 }
 
-/// The cancellation of a handler by a handoff or a shutdown.
-pub(super) struct Interruption {
-    has_begun: bool,
+/// The reason why a handler was dropped.
+pub(super) enum Interruption {
+    /// A handoff, a shutdown, or the cancellation of a task.
+    Cancelled {
+        has_begun: bool,
+    },
+    TimedOut,
 }
 
 /// The outcome of a turn. Its commit may still be in flight.
@@ -50,7 +61,7 @@ pub(super) enum TurnEnd {
     Failed(Failure),
     /// The commit has failed, with this error.
     NotCommitted(PersistError),
-    /// The handler was cancelled by a handoff or a shutdown.
+    /// The handler was cancelled by a handoff or a shutdown, or together with its task.
     Interrupted,
 }
 
@@ -63,24 +74,28 @@ pub(super) enum Ending<'a> {
 
 impl Input {
     pub(super) fn start() -> Self {
-        Self { message: None, envelope: Envelope::default(), consume: None }
+        Self { message: None, envelope: Envelope::default(), consume: None, cancellation: None }
     }
 
     pub(super) fn new(message: AnyMessage, envelope: Envelope) -> Self {
-        Self { message: Some(message), envelope, consume: None }
+        Self { message: Some(message), envelope, consume: None, cancellation: None }
     }
 }
 
 impl Task {
     /// Runs a turn of an entity that has been activated.
     pub(super) async fn turn(&mut self, cx: &mut Context, input: Input) -> TurnEnd {
-        let Input { message, envelope, consume } = input;
+        let Input { message, envelope, consume, cancellation } = input;
         let Some(mut turn) = self.begin_turn(consume) else { return TurnEnd::Interrupted };
         turn.must_succeed |= message.is_none();
         let handled = {
             let handle = self.access.runtime.factory.vtable.handle;
             let mut handling = handle(&mut turn.cached.actor, cx, message, envelope);
-            self.run_handler(handling.as_mut()).await
+            let cancellation = cancellation.unwrap_or_else(|| Box::pin(pending()));
+            tokio::select! { biased;
+                handled = self.run_handler(handling.as_mut()) => handled,
+                () = cancellation => Err(Interruption::Cancelled { has_begun: true }),
+            }
         };
         match self.end_turn(cx, turn, handled) {
             Ending::Done(end) => end,
@@ -105,17 +120,18 @@ impl Task {
         &mut self,
         handling: Pin<&mut (dyn Future<Output = Handled> + Send + '_)>,
     ) -> Result<Handled, Interruption> {
+        let timeout = &self.access.runtime.turns.timeout;
         let mut has_begun = false;
         let handled = {
             let handling = pin!(async {
                 has_begun = true;
-                handling.await
+                within(timeout, handling).await
             });
             let pass = self.pass;
             let gated = self.access.core.gate.guard(move || Some(pass), handling);
             drive(&mut self.pipeline, pin!(self.cancel.run_until_cancelled(gated))).await
         };
-        handled.ok_or(Interruption { has_begun })
+        handled.unwrap_or(Err(Interruption::Cancelled { has_begun }))
     }
 
     /// Commits or rolls back what a handler has done.
@@ -125,10 +141,17 @@ impl Task {
         turn: OpenTurn,
         handled: Result<Handled, Interruption>,
     ) -> Ending<'a> {
-        let OpenTurn { mut cached, consume, must_succeed } = turn;
+        let OpenTurn { mut cached, mut consume, must_succeed } = turn;
         let handled = match handled {
             Ok(handled) => handled,
-            Err(Interruption { has_begun }) => {
+            Err(Interruption::TimedOut) => {
+                let failure = self.report_timeout();
+                cx.fail_aborted(&failure.text);
+                drop(cx.staged().finish());
+                self.cached = Some(cached);
+                return Ending::Waiting(Box::pin(self.recover(failure)));
+            }
+            Err(Interruption::Cancelled { has_begun }) => {
                 cx.fail_unfinished(has_begun);
                 drop((cx.staged().finish(), cached));
                 return Ending::Waiting(Box::pin(self.abandon()));
@@ -137,6 +160,7 @@ impl Task {
         let mut finished = cx.staged().finish();
         let failure =
             finished.failure.take().filter(|_| must_succeed || handled == Handled::Failed);
+        let failure = failure.or_else(|| self.prepare_commit(&mut cached, &finished, &mut consume));
         let recorded = match failure {
             Some(failure) if handled == Handled::Failed => Err(self.report_panic(failure)),
             Some(failure) => self.roll_back(&mut cached, finished, failure),
@@ -159,6 +183,22 @@ impl Task {
         TurnEnd::Interrupted
     }
 
+    /// Restores the state after a refusal, and adds a reply that has to be stored. Returns the
+    /// failure of either step.
+    fn prepare_commit(
+        &self,
+        cached: &mut Cached,
+        finished: &FinishedTurn,
+        consume: &mut Option<Writes>,
+    ) -> Option<Failure> {
+        let text = if finished.is_refused && !self.restore(cached) {
+            "failed to restore the state after a refusal".to_owned()
+        } else {
+            consume.as_mut()?.add_reply().err()?
+        };
+        Some(Failure { reason: Reason::NoReply, text })
+    }
+
     /// Adds a successful turn to the next commit. Fails if the state cannot be encoded.
     fn record(
         &mut self,
@@ -169,8 +209,11 @@ impl Task {
     ) -> Result<TurnEnd, Failure> {
         let runtime = &self.access.runtime;
         let forgets = handled == Handled::Stops { deletes_state: true };
-        let state =
-            if forgets { Ok(None) } else { runtime.encode_state(&self.access.core, &cached.actor) };
+        let state = if forgets || finished.is_refused {
+            Ok(None)
+        } else {
+            runtime.encode_state(&self.access.core, &cached.actor)
+        };
         let state = state.map_err(|error| {
             let message = "a state cannot be persisted";
             let detail = format!("`{}`: {error}", OneLine(&self.access.entity.key));
@@ -180,7 +223,8 @@ impl Task {
             finished.held.take().into_iter().for_each(|held| held.release(Err(&error)));
             Failure { reason: Reason::NoReply, text: error.to_string() }
         })?;
-        let has_changed = forgets || state.as_ref() != self.snapshot.as_deref();
+        let has_changed =
+            forgets || !finished.is_refused && state.as_ref() != self.snapshot.as_deref();
         if has_changed {
             self.snapshot = state.map(Arc::new);
         }
@@ -269,6 +313,15 @@ impl Task {
         TurnEnd::Failed(failure)
     }
 
+    fn report_timeout(&self) -> Failure {
+        let timeout = self.access.runtime.turns.timeout.unwrap_or_default();
+        if let Some(held_back) = self.access.core.log.admit() {
+            tracing::warn!(entity = ?self.access.entity, ?timeout, held_back, "handler timed out");
+        }
+        let text = format!("the handler timed out after {timeout:?} (set by `turn_timeout`)");
+        Failure { reason: Reason::Panicked, text }
+    }
+
     fn report_panic(&self, failure: Failure) -> Failure {
         let detail = format!("most recently `{}`", self.access.entity.key);
         let kind = &self.access.runtime.kind;
@@ -297,4 +350,20 @@ impl Task {
             }
         }
     }
+}
+
+/// Polls a handler until the timeout. The timer starts when the handler first has to wait, so most
+/// turns need none.
+fn within(
+    timeout: &Option<Duration>,
+    mut handling: Pin<&mut (dyn Future<Output = Handled> + Send + '_)>,
+) -> impl Future<Output = Result<Handled, Interruption>> {
+    let mut timer = None;
+    poll_fn(move |cx| match (handling.as_mut().poll(cx), timeout) {
+        (Poll::Pending, Some(timeout)) => {
+            let timer = timer.get_or_insert_with(|| Box::pin(sleep(*timeout)));
+            timer.as_mut().poll(cx).map(|()| Err(Interruption::TimedOut))
+        }
+        (handled, _) => handled.map(Ok),
+    })
 }

@@ -17,4 +17,8 @@ pub(super) mod persistence;
 #[path = "no_persistence.rs"]
 pub(super) mod persistence;
 #[cfg(feature = "store")]
+pub(super) mod receipts;
+#[cfg(feature = "store")]
+pub(super) mod request;
+#[cfg(feature = "store")]
 pub(super) mod store_clock;

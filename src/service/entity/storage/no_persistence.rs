@@ -71,6 +71,10 @@ impl Writes {
 
     pub(crate) fn append_effects(&mut self, _: &Core, _: Self, _: Option<&EntityId>) {}
 
+    pub(crate) fn add_reply(&mut self) -> Result<(), String> {
+        Ok(())
+    }
+
     pub(crate) fn cancelled(&self) -> Cancelled {
         Cancelled::Nothing
     }

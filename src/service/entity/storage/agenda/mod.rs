@@ -335,7 +335,8 @@ impl Agenda {
             .min()
     }
 
-    fn free(&self) -> usize {
+    /// Returns how many more entities may handle stored messages.
+    pub(crate) fn free(&self) -> usize {
         self.max_placed.saturating_sub(self.placed)
     }
 

@@ -25,7 +25,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::service::redelivery::BACKOFF;
+use crate::backoff::Backoff;
 use crate::store::pending::{DueRows, IMMEDIATE, PARKED, PendingRow, RowStatus, TRIAL_TAKEOVERS};
 use crate::time::{CLOCK_TOLERANCE_MS, Recurrence};
 
@@ -79,6 +79,7 @@ pub(crate) enum Event<'a> {
     Failure {
         error: &'a str,
         max_attempts: u32,
+        backoff: &'a Backoff,
         random: u64,
     },
     TooManyCrashes,
@@ -87,7 +88,9 @@ pub(crate) enum Event<'a> {
     /// An operator retries the message.
     Retry,
     /// The clock may have been ahead when the due time was computed.
-    ClockCorrected,
+    ClockCorrected {
+        backoff: &'a Backoff,
+    },
 }
 
 /// The result of an event.
@@ -151,13 +154,13 @@ impl Life<'_> {
             {
                 Transition::Exhausted(self.next(now).unwrap_or_else(|| self.failed(PARKED, error)))
             }
-            (_, Event::Failure { error, random, .. }) => {
-                let delay = ms(BACKOFF.delay_after(status.attempts));
+            (_, Event::Failure { error, backoff, random, .. }) => {
+                let delay = ms(backoff.delay_after(status.attempts));
                 Transition::Updated(self.failed(now + delay - random % (delay / 2 + 1), error))
             }
             (_, Event::TooManyCrashes) => Transition::Exhausted(self.after_crashes(now)),
-            (_, Event::ClockCorrected) => {
-                self.pulled_back(now).map_or(Transition::Unchanged, Transition::Updated)
+            (_, Event::ClockCorrected { backoff }) => {
+                self.pulled_back(now, backoff).map_or(Transition::Unchanged, Transition::Updated)
             }
         }
     }
@@ -190,7 +193,7 @@ impl Life<'_> {
 
     /// Returns the status with a due time that is possible at the time `now`, if the current due
     /// time is not.
-    fn pulled_back(&self, now: u64) -> Option<RowStatus> {
+    fn pulled_back(&self, now: u64, backoff: &Backoff) -> Option<RowStatus> {
         let RowStatus { due, scheduled, .. } = *self.status;
         let occurrence = self.recurrence.and_then(|rule| rule.pull_back(scheduled, now));
         if let Some(occurrence) = occurrence {
@@ -202,7 +205,9 @@ impl Life<'_> {
             }
             _ => scheduled.max(now),
         };
-        let is_too_late = due > latest.saturating_add(CLOCK_TOLERANCE_MS);
+        let retries = self.status.attempts.checked_sub(1);
+        let delay = retries.map_or(0, |retries| ms(backoff.delay_after(retries)));
+        let is_too_late = due > latest.saturating_add(CLOCK_TOLERANCE_MS + delay);
         is_too_late.then(|| RowStatus { due: latest, ..self.status.clone() })
     }
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::deterministic::HashSet;
+use crate::service::redelivery::BACKOFF;
 use crate::store::pending::Attributes;
 
 const START: u64 = 1_000_000_000;
@@ -86,7 +87,12 @@ impl World {
                 (self.failures, self.crashes) = (0, 0);
             }
             End::Failure => {
-                let event = Event::Failure { error: "no", max_attempts: MAX_ATTEMPTS, random: 7 };
+                let event = Event::Failure {
+                    error: "no",
+                    max_attempts: MAX_ATTEMPTS,
+                    backoff: &BACKOFF,
+                    random: 7,
+                };
                 self.apply(recurrence, event);
                 (self.failures, self.crashes) = ((self.failures + 1) % MAX_ATTEMPTS, 0);
                 assert_eq!(self.dead_letters, letters + u32::from(self.failures == 0));
@@ -174,7 +180,10 @@ fn correct_clock_changes_nothing_and_cancellation_always_removes() {
     explore(|world, recurrence| {
         if world.status.is_some() {
             let life = world.life(recurrence);
-            assert_eq!(life.after(Event::ClockCorrected, world.now), Transition::Unchanged);
+            assert_eq!(
+                life.after(Event::ClockCorrected { backoff: &BACKOFF }, world.now),
+                Transition::Unchanged
+            );
             assert_eq!(life.after(Event::Cancel, world.now), Transition::Removed);
         }
     });
@@ -199,7 +208,10 @@ fn corrected_clock_pulls_back_occurrences_and_retries_but_not_deadlines() {
     let ahead = START + 720 * HOUR + 5;
     let corrected = |status: &RowStatus, recurrence| {
         let life = Life { status, recurrence, is_marked_here: false };
-        life.after(Event::ClockCorrected, START).into_change().flatten().map(|status| status.due)
+        life.after(Event::ClockCorrected { backoff: &BACKOFF }, START)
+            .into_change()
+            .flatten()
+            .map(|status| status.due)
     };
     assert_eq!(corrected(&timed(ahead), Some(&Recurrence::Every(HOUR))), Some(START + 5));
     assert_eq!(corrected(&timed(ahead), None), None);

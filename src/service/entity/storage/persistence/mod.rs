@@ -18,6 +18,7 @@ use crate::node::{Encoded, EntityId};
 pub(crate) use crate::service::journal::Version;
 use crate::service::journal::{Emitter, JournalError, Store, StoreError};
 use crate::store::pending::{DueKeys, DueRows, DueScan};
+use crate::store::receipts::{ReceiptQuery, StoredReplies};
 use crate::store::{Outcome, WriteError, WriteOp};
 
 /// The store of a kind on this node.
@@ -143,6 +144,19 @@ impl EntityStore {
         let rows = rows.map_err(PersistError::from_store)?;
         clock.observe(requested_at, rows.server_time);
         Ok(rows.value)
+    }
+
+    /// Claims the shard's epoch, and then looks up receipts of an entity.
+    pub(crate) async fn receipts(
+        &self,
+        core: &Core,
+        (shard, entity): (u16, &EntityId),
+        ids: Vec<Arc<str>>,
+    ) -> Result<StoredReplies, PersistError> {
+        self.claim(shard, entity.number).await?;
+        let query =
+            ReceiptQuery { kind: Arc::clone(&self.kind), key: Arc::clone(&entity.key), ids };
+        self.store.receipts(core, query).await.map_err(PersistError::from_store)
     }
 
     /// Lists a page of the keys of stored entities in a range of slots, starting after the key

@@ -8,6 +8,8 @@ use crate::deterministic::HashMap;
 use crate::node::EntityId;
 use crate::node::actor::staged::FinishedTurn;
 use crate::node::core::Core;
+use crate::node::peer::reply_to::recorded::Recorder;
+use crate::service::entity::pdu::Payload;
 use crate::store::WriteOp;
 use crate::store::pending::{PendingChange, PendingRow};
 
@@ -19,7 +21,11 @@ pub(crate) struct Writes {
     after_commit: Vec<Box<dyn FnOnce() + Send + Sync>>,
     /// The token of the stored message that the writes consume.
     cause: Option<u128>,
+    reply: Option<StoreReply>,
 }
+
+/// Returns the write that stores the reply of a turn, or the reason why the turn has no reply.
+type StoreReply = Box<dyn FnOnce() -> Result<WriteOp, String> + Send + Sync>;
 
 /// The stored messages of an entity that its turns may have cancelled or replaced.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,6 +64,20 @@ impl Writes {
     /// Records the token of the stored message that the writes consume.
     pub(crate) fn set_cause(&mut self, token: u128) {
         self.cause = Some(token);
+    }
+
+    /// Makes the turn store the reply that `recorder` receives, with the write that `store` returns.
+    pub(crate) fn expect_reply(
+        &mut self,
+        recorder: Arc<Recorder>,
+        store: impl FnOnce(Payload) -> WriteOp + Send + Sync + 'static,
+    ) {
+        self.reply = Some(Box::new(move || Ok(store(recorder.reply()?.clone().into()))));
+    }
+
+    /// Adds the [expected reply](Self::expect_reply), if any, after the handler has ended.
+    pub(crate) fn add_reply(&mut self) -> Result<(), String> {
+        self.reply.take().map_or(Ok(()), |store| store().map(|op| self.push(op)))
     }
 
     /// Appends the effects of a handler. `forgotten` is the entity if the handler has called
@@ -100,7 +120,10 @@ impl Writes {
                 digest.update((text.len() as u64).to_le_bytes());
                 digest.update(text);
             }
-            row.attributes.token = row.recurrence.is_none().then(|| token_of(digest));
+            // A task already has its token.
+            if row.recurrence.is_none() {
+                row.attributes.token.get_or_insert_with(|| token_of(digest));
+            }
         }
     }
 

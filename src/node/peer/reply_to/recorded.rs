@@ -1,0 +1,115 @@
+//! Recorded replies: the replies that an entity stores in the commit of their turn, instead of
+//! sending them to a caller.
+
+use std::fmt::Display;
+use std::sync::{Arc, OnceLock};
+
+use super::ReplyTo;
+use crate::codec::{CodecError, RemoteMessage, encode_stored};
+use crate::format;
+use crate::node::error::TellError;
+use crate::node::peer::Peer;
+
+/// The [format](crate::format) and the bytes of a reply.
+type Recorded = (String, Vec<u8>);
+
+/// Receives the reply of one turn.
+pub(crate) struct Recorder {
+    /// Whether all members can read framed composites.
+    may_frame: bool,
+    /// The wire names that the reader of the reply is known to accept.
+    accepted: Vec<String>,
+    result: OnceLock<Result<Recorded, String>>,
+}
+
+/// What distinguishes an idempotent ask from a plain ask.
+#[derive(Debug)]
+pub(crate) struct Idempotency {
+    pub(crate) id: Arc<str>,
+    /// The wire names of the replies that the caller accepts.
+    pub(crate) accepted: Vec<String>,
+}
+
+impl Recorder {
+    pub(crate) fn new(may_frame: bool, accepted: Vec<String>) -> Arc<Self> {
+        Arc::new(Self { may_frame, accepted, result: OnceLock::new() })
+    }
+
+    /// Returns the handle through which the handler replies.
+    pub(crate) fn reply_to(self: &Arc<Self>, local: &Arc<Peer>) -> ReplyTo {
+        let mut handle = ReplyTo::new(Arc::clone(local), 0, None);
+        handle.0.recorder = Some(Arc::clone(self));
+        // No caller needs to be notified if the handle is dropped.
+        handle.0.is_answered = true;
+        handle
+    }
+
+    /// Returns the reply, or the reason why the turn has no reply.
+    pub(crate) fn reply(&self) -> Result<&Recorded, &str> {
+        self.result.get().ok_or(NO_REPLY)?.as_ref().map_err(String::as_str)
+    }
+
+    pub(super) fn record<R: RemoteMessage>(&self, reply: &R) -> Result<(), TellError> {
+        self.record_encoded(self.encode(reply))
+    }
+
+    pub(super) fn record_encoded(
+        &self,
+        reply: Result<Recorded, CodecError>,
+    ) -> Result<(), TellError> {
+        let (format, payload) = reply.inspect_err(|error| self.fail(error))?;
+        let size = payload.len();
+        let limit = MAX_REPLY_BYTES;
+        if size > limit {
+            self.fail(&format_args!(
+                "the reply is too large to store: {size} bytes (limit {limit})"
+            ));
+            return Err(TellError::TooLarge { size, limit });
+        }
+        self.result.get_or_init(|| Ok((format, payload)));
+        Ok(())
+    }
+
+    pub(super) fn fail(&self, error: &dyn Display) {
+        self.result.get_or_init(|| Err(error.to_string()));
+    }
+
+    /// Encodes the newest version that the reader accepts, or else this node's own version.
+    fn encode<R: RemoteMessage>(&self, reply: &R) -> Result<Recorded, CodecError> {
+        let mut payload = Vec::new();
+        for encoding in R::ENCODINGS.iter().copied().flatten() {
+            if self.accepts(encoding.codec(), encoding.manifest()) {
+                encoding.encode(reply, &mut payload)?;
+                return Ok((format::of_encoding(encoding), payload));
+            }
+        }
+        let codec = encode_stored(reply, &mut payload, || self.may_frame)?;
+        Ok((format::with_codec::<R>(codec), payload))
+    }
+
+    fn accepts(&self, codec: &str, manifest: &str) -> bool {
+        self.accepted.iter().any(|name| name.split_once(':') == Some((codec, manifest)))
+    }
+}
+
+impl ReplyTo {
+    /// Returns whether the reply is stored instead of sent.
+    pub(crate) fn is_recording(&self) -> bool {
+        self.0.recorder.is_some()
+    }
+
+    pub(crate) fn idempotency(&self) -> Option<&Idempotency> {
+        self.0.idempotency.as_deref()
+    }
+
+    pub(crate) fn set_idempotency(&mut self, idempotency: Idempotency) {
+        self.0.idempotency = Some(Box::new(idempotency));
+    }
+}
+
+debug_by!(Recorder, |recorder| has_result: recorder.result.get().is_some());
+
+const NO_REPLY: &str =
+    "the handler did not reply within its turn, as `ask_once` and requests require";
+/// The maximum size of a recorded reply, which equals that of a post.
+const MAX_REPLY_BYTES: usize = 1 << 20;

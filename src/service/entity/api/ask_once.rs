@@ -1,0 +1,167 @@
+//! Idempotent asks, from the caller's side.
+
+use std::time::Duration;
+
+use tokio::time::sleep_until;
+
+use super::typed::{PersistentEntity, TypedEntityRef};
+use crate::backoff::Backoff;
+use crate::codec::{CodecError, DecodeError, Encoding, RemoteMessage};
+use crate::event::{OneLine, Reason};
+use crate::format;
+use crate::node::clock::{deadline_after, now};
+use crate::node::{AskError, TellError};
+use crate::service::entity::pdu::{Answer, AskOnce, MAX_FORMS, MAX_ID_BYTES, Payload};
+use crate::service::entity::routing::reference::{EntityRef, MAX_RETRY_DELAY, MIN_RETRY_DELAY};
+use crate::service::routing::RouteAskError;
+
+/// The error returned by [`EntityRef::ask_once`]. Repeating the call with the same ID is safe after
+/// any error.
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum AskOnceError {
+    /// The handler or the activation has failed, panicked or timed out, or the store has rejected
+    /// the commit. Nothing is stored, so the ID may run again.
+    #[error("the entity failed: {}", OneLine(.0))]
+    Failed(String),
+    /// No attempt of this call has reached the handler.
+    #[error("the message was not handled: {0}")]
+    NotHandled(RouteAskError),
+    /// The kind has no store, or a node on the route runs an earlier release. Nothing has run.
+    #[error("`ask_once` requires a kind with `persist_in`, on hosts whose release supports it")]
+    Unsupported,
+    /// The ID is empty or longer than 255 bytes. Nothing was sent.
+    #[error("invalid idempotency ID; expected 1 to {MAX_ID_BYTES} bytes")]
+    InvalidId,
+    /// The turn is committed, but this node cannot decode its reply.
+    #[error("the message was handled, but its reply cannot be decoded: {0}")]
+    Reply(DecodeError),
+    /// The turn may have been committed. Repeat the call with the same ID to find out.
+    #[error("the outcome is unknown, so repeat the call with the same ID: {0}")]
+    Unknown(RouteAskError),
+}
+
+debug_in_words!(AskOnceError);
+
+impl EntityRef {
+    /// Asks a persistent entity with an idempotency key, so that retries take effect only once.
+    ///
+    /// The entity stores its reply under `id`, in the same transaction as its state. A later call
+    /// with the same `id` receives that reply without running the handler, whatever its message.
+    /// Each entity has its own IDs, and keeps them for 24 hours by default (`keep_replies`).
+    ///
+    /// The call retries lost asks and failed commits until the timeout `wait`. The handler may
+    /// therefore run more than once, but at most one of its turns is committed. The handler must
+    /// reply within its turn, with at most 1 MiB.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. If the future is dropped, the outcome is unknown until the call
+    /// is repeated.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AskOnceError`], whose variant tells whether the turn may have been committed.
+    #[doc(alias = "idempotent")]
+    pub async fn ask_once<M: RemoteMessage, R: RemoteMessage>(
+        &self,
+        id: &str,
+        message: &M,
+        wait: Duration,
+    ) -> Result<R, AskOnceError> {
+        let wire_name =
+            |encoding: &Encoding<R>| [encoding.codec(), ":", encoding.manifest()].concat();
+        let accepted = encodings().map(wire_name).collect();
+        let forms =
+            forms_of(message).map_err(|error| not_handled(AskError::Tell(error.into()).into()))?;
+        let reply =
+            self.ask_until_answered(&AskOnce { id: id.to_owned(), accepted, forms }, wait).await?;
+        reply.decode(self.core()).map_err(AskOnceError::Reply)
+    }
+
+    async fn ask_until_answered(
+        &self,
+        ask: &AskOnce,
+        wait: Duration,
+    ) -> Result<Payload, AskOnceError> {
+        if !ask.has_valid_id() {
+            return Err(AskOnceError::InvalidId);
+        }
+        let entity = self.reporting_lost_asks();
+        let deadline = deadline_after(wait);
+        let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
+        let mut unanswered = None;
+        let last = loop {
+            match entity.ask(ask, deadline.saturating_duration_since(now())).await {
+                Ok(Answer::Reply(reply)) => return Ok(reply),
+                Ok(Answer::Failed(error)) => break AskOnceError::Failed(error),
+                Ok(Answer::Unsupported) => break AskOnceError::Unsupported,
+                // An earlier error says more about the cause.
+                Err(RouteAskError::Ask(AskError::Timeout(_))) => {
+                    unanswered.get_or_insert(AskError::Timeout(wait).into());
+                }
+                Err(error) if may_have_run(&error) => unanswered = Some(error),
+                // This includes the attempt after the deadline, which sends nothing.
+                Err(error) => break not_handled(error),
+            }
+            sleep_until(deadline.min(now() + backoff.next_delay()).into()).await;
+        };
+        // An unanswered attempt may still be committed, whatever became of the later attempts.
+        Err(unanswered
+            .inspect(|_| self.count_unknown_outcome())
+            .map_or(last, AskOnceError::Unknown))
+    }
+}
+
+impl<E: PersistentEntity> TypedEntityRef<E> {
+    /// Asks the entity with an idempotency key, like [`EntityRef::ask_once`].
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe, but the entity may still process the message.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`EntityRef::ask_once`].
+    pub async fn ask_once(
+        &self,
+        id: &str,
+        message: &E::Message,
+        wait: Duration,
+    ) -> Result<E::Reply, AskOnceError> {
+        self.untyped().ask_once(id, message, wait).await
+    }
+}
+
+fn encodings<M: RemoteMessage>() -> impl Iterator<Item = &'static Encoding<M>> {
+    M::ENCODINGS.iter().copied().flatten().take(MAX_FORMS)
+}
+
+/// Encodes a message in all its forms. Only the preferred form has to succeed.
+fn forms_of<M: RemoteMessage>(message: &M) -> Result<Vec<Payload>, CodecError> {
+    let mut forms = Vec::new();
+    for encoding in encodings() {
+        let mut bytes = Vec::new();
+        match encoding.encode(message, &mut bytes) {
+            Ok(()) => forms.push((format::of_encoding(encoding), bytes).into()),
+            Err(error) if forms.is_empty() => return Err(error),
+            Err(_) => {}
+        }
+    }
+    Ok(forms)
+}
+
+fn may_have_run(error: &RouteAskError) -> bool {
+    // A node that stops fails its own pending asks with this reason.
+    error.may_have_run() || *error == AskError::Failed(Reason::NodeStopped).into()
+}
+
+fn not_handled(error: RouteAskError) -> AskOnceError {
+    match error {
+        RouteAskError::Ask(
+            AskError::Tell(TellError::UnknownToPeer { .. })
+            | AskError::Failed(Reason::UnknownManifest),
+        ) => AskOnceError::Unsupported,
+        error => AskOnceError::NotHandled(error),
+    }
+}

@@ -1,0 +1,91 @@
+//! The inbox for idempotent asks: unwraps them for local entities, and forwards the others
+//! unchanged.
+
+use super::inbox::{Destination, InboxTarget, refuse};
+use crate::event::Reason;
+use crate::node::{AskError, Delivery, Mailbox, Refused, RemoteRef, ReplyTo, TellError};
+use crate::service::entity::pdu::{Answer, AskOnce, MAX_FORMS};
+use crate::service::routing::message::{BufferedTell, Message};
+
+/// The mailbox of a kind for [`AskOnce`].
+pub(crate) struct IdempotentInbox(pub(crate) InboxTarget);
+
+/// An ask on its way to an owner, which may run an earlier release.
+struct Forwarded(AskOnce);
+
+impl Mailbox<AskOnce> for IdempotentInbox {
+    fn try_deliver(&self, delivery: Delivery<AskOnce>) -> Result<(), Refused<AskOnce>> {
+        let Delivery { message: ask, mut envelope, .. } = delivery;
+        let forms = ask.forms.len().max(ask.accepted.len());
+        if envelope.reply.is_none() || !ask.has_valid_id() || forms > MAX_FORMS {
+            refuse(envelope, Reason::Undecodable, "the message is not a valid idempotent ask");
+            return Ok(());
+        }
+        match self.0.route(&mut envelope) {
+            #[cfg(feature = "store")]
+            Destination::Local { shard, key } if self.0.runtime.store().is_some() => {
+                self.enqueue(shard, &key, Delivery::new(ask, envelope));
+            }
+            Destination::Local { .. } => {
+                if let Some(asker) = envelope.reply {
+                    asker.reply_from_service(&Answer::Unsupported);
+                }
+            }
+            Destination::Owner { key } => {
+                let forwarded = self.0.forward(&key, Forwarded(ask), envelope);
+                return forwarded.map_err(|refused| refused.map(|Forwarded(ask)| ask));
+            }
+            Destination::NodeFull => return Err(Refused::Full(Delivery::new(ask, envelope))),
+            Destination::QueueFull => return Err(Refused::Overflow(Delivery::new(ask, envelope))),
+            Destination::Nowhere => {}
+        }
+        Ok(())
+    }
+
+    fn is_idle(&self) -> bool {
+        self.0.runtime.is_idle()
+    }
+}
+
+#[cfg(feature = "store")]
+impl IdempotentInbox {
+    fn enqueue(&self, shard: u16, key: &std::sync::Arc<str>, delivery: Delivery<AskOnce>) {
+        use crate::node::mailbox::sink::DeliverError;
+        use crate::node::peer::reply_to::recorded::Idempotency;
+        use crate::service::entity::runtime::reject;
+
+        let Delivery { message: AskOnce { id, accepted, forms }, mut envelope, .. } = delivery;
+        let Some((core, asker)) = self.0.core.upgrade().zip(envelope.reply.as_mut()) else {
+            return;
+        };
+        asker.set_idempotency(Idempotency { id: id.into(), accepted });
+        match self.0.runtime.decode_any(&core, &forms) {
+            Ok(mut message) => {
+                message.set_envelope(envelope);
+                self.0.runtime.push(shard, key, &mut *message);
+            }
+            Err(error) => {
+                reject(envelope, DeliverError { reason: Reason::Undecodable, detail: Some(error) })
+            }
+        }
+    }
+}
+
+impl Message for Forwarded {
+    fn tell(&self, to: &RemoteRef, sender: Option<&str>, if_ready: bool) -> Result<(), TellError> {
+        self.0.tell(to, sender, if_ready)
+    }
+
+    fn buffer(&self, sender: Option<&str>) -> Result<BufferedTell, TellError> {
+        self.0.buffer(sender)
+    }
+
+    fn relay(&self, to: &RemoteRef, sender: &str, reply_to: ReplyTo) -> Result<(), AskError> {
+        // A failed relay reports `NoReply`, after which the caller would keep retrying.
+        if to.peer().negotiation.lists::<AskOnce>() == Some(false) {
+            reply_to.reply_from_service(&Answer::Unsupported);
+            return Ok(());
+        }
+        self.0.relay(to, sender, reply_to)
+    }
+}

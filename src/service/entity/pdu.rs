@@ -1,0 +1,74 @@
+//! The messages of an idempotent ask.
+//!
+//! The ID is not a frame extension, because a host of an earlier release would skip the extension
+//! and apply a repeated message twice. Such a host does not list these manifests.
+
+use serde::{Deserialize, Serialize};
+
+use crate::codec::{Bincode, Bytes, DecodeError, RemoteMessage};
+use crate::format;
+use crate::node::core::Core;
+
+/// An ask whose reply is stored under an ID.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct AskOnce {
+    pub(crate) id: String,
+    /// The wire names of the replies that the caller accepts.
+    pub(crate) accepted: Vec<String>,
+    /// The message in each of its versions and encodings, in order of preference. A client does not
+    /// know which of them the owner accepts.
+    pub(crate) forms: Vec<Payload>,
+}
+
+/// The final answer to an [`AskOnce`]. After a failure that a retry may overcome, the ask itself
+/// fails instead.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Answer {
+    /// The reply is stored.
+    Reply(Payload),
+    /// The ID has no receipt, and the turn has stored nothing.
+    Failed(String),
+    /// The kind has no store.
+    Unsupported,
+}
+
+/// A message inside another message.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Payload {
+    /// The [format](crate::format) of the bytes.
+    pub(crate) format: String,
+    pub(crate) bytes: Bytes,
+}
+
+impl RemoteMessage for AskOnce {
+    const MANIFEST: &'static str = "tellwire.v1.AskOnce";
+    type Codec = Bincode;
+}
+
+impl RemoteMessage for Answer {
+    const MANIFEST: &'static str = "tellwire.v1.Answer";
+    type Codec = Bincode;
+}
+
+impl AskOnce {
+    pub(crate) fn has_valid_id(&self) -> bool {
+        (1..=MAX_ID_BYTES).contains(&self.id.len())
+    }
+}
+
+impl Payload {
+    pub(crate) fn decode<M: RemoteMessage>(&self, core: &Core) -> Result<M, DecodeError> {
+        format::decode(&core.registry, &self.format, &self.bytes.0)
+    }
+}
+
+impl From<(String, Vec<u8>)> for Payload {
+    fn from((format, bytes): (String, Vec<u8>)) -> Self {
+        Self { format, bytes: Bytes(bytes) }
+    }
+}
+
+/// The maximum length of an ID in bytes.
+pub(crate) const MAX_ID_BYTES: usize = 255;
+/// The maximum number of forms of a message, and of accepted replies.
+pub(crate) const MAX_FORMS: usize = 32;

@@ -1,0 +1,235 @@
+//! Idempotent asks: answers a repeated ID from its receipt, and otherwise runs a turn whose commit
+//! stores the receipt.
+//!
+//! An entity looks up the IDs of all its queued asks at once, after committing its earlier turns.
+//! Only the entity adds its receipts, so it can keep the result current until a commit fails or the
+//! epoch changes. As a backstop, the store refuses a commit whose receipt exists.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::access::Access;
+use super::activation::ActivationError;
+use super::actor::BoxFuture;
+use super::commit::Waiter;
+use super::dispatcher::Dispatcher;
+use super::message::AnySlot;
+use super::task::Task;
+use super::turn::{Input, TurnEnd};
+use crate::deterministic::HashMap;
+use crate::event::Reason;
+use crate::node::peer::reply_to::recorded::Recorder;
+use crate::node::{Context, Envelope, ReplyTo};
+use crate::service::entity::pdu::{Answer, Payload};
+use crate::service::entity::storage::persistence::{PersistError, Writes};
+use crate::store::WriteOp;
+use crate::store::receipts::{Receipt, StoredReplies};
+
+/// The result of an entity's latest lookup, and the receipts of its turns since then.
+pub(super) struct KnownReceipts {
+    /// `None` for an ID without a receipt. A receipt may still be uncommitted.
+    by_id: HashMap<Arc<str>, Option<Arc<Answer>>>,
+    /// The size of the replies that were added after the lookup.
+    added_bytes: usize,
+}
+
+pub(super) fn is_idempotent(slot: &mut dyn AnySlot) -> bool {
+    slot.envelope().is_some_and(|envelope| id_of(envelope).is_some())
+}
+
+impl Task {
+    /// Answers, skips or requeues the idempotent ask in `slot`.
+    pub(super) fn handle_idempotent<'a>(
+        &'a mut self,
+        cx: &'a mut Context,
+        slot: &'a mut dyn AnySlot,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async {
+            match self.try_idempotent(cx, slot).await {
+                Ok(()) => {}
+                Err(ActivationError::Interrupted) => self.requeue(slot),
+                Err(ActivationError::Store(error)) if !error.is_rejection() => {
+                    ActivationError::Store(error).refuse(slot.take_envelope());
+                }
+                Err(error) => {
+                    if let Some(asker) = slot.take_envelope().reply {
+                        answer(asker, &failed(&error.to_string()));
+                    }
+                }
+            }
+            slot.clear();
+        })
+    }
+
+    async fn try_idempotent(
+        &mut self,
+        cx: &mut Context,
+        slot: &mut dyn AnySlot,
+    ) -> Result<(), ActivationError> {
+        let id = slot.envelope().and_then(|envelope| id_of(envelope)).cloned();
+        let Some((id, dispatcher)) = id.zip(self.access.runtime.dispatcher.clone()) else {
+            return Ok(());
+        };
+        if !self.may_begin(slot) {
+            return Ok(());
+        }
+        // The lookup comes first, so that a repeat does not revive a forgotten entity.
+        if let Some(stored) = self.receipt(&id).await? {
+            let Some(asker) = slot.take_envelope().reply else { return Ok(()) };
+            dispatcher.counters.repeated.fetch_add(1, Ordering::Relaxed);
+            self.when_committed(Box::new(move |commit| match commit {
+                Ok(()) => answer(asker, &stored),
+                Err(error) => asker.fail_with(error),
+            }));
+            return Ok(());
+        }
+        if !self.is_ready() {
+            self.activate(cx).await?;
+        }
+        if self.may_begin(slot) {
+            self.run_and_record(cx, &dispatcher, id, slot).await;
+        }
+        Ok(())
+    }
+
+    async fn run_and_record(
+        &mut self,
+        cx: &mut Context,
+        dispatcher: &Arc<Dispatcher>,
+        id: Arc<str>,
+        slot: &mut dyn AnySlot,
+    ) {
+        let mut envelope = slot.take_envelope();
+        let Some(asker) = envelope.reply.take() else { return };
+        let Some(message) = slot.convert() else {
+            return answer(asker, &failed("the conversion of the message panicked"));
+        };
+        let accepted = asker.idempotency().map(|ask| ask.accepted.clone());
+        let core = &self.access.core;
+        let recorder = Recorder::new(!core.has_earlier_members(), accepted.unwrap_or_default());
+        envelope.reply = Some(recorder.reply_to(core.peers.local()));
+        let mut writes = Writes::default();
+        writes
+            .expect_reply(Arc::clone(&recorder), self.access.add_receipt(dispatcher, &id, &asker));
+        let input = Input { consume: Some(writes), ..Input::new(message, envelope) };
+        let result = match (self.turn(cx, input).await, recorder.reply()) {
+            (TurnEnd::Succeeded, Ok(reply)) => self.add_known_receipt(id, reply.clone().into()),
+            (TurnEnd::Failed(failure), _) => Arc::new(failed(&failure.text)),
+            (TurnEnd::NotCommitted(error), _) => return report_commit_failure(asker, &error),
+            (TurnEnd::Succeeded | TurnEnd::Interrupted, _) => return asker.fail(Reason::NoReply),
+        };
+        self.when_committed(Box::new(move |commit| match commit {
+            Ok(()) => answer(asker, &result),
+            Err(error) => report_commit_failure(asker, error),
+        }));
+    }
+
+    /// Returns the answer that an earlier turn has stored for an ID, or is about to store.
+    async fn receipt(&mut self, id: &Arc<str>) -> Result<Option<Arc<Answer>>, ActivationError> {
+        if let Some(known) = self.receipts.as_ref().and_then(|known| known.by_id.get(id)) {
+            return Ok(known.clone());
+        }
+        self.flush().await;
+        let ids = self.access.queued_ids(id);
+        let read = self.cancel.run_until_cancelled(self.access.read_receipts(&ids)).await;
+        let read = read.ok_or(ActivationError::Interrupted)?;
+        let answers = read?.into_iter().map(|reply| Some(Arc::new(Answer::Reply(reply?.into()))));
+        let by_id: HashMap<_, _> = ids.into_iter().zip(answers).collect();
+        let stored = by_id.get(id).cloned().flatten();
+        self.receipts = Some(Box::new(KnownReceipts { by_id, added_bytes: 0 }));
+        Ok(stored)
+    }
+
+    fn add_known_receipt(&mut self, id: Arc<str>, reply: Payload) -> Arc<Answer> {
+        let size = reply.bytes.0.len();
+        let stored = Arc::new(Answer::Reply(reply));
+        if let Some(known) = &mut self.receipts {
+            known.added_bytes += size;
+            known.by_id.insert(id, Some(Arc::clone(&stored)));
+        }
+        self.receipts.take_if(|known| known.added_bytes > MAX_ADDED_BYTES);
+        stored
+    }
+
+    fn when_committed(&mut self, waiter: Waiter) {
+        match &mut self.pipeline {
+            Some(pipeline) => pipeline.push_waiter(waiter),
+            None => waiter(Ok(())),
+        }
+    }
+}
+
+impl Access {
+    /// Returns `first`, followed by the IDs among the entity's next messages.
+    fn queued_ids(&self, first: &Arc<str>) -> Vec<Arc<str>> {
+        let mut ids = vec![Arc::clone(first)];
+        self.with_shard(|local| {
+            let Some((queue, _)) = local.queue(&self.entity.key) else { return };
+            let envelopes = (0..MAX_LOOKAHEAD).map_while(|index| queue.peek(index));
+            ids.extend(envelopes.filter_map(id_of).cloned());
+        });
+        ids.dedup();
+        ids
+    }
+
+    async fn read_receipts(&self, ids: &[Arc<str>]) -> Result<StoredReplies, PersistError> {
+        let Some(store) = &self.runtime.store else { return Ok(Vec::new()) };
+        self.runtime.membership.wait_until_confirmed().await;
+        let mut entity = self.entity.clone();
+        loop {
+            match store.receipts(&self.core, (self.shard, &entity), ids.to_vec()).await {
+                Err(PersistError::Fenced(epoch)) => self.advance_epoch(&mut entity, epoch)?,
+                read => return read,
+            }
+        }
+    }
+
+    /// Returns the function that turns the reply to `asker` into a receipt.
+    fn add_receipt(
+        &self,
+        dispatcher: &Arc<Dispatcher>,
+        id: &Arc<str>,
+        asker: &ReplyTo,
+    ) -> impl FnOnce(Payload) -> WriteOp + use<> {
+        // The receipt must outlast the retries of the call itself.
+        let retention = dispatcher.keep_replies.max(asker.wait().unwrap_or_default());
+        let retention = u64::try_from(retention.as_millis()).unwrap_or(u64::MAX);
+        let dispatcher = Arc::clone(dispatcher);
+        let entity = self.entity.clone();
+        let id = Arc::clone(id);
+        move |Payload { format, bytes }| {
+            let expires = dispatcher.clock.now().saturating_add(retention);
+            let receipt = Receipt { id, expires, format, reply: bytes.0 };
+            WriteOp::AddReceipt { kind: entity.kind, key: entity.key, receipt }
+        }
+    }
+}
+
+fn id_of(envelope: &Envelope) -> Option<&Arc<str>> {
+    Some(&envelope.reply.as_ref()?.idempotency()?.id)
+}
+
+fn answer(asker: ReplyTo, answer: &Answer) {
+    // The caller repeats the ask if the answer is lost, so the loss is not a dead letter.
+    asker.reply_from_service(answer);
+}
+
+fn failed(error: &str) -> Answer {
+    Answer::Failed(error.chars().take(MAX_ERROR_CHARS).collect())
+}
+
+/// Makes the caller retry, unless the store has rejected the content of the commit.
+fn report_commit_failure(asker: ReplyTo, error: &PersistError) {
+    if error.is_rejection() {
+        answer(asker, &failed(&error.to_string()));
+    } else {
+        asker.fail_with(error);
+    }
+}
+
+/// The number of queued messages whose IDs share a lookup, which is the size of a group commit.
+const MAX_LOOKAHEAD: usize = 1_024;
+/// The size of new replies, in bytes, above which an entity forgets its receipts and reads again.
+const MAX_ADDED_BYTES: usize = 4 << 20;
+/// The length at which an error is cut off.
+const MAX_ERROR_CHARS: usize = 1_024;

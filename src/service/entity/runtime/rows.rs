@@ -1,0 +1,223 @@
+//! The rows of an entity's stored messages: reading and decoding them, and the writes that end them.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use sha2::{Digest, Sha256};
+
+use super::access::Access;
+use super::dispatcher::Dispatcher;
+use super::message::AnyMessage;
+use crate::diagnostic::Code;
+use crate::event::{DeadLetter, OneLine};
+use crate::format;
+use crate::node::ReplyTo;
+use crate::node::actor::staged::Failure;
+use crate::node::peer::reply_to::recorded::Recorder;
+use crate::service::entity::error::report;
+use crate::service::entity::storage::lifecycle::Transition;
+use crate::service::entity::storage::persistence::{PersistError, Writes, token_of};
+use crate::service::entity::storage::request::{
+    self, GaveUp, OUTCOME, Outcome, Request, RequestResult, Requester, is_request,
+    outcome_attributes,
+};
+use crate::store::pending::{DueRows, PendingChange, PendingRow, SCHEDULE_NAME};
+use crate::store::{WriteOp, slot_of};
+use crate::time::Recurrence;
+
+/// A row with its parsed schedule.
+pub(super) struct Due {
+    pub(super) row: PendingRow,
+    recurrence: Result<Option<Recurrence>, String>,
+}
+
+/// The decoded content of a row.
+pub(super) struct Content {
+    pub(super) message: AnyMessage,
+    /// Present if the message is a request or the input of a task.
+    pub(super) requester: Option<Requester>,
+    /// Present if the message is a continuation.
+    pub(super) outcome: Option<RequestResult>,
+}
+
+impl Due {
+    pub(super) fn new(row: PendingRow) -> Self {
+        Self { recurrence: row.recurrence.as_deref().map(Recurrence::parse).transpose(), row }
+    }
+
+    pub(super) fn recurrence(&self) -> Option<&Recurrence> {
+        self.recurrence.as_ref().ok()?.as_ref()
+    }
+}
+
+impl Access {
+    /// Tells the dispatchers about the rows that a commit has stored.
+    pub(super) fn announce(&self, writes: Writes) {
+        let Some(dispatcher) = &self.runtime.dispatcher else { return };
+        let mut last_post = None;
+        for op in writes.ops() {
+            let WriteOp::Pending { kind, key, change } = op else { continue };
+            let due = match change {
+                PendingChange::Put(row) => row.status.due,
+                PendingChange::Settle { due, status: Some(status), .. } if status.due != *due => {
+                    status.due
+                }
+                _ => continue,
+            };
+            if *kind == self.entity.kind && *key == self.entity.key {
+                dispatcher.hint(slot_of(key), due);
+            } else if last_post.replace((kind, key, due)) != Some((kind, key, due)) {
+                dispatcher.hosts.notify_owner(&self.core, kind, key, due);
+            }
+        }
+        writes.committed();
+    }
+
+    pub(super) async fn read_due(
+        &self,
+        dispatcher: &Dispatcher,
+        posts_after: u64,
+    ) -> Result<DueRows, PersistError> {
+        let Some(store) = &self.runtime.store else { return Ok(DueRows::default()) };
+        self.runtime.membership.wait_until_confirmed().await;
+        let mut entity = self.entity.clone();
+        let clock = &dispatcher.clock;
+        loop {
+            match store.due_rows(&self.core, (self.shard, &entity), posts_after, clock).await {
+                Err(PersistError::Fenced(epoch)) => self.advance_epoch(&mut entity, epoch)?,
+                read => return read,
+            }
+        }
+    }
+
+    /// Returns whether the row is a schedule that no host declares any more.
+    pub(super) fn is_undeclared(&self, dispatcher: &Dispatcher, row: &PendingRow) -> bool {
+        let others = || dispatcher.hosts.others(&self.core, &self.entity.kind);
+        row.name.as_deref() == Some(SCHEDULE_NAME)
+            && !dispatcher.schedules.is_declared(&self.entity.key, &others())
+    }
+
+    pub(super) fn decode_row(&self, Due { row, recurrence }: &Due) -> Result<Content, String> {
+        let decode = |_| self.decode_content(row);
+        recurrence.as_ref().map_err(String::clone).and_then(decode).inspect_err(|error| {
+            self.report_failing("a stored message cannot be decoded, and is retried", row, error);
+        })
+    }
+
+    fn decode_content(&self, row: &PendingRow) -> Result<Content, String> {
+        let decode = |format: &str, bytes: &[u8]| {
+            let message = self.runtime.decode(&self.core, format, bytes);
+            message.map(|message| Content { message, requester: None, outcome: None })
+        };
+        if is_request(&row.format) {
+            let Request { requester, message } = request::decode(&row.message)?;
+            Ok(Content { requester: Some(requester), ..decode(&message.format, &message.bytes.0)? })
+        } else if row.format == OUTCOME {
+            let Outcome { then, result } = request::decode(&row.message)?;
+            Ok(Content { outcome: Some(result), ..decode(&then.format, &then.bytes.0)? })
+        } else {
+            decode(&row.format, &row.message)
+        }
+    }
+
+    /// Returns the reply handle for a request. `consume` then posts the reply as the outcome.
+    pub(super) fn reply_to(
+        &self,
+        dispatcher: &Arc<Dispatcher>,
+        row: &PendingRow,
+        requester: Requester,
+        consume: &mut Writes,
+    ) -> ReplyTo {
+        let recorder = Recorder::new(!self.core.has_earlier_members(), Vec::new());
+        let attributes = outcome_attributes(self.token(row), row.attributes.trace.clone());
+        let dispatcher = Arc::clone(dispatcher);
+        let post = move |reply| requester.post(Ok(reply), dispatcher.clock.now(), attributes);
+        consume.expect_reply(Arc::clone(&recorder), post);
+        recorder.reply_to(self.core.peers.local())
+    }
+
+    /// If a transition would park a request, returns the writes that end the request instead.
+    pub(super) fn give_up(
+        &self,
+        dispatcher: &Arc<Dispatcher>,
+        row: &PendingRow,
+        transition: &Transition,
+    ) -> Option<Writes> {
+        let Transition::Exhausted(status) = transition else { return None };
+        let requester = Requester::of(&row.format, &row.message)?;
+        let error = status.error.clone().unwrap_or_default();
+        let gave_up = GaveUp { attempts: status.attempts, error, is_cancelled: false };
+        let attributes = outcome_attributes(self.token(row), row.attributes.trace.clone());
+        let mut writes = self.finish_row(dispatcher, row, Transition::Removed);
+        writes.push(requester.post(Err(gave_up), dispatcher.clock.now(), attributes));
+        let dispatcher = Arc::clone(dispatcher);
+        writes
+            .after_commit(move || _ = dispatcher.counters.given_up.fetch_add(1, Ordering::Relaxed));
+        Some(writes)
+    }
+
+    pub(super) fn report_failing(&self, message: &str, row: &PendingRow, error: &str) {
+        let key = OneLine(&self.entity.key);
+        let detail = format!("message {} of `{key}`: {}", row.id, OneLine(error));
+        report(&self.core, &self.entity.kind, Code::EntityMessagesFailing, message, detail);
+    }
+
+    pub(super) fn dead_letter(
+        &self,
+        row: &PendingRow,
+        is_parked: bool,
+        failure: &Failure,
+    ) -> DeadLetter {
+        let mut letter = DeadLetter::new(failure.reason);
+        letter.target = Some(self.runtime.path.clone());
+        letter.manifest = Some(format::wire_name(&row.format).to_owned());
+        let outcome = if is_parked { "was parked" } else { "skipped an occurrence" };
+        let key = OneLine(&self.entity.key);
+        let error = OneLine(&failure.text);
+        letter.detail = Some(format!("stored message {} of `{key}` {outcome}: {error}", row.id));
+        letter
+    }
+
+    /// Returns the write that stores a transition of a row.
+    pub(super) fn settle_row(&self, row: &PendingRow, transition: Transition) -> Writes {
+        let mut writes = Writes::default();
+        if let Some(status) = transition.into_change() {
+            let change = PendingChange::Settle { id: row.id, due: row.status.due, status };
+            let kind = Arc::clone(&self.entity.kind);
+            writes.push(WriteOp::Pending { kind, key: Arc::clone(&self.entity.key), change });
+        }
+        writes
+    }
+
+    /// Like [`settle_row`](Self::settle_row), for an outcome, which ends the row's mark.
+    pub(super) fn finish_row(
+        &self,
+        dispatcher: &Arc<Dispatcher>,
+        row: &PendingRow,
+        transition: Transition,
+    ) -> Writes {
+        let mut writes = self.settle_row(row, transition);
+        if row.status.takeovers > 0 {
+            let (dispatcher, key) = (Arc::clone(dispatcher), Arc::clone(&self.entity.key));
+            let finished = row.id;
+            writes.after_commit(move || dispatcher.marks.retain(&key, |id| id != finished));
+        }
+        writes
+    }
+
+    /// Returns the idempotency token of a row. A database can reuse an ID after a restore or a
+    /// failover, so the token also depends on the entity and the scheduled time.
+    pub(super) fn token(&self, row: &PendingRow) -> u128 {
+        row.attributes.token.unwrap_or_else(|| {
+            let store = self.runtime.store.as_ref().map_or(0, |store| store.id());
+            let digest = Sha256::new()
+                .chain_update(store.to_le_bytes())
+                .chain_update(row.id.to_le_bytes())
+                .chain_update(row.status.scheduled.to_le_bytes())
+                .chain_update(&*self.entity.kind)
+                .chain_update("/")
+                .chain_update(&*self.entity.key);
+            token_of(digest)
+        })
+    }
+}

@@ -1,0 +1,146 @@
+//! Requests, tasks and their outcomes, as stored messages.
+//!
+//! ```text
+//! sender's commit ──▶ Request or Task ──▶ receiver's commit ──▶ Outcome ──▶ sender's commit
+//! ```
+//!
+//! Every write that deletes a request also adds its outcome, and is stale if the request is gone.
+//! Each request therefore has exactly one outcome.
+
+use std::fmt;
+use std::sync::Arc;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::persistence::token_of;
+use crate::event::OneLine;
+use crate::node::core::Core;
+use crate::service::entity::pdu::Payload;
+use crate::store::pending::{Attributes, PendingChange, PendingRow, RowStatus};
+use crate::store::pending_listing::ListedRow;
+use crate::store::{Store, StoreError, WriteOp};
+use crate::trace::Trace;
+
+/// The outcome of a request or a task that has ended without a reply.
+///
+/// The receiver of a request has then committed nothing. **A task may have had its external
+/// effect,** even if `attempts` is 0.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct GaveUp {
+    /// The number of failed attempts. Attempts that a cancellation, a shutdown or a crash has
+    /// interrupted are not counted.
+    pub attempts: u32,
+    /// The error of the last attempt, or the reason why no further attempt was made.
+    pub error: String,
+    /// Whether [`cancel_task`](crate::node::Context::cancel_task) has ended the task.
+    pub is_cancelled: bool,
+}
+
+/// The content of a row in the format [`REQUEST`] or [`TASK`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Request {
+    pub(crate) requester: Requester,
+    pub(crate) message: Payload,
+}
+
+/// The entity that waits for an outcome.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Requester {
+    pub(crate) kind: String,
+    pub(crate) key: String,
+    /// The continuation, which the entity receives with the outcome.
+    pub(crate) then: Payload,
+}
+
+/// The content of a row in the format [`OUTCOME`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Outcome {
+    pub(crate) then: Payload,
+    pub(crate) result: RequestResult,
+}
+
+pub(crate) type RequestResult = Result<Payload, GaveUp>;
+
+impl Requester {
+    /// Returns the sender of a row, or `None` if the row is not a readable request.
+    pub(crate) fn of(format: &str, payload: &[u8]) -> Option<Self> {
+        let request: Request = is_request(format).then(|| decode(payload).ok())??;
+        Some(request.requester)
+    }
+
+    /// Like [`of`](Self::of), for a listed row. If the row has changed since the listing, the
+    /// result is an error, so that no request is deleted without its outcome.
+    pub(crate) async fn read(
+        core: &Core,
+        store: &Store,
+        kind: &Arc<str>,
+        row: &ListedRow,
+    ) -> Result<Option<Self>, StoreError> {
+        if !is_request(&row.format) {
+            return Ok(None);
+        }
+        let changed = || store.backend().store_error("the request was changed concurrently");
+        let payload = store.pending_payload(core, kind, row).await?.ok_or_else(changed)?;
+        Ok(Self::of(&row.format, &payload))
+    }
+
+    /// Returns the write that posts the outcome at the time `now`.
+    pub(crate) fn post(self, result: RequestResult, now: u64, attributes: Attributes) -> WriteOp {
+        let message = encode(&Outcome { then: self.then, result });
+        let status = RowStatus { scheduled: now, ..RowStatus::default() };
+        let row = PendingRow::post(status, (OUTCOME.to_owned(), message), attributes);
+        WriteOp::Pending {
+            kind: self.kind.into(),
+            key: self.key.into(),
+            change: PendingChange::Put(row),
+        }
+    }
+}
+
+impl fmt::Display for GaveUp {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} (failed attempts: {})", OneLine(&self.error), self.attempts)
+    }
+}
+
+impl std::error::Error for GaveUp {}
+
+/// Returns the attributes of the outcome of a request with this token and trace. The outcome gets
+/// the same token whenever the request is handled again, as it is after a restore.
+pub(crate) fn outcome_attributes(token: u128, trace: Vec<u8>) -> Attributes {
+    let digest = Sha256::new().chain_update(token.to_le_bytes()).chain_update(OUTCOME);
+    Attributes { is_own: false, token: Some(token_of(digest)), trace }
+}
+
+/// Returns the attributes of a message that is posted in the current trace.
+pub(crate) fn traced() -> Attributes {
+    let trace = Trace::current();
+    let trace = trace.bytes().map(|bytes| [bytes, trace.state().as_bytes()].concat());
+    Attributes { trace: trace.unwrap_or_default(), ..Attributes::default() }
+}
+
+pub(crate) fn is_request(format: &str) -> bool {
+    matches!(format, REQUEST | TASK)
+}
+
+pub(crate) fn encode(content: &impl Serialize) -> Vec<u8> {
+    let encoded = bincode::serde::encode_to_vec(content, bincode::config::standard());
+    encoded.unwrap_or_else(|_| unreachable!("texts, bytes and numbers can always be encoded"))
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    let config = bincode::config::standard().with_limit::<MAX_ROW_BYTES>();
+    let decoded = bincode::serde::decode_from_slice(bytes, config);
+    decoded.map(|(content, _)| content).map_err(|error| format!("the row is damaged: {error}"))
+}
+
+pub(crate) const REQUEST: &str = "bincode:tellwire.v1.Request";
+pub(crate) const TASK: &str = "bincode:tellwire.v1.Task";
+pub(crate) const OUTCOME: &str = "bincode:tellwire.v1.Outcome";
+/// The format of an empty post to a task's key, which cancels the task.
+pub(crate) const CANCEL: &str = "bincode:tellwire.v1.CancelTask";
+/// Bounds the allocations for a damaged row. An outcome holds at most two messages of 1 MiB.
+const MAX_ROW_BYTES: usize = 8 << 20;
