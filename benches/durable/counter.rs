@@ -136,6 +136,12 @@ pub(crate) fn request(
     async move { Ok(counter.ask(&command, TIMEOUT).await?) }
 }
 
+/// Increments a counter through `ask_once`. The ID is random, like the UUID of a real caller.
+pub(crate) async fn add_once(node: &Node, number: u64) -> Result<u64, BoxError> {
+    let id = format!("{:032x}", fastrand::u128(..));
+    Ok(node.entity_of::<Counter>(&key(number)).ask_once(&id, &Command::Add, TIMEOUT).await?)
+}
+
 /// Returns the sum of the counters whose numbers are below `count`.
 pub(crate) async fn total(node: &Node, count: u64) -> Result<u64, BoxError> {
     let node = node.clone();

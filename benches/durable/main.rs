@@ -1,4 +1,4 @@
-//! Benchmark of persistent entities: commits, reminders, posts and timers.
+//! Benchmark of persistent entities: commits, reminders, posts, tasks and timers.
 //!
 //! `cargo bench --features entities,postgres,testkit --bench durable [-- SCENARIO… [SIZE]]`
 //!
@@ -10,6 +10,8 @@
 //! | `future`   | Memory and startup with future reminders     | Reminders: 1,000,000          |
 //! | `timers`   | Memory of idle entities and their timers     | Entities: 1,000,000           |
 //! | `sql`      | Entities against one statement per request   | Milliseconds per round: 1,000 |
+//! | `once`     | `ask_once` against `ask` and plain SQL       | Milliseconds per round: 1,000 |
+//! | `tasks`    | Tasks against posts, and their round trip    | Tasks per round: 5,000        |
 //!
 //! Without a scenario, all scenarios run. Two further arguments modify a scenario:
 //!
@@ -31,8 +33,10 @@ mod drain;
 mod future;
 mod lateness;
 mod load;
+mod once;
 mod relay;
 mod sql;
+mod tasks;
 mod timers;
 
 use std::alloc::System;
@@ -51,7 +55,7 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
     let arguments = Arguments::read();
-    let scenarios = ["commit", "drain", "lateness", "future", "timers", "sql"];
+    let scenarios = ["commit", "drain", "lateness", "future", "timers", "sql", "once", "tasks"];
     let wants_all = !scenarios.iter().any(|name| arguments.contains(name));
     let wants = |name| wants_all || arguments.contains(name);
     let size = |default, smoke_test| arguments.workload_size(default, smoke_test).max(1);
@@ -77,6 +81,12 @@ async fn main() -> Result<(), BoxError> {
         let route =
             if arguments.contains("relay") { sql::Route::Relay } else { sql::Route::Direct };
         sql::run(&server, Duration::from_millis(size(1_000, 20)), route).await?;
+    }
+    if wants("once") {
+        once::run(&server, Duration::from_millis(size(1_000, 20))).await?;
+    }
+    if wants("tasks") {
+        tasks::run(&server, size(5_000, 50)).await?;
     }
     // The large tables come last, so that their vacuuming does not disturb the other scenarios.
     if wants("future") {

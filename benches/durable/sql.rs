@@ -24,30 +24,32 @@ pub(crate) enum Route {
 }
 
 #[derive(Clone)]
-enum Counters {
+pub(crate) enum Counters {
     Entities(Node),
+    /// Entities that receive each request through `ask_once`.
+    Idempotent(Node),
     /// The callers share the connections, and their statements are pipelined.
     Sql(Arc<[Connection]>),
 }
 
-struct Connection {
+pub(crate) struct Connection {
     client: Client,
     add: Statement,
 }
 
-struct Workload {
-    name: &'static str,
-    callers: u64,
-    keys: u64,
+pub(crate) struct Workload {
+    pub(crate) name: &'static str,
+    pub(crate) callers: u64,
+    pub(crate) keys: u64,
     /// The minimum ratio of the rates on a direct connection.
-    target: f64,
+    pub(crate) target: f64,
 }
 
 /// The requests per second in each round.
 #[derive(Default)]
-struct Rates {
-    entities: Vec<f64>,
-    sql: Vec<f64>,
+pub(crate) struct Rates {
+    pub(crate) measured: Vec<f64>,
+    pub(crate) baseline: Vec<f64>,
 }
 
 /// Runs each workload in rounds of the given duration, which also scales the number of cold keys.
@@ -68,8 +70,8 @@ pub(crate) async fn run(server: &Postgres, round: Duration, route: Route) -> Res
     for workload in WORKLOADS {
         let mut rates = Rates::default();
         for _ in 0..ROUNDS {
-            rates.entities.push(entities.measure(&workload, first_key, round).await?);
-            rates.sql.push(sql.measure(&workload, first_key, round).await?);
+            rates.measured.push(entities.measure(&workload, first_key, round).await?);
+            rates.baseline.push(sql.measure(&workload, first_key, round).await?);
             first_key += workload.keys;
         }
         rates.print(workload.name, target(workload.target));
@@ -83,9 +85,9 @@ pub(crate) async fn run(server: &Postgres, round: Duration, route: Route) -> Res
     for expected in 2..2 + COLD_ROUNDS {
         // A new node has no entity in memory.
         let entities = Counters::entities(&url).await?;
-        rates.entities.push(entities.touch(first_key, keys, expected).await?);
+        rates.measured.push(entities.touch(first_key, keys, expected).await?);
         entities.stop().await;
-        rates.sql.push(sql.touch(first_key, keys, expected).await?);
+        rates.baseline.push(sql.touch(first_key, keys, expected).await?);
     }
     rates.print(&format!("{keys} keys that are not in memory"), target(1.2));
     Ok(())
@@ -99,7 +101,7 @@ impl Counters {
         Ok(Self::Entities(node))
     }
 
-    async fn sql(url: &str) -> Result<Self, BoxError> {
+    pub(crate) async fn sql(url: &str) -> Result<Self, BoxError> {
         connect(url).await?.batch_execute(CREATE_TABLE).await?;
         let mut pool = Vec::new();
         for _ in 0..POOL_SIZE {
@@ -110,7 +112,7 @@ impl Counters {
     }
 
     /// Returns the rate of acknowledged increments, after checking that the counters agree.
-    async fn measure(
+    pub(crate) async fn measure(
         &self,
         workload: &Workload,
         first_key: u64,
@@ -145,6 +147,7 @@ impl Counters {
     async fn increment(self, caller: u64, number: u64) -> Result<u64, BoxError> {
         match self {
             Self::Entities(node) => counter::request(&node, number, Command::Add).await,
+            Self::Idempotent(node) => counter::add_once(&node, number).await,
             Self::Sql(pool) => {
                 let Connection { client, add } = &pool[usize::try_from(caller)? % POOL_SIZE];
                 Ok(client.query_one(add, &[&key(number)]).await?.get::<_, i64>(0).try_into()?)
@@ -153,21 +156,21 @@ impl Counters {
     }
 
     async fn stop(self) {
-        if let Self::Entities(node) = self {
+        if let Self::Entities(node) | Self::Idempotent(node) = self {
             node.shutdown(TIMEOUT).await;
         }
     }
 }
 
 impl Rates {
-    fn print(self, load: &str, target: Option<f64>) {
-        let entities = median(self.entities);
-        let sql = median(self.sql);
+    pub(crate) fn print(self, load: &str, target: Option<f64>) {
+        let measured = median(self.measured);
+        let baseline = median(self.baseline);
         print_row(&[
             load,
-            &format!("{entities:.0}/s"),
-            &format!("{sql:.0}/s"),
-            &format!("{:.2}", entities / sql),
+            &format!("{measured:.0}/s"),
+            &format!("{baseline:.0}/s"),
+            &format!("{:.2}", measured / baseline),
             &target.map_or("none".to_owned(), |ratio| format!("at least {ratio}")),
         ]);
     }
