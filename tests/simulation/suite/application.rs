@@ -8,6 +8,7 @@ use tellwire::Node;
 use tellwire::Store;
 use tellwire::codec::Bincode;
 use tellwire::entity::PersistentEntity;
+use tellwire::membership::ClusterId;
 use tellwire::node::{Actor, Context};
 use tellwire::testkit::World;
 use tellwire::testkit::simulation::BoxError;
@@ -15,6 +16,7 @@ use tellwire::time::Schedule;
 use tokio::time::sleep;
 
 use super::ledger::{Instance, Ledger};
+use super::payments;
 use super::probes::{self, Target};
 
 /// A message to an account. Each `id` is unique in a run.
@@ -79,10 +81,10 @@ tellwire::remote_messages! {
 
 /// What each actor knows about its host.
 #[derive(Clone)]
-struct Host {
-    world: World,
+pub(super) struct Host {
+    pub(super) world: World,
     node: tellwire::node::WeakNode,
-    ledger: Arc<Ledger>,
+    pub(super) ledger: Arc<Ledger>,
 }
 
 /// A persistent entity.
@@ -116,6 +118,7 @@ pub(super) fn start(node: &Node, store: &Store, world: &World) -> Result<(), Box
         jobs = jobs.schedule("long", Schedule::every(Duration::from_secs(5)), &LONG_JOB_SECONDS);
     }
     jobs.schedule("short", Schedule::every(SHORT_JOB_PERIOD), &0_u64).start()?;
+    payments::application::start(node, store, &host)?;
 
     host.leader(node, Target::QuickSingleton).takes_over_quickly().start()?;
     host.leader(node, Target::SlowSingleton).takes_over_slowly().start()?;
@@ -145,7 +148,10 @@ pub(super) fn has_long_work(world: &World) -> bool {
 }
 
 impl Host {
-    fn factory<E>(&self, create: fn(Self) -> E) -> impl Fn(tellwire::node::EntityId) -> E + use<E> {
+    pub(super) fn factory<E>(
+        &self,
+        create: fn(Self) -> E,
+    ) -> impl Fn(tellwire::node::EntityId) -> E + use<E> {
         let host = self.clone();
         move |_| create(host.clone())
     }
@@ -163,13 +169,16 @@ impl Host {
         })
     }
 
-    fn report_poll(&self, name: String, token: u64) {
-        let cluster = self.node.upgrade().and_then(|node| node.cluster().state().cluster());
-        let instance = Instance { host: self.world.host().unwrap(), token };
-        self.ledger.add_poll(name, cluster, instance);
+    pub(super) fn cluster(&self) -> Option<ClusterId> {
+        self.node.upgrade().and_then(|node| node.cluster().state().cluster())
     }
 
-    fn report_turn(&self, cx: &Context) {
+    fn report_poll(&self, name: String, token: u64) {
+        let instance = Instance { host: self.world.host().unwrap(), token };
+        self.ledger.add_poll(name, self.cluster(), instance);
+    }
+
+    pub(super) fn report_turn(&self, cx: &Context) {
         let entity = cx.entity().unwrap();
         self.report_poll(format!("{}/{}", entity.kind, entity.key), entity.number);
     }

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 use tellwire::membership::ClusterId;
 use tokio::time::Instant;
 
+use super::payments::History;
 use super::probes::Target;
 use super::properties::Property;
 
@@ -32,6 +33,7 @@ pub(super) struct Entries {
     /// The longest time for which each target did not answer.
     pub(super) gaps: BTreeMap<Target, Duration>,
     pub(super) promises: Promises,
+    pub(super) payments: History,
     /// The hosts that have ever started.
     pub(super) hosts: BTreeSet<usize>,
     pub(super) has_finished_work: bool,

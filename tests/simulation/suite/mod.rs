@@ -9,6 +9,7 @@
 mod application;
 mod ledger;
 mod logs;
+mod payments;
 mod probes;
 mod properties;
 mod workload;

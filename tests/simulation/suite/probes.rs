@@ -84,10 +84,7 @@ pub(super) async fn measure_gaps(client: Node, target: Target, ledger: Arc<Ledge
 pub(super) async fn check_explanations(node: Node, ledger: Arc<Ledger>) {
     for target in Target::all().cycle() {
         sleep(4 * INTERVAL).await;
-        // A service sends no new requests once its shutdown has begun.
-        if node.cluster().self_member().is_some_and(|member| {
-            member.status() == MemberStatus::Leaving || member.status().is_ending()
-        }) {
+        if is_shutting_down(&node) {
             continue;
         }
         // A pause of this host can fail only one of the two waits.
@@ -103,6 +100,13 @@ pub(super) async fn check_explanations(node: Node, ledger: Arc<Ledger>) {
             ledger.violate(Property::Honesty, text);
         }
     }
+}
+
+/// Returns whether the shutdown of a host has begun. A service then sends no new requests.
+pub(super) fn is_shutting_down(node: &Node) -> bool {
+    node.cluster().self_member().is_some_and(|member| {
+        member.status() == MemberStatus::Leaving || member.status().is_ending()
+    })
 }
 
 const START_TIME: Duration = Duration::from_secs(10);

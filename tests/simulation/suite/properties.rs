@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::application::{self, Account, Book, Command, Counter, Job, Order, OrderStep};
 use super::ledger::Ledger;
+use super::payments;
 use super::probes::{KEYS, Target};
 use super::workload::{MAX_REMINDER_DELAY_MS, WAIT};
 
@@ -25,14 +26,27 @@ pub(super) enum Property {
     Order,
     /// A forgotten entity stays gone, unless another party sends to it.
     Deletion,
+    /// An ID of `ask_once` takes effect at most once: exactly once if a call was answered, and
+    /// never if all calls ended with `Failed` or `NotHandled`. All calls get the same reply.
+    Idempotency,
+    /// A turn that refuses, fails or is not committed changes no state, and starts no request or
+    /// task.
+    Rollback,
+    /// Transfers by request, with refusals and refunds, neither create nor destroy money.
+    Conservation,
+    /// A request or task has no second outcome, and its outcome matches what its handler did.
+    OneOutcome,
+    /// No attempt of a task runs after the outcome has arrived, even if the task was cancelled.
+    Finality,
     /// Within 60 s of `settle`, every entity and singleton answers. Without a lease backend, this
     /// needs all hosts to return.
     Healing,
     /// While a single host of three or more keeps crashing, the others take over its work.
     Takeover,
-    /// A healthy stored message is handled soon after it is due.
+    /// A healthy stored message is handled soon after it is due. Each committed request or task
+    /// gets an outcome.
     Progress,
-    /// A healthy stored message is never parked.
+    /// A healthy stored message is never parked, and a healthy request or task never gives up.
     NeverParked,
     /// Ordinary operations lose no tell and no in-memory state, and fail no request.
     GracefulIsFree,
@@ -50,13 +64,18 @@ pub(super) enum Property {
 pub(super) const GRACEFUL: Faults = Faults::ORDINARY.without(Faults::EXPIRED_GRACE_PERIODS);
 
 impl Property {
-    const ALL: [Self; 15] = [
+    const ALL: [Self; 20] = [
         Self::Exclusivity,
         Self::OneCluster,
         Self::Durability,
         Self::NeverEarly,
         Self::Order,
         Self::Deletion,
+        Self::Idempotency,
+        Self::Rollback,
+        Self::Conservation,
+        Self::OneOutcome,
+        Self::Finality,
         Self::Healing,
         Self::Takeover,
         Self::Progress,
@@ -116,7 +135,8 @@ pub(super) async fn check_end(world: &World) {
         check_schedule(world, &ledger).await?;
         check_accounts(world, &ledger).await?;
         check_orders(world, &ledger).await?;
-        check_counters(world, &ledger).await
+        check_counters(world, &ledger).await?;
+        payments::properties::check_end(world).await
     };
     if let Err(error) = checks.await {
         ledger.violate(Property::Healing, format!("a request failed after `settle`: {error}"));
@@ -130,10 +150,12 @@ pub(super) async fn check_end(world: &World) {
 /// Returns whether nothing in the run excuses a failed request or a warning.
 fn is_graceful(world: &World) -> bool {
     let has_had_one_host = world.shared::<Ledger>().entries().has_had_one_host;
-    GRACEFUL.contains(world.scenario().faults())
-        && !has_had_one_host
-        && world.hosts().len() > 1
-        && !application::has_long_work(world)
+    may_be_graceful(world) && !has_had_one_host && world.hosts().len() > 1
+}
+
+/// The part of [`is_graceful`] that is known at the start of a run.
+pub(super) fn may_be_graceful(world: &World) -> bool {
+    GRACEFUL.contains(world.scenario().faults()) && !application::has_long_work(world)
 }
 
 /// Checks that a schedule still recurs. Meanwhile, the last reminders come due.

@@ -10,8 +10,9 @@ use tokio::time::{Instant, sleep};
 
 use super::application::{Account, Command, Counter, Handler, Order, OrderStep, PAYMENT_TIME};
 use super::ledger::Ledger;
+use super::payments;
 use super::probes::{self, KEYS, Target};
-use super::properties::Property;
+use super::properties::{self, Property};
 
 /// One request, with its random choices.
 struct Request {
@@ -30,6 +31,10 @@ pub(super) async fn run(world: &World) {
         probes.spawn(probes::measure_gaps(world.client().clone(), target, Arc::clone(&ledger)));
     }
     let mut requests = JoinSet::new();
+    // An ask that expires in a queue is logged as a dead letter.
+    let first_wait =
+        if properties::may_be_graceful(world) { WAIT } else { payments::workload::SHORT_WAIT };
+    requests.spawn(payments::workload::run(world.clone(), rng.fork(), first_wait));
     for id in 0..REQUESTS {
         sleep(INTERVAL).await;
         ledger.entries().has_had_one_host |= world.hosts().len() == 1;
