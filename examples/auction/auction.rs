@@ -3,6 +3,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
+use tellwire::entity::Task;
 use tellwire::prelude::*;
 
 /// After a bid, the auction stays open for at least this many seconds.
@@ -32,6 +33,7 @@ pub(crate) enum Command {
     Bid(Bid),
     Get,
     Close,
+    Charged,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -54,6 +56,7 @@ enum Change {
     Bid(Bid),
     Closed(u64),
     Invoiced(String),
+    Unpaid,
 }
 
 remote_messages! {
@@ -106,8 +109,12 @@ impl PersistentEntity for Auction {
                 lot.closed = true;
                 cx.emit(&self.event(Change::Closed(now)))?;
                 if let Some(winning_bid) = lot.bids.last() {
-                    cx.post(&cx.entity_of::<Invoice>(&self.item), winning_bid)?;
+                    cx.start_task::<Charge>(winning_bid, &Command::Charged)?;
                 }
+            }
+            (Command::Charged, _) => {
+                let change = cx.outcome()?.map_or(Change::Unpaid, Change::Invoiced);
+                cx.emit(&self.event(change))?;
             }
         }
         Ok(Reply::Lot(lot.clone()))
@@ -127,30 +134,18 @@ impl Auction {
     }
 }
 
-pub(crate) struct Invoice {
-    pub(crate) item: Arc<str>,
+pub(crate) struct Charge {
     pub(crate) payments: PaymentClient,
 }
 
-impl PersistentEntity for Invoice {
-    const KIND: &'static str = "invoice";
-    type State = String;
-    type Message = Bid;
-    type Reply = ();
+impl Task for Charge {
+    const KIND: &'static str = "charge";
+    type Input = Bid;
+    type Output = String;
     type Error = BoxError;
 
-    async fn handle(
-        &mut self,
-        receipt: &mut String,
-        bid: Bid,
-        cx: &mut Context,
-    ) -> Result<(), BoxError> {
-        let token = cx.stored().ok_or("an invoice must be posted")?.token;
-        *receipt = self.payments.charge(&bid, token).await?;
-        Ok(cx.emit(&Event {
-            item: self.item.to_string(),
-            change: Change::Invoiced(receipt.clone()),
-        })?)
+    async fn run(&self, bid: Bid, token: u128, _: &mut Context) -> Result<String, BoxError> {
+        self.payments.charge(&bid, token).await
     }
 }
 

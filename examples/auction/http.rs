@@ -9,9 +9,12 @@ use axum::{Form, Json, Router, routing};
 use futures_util::{TryStreamExt, future};
 use serde::Deserialize;
 use serde_json::json;
+use tellwire::entity::AskOnceError;
 use tellwire::prelude::*;
 
 use crate::auction::{Auction, Bid, Command, Event, Reply};
+
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Deserialize)]
 struct Terms {
@@ -36,21 +39,37 @@ async fn open(node: State<Node>, item: Path<String>, terms: Form<Terms>) -> Resp
     ask(&node, &item, Command::Open { seconds: terms.seconds }).await
 }
 
-async fn bid(node: State<Node>, item: Path<String>, Form(bid): Form<Bid>) -> Response {
+async fn bid(
+    node: State<Node>,
+    item: Path<String>,
+    headers: HeaderMap,
+    Form(bid): Form<Bid>,
+) -> Response {
     if bid.bidder.trim().is_empty() || bid.bidder.len() > 64 {
         return error(
             StatusCode::UNPROCESSABLE_ENTITY,
             "the bidder must be a name of 1 to 64 bytes",
         );
     }
-    ask(&node, &item, Command::Bid(bid)).await
+    let command = Command::Bid(bid);
+    let Some(key) = headers.get("idempotency-key") else { return ask(&node, &item, command).await };
+    let key = key.to_str().unwrap_or_default();
+    match node.entity_of::<Auction>(&item).ask_once(key, &command, TIMEOUT).await {
+        Ok(reply) => respond(&node, &item, Ok(reply)),
+        Err(AskOnceError::NotHandled(failure)) => respond(&node, &item, Err(failure)),
+        Err(AskOnceError::InvalidId) => error(StatusCode::BAD_REQUEST, "invalid Idempotency-Key"),
+        Err(_) => error(StatusCode::GATEWAY_TIMEOUT, "outcome unknown"),
+    }
 }
 
 async fn ask(node: &Node, item: &str, command: Command) -> Response {
-    let auction = node.entity_of::<Auction>(item);
-    match auction.ask(&command, Duration::from_secs(10)).await {
+    respond(node, item, node.entity_of::<Auction>(item).ask(&command, TIMEOUT).await)
+}
+
+fn respond(node: &Node, item: &str, result: Result<Reply, RouteAskError>) -> Response {
+    match result {
         Ok(Reply::Lot(lot)) => {
-            let host = auction.location().map(|address| address.to_string());
+            let host = node.entity_of::<Auction>(item).location().map(|host| host.to_string());
             Json(json!({ "host": host, "lot": lot })).into_response()
         }
         Ok(Reply::NotFound) => error(StatusCode::NOT_FOUND, "no such auction"),

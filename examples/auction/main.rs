@@ -1,5 +1,5 @@
 //! An auction service over HTTP, with a persistent entity for each item. A reminder closes the
-//! auction, a post creates its invoice, and a journal feeds the live updates. `docs/tutorial.md`
+//! auction, a task charges the winner, and a journal feeds the live updates. `docs/tutorial.md`
 //! builds this program, runs it as a cluster of three processes, and kills them.
 //!
 //! ```text
@@ -18,7 +18,7 @@ use std::time::Duration;
 use tellwire::prelude::*;
 use tokio::net::TcpListener;
 
-use crate::auction::{Auction, Invoice, PaymentClient};
+use crate::auction::{Auction, Charge, PaymentClient};
 
 #[tokio::main]
 async fn main() -> Result<ShutdownReport, BoxError> {
@@ -45,10 +45,7 @@ async fn main() -> Result<ShutdownReport, BoxError> {
             .persist_in(store)
             .emits(events)
             .start()?;
-        node.entities_of(|entity| Invoice { item: entity.key, payments: PaymentClient })
-            .persist_in(store)
-            .emits(events)
-            .start()?;
+        node.tasks_of(Charge { payments: PaymentClient }).persist_in(store).start()?;
     }
 
     tokio::spawn(axum::serve(listener, http::router(node.clone(), journal)).into_future());

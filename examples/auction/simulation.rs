@@ -1,7 +1,7 @@
 //! Tests the auction under crashes, partitions, database faults and deploys, in virtual time.
 //!
 //! ```text
-//! cargo test -p tellwire-examples --features simulation --test auction_simulation
+//! cargo test -p tellwire-examples --features simulation --test example_simulations auctions::
 //! ```
 
 mod auction;
@@ -13,7 +13,7 @@ use tellwire::prelude::*;
 use tellwire::testkit::{Faults, Simulation, World};
 use tokio::time::sleep;
 
-use crate::auction::{Auction, Bid, Command, Event, Invoice, PaymentClient, Reply};
+use self::auction::{Auction, Bid, Charge, Command, Event, PaymentClient, Reply};
 
 const DAY: u32 = 86_400;
 
@@ -21,8 +21,7 @@ fn start(node: &Node, store: &Store, _: &World) -> Result<(), BoxError> {
     let events = node.journal::<Event>("auction-events", store)?;
     let auctions = node.entities_of(|entity| Auction { item: entity.key });
     auctions.shards(16).persist_in(store).emits(&events).start()?;
-    let invoices = node.entities_of(|entity| Invoice { item: entity.key, payments: PaymentClient });
-    invoices.shards(16).persist_in(store).emits(&events).start()?;
+    node.tasks_of(Charge { payments: PaymentClient }).shards(16).persist_in(store).start()?;
     Ok(())
 }
 

@@ -7,7 +7,10 @@
 //! proves that all workers have exited.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-// The test reserves ports in a way that relies on Linux's rules for `SO_REUSEADDR`.
+// These tests reserve ports in a way that relies on Linux's rules for `SO_REUSEADDR`.
+#[cfg(all(feature = "tutorial", feature = "testkit", feature = "store", target_os = "linux"))]
+#[path = "examples/orders.rs"]
+mod orders;
 #[cfg(all(feature = "tutorial", feature = "testkit", feature = "store", target_os = "linux"))]
 #[path = "examples/tutorial.rs"]
 mod tutorial;

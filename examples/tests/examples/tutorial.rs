@@ -92,6 +92,20 @@ fn late_bid_extends_auction_which_closes_after_restart() {
 }
 
 #[test]
+fn bid_with_repeated_idempotency_key_gets_first_reply() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::new();
+    cluster.start(0, directory.path().join("auctions.db").to_str());
+    cluster.open(0, "lamp", 3_600);
+    let bid = |key, form| cluster.post_with_key("/auctions/lamp", key, form);
+    assert_eq!(best_bid(&bid("a", "bidder=ada&amount=100").1), ("ada", 100));
+    assert_eq!(best_bid(&bid("b", "bidder=bob&amount=120").1), ("bob", 120));
+    assert_eq!(best_bid(&bid("a", "bidder=ada&amount=100").1), ("ada", 100));
+    assert_eq!(bid("", "bidder=eve&amount=200").0, 400);
+    assert_eq!(best_bid(&cluster.get(0, "lamp")), ("bob", 120));
+}
+
+#[test]
 fn invalid_requests_are_client_errors() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::new();
@@ -183,8 +197,9 @@ fn best_bid(auction: &Value) -> (&str, u64) {
     (bid["bidder"].as_str().unwrap(), bid["amount"].as_u64().unwrap())
 }
 
-/// The three nodes of the tutorial. Running processes are killed on drop.
-struct Cluster {
+/// The three nodes of an example. Running processes are killed on drop.
+pub(crate) struct Cluster {
+    example: &'static str,
     nodes: [Node; NODES],
     /// Additional environment variables of the nodes.
     settings: &'static [(&'static str, &'static str)],
@@ -206,23 +221,33 @@ struct ReservedPort(TcpSocket);
 
 impl Cluster {
     fn new() -> Self {
+        Self::of("auction")
+    }
+
+    pub(crate) fn of(example: &'static str) -> Self {
         let node = |_| Node {
             cluster_port: ReservedPort::new(),
             http_port: ReservedPort::new(),
             process: None,
         };
-        Self { nodes: std::array::from_fn(node), settings: &[], log: NamedTempFile::new().unwrap() }
+        Self {
+            example,
+            nodes: std::array::from_fn(node),
+            settings: &[],
+            log: NamedTempFile::new().unwrap(),
+        }
     }
 
-    fn start(&mut self, node: usize, store: Option<&str>) {
+    pub(crate) fn start(&mut self, node: usize, store: Option<&str>) {
         let seeds: Vec<_> = self.nodes.iter().map(Node::endpoint).collect();
         let node = &mut self.nodes[node];
-        let child = Command::new(program("auction"))
+        let prefix = self.example.to_uppercase();
+        let child = Command::new(program(self.example))
             .arg(node.http_port.address().to_string())
             .args(store)
-            .env("AUCTION_LISTEN", node.endpoint())
-            .env("AUCTION_SEEDS", seeds.join(","))
-            .env("AUCTION_PRESET", "local")
+            .env(format!("{prefix}_LISTEN"), node.endpoint())
+            .env(format!("{prefix}_SEEDS"), seeds.join(","))
+            .env(format!("{prefix}_PRESET"), "local")
             .envs(self.settings.iter().copied())
             .stdout(File::options().append(true).open(&self.log).unwrap())
             .spawn();
@@ -234,7 +259,7 @@ impl Cluster {
         assert!(status.unwrap().success());
     }
 
-    fn kill(&self, node: usize) {
+    pub(crate) fn kill(&self, node: usize) {
         kill(&self.process_id(node));
         // The ports are free for a restart once the process has exited.
         let address = self.http_address(node);
@@ -291,7 +316,28 @@ impl Cluster {
         self.request(node, "POST", &format!("/auctions/{item}"), &form)
     }
 
-    fn request(&self, node: usize, method: &str, path: &str, form: &str) -> io::Result<Response> {
+    /// Posts a form with an `Idempotency-Key` to the first node, until the outcome is known.
+    /// Returns the status and the body.
+    pub(crate) fn post_with_key(&self, path: &str, key: &str, form: &str) -> (u16, Value) {
+        let request = format!(
+            "POST {path} HTTP/1.0\r\nContent-Type: application/x-www-form-urlencoded\r\n\
+             Idempotency-Key: {key}\r\nContent-Length: {}\r\n\r\n{form}",
+            form.len()
+        );
+        let response = wait_for(path, || {
+            let response = exchange(self.http_address(0), &request, TIMEOUT).ok();
+            response.filter(|response| ![503, 504].contains(&response.status))
+        });
+        (response.status, serde_json::from_str(&response.body).unwrap())
+    }
+
+    pub(crate) fn request(
+        &self,
+        node: usize,
+        method: &str,
+        path: &str,
+        form: &str,
+    ) -> io::Result<Response> {
         request(self.http_address(node), method, path, form, TIMEOUT)
     }
 }
@@ -337,7 +383,7 @@ fn now() -> u64 {
     UNIX_EPOCH.elapsed().unwrap().as_secs()
 }
 
-fn wait_for<T>(description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+pub(crate) fn wait_for<T>(description: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(value) = poll() {

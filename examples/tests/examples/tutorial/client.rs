@@ -9,9 +9,9 @@ use serde_json::Value;
 use super::now;
 
 #[derive(Debug)]
-pub(super) struct Response {
-    pub(super) status: u16,
-    pub(super) body: String,
+pub(crate) struct Response {
+    pub(crate) status: u16,
+    pub(crate) body: String,
 }
 
 pub(super) struct EventStream {

@@ -1,0 +1,47 @@
+//! An order service over HTTP. Clients retry safely with an `Idempotency-Key`, and each order is a
+//! saga that reserves stock, charges a card, and undoes both steps after a timeout.
+//! `docs/guides/tasks.md` explains the parts.
+//!
+//! ```text
+//! export ORDERS_LISTEN=tcp://127.0.0.1:2551 ORDERS_SEEDS=tcp://127.0.0.1:2551
+//! cargo run --features tutorial --example orders -- 127.0.0.1:8081 orders.db
+//! curl 127.0.0.1:8081/stock/tea -H 'Idempotency-Key: a' -d 'quantity=5&cents=250'
+//! curl 127.0.0.1:8081/orders/1 -H 'Idempotency-Key: b' -d 'item=tea&quantity=2&card=valid'
+//! curl 127.0.0.1:8081/orders/1
+//! ```
+//!
+//! Also try the cards `declined` and `slow`, and a PostgreSQL URL instead of the file.
+
+mod http;
+mod provider;
+mod shop;
+
+use std::time::Duration;
+
+use tellwire::prelude::*;
+use tokio::net::TcpListener;
+
+use crate::provider::Provider;
+
+#[tokio::main]
+async fn main() -> Result<ShutdownReport, BoxError> {
+    tracing_subscriber::fmt::init();
+    let arguments: Vec<_> = std::env::args().collect();
+    let [_, http_address, location] = &arguments[..] else {
+        return Err("usage: orders HTTP_ADDRESS (FILE | URL)".into());
+    };
+    let listener = TcpListener::bind(http_address).await?;
+    let mut builder = Node::builder("Orders").from_env("ORDERS")?;
+    let store = if location.contains("://") {
+        let database = Store::connect(location).await?;
+        builder = builder.lease(database.leases());
+        database
+    } else {
+        Store::open(location)?
+    };
+
+    let node = builder.start().await?;
+    shop::start(&node, &store, Provider::default().into())?;
+    tokio::spawn(axum::serve(listener, http::router(node.clone())).into_future());
+    Ok(node.run_until_signal(Duration::from_secs(20)).await)
+}

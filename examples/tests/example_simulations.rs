@@ -1,0 +1,6 @@
+//! The simulations of the examples, which share a binary to shorten the build.
+
+#[path = "../auction/simulation.rs"]
+mod auctions;
+#[path = "../orders/simulation.rs"]
+mod orders;
