@@ -6,6 +6,7 @@
 //!
 //! With `--database`, the program runs a PostgreSQL server instead, and prints its URL. With
 //! `--host URL [SEED]`, it hosts persistent entities, and takes commands from its standard input.
+//! With `--client`, it takes commands as a client of such hosts.
 #![expect(clippy::print_stdout, reason = "the script reads the address")]
 
 use std::error::Error;
@@ -24,6 +25,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         #[cfg(all(feature = "testkit", unix))]
         [mode] if mode == "--database" => return storage::run_database(),
         [mode, url, seeds @ ..] if mode == "--host" => return storage::run_host(url, seeds).await,
+        #[cfg(feature = "testkit")]
+        [mode] if mode == "--client" => return storage::run_client().await,
         _ => {}
     }
 
@@ -49,7 +52,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
 }
 
 /// The modes that share a database. The feature `cron` selects the code for reminders, posts and
-/// timers, because the oldest version lacks it.
+/// timers, because the oldest version lacks it. The feature `testkit` selects the code that only
+/// the current version compiles, because the script builds no old version with that feature.
 #[cfg(feature = "postgres")]
 #[allow(deprecated, unexpected_cfgs, reason = "the old version must compile this module")]
 mod storage {
@@ -104,6 +108,18 @@ mod storage {
                     let reply = node.entity(KIND, key).ask(&message.to_owned(), TIMEOUT).await;
                     reply.unwrap_or_else(|error| format!("failed {error:?}"))
                 }
+                #[cfg(feature = "cron")]
+                ["owner", key] => {
+                    let owner = node.entity(KIND, key).location();
+                    owner.map_or("none".to_owned(), |owner| owner.to_string())
+                }
+                #[cfg(feature = "cron")]
+                ["attempts", key] => {
+                    let pending = entities.pending(key).await?;
+                    format!("{:?}", Vec::from_iter(pending.iter().map(|message| message.attempts)))
+                }
+                #[cfg(feature = "testkit")]
+                ["once", key, id] => ask_once(&node.entity(KIND, key), id).await,
                 _ => return Err("unknown command".into()),
             };
             println!("{answer}");
@@ -112,6 +128,32 @@ mod storage {
         #[allow(deprecated, reason = "earlier releases build this file too")]
         let is_clean = report.is_whole();
         if is_clean { Ok(()) } else { Err(format!("{report:?}").into()) }
+    }
+
+    /// Sends each idempotent ask through the gateway that its command names.
+    #[cfg(feature = "testkit")]
+    pub(super) async fn run_client() -> Result<(), Box<dyn Error>> {
+        let node = Node::builder("Mixed").client().start().await?;
+        println!("{}", node.address());
+        while let Some(line) = tokio::task::spawn_blocking(|| io::stdin().lines().next()).await? {
+            let line = line?;
+            let ["once", key, id, gateway] = line.split(' ').collect::<Vec<_>>()[..] else {
+                return Err("unknown command".into());
+            };
+            let entity = node.entity(KIND, key).via(&gateway.parse()?);
+            println!("{}", ask_once(&entity, id).await);
+        }
+        Ok(())
+    }
+
+    /// Sends an idempotent ask whose message is its ID.
+    #[cfg(feature = "testkit")]
+    async fn ask_once(entity: &tellwire::entity::EntityRef, id: &str) -> String {
+        match entity.ask_once(id, &id.to_owned(), TIMEOUT).await {
+            Ok(reply) => reply,
+            Err(tellwire::entity::AskOnceError::Unsupported) => "unsupported".to_owned(),
+            Err(error) => format!("failed {error:?}"),
+        }
     }
 
     /// Runs a command, or adds the message to the state. Replies with the version and the state.
@@ -131,6 +173,15 @@ mod storage {
             }
             #[cfg(feature = "cron")]
             ["post", key] => cx.post(&cx.resolve_entity(KIND, key), &"posted".to_owned())?,
+            #[cfg(feature = "testkit")]
+            ["request", key] => {
+                let receiver = cx.resolve_entity(KIND, key);
+                cx.request(&receiver, &"requested".to_owned(), &"outcome".to_owned())?;
+            }
+            #[cfg(feature = "testkit")]
+            ["outcome"] => {
+                log.push_str(if cx.outcome::<String>()?.is_ok() { " replied" } else { " gave-up" });
+            }
             _ => log.push_str(&format!(" {message}")),
         }
         if cx.is_ask() {

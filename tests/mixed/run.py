@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from processes import ENVIRONMENT, TIMEOUT, CheckError, Node, Version, eventually, start, stop
+from rollout import run_rollout_scenarios
 from storage import run_storage_scenarios
 
 OLD_COMMIT = "61f13a2"
@@ -343,6 +344,7 @@ def main() -> None:
         with ExitStack() as cleanup:
             Scenario(own, other, cleanup).run()
     run_storage_scenarios(old, durable, new)
+    run_rollout_scenarios(old, durable, new)
     print("mixed versions: ok")
 
 

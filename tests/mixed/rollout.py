@@ -1,0 +1,122 @@
+"""Tests idempotent asks and requests during an upgrade from a version that has neither."""
+
+import json
+from collections import Counter
+from contextlib import ExitStack
+from functools import partial
+
+from processes import CheckError, Node, Version, eventually, start
+from storage import KEYS, ask, request, require_equal, shut_down
+
+
+class RolloutScenario:
+    """An old host, a new host and a new client. A second new host then replaces the old host.
+
+    Each check continues with the cluster that the previous check left.
+    """
+
+    def __init__(self, old: Version, new: Version, url: str, cleanup: ExitStack) -> None:
+        self.old = start(old, cleanup, "--host", url)
+        ask(self.old, KEYS[0], "get")
+        self.start_new = partial(start, new, cleanup, "--host", url)
+        self.new = self.start_new(self.old.address)
+        self.client = start(new, cleanup, "--client")
+        wait_for_balance(self.old, self.new)
+        self.old_key = key_of(self.old, self.new)
+        self.new_key = key_of(self.new, self.new)
+
+    def run(self, *, old_reads_posts: bool) -> None:
+        """Runs all checks."""
+        for check in (
+            self.old_owner_is_unsupported,
+            self.old_gateway_is_unsupported,
+            self.new_owner_applies_once_beside_old_host,
+            self.request_is_stored,
+            *([self.old_host_retries_request] if old_reads_posts else []),
+            self.old_host_has_applied_nothing,
+            self.request_has_one_outcome_after_upgrade,
+            self.unsupported_id_applies_once_after_upgrade,
+        ):
+            print(f"rollout: {check.__name__}", flush=True)
+            check()
+
+    def old_owner_is_unsupported(self) -> None:
+        require_equal(self.ask_once(self.old_key, "once", self.new), {"unsupported"})
+
+    def old_gateway_is_unsupported(self) -> None:
+        # The first ask precedes the client's handshake with the gateway, and the others follow it.
+        for key in (self.old_key, self.new_key, self.old_key):
+            answer = request(self.client, f"once {key} once {self.old.address}")
+            require_equal(answer, "unsupported")
+            self.require_received(key)
+
+    def new_owner_applies_once_beside_old_host(self) -> None:
+        require_equal(self.ask_once(self.new_key, "early", self.new), {"new early"})
+
+    def request_is_stored(self) -> None:
+        ask(self.new, self.new_key, f"request:{self.old_key}")
+        require_equal(len(self.attempts(self.old_key)), 1)
+
+    def old_host_retries_request(self) -> None:
+        eventually(lambda: require_equal(sum(self.attempts(self.old_key)) >= 2, True))
+
+    def old_host_has_applied_nothing(self) -> None:
+        self.require_received(self.old_key)
+        self.require_received(self.new_key, "early")
+        require_equal(request(self.old, "unknown"), "0")
+
+    def request_has_one_outcome_after_upgrade(self) -> None:
+        shut_down(self.old)
+        eventually(lambda: require_equal(self.attempts(self.old_key), []))
+        eventually(lambda: require_equal(self.attempts(self.new_key), []))
+        self.require_received(self.old_key, "requested")
+        self.require_received(self.new_key, "early", "replied")
+
+    def unsupported_id_applies_once_after_upgrade(self) -> None:
+        hosts = (self.new, self.start_new(self.new.address))
+        wait_for_balance(*hosts)
+        for host in hosts:
+            require_equal(self.ask_once(self.old_key, "once", host), {"new requested once"})
+            require_equal(self.ask_once(self.new_key, "once", host), {"new early replied once"})
+            require_equal(self.ask_once(self.new_key, "early", host), {"new early"})
+        self.require_received(self.old_key, "requested", "once")
+        self.require_received(self.new_key, "early", "replied", "once")
+        for host in hosts:
+            shut_down(host)
+
+    def ask_once(self, key: str, message: str, host: Node) -> set[str]:
+        """Asks from the client through `host`, and then from `host`. The message is also the ID."""
+        command = f"once {key} {message}"
+        return {request(self.client, f"{command} {host.address}"), request(host, command)}
+
+    def attempts(self, key: str) -> list[int]:
+        """Returns the number of failed attempts of each stored message of an entity."""
+        attempts: list[int] = json.loads(request(self.new, f"attempts {key}"))
+        return attempts
+
+    def require_received(self, key: str, *messages: str) -> None:
+        require_equal(ask(self.new, key, "get").received, Counter(messages))
+
+
+def wait_for_balance(*hosts: Node) -> None:
+    eventually(lambda: require_equal([request(host, "shards") for host in hosts], ["8", "8"]))
+
+
+def key_of(host: Node, observer: Node) -> str:
+    """Returns the key of an entity that `host` owns, according to `observer`."""
+    for key in KEYS:
+        # After a reply, the observer knows the owner.
+        ask(observer, key, "get")
+        if request(observer, f"owner {key}") == host.address:
+            return key
+    raise CheckError(f"{host.address} owns none of the keys")
+
+
+def run_rollout_scenarios(old: Version, durable: Version, new: Version) -> None:
+    for released in (old, durable):
+        with ExitStack() as cleanup:
+            url = start(new, cleanup, "--database").address
+            if url == "none":
+                print("SKIPPED rollout: PostgreSQL is not installed")
+                return
+            RolloutScenario(released, new, url, cleanup).run(old_reads_posts=released is durable)
