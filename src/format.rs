@@ -36,15 +36,27 @@ pub(crate) fn of_encoding<M: 'static>(encoding: &Encoding<M>) -> String {
         .concat()
 }
 
-/// Returns the wire names of `M` or its parts whose stored values would be misread after a change
-/// of the type: their format does not name its fields, and they have no schema hash.
+/// The reason why a change of a type in a positional format would go unnoticed.
 #[cfg(feature = "store")]
-pub(crate) fn unguarded<M: RemoteMessage>() -> Vec<String> {
+pub(crate) enum Unguarded {
+    NoHash,
+    /// The hash does not cover the types of the fields.
+    NestedTypes,
+}
+
+/// Returns the wire names of `M` or its parts whose stored values would be misread after a change
+/// of the type: their format does not name its fields, and no schema hash covers them.
+#[cfg(feature = "store")]
+pub(crate) fn unguarded<M: RemoteMessage>() -> Vec<(String, Unguarded)> {
+    use crate::__private::{PartlyHashed, inventory};
+
     let names = RefCell::new(Vec::new());
     let visit = |codec: &str, manifest: &str, hash: Option<u64>| {
         let is_builtin = manifest.starts_with("tellwire.v");
         if matches!(codec, "bincode" | "postcard") && hash.is_none() && !is_builtin {
-            names.borrow_mut().push(format!("{codec}:{manifest}"));
+            names.borrow_mut().push((format!("{codec}:{manifest}"), Unguarded::NoHash));
+        } else if inventory::iter::<PartlyHashed>().any(|marker| marker.0 == manifest) {
+            names.borrow_mut().push((format!("{codec}:{manifest}"), Unguarded::NestedTypes));
         }
         true
     };

@@ -104,6 +104,28 @@ async fn storing_a_positional_type_without_a_schema_hash_is_reported() {
     assert!(problem.subject.name.contains("bank.v1.Positional"), "{problem}");
 }
 
+#[tokio::test]
+async fn storing_a_derived_default_with_nested_types_is_reported() {
+    #[derive(Serialize, Deserialize, tellwire::RemoteMessage)]
+    #[remote(manifest = "bank.v1.Flat")]
+    struct Flat(Vec<(String, std::time::Duration)>);
+    #[derive(Serialize, Deserialize, tellwire::RemoteMessage)]
+    #[remote(manifest = "bank.v1.Explicit", codec = tellwire::codec::Bincode)]
+    struct Explicit(Flat);
+    #[derive(Serialize, Deserialize, tellwire::RemoteMessage)]
+    #[remote(manifest = "bank.v1.Nested")]
+    enum Nested {
+        List(Vec<(u8, Flat)>),
+    }
+
+    let node = single_node().await;
+    let store = tellwire::Store::in_memory();
+    node.journal::<Result<Flat, Explicit>>("guarded", &store).unwrap();
+    assert_eq!(problem(&node, Code::MessageUnguarded).await, None);
+    node.journal::<Option<Nested>>("unguarded", &store).unwrap();
+    assert!(problem(&node, Code::MessageUnguarded).await.is_some());
+}
+
 /// The files were written by commit 650af15, which encoded all composites with bincode.
 #[tokio::test]
 async fn golden_composites_open_whole() {

@@ -10,6 +10,7 @@ use syn::spanned::Spanned;
 use syn::{DeriveInput, Error, Ident, LitInt, LitStr, Result, Token, Type, parenthesized};
 
 use crate::manifest::validation_error;
+use crate::nested::has_nested_types;
 use crate::schema_hash;
 
 /// Expands the derive, or returns an error with the span of the invalid input.
@@ -19,6 +20,10 @@ pub(crate) fn remote_message(input: &DeriveInput) -> Result<TokenStream> {
     }
     let Keys { manifest, codecs, into, schema, older } = Keys::parse(input)?;
     let manifest = manifest.ok_or_else(|| Error::new(input.ident.span(), NO_MANIFEST))?;
+    let is_unguarded = codecs.is_none() && schema.is_none() && has_nested_types(input);
+    let marker = is_unguarded.then_some(quote! {
+        ::tellwire::__private::inventory::submit! { ::tellwire::__private::PartlyHashed(#manifest) }
+    });
     let codecs = codecs.map_or(quote!(::tellwire::codec::Bincode), ToTokens::into_token_stream);
     let schema = match schema.unwrap_or_else(|| Schema::Hash(computed_hash(input))) {
         Schema::None => None,
@@ -31,6 +36,7 @@ pub(crate) fn remote_message(input: &DeriveInput) -> Result<TokenStream> {
     // constant keeps the table out of the caller's scope.
     Ok(quote! {
         const _: () = {
+            #marker
             ::tellwire::remote_messages! {
                 table MESSAGE, codecs = [#codecs];
                 #manifest => #message #(as #into)* { #schema #(#older),* },

@@ -27,6 +27,9 @@
 //! the source, and the serde and prost attributes. The hash does not cover the definitions of the
 //! field types. Two nodes with different hashes for a manifest reject each other's messages of that
 //! type. If the format allows a type to gain fields, as JSON does, set `schema = none`.
+//!
+//! A node reports `message.unguarded` if it stores a type that contains other types of the
+//! application, and that names neither a codec nor a hash.
 #![forbid(unsafe_code)]
 
 use proc_macro::TokenStream;
@@ -34,6 +37,7 @@ use syn::{DeriveInput, parse_macro_input};
 
 mod expand;
 mod manifest;
+mod nested;
 mod schema_hash;
 
 /// Implements `RemoteMessage` for a message type, and registers the type.

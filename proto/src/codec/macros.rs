@@ -298,6 +298,12 @@ pub mod private {
 
     pub use super::{Linked, Said, Upgrade, Wordless, concat, count, ranked};
     pub use crate::codec::grammar::assert_manifest;
+
+    /// The manifest of a derived type whose default hash does not cover its nested types.
+    #[derive(Debug)]
+    pub struct PartlyHashed(pub &'static str);
+
+    inventory::collect!(PartlyHashed);
 }
 
 /// The link-time registration of a table.

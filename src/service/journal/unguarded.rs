@@ -21,11 +21,19 @@ pub(crate) fn check_stored_format<M: RemoteMessage>(core: &Core) {
     if !stored.0.lock().insert(TypeId::of::<M>()) {
         return;
     }
-    for wire_name in format::unguarded::<M>() {
-        let message = "this type is stored without field names or a schema hash, so reordering its \
-            fields or variants would change stored values; add `{ schema = 1 }` to its \
-            registration, and raise the number whenever the type changes";
+    for (wire_name, cause) in format::unguarded::<M>() {
+        let message = match cause {
+            format::Unguarded::NoHash => NO_HASH,
+            format::Unguarded::NestedTypes => NESTED_TYPES,
+        };
         let subject = Subject::new(SubjectKind::Message, wire_name);
         core.diagnostics().raise(Diagnostic::new(Code::MessageUnguarded, subject, message));
     }
 }
+
+const NO_HASH: &str = "this type is stored without field names or a schema hash, so reordering its \
+    fields or variants would change stored values; add `{ schema = 1 }` to its registration, and \
+    raise the number whenever the type changes";
+const NESTED_TYPES: &str = "this type is stored without field names, and its schema hash does not \
+    cover the types of its fields, so changing those types would change stored values; use a codec \
+    such as JSON, or write `codec = Bincode` and add a version whenever a nested type changes";
