@@ -207,6 +207,7 @@ pub struct EntitiesReport {
     /// The number of tells buffered on the node until the host of their entity is reachable.
     pub waiting: u64,
     /// The number of the node's calls of `ask_once` that have ended with an unknown outcome.
+    #[serde(skip_serializing_if = "is_zero")]
     pub unknown_outcomes: u64,
     /// The metrics of the kind's reminders and posts. `None` unless the node hosts the kind with a
     /// store or has found parked messages, and for a node of an earlier version.
@@ -374,6 +375,10 @@ pub(super) fn label(variant: &str) -> String {
         label.push(letter.to_ascii_lowercase());
     }
     label
+}
+
+fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 #[cfg(test)]

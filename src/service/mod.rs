@@ -54,6 +54,8 @@ const SERVICES: &[ServicePlan] = &[
     entity::SCHEDULES,
     #[cfg(all(feature = "entities", feature = "store"))]
     entity::RELAYED_HINTS,
+    #[cfg(all(feature = "entities", feature = "store"))]
+    entity::CANCELLATION_HINTS,
     #[cfg(feature = "store")]
     journal::SERVICE,
     #[cfg(feature = "store")]

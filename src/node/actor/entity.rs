@@ -182,7 +182,7 @@ impl Context {
         }
         // An idempotent ask or a request is repeated, so it is not a dead letter.
         #[cfg(feature = "store")]
-        if self.reply.as_ref().is_some_and(crate::node::ReplyTo::is_recording) {
+        if self.reply.as_ref().is_some_and(|reply_to| reply_to.is_recording()) {
             return self.fail_current(Reason::ActorStopped, "the handler was interrupted");
         }
         if self.has_replied() {
@@ -190,6 +190,15 @@ impl Context {
         }
         self.fail_interrupted();
         self.fail_current(Reason::ActorStopped, "the entity stopped while handling this message");
+    }
+
+    /// Rolls the turn back without failing it.
+    pub(crate) fn refuse(&mut self) {
+        self.staged.refuse();
+        if let Some(held_back) = self.staged.outcome.as_ref().and_then(|_| self.core.log.admit()) {
+            let entity = &self.entity;
+            tracing::warn!(?entity, held_back, "a refused continuation discards its outcome");
+        }
     }
 
     /// Returns whether the message is an ask whose reply handle has been used or taken.

@@ -116,7 +116,7 @@ impl StagedEffects {
     }
 
     /// Discards everything that the handler has done so far, without failing the turn.
-    pub(crate) fn refuse(&mut self) {
+    pub(super) fn refuse(&mut self) {
         self.is_refused = true;
         self.deletes_state = false;
         self.writes = None;

@@ -124,3 +124,12 @@ pub(super) const IDEMPOTENT_ASKS: ServicePlan = ServicePlan {
     allowed_senders: Peers::Any,
     start: |_, _| None,
 };
+
+/// The service that receives hints about cancelled tasks.
+#[cfg(feature = "store")]
+pub(super) const CANCELLATION_HINTS: ServicePlan = ServicePlan {
+    path: Some(hints::CANCELLED_PATH),
+    codecs: codecs![hints::TaskCancelled],
+    allowed_senders: Peers::Members,
+    start: hints::start_cancellations,
+};

@@ -203,7 +203,7 @@ impl<E: PersistentEntity> Actor<E::Message> for Hosted<E> {
         self.entity = Some(entity);
         let result = match result {
             // A reply that the handler has already given would contradict the refusal.
-            Err(error) if !cx.has_replied() => E::refusal(error).inspect(|_| cx.staged().refuse()),
+            Err(error) if !cx.has_replied() => E::refusal(error).inspect(|_| cx.refuse()),
             result => result,
         };
         match result {

@@ -23,6 +23,10 @@ impl Hosts for KnownHosts {
         }
     }
 
+    fn notify_cancelled(&self, core: &Arc<Core>, kind: &str, key: &str) {
+        hints::notify_cancelled(core, kind, key);
+    }
+
     fn others(&self, core: &Core, kind: &str) -> Vec<UniqueAddress> {
         let kind = core.slots.get::<KindRegistry>().and_then(|kinds| kinds.known_kind(kind));
         kind.map(|kind| schedules::other_hosts(core, &kind)).unwrap_or_default()

@@ -42,6 +42,37 @@ impl RemoteMessage for RelayedDue {
     type Codec = Bincode;
 }
 
+/// Announces the cancellation of a task. Sent only to peers that list this manifest.
+#[cfg(feature = "store")]
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct TaskCancelled {
+    kind: String,
+    key: String,
+}
+
+#[cfg(feature = "store")]
+impl RemoteMessage for TaskCancelled {
+    const MANIFEST: &'static str = "tellwire.v1.TaskCancelled";
+    type Codec = Bincode;
+}
+
+#[cfg(feature = "store")]
+impl TaskCancelled {
+    fn apply(&self, kinds: &KindRegistry) -> Option<()> {
+        crate::service::entity::ids::check_key(&self.key).ok()?;
+        let runtime = kinds.known_kind(&self.kind)?.runtime()?;
+        runtime.dispatcher()?.hint_cancelled(&self.key, &runtime);
+        Some(())
+    }
+}
+
+/// Starts the service that receives hints about cancelled tasks.
+#[cfg(feature = "store")]
+pub(crate) fn start_cancellations(core: &Arc<Core>, _: &Cluster) -> Option<Box<dyn Acceptor>> {
+    let kinds: Arc<KindRegistry> = core.slots.get()?;
+    hooks::service_acceptor(&kinds, |kinds, hint: TaskCancelled, _, _| _ = hint.apply(kinds))
+}
+
 /// Starts the service that passes on the hints of clients.
 #[cfg(feature = "store")]
 pub(crate) fn start_relay(core: &Arc<Core>, _: &Cluster) -> Option<Box<dyn Acceptor>> {
@@ -69,8 +100,7 @@ pub(crate) fn notify_owner(core: &Arc<Core>, kind: &str, key: &str, due: u64) {
     let kind = core.slots.get::<KindRegistry>().and_then(|kinds| kinds.known_kind(kind));
     let Some(kind) = kind else { return };
     let slot = crate::store::slot_of(key);
-    let owner = kind.router.routes.read().owner(key).map(|owner| owner.node.address().clone());
-    let Some(owner) = owner.filter(|owner| owner != core.address()) else {
+    let Some(owner) = remote_owner(core, &kind, key) else {
         return kind.runtime().into_iter().for_each(|runtime| runtime.hint(slot, due));
     };
     let kind = kind.name.to_string();
@@ -79,6 +109,27 @@ pub(crate) fn notify_owner(core: &Arc<Core>, kind: &str, key: &str, due: u64) {
     } else {
         send(core, PATH, &owner, &Due { kind, slots: vec![(slot, due)] });
     }
+}
+
+/// Notifies the owner of a task that its cancellation is committed.
+#[cfg(feature = "store")]
+pub(crate) fn notify_cancelled(core: &Arc<Core>, kind: &str, key: &str) {
+    let Some(kinds) = core.slots.get::<KindRegistry>() else { return };
+    let hint = TaskCancelled { kind: kind.to_owned(), key: key.to_owned() };
+    match kinds.known_kind(kind).and_then(|kind| remote_owner(core, &kind, key)) {
+        Some(owner) => send(core, CANCELLED_PATH, &owner, &hint),
+        None => _ = hint.apply(&kinds),
+    }
+}
+
+#[cfg(feature = "store")]
+fn remote_owner(
+    core: &Core,
+    kind: &super::kind::Kind,
+    key: &str,
+) -> Option<crate::address::Address> {
+    let owner = kind.router.routes.read().owner(key).map(|owner| owner.node.address().clone());
+    owner.filter(|owner| owner != core.address())
 }
 
 #[cfg(feature = "store")]
@@ -93,6 +144,9 @@ fn send<M: RemoteMessage>(core: &Arc<Core>, path: &str, to: &crate::address::Add
 /// The path of the service that passes on the hints of clients.
 #[cfg(feature = "store")]
 pub(crate) const RELAY_PATH: &str = "/system/entity-due-relay";
+/// The path of the service that receives hints about cancelled tasks.
+#[cfg(feature = "store")]
+pub(crate) const CANCELLED_PATH: &str = "/system/entity-cancelled";
 /// The path of the service that receives hints.
 pub(crate) const PATH: &str = "/system/entity-due";
 

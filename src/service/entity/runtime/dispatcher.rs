@@ -34,8 +34,8 @@ use crate::service::entity::storage::persistence::{Commit, EntityStore, PersistE
 use crate::service::entity::storage::store_clock::StoreClock;
 use crate::service::journal::Store;
 use crate::service::redelivery::{BACKOFF, DEFAULT_MAX_ATTEMPTS};
-use crate::store::WriteOp;
 use crate::store::pending::{IMMEDIATE, PendingChange, SCHEDULE_NAME};
+use crate::store::{WriteOp, slot_of};
 
 /// The delivery of stored messages to the entities of one kind on this node.
 pub(crate) struct Dispatcher {
@@ -64,6 +64,9 @@ pub(crate) struct Dispatcher {
 pub(crate) trait Hosts: Send + Sync {
     /// Notifies the owner of an entity that a committed message is due at the time `due`.
     fn notify_owner(&self, core: &Arc<Core>, kind: &str, key: &str, due: u64);
+    /// Notifies the owner of a task that its cancellation is committed.
+    fn notify_cancelled(&self, core: &Arc<Core>, kind: &str, key: &str);
+
     /// Returns the hosts of a kind, except this node.
     fn others(&self, core: &Core, kind: &str) -> Vec<UniqueAddress>;
 }
@@ -160,6 +163,18 @@ impl Dispatcher {
         self.tasks.iter().for_each(|tasks| tasks.hint(slot));
         if self.agenda.lock().hint(slot, due) {
             self.changed.notify_one();
+        }
+    }
+
+    /// Records that the cancellation of a task is committed, and wakes the task if it is waiting.
+    pub(crate) fn hint_cancelled(self: &Arc<Self>, key: &str, runtime: &EntityRuntime) {
+        let wakeup =
+            self.tasks.as_ref().and_then(|_| self.agenda.lock().wake_cancelled(&key.into()));
+        match wakeup {
+            Some(wakeup) => {
+                runtime.deliver(Ticket { dispatcher: Arc::clone(self), wakeup, is_finished: false })
+            }
+            None => self.hint(slot_of(key), IMMEDIATE),
         }
     }
 

@@ -1,4 +1,4 @@
-//! The rows of an entity's stored messages: reading and decoding them, and the writes that end them.
+//! The rows of an entity's stored messages: reading, decoding and ending them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -58,6 +58,10 @@ impl Access {
         for op in writes.ops() {
             let WriteOp::Pending { kind, key, change } = op else { continue };
             let due = match change {
+                PendingChange::Put(row) if row.format == request::CANCEL => {
+                    dispatcher.hosts.notify_cancelled(&self.core, kind, key);
+                    continue;
+                }
                 PendingChange::Put(row) => row.status.due,
                 PendingChange::Settle { due, status: Some(status), .. } if status.due != *due => {
                     status.due

@@ -268,6 +268,24 @@ impl Agenda {
         woken
     }
 
+    /// Wakes a cancelled task even if no place is free, because the task runs no handler. Returns
+    /// `None` if the task is awake already, or has to wait for a scan.
+    pub(crate) fn wake_cancelled(&mut self, key: &Arc<str>) -> Option<Wakeup> {
+        let range = usize::from(slot_of(key) >> self.shift);
+        let excess = self.placed.saturating_sub(self.max_placed);
+        self.ranges.get(range).filter(|state| state.is_hosted && excess < MAX_QUEUED)?;
+        match self.busy.get(key).map(|busy| busy.phase) {
+            None => self.insert(key, range, 0),
+            Some(Phase::Queued | Phase::Suspect) => {
+                self.queued.retain(|other| other != key);
+                self.suspects.retain(|other| other != key);
+                self.set_phase(key, Phase::Running);
+            }
+            Some(Phase::Running | Phase::Waiting | Phase::Cooling) => return None,
+        }
+        Some(Wakeup { key: Arc::clone(key), posts_after: 0 })
+    }
+
     /// Records that a woken entity is in a turn, and frees its place for the time being.
     pub(crate) fn wait(&mut self, key: &str) {
         if self.busy.get(key).is_some_and(|busy| !busy.was_refused) {
@@ -441,7 +459,7 @@ const MIN_ROWS: usize = 2;
 const MAX_ROWS: usize = 32;
 /// The delay before an entity is woken again after a failure of the store or during a handoff.
 const COOLDOWN_MS: u64 = 250;
-/// The maximum number of queued entities, and also of suspects.
+/// The maximum number of queued entities, of suspects, and of cancelled tasks without a place.
 const MAX_QUEUED: usize = 4_096;
 /// How long a suspected message may keep the other suspects waiting.
 const MAX_ISOLATION_MS: u64 = 30_000;

@@ -66,7 +66,7 @@ impl Writes {
         self.cause = Some(token);
     }
 
-    /// Makes the turn store the reply that `recorder` receives, with the write that `store` returns.
+    /// Makes the turn store the reply from `recorder`, with the write that `store` returns.
     pub(crate) fn expect_reply(
         &mut self,
         recorder: Arc<Recorder>,
