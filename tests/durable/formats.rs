@@ -304,7 +304,7 @@ async fn rows(backend: &Backend) -> Vec<Row> {
     rows.collect()
 }
 
-async fn format_version(backend: &Backend) -> u32 {
+pub(crate) async fn format_version(backend: &Backend) -> u32 {
     const ABOUT: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("about");
     let database = open_database(backend).await;
     let about = database.begin_read().unwrap().open_table(ABOUT).unwrap();
@@ -319,7 +319,7 @@ async fn open_database(backend: &Backend) -> redb::Database {
     redb::Builder::new().create_file(copy).unwrap()
 }
 
-fn path(backend: &Backend) -> PathBuf {
+pub(crate) fn path(backend: &Backend) -> PathBuf {
     let Backend::File(folder) = backend else { panic!("a database has no path") };
     folder.path().join("store")
 }
@@ -339,7 +339,7 @@ fn load_golden_dump(backend: &Backend) {
 }
 
 /// Returns a dump of the database as plain SQL, without comments and `psql` commands.
-fn dump(server: &Postgres, url: &str, options: &[&str]) -> String {
+pub(crate) fn dump(server: &Postgres, url: &str, options: &[&str]) -> String {
     let programs = server.run(url, "SELECT setting FROM pg_config WHERE name = 'BINDIR'");
     let mut pg_dump = Command::new(Path::new(&programs.unwrap()).join("pg_dump"));
     let output = pg_dump.args(options).args(["--no-owner", "--inserts", url]).output().unwrap();

@@ -32,6 +32,8 @@ mod postgres;
 mod posts;
 mod recorder;
 mod reminders;
+#[expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+mod replies;
 mod schedules;
 mod script;
 mod sharding;

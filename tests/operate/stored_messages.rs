@@ -9,7 +9,7 @@ use tellwire::Node;
 use tellwire::Store;
 use tellwire::admin::{Admin, EntitiesReport, PendingReport};
 use tellwire::diagnostic::Code;
-use tellwire::entity::{Entities, PersistentEntity};
+use tellwire::entity::{AskOnceError, Entities, PersistentEntity, Task};
 use tellwire::node::{Context, Peers};
 use tellwire::testkit::SimulatedDatabase;
 use tellwire::time::Schedule;
@@ -195,6 +195,54 @@ async fn metrics_and_dashboard_count_outcomes() {
         let has_row = async || browser.rows("stored-messages").await.iter().any(is_expected);
         wait_until("the dashboard's row", has_row).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn metrics_and_listings_cover_tasks_and_idempotent_asks() {
+    struct Mail;
+    impl Task for Mail {
+        const KIND: &'static str = "mail";
+        type Input = bool;
+        type Output = ();
+        type Error = &'static str;
+
+        async fn run(&self, hangs: bool, _: u128, _: &mut Context) -> Result<(), Self::Error> {
+            if hangs { std::future::pending().await } else { Err("mail is down") }
+        }
+    }
+    let handle = async |_: &mut u64, command: String, cx: &mut Context| match &*command {
+        "start" => {
+            cx.start_task::<Mail>(&false, &String::new()).unwrap();
+            let task = cx.start_task::<Mail>(&true, &String::new()).unwrap();
+            cx.reply(&task.to_string()).unwrap();
+        }
+        "hang" => std::future::pending().await,
+        _ => {}
+    };
+    let shop = Shop::start(1, |_, builder| builder).await;
+    let node = &shop.nodes[0];
+    let store = Store::in_memory();
+    node.tasks_of(Mail).persist_in(&store).max_attempts(1).start().unwrap();
+    node.entities_with("order", 0_u64, handle).persist_in(&store).start().unwrap();
+    let order = node.entity("order", "ada");
+    let once = async |id: &str, wait| order.ask_once::<_, String>(id, &id.to_owned(), wait).await;
+    let task = once("start", LONG).await.unwrap();
+    assert_eq!(once("start", LONG).await.unwrap(), task);
+    assert!(matches!(once("hang", Duration::from_secs(1)).await, Err(AskOnceError::Unknown(_))));
+
+    for (name, kind) in [
+        ("requests_given_up_total", "mail"),
+        ("running_tasks", "mail"),
+        ("repeated_asks_total", "order"),
+        ("unknown_outcomes_total", "order"),
+    ] {
+        let line = format!("tellwire_{name}{{kind=\"{kind}\"}} 1\n");
+        let metrics = async || get(node.page_address().unwrap(), "/metrics", "x").await;
+        wait_until(name, async || metrics().await.contains(&line)).await;
+    }
+    let (kind, key) = task.split_once('/').unwrap();
+    let listed = run_ok(&["-n", &shop.address(0), "pending", kind, key, "--json"]).await;
+    assert_eq!(serde_json::from_str::<Vec<PendingReport>>(&listed).unwrap()[0].origin, "task");
 }
 
 #[test]
