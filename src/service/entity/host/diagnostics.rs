@@ -176,8 +176,10 @@ impl Kind {
             None => routes.database.is_some() && lacks_store,
         };
         if routes.has_unassigned() && (routes.has_hosts() || is_host) {
-            // A missing store has its own diagnostic, and a new kind briefly has no shards.
-            let fallback = (!is_store_missing && total > 0)
+            // A missing store has its own diagnostic, and a new kind briefly has no shards, which
+            // matters only if a sender has given up.
+            let is_needed = total > 0 || self.router.is_wanted.load(Ordering::Relaxed);
+            let fallback = (!is_store_missing && is_needed)
                 .then(|| self.problem(Code::EntityShardsUnassigned, UNASSIGNED));
             blocker.or(fallback).into_iter().for_each(|problem| add(problem, unassigned));
         }

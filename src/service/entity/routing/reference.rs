@@ -543,10 +543,15 @@ impl EntityRef {
     fn no_owner(&self) -> RouteAskError {
         let has_hosts = self.router.as_ref().is_some_and(|router| router.routes.read().has_hosts());
         if has_hosts && !self.core.tasks.closing.is_cancelled() {
+            self.mark_wanted();
             RouteAskError::NoHome { kind: self.name.to_string() }
         } else {
             self.no_host().into()
         }
+    }
+
+    fn mark_wanted(&self) {
+        self.router.iter().for_each(|router| router.is_wanted.store(true, Ordering::Relaxed));
     }
 
     fn awaits_first_host(&self) -> bool {
@@ -562,8 +567,7 @@ impl EntityRef {
         } else if let Some(why) = FirstContact::missing(&self.core) {
             RouteError::NoContact { why }
         } else {
-            let router = self.router.iter();
-            router.for_each(|router| router.is_wanted.store(true, Ordering::Relaxed));
+            self.mark_wanted();
             RouteError::NoHost { kind: self.name.to_string() }
         }
     }

@@ -31,7 +31,7 @@ pub(crate) struct Router {
     pub(in crate::service) pending: PendingQueue<Arc<str>>,
     /// Wakes the tasks that are waiting for a shard owner.
     pub(crate) changes: watch::Sender<()>,
-    /// Whether a local sender has addressed an entity while the kind had no host.
+    /// Whether a local sender has failed because the kind had no host, or an entity no owner.
     pub(crate) is_wanted: AtomicBool,
     /// Whether the routes have ever had a host.
     pub(crate) has_had_hosts: AtomicBool,
