@@ -1,7 +1,11 @@
 //! Tasks: their retries, timeouts, failover and cancellation.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use tellwire::diagnostic::Code;
 use tellwire::entity::EntitiesError;
+use tellwire::node::{Actor, Context};
 use tokio::time::{Instant, sleep};
 
 use super::account::Step::{Add, CancelAll, Fail, Gate, Note, Padding, Panic, Post, Remind, Start};
@@ -166,6 +170,36 @@ async fn cancelled_task_does_not_wait_for_capacity() {
     assert_eq!((bank.probe.runs().len(), bank.probe.waiting()), (0, 3));
     bank.probe.open_gate();
     bank.outcomes("busy", 50).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn running_task_does_not_hold_back_the_stop_hooks_of_other_kinds() {
+    struct Hooked(Arc<AtomicUsize>);
+    impl Actor<()> for Hooked {
+        async fn receive(&mut self, (): (), cx: &mut Context) {
+            cx.reply(&()).unwrap();
+        }
+
+        async fn on_stop(&mut self, _: &mut Context) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+    let bank = Bank::single(Site::simulated(), Options::default()).await;
+    let stopped = Arc::new(AtomicUsize::new(0));
+    // Kinds stop in no particular order, so some of these come after the tasks.
+    for kind in (0..20).map(|index| format!("kind{index}")) {
+        let stopped = Arc::clone(&stopped);
+        bank.node()
+            .entities(&kind, move |_| Hooked(Arc::clone(&stopped)))
+            .shards(16)
+            .start()
+            .unwrap();
+        bank.node().entity(&kind, "ada").ask::<(), ()>(&(), WAIT).await.unwrap();
+    }
+    bank.run("ada", &[Start(vec![Note, Gate])]).await;
+    bank.nth_run(0).await;
+    bank.node().shutdown(10 * SECOND).await;
+    assert_eq!(stopped.load(Ordering::Relaxed), 20);
 }
 
 on_stores!(restart_keeps_a_long_retry_delay: file);

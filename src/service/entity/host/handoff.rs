@@ -209,17 +209,22 @@ impl Kind {
     }
 
     /// Lets the remaining local entities drain their queues, and stops their actors.
-    pub(crate) async fn drain(&self) {
-        let Some(runtime) = self.runtime() else { return };
+    /// The drain begins with the call, and the future completes it.
+    pub(crate) fn drain(&self) -> impl Future<Output = ()> + use<> {
         let mut shards: Vec<u16> = self.shards().into_iter().map(|(shard, _)| shard).collect();
-        shards.iter().for_each(|shard| runtime.close(*shard, Queues::Drain));
-        loop {
-            let changed = runtime.progress();
-            runtime.poll(Stage::Closed, &mut shards);
-            if shards.is_empty() {
-                return;
+        let runtime = self.runtime().inspect(|runtime| {
+            shards.iter().for_each(|shard| runtime.close(*shard, Queues::Drain));
+        });
+        async move {
+            let Some(runtime) = runtime else { return };
+            loop {
+                let changed = runtime.progress();
+                runtime.poll(Stage::Closed, &mut shards);
+                if shards.is_empty() {
+                    return;
+                }
+                changed.await;
             }
-            changed.await;
         }
     }
 

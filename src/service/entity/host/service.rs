@@ -403,8 +403,10 @@ impl KindRegistry {
             let needs_graceful_stop = |kind: &&Arc<Kind>| {
                 kind.runtime().is_some_and(|runtime| runtime.needs_graceful_stop())
             };
-            for kind in hosted.iter().filter(needs_graceful_stop) {
-                kind.drain().await;
+            // All drains begin at once, so that a slow task cannot hold back other kinds.
+            let drains = hosted.iter().filter(needs_graceful_stop).map(|kind| kind.drain());
+            for drain in Vec::from_iter(drains) {
+                drain.await;
             }
         };
         drop(timeout_at((started_at + limit * 9 / 10).into(), draining).await);
