@@ -132,6 +132,8 @@ mod format;
 #[cfg(feature = "testkit")]
 #[doc(hidden)]
 pub mod fuzzing;
+#[cfg(any(feature = "admin", feature = "entities", feature = "postgres"))]
+mod hex;
 #[cfg(feature = "kubernetes")]
 pub mod kubernetes;
 pub mod lease;

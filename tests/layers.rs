@@ -50,6 +50,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("entity", 2),
     ("sharding", 2),
     ("format", 2),
+    ("hex", 0),
     ("frame", 3),
     ("transport", 3),
     ("lease", 3),

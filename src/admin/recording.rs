@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::buffer::Batch;
 use super::report::address_of;
+use crate::hex;
 
 /// The messages that an association has carried since the previous query.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,7 +124,7 @@ impl RecordedMessage {
     pub fn payload(&self) -> Option<Vec<u8>> {
         match (&self.text, &self.hex) {
             (Some(text), _) => Some(text.clone().into_bytes()),
-            (None, Some(hex)) => from_hex(hex),
+            (None, Some(hex)) => hex::decode(hex),
             (None, None) => None,
         }
     }
@@ -152,26 +153,9 @@ impl RecordedMessage {
             Ok(text) if is_json && text.bytes().all(|byte| byte >= b' ' || byte == b'\n') => {
                 self.text = Some(text.to_owned());
             }
-            _ => self.hex = Some(to_hex(payload)),
+            _ => self.hex = Some(hex::encode(payload)),
         }
     }
-}
-
-/// Encodes bytes as hexadecimal, fast enough to run on the link's reader task.
-fn to_hex(bytes: &[u8]) -> String {
-    let mut hex = String::with_capacity(2 * bytes.len());
-    for byte in bytes {
-        hex.extend(
-            [byte >> 4, byte & 15].map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])),
-        );
-    }
-    hex
-}
-
-fn from_hex(hex: &str) -> Option<Vec<u8>> {
-    let digits: Option<Vec<u32>> = hex.chars().map(|digit| digit.to_digit(16)).collect();
-    let pairs = digits.filter(|digits| digits.len() % 2 == 0)?;
-    pairs.chunks(2).map(|pair| u8::try_from(pair[0] * 16 + pair[1]).ok()).collect()
 }
 
 impl From<Batch<RecordedMessage>> for Recording {

@@ -50,6 +50,10 @@ const SERVICES: &[ServicePlan] = &[
     entity::DUE_HINTS,
     #[cfg(feature = "entities")]
     entity::IDEMPOTENT_ASKS,
+    #[cfg(feature = "entities")]
+    entity::STATE_READS,
+    #[cfg(all(feature = "entities", feature = "store"))]
+    entity::STATE_EDITS,
     #[cfg(all(feature = "entities", feature = "store"))]
     entity::SCHEDULES,
     #[cfg(all(feature = "entities", feature = "store"))]

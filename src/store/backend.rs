@@ -14,6 +14,7 @@ use async_trait::async_trait;
 use parking_lot::MappedRwLockReadGuard;
 
 use super::health::Health;
+use super::indexes::{IndexChange, IndexStatus, PageQuery, PageResult};
 use super::pending::{DueKeys, DueRows, DueScan, Timed};
 use super::pending_listing::{Backlog, ListedRow, Selection};
 use super::receipts::{ReceiptQuery, StoredReplies};
@@ -259,6 +260,27 @@ pub(crate) trait SharedBackend: Send + Sync {
     /// count.
     #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used by entities"))]
     async fn expire_receipts(&self, now: u64) -> Result<u64, StoreError>;
+
+    /// Returns whether an entity has any receipt.
+    #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used by entities"))]
+    async fn has_receipts(&self, kind: &str, key: &str) -> Result<bool, StoreError>;
+
+    /// Reads a page of states.
+    #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used by entities"))]
+    async fn state_page(&self, query: PageQuery) -> Result<PageResult, StoreError>;
+
+    /// Returns the registered indexes of a kind, sorted by name.
+    #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used by entities"))]
+    async fn indexes(&self, kind: &str) -> Result<Vec<IndexStatus>, StoreError>;
+
+    /// Changes an index, and returns whether the change has applied.
+    #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used by entities"))]
+    async fn change_index(
+        &self,
+        kind: &str,
+        name: &str,
+        change: IndexChange,
+    ) -> Result<bool, StoreError>;
 
     /// Returns the kinds that have stored messages.
     #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used by entities"))]

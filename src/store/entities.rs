@@ -24,7 +24,7 @@ pub(crate) type EncodedState = (String, Vec<u8>);
 /// version for a different state. A state that returns to the same bytes has the same version,
 /// which is harmless because a write based on that version loses nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Version(pub(super) u64);
+pub(crate) struct Version(pub(crate) u64);
 
 impl Version {
     /// The version of an entity that has no stored state.
@@ -111,7 +111,7 @@ impl Store {
             let (kind, key) = (Arc::clone(&kind), Arc::clone(&key));
             WriteOp::Pending { kind, key, change: PendingChange::CancelAll }
         });
-        let op = WriteOp::WriteEntity { kind, shard, epoch, key, base, state };
+        let op = WriteOp::WriteEntity { kind, shard, epoch, key, base, state, entries: None };
         Ok((self.write([op].into_iter().chain(cancel).collect()).await? != Outcome::Stale)
             .then_some(version))
     }

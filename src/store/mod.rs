@@ -17,6 +17,8 @@ mod delta;
 #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used for entity states"))]
 mod entities;
 mod health;
+#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have indexes"))]
+pub(crate) mod indexes;
 mod journals;
 mod op;
 #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities receive messages"))]

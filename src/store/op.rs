@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
+use super::indexes::{Entries, IndexChange};
 use super::pending::PendingChange;
 use super::receipts::Receipt;
 use super::{EncodedState, Gaps, PartDelta, Progress, Record, Retention, StoreError, Version};
@@ -124,6 +125,8 @@ pub(crate) enum WriteOp {
         key: Arc<str>,
         base: Version,
         state: Option<EncodedState>,
+        /// `None` if the writer knows no index of the kind.
+        entries: Option<Entries>,
     },
     /// Checks the conditions of `WriteEntity` without writing a state. Without `base`, only the
     /// epoch is checked.
@@ -135,6 +138,10 @@ pub(crate) enum WriteOp {
     /// Deletes a bounded number of the receipts in a file that have expired by the time `now`. The
     /// outcome is their count.
     ExpireReceipts { now: u64 },
+    /// Deletes a bounded number of the receipts of an entity.
+    DeleteReceipts { kind: Arc<str>, key: Arc<str> },
+    /// Changes an index in a file. The outcome is 1 if the change has applied.
+    Index { kind: Arc<str>, name: Arc<str>, change: IndexChange },
     /// Tests whether a commit succeeds. The outcome is the number of missing privileges for writing
     /// entity states.
     Probe,
@@ -193,6 +200,7 @@ impl Write {
             | WriteOp::Snapshot { .. }
             | WriteOp::BeginEpoch { .. }
             | WriteOp::AddReceipt { .. }
+            | WriteOp::Index { .. }
             | WriteOp::WriteEntity { state: Some(_), .. }
             | WriteOp::Pending { change: PendingChange::Put(_), .. } => true,
             WriteOp::Expect { .. }
@@ -207,6 +215,7 @@ impl Write {
             | WriteOp::SaveProgress { .. }
             | WriteOp::SetPosition { .. }
             | WriteOp::WriteEntity { state: None, .. }
+            | WriteOp::DeleteReceipts { .. }
             | WriteOp::ExpireReceipts { .. }
             | WriteOp::Probe
             | WriteOp::Trim
@@ -228,7 +237,9 @@ impl Write {
             | WriteOp::Delete { .. }
             | WriteOp::BeginEpoch { .. }
             | WriteOp::WriteEntity { .. }
+            | WriteOp::DeleteReceipts { .. }
             | WriteOp::AddReceipt { .. }
+            | WriteOp::Index { .. }
             | WriteOp::Pending { .. } => true,
             // These operations either concern records, or store data that is written again if lost.
             WriteOp::Append { .. }

@@ -133,6 +133,8 @@ codes! {
     EntityOtherSystem "entity.other_system" "entity store belongs to another system",
     JournalSyncUnprotected "journal.sync_unprotected" "retention deletes records before they are synced",
     EntityTasksSaturated "entity.tasks_saturated" "tasks are waiting for capacity",
+    EntityIndexIncomplete "entity.index_incomplete" "entity index is incomplete",
+    EntityStateLarge "entity.state_large" "entity state is large",
 }
 
 impl Code {

@@ -1,11 +1,14 @@
-//! The error of starting a kind, and the reporting of later failures.
+//! The errors of starting a kind and of reading its states, and the reporting of later failures.
 
 use std::fmt::Display;
 
+use crate::codec::DecodeError;
 use crate::diagnostic::{Code, Diagnostic, Subject};
-use crate::node::RegisterError;
+use crate::event::{OneLine, Reason};
 use crate::node::core::Core;
+use crate::node::{AskError, RegisterError, TellError};
 use crate::path::PathError;
+use crate::service::routing::RouteAskError;
 
 /// The error returned when an entity kind cannot be started on this node. Nothing was started.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
@@ -26,11 +29,11 @@ pub enum EntitiesError {
         /// The requested shard count.
         shards: u16,
     },
-    /// `tasks_of`, `remembered`, `takes_over_after`, `emits` or `schedule` was used without
-    /// [`persist_in`](crate::entity::EntitiesBuilder::persist_in). These options require a store.
+    /// `tasks_of`, `remembered`, `takes_over_after`, `emits`, `schedule`, `readable` or `index` was
+    /// used without [`persist_in`](crate::entity::EntitiesBuilder::persist_in).
     #[error(
         "entity kind `{kind}` has no store, which tasks, `remembered`, `takes_over_after`, \
-         `emits` and `schedule` require; call `persist_in` as well"
+         `emits`, `schedule`, `readable` and `index` require; call `persist_in` as well"
     )]
     #[doc(alias = "NotPersistent")]
     NotKept {
@@ -61,9 +64,69 @@ pub enum EntitiesError {
     /// This node has stopped.
     #[error("this node has stopped")]
     Stopped,
+    /// An index that was passed to `index` is invalid.
+    #[error("invalid index `{}` of entity kind `{kind}`: {reason}", OneLine(.name))]
+    Index {
+        /// The name of the kind.
+        kind: String,
+        /// The name of the index.
+        name: String,
+        /// What is wrong with the index.
+        reason: String,
+    },
 }
 
-debug_in_words!(EntitiesError);
+/// The error returned by `read`, `observe` and `find`.
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ReadError {
+    /// The host has started the kind without `readable`.
+    #[error("the states of this kind are private; call `persist_in` and `readable` on its hosts")]
+    NotReadable,
+    /// The host, or the gateway of a client, runs an earlier release.
+    #[error("reading states requires hosts whose release supports it")]
+    Unsupported,
+    /// No host has declared an index with this name.
+    #[error("the kind has no index `{}`; declare it with `index` on the hosts", OneLine(.0))]
+    UnknownIndex(String),
+    /// The index with this name does not cover all states yet. Try again later.
+    #[error("the index `{}` is not complete yet; `explain` gives the reason", OneLine(.0))]
+    IndexBuilding(String),
+    /// The query has a condition or a direction, but no index.
+    #[error("`equals`, `prefix`, `range` and `reverse` require a query with an index")]
+    NeedsIndex,
+    /// This node observes too many keys, or too many reads are waiting at the host.
+    #[error("too many states are being read or observed; try again later")]
+    TooMany,
+    /// The store has kept failing until the timeout, most recently with this message.
+    #[error("failed to read the store: {}", OneLine(.0))]
+    Store(String),
+    /// This node cannot decode the stored state.
+    #[error("failed to decode the stored state: {0}")]
+    Decode(#[from] DecodeError),
+    /// No host has answered in time, the key is invalid, or `only_from` excludes this node.
+    #[error(transparent)]
+    Route(#[from] RouteAskError),
+}
+
+debug_in_words!(EntitiesError, ReadError);
+
+/// Returns whether an ask has failed because the host does not know its manifest.
+pub(crate) fn is_unsupported(error: &RouteAskError) -> bool {
+    matches!(
+        error,
+        RouteAskError::Ask(
+            AskError::Tell(TellError::UnknownToPeer { .. })
+                | AskError::Failed(Reason::UnknownManifest)
+        )
+    )
+}
+
+/// Returns whether a failed ask may have reached its entity.
+pub(crate) fn may_have_run(error: &RouteAskError) -> bool {
+    // A node that stops fails its own pending asks with this reason.
+    error.may_have_run() || *error == AskError::Failed(Reason::NodeStopped).into()
+}
 
 /// Reports a failure of an entity of this kind. The detail distinguishes the occurrences.
 pub(crate) fn report(core: &Core, kind: &str, code: Code, message: &str, detail: impl Display) {

@@ -34,10 +34,14 @@ pub use self::api::builder::EntitiesBuilder;
 pub use self::api::effects::PostTarget;
 pub use self::api::encoded::{EncodedEntity, LeaseGate};
 pub use self::api::entities::Entities;
+pub use self::api::observe::StateStream;
+pub use self::api::reads::{Found, Page};
 #[cfg(feature = "store")]
 pub use self::api::tasks::{Task, TaskId};
 pub use self::api::typed::{PersistentEntity, TypedEntityRef};
-pub use self::error::EntitiesError;
+pub use self::error::{EntitiesError, ReadError};
+#[cfg(feature = "store")]
+pub use self::host::edits::EditError;
 #[cfg(feature = "store")]
 use self::host::schedules;
 use self::host::service::StoreCheck;
@@ -50,6 +54,7 @@ pub(crate) use self::inspect::metrics;
 pub use self::inspect::pending::{MessageOrigin, PendingError, PendingMessage};
 #[cfg(feature = "simulation")]
 pub(crate) use self::inspect::simulation;
+pub use self::pdu::query::{Cursor, ParseCursorError, Query};
 pub use self::routing::reference::EntityRef;
 #[cfg(feature = "store")]
 use self::runtime::schedules::ScheduleList;
@@ -132,4 +137,21 @@ pub(super) const CANCELLATION_HINTS: ServicePlan = ServicePlan {
     codecs: codecs![hints::TaskCancelled],
     allowed_senders: Peers::Members,
     start: hints::start_cancellations,
+};
+
+/// The messages that read states, which go to the path of a kind.
+pub(super) const STATE_READS: ServicePlan = ServicePlan {
+    path: None,
+    codecs: codecs![pdu::states::Read, pdu::states::ReadAnswer],
+    allowed_senders: Peers::Any,
+    start: |_, _| None,
+};
+
+/// The service through which hosts edit states at their owners.
+#[cfg(feature = "store")]
+pub(super) const STATE_EDITS: ServicePlan = ServicePlan {
+    path: Some(host::edits::PATH),
+    codecs: codecs![pdu::states::Edit, pdu::states::EditAnswer],
+    allowed_senders: Peers::Members,
+    start: host::edits::start,
 };

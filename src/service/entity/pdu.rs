@@ -1,12 +1,16 @@
-//! The messages of an idempotent ask.
+//! The messages that a kind accepts besides those of its application.
 //!
-//! The ID is not a frame extension, because a host of an earlier release would skip the extension
-//! and apply a repeated message twice. Such a host does not list these manifests.
+//! The ID of an idempotent ask is not a frame extension, because a host of an earlier release would
+//! skip the extension and apply a repeated message twice. Such a host does not list the manifest.
+
+pub(crate) mod query;
+pub(crate) mod states;
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{Bincode, Bytes, DecodeError, RemoteMessage};
+use crate::codec::{Bincode, Bytes, DecodeError, Encoding, RemoteMessage};
 use crate::format;
+use crate::node::Encoded;
 use crate::node::core::Core;
 
 /// An ask whose reply is stored under an ID.
@@ -66,6 +70,22 @@ impl From<(String, Vec<u8>)> for Payload {
     fn from((format, bytes): (String, Vec<u8>)) -> Self {
         Self { format, bytes: Bytes(bytes) }
     }
+}
+
+impl From<Encoded> for Payload {
+    fn from(Encoded { wire_name, payload }: Encoded) -> Self {
+        (wire_name, payload).into()
+    }
+}
+
+/// Returns the versions and encodings of a type, in order of preference.
+pub(crate) fn encodings<M: RemoteMessage>() -> impl Iterator<Item = &'static Encoding<M>> {
+    M::ENCODINGS.iter().copied().flatten().take(MAX_FORMS)
+}
+
+/// Returns the wire names of the [`encodings`] of a type.
+pub(crate) fn wire_names<M: RemoteMessage>() -> Vec<String> {
+    encodings::<M>().map(|encoding| [encoding.codec(), ":", encoding.manifest()].concat()).collect()
 }
 
 /// The maximum length of an ID in bytes.

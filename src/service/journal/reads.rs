@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use crate::node::core::Core;
+use crate::store::indexes::{IndexStatus, PageQuery, PageResult};
 use crate::store::pending::{DueKeys, DueRows, DueScan, Timed};
 use crate::store::pending_listing::{ListedRow, Selection};
 use crate::store::receipts::{ReceiptQuery, StoredReplies};
@@ -136,6 +137,41 @@ impl Store {
         match self.backend().shared() {
             Some(shared) => shared.receipts(query).await,
             None => self.read_local(core, move |tables| tables.receipts(&query)).await,
+        }
+    }
+
+    pub(in crate::service) async fn has_receipts(
+        &self,
+        core: &Core,
+        kind: Arc<str>,
+        key: Arc<str>,
+    ) -> Result<bool, StoreError> {
+        match self.backend().shared() {
+            Some(shared) => shared.has_receipts(&kind, &key).await,
+            None => self.read_local(core, move |tables| tables.has_receipts(&kind, &key)).await,
+        }
+    }
+
+    pub(in crate::service) async fn state_page(
+        &self,
+        core: &Core,
+        query: PageQuery,
+    ) -> Result<PageResult, StoreError> {
+        match self.backend().shared() {
+            Some(shared) => shared.state_page(query).await,
+            None => self.read_local(core, move |tables| tables.state_page(&query)).await,
+        }
+    }
+
+    /// Returns the registered indexes of a kind.
+    pub(in crate::service) async fn indexes(
+        &self,
+        core: &Core,
+        kind: Arc<str>,
+    ) -> Result<Vec<IndexStatus>, StoreError> {
+        match self.backend().shared() {
+            Some(shared) => shared.indexes(&kind).await,
+            None => self.read_local(core, move |tables| tables.indexes(&kind)).await,
         }
     }
 

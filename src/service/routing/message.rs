@@ -28,7 +28,7 @@ pub(in crate::service) trait Message {
 }
 
 /// A message with a reply of type `R`.
-pub(in crate::service) trait Askable<R>: Message {
+pub(in crate::service) trait Askable<R> {
     /// Asks `actor`, and waits up to `timeout` for the reply.
     async fn ask(&self, actor: &RemoteRef, timeout: Duration) -> Result<R, AskError>;
 }

@@ -278,6 +278,10 @@ impl Arg {
         Self(Box::new(numbers), Type::INT8_ARRAY)
     }
 
+    pub(super) fn flag(flag: bool) -> Self {
+        Self(Box::new(flag), Type::BOOL)
+    }
+
     pub(super) fn flags(flags: Vec<bool>) -> Self {
         Self(Box::new(flags), Type::BOOL_ARRAY)
     }

@@ -66,10 +66,17 @@ const MIGRATIONS: &[Migration] = &[
                      AND to_regproc('tellwire.write_receipts_5') IS NOT NULL",
     },
     Migration {
+        marker: "indexes",
+        revision: 1,
+        sql: include_str!("indexes.sql"),
+        is_present: "to_regclass('tellwire.index_entries') IS NOT NULL \
+            AND EXISTS (SELECT FROM pg_trigger WHERE tgfoid = to_regproc('tellwire.unindex_6'))",
+    },
+    Migration {
         marker: "writes",
-        revision: 3,
+        revision: 4,
         sql: concat!(include_str!("writes.sql"), include_str!("released/writes.sql")),
-        is_present: "to_regproc('tellwire.write_5') IS NOT NULL",
+        is_present: "to_regproc('tellwire.write_6') IS NOT NULL",
     },
 ];
 

@@ -2,7 +2,7 @@
 //! node.
 //!
 //! ```text
-//! writes ─▶ Writer ─ one call of `write_5`, in one transaction ─▶ database (writes.sql)
+//! writes ─▶ Writer ─ one call of `write_6`, in one transaction ─▶ database (writes.sql)
 //! reads  ─▶ two read connections ◀───────────────────────────────────┤
 //!           polling for writes by other nodes ◀──────────────────────┘
 //! ```
@@ -17,6 +17,7 @@
 mod batch;
 mod cache;
 mod entities;
+mod indexes;
 mod init;
 mod leases;
 mod link;

@@ -20,6 +20,7 @@ use crate::deterministic::HashMap;
 use crate::lease::Lease;
 use crate::store::backend::{Backend, LogStorage, OffsetStorage, SharedBackend};
 use crate::store::health::Health;
+use crate::store::indexes::{IndexChange, IndexStatus, PageQuery, PageResult};
 use crate::store::pending::{DueKeys, DueRows, DueScan, Timed};
 use crate::store::pending_listing::{Backlog, ListedRow, Selection};
 use crate::store::receipts::{ReceiptQuery, StoredReplies};
@@ -331,6 +332,27 @@ impl SharedBackend for Arc<PostgresBackend> {
 
     async fn expire_receipts(&self, now: u64) -> Result<u64, StoreError> {
         self.delete_expired_receipts(now).await
+    }
+
+    async fn has_receipts(&self, kind: &str, key: &str) -> Result<bool, StoreError> {
+        self.read_has_receipts(kind, key).await
+    }
+
+    async fn state_page(&self, query: PageQuery) -> Result<PageResult, StoreError> {
+        self.read_page(query).await
+    }
+
+    async fn indexes(&self, kind: &str) -> Result<Vec<IndexStatus>, StoreError> {
+        self.read_indexes(kind).await
+    }
+
+    async fn change_index(
+        &self,
+        kind: &str,
+        name: &str,
+        change: IndexChange,
+    ) -> Result<bool, StoreError> {
+        self.write_index(kind, name, change).await
     }
 
     async fn pending_payload(

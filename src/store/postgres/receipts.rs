@@ -48,6 +48,16 @@ impl Request for ReceiptQuery {
 }
 
 impl PostgresBackend {
+    pub(super) async fn read_has_receipts(
+        self: &Arc<Self>,
+        kind: &str,
+        key: &str,
+    ) -> Result<bool, StoreError> {
+        let sql = "SELECT FROM tellwire.receipts WHERE kind = $1 AND key = $2 ORDER BY id LIMIT 1";
+        let args = vec![Arg::text(escape(kind)), Arg::text(escape(key))];
+        Ok(!self.inspect(sql, args).await?.is_empty())
+    }
+
     pub(super) async fn delete_expired_receipts(
         self: &Arc<Self>,
         now: u64,

@@ -149,7 +149,9 @@ fn lane_of(write: &Write) -> Lane {
             | WriteOp::CheckEntity { kind, key, .. }
             | WriteOp::BeginEpoch { kind, key: Some(key), .. }
             | WriteOp::Pending { kind, key, .. }
-            | WriteOp::AddReceipt { kind, key, .. },
+            | WriteOp::AddReceipt { kind, key, .. }
+            | WriteOp::DeleteReceipts { kind, key }
+            | WriteOp::Index { kind, name: key, .. },
         ) => (kind, Some(key)),
         Some(WriteOp::BeginEpoch { kind, shard, .. }) => {
             return (Arc::clone(kind), format!("\0{shard}").into());

@@ -1,4 +1,4 @@
--- The migration `writes`: the function `write_5`, which commits a batch of writes.
+-- The migration `writes`: the function `write_6`, which commits a batch of writes.
 --
 -- A batch is divided by table into six parts. Each part is a set of parallel arrays with one
 -- element per operation, and `write` is the index of the operation's write. A part that the batch
@@ -121,6 +121,44 @@ BEGIN
         END IF;
     END IF;
     RETURN outcomes;
+END $$;
+
+-- Replaces the index entries of the written states. Unchanged entries are skipped only in complete
+-- indexes, because a build leaves each state that changes to its writer.
+CREATE OR REPLACE FUNCTION tellwire.write_entries_6(
+    part tellwire.entities_3, given tellwire.entries_6, outcomes bigint[]
+) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    of_kind text;
+    names text[];
+    complete text;
+    slots bigint[];
+    keys text[];
+    lists text[];
+BEGIN
+    FOR of_kind, names, complete IN SELECT it.kind, array_agg(it.name),
+            string_agg(CASE WHEN it.cursor IS NULL
+                AND NOT tellwire.has_placeholder_6(it.kind, it.name) THEN it.name ELSE '?' END,
+                ' ' ORDER BY it.name)
+        FROM tellwire.indexes it WHERE it.kind = ANY (part.kind) GROUP BY it.kind
+    LOOP
+        CONTINUE WHEN true = ALL (given.unchanged) AND complete = ALL (given.known);
+        SELECT array_agg(e.slot), array_agg(e.key), array_agg(CASE
+                WHEN e.step = 'delete' THEN '' WHEN e.known = complete THEN e.list
+                ELSE concat_ws(' ', e.list, (SELECT string_agg(name || '=00', ' ')
+                    FROM unnest(names) name
+                    WHERE name <> ALL (string_to_array(coalesce(e.known, ''), ' ')))) END)
+            INTO slots, keys, lists
+            FROM (SELECT unnest(part.write) AS write, unnest(part.step) AS step,
+                unnest(part.kind) AS kind, unnest(part.slot) AS slot, unnest(part.key) AS key,
+                unnest(given.known) AS known, unnest(given.entries) AS list,
+                unnest(given.unchanged) AS is_unchanged) e
+            WHERE e.kind = of_kind AND e.step IN ('insert', 'update', 'delete')
+                AND outcomes[e.write] >= 0 AND (e.is_unchanged AND e.known = complete) IS NOT TRUE;
+        IF keys IS NOT NULL THEN
+            PERFORM tellwire.replace_entries_6(of_kind, names, slots, keys, lists);
+        END IF;
+    END LOOP;
 END $$;
 
 -- Locks the stored messages that are updated or deleted, and checks that they are unchanged.
@@ -345,6 +383,11 @@ BEGIN
                 WHERE NOT has_table_privilege(name, privilege);
             outcomes[step.write] := count;
             CONTINUE;
+        ELSIF step.step = 'delete receipts' THEN
+            DELETE FROM tellwire.receipts it WHERE it.ctid = ANY (ARRAY(
+                SELECT receipt.ctid FROM tellwire.receipts receipt
+                WHERE receipt.kind = step.journal AND receipt.key = step.name LIMIT step.number));
+            CONTINUE;
         END IF;
         of_journal := step.id;
         CONTINUE WHEN of_journal IS NULL;
@@ -418,7 +461,7 @@ BEGIN
     RETURN outcomes;
 END $$;
 
--- Commits a batch of writes. Nodes of earlier releases call `write_2` to `write_4`, which are in
+-- Commits a batch of writes. Nodes of earlier releases call `write_2` to `write_5`, which are in
 -- `released/`. All conditions of a write are evaluated before any of its steps is applied, and
 -- a refused write does not affect the others. Rows are locked in the order of the parts, and
 -- `patience` is the lock timeout.
@@ -432,15 +475,16 @@ END $$;
 --             journal was deleted
 -- If the batch appends, the result continues as `append_3` describes. Returns NULL if a journal or
 -- a format does not exist yet. Only the claims have then been applied, which can be repeated.
-CREATE OR REPLACE FUNCTION tellwire.write_5(
+CREATE OR REPLACE FUNCTION tellwire.write_6(
     of_store text, batch bigint, writes integer, patience text,
     entities tellwire.entities_3, messages tellwire.messages_3, positions tellwire.positions_3,
-    appends tellwire.appends_3, steps tellwire.steps_3, receipts tellwire.receipts_5
+    appends tellwire.appends_3, steps tellwire.steps_3, receipts tellwire.receipts_5, entries tellwire.entries_6
 ) RETURNS bigint[] LANGUAGE plpgsql AS $$
 DECLARE
     successes CONSTANT bigint[] := array_fill(0::bigint, ARRAY[writes]);
     outcomes bigint[] := successes;
     checked record;
+    unused text;
 BEGIN
     -- The call is registered with its most likely result, which then needs no second write.
     INSERT INTO tellwire.batches (store, number, outcome, time)
@@ -472,6 +516,8 @@ BEGIN
     END IF;
 
     IF entities.write IS NOT NULL THEN
+        -- The setting turns off the trigger in `indexes.sql`.
+        unused := set_config('tellwire.writes_entries', 'on', true);
         outcomes := tellwire.write_entities_3(entities, outcomes, checked.locations);
     END IF;
     IF messages.write IS NOT NULL THEN
@@ -485,6 +531,14 @@ BEGIN
     END IF;
     IF steps.write IS NOT NULL THEN
         outcomes := tellwire.write_steps_3(steps, outcomes);
+    END IF;
+    -- The advisory lock comes last, so that its holders wait for no other lock.
+    IF entities.step && '{insert,update,delete}' THEN
+        unused := pg_advisory_xact_lock_shared(hashtextextended('tellwire indexes', 0));
+        PERFORM FROM tellwire.indexes it WHERE it.kind = ANY (entities.kind);
+        IF FOUND THEN
+            PERFORM tellwire.write_entries_6(entities, entries, outcomes);
+        END IF;
     END IF;
     IF outcomes <> successes THEN
         UPDATE tellwire.batches it SET outcome = outcomes

@@ -85,7 +85,12 @@ impl Writer {
                 return tables.expire_receipts(*now).map(Outcome::Written);
             }
             WriteOp::BeginEpoch { .. } | WriteOp::WriteEntity { .. } => {
+                tables.index_entity(op)?;
                 return tables.write_entity(op);
+            }
+            WriteOp::DeleteReceipts { kind, key } => tables.delete_receipts(kind, key),
+            WriteOp::Index { kind, name, change } => {
+                return Ok(Outcome::Written(tables.change_index(kind, name, change)?.into()));
             }
             WriteOp::Confirm { journal, follower, number, .. } => {
                 self.confirm(tables, journal, follower, *number)

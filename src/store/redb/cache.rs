@@ -91,6 +91,8 @@ impl RedbBackend {
                 | WriteOp::Pending { .. }
                 | WriteOp::AddReceipt { .. }
                 | WriteOp::ExpireReceipts { .. }
+                | WriteOp::DeleteReceipts { .. }
+                | WriteOp::Index { .. }
                 | WriteOp::SetRetention { .. }
                 | WriteOp::Probe
                 | WriteOp::Trim

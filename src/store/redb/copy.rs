@@ -12,6 +12,7 @@ use super::ages::{AGE_MARKS, CLOCK_SAMPLES};
 use super::entities::{ENTITIES, EPOCHS};
 use super::exact::EXACT;
 use super::gaps::GAPS;
+use super::indexes::{ENTRIES, ENTRIES_BY_KEY, INDEXES};
 use super::parked::{ACKS, PARKED, RETRIES, open_optional};
 use super::pending::{BY_BUCKET, PENDING, REMINDERS};
 use super::receipts::{BY_EXPIRY, RECEIPTS};
@@ -109,6 +110,9 @@ fn copy_other_tables(old: &ReadTransaction, new: &WriteTransaction) -> Result<()
     copy_table(old, new, REMINDERS)?;
     copy_table(old, new, RECEIPTS)?;
     copy_table(old, new, BY_EXPIRY)?;
+    copy_table(old, new, INDEXES)?;
+    copy_table(old, new, ENTRIES)?;
+    copy_table(old, new, ENTRIES_BY_KEY)?;
     let table = old.open_table(RECORDS)?;
     let mut copied = new.open_table(RECORDS)?;
     for journal in old.open_table(JOURNALS)?.iter()? {

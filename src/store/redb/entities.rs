@@ -8,7 +8,7 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use redb::{Database, ReadableTable, Table, TableDefinition};
+use redb::{Database, ReadTransaction, ReadableTable, Table, TableDefinition};
 
 use super::parked::open_optional;
 use super::schema::{DbError, RedbBackend};
@@ -79,7 +79,7 @@ impl<'a> WriteTables<'a> {
         Ok(self.version(kind, key)? != *base)
     }
 
-    fn version(&mut self, kind: &str, key: &str) -> Result<Version, DbError> {
+    pub(super) fn version(&mut self, kind: &str, key: &str) -> Result<Version, DbError> {
         let stored = self.entity_tables()?.states.get((kind, slot_of(key), key))?;
         Ok(stored.map_or(Version::NONE, |stored| {
             let (format, state) = stored.value();
@@ -134,15 +134,7 @@ impl RedbBackend {
         kind: &str,
         key: &Arc<str>,
     ) -> Result<Option<EncodedState>, StoreError> {
-        self.with_database(|database| {
-            let read = database.begin_read()?;
-            let Some(entities) = open_optional(&read, ENTITIES)? else { return Ok(None) };
-            let Some(entry) = entities.get((kind, slot_of(key), &**key))? else { return Ok(None) };
-            let (wire_name, bytes) = entry.value();
-            let value = AnnotatedValue { key: (kind, key), header: wire_name.as_bytes(), bytes };
-            let hashes = value.annotation(&read, STATE_SCHEMAS)?;
-            Ok(Some((format::join(wire_name, hashes.as_deref()), bytes.to_vec())))
-        })
+        self.with_database(|database| read_state(&database.begin_read()?, kind, key))
     }
 
     /// Returns up to `limit` entity keys from `slots`, ordered by slot and key. In the first slot,
@@ -199,4 +191,17 @@ mod tests {
             assert_eq!(found, Some(("bincode:cart".to_owned(), vec![1])));
         }
     }
+}
+
+pub(super) fn read_state(
+    read: &ReadTransaction,
+    kind: &str,
+    key: &str,
+) -> Result<Option<EncodedState>, DbError> {
+    let Some(entities) = open_optional(read, ENTITIES)? else { return Ok(None) };
+    let Some(entry) = entities.get((kind, slot_of(key), key))? else { return Ok(None) };
+    let (wire_name, bytes) = entry.value();
+    let value = AnnotatedValue { key: (kind, key), header: wire_name.as_bytes(), bytes };
+    let hashes = value.annotation(read, STATE_SCHEMAS)?;
+    Ok(Some((format::join(wire_name, hashes.as_deref()), bytes.to_vec())))
 }

@@ -15,6 +15,8 @@ mod delta;
 mod entities;
 mod exact;
 mod gaps;
+#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have indexes"))]
+mod indexes;
 #[cfg(feature = "testkit")]
 mod inline_writer;
 mod integrity;
@@ -37,6 +39,8 @@ mod retention;
 mod schema;
 mod schema_hashes;
 mod skipped;
+#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have states"))]
+mod state_pages;
 mod terms;
 mod version_vector;
 mod watchdog;

@@ -63,6 +63,16 @@ impl<'a> WriteTables<'a> {
         Ok(count as u64)
     }
 
+    pub(super) fn delete_receipts(&mut self, kind: &str, key: &str) -> Result<(), DbError> {
+        let tables = self.receipt_tables()?;
+        for _ in 0..MAX_EXPIRED {
+            let Some((id, expires)) = first_receipt(&tables.rows, kind, key)? else { break };
+            tables.rows.remove((kind, key, &*id))?;
+            tables.by_expiry.remove((expires, kind, key, &*id))?;
+        }
+        Ok(())
+    }
+
     fn receipt_tables(&mut self) -> Result<&mut ReceiptTables<'a>, DbError> {
         let tables = match self.receipts.take() {
             Some(tables) => tables,
@@ -100,12 +110,31 @@ impl RedbBackend {
         })
     }
 
+    pub(crate) fn has_receipts(&self, kind: &str, key: &str) -> Result<bool, StoreError> {
+        self.with_database(|database| {
+            let table = open_optional(&database.begin_read()?, RECEIPTS)?;
+            table.map_or(Ok(false), |table| Ok(first_receipt(&table, kind, key)?.is_some()))
+        })
+    }
+
     pub(crate) fn has_expired_receipts(&self, now: u64) -> Result<bool, StoreError> {
         self.with_database(|database| {
             let table = open_optional(&database.begin_read()?, BY_EXPIRY)?;
             table.map_or(Ok(false), |table| has_expired(&table, now))
         })
     }
+}
+
+/// Returns the ID and the expiry time of an entity's first receipt.
+fn first_receipt(
+    rows: &impl ReadableTable<RowKey<'static>, RowValue<'static>>,
+    kind: &str,
+    key: &str,
+) -> Result<Option<(String, u64)>, DbError> {
+    Ok(rows.range((kind, key, "")..)?.next().transpose()?.and_then(|(row_key, row)| {
+        let (row_kind, row_key, id) = row_key.value();
+        (row_kind == kind && row_key == key).then(|| (id.to_owned(), row.value().0))
+    }))
 }
 
 fn has_expired(

@@ -1,5 +1,5 @@
-//! Database schema of store format 4. Format 3 lacks receipts, format 2 also lacks stored messages,
-//! and format 1 also lacks the tables `snapshots`, `parts` and `runs`.
+//! Database schema of store format 5. Format 4 lacks indexes, format 3 also receipts, format 2 also
+//! stored messages, and format 1 also lacks the tables `snapshots`, `parts` and `runs`.
 //!
 //! | table | key | value |
 //! |---|---|---|
@@ -19,6 +19,7 @@
 //! | `stays`, `states` | | shard epochs and entity states: [`entities`](super::entities) |
 //! | `pending`, `pending by bucket`, `reminders` | | stored messages: [`pending`](super::pending) |
 //! | `receipts`, `receipts by expiry` | | the replies to idempotent asks: [`receipts`](super::receipts) |
+//! | `indexes`, `index entries`, `index entries by key` | | [`indexes`](super::indexes) over states |
 //! | `terms` | | the program run that appended each record: [`terms`](super::terms) |
 //! | `state schemas`, `snapshot schemas` | | schema hashes: [`schema_hashes`](super::schema_hashes) |
 //!
@@ -255,7 +256,7 @@ impl fmt::Display for RedbBackend {
 }
 
 /// The current store format version.
-pub(super) const FORMAT_VERSION: u32 = 4;
-/// The format version of a file that has never held a stored message or a receipt. Earlier releases
-/// can open such a file.
+pub(super) const FORMAT_VERSION: u32 = 5;
+/// The format version of a file that has never held a stored message, a receipt or an index.
+/// Earlier releases can open such a file.
 pub(super) const BASE_FORMAT_VERSION: u32 = 2;

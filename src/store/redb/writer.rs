@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use super::ages::{Ages, WallClockBounds};
 use super::compaction::CompactionState;
 use super::entities::EntityTables;
+use super::indexes::IndexTables;
 use super::pending::PendingTables;
 use super::receipts::ReceiptTables;
 use super::receive::receive;
@@ -136,6 +137,7 @@ pub(super) struct WriteTables<'a> {
     pub(super) pending: Option<PendingTables<'a>>,
     /// Opened on first use.
     pub(super) receipts: Option<ReceiptTables<'a>>,
+    pub(super) indexes: IndexTables<'a>,
 }
 
 /// Runs the writer loop until all senders are dropped.
@@ -443,6 +445,7 @@ impl Writer {
                 entities: None,
                 pending: None,
                 receipts: None,
+                indexes: IndexTables::default(),
             };
             for op in deferred.values() {
                 self.apply(&mut tables, slice::from_ref(op))?;

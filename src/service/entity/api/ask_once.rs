@@ -6,12 +6,13 @@ use tokio::time::sleep_until;
 
 use super::typed::{PersistentEntity, TypedEntityRef};
 use crate::backoff::Backoff;
-use crate::codec::{CodecError, DecodeError, Encoding, RemoteMessage};
-use crate::event::{OneLine, Reason};
+use crate::codec::{CodecError, DecodeError, RemoteMessage};
+use crate::event::OneLine;
 use crate::format;
+use crate::node::AskError;
 use crate::node::clock::{deadline_after, now};
-use crate::node::{AskError, TellError};
-use crate::service::entity::pdu::{Answer, AskOnce, MAX_FORMS, MAX_ID_BYTES, Payload};
+use crate::service::entity::error::{is_unsupported, may_have_run};
+use crate::service::entity::pdu::{Answer, AskOnce, MAX_ID_BYTES, Payload, encodings, wire_names};
 use crate::service::entity::routing::reference::{EntityRef, MAX_RETRY_DELAY, MIN_RETRY_DELAY};
 use crate::service::routing::RouteAskError;
 
@@ -69,9 +70,7 @@ impl EntityRef {
         message: &M,
         wait: Duration,
     ) -> Result<R, AskOnceError> {
-        let wire_name =
-            |encoding: &Encoding<R>| [encoding.codec(), ":", encoding.manifest()].concat();
-        let accepted = encodings().map(wire_name).collect();
+        let accepted = wire_names::<R>();
         let forms =
             forms_of(message).map_err(|error| not_handled(AskError::Tell(error.into()).into()))?;
         let reply =
@@ -133,10 +132,6 @@ impl<E: PersistentEntity> TypedEntityRef<E> {
     }
 }
 
-fn encodings<M: RemoteMessage>() -> impl Iterator<Item = &'static Encoding<M>> {
-    M::ENCODINGS.iter().copied().flatten().take(MAX_FORMS)
-}
-
 /// Encodes a message in all its forms. Only the preferred form has to succeed.
 fn forms_of<M: RemoteMessage>(message: &M) -> Result<Vec<Payload>, CodecError> {
     let mut forms = Vec::new();
@@ -151,17 +146,6 @@ fn forms_of<M: RemoteMessage>(message: &M) -> Result<Vec<Payload>, CodecError> {
     Ok(forms)
 }
 
-fn may_have_run(error: &RouteAskError) -> bool {
-    // A node that stops fails its own pending asks with this reason.
-    error.may_have_run() || *error == AskError::Failed(Reason::NodeStopped).into()
-}
-
 fn not_handled(error: RouteAskError) -> AskOnceError {
-    match error {
-        RouteAskError::Ask(
-            AskError::Tell(TellError::UnknownToPeer { .. })
-            | AskError::Failed(Reason::UnknownManifest),
-        ) => AskOnceError::Unsupported,
-        error => AskOnceError::NotHandled(error),
-    }
+    if is_unsupported(&error) { AskOnceError::Unsupported } else { AskOnceError::NotHandled(error) }
 }

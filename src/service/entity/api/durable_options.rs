@@ -24,6 +24,9 @@ pub(crate) struct DurableOptions {
     scheduled_types: Vec<(Arc<str>, TypeId, &'static str)>,
     /// The key of the first invalid schedule, and the reason.
     invalid_schedule: Option<(String, String)>,
+    /// The name of the first invalid index, and the reason.
+    pub(super) invalid_index: Option<(String, String)>,
+    pub(super) is_readable: bool,
 }
 
 impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
@@ -122,7 +125,11 @@ impl DurableOptions {
         accepts: impl Fn(TypeId) -> bool,
     ) -> Result<(), EntitiesError> {
         let kind = kind.to_owned();
-        let is_used = !self.journals.is_empty() || !self.scheduled_types.is_empty();
+        if let Some((name, reason)) = self.invalid_index.clone() {
+            return Err(EntitiesError::Index { kind, name, reason });
+        }
+        let is_used =
+            self.is_readable || !self.journals.is_empty() || !self.scheduled_types.is_empty();
         let Some(store) = store else {
             return if is_used { Err(EntitiesError::NotKept { kind }) } else { Ok(()) };
         };

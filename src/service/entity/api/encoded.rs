@@ -122,6 +122,11 @@ fn state_codec<H: EncodedEntity>(
         encode_stored: Box::new(|actor, _| Ok(actor.get::<Hosted<H>>().state.clone())),
         #[cfg(feature = "store")]
         check_format: |_| {},
+        state: Box::new(|actor| &actor.get::<Hosted<H>>().state),
+        #[cfg(feature = "store")]
+        state_type: TypeId::of::<Encoded>(),
+        #[cfg(feature = "store")]
+        transcode: |_, _, _| None,
         restore: Box::new(|actor, _, state| {
             actor.get_mut::<Hosted<H>>().state.clone_from(state);
             Ok(())

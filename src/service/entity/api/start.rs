@@ -18,6 +18,9 @@ use crate::service::entity::host::delivery::KnownHosts;
 use crate::service::entity::host::idempotent_inbox::IdempotentInbox;
 use crate::service::entity::host::inbox::InboxTarget;
 use crate::service::entity::host::kind::Kind;
+use crate::service::entity::host::read_inbox::ReadInbox;
+#[cfg(feature = "store")]
+use crate::service::entity::host::reader::Reader;
 use crate::service::entity::host::service::KindRegistry;
 #[cfg(all(feature = "store", feature = "testkit"))]
 use crate::service::entity::host::timetable;
@@ -108,7 +111,10 @@ impl KindOptions {
             return Err(EntitiesError::Shards { shards: self.shards });
         }
         #[cfg(feature = "store")]
-        if (self.takes_over_after.is_some() || self.is_remembered || self.turns.is_task)
+        if (self.takes_over_after.is_some()
+            || self.is_remembered
+            || self.turns.is_task
+            || !self.factory.indexes.is_empty())
             && self.store.is_none()
         {
             return Err(EntitiesError::NotKept { kind: self.kind });
@@ -234,7 +240,15 @@ impl KindOptions {
             kind: Arc::clone(kind),
             runtime: Arc::clone(&runtime),
         };
-        let acceptors = acceptors(self.accepted, target);
+        #[cfg(feature = "store")]
+        let reads = self
+            .durable
+            .is_readable
+            .then(|| Reader::new(target.clone()))
+            .map_or(ReadInbox::Private, ReadInbox::Readable);
+        #[cfg(not(feature = "store"))]
+        let reads = ReadInbox::Private;
+        let acceptors = acceptors(self.accepted, target, reads);
         let registered = core.register(&path, acceptors, WhenFull::HoldBack, self.from);
         let (registration, _) = registered.map_err(|error| match error {
             RegisterError::Taken { .. } => EntitiesError::Taken { kind: kind.name.to_string() },
@@ -271,10 +285,12 @@ impl KindOptions {
 fn acceptors(
     accepted: Vec<(TypeId, AcceptorFactory)>,
     target: InboxTarget,
+    reads: ReadInbox,
 ) -> Vec<Box<dyn Acceptor>> {
     let mut acceptors = Vec::from_iter(accepted.into_iter().map(|(_, accept)| accept(&target)));
     // The registration must still fail for a kind that accepts nothing.
     if !acceptors.is_empty() {
+        acceptors.push(rejecting_acceptor(Arc::new(reads) as Arc<dyn Mailbox<_>>));
         acceptors
             .push(rejecting_acceptor(Arc::new(IdempotentInbox(target)) as Arc<dyn Mailbox<_>>));
     }

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use super::kind::Kind;
 use super::service::KindRegistry;
+use super::states::States;
 use super::stored::PendingMessages;
-use super::{clock_correction, hints, schedules};
+use super::{clock_correction, hints, indexer, schedules};
 use crate::address::UniqueAddress;
 use crate::node::core::Core;
 use crate::service::entity::runtime::EntityRuntime;
@@ -33,16 +34,23 @@ impl Hosts for KnownHosts {
     }
 }
 
-/// Delivers the stored messages of a persistent kind, until the node shuts down.
+/// Delivers the stored messages of a kind and maintains its data, until the node shuts down.
 pub(crate) async fn run(core: Arc<Core>, kind: Arc<Kind>, runtime: Arc<EntityRuntime>) {
     let Some((store, dispatcher)) = runtime.store().zip(runtime.dispatcher()) else { return };
     let messages =
         PendingMessages { core, store: store.store().clone(), kind: Arc::clone(&kind.name) };
+    let states = States {
+        core: Arc::clone(&messages.core),
+        kind: Arc::clone(&kind),
+        runtime: Arc::clone(&runtime),
+        store: messages.store.clone(),
+    };
     let Dispatcher { clock, backoff, keep_replies, .. } = &**dispatcher;
     tokio::select! { biased;
         () = dispatcher.dispatch(&messages.core, store, &runtime) => {}
         () = schedules::compare(&kind, dispatcher, &messages) => {}
         () = clock_correction::run(&messages, clock, backoff) => {}
         () = receipts::expire(&messages.core, &messages.store, clock, *keep_replies) => {}
+        () = indexer::run(&states, clock) => {}
     }
 }

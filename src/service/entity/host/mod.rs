@@ -8,16 +8,25 @@ pub(super) mod coordinator;
 #[cfg(feature = "store")]
 pub(super) mod delivery;
 pub(super) mod diagnostics;
+#[cfg(feature = "store")]
+pub(super) mod edits;
 pub(super) mod handoff;
 pub(super) mod hints;
 pub(super) mod idempotent_inbox;
 pub(super) mod inbox;
+#[cfg(feature = "store")]
+pub(super) mod indexer;
 pub(super) mod kind;
+pub(super) mod read_inbox;
+#[cfg(feature = "store")]
+pub(super) mod reader;
 #[cfg(feature = "store")]
 pub(super) mod schedules;
 pub(super) mod service;
 #[cfg(feature = "store")]
 pub(super) mod standby;
+#[cfg(feature = "store")]
+pub(super) mod states;
 #[cfg(feature = "store")]
 pub(super) mod stored;
 #[cfg(all(feature = "store", feature = "testkit"))]

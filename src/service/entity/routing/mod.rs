@@ -2,8 +2,10 @@
 //! none.
 
 pub(super) mod failover_log;
+pub(super) mod feed;
 pub(super) mod gateway;
 pub(super) mod members;
+mod reads;
 pub(super) mod reference;
 pub(super) mod router;
 pub(super) mod routing_table;

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::time::{timeout, timeout_at};
 
 use super::router::Router;
-use super::routing_table::HostRoute;
+use super::routing_table::{HostRoute, RoutingTable};
 use crate::address::Address;
 use crate::backoff::Backoff;
 use crate::codec::RemoteMessage;
@@ -19,6 +19,7 @@ use crate::node::core::Core;
 use crate::node::{AskError, EntityId, Envelope, RemoteRef, TellError};
 use crate::path::ActorPath;
 use crate::service::entity::ids::{HANDLING, check_key};
+use crate::service::entity::pdu::states::Read;
 use crate::service::first_contact::FirstContact;
 use crate::service::routing::message::{Askable, Message};
 use crate::service::routing::pending::Limits;
@@ -69,8 +70,10 @@ pub struct EntityRef {
     key: Arc<str>,
     sender: Option<Arc<str>>,
     repeats_lost_asks: bool,
+    /// Whether asks go to any host with access to the store, instead of the owner.
+    is_for_reads: bool,
     /// The host that forwards all messages, if the reference is used by a client.
-    via: Option<Arc<RemoteRef>>,
+    pub(super) via: Option<Arc<RemoteRef>>,
     /// The cached route to the most recently used owner.
     cached_route: Mutex<Option<(Arc<HostRoute>, Arc<RemoteRef>)>>,
 }
@@ -93,6 +96,7 @@ impl EntityRef {
             key,
             sender: None,
             repeats_lost_asks: false,
+            is_for_reads: false,
             via: None,
             cached_route,
         }
@@ -141,7 +145,21 @@ impl EntityRef {
     /// Returns the owner, or on a client the gateway.
     fn next_hop(&self) -> Option<Address> {
         let routes = self.router.as_ref()?.routes.read();
-        Some(routes.owner(&self.key)?.node.address().clone())
+        Some(self.host_in(&routes)?.node.address().clone())
+    }
+
+    fn host_in<'a>(&self, routes: &'a RoutingTable) -> Option<&'a Arc<HostRoute>> {
+        if !self.is_for_reads {
+            return routes.owner(&self.key);
+        }
+        let is_capable =
+            |host: &HostRoute| host.remote.peer().negotiation.lists::<Read>() != Some(false);
+        routes.reader(&self.key, self.core.address(), is_capable)
+    }
+
+    /// Returns a reference whose asks go to any host that can read the store, and are repeated.
+    pub(crate) fn for_reads(&self) -> Self {
+        Self { is_for_reads: true, repeats_lost_asks: true, ..self.clone() }
     }
 
     /// Waits until the entity has an owner, and returns the owner's address. Returns `None` if this
@@ -330,7 +348,7 @@ impl EntityRef {
     where
         M: Askable<R>,
     {
-        if self.is_calling_entity() {
+        if !self.is_for_reads && self.is_calling_entity() {
             return Err(AskError::SelfAsk.into());
         }
         let deadline = deadline_after(wait);
@@ -441,7 +459,7 @@ impl EntityRef {
         while now() < deadline && !self.core.tasks.closing.is_cancelled() {
             changes.mark_unchanged();
             // Earlier buffered tells must be sent first.
-            if !router.pending.contains(&self.key) {
+            if self.is_for_reads || !router.pending.contains(&self.key) {
                 let is_caller_entity = HANDLING.try_with(|_| ()).is_ok();
                 let local_route =
                     || router.local_route(&self.core, &self.key).filter(|_| is_caller_entity);
@@ -496,7 +514,7 @@ impl EntityRef {
 
     fn current_route(&self) -> Option<Arc<RemoteRef>> {
         let routes = self.router.as_ref()?.routes.read();
-        let owner = routes.owner(&self.key).filter(|owner| !owner.is_unreachable())?;
+        let owner = self.host_in(&routes).filter(|owner| !owner.is_unreachable())?;
         Some(self.route_to(owner))
     }
 
@@ -534,7 +552,7 @@ impl EntityRef {
         Ok(())
     }
 
-    fn known_router(&self) -> Result<&Arc<Router>, RouteError> {
+    pub(super) fn known_router(&self) -> Result<&Arc<Router>, RouteError> {
         check_key(&self.key)?;
         self.router.as_ref().ok_or_else(|| self.no_host())
     }
@@ -582,6 +600,7 @@ impl Clone for EntityRef {
             key: Arc::clone(&self.key),
             sender: self.sender.clone(),
             repeats_lost_asks: self.repeats_lost_asks,
+            is_for_reads: self.is_for_reads,
             via: self.via.clone(),
             cached_route: Mutex::new(self.cached_route.lock().clone()),
         }

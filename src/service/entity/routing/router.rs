@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use tokio::time::sleep;
 
+use super::feed::Feeds;
 use super::routing_table::{HostRoute, HostStatus, RoutingTable};
 use crate::deterministic::watch;
 use crate::event::Reason;
@@ -37,6 +38,8 @@ pub(crate) struct Router {
     pub(crate) has_had_hosts: AtomicBool,
     /// The number of idempotent asks from this node that have ended with an unknown outcome.
     pub(crate) unknown_outcomes: AtomicU64,
+    /// The entities that this node observes.
+    pub(crate) feeds: Arc<Feeds>,
     /// The local entities, while this node is a host.
     pub(crate) runtime: Mutex<Option<Arc<EntityRuntime>>>,
 }
@@ -54,6 +57,7 @@ impl Router {
             is_wanted: AtomicBool::new(false),
             has_had_hosts: AtomicBool::new(false),
             unknown_outcomes: AtomicU64::new(0),
+            feeds: Arc::default(),
             runtime: Mutex::default(),
         }
     }

@@ -122,6 +122,24 @@ impl RoutingTable {
         self.rows.get(usize::from(shard_of(key, shard_count)))?.owner.as_ref()
     }
 
+    /// Returns a host that can read the kind's store, which is any owner of a shard. Prefers this
+    /// node, and then a reachable host that `is_capable` accepts, starting with the key's owner.
+    pub(crate) fn reader(
+        &self,
+        key: &str,
+        local: &Address,
+        is_capable: impl Fn(&HostRoute) -> bool,
+    ) -> Option<&Arc<HostRoute>> {
+        let owners = || self.rows.iter().filter_map(|row| row.owner.as_ref());
+        let local =
+            self.host(local).filter(|local| owners().any(|owner| Arc::ptr_eq(owner, local)));
+        let mut reachable =
+            self.owner(key).into_iter().chain(owners()).filter(|owner| !owner.is_unreachable());
+        local
+            .or_else(|| reachable.clone().find(|owner| is_capable(owner)))
+            .or_else(|| reachable.next())
+    }
+
     /// Returns the host at an address.
     pub(crate) fn host(&self, node: &Address) -> Option<&Arc<HostRoute>> {
         self.hosts.get(node).map(|host| &host.route)

@@ -39,36 +39,43 @@ impl Access {
         if let Some(dispatcher) = &self.runtime.dispatcher {
             store.synchronize(&self.core, &dispatcher.clock).await?;
         }
-        let mut entity = self.entity.clone();
-        loop {
-            match store.read(&self.core, (self.shard, &entity)).await {
-                Err(PersistError::Fenced(epoch)) => self.advance_epoch(&mut entity, epoch)?,
-                read => return read,
-            }
-        }
+        self.in_current_epoch(|entity| async move {
+            store.read(&self.core, (self.shard, &entity)).await
+        })
+        .await
     }
 
     pub(super) async fn commit(&self, commit: &Commit<'_>) -> Result<(), PersistError> {
         let Some(store) = &self.runtime.store else { return Ok(()) };
+        let write =
+            |entity| async move { store.commit(&self.core, (self.shard, &entity), commit).await };
+        let result = self.in_current_epoch(write).await;
+        self.runtime.has_committed.fetch_or(result.is_ok(), Ordering::Relaxed);
+        // A failed commit may have been stored too.
+        #[cfg(feature = "store")]
+        if commit.state.is_some() {
+            self.wake_observers();
+        }
+        result
+    }
+
+    /// Calls the store, and repeats the call if this node has begun a later epoch of the shard.
+    pub(super) async fn in_current_epoch<T, F: Future<Output = Result<T, PersistError>>>(
+        &self,
+        call: impl Fn(EntityId) -> F,
+    ) -> Result<T, PersistError> {
         let mut entity = self.entity.clone();
         loop {
-            match store.commit(&self.core, (self.shard, &entity), commit).await {
+            match call(entity.clone()).await {
                 Err(PersistError::Fenced(epoch)) => self.advance_epoch(&mut entity, epoch)?,
-                result => {
-                    self.runtime.has_committed.fetch_or(result.is_ok(), Ordering::Relaxed);
-                    return result;
-                }
+                result => return result,
             }
         }
     }
 
     /// Moves `entity` to the shard's current epoch, after the store has refused a call because of
     /// the epoch `stored`. Fails if `stored` belongs to another owner.
-    pub(super) fn advance_epoch(
-        &self,
-        entity: &mut EntityId,
-        stored: u64,
-    ) -> Result<(), PersistError> {
+    fn advance_epoch(&self, entity: &mut EntityId, stored: u64) -> Result<(), PersistError> {
         let current = self.with_shard(|local| local.epoch);
         let current = current.filter(|current| *current >= stored && *current > entity.number);
         entity.number = current.ok_or_else(|| {

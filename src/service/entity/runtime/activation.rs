@@ -8,7 +8,6 @@ use super::message::reject;
 use super::shard::Cached;
 use super::task::{Absence, Task};
 use super::turn::{Input, TurnEnd};
-use crate::codec::CodecError;
 use crate::diagnostic::Code;
 use crate::event::{OneLine, Reason};
 use crate::node::core::Core;
@@ -105,10 +104,14 @@ impl Task {
         // Store the key before the first turn, so that the entity is remembered even after a crash
         // during that turn.
         if stored.state.is_none() && runtime.stores_keys() {
-            let state = runtime
-                .encode_state(&access.core, &actor)
-                .map_err(|error| PersistError::Unencodable(error.to_string()))?;
-            let commit = Commit { base: Some(version), state: Some(state.as_ref()), ops: &[] };
+            let state = runtime.encode_state(&access.core, &actor)?;
+            let entries = runtime.entries_of(&actor, None)?;
+            let commit = Commit {
+                base: Some(version),
+                state: Some(state.as_ref()),
+                entries: entries.as_ref(),
+                ops: &[],
+            };
             access.commit(&commit).await?;
             version = version_of(state.as_ref());
         }
@@ -127,10 +130,12 @@ impl EntityRuntime {
         &self,
         core: &Core,
         actor: &AnyActor,
-    ) -> Result<Option<Encoded>, CodecError> {
+    ) -> Result<Option<Encoded>, PersistError> {
         match &self.factory.codec {
             _ if self.store.is_none() && !self.turns.rolls_back => Ok(None),
-            Some(codec) => (codec.encode_stored)(actor, core).map(Some),
+            Some(codec) => (codec.encode_stored)(actor, core)
+                .map(Some)
+                .map_err(|error| PersistError::Unencodable(error.to_string())),
             None => Ok(Some(Encoded { wire_name: String::new(), payload: Vec::new() })),
         }
     }

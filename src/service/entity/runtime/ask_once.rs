@@ -175,13 +175,10 @@ impl Access {
     async fn read_receipts(&self, ids: &[Arc<str>]) -> Result<StoredReplies, PersistError> {
         let Some(store) = &self.runtime.store else { return Ok(Vec::new()) };
         self.runtime.membership.wait_until_confirmed().await;
-        let mut entity = self.entity.clone();
-        loop {
-            match store.receipts(&self.core, (self.shard, &entity), ids.to_vec()).await {
-                Err(PersistError::Fenced(epoch)) => self.advance_epoch(&mut entity, epoch)?,
-                read => return read,
-            }
-        }
+        let read = |entity| async move {
+            store.receipts(&self.core, (self.shard, &entity), ids.to_vec()).await
+        };
+        self.in_current_epoch(read).await
     }
 
     /// Returns the function that turns the reply to `asker` into a receipt.

@@ -26,7 +26,7 @@ use crate::node::actor::staged::HeldTurn;
 use crate::node::actor::timers::TimerChange;
 use crate::node::clock::now;
 use crate::service::entity::storage::persistence::{
-    Commit, PersistError, Version, Writes, version_of,
+    Commit, Entries, PersistError, Version, Writes, version_of,
 };
 
 /// The result of one turn.
@@ -35,6 +35,7 @@ pub(super) struct Change {
     pub(super) held: Option<HeldTurn>,
     /// The new state if it has changed. The inner `None` deletes the state.
     pub(super) state: Option<Option<Arc<Encoded>>>,
+    pub(super) entries: Option<Entries>,
     pub(super) writes: Writes,
     pub(super) timers: Vec<TimerChange>,
 }
@@ -61,6 +62,7 @@ struct Batch {
     held: Vec<HeldTurn>,
     waiters: Vec<Waiter>,
     state: Option<Option<Arc<Encoded>>>,
+    entries: Option<Entries>,
     writes: Writes,
     timers: Vec<TimerChange>,
 }
@@ -105,7 +107,12 @@ impl Pipeline {
         let batch = self.open.get_or_insert_with(Batch::new);
         batch.turns += 1;
         batch.held.extend(change.held);
-        batch.state = change.state.or(batch.state.take());
+        if change.state.is_some() {
+            let was_unchanged = batch.entries.as_ref().is_none_or(|entries| entries.is_unchanged);
+            batch.state = change.state;
+            batch.entries = change.entries;
+            batch.entries.iter_mut().for_each(|entries| entries.is_unchanged &= was_unchanged);
+        }
         batch.writes.append(change.writes);
         batch.timers.extend(change.timers);
     }
@@ -174,6 +181,7 @@ impl Batch {
             held: Vec::new(),
             waiters: Vec::new(),
             state: None,
+            entries: None,
             writes: Writes::default(),
             timers: Vec::new(),
         }
@@ -190,7 +198,8 @@ impl Batch {
         let result = if state.is_none() && self.writes.is_empty() {
             Ok(())
         } else {
-            let commit = Commit { base, state, ops: self.writes.ops() };
+            let commit =
+                Commit { base, state, entries: self.entries.as_ref(), ops: self.writes.ops() };
             let cancelled = async {
                 cancel.cancelled().await;
                 sleep(COMMIT_GRACE).await;

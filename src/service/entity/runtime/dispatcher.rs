@@ -280,7 +280,7 @@ impl Dispatcher {
             let entity = EntityId::new(Arc::clone(&kind), Arc::clone(&key), epoch);
             let change = PendingChange::Put(row);
             let ops = [WriteOp::Pending { kind, key: Arc::clone(&key), change }];
-            let commit = Commit { base: None, state: None, ops: &ops };
+            let commit = Commit { base: None, state: None, entries: None, ops: &ops };
             match store.commit(core, (shard_of(&key, self.shard_count), &entity), &commit).await {
                 // After a takeover, the new owner stores the schedule.
                 Ok(()) | Err(PersistError::Fenced(_)) => {}

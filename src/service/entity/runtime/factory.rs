@@ -1,16 +1,20 @@
 //! Entity factories: how the actors of a kind are created and stopped, and how their states are
 //! encoded.
 
+use std::any::Any;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use super::indexes::Index;
 use super::{ActorVtable, AnyActor, BoxFuture};
 use crate::codec::{CodecError, DecodeError, RemoteMessage};
 use crate::format;
 use crate::node::core::Core;
 use crate::node::stateful::{Stateful, StatefulFn};
 use crate::node::{Actor, Encoded, EntityId, RemoteRef, TellError};
+#[cfg(feature = "store")]
+use crate::service::entity::pdu::{Payload, encodings};
 
 /// The factory and lifecycle functions for the entities of a kind.
 pub(crate) struct EntityFactory {
@@ -18,6 +22,8 @@ pub(crate) struct EntityFactory {
     pub(crate) create: Box<dyn Fn(EntityId) -> AnyActor + Send + Sync>,
     /// `None` for actors whose state does not move, and that are created again after a handoff.
     pub(crate) codec: Option<StateCodec>,
+    /// The declared indexes, sorted by name.
+    pub(crate) indexes: Vec<Index>,
     pub(crate) hooks: Hooks,
     /// Stops an actor for which dropping is not enough.
     pub(crate) stop: Option<StopFn>,
@@ -46,6 +52,7 @@ impl EntityFactory {
             vtable: ActorVtable::new::<T, A>(),
             create: Box::new(move |entity| AnyActor::new(create(entity))),
             codec: None,
+            indexes: Vec::new(),
             hooks: Hooks::None,
             stop: None,
             has_stopped: None,
@@ -111,8 +118,16 @@ pub(crate) struct StateCodec {
     /// Reports the type of the state if it is unsafe to store.
     #[cfg(feature = "store")]
     pub(crate) check_format: fn(&Core),
+    /// Returns the state of an actor, whose type is `state_type`.
+    pub(crate) state: Box<StateOf>,
+    #[cfg(feature = "store")]
+    pub(crate) state_type: std::any::TypeId,
+    /// Converts a stored state into the first version and encoding that a reader accepts.
+    #[cfg(feature = "store")]
+    pub(crate) transcode: fn(&Core, &Payload, &[String]) -> Option<Payload>,
 }
 
+type StateOf = dyn (Fn(&AnyActor) -> &dyn Any) + Send + Sync;
 type Pack = dyn Fn(&AnyActor, &RemoteRef) -> Result<Encoded, TellError> + Send + Sync;
 type Unpack = dyn Fn(&Core, &Encoded) -> Result<AnyActor, DecodeError> + Send + Sync;
 type EncodeStored = dyn Fn(&AnyActor, &Core) -> Result<Encoded, CodecError> + Send + Sync;
@@ -138,10 +153,32 @@ impl StateCodec {
             }),
             #[cfg(feature = "store")]
             check_format: crate::service::journal::check_stored_format::<S>,
+            state: Box::new(move |actor| state(actor.get())),
+            #[cfg(feature = "store")]
+            state_type: std::any::TypeId::of::<S>(),
+            #[cfg(feature = "store")]
+            transcode: transcode::<S>,
             restore: Box::new(move |actor, core, state| {
                 *state_mut(actor.get_mut()) = decode(core, state)?;
                 Ok(())
             }),
         }
     }
+}
+
+#[cfg(feature = "store")]
+fn transcode<S: RemoteMessage>(
+    core: &Core,
+    stored: &Payload,
+    accepted: &[String],
+) -> Option<Payload> {
+    let names = || accepted.iter().filter_map(|name| name.split_once(':'));
+    let encoding = encodings::<S>().find(|encoding| {
+        names().any(|(codec, manifest)| {
+            codec == encoding.codec() && (manifest.is_empty() || manifest == encoding.manifest())
+        })
+    })?;
+    let mut bytes = Vec::new();
+    encoding.encode(&stored.decode(core).ok()?, &mut bytes).ok()?;
+    Some((format::of_encoding(encoding), bytes).into())
 }

@@ -26,10 +26,15 @@ mod decoders;
 mod delivery;
 #[cfg(feature = "store")]
 pub(super) mod dispatcher;
+#[cfg(feature = "store")]
+mod edit;
 pub(super) mod factory;
 mod gate;
 pub(super) mod idle;
+pub(super) mod indexes;
 mod message;
+#[cfg(feature = "store")]
+mod observers;
 mod passivation;
 mod queue;
 #[cfg(feature = "store")]
@@ -97,7 +102,7 @@ pub(crate) struct EntityRuntime {
     path: ActorPath,
     /// The registration at `path`.
     pub(crate) registered: OnceLock<Arc<RegistrationState>>,
-    factory: EntityFactory,
+    pub(crate) factory: EntityFactory,
     /// The store of a persistent kind.
     store: Option<EntityStore>,
     /// The delivery of stored messages, for a persistent kind.
@@ -120,6 +125,8 @@ pub(crate) struct EntityRuntime {
     instances: AtomicU64,
     idle: IdleTracker,
     watchers: Watchers,
+    #[cfg(feature = "store")]
+    pub(crate) observers: observers::Observers,
     /// The number of entity tasks.
     tasks: AtomicUsize,
     /// The number of bytes queued for all entities of this node, across all kinds.
@@ -219,6 +226,8 @@ impl EntityRuntime {
             instances: AtomicU64::new(0),
             idle,
             watchers: Watchers::default(),
+            #[cfg(feature = "store")]
+            observers: observers::Observers::default(),
             tasks: AtomicUsize::new(0),
             queued_bytes,
             progress: Notify::new(),

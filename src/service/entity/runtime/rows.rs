@@ -84,14 +84,11 @@ impl Access {
     ) -> Result<DueRows, PersistError> {
         let Some(store) = &self.runtime.store else { return Ok(DueRows::default()) };
         self.runtime.membership.wait_until_confirmed().await;
-        let mut entity = self.entity.clone();
         let clock = &dispatcher.clock;
-        loop {
-            match store.due_rows(&self.core, (self.shard, &entity), posts_after, clock).await {
-                Err(PersistError::Fenced(epoch)) => self.advance_epoch(&mut entity, epoch)?,
-                read => return read,
-            }
-        }
+        let read = |entity| async move {
+            store.due_rows(&self.core, (self.shard, &entity), posts_after, clock).await
+        };
+        self.in_current_epoch(read).await
     }
 
     /// Returns whether the row is a schedule that no host declares any more.

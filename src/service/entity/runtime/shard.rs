@@ -14,9 +14,13 @@ use tokio_util::sync::CancellationToken;
 use super::actor::AnyActor;
 #[cfg(feature = "store")]
 use super::dispatcher::Ticket;
+#[cfg(feature = "store")]
+use super::edit::QueuedEdit;
 use super::factory::EntityFactory;
 use super::gate::Gate;
 use super::message::{AnySlot, BoxedMessage};
+#[cfg(feature = "store")]
+use super::observers::Observed;
 use super::queue::{Queue, Select};
 use super::timers::ShardTimers;
 use super::watch_list::Watchlist;
@@ -54,6 +58,9 @@ pub(super) struct Shard {
     pub(super) watches: HashMap<Arc<str>, Watchlist>,
     /// The timers of the shard's entities, which have the same lifetime as their watches.
     pub(super) timers: ShardTimers,
+    /// The entities for whose next commit observers are waiting.
+    #[cfg(feature = "store")]
+    pub(super) observed: HashMap<Arc<str>, Observed>,
     /// The time at which the current epoch began.
     #[cfg(feature = "store")]
     pub(super) opened_at: Instant,
@@ -99,6 +106,9 @@ pub(super) struct Active<Q: ?Sized = dyn Queue> {
     /// Present if the entity has due reminders or posts.
     #[cfg(feature = "store")]
     pub(super) ticket: Option<Ticket>,
+    /// A change of the state that waits for the end of the current turn.
+    #[cfg(feature = "store")]
+    pub(super) edit: Option<Box<QueuedEdit>>,
     /// Whether the last step was a timer or a stored message. Those alternate with the queue.
     is_queue_next: bool,
     /// Whether the entity is in the list of candidates for passivation.
@@ -115,6 +125,9 @@ pub(super) enum Step {
     /// Handle the reminders and posts that are due.
     #[cfg(feature = "store")]
     Deliver(Ticket),
+    /// Replace or purge the stored state.
+    #[cfg(feature = "store")]
+    Edit(Box<QueuedEdit>),
     /// Activate a remembered entity without a message.
     #[cfg(feature = "store")]
     Activate,
@@ -154,6 +167,8 @@ impl Shard {
             transfer: None,
             watches: HashMap::default(),
             timers: ShardTimers::default(),
+            #[cfg(feature = "store")]
+            observed: HashMap::default(),
             #[cfg(feature = "store")]
             opened_at: now(),
             backlog_since: HashMap::default(),
@@ -231,7 +246,7 @@ impl Shard {
         if cached.is_none() {
             *cached = active.parked.take();
         }
-        let has_wakeup = active.has_ticket() || self.timers.is_due(key);
+        let has_wakeup = active.has_stored_work() || self.timers.is_due(key);
         let has_wakeup = has_wakeup && self.gate.admits_wakeups() && !core.is_finishing();
         let has_message = if self.gate.is_draining() {
             // A handoff must not wait for a peer that does not read its replies.
@@ -280,7 +295,7 @@ impl Shard {
     ) -> Option<Step> {
         let may_continue = self.is_open_in(entity.number) && !self.timers.is_due(&entity.key);
         let active = self.rows.get_mut(&entity.key)?.active();
-        let active = active.filter(|active| may_continue && !active.has_ticket())?;
+        let active = active.filter(|active| may_continue && !active.has_stored_work())?;
         active.queue.pop_ready(slot, &self.queued_bytes, core).then_some(())?;
         active.turn_began = Some(now());
         if !self.backlog_since.is_empty() {
@@ -398,6 +413,8 @@ impl<Q> Active<Q> {
             parked: None,
             #[cfg(feature = "store")]
             ticket: None,
+            #[cfg(feature = "store")]
+            edit: None,
             is_queue_next: false,
             is_listed: false,
             queue,
@@ -406,18 +423,20 @@ impl<Q> Active<Q> {
 }
 
 impl Active {
-    fn has_ticket(&self) -> bool {
+    fn has_stored_work(&self) -> bool {
         #[cfg(feature = "store")]
-        return self.ticket.is_some();
+        return self.ticket.is_some() || self.edit.is_some();
         #[cfg(not(feature = "store"))]
         false
     }
 
-    /// Returns the step for a stored message or a timer if `has_wakeup` is set. Otherwise gives up
-    /// any ticket, so that the dispatcher tries again later.
+    /// Returns the step for an edit, a stored message or a timer if `has_wakeup` is set. Otherwise
+    /// gives up any edit and ticket, whose senders try again later.
     fn take_wakeup(&mut self, has_wakeup: bool) -> Option<Step> {
         #[cfg(feature = "store")]
-        if let Some(ticket) = self.ticket.take() {
+        if let Some(edit) = self.edit.take().filter(|_| has_wakeup) {
+            return Some(Step::Edit(edit));
+        } else if let Some(ticket) = self.ticket.take() {
             return has_wakeup.then_some(Step::Deliver(ticket));
         }
         has_wakeup.then_some(Step::Tick)

@@ -17,7 +17,7 @@ use crate::event::Reason;
 use crate::node::gate::Pass;
 use crate::node::mailbox::paused::must_wait;
 use crate::node::{Context, Encoded, EntityId};
-use crate::service::entity::storage::persistence::{Cancelled, PersistError};
+use crate::service::entity::storage::persistence::{Cancelled, IndexValues, PersistError};
 
 /// The state of an entity's task.
 pub(super) struct Task {
@@ -29,6 +29,8 @@ pub(super) struct Task {
     pub(super) cached: Option<Cached>,
     /// The encoded state of `cached` before the current turn.
     pub(super) snapshot: Option<Arc<Encoded>>,
+    /// The index values of `snapshot`, if that state is stored or staged.
+    pub(super) indexed: Option<Arc<IndexValues>>,
     /// The turns that have not been committed yet. For the shard, they are part of the running
     /// turn, so a handoff waits for them.
     pub(super) pipeline: Option<Box<Pipeline>>,
@@ -79,6 +81,7 @@ impl Task {
             pass: local.pass,
             cached: first.as_ref().and_then(|_| local.begin_turn(key)),
             snapshot: None,
+            indexed: None,
             pipeline: None,
             absence: Absence::Unloaded,
             cancelled: Cancelled::Nothing,
@@ -148,6 +151,8 @@ impl Task {
             Step::Deliver(ticket) => Box::pin(self.deliver(cx, ticket)),
             #[cfg(feature = "store")]
             Step::Activate => Box::pin(self.activate_if_stored(cx)),
+            #[cfg(feature = "store")]
+            Step::Edit(edit) => Box::pin(self.edit(cx, *edit)),
             Step::Stop => Box::pin(self.deactivate(cx, Absence::Stopped)),
             Step::Passivate => Box::pin(async {
                 self.deactivate(cx, Absence::Passivated).await;

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use super::access::Access;
 use super::actor::BoxFuture;
 use super::commit::{Change, Pipeline, drive};
 use super::factory::Hooks;
@@ -23,7 +24,7 @@ use crate::node::actor::entity::Handled;
 use crate::node::actor::staged::{Failure, FinishedTurn};
 use crate::node::{Context, Envelope};
 use crate::service::entity::error::report;
-use crate::service::entity::storage::persistence::{PersistError, Writes};
+use crate::service::entity::storage::persistence::{PersistError, Version, Writes};
 
 /// What a turn handles, if that is not a queued message.
 pub(super) struct Input {
@@ -110,6 +111,9 @@ impl Task {
         if self.snapshot.is_none() {
             let state = runtime.encode_state(&self.access.core, &cached.actor);
             self.snapshot = state.unwrap_or_default().map(Arc::new);
+            let is_indexed = !runtime.factory.indexes.is_empty() && cached.version != Version::NONE;
+            let values = || Some(runtime.entries_of(&cached.actor, None).ok()??.values);
+            self.indexed = is_indexed.then(values).flatten();
         }
         let must_succeed = runtime.turns.rolls_back || consume.is_some();
         Some(OpenTurn { cached, consume, must_succeed })
@@ -207,35 +211,52 @@ impl Task {
         consume: Option<Writes>,
         handled: Handled,
     ) -> Result<TurnEnd, Failure> {
-        let runtime = &self.access.runtime;
         let forgets = handled == Handled::Stops { deletes_state: true };
-        let state = if forgets || finished.is_refused {
-            Ok(None)
-        } else {
-            runtime.encode_state(&self.access.core, &cached.actor)
-        };
-        let state = state.map_err(|error| {
-            let message = "a state cannot be persisted";
-            let detail = format!("`{}`: {error}", OneLine(&self.access.entity.key));
-            report(&self.access.core, &runtime.kind, Code::EntityStateFailed, message, detail);
-            let error = PersistError::Unencodable(error.to_string());
-            self.access.log_commit_failure(&error);
-            finished.held.take().into_iter().for_each(|held| held.release(Err(&error)));
-            Failure { reason: Reason::NoReply, text: error.to_string() }
-        })?;
-        let has_changed =
-            forgets || !finished.is_refused && state.as_ref() != self.snapshot.as_deref();
-        if has_changed {
-            self.snapshot = state.map(Arc::new);
+        let mut change = Change::default();
+        if forgets {
+            self.snapshot = None;
+            change.state = Some(None);
+        } else if !finished.is_refused {
+            self.add_state(cached, &mut change)
+                .map_err(|error| self.report_unstorable(&mut finished, &error))?;
         }
         let mut writes = consume.unwrap_or_default();
         let forgotten = forgets.then_some(&self.access.entity);
         writes.append_effects(&self.access.core, Writes::take(&mut finished), forgotten);
         self.cancelled = self.cancelled.max(writes.cancelled());
-        let state = has_changed.then(|| self.snapshot.clone());
-        let change = Change { held: finished.held, state, writes, timers: finished.timers };
+        change.held = finished.held;
+        change.writes = writes;
+        change.timers = finished.timers;
         self.stage(Some(cached), change);
         Ok(TurnEnd::Succeeded)
+    }
+
+    /// Adds the state and its index entries to a change, if the state differs from the snapshot.
+    fn add_state(&mut self, cached: &Cached, change: &mut Change) -> Result<(), PersistError> {
+        let Access { runtime, core, entity, .. } = &self.access;
+        let state = runtime.encode_state(core, &cached.actor)?;
+        let Some(state) = state.filter(|state| Some(state) != self.snapshot.as_deref()) else {
+            return Ok(());
+        };
+        if state.payload.len() > LARGE_STATE_BYTES && runtime.store.is_some() {
+            let message = "a state exceeds 256 KiB, and each change writes all of it";
+            let detail = format!("`{}` has {} bytes", OneLine(&entity.key), state.payload.len());
+            report(core, &runtime.kind, Code::EntityStateLarge, message, detail);
+        }
+        change.entries = runtime.entries_of(&cached.actor, self.indexed.as_deref())?;
+        self.indexed = change.entries.as_ref().map(|entries| Arc::clone(&entries.values));
+        self.snapshot = Some(Arc::new(state));
+        change.state = Some(self.snapshot.clone());
+        Ok(())
+    }
+
+    fn report_unstorable(&self, finished: &mut FinishedTurn, error: &PersistError) -> Failure {
+        let Access { core, entity, .. } = &self.access;
+        let detail = format!("`{}`: {error}", OneLine(&entity.key));
+        report(core, &entity.kind, Code::EntityStateFailed, "a state cannot be persisted", detail);
+        self.access.log_commit_failure(error);
+        finished.held.take().into_iter().for_each(|held| held.release(Err(error)));
+        Failure { reason: Reason::NoReply, text: error.to_string() }
     }
 
     /// Discards the effects of a handler that has returned an error. Fails if the state cannot be
@@ -367,3 +388,6 @@ fn within(
         (handled, _) => handled.map(Ok),
     })
 }
+
+/// The size in bytes above which a stored state is reported.
+const LARGE_STATE_BYTES: usize = 256 << 10;

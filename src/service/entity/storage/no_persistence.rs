@@ -1,6 +1,7 @@
 //! Entity persistence stubs for builds without the `store` feature.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 
 pub(crate) use super::persist_error::PersistError;
 use crate::node::actor::staged::FinishedTurn;
@@ -33,7 +34,16 @@ pub(crate) struct Stored {
 pub(crate) struct Commit<'a> {
     pub(crate) base: Option<Version>,
     pub(crate) state: Option<Option<&'a Encoded>>,
+    pub(crate) entries: Option<&'a Entries>,
     pub(crate) ops: &'a [Infallible],
+}
+
+pub(crate) type IndexValues = Vec<(Arc<str>, Vec<String>)>;
+
+/// The index entries of a state.
+pub(crate) struct Entries {
+    pub(crate) values: Arc<IndexValues>,
+    pub(crate) is_unchanged: bool,
 }
 
 /// A list of durable effects, which is always empty.

@@ -25,7 +25,7 @@ pub(crate) enum PersistError {
     /// The store has rejected the content of a commit. Nothing was written.
     #[error("{0}")]
     Rejected(String),
-    /// The codec has failed to encode the state. Nothing was written.
+    /// The codec or an index function has failed on the state. Nothing was written.
     #[error("failed to persist the state: {0}")]
     Unencodable(String),
     /// The shard has been claimed with this later epoch.

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use super::escape;
 use crate::deterministic::HashSet;
 use crate::format;
+use crate::store::indexes::Entries;
+use crate::store::postgres::indexes::entry_list;
 use crate::store::postgres::link::Arg;
 use crate::store::{EncodedState, Version, WriteOp, slot_of};
 
@@ -26,6 +28,7 @@ struct Row {
     key: Option<Arc<str>>,
     base: Option<Version>,
     state: Option<EncodedState>,
+    entries: Option<Entries>,
 }
 
 impl Entities {
@@ -38,33 +41,84 @@ impl Entities {
     pub(super) fn push(&mut self, write: i32, op: WriteOp) {
         self.keys.extend(entity_of(&op));
         let row = match op {
-            WriteOp::BeginEpoch { kind, shard, epoch, key } => {
-                Row { write, step: "claim", kind, shard, epoch, key, base: None, state: None }
-            }
+            WriteOp::BeginEpoch { kind, shard, epoch, key } => Row {
+                write,
+                step: "claim",
+                kind,
+                shard,
+                epoch,
+                key,
+                base: None,
+                state: None,
+                entries: None,
+            },
             WriteOp::CheckEntity { kind, shard, epoch, key, base } => {
                 let key = base.map(|_| key);
-                Row { write, step: "check", kind, shard, epoch, key, base, state: None }
+                Row {
+                    write,
+                    step: "check",
+                    kind,
+                    shard,
+                    epoch,
+                    key,
+                    base,
+                    state: None,
+                    entries: None,
+                }
             }
-            WriteOp::WriteEntity { kind, shard, epoch, key, base, state } => {
+            WriteOp::WriteEntity { kind, shard, epoch, key, base, state, entries } => {
                 let step = match (base, &state) {
                     (Version::NONE, None) => "check",
                     (Version::NONE, Some(_)) => "insert",
                     (_, None) => "delete",
                     (_, Some(_)) => "update",
                 };
-                Row { write, step, kind, shard, epoch, key: Some(key), base: Some(base), state }
+                Row {
+                    write,
+                    step,
+                    kind,
+                    shard,
+                    epoch,
+                    key: Some(key),
+                    base: Some(base),
+                    state,
+                    entries,
+                }
             }
             _ => return,
         };
         self.rows.push(row);
     }
 
+    /// Sorts the rows, so that all nodes lock shards in the same order and cannot deadlock.
+    pub(super) fn sort(&mut self) {
+        self.rows.sort_unstable_by(|a, b| (&a.kind, a.shard).cmp(&(&b.kind, b.shard)));
+    }
+
+    /// Returns the fields of `entries_6` in `indexes.sql`.
+    pub(super) fn entry_args(&self) -> Vec<Arg> {
+        if self.rows.iter().all(|row| row.entries.is_none()) {
+            return Vec::new();
+        }
+        let mut known = Vec::new();
+        let mut lists = Vec::new();
+        let mut unchanged = Vec::new();
+        for Row { step, entries, .. } in &self.rows {
+            let indexes = || entries.iter().flat_map(|entries| &*entries.values);
+            known.push(Vec::from_iter(indexes().map(|(name, _)| &**name)).join(" "));
+            lists.push(entry_list(indexes().map(|(name, values)| (&**name, &**values))));
+            unchanged.push(
+                *step == "update" && entries.as_ref().is_some_and(|entries| entries.is_unchanged),
+            );
+        }
+        vec![Arg::texts(known), Arg::texts(lists), Arg::flags(unchanged)]
+    }
+
     pub(super) fn into_args(mut self) -> Vec<Arg> {
         if self.rows.is_empty() {
             return Vec::new();
         }
-        // All nodes lock shards in the same order, to avoid deadlocks.
-        self.rows.sort_unstable_by(|a, b| (&a.kind, a.shard).cmp(&(&b.kind, b.shard)));
+
         let states = self.rows.iter_mut().map(|row| row.state.take().unzip());
         let (formats, states): (Vec<_>, Vec<_>) = states.unzip();
         let formats = formats.iter().map(|format| format.as_deref().map(format::split).unzip());

@@ -31,7 +31,7 @@ use crate::store::{Outcome, Write, WriteError, WriteOp};
 pub(super) type QueuedWrite = (Write, Instant);
 type ReplySender = oneshot::Sender<Result<Outcome, WriteError>>;
 
-/// A batch of writes, divided into the parts that `write_5` in `writes.sql` expects.
+/// A batch of writes, divided into the parts that `write_6` in `writes.sql` expects.
 #[derive(Default)]
 pub(super) struct Batch {
     /// The reply channel and queueing time of each write. The channel is `None` if the caller has
@@ -177,13 +177,15 @@ impl Batch {
         }
     }
 
-    /// Returns a call of `write_5`. The server parses each call, so unused parts are left out.
+    /// Returns a call of `write_6`. The server parses each call, so unused parts are left out.
     fn take_write_call(
         &mut self,
         writer_id: &str,
         call_number: u64,
         lock_timeout: Duration,
     ) -> (String, Vec<Arg>) {
+        self.entities.sort();
+        let entries = self.entities.entry_args();
         let parts = [
             ("entities_3", mem::take(&mut self.entities).into_args()),
             ("messages_3", mem::take(&mut self.messages).into_args()),
@@ -191,11 +193,12 @@ impl Batch {
             ("appends_3", self.appends.take_args()),
             ("steps_3", mem::take(&mut self.steps).into_args()),
             ("receipts_5", mem::take(&mut self.receipts).into_args()),
+            ("entries_6", entries),
         ];
         let writes = Arg::index(sql_index(self.callers.len()));
         let mut args = vec![Arg::text(writer_id), Arg::number(call_number), writes];
         args.push(Arg::text(lock_timeout.as_millis().to_string()));
-        let mut sql = "SELECT tellwire.write_5($1, $2, $3, $4".to_owned();
+        let mut sql = "SELECT tellwire.write_6($1, $2, $3, $4".to_owned();
         for (sql_type, fields) in parts {
             if fields.is_empty() {
                 sql.push_str(", NULL");

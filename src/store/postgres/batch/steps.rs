@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::escape;
 use crate::codec::Bytes;
 use crate::store::postgres::link::Arg;
+use crate::store::receipts::MAX_EXPIRED;
 use crate::store::{Progress, Record, WriteOp};
 
 #[derive(Default)]
@@ -110,6 +111,9 @@ fn to_server_op(op: WriteOp) -> Option<ServerOp> {
         }
         WriteOp::SaveProgress { journal, receiver, progress: None, .. } => {
             ("done all", journal, receiver, numbered(0))
+        }
+        WriteOp::DeleteReceipts { kind, key } => {
+            ("delete receipts", kind, key, numbered(MAX_EXPIRED as u64))
         }
         WriteOp::Probe => ("probe", "".into(), "".into(), numbered(0)),
         WriteOp::Snapshot { journal, name, number, format, state } => {

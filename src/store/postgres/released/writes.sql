@@ -19,3 +19,13 @@ BEGIN
     RETURN tellwire.write_5(of_store, batch, writes, patience, entities, messages, positions,
         appends, steps, NULL);
 END $$;
+
+CREATE OR REPLACE FUNCTION tellwire.write_5(
+    of_store text, batch bigint, writes integer, patience text, entities tellwire.entities_3,
+    messages tellwire.messages_3, positions tellwire.positions_3, appends tellwire.appends_3,
+    steps tellwire.steps_3, receipts tellwire.receipts_5
+) RETURNS bigint[] LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN tellwire.write_6(of_store, batch, writes, patience, entities, messages, positions,
+        appends, steps, receipts, NULL);
+END $$;

@@ -15,6 +15,7 @@ use crate::testkit::Postgres;
 /// Returns a write that changes a state of one byte from `base` to `new`.
 fn change(key: &str, (shard, epoch): (u16, u64), base: Option<u8>, new: Option<u8>) -> WriteOp {
     WriteOp::WriteEntity {
+        entries: None,
         kind: "carts".into(),
         shard,
         epoch,

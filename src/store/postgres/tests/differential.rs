@@ -120,7 +120,15 @@ impl Subject {
                 let base = self.rng.bool().then_some(base);
                 vec![WriteOp::CheckEntity { kind, shard: 0, epoch, key: entity, base }]
             }
-            _ => vec![WriteOp::WriteEntity { kind, shard: 0, epoch, key: entity, base, state }],
+            _ => vec![WriteOp::WriteEntity {
+                entries: None,
+                kind,
+                shard: 0,
+                epoch,
+                key: entity,
+                base,
+                state,
+            }],
         };
         let rows = self.list(Selection::Entity(key.into())).await;
         let settled = self.rng.choice(rows).map(|row| self.settle(&row));

@@ -84,6 +84,7 @@ fn backup_contains_entity_states_and_shard_epochs() {
         |epoch| WriteOp::BeginEpoch { kind: kind.clone(), shard: 3, epoch, key: None };
     let state = Some(("bincode:a.v1.B".to_owned(), vec![7]));
     let write_state = |epoch| WriteOp::WriteEntity {
+        entries: None,
         kind: kind.clone(),
         shard: 3,
         epoch,

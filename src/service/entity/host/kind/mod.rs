@@ -56,6 +56,9 @@ pub(crate) struct Kind {
         expect(dead_code, reason = "only used with the `store` feature")
     )]
     store_checks: Arc<Semaphore>,
+    /// Notified when a query has found its index incomplete.
+    #[cfg(feature = "store")]
+    pub(crate) index_wanted: tokio::sync::Notify,
     pub(crate) hosting: Mutex<Hosting>,
 }
 
@@ -135,6 +138,8 @@ impl Kind {
             has_used_file: AtomicBool::new(false),
             missing: Mutex::default(),
             store_checks: Arc::new(Semaphore::new(MAX_STORE_CHECKS)),
+            #[cfg(feature = "store")]
+            index_wanted: tokio::sync::Notify::new(),
             hosting: Mutex::new(hosting),
         }
     }
@@ -278,6 +283,8 @@ impl Kind {
 impl Hosted {
     fn set_leaving(&mut self, is_leaving: bool) {
         self.is_leaving = is_leaving;
+        #[cfg(feature = "store")]
+        self.runtime.observers.is_leaving.send_replace(is_leaving);
         #[cfg(feature = "store")]
         self.runtime.dispatcher().iter().for_each(|due| due.marks.set_leaving(is_leaving));
     }

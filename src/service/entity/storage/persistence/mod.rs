@@ -17,6 +17,7 @@ use crate::node::core::Core;
 use crate::node::{Encoded, EntityId};
 pub(crate) use crate::service::journal::Version;
 use crate::service::journal::{Emitter, JournalError, Store, StoreError};
+pub(crate) use crate::store::indexes::{Entries, IndexValues};
 use crate::store::pending::{DueKeys, DueRows, DueScan};
 use crate::store::receipts::{ReceiptQuery, StoredReplies};
 use crate::store::{Outcome, WriteError, WriteOp};
@@ -37,6 +38,8 @@ pub(crate) struct Commit<'a> {
     pub(crate) base: Option<Version>,
     /// The new state, if it has changed. The inner `None` removes the state. Requires `base`.
     pub(crate) state: Option<Option<&'a Encoded>>,
+    /// The index entries of the new state.
+    pub(crate) entries: Option<&'a Entries>,
     pub(crate) ops: &'a [WriteOp],
 }
 
@@ -228,7 +231,15 @@ impl EntityStore {
             return WriteOp::CheckEntity { kind, shard, epoch, key, base: commit.base };
         };
         let state = state.map(|state| (state.wire_name.clone(), state.payload.clone()));
-        WriteOp::WriteEntity { kind, shard, epoch, key, base, state }
+        WriteOp::WriteEntity {
+            kind,
+            shard,
+            epoch,
+            key,
+            base,
+            state,
+            entries: commit.entries.cloned(),
+        }
     }
 
     /// Fails if `ops` append to a journal whose records are of another type.

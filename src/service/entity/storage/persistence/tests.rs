@@ -20,8 +20,11 @@ impl EntityStore {
         base: Version,
         state: Option<&Encoded>,
     ) -> Result<Version, PersistError> {
-        self.write_commit(entity, &Commit { base: Some(base), state: Some(state), ops: &[] })
-            .await?;
+        self.write_commit(
+            entity,
+            &Commit { base: Some(base), state: Some(state), entries: None, ops: &[] },
+        )
+        .await?;
         Ok(version_of(state))
     }
 }

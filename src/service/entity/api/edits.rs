@@ -1,0 +1,144 @@
+//! The methods that change stored states from outside their entities.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::time::timeout_at;
+
+use super::entities::Entities;
+use crate::codec::RemoteMessage;
+use crate::format;
+use crate::node::AskError;
+use crate::node::clock::{deadline_after, now};
+use crate::node::core::Core;
+use crate::service::entity::host::edits::EditError;
+use crate::service::entity::host::states::States;
+use crate::service::entity::pdu::Payload;
+use crate::service::entity::pdu::states::{Action, Versioned};
+
+impl Entities {
+    /// Changes the stored state of an entity between two of its turns, for a repair or a migration.
+    ///
+    /// The entity may live on any host. Its owner deactivates it, and commits the new state with
+    /// its index entries; observers see the change. If a turn changes the state first, `change`
+    /// runs again on the newer state. Nothing is written if the encoded state stays the same.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`EditError::NotFound`] if the entity has no stored state, or another `EditError`.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the state may or may not be changed.
+    pub async fn update<S: RemoteMessage>(
+        &self,
+        key: &str,
+        wait: Duration,
+        mut change: impl FnMut(&mut S),
+    ) -> Result<(), EditError> {
+        let rewrite = |core: &Core, stored: Option<&Payload>| {
+            let mut state = stored.ok_or(EditError::NotFound)?.decode(core)?;
+            change(&mut state);
+            encode(core, &state)
+        };
+        self.rewrite(key, wait, rewrite).await
+    }
+
+    /// Like [`update`](Self::update), but overwrites whatever is stored, even a state that cannot
+    /// be decoded. Creates the state if there is none.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as `update`, except for `NotFound` and `Decode`.
+    pub async fn replace<S: RemoteMessage>(
+        &self,
+        key: &str,
+        state: &S,
+        wait: Duration,
+    ) -> Result<(), EditError> {
+        self.rewrite(key, wait, |core, _| encode(core, state)).await
+    }
+
+    /// Erases an entity: its state, index entries, timers, reminders and stored replies, and all
+    /// posts to it, including parked posts. The sender of a deleted request receives
+    /// [`GaveUp`](crate::entity::GaveUp).
+    ///
+    /// Events in journals, a declared schedule, and the posts, requests and tasks that the entity
+    /// has sent remain. A later message, including the outcome of such a task, starts the entity
+    /// with the default state.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`EditError`] if the purge is not known to be complete. The call can be repeated.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the entity may or may not be purged.
+    pub async fn purge(&self, key: &str, wait: Duration) -> Result<(), EditError> {
+        self.states()?.1.edit(key, Action::Purge { version: None }, wait).await
+    }
+
+    /// Starts to rebuild the indexes that this host declares, as is needed after an index function
+    /// has changed without a new name. Queries fail with `IndexBuilding` until the build ends.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`EditError`] if this node is not a host, or if the store fails.
+    pub async fn reindex(&self) -> Result<(), EditError> {
+        self.states()?
+            .1
+            .reindex()
+            .await
+            .map(drop)
+            .map_err(|error| EditError::Unknown(error.to_string()))
+    }
+
+    async fn rewrite(
+        &self,
+        key: &str,
+        wait: Duration,
+        mut rewrite: impl FnMut(&Core, Option<&Payload>) -> Result<Payload, EditError>,
+    ) -> Result<(), EditError> {
+        let (core, states) = self.states()?;
+        let deadline = deadline_after(wait);
+        let remaining = || deadline.saturating_duration_since(now());
+        loop {
+            let Versioned { version, state: stored } = read(&states, key, deadline, wait).await?;
+            let state = rewrite(&core, stored.as_ref())?;
+            if stored.is_some_and(|stored| {
+                stored.format == state.format && stored.bytes.0 == state.bytes.0
+            }) {
+                return Ok(());
+            }
+            match states.edit(key, Action::Replace { version, state }, remaining()).await {
+                Err(EditError::Conflict) if now() < deadline => {}
+                result => return result,
+            }
+            states.edit(key, Action::Hold, remaining()).await?;
+        }
+    }
+
+    fn states(&self) -> Result<(Arc<Core>, States), EditError> {
+        let (node, runtime) =
+            self.node.upgrade().zip(self.kind.runtime()).ok_or(EditError::NotHost)?;
+        let states = States::new(node.core(), &self.kind, &runtime).ok_or(EditError::NotHost)?;
+        Ok((Arc::clone(node.core()), states))
+    }
+}
+
+async fn read(
+    states: &States,
+    key: &str,
+    deadline: Instant,
+    wait: Duration,
+) -> Result<Versioned, EditError> {
+    let read = timeout_at(deadline.into(), states.get(&key.into(), &[])).await;
+    let read = read.map_err(|_| EditError::Route(AskError::Timeout(wait).into()))?;
+    read.map_err(|error| EditError::Failed(error.to_string()))
+}
+
+fn encode<S: RemoteMessage>(core: &Core, state: &S) -> Result<Payload, EditError> {
+    let (codec, bytes) =
+        core.encode_stored(state).map_err(|error| EditError::Failed(error.to_string()))?;
+    Ok((format::with_codec::<S>(codec), bytes).into())
+}

@@ -1,0 +1,70 @@
+//! The builder options for reading and finding states.
+
+use std::any::{Any, TypeId, type_name};
+
+use super::builder::EntitiesBuilder;
+use super::start::KindOptions;
+use crate::codec::RemoteMessage;
+use crate::node::Actor;
+use crate::service::entity::runtime::indexes::{Index, MAX_VALUES};
+
+impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
+    /// Lets other code [`read`](crate::entity::EntityRef::read),
+    /// [`observe`](crate::entity::EntityRef::observe) and [`find`](crate::Node::find) the stored
+    /// states.
+    ///
+    /// This exposes whole states to every node that may send to the kind, including clients.
+    /// [`only_from`](Self::only_from) restricts both.
+    pub fn readable(mut self) -> Self {
+        self.options.durable.is_readable = true;
+        self
+    }
+
+    /// Declares an index, by which [`find`](crate::Node::find) selects and sorts states.
+    ///
+    /// `values` must be a pure function of the state. Its result is committed together with the
+    /// state, so a query is never out of date. To leave a state out, return no value. The hosts
+    /// build a new index in the background, and delete an index a day after its last host.
+    /// **If the values of existing states change, give the index a new name.**
+    ///
+    /// A kind has up to 16 indexes. A turn fails if `values` panics, or returns more than 64
+    /// values, a value of more than 512 bytes, or a value that contains NUL.
+    pub fn index<S: RemoteMessage, V: IntoIterator<Item = String>>(
+        mut self,
+        name: &str,
+        values: impl Fn(&S) -> V + Send + Sync + 'static,
+    ) -> Self {
+        let values = move |state: &dyn Any| {
+            state.downcast_ref().into_iter().flat_map(&values).take(MAX_VALUES + 1).collect()
+        };
+        let index = Index { name: name.into(), values: Box::new(values) };
+        self.options.add_index(index, TypeId::of::<S>(), type_name::<S>());
+        self
+    }
+}
+
+impl KindOptions {
+    fn add_index(&mut self, index: Index, state_type: TypeId, type_name: &str) {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
+        let has_valid_name =
+            (1..=MAX_NAME_BYTES).contains(&index.name.len()) && index.name.bytes().all(is_allowed);
+        let has_state_type =
+            self.factory.codec.as_ref().is_some_and(|codec| codec.state_type == state_type);
+        let indexes = &mut self.factory.indexes;
+        let reason = match indexes.binary_search_by(|other| other.name.cmp(&index.name)) {
+            _ if !has_valid_name => {
+                format!("a name has 1 to {MAX_NAME_BYTES} ASCII letters, digits, `_`, `-` or `.`")
+            }
+            _ if !has_state_type => format!("`{type_name}` is not the kind's state type"),
+            Ok(_) => "the name is declared twice".to_owned(),
+            Err(_) if indexes.len() == MAX_INDEXES => {
+                format!("a kind has at most {MAX_INDEXES} indexes")
+            }
+            Err(place) => return indexes.insert(place, index),
+        };
+        self.durable.invalid_index.get_or_insert((index.name.to_string(), reason));
+    }
+}
+
+const MAX_INDEXES: usize = 16;
+const MAX_NAME_BYTES: usize = 64;

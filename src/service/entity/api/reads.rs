@@ -1,0 +1,123 @@
+//! Reading and finding committed states.
+
+use std::time::Duration;
+
+use super::typed::{PersistentEntity, TypedEntityRef};
+use crate::codec::{DecodeError, RemoteMessage};
+use crate::node::Node;
+use crate::service::entity::error::ReadError;
+use crate::service::entity::pdu::query::{Cursor, Query};
+use crate::service::entity::pdu::states::Row;
+use crate::service::entity::pdu::wire_names;
+use crate::service::entity::routing::reference::EntityRef;
+
+/// States from one snapshot of the store, as returned by [`Node::find`].
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Page<S> {
+    /// The matching entities, in the order of the query.
+    pub entries: Vec<Found<S>>,
+    /// The position for [`Query::after`], or `None` if this is the last page.
+    pub next: Option<Cursor>,
+}
+
+/// An entity in a [`Page`].
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Found<S> {
+    /// The key of the entity.
+    pub key: String,
+    /// The committed state. A state that cannot be decoded does not fail its page.
+    pub state: Result<S, DecodeError>,
+}
+
+impl Node {
+    /// Returns a page of the stored states of a `readable` kind, without activating any entity.
+    ///
+    /// A page includes every commit that was acknowledged before the call. Each page is a snapshot
+    /// of its own, so an entity whose index value changes between two pages may be missed or
+    /// repeated. Any node can call this method, including a client without access to the store.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use tellwire::prelude::*;
+    /// use tellwire::entity::Query;
+    ///
+    /// # async fn list<Order: PersistentEntity>(node: Node) -> Result<(), BoxError> {
+    /// # let wait = Duration::from_secs(5);
+    /// let mut query = Query::index("status").equals("unpaid");
+    /// loop {
+    ///     let page = node.find::<Order>(query.clone(), wait).await?;
+    ///     page.entries.iter().for_each(|order| println!("{}", order.key));
+    ///     let Some(next) = page.next else { break };
+    ///     query = query.after(next);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ReadError::IndexBuilding`] instead of a partial result, after waiting up to 2 s
+    /// for the index. Returns another `ReadError` if no host answers within `wait`.
+    #[doc(alias = "list")]
+    pub async fn find<E: PersistentEntity>(
+        &self,
+        query: Query,
+        wait: Duration,
+    ) -> Result<Page<E::State>, ReadError> {
+        self.find_in(E::KIND, query, wait).await
+    }
+
+    /// Like [`find`](Self::find), for a kind that is given by its name.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as `find`.
+    pub async fn find_in<S: RemoteMessage>(
+        &self,
+        kind: &str,
+        query: Query,
+        wait: Duration,
+    ) -> Result<Page<S>, ReadError> {
+        // A random key spreads the queries over the hosts.
+        let host = self.entity(kind, &self.core().entropy.next_u64().to_string());
+        let page = host.read_page(wire_names::<S>(), query, wait).await?;
+        let decode = |Row { key, state, .. }| Found { key, state: state.decode(self.core()) };
+        Ok(Page { next: page.next(), entries: page.rows.into_iter().map(decode).collect() })
+    }
+}
+
+impl EntityRef {
+    /// Returns the committed state of an entity of a `readable` kind, or `None` if none is stored.
+    ///
+    /// The result includes every commit that was acknowledged before the call. Any host reads the
+    /// state from the store, so the call neither activates the entity nor waits for its turns.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ReadError`] if the kind is not readable, no host can read the store within `wait`,
+    /// or the state cannot be decoded.
+    pub async fn read<S: RemoteMessage>(&self, wait: Duration) -> Result<Option<S>, ReadError> {
+        let stored = self.read_state(wire_names::<S>(), wait).await?;
+        Ok(stored.state.map(|state| state.decode(self.core())).transpose()?)
+    }
+}
+
+impl<E: PersistentEntity> TypedEntityRef<E> {
+    /// Returns the committed state, like [`EntityRef::read`].
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`EntityRef::read`].
+    pub async fn read(&self, wait: Duration) -> Result<Option<E::State>, ReadError> {
+        self.untyped().read(wait).await
+    }
+}

@@ -1,0 +1,108 @@
+//! Carries edits of stored states from any host of a kind to the entity's owner.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::service::KindRegistry;
+use super::states::States;
+use crate::codec::DecodeError;
+use crate::event::{OneLine, Reason};
+use crate::node::cluster::Cluster;
+use crate::node::core::Core;
+use crate::node::mailbox::route::Acceptor;
+use crate::node::{AskError, RemoteRef, hooks};
+use crate::service::entity::error::{is_unsupported, may_have_run};
+use crate::service::entity::ids::check_key;
+use crate::service::entity::pdu::states::{Action, Edit, EditAnswer};
+use crate::service::entity::routing::reference::EntityRef;
+use crate::service::routing::RouteAskError;
+use crate::service::routing::message::Askable;
+
+/// The error returned when a stored state cannot be updated or purged. Nothing has changed, except
+/// possibly after [`Unknown`](Self::Unknown).
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum EditError {
+    /// This node does not host the kind with the store that the cluster uses, or has stopped.
+    #[error("this node is not a running host of the kind with its store")]
+    NotHost,
+    /// The entity has no stored state.
+    #[error("the entity has no stored state")]
+    NotFound,
+    /// The state has changed since it was read.
+    #[error("the state has changed since it was read")]
+    Conflict,
+    /// The stored state cannot be decoded.
+    #[error("failed to decode the stored state: {0}")]
+    Decode(#[from] DecodeError),
+    /// The owner of the entity runs an earlier release.
+    #[error("editing a state requires an owner whose release supports it")]
+    Unsupported,
+    /// The new state is invalid, or the store has failed, with this message.
+    #[error("{}", OneLine(.0))]
+    Failed(String),
+    /// The key is invalid, or no owner was reached in time.
+    #[error(transparent)]
+    Route(RouteAskError),
+    /// The change may have been stored. Read the state to find out.
+    #[error("the change may have been stored: {}", OneLine(.0))]
+    Unknown(String),
+}
+
+debug_in_words!(EditError);
+
+/// An edit that follows the route to an entity, but goes to the service at [`PATH`].
+struct ToService(Edit);
+
+/// Starts the service that receives edits.
+pub(crate) fn start(core: &Arc<Core>, _: &Cluster) -> Option<Box<dyn Acceptor>> {
+    let kinds: Arc<KindRegistry> = core.slots.get()?;
+    hooks::service_acceptor(&kinds, |kinds, Edit { kind, key, action }, _, asker| {
+        let Some(asker) = asker else { return };
+        // Hosts have access to the store anyway, unlike other members.
+        let kind = kinds
+            .known_kind(&kind)
+            .filter(|kind| kind.router.routes.read().host(&asker.peer().address).is_some());
+        let runtime = kind.and_then(|kind| kind.runtime());
+        match runtime.filter(|runtime| runtime.store().is_some() && check_key(&key).is_ok()) {
+            Some(runtime) => runtime.edit(&key.into(), action, asker),
+            None => asker.fail(Reason::MailboxGone),
+        }
+    })
+}
+
+impl States {
+    /// Has the owner of an entity carry out an action.
+    pub(crate) async fn edit(
+        &self,
+        key: &str,
+        action: Action,
+        wait: Duration,
+    ) -> Result<(), EditError> {
+        let entity =
+            EntityRef::new(&self.core, Some(Arc::clone(&self.kind.router)), &self.kind.name, key);
+        let is_hold = matches!(action, Action::Hold);
+        let is_repeatable = is_hold || matches!(action, Action::Purge { version: None });
+        let entity = if is_repeatable { entity.repeat_lost_asks() } else { entity };
+        let edit = Edit { kind: self.kind.name.to_string(), key: key.to_owned(), action };
+        Err(match entity.ask_message(&ToService(edit), wait).await {
+            Ok(EditAnswer::Done) => return Ok(()),
+            Ok(EditAnswer::Conflict) => EditError::Conflict,
+            Ok(EditAnswer::Failed(error)) => EditError::Failed(error),
+            Ok(EditAnswer::InDoubt(error)) => EditError::Unknown(error),
+            Err(error) if is_unsupported(&error) => EditError::Unsupported,
+            Err(error) if may_have_run(&error) && !is_hold => EditError::Unknown(error.to_string()),
+            Err(error) => EditError::Route(error),
+        })
+    }
+}
+
+impl Askable<EditAnswer> for ToService {
+    async fn ask(&self, owner: &RemoteRef, timeout: Duration) -> Result<EditAnswer, AskError> {
+        let service = RemoteRef::to_service(owner.core(), PATH, &owner.peer().address);
+        service.ok_or(AskError::Failed(Reason::Unreachable))?.ask(&self.0, timeout).await
+    }
+}
+
+/// The path of the service that receives edits.
+pub(crate) const PATH: &str = "/system/entity-edits";

@@ -1,0 +1,248 @@
+//! Index maintenance: registers the [indexes](crate::store::indexes) that this host declares,
+//! builds them, replaces their placeholders, and deletes the indexes that no host declares.
+//!
+//! Every host does this work. A page of a build applies only at the build's current cursor, and a
+//! host whose page was refused leaves the build to the other host until its next round.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::states::{MAX_PAGE_BYTES, States};
+use crate::diagnostic::{Code, Diagnostic, Subject};
+use crate::event::OneLine;
+use crate::node::Encoded;
+use crate::node::clock::now;
+use crate::service::entity::runtime::indexes::Index;
+use crate::service::entity::storage::store_clock::StoreClock;
+use crate::store::indexes::{
+    Fill, IndexChange, IndexRange, IndexStatus, IndexedState, PLACEHOLDER, PageQuery, Scope,
+    StatePage, StateRow,
+};
+use crate::store::{StoreError, Version};
+
+/// Maintains the indexes of a kind. Resolves its diagnostic when dropped.
+struct Indexer<'a> {
+    states: &'a States,
+    clock: &'a StoreClock,
+    /// Whether the current round has reported an incomplete index.
+    has_reported: bool,
+    /// Whether the current round has met a state that cannot be indexed.
+    has_failed: bool,
+}
+
+/// Maintains the indexes of a kind. Never returns.
+pub(super) async fn run(states: &States, clock: &StoreClock) {
+    let mut indexer = Indexer { states, clock, has_reported: false, has_failed: false };
+    let completing = async {
+        while !states.runtime.factory.indexes.is_empty() {
+            let began = now();
+            indexer.complete_all().await;
+            // States that keep failing must not occupy the store.
+            let rest = if indexer.has_failed { 9 * (now() - began) } else { Duration::ZERO };
+            sleep(rest.max(MIN_INTERVAL)).await;
+            drop(timeout(POLL_INTERVAL, states.kind.index_wanted.notified()).await);
+        }
+    };
+    let retiring = async {
+        loop {
+            sleep(Duration::from_millis(DECLARE_INTERVAL_MS)).await;
+            let cutoff = clock.now().saturating_sub(RETIRE_AFTER_MS);
+            if let Err(error) = states.retire_undeclared(cutoff).await {
+                tracing::warn!(kind = %states.kind.name, %error, "failed to look for unused indexes");
+            }
+        }
+    };
+    tokio::join!(completing, retiring);
+}
+
+impl States {
+    /// Restarts the builds of the indexes that this host declares, and returns their names.
+    pub(crate) async fn reindex(&self) -> Result<Vec<String>, StoreError> {
+        let indexes = &self.runtime.factory.indexes;
+        for index in indexes {
+            self.change_index(&index.name, IndexChange::Rebuild).await?;
+        }
+        self.kind.index_wanted.notify_one();
+        Ok(indexes.iter().map(|index| index.name.to_string()).collect())
+    }
+
+    /// Deletes the indexes that no host has declared since `cutoff`.
+    async fn retire_undeclared(&self, cutoff: u64) -> Result<(), StoreError> {
+        for IndexStatus { name, declared_at, .. } in self.registered().await? {
+            let is_declared = self.runtime.factory.indexes.iter().any(|index| index.name == name);
+            if !is_declared && declared_at < cutoff {
+                tracing::info!(kind = %self.kind.name, index = %name, "deleting an unused index");
+                while self.change_index(&name, IndexChange::Retire { cutoff }).await? {
+                    sleep(MIN_INTERVAL).await;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn registered(&self) -> Result<Vec<IndexStatus>, StoreError> {
+        self.store.indexes(&self.core, Arc::clone(&self.kind.name)).await
+    }
+
+    async fn change_index(&self, name: &Arc<str>, change: IndexChange) -> Result<bool, StoreError> {
+        self.store.change_index(&self.kind.name, name, change).await
+    }
+
+    fn evaluate(&self, index: &Index, stored: &Encoded) -> Result<Vec<String>, String> {
+        let codec = self.runtime.factory.codec.as_ref().ok_or("the kind stores no states")?;
+        // The error of a codec may quote the state.
+        let actor = (codec.unpack)(&self.core, stored).map_err(|_| "it cannot be decoded")?;
+        index.evaluate((codec.state)(&actor))
+    }
+}
+
+impl Indexer<'_> {
+    async fn complete_all(&mut self) {
+        self.has_reported = false;
+        self.has_failed = false;
+        if let Err(error) = self.try_complete_all().await {
+            self.report("the indexes cannot be maintained", error.to_string());
+        } else if !self.has_reported {
+            self.resolve();
+        }
+    }
+
+    async fn try_complete_all(&mut self) -> Result<(), StoreError> {
+        let states = self.states;
+        for status in self.declare().await? {
+            let mut declared = states.runtime.factory.indexes.iter();
+            let Some(index) = declared.find(|index| index.name == status.name) else { continue };
+            if self.build(index, &status).await? {
+                self.replace_placeholders(index, status.build).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Registers or renews the declared indexes, and returns all registered indexes.
+    async fn declare(&self) -> Result<Vec<IndexStatus>, StoreError> {
+        let mut registered = self.states.registered().await?;
+        let now = self.clock.now();
+        for Index { name, .. } in &self.states.runtime.factory.indexes {
+            let status = registered.iter().find(|status| status.name == *name);
+            if status.is_none_or(|status| status.declared_at.abs_diff(now) > DECLARE_INTERVAL_MS) {
+                // The number leaves room for increments within a `bigint`.
+                let build = self.states.core.entropy.next_u64() >> 2;
+                self.states.change_index(name, IndexChange::Declare { build, now }).await?;
+                registered = self.states.registered().await?;
+            }
+        }
+        Ok(registered)
+    }
+
+    /// Continues the build of an index, and returns whether the build has finished.
+    async fn build(&mut self, index: &Index, status: &IndexStatus) -> Result<bool, StoreError> {
+        let mut cursor = status.cursor.clone();
+        while let Some(from) = cursor {
+            let (states, to) = self.read(index, Scope::After(from.clone())).await?;
+            if let Some(last) = &to {
+                let percent = (100 * u32::from(crate::store::slot_of(last))) >> u16::BITS;
+                self.report(
+                    "an index is being built",
+                    format!("`{}` is at {percent}%", index.name),
+                );
+            }
+            cursor = to.clone();
+            let fill = Fill { build: status.build, from: Some(from), to, states };
+            if !self.states.change_index(&index.name, IndexChange::Fill(fill)).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    async fn replace_placeholders(&mut self, index: &Index, build: u64) -> Result<(), StoreError> {
+        let mut cursor = Some(String::new());
+        while let Some(after) = cursor {
+            let range = IndexRange::placeholders(&index.name, after);
+            let (mut states, next) = self.read(index, Scope::Index(range)).await?;
+            cursor = next;
+            states.retain(|state| state.values != [PLACEHOLDER]);
+            if !states.is_empty() {
+                let message =
+                    "states were written without their index entries, and are being indexed";
+                self.report(message, format!("every host must declare `{}`", index.name));
+                let fill = Fill { build, from: None, to: None, states };
+                self.states.change_index(&index.name, IndexChange::Fill(fill)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Computes the values for a page of states. Also returns the last key, if more states follow.
+    async fn read(
+        &mut self,
+        index: &Index,
+        scope: Scope,
+    ) -> Result<(Vec<IndexedState>, Option<String>), StoreError> {
+        let States { core, kind, store, .. } = self.states;
+        let query = PageQuery {
+            kind: Arc::clone(&kind.name),
+            scope,
+            limit: PAGE_STATES,
+            max_bytes: MAX_PAGE_BYTES,
+        };
+        let StatePage { rows, has_more } = store.state_page(core, query).await?.unwrap_or_default();
+        let last = rows.last().filter(|_| has_more).map(|row| row.key.clone());
+        Ok((rows.into_iter().map(|row| self.values_of(index, row)).collect(), last))
+    }
+
+    fn values_of(&mut self, index: &Index, row: StateRow) -> IndexedState {
+        let StateRow { key, state: (wire_name, payload), .. } = row;
+        let version = Version::of(&wire_name, &payload);
+        let values =
+            self.states.evaluate(index, &Encoded { wire_name, payload }).unwrap_or_else(|error| {
+                let detail = format!("`{}` lacks `{}`: {error}", index.name, OneLine(&key));
+                self.report("a state cannot be indexed until it is repaired or deleted", detail);
+                self.has_failed = true;
+                vec![PLACEHOLDER.to_owned()]
+            });
+        IndexedState { key, version, values }
+    }
+
+    /// Reports an incomplete index, unless this round has found a state that needs an operator.
+    fn report(&mut self, message: &str, detail: String) {
+        let States { core, kind, .. } = self.states;
+        self.has_reported = true;
+        if !self.has_failed {
+            let problem = Diagnostic::new(
+                Code::EntityIndexIncomplete,
+                Subject::entities(&kind.name),
+                message,
+            );
+            core.diagnostics().raise(problem.on_node(core.address()).with_detail(detail));
+        }
+    }
+
+    fn resolve(&self) {
+        let States { core, kind, .. } = self.states;
+        core.diagnostics().clear(Code::EntityIndexIncomplete, Subject::entities(&kind.name));
+    }
+}
+
+impl Drop for Indexer<'_> {
+    fn drop(&mut self) {
+        self.resolve();
+    }
+}
+
+/// The number of states that a fill locks, and for which their entities may have to wait.
+const PAGE_STATES: usize = 500;
+
+/// The shortest time between two rounds, and between two deletions of unused entries.
+const MIN_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The time between two rounds while no query waits for an index.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+const DECLARE_INTERVAL_MS: u64 = 3_600_000;
+
+/// How long an index outlives its last host, so that a deploy after a rollback needs no build.
+const RETIRE_AFTER_MS: u64 = 24 * 3_600_000;

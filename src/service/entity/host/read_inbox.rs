@@ -1,0 +1,43 @@
+//! The inbox for reads of states.
+
+#[cfg(feature = "store")]
+use std::sync::Arc;
+
+use super::inbox::refuse;
+#[cfg(feature = "store")]
+use super::reader::Reader;
+use crate::event::Reason;
+use crate::node::{Delivery, Mailbox, Refused};
+use crate::service::entity::ids::check_key;
+use crate::service::entity::pdu::MAX_FORMS;
+use crate::service::entity::pdu::states::{Read, ReadAnswer, Refusal};
+
+/// The mailbox of a kind for [`Read`].
+pub(crate) enum ReadInbox {
+    Private,
+    #[cfg(feature = "store")]
+    Readable(Arc<Reader>),
+}
+
+impl Mailbox<Read> for ReadInbox {
+    fn try_deliver(&self, delivery: Delivery<Read>) -> Result<(), Refused<Read>> {
+        let Delivery { message: read, envelope, .. } = delivery;
+        let has_key = envelope.key.as_deref().is_some_and(|key| check_key(key).is_ok());
+        match self {
+            _ if envelope.reply.is_none() || !has_key || read.accepted.len() > MAX_FORMS => {
+                refuse(envelope, Reason::Undecodable, "the message is not a valid read");
+            }
+            Self::Private => {
+                let answer = ReadAnswer::Refused(Refusal::NotReadable);
+                envelope.reply.into_iter().for_each(|asker| asker.reply_from_service(&answer));
+            }
+            #[cfg(feature = "store")]
+            Self::Readable(reader) => reader.accept(read, envelope),
+        }
+        Ok(())
+    }
+
+    fn is_idle(&self) -> bool {
+        true
+    }
+}

@@ -1,0 +1,131 @@
+//! A host's access to the committed states of its kind, from outside their entities.
+
+use std::sync::Arc;
+
+use super::kind::Kind;
+use crate::format;
+use crate::node::core::Core;
+use crate::service::entity::pdu::Payload;
+use crate::service::entity::pdu::query::{MAX_PAGE_STATES, Selection};
+use crate::service::entity::pdu::states::{Refusal, Row, Rows, Versioned};
+use crate::service::entity::runtime::EntityRuntime;
+use crate::store::indexes::{IndexGap, IndexRange, PageQuery, Scope, StatePage, StateRow};
+use crate::store::{EncodedState, Store, StoreError, Version};
+
+/// The stored states of a kind that this node hosts.
+pub(crate) struct States {
+    pub(super) core: Arc<Core>,
+    pub(super) kind: Arc<Kind>,
+    pub(super) runtime: Arc<EntityRuntime>,
+    pub(super) store: Store,
+}
+
+impl States {
+    /// Returns `None` if the kind is not persistent here, or if the cluster uses another store.
+    pub(crate) fn new(
+        core: &Arc<Core>,
+        kind: &Arc<Kind>,
+        runtime: &Arc<EntityRuntime>,
+    ) -> Option<Self> {
+        let store = runtime.store()?.store().clone();
+        let is_usable = kind.router.store_in_use().is_none_or(|id| id == store.id());
+        is_usable.then(|| Self {
+            core: Arc::clone(core),
+            kind: Arc::clone(kind),
+            runtime: Arc::clone(runtime),
+            store,
+        })
+    }
+
+    /// Reads a state, in one of the `accepted` wire names if possible.
+    pub(crate) async fn get(
+        &self,
+        key: &Arc<str>,
+        accepted: &[String],
+    ) -> Result<Versioned, StoreError> {
+        let stored = self.store.entity(&self.core, &self.kind.name, key).await?;
+        let version =
+            stored.as_ref().map_or(Version::NONE, |(format, bytes)| Version::of(format, bytes));
+        Ok(Versioned {
+            version: version.0,
+            state: stored.map(|state| self.convert(state, accepted)),
+        })
+    }
+
+    /// Reads a page that fits into a message of `max_bytes`, unless its first state does not.
+    pub(crate) async fn page(
+        &self,
+        selection: Selection,
+        accepted: &[String],
+        max_bytes: usize,
+    ) -> Result<Rows, Refusal> {
+        if selection.lacks_index() {
+            return Err(Refusal::NeedsIndex);
+        }
+        let name = selection.index.clone().unwrap_or_default();
+        let max_bytes = max_bytes.min(MAX_PAGE_BYTES);
+        let limit = selection.limit.clamp(1, MAX_PAGE_STATES);
+        let query = PageQuery {
+            kind: Arc::clone(&self.kind.name),
+            scope: scope_of(selection),
+            limit,
+            max_bytes,
+        };
+        let is_declared = || self.runtime.factory.indexes.iter().any(|index| *index.name == *name);
+        match self.store.state_page(&self.core, query).await? {
+            Ok(page) => Ok(self.convert_page(page, accepted, max_bytes)),
+            Err(IndexGap::Unregistered) if !is_declared() => Err(Refusal::UnknownIndex(name)),
+            Err(_) => {
+                self.kind.index_wanted.notify_one();
+                Err(Refusal::IndexBuilding(name))
+            }
+        }
+    }
+
+    fn convert_page(&self, page: StatePage, accepted: &[String], max_bytes: usize) -> Rows {
+        let mut rows = Vec::new();
+        let mut bytes = 0;
+        for StateRow { value, key, state } in page.rows {
+            let state = self.convert(state, accepted);
+            bytes +=
+                value.len() + key.len() + state.format.len() + state.bytes.0.len() + ROW_OVERHEAD;
+            if bytes > max_bytes && !rows.is_empty() {
+                return Rows { rows, has_more: true };
+            }
+            rows.push(Row { value, key, state });
+        }
+        Rows { rows, has_more: page.has_more }
+    }
+
+    /// Converts a state for a reader that does not accept its stored version or encoding. If that
+    /// fails, the reader receives the stored form, and reports the error.
+    fn convert(&self, stored: EncodedState, accepted: &[String]) -> Payload {
+        let stored = Payload::from(stored);
+        let is_accepted = accepted.iter().any(|name| name == format::wire_name(&stored.format));
+        let codec = self.runtime.factory.codec.as_ref().filter(|_| !is_accepted);
+        codec.and_then(|codec| (codec.transcode)(&self.core, &stored, accepted)).unwrap_or(stored)
+    }
+}
+
+impl From<StoreError> for Refusal {
+    fn from(error: StoreError) -> Self {
+        Self::Store(error.to_string())
+    }
+}
+
+fn scope_of(Selection { index, start, end, is_reversed, after, .. }: Selection) -> Scope {
+    let Some(name) = index else { return Scope::After(after.unwrap_or_default().1) };
+    let mut low = (start, String::new());
+    let mut high = (end, String::new());
+    match after {
+        Some(after) if is_reversed => high = high.min(after),
+        Some(after) => low = low.max(after),
+        None => {}
+    }
+    Scope::Index(IndexRange { name: name.into(), low, high, is_reversed, must_be_complete: true })
+}
+
+pub(super) const MAX_PAGE_BYTES: usize = 4 << 20;
+
+/// An upper bound for the encoded size of a row without its contents, in bytes.
+const ROW_OVERHEAD: usize = 64;

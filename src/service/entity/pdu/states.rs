@@ -1,0 +1,142 @@
+//! The messages that read and edit stored states.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::Payload;
+use super::query::{Cursor, Selection};
+use crate::codec::{Bincode, RemoteMessage};
+
+/// A read of committed states. It is sent to the path of a kind, with the key of an entity.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Read {
+    /// The wire names of the states that the caller accepts. `codec:` stands for all its manifests.
+    pub(crate) accepted: Vec<String>,
+    pub(crate) subject: Subject,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Subject {
+    State,
+    /// The state, once it no longer has this version. Only the owner waits for that, and for at
+    /// most [`LONG_POLL`].
+    Change {
+        version: u64,
+    },
+    Page {
+        selection: Selection,
+        max_bytes: usize,
+    },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum ReadAnswer {
+    State(Versioned),
+    Page(Rows),
+    Unchanged,
+    /// The host does not own the entity, or is leaving.
+    Moved,
+    Refused(Refusal),
+}
+
+/// The errors that a host reports for a read.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Refusal {
+    NotReadable,
+    Unsupported,
+    UnknownIndex(String),
+    IndexBuilding(String),
+    NeedsIndex,
+    TooMany,
+    Store(String),
+}
+
+/// A state with the version of its stored form. A missing state has the version 0.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Versioned {
+    pub(crate) version: u64,
+    pub(crate) state: Option<Payload>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Rows {
+    pub(crate) rows: Vec<Row>,
+    pub(crate) has_more: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Row {
+    /// The value in the index, or nothing if the query uses no index.
+    pub(crate) value: Vec<u8>,
+    pub(crate) key: String,
+    pub(crate) state: Payload,
+}
+
+/// A change that a host asks the owner of an entity to make between two turns.
+#[cfg(feature = "store")]
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Edit {
+    pub(crate) kind: String,
+    pub(crate) key: String,
+    pub(crate) action: Action,
+}
+
+#[cfg(feature = "store")]
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Action {
+    /// Briefly starts no turn, so that a `Replace` can succeed on a busy entity.
+    Hold,
+    Replace {
+        version: u64,
+        state: Payload,
+    },
+    Purge {
+        version: Option<u64>,
+    },
+}
+
+#[cfg(feature = "store")]
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum EditAnswer {
+    Done,
+    /// The state has another version.
+    Conflict,
+    /// Nothing has changed.
+    Failed(String),
+    /// The change may be stored.
+    InDoubt(String),
+}
+
+impl Rows {
+    /// Returns the position of the next page, if there is one.
+    pub(crate) fn next(&self) -> Option<Cursor> {
+        let last = self.rows.last().filter(|_| self.has_more)?;
+        Some(Cursor { value: last.value.clone(), key: last.key.clone() })
+    }
+}
+
+impl RemoteMessage for Read {
+    const MANIFEST: &'static str = "tellwire.v1.Read";
+    type Codec = Bincode;
+}
+
+impl RemoteMessage for ReadAnswer {
+    const MANIFEST: &'static str = "tellwire.v1.ReadAnswer";
+    type Codec = Bincode;
+}
+
+#[cfg(feature = "store")]
+impl RemoteMessage for Edit {
+    const MANIFEST: &'static str = "tellwire.v1.Edit";
+    type Codec = Bincode;
+}
+
+#[cfg(feature = "store")]
+impl RemoteMessage for EditAnswer {
+    const MANIFEST: &'static str = "tellwire.v1.EditAnswer";
+    type Codec = Bincode;
+}
+
+/// How long an owner waits for a change. It bounds the delay of a change that bypasses the owner.
+pub(crate) const LONG_POLL: Duration = Duration::from_secs(10);
