@@ -220,6 +220,12 @@ mod manual {
     #[cfg(all(feature = "derive", feature = "entities", feature = "store"))]
     #[doc = include_str!("../docs/guides/tasks.md")]
     struct GuidesTasks;
+    #[cfg(all(feature = "entities", feature = "store"))]
+    #[doc = include_str!("../docs/guides/reading.md")]
+    struct GuidesReading;
+    #[cfg(all(feature = "derive", feature = "postgres", feature = "simulation"))]
+    #[doc = include_str!("../docs/guides/stored-data.md")]
+    struct GuidesStoredData;
     #[cfg(feature = "store")]
     #[doc = include_str!("../docs/guides/journals.md")]
     struct GuidesJournals;
