@@ -21,6 +21,11 @@ pub(crate) struct Lot {
     pub(crate) closed: bool,
 }
 
+/// Indexes the open auctions. The padding makes the text sort like the number.
+pub(crate) fn by_deadline(lot: &Lot) -> Option<String> {
+    lot.deadline.filter(|_| !lot.closed).map(|deadline| format!("{deadline:020}"))
+}
+
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Bid {
     pub(crate) bidder: String,
@@ -45,7 +50,7 @@ pub(crate) enum Reply {
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Event {
-    pub(crate) item: String,
+    item: String,
     change: Change,
 }
 

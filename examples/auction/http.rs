@@ -4,12 +4,12 @@ use std::time::Duration;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::sse::{self, KeepAlive, Sse};
-use axum::response::{IntoResponse, Response};
+use axum::response::{Html, IntoResponse, Response};
 use axum::{Form, Json, Router, routing};
-use futures_util::{TryStreamExt, future};
+use futures_util::TryStreamExt;
 use serde::Deserialize;
 use serde_json::json;
-use tellwire::entity::AskOnceError;
+use tellwire::entity::{AskOnceError, Query, ReadError};
 use tellwire::prelude::*;
 
 use crate::auction::{Auction, Bid, Command, Event, Reply};
@@ -21,12 +21,17 @@ struct Terms {
     seconds: NonZeroU32,
 }
 
+#[derive(Deserialize)]
+struct Paging {
+    after: Option<String>,
+}
+
 pub(crate) fn router(node: Node, journal: Option<Journal<Event>>) -> Router {
-    let events = routing::get(events).with_state(journal);
     Router::new()
+        .route("/auctions", routing::get(list))
         .route("/auctions/{item}", routing::get(get).put(open).post(bid))
-        .route("/auctions/{item}/events", events.clone())
-        .route("/events", events)
+        .route("/auctions/{item}/live", routing::get(live))
+        .route("/events", routing::get(events).with_state(journal))
         .route("/members", routing::get(members))
         .with_state(node)
 }
@@ -88,12 +93,38 @@ fn respond(node: &Node, item: &str, result: Result<Reply, RouteAskError>) -> Res
     }
 }
 
-/// Streams the past and future events of one auction, or of all auctions.
-async fn events(
-    State(journal): State<Option<Journal<Event>>>,
-    item: Option<Path<String>>,
-    headers: HeaderMap,
-) -> Response {
+async fn list(node: State<Node>, paging: Form<Paging>) -> Response {
+    let Ok(cursor) = paging.after.as_deref().map(str::parse).transpose() else {
+        return error(StatusCode::BAD_REQUEST, "invalid cursor");
+    };
+    let query = Query::index("deadline").limit(20).after(cursor);
+    let page = match node.find::<Auction>(query, TIMEOUT).await {
+        Ok(page) => page,
+        Err(failure) => return read_error(failure),
+    };
+    let mut html = String::from("<!doctype html><title>Auctions</title><h1>Ending soon</h1>\n");
+    for found in page.entries {
+        let item = found.key.replace('&', "&amp;").replace('<', "&lt;");
+        html += &match found.state {
+            Ok(lot) => format!("<p>{item}: {}\n", lot.bids.last().map_or(0, |bid| bid.amount)),
+            Err(_) => format!("<p>{item}: unreadable\n"),
+        };
+    }
+    html.extend(page.next.map(|cursor| format!("<p><a href='?after={cursor}'>Next</a>\n")));
+    Html(html).into_response()
+}
+
+async fn live(node: State<Node>, item: Path<String>) -> Response {
+    let lots = match node.entity_of::<Auction>(&item).observe(TIMEOUT).await {
+        Ok(lots) => lots,
+        Err(failure) => return read_error(failure),
+    };
+    let events = lots.map_ok(|lot| sse::Event::default().data(json!(lot).to_string()));
+    Sse::new(events).keep_alive(KeepAlive::default()).into_response()
+}
+
+/// Streams the past and future events of all auctions.
+async fn events(State(journal): State<Option<Journal<Event>>>, headers: HeaderMap) -> Response {
     let last = headers.get("last-event-id").map_or(Some(0), |id| id.to_str().ok()?.parse().ok());
     let Some(from) = last.and_then(|last: u64| last.checked_add(1)) else {
         return error(StatusCode::BAD_REQUEST, "Last-Event-ID must be the number of an event");
@@ -101,9 +132,7 @@ async fn events(
     let Some(journal) = journal else {
         return error(StatusCode::NOT_IMPLEMENTED, "events require a node with a store");
     };
-    let is_wanted = move |event: &Event| item.as_ref().is_none_or(|item| **item == event.item);
     let records = journal.tail(from).err_into::<BoxError>();
-    let records = records.try_filter(move |record| future::ready(is_wanted(&record.message)));
     let events = records.and_then(|record| async move {
         Ok(sse::Event::default().id(record.number.to_string()).json_data(record.message)?)
     });
@@ -116,6 +145,14 @@ async fn members(node: State<Node>) -> String {
         .iter()
         .map(|member| format!("{} {}\n", member.node().address(), member.status()))
         .collect()
+}
+
+fn read_error(failure: ReadError) -> Response {
+    if let ReadError::Route(RouteAskError::Key { .. }) = failure {
+        return error(StatusCode::BAD_REQUEST, "invalid item");
+    }
+    tracing::warn!(%failure, "read failed");
+    error(StatusCode::SERVICE_UNAVAILABLE, "unavailable")
 }
 
 fn error(status: StatusCode, reason: &str) -> Response {

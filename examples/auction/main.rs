@@ -1,5 +1,5 @@
 //! An auction service over HTTP, with a persistent entity for each item. A reminder closes the
-//! auction, a task charges the winner, and a journal feeds the live updates. `docs/tutorial.md`
+//! auction, a task charges the winner, and a journal records the history. `docs/tutorial.md`
 //! builds this program, runs it as a cluster of three processes, and kills them.
 //!
 //! ```text
@@ -7,7 +7,8 @@
 //! cargo run --features tutorial --example auction -- 127.0.0.1:8081 auctions.db
 //! curl -X PUT 127.0.0.1:8081/auctions/lamp -d seconds=30
 //! curl 127.0.0.1:8081/auctions/lamp -d bidder=ada -d amount=100
-//! curl -N 127.0.0.1:8081/auctions/lamp/events
+//! curl 127.0.0.1:8081/auctions
+//! curl -N 127.0.0.1:8081/auctions/lamp/live
 //! ```
 
 mod auction;
@@ -18,7 +19,7 @@ use std::time::Duration;
 use tellwire::prelude::*;
 use tokio::net::TcpListener;
 
-use crate::auction::{Auction, Charge, PaymentClient};
+use crate::auction::{Auction, Charge, PaymentClient, by_deadline};
 
 #[tokio::main]
 async fn main() -> Result<ShutdownReport, BoxError> {
@@ -44,6 +45,8 @@ async fn main() -> Result<ShutdownReport, BoxError> {
         node.entities_of(|entity| Auction { item: entity.key })
             .persist_in(store)
             .emits(events)
+            .readable()
+            .index("deadline", by_deadline)
             .start()?;
         node.tasks_of(Charge { payments: PaymentClient }).persist_in(store).start()?;
     }

@@ -9,17 +9,19 @@ mod auction;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
+use tellwire::entity::Query;
 use tellwire::prelude::*;
 use tellwire::testkit::{Faults, Simulation, World};
 use tokio::time::sleep;
 
-use self::auction::{Auction, Bid, Charge, Command, Event, PaymentClient, Reply};
+use self::auction::{Auction, Bid, Charge, Command, Event, PaymentClient, Reply, by_deadline};
 
 const DAY: u32 = 86_400;
 
 fn start(node: &Node, store: &Store, _: &World) -> Result<(), BoxError> {
     let events = node.journal::<Event>("auction-events", store)?;
     let auctions = node.entities_of(|entity| Auction { item: entity.key });
+    let auctions = auctions.readable().index("deadline", by_deadline);
     auctions.shards(16).persist_in(store).emits(&events).start()?;
     node.tasks_of(Charge { payments: PaymentClient }).shards(16).persist_in(store).start()?;
     Ok(())
@@ -43,6 +45,11 @@ async fn open(world: &World, seconds: u32) -> Result<(), BoxError> {
 
 async fn bid(world: &World, amount: u64) -> Reply {
     send(world, Command::Bid(Bid { bidder: format!("bidder {amount}"), amount })).await
+}
+
+async fn count_open(world: &World) -> Result<usize, BoxError> {
+    let open = Query::index("deadline");
+    Ok(world.client().find::<Auction>(open, Duration::from_secs(10)).await?.entries.len())
 }
 
 /// Counts the events with the given kind of change.
@@ -71,6 +78,7 @@ fn accepted_bids_are_kept_and_the_winner_is_invoiced_once() {
         assert!(lot.closed && lot.bids.iter().map(|bid| bid.amount).eq(1..=10));
         assert_eq!(count_events(&world, "bid").await?, 10);
         assert_eq!(count_events(&world, "invoiced").await?, 1);
+        assert_eq!(count_open(&world).await?, 0);
         Ok(())
     });
 }
@@ -81,6 +89,7 @@ fn auction_of_30_days_rejects_a_late_bid() {
         open(&world, 30 * DAY).await?;
         world.advance(Duration::from_secs((29 * DAY).into())).await;
         assert!(matches!(bid(&world, 100).await, Reply::Lot(_)));
+        assert_eq!(count_open(&world).await?, 1);
         world.advance(Duration::from_secs(DAY.into())).await;
         assert!(matches!(bid(&world, 200).await, Reply::Rejected(_)));
         Ok(())

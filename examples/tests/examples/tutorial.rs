@@ -38,7 +38,11 @@ fn file_backed_auctions_are_unavailable_until_node_restarts() {
     cluster.start(2, None);
     cluster.wait_for_members(1, 3);
     cluster.wait_for_members(2, 3);
+    let mut live = cluster.stream(2, "/auctions/lamp/live");
+    live.until(|lot| lot["bids"][0]["amount"] == 100);
     let lamp = cluster.bid_until_answered(1, "lamp", "bob", 120);
+    live.until(|lot| lot["bids"][1]["amount"] == 120);
+    assert!(cluster.page(2, "/auctions").contains("<p>lamp: 120\n"));
     assert_eq!(lamp["host"], cluster.address(0));
     assert_eq!(cluster.request(1, "GET", "/events", "").unwrap().status, 501);
 
@@ -72,10 +76,15 @@ fn late_bid_extends_auction_which_closes_after_restart() {
     cluster.start(0, file.to_str());
     cluster.wait_for_members(0, 1);
 
-    let path = format!("/auctions/{item}/events");
-    let watch = |last: &str| EventStream::open(cluster.http_address(0), &path, last).unwrap();
+    cluster.stream(0, &format!("/auctions/{item}/live")).until(|lot| lot["closed"] == true);
+    assert!(!cluster.page(0, "/auctions").contains(&item));
+
+    let watch = |last: &str| EventStream::open(cluster.http_address(0), "/events", last).unwrap();
     let mut stream = watch("0");
-    let events = [(); 5].map(|()| wait_for("an event", || stream.poll().unwrap()));
+    let next = |stream: &mut EventStream| {
+        wait_for("an event", || stream.poll().unwrap().filter(|event| event.data["item"] == item))
+    };
+    let events = [(); 5].map(|()| next(&mut stream));
     let [opened, bid, extended, closed, invoiced] =
         events.each_ref().map(|event| &event.data["change"]);
     assert!(opened["deadline"].as_u64().unwrap() < deadline);
@@ -85,7 +94,7 @@ fn late_bid_extends_auction_which_closes_after_restart() {
     assert!(invoiced["invoiced"].is_string());
 
     let mut resumed = watch(&events[2].id.to_string());
-    assert_eq!(wait_for("an event", || resumed.poll().unwrap()).id, events[3].id);
+    assert_eq!(next(&mut resumed).id, events[3].id);
     assert_eq!(cluster.bid(0, &item, "bob", 200).unwrap().status, 409);
     let retried = cluster.bid_until_answered(0, &item, "ada", 100);
     assert_eq!(retried["lot"]["bids"], auction["lot"]["bids"]);
@@ -106,6 +115,23 @@ fn bid_with_repeated_idempotency_key_gets_first_reply() {
 }
 
 #[test]
+fn list_pages_through_auctions_by_deadline_and_escapes_items() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::new();
+    cluster.start(0, directory.path().join("auctions.db").to_str());
+    cluster.open(0, "%3Cb%3E%26", u32::MAX);
+    for hours in 1..=20 {
+        cluster.open(0, &hours.to_string(), hours * 3_600);
+    }
+    let first = cluster.page(0, "/auctions");
+    let rows = Vec::from_iter((1..=20).map(|hours| format!("<p>{hours}: 0\n")));
+    assert!(first.contains(&rows.concat()), "{first}");
+    let second = cluster.page(0, &format!("/auctions{}", attributes(&first, "href")[0]));
+    assert!(second.ends_with("</h1>\n<p>&lt;b>&amp;: 0\n"), "{second}");
+    assert_eq!(cluster.request(0, "GET", "/auctions?after=x", "").unwrap().status, 400);
+}
+
+#[test]
 fn invalid_requests_are_client_errors() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::new();
@@ -117,6 +143,7 @@ fn invalid_requests_are_client_errors() {
         ("GET", "vase", "", 404),
         ("POST", "vase", "bidder=ada&amount=1", 404),
         ("GET", long_item.as_str(), "", 400),
+        ("GET", format!("{long_item}/live").as_str(), "", 400),
         ("PUT", "lamp", "seconds=1", 409),
         ("PUT", "vase", "", 422),
         ("PUT", "vase", "seconds=0", 422),
@@ -266,6 +293,23 @@ impl Cluster {
         wait_for("the process to exit", || TcpStream::connect(address).err());
     }
 
+    /// Shuts a node down gracefully, and returns whether it has left no work unfinished.
+    pub(crate) fn terminate(&mut self, node: usize) -> bool {
+        self.signal(node, "-TERM");
+        let mut process = self.nodes[node].process.take().unwrap();
+        wait_for("the process to exit", || process.0.try_wait().unwrap()).success()
+    }
+
+    pub(crate) fn stream(&self, node: usize, path: &str) -> EventStream {
+        EventStream::open(self.http_address(node), path, "0").unwrap()
+    }
+
+    /// Returns the body of the first successful response.
+    pub(crate) fn page(&self, node: usize, path: &str) -> String {
+        let get = || self.request(node, "GET", path, "").ok();
+        wait_for(path, || get().filter(|response| response.status == 200)).body
+    }
+
     fn process_id(&self, node: usize) -> String {
         self.nodes[node].process.as_ref().unwrap().0.id().to_string()
     }
@@ -376,6 +420,12 @@ impl ReservedPort {
     fn address(&self) -> SocketAddr {
         self.0.local_addr().unwrap()
     }
+}
+
+/// Returns the values of the HTML attributes with a name, which must be in single quotes.
+pub(crate) fn attributes(html: &str, name: &str) -> Vec<String> {
+    let value = |rest: &str| rest.split_once('\'').unwrap().0.replace("&amp;", "&");
+    html.split(&format!("{name}='")).skip(1).map(value).collect()
 }
 
 /// Returns the Unix time in seconds.

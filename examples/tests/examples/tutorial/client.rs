@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::now;
+use super::{now, wait_for};
 
 #[derive(Debug)]
 pub(crate) struct Response {
@@ -14,13 +14,14 @@ pub(crate) struct Response {
     pub(crate) body: String,
 }
 
-pub(super) struct EventStream {
+pub(crate) struct EventStream {
     reader: BufReader<TcpStream>,
     /// The part of the next event that has arrived.
     text: String,
 }
 
 pub(super) struct Event {
+    /// The ID, or 0 if the event has none.
     pub(super) id: u64,
     pub(super) data: Value,
     /// The Unix time of arrival, in seconds.
@@ -42,6 +43,11 @@ impl EventStream {
         Ok(Self { reader: BufReader::new(stream), text: String::new() })
     }
 
+    /// Waits for the next event whose data satisfies `predicate`, and returns the data.
+    pub(crate) fn until(&mut self, predicate: impl Fn(&Value) -> bool) -> Value {
+        wait_for("an event", || self.poll().unwrap().map(|event| event.data).filter(&predicate))
+    }
+
     /// Returns the next event, or `None` if none arrives soon. Fails if the connection has ended.
     pub(super) fn poll(&mut self) -> io::Result<Option<Event>> {
         while !self.text.ends_with("\n\n") {
@@ -54,8 +60,8 @@ impl EventStream {
         }
         let text = std::mem::take(&mut self.text);
         let field = |name| text.lines().find_map(|line| line.strip_prefix(name));
-        Ok(field("id: ").zip(field("data: ")).map(|(id, data)| Event {
-            id: id.parse().unwrap(),
+        Ok(field("data: ").map(|data| Event {
+            id: field("id: ").map_or(0, |id| id.parse().unwrap()),
             data: serde_json::from_str(data).unwrap(),
             received: now(),
         }))
