@@ -4,27 +4,75 @@ use std::time::Duration;
 
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
-use axum::response::{IntoResponse, Response};
+use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::{Html, IntoResponse, Response};
 use axum::{Form, Json, Router, routing};
+use futures_util::{TryStreamExt, future, stream};
+use serde::Deserialize;
 use serde_json::json;
-use tellwire::entity::AskOnceError;
+use tellwire::entity::{AskOnceError, ParseCursorError, ReadError};
 use tellwire::prelude::*;
 
+use crate::page;
 use crate::shop::{
-    Cart, Delivery, Order, OrderCommand, Refusal, Shelf, Status, Stock, StockCommand,
+    self, Cart, Delivery, Order, OrderCommand, Refusal, Shelf, Status, Stock, StockCommand,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// The most orders on a page, and in an event stream.
+const PAGE_SIZE: usize = 20;
 
 pub(crate) fn router(node: Node) -> Router {
     Router::new()
+        .route("/orders", routing::get(list))
         .route("/orders/{id}", routing::get(order).post(place))
+        .route("/live", routing::get(live))
         .route("/stock/{item}", routing::get(stock).post(restock))
         .with_state(node)
 }
 
+#[derive(Deserialize)]
+struct Filter {
+    #[serde(default)]
+    status: String,
+    after: Option<String>,
+}
+
+async fn list(node: State<Node>, filter: Form<Filter>) -> Result<Html<String>, Error> {
+    let status = Status::ALL.into_iter().find(|status| status.name() == filter.status);
+    if status.is_none() && !filter.status.is_empty() {
+        return Err(Error(StatusCode::BAD_REQUEST, "no such status".into()));
+    }
+    let cursor = filter.after.as_deref().map(str::parse).transpose()?;
+    let query = shop::newest_orders(status).limit(PAGE_SIZE).after(cursor);
+    Ok(Html(page::render(&filter.status, &node.find::<Order>(query, TIMEOUT).await?)))
+}
+
+/// Streams the statuses for `?order=1&order=2`, with `null` for an order that does not exist.
+/// A stream begins with the current statuses, so a client that reconnects needs no event ID.
+async fn live(
+    node: State<Node>,
+    Form(mut orders): Form<Vec<(String, String)>>,
+) -> Result<Response, Error> {
+    orders.retain(|(parameter, _)| parameter == "order");
+    if !(1..=PAGE_SIZE).contains(&orders.len()) {
+        return Err(Error(StatusCode::BAD_REQUEST, format!("name 1 to {PAGE_SIZE} orders")));
+    }
+    let node = &node;
+    let streams = orders.into_iter().map(|(_, id)| async move {
+        let states = node.entity_of::<Order>(&id).observe(TIMEOUT).await?;
+        Ok::<_, ReadError>(states.map_ok(move |order| {
+            let status = order.map(|order| order.status.name());
+            Event::default().data(json!({ "order": id, "status": status }).to_string())
+        }))
+    });
+    let events = stream::select_all(future::try_join_all(streams).await?);
+    Ok(Sse::new(events).keep_alive(KeepAlive::default()).into_response())
+}
+
 async fn order(node: State<Node>, id: Path<String>) -> Result<Json<Status>, Error> {
-    Ok(Json(node.entity_of::<Order>(&id).ask(&OrderCommand::Get, TIMEOUT).await??))
+    let order = node.entity_of::<Order>(&id).read(TIMEOUT).await?;
+    Ok(Json(order.ok_or(Refusal::NoSuchOrder)?.status))
 }
 
 async fn place(
@@ -39,7 +87,7 @@ async fn place(
 }
 
 async fn stock(node: State<Node>, item: Path<String>) -> Result<Json<Shelf>, Error> {
-    Ok(Json(node.entity_of::<Stock>(&item).ask(&StockCommand::Get, TIMEOUT).await??))
+    Ok(Json(node.entity_of::<Stock>(&item).read(TIMEOUT).await?.unwrap_or_default()))
 }
 
 async fn restock(
@@ -84,6 +132,22 @@ impl From<AskOnceError> for Error {
                 Self(StatusCode::INTERNAL_SERVER_ERROR, "internal error".into())
             }
         }
+    }
+}
+
+impl From<ParseCursorError> for Error {
+    fn from(error: ParseCursorError) -> Self {
+        Self(StatusCode::BAD_REQUEST, error.to_string())
+    }
+}
+
+impl From<ReadError> for Error {
+    fn from(error: ReadError) -> Self {
+        if let ReadError::Route(error) = error {
+            return error.into();
+        }
+        tracing::warn!(%error, "read failed");
+        Self(StatusCode::SERVICE_UNAVAILABLE, "unavailable; retry later".into())
     }
 }
 

@@ -1,6 +1,6 @@
 //! An order service over HTTP. Clients retry safely with an `Idempotency-Key`, and each order is a
 //! saga that reserves stock, charges a card, and undoes both steps after a timeout.
-//! `docs/guides/tasks.md` explains the parts.
+//! `docs/guides/tasks.md` and `docs/guides/reading.md` explain the parts.
 //!
 //! ```text
 //! export ORDERS_LISTEN=tcp://127.0.0.1:2551 ORDERS_SEEDS=tcp://127.0.0.1:2551
@@ -8,11 +8,14 @@
 //! curl 127.0.0.1:8081/stock/tea -H 'Idempotency-Key: a' -d 'quantity=5&cents=250'
 //! curl 127.0.0.1:8081/orders/1 -H 'Idempotency-Key: b' -d 'item=tea&quantity=2&card=valid'
 //! curl 127.0.0.1:8081/orders/1
+//! curl -N '127.0.0.1:8081/live?order=1'
 //! ```
 //!
+//! Open <http://127.0.0.1:8081/orders> for a list with live statuses.
 //! Also try the cards `declined` and `slow`, and a PostgreSQL URL instead of the file.
 
 mod http;
+mod page;
 mod provider;
 mod shop;
 
@@ -42,6 +45,7 @@ async fn main() -> Result<ShutdownReport, BoxError> {
 
     let node = builder.start().await?;
     shop::start(&node, &store, Provider::default().into())?;
+    // The shutdown does not wait for the server, because a browser keeps its event stream open.
     tokio::spawn(axum::serve(listener, http::router(node.clone())).into_future());
     Ok(node.run_until_signal(Duration::from_secs(20)).await)
 }

@@ -9,11 +9,11 @@
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 use std::{fmt, io};
 
 use serde::{Deserialize, Serialize};
-use tellwire::entity::{Task, TaskId};
+use tellwire::entity::{Query, Task, TaskId};
 use tellwire::prelude::*;
 
 use super::provider::{Card, Payment, Provider};
@@ -23,19 +23,38 @@ const PAYMENT_TIMEOUT: Duration = Duration::from_secs(10);
 const SHARDS: u16 = 64;
 
 pub(crate) fn start(node: &Node, store: &Store, provider: Arc<Provider>) -> Result<(), BoxError> {
-    node.entities_of(|_| Order).shards(SHARDS).persist_in(store).start()?;
-    node.entities_of(|_| Stock).shards(SHARDS).persist_in(store).start()?;
+    node.entities_of(|_| Order)
+        .shards(SHARDS)
+        .persist_in(store)
+        .readable()
+        .index("placed", |order: &OrderState| [format!("{:020}", order.placed)])
+        .index("status", |order: &OrderState| {
+            [format!("{}/{:020}", order.status.name(), order.placed)]
+        })
+        .start()?;
+    node.entities_of(|_| Stock).shards(SHARDS).persist_in(store).readable().start()?;
     node.tasks_of(Charge(Arc::clone(&provider))).shards(SHARDS).persist_in(store).start()?;
     node.tasks_of(Void(provider)).shards(SHARDS).persist_in(store).start()?;
     Ok(())
+}
+
+/// Selects the orders with a status, or all orders, newest first.
+pub(crate) fn newest_orders(status: Option<Status>) -> Query {
+    match status {
+        Some(status) => Query::index("status").prefix(&format!("{}/", status.name())).reverse(),
+        None => Query::index("placed").reverse(),
+    }
 }
 
 pub(crate) struct Order;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct OrderState {
-    cart: Option<Cart>,
-    status: Status,
+    pub(crate) cart: Option<Cart>,
+    pub(crate) status: Status,
+    /// The Unix time of the order, in milliseconds.
+    #[serde(default)]
+    placed: u64,
     charge: Option<TaskId>,
 }
 
@@ -61,10 +80,36 @@ pub(crate) enum Status {
     NeedsReview,
 }
 
+impl Status {
+    pub(crate) const ALL: [Self; 8] = [
+        Self::Reserving,
+        Self::Charging,
+        Self::Voiding,
+        Self::Paid,
+        Self::Declined,
+        Self::SoldOut,
+        Self::TimedOut,
+        Self::NeedsReview,
+    ];
+
+    /// Returns the name in URLs and in the index `status`.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Reserving => "reserving",
+            Self::Charging => "charging",
+            Self::Voiding => "voiding",
+            Self::Paid => "paid",
+            Self::Declined => "declined",
+            Self::SoldOut => "sold_out",
+            Self::TimedOut => "timed_out",
+            Self::NeedsReview => "needs_review",
+        }
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 pub(crate) enum OrderCommand {
     Place(Cart),
-    Get,
     Reserved,
     Charged,
     TimeOut(TaskId),
@@ -86,7 +131,6 @@ impl PersistentEntity for Order {
     ) -> Result<Self::Reply, BoxError> {
         order.status = match command {
             OrderCommand::Place(cart) => order.place(cart, cx)?,
-            OrderCommand::Get => order.cart().and(Ok(order.status))?,
             OrderCommand::Reserved => order.on_reserved(cx)?,
             OrderCommand::Charged => order.on_charged(cx)?,
             // The charge may still finish first, so only its outcome decides the status.
@@ -117,6 +161,7 @@ impl OrderState {
         let stock = cx.entity_of::<Stock>(&cart.item);
         cx.request(&stock, &StockCommand::Reserve(cart.quantity), &OrderCommand::Reserved)?;
         self.cart = Some(cart);
+        self.placed = cx.now().duration_since(UNIX_EPOCH)?.as_millis().try_into()?;
         Ok(Status::Reserving)
     }
 
@@ -179,7 +224,6 @@ pub(crate) enum StockCommand {
     Restock(Delivery),
     Reserve(NonZeroU32),
     Release(NonZeroU32),
-    Get,
 }
 
 impl PersistentEntity for Stock {
@@ -205,7 +249,6 @@ impl PersistentEntity for Stock {
                 shelf.available = rest.ok_or(Refusal::SoldOut)?;
             }
             StockCommand::Release(quantity) => shelf.available += u64::from(quantity.get()),
-            StockCommand::Get => {}
         }
         Ok(Ok(*shelf))
     }

@@ -8,12 +8,13 @@ mod provider;
 mod shop;
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tellwire::entity::AskOnceError;
 use tellwire::prelude::*;
 use tellwire::testkit::{Simulation, World};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use self::provider::{Card, Provider};
 use self::shop::{Cart, Delivery, Order, OrderCommand, Status, Stock, StockCommand};
@@ -22,6 +23,8 @@ const ORDERS: u32 = 24;
 const STOCK: u32 = 20;
 const CENTS: u32 = 250;
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// Long enough for several outages in a row.
+const SAGA_TIMEOUT: Duration = Duration::from_secs(600);
 const ENDINGS: [Status; 4] = [Status::Paid, Status::Declined, Status::SoldOut, Status::TimedOut];
 
 #[test]
@@ -31,10 +34,9 @@ fn every_order_ends_and_conserves_money_and_stock() {
         Simulation::new(3, |node, store, world| shop::start(node, store, world.shared()));
     simulation.run(0..10, async |world| {
         place_orders(&world).await?;
-        // The faults continue while the last orders time out.
-        sleep(Duration::from_secs(10)).await;
+        let statuses = observe_endings(&world).await?;
         world.settle().await;
-        let statuses = audit(&world).await?;
+        audit(&world, &statuses).await?;
         runs.borrow_mut().push(statuses);
         Ok(())
     });
@@ -58,24 +60,34 @@ async fn place_orders(world: &World) -> Result<(), BoxError> {
     Ok(())
 }
 
-/// Checks that only the paid orders have taken stock and money, and returns all statuses.
-async fn audit(world: &World) -> Result<Vec<Status>, BoxError> {
+/// Waits for the end of every saga, while the faults continue.
+async fn observe_endings(world: &World) -> Result<Vec<Status>, BoxError> {
     let mut statuses = Vec::new();
-    let mut sold = 0;
     for number in 0..ORDERS {
         let order = world.client().entity_of::<Order>(&number.to_string());
-        let status = order.ask(&OrderCommand::Get, TIMEOUT).await??;
-        assert!(ENDINGS.contains(&status), "order {number} is still {status:?}");
-        if status == Status::Paid {
-            sold += u64::from(quantity(number));
-        }
-        statuses.push(status);
+        let mut states = order.observe(SAGA_TIMEOUT).await?;
+        let ending = timeout(SAGA_TIMEOUT, states.until(|order| ENDINGS.contains(&order.status)));
+        statuses.push(ending.await.map_err(|_| format!("order {number} has not ended"))??.status);
     }
-    let shelf = world.client().entity_of::<Stock>("tea").ask(&StockCommand::Get, TIMEOUT).await??;
+    Ok(statuses)
+}
+
+/// Checks that the index has the observed statuses, and that only paid orders took stock and money.
+async fn audit(world: &World, statuses: &[Status]) -> Result<(), BoxError> {
+    let orders_with =
+        |status| (0..ORDERS).filter(move |number| statuses[*number as usize] == status);
+    for status in Status::ALL {
+        let page = world.client().find::<Order>(shop::newest_orders(Some(status)), TIMEOUT).await?;
+        let listed = BTreeSet::from_iter(page.entries.into_iter().map(|order| order.key));
+        let observed = BTreeSet::from_iter(orders_with(status).map(|number| number.to_string()));
+        assert_eq!(listed, observed, "{status:?}");
+    }
+    let sold: u64 = orders_with(Status::Paid).map(quantity).map(u64::from).sum();
+    let shelf = world.client().entity_of::<Stock>("tea").read(TIMEOUT).await?.ok_or("no stock")?;
     assert_eq!(shelf.available + sold, u64::from(STOCK), "stock is not conserved");
     let collected: u64 = world.shared::<Provider>().ledger.lock().await.values().flatten().sum();
     assert_eq!(collected, sold * u64::from(CENTS), "money is not conserved");
-    Ok(statuses)
+    Ok(())
 }
 
 /// Repeats a command with the same ID, as an HTTP client would after a 503 or a 504.
