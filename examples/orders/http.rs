@@ -81,6 +81,10 @@ async fn place(
     headers: HeaderMap,
     Form(cart): Form<Cart>,
 ) -> Result<(StatusCode, Json<Status>), Error> {
+    // HTML cannot represent NUL, so the list page would observe another ID.
+    if id.contains('\0') {
+        return Err(Error(StatusCode::BAD_REQUEST, "the ID must not contain NUL".into()));
+    }
     let order = node.entity_of::<Order>(&id);
     let status = order.ask_once(key(&headers)?, &OrderCommand::Place(cart), TIMEOUT).await??;
     Ok((StatusCode::ACCEPTED, Json(status)))

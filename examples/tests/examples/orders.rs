@@ -90,6 +90,7 @@ fn check_orders(store: &str) {
     assert_eq!(shop.post_with_key("/orders/1", "c", cart).0, 409);
     assert_eq!(shop.post_with_key("/orders/2", "d", "item=&quantity=1&card=valid").0, 422);
     assert_eq!(shop.post_with_key("/orders/2", &"x".repeat(256), cart).0, 400);
+    assert_eq!(shop.post_with_key("/orders/%00", "d", cart).0, 400);
     assert_eq!(shop.request(0, "POST", "/orders/2", cart).unwrap().status, 400);
     assert_eq!(shop.request(0, "GET", "/orders/2", "").unwrap().status, 404);
 
