@@ -16,8 +16,8 @@ use tellwire::time::Schedule;
 use tokio::time::sleep;
 
 use super::ledger::{Instance, Ledger};
-use super::payments;
 use super::probes::{self, Target};
+use super::{payments, tickets};
 
 /// A message to an account. Each `id` is unique in a run.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -119,6 +119,7 @@ pub(super) fn start(node: &Node, store: &Store, world: &World) -> Result<(), Box
     }
     jobs.schedule("short", Schedule::every(SHORT_JOB_PERIOD), &0_u64).start()?;
     payments::application::start(node, store, &host)?;
+    tickets::application::start(node, store, &host)?;
 
     host.leader(node, Target::QuickSingleton).takes_over_quickly().start()?;
     host.leader(node, Target::SlowSingleton).takes_over_slowly().start()?;

@@ -7,9 +7,9 @@ use std::time::{Duration, SystemTime};
 use tellwire::membership::ClusterId;
 use tokio::time::Instant;
 
-use super::payments::History;
 use super::probes::Target;
 use super::properties::Property;
+use super::{payments, tickets};
 
 #[derive(Default)]
 pub(super) struct Ledger(Mutex<Entries>);
@@ -33,7 +33,8 @@ pub(super) struct Entries {
     /// The longest time for which each target did not answer.
     pub(super) gaps: BTreeMap<Target, Duration>,
     pub(super) promises: Promises,
-    pub(super) payments: History,
+    pub(super) payments: payments::History,
+    pub(super) tickets: tickets::History,
     /// The hosts that have ever started.
     pub(super) hosts: BTreeSet<usize>,
     pub(super) has_finished_work: bool,

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::fmt::{Debug, Write};
 use std::sync::Arc;
 
+use tellwire::diagnostic::Code;
 use tellwire::testkit::World;
 use tokio::time::Instant;
 use tracing::field::Field;
@@ -72,7 +73,9 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Logs {
         if self.printed.is_some_and(|printed| level <= printed) {
             eprintln!("{:9.3} {level:5} {}", began.elapsed().as_secs_f64(), line.0);
         }
-        if level <= Level::WARN && !line.0.contains(PLANNED_ERROR) {
+        // The hosts of the tickets deliberately disagree about their indexes.
+        let planned = [PLANNED_ERROR, Code::EntityIndexIncomplete.as_str()];
+        if level <= Level::WARN && !planned.iter().any(|text| line.0.contains(text)) {
             ledger.add_cost(Property::GracefulIsQuiet, format!("a warning was logged: {}", line.0));
         }
     }

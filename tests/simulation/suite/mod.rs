@@ -12,6 +12,7 @@ mod logs;
 mod payments;
 mod probes;
 mod properties;
+mod tickets;
 mod workload;
 
 use std::cell::RefCell;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tellwire::Node;
+use tellwire::diagnostic::Code;
 use tellwire::membership::MemberStatus;
 use tokio::time::{Instant, sleep};
 
@@ -95,7 +96,9 @@ pub(super) async fn check_explanations(node: Node, ledger: Arc<Ledger>) {
         let Err(error) = target.wait_for_answer(&node, PROBE_TIMEOUT).await else { continue };
         let Ok(after) = node.cluster().explain().await else { return };
         let is_leaving = after.phase != tellwire::membership::Phase::Member;
-        if before.problems().is_empty() && after.problems().is_empty() && !is_leaving {
+        // An incomplete index is common in the suite, and explains no gap.
+        let mut problems = before.diagnostics().into_iter().chain(after.diagnostics());
+        if problems.all(|problem| problem.code == Code::EntityIndexIncomplete) && !is_leaving {
             let text = format!("{} names no problem, although {error}", node.address());
             ledger.violate(Property::Honesty, text);
         }

@@ -8,9 +8,9 @@ use tokio::time::{Instant, sleep};
 
 use super::application::{self, Account, Book, Command, Counter, Job, Order, OrderStep};
 use super::ledger::Ledger;
-use super::payments;
 use super::probes::{KEYS, Target};
 use super::workload::{MAX_REMINDER_DELAY_MS, WAIT};
+use super::{payments, tickets};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Property {
@@ -38,6 +38,15 @@ pub(super) enum Property {
     OneOutcome,
     /// No attempt of a task runs after the outcome has arrived, even if the task was cancelled.
     Finality,
+    /// `read` and `find` return committed states that include every acknowledged commit.
+    Reading,
+    /// A query returns matching states in order, and omits no entity that has matched throughout.
+    /// In the end, each declared index is complete, and equals a recomputation.
+    Indexing,
+    /// An observer sees no uncommitted, older or repeated state, and reaches the final state.
+    Observation,
+    /// A purged entity has no state, stored message or stored reply, and no query returns it.
+    Erasure,
     /// Within 60 s of `settle`, every entity and singleton answers. Without a lease backend, this
     /// needs all hosts to return.
     Healing,
@@ -64,7 +73,7 @@ pub(super) enum Property {
 pub(super) const GRACEFUL: Faults = Faults::ORDINARY.without(Faults::EXPIRED_GRACE_PERIODS);
 
 impl Property {
-    const ALL: [Self; 20] = [
+    const ALL: [Self; 24] = [
         Self::Exclusivity,
         Self::OneCluster,
         Self::Durability,
@@ -76,6 +85,10 @@ impl Property {
         Self::Conservation,
         Self::OneOutcome,
         Self::Finality,
+        Self::Reading,
+        Self::Indexing,
+        Self::Observation,
+        Self::Erasure,
         Self::Healing,
         Self::Takeover,
         Self::Progress,
@@ -136,7 +149,8 @@ pub(super) async fn check_end(world: &World) {
         check_accounts(world, &ledger).await?;
         check_orders(world, &ledger).await?;
         check_counters(world, &ledger).await?;
-        payments::properties::check_end(world).await
+        payments::properties::check_end(world).await?;
+        tickets::properties::check_end(world).await
     };
     if let Err(error) = checks.await {
         ledger.violate(Property::Healing, format!("a request failed after `settle`: {error}"));

@@ -10,9 +10,9 @@ use tokio::time::{Instant, sleep};
 
 use super::application::{Account, Command, Counter, Handler, Order, OrderStep, PAYMENT_TIME};
 use super::ledger::Ledger;
-use super::payments;
 use super::probes::{self, KEYS, Target};
 use super::properties::{self, Property};
+use super::{payments, tickets};
 
 /// One request, with its random choices.
 struct Request {
@@ -35,6 +35,7 @@ pub(super) async fn run(world: &World) {
     let first_wait =
         if properties::may_be_graceful(world) { WAIT } else { payments::workload::SHORT_WAIT };
     requests.spawn(payments::workload::run(world.clone(), rng.fork(), first_wait));
+    requests.spawn(tickets::workload::run(world.clone(), rng.fork()));
     for id in 0..REQUESTS {
         sleep(INTERVAL).await;
         ledger.entries().has_had_one_host |= world.hosts().len() == 1;
