@@ -6,7 +6,8 @@
 //!
 //! With `--database`, the program runs a PostgreSQL server instead, and prints its URL. With
 //! `--host URL [SEED]`, it hosts persistent entities, and takes commands from its standard input.
-//! With `--client`, it takes commands as a client of such hosts.
+//! `--readable-host` also makes the states readable, and indexes them. With `--client [SEED]`, the
+//! program takes commands as a client of such hosts.
 #![expect(clippy::print_stdout, reason = "the script reads the address")]
 
 use std::error::Error;
@@ -24,9 +25,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
     match &std::env::args().skip(1).collect::<Vec<_>>()[..] {
         #[cfg(all(feature = "testkit", unix))]
         [mode] if mode == "--database" => return storage::run_database(),
-        [mode, url, seeds @ ..] if mode == "--host" => return storage::run_host(url, seeds).await,
+        [mode, url, seeds @ ..] if mode == "--host" || mode == "--readable-host" => {
+            return storage::run_host(url, seeds).await;
+        }
         #[cfg(feature = "testkit")]
-        [mode] if mode == "--client" => return storage::run_client().await,
+        [mode, seeds @ ..] if mode == "--client" => return storage::run_client(seeds).await,
         _ => {}
     }
 
@@ -66,9 +69,12 @@ mod storage {
     use tellwire::node::Context;
     use tellwire::service::journal::Store;
 
+    #[cfg(feature = "testkit")]
+    use super::states::{INDEX, Reader, describe_edit};
+
     const VERSION: &str = if cfg!(feature = "cron") { "new" } else { "old" };
-    const KIND: &str = "log";
-    const TIMEOUT: Duration = Duration::from_secs(60);
+    pub(super) const KIND: &str = "log";
+    pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
     /// Prints the URL of a new database, or `none` if PostgreSQL is not installed.
     #[cfg(all(feature = "testkit", unix))]
@@ -88,6 +94,16 @@ mod storage {
         let seed = seeds.first().map_or(Ok(node.address()), |seed| seed.parse())?;
         node.cluster().join([seed]).await?;
         let entities = node.entities_with(KIND, String::new(), handle);
+        #[cfg(feature = "testkit")]
+        let entities = if std::env::args().any(|argument| argument == "--readable-host") {
+            entities
+                .readable()
+                .index(INDEX, |log: &String| log.rsplit(' ').next().map(String::from))
+        } else {
+            entities
+        };
+        #[cfg(feature = "testkit")]
+        let mut reader = Reader::default();
         let entities = entities.shards(16).kept_in(&store).start()?;
         let visits = node.journal::<String>("visits", &Store::in_memory())?;
         visits.open_to(tellwire::node::Peers::Any);
@@ -120,6 +136,17 @@ mod storage {
                 }
                 #[cfg(feature = "testkit")]
                 ["once", key, id] => ask_once(&node.entity(KIND, key), id).await,
+                #[cfg(feature = "testkit")]
+                ["purge", key] => describe_edit(entities.purge(key, TIMEOUT).await),
+                #[cfg(feature = "testkit")]
+                ["update", key] => {
+                    let change = |log: &mut String| log.push_str(" updated");
+                    describe_edit(entities.update(key, TIMEOUT, change).await)
+                }
+                #[cfg(feature = "testkit")]
+                ref command @ ["find" | "read" | "observe" | "next", ..] => {
+                    reader.run(&node, command).await?
+                }
                 _ => return Err("unknown command".into()),
             };
             println!("{answer}");
@@ -130,18 +157,20 @@ mod storage {
         if is_clean { Ok(()) } else { Err(format!("{report:?}").into()) }
     }
 
-    /// Sends each idempotent ask through the gateway that its command names.
+    /// Sends each call through the gateway that its command names. Only `find` needs a seed.
     #[cfg(feature = "testkit")]
-    pub(super) async fn run_client() -> Result<(), Box<dyn Error>> {
-        let node = Node::builder("Mixed").client().start().await?;
+    pub(super) async fn run_client(seeds: &[String]) -> Result<(), Box<dyn Error>> {
+        let node = Node::builder("Mixed").client().seeds(seeds).start().await?;
+        let mut reader = Reader::default();
         println!("{}", node.address());
         while let Some(line) = tokio::task::spawn_blocking(|| io::stdin().lines().next()).await? {
-            let line = line?;
-            let ["once", key, id, gateway] = line.split(' ').collect::<Vec<_>>()[..] else {
-                return Err("unknown command".into());
+            let answer = match &line?.split(' ').collect::<Vec<_>>()[..] {
+                ["once", key, id, gateway] => {
+                    ask_once(&node.entity(KIND, key).via(&gateway.parse()?), id).await
+                }
+                command => reader.run(&node, command).await?,
             };
-            let entity = node.entity(KIND, key).via(&gateway.parse()?);
-            println!("{}", ask_once(&entity, id).await);
+            println!("{answer}");
         }
         Ok(())
     }
@@ -164,6 +193,7 @@ mod storage {
     ) -> Result<(), Box<dyn Error + Send + Sync>> {
         match message.split(':').collect::<Vec<_>>()[..] {
             ["get"] => {}
+            ["forget"] => cx.forget(),
             #[cfg(feature = "cron")]
             ["schedule"] => {
                 use tellwire::time::Schedule;
@@ -188,5 +218,82 @@ mod storage {
             cx.reply(&format!("{VERSION}{log}"))?;
         }
         Ok(())
+    }
+}
+
+/// The commands that read and edit stored states. States are printed as JSON.
+#[cfg(all(feature = "postgres", feature = "testkit"))]
+mod states {
+    use std::error::Error;
+
+    use tellwire::Node;
+    use tellwire::entity::{EditError, Query, ReadError, StateStream};
+
+    use super::storage::{KIND, TIMEOUT};
+
+    pub(super) const INDEX: &str = "last";
+
+    /// Keeps the stream of the latest `observe` command for the `next` command.
+    #[derive(Default)]
+    pub(super) struct Reader(Option<StateStream<String>>);
+
+    impl Reader {
+        pub(super) async fn run(
+            &mut self,
+            node: &Node,
+            command: &[&str],
+        ) -> Result<String, Box<dyn Error>> {
+            let entity = |key: &str, gateway: &[&str]| match gateway.first() {
+                Some(gateway) => gateway.parse().map(|host| node.entity(KIND, key).via(&host)),
+                None => Ok(node.entity(KIND, key)),
+            };
+            let result = match command {
+                ["find", prefix @ ..] => find(node, &prefix.concat()).await,
+                ["read", key, gateway @ ..] => entity(key, gateway)?.read(TIMEOUT).await.map(json),
+                ["observe", key, gateway @ ..] => {
+                    match entity(key, gateway)?.observe(TIMEOUT).await {
+                        Ok(stream) => next(self.0.insert(stream)).await,
+                        Err(error) => Err(error),
+                    }
+                }
+                ["next"] => next(self.0.as_mut().ok_or("no state is being observed")?).await,
+                _ => return Err("unknown command".into()),
+            };
+            Ok(result.unwrap_or_else(|error| match error {
+                ReadError::Unsupported => "unsupported".to_owned(),
+                ReadError::IndexBuilding(_) => "building".to_owned(),
+                error => format!("failed {error:?}"),
+            }))
+        }
+    }
+
+    pub(super) fn describe_edit(result: Result<(), EditError>) -> String {
+        match result {
+            Ok(()) => "done".to_owned(),
+            Err(EditError::Unsupported) => "unsupported".to_owned(),
+            Err(error) => format!("failed {error:?}"),
+        }
+    }
+
+    /// Returns the keys and states of all pages.
+    async fn find(node: &Node, prefix: &str) -> Result<String, ReadError> {
+        let mut query = Query::index(INDEX).prefix(prefix).limit(10);
+        let mut entries = Vec::new();
+        loop {
+            let page = node.find_in::<String>(KIND, query.clone(), TIMEOUT).await?;
+            for found in page.entries {
+                entries.push([found.key, found.state?]);
+            }
+            let Some(next) = page.next else { return Ok(format!("{entries:?}")) };
+            query = query.after(next);
+        }
+    }
+
+    async fn next(stream: &mut StateStream<String>) -> Result<String, ReadError> {
+        Ok(stream.next().await.transpose()?.map_or("ended".to_owned(), json))
+    }
+
+    fn json(state: Option<String>) -> String {
+        state.map_or("null".to_owned(), |state| format!("{state:?}"))
     }
 }

@@ -22,6 +22,7 @@ from typing import Any
 
 from processes import ENVIRONMENT, TIMEOUT, CheckError, Node, Version, eventually, start, stop
 from rollout import run_rollout_scenarios
+from states import run_states_scenarios
 from storage import run_storage_scenarios
 
 OLD_COMMIT = "61f13a2"
@@ -345,6 +346,7 @@ def main() -> None:
             Scenario(own, other, cleanup).run()
     run_storage_scenarios(old, durable, new)
     run_rollout_scenarios(old, durable, new)
+    run_states_scenarios(old, durable, new)
     print("mixed versions: ok")
 
 
