@@ -11,6 +11,7 @@ use super::report::{
     Counts, EntitiesReport, GroupReport, LinkReport, NodeReport, ParkedReport, PendingReport,
     Recent,
 };
+use super::states::CHANGE_WAIT;
 use crate::address::{Address, AddressError, Endpoint};
 use crate::association::AssociationState;
 use crate::association::control::ASKING;
@@ -340,14 +341,21 @@ impl Admin {
     /// Returns the reminders and posts that wait for an entity, up to 1,000 messages or 512 KiB.
     ///
     /// # Errors
-    /// Returns [`AdminError::Refused`] if the node does not use the store of such a kind, or
-    /// another `AdminError` if the query fails.
+    /// Returns [`AdminError::Refused`] if neither the node nor a host has the store of such a kind,
+    /// or another `AdminError` if the query fails.
     pub async fn pending_messages(
         &self,
         kind: &str,
         key: &str,
     ) -> Result<Vec<PendingReport>, AdminError> {
-        self.ask(&Query::StoredMessages { kind: kind.to_owned(), key: Some(key.to_owned()) }).await
+        // Older nodes know only this query, which is never forwarded to a host.
+        let query = Query::StoredMessages { kind: kind.to_owned(), key: Some(key.to_owned()) };
+        match self.ask(&query).await {
+            Err(error @ AdminError::Refused { .. }) => {
+                self.pending_at_host(kind, Some(key)).await.map_err(|_| error)
+            }
+            result => result,
+        }
     }
 
     /// Returns the oldest parked messages of an entity kind, up to 1,000 messages or 512 KiB.
@@ -441,7 +449,7 @@ impl Admin {
         self.ask(&query).await.map(Option::unwrap_or_default)
     }
 
-    async fn ask<A: DeserializeOwned>(&self, query: &Query) -> Result<A, AdminError> {
+    pub(super) async fn ask<A: DeserializeOwned>(&self, query: &Query) -> Result<A, AdminError> {
         let response = ask_admin(&self.service, self.target.as_ref(), None, query).await?;
         serde_json::from_str(&response).map_err(|error| {
             let node = node_name(&self.service);
@@ -496,6 +504,10 @@ fn request_timeout(query: &Query, is_forwarded: bool) -> Duration {
             since.wait()
         }
         Query::Leave => LEAVE_TIMEOUT,
+        Query::States(request) => {
+            let routing = if request.is_routed { Duration::ZERO } else { FORWARD_TIMEOUT };
+            routing + if request.is_long_poll() { CHANGE_WAIT } else { Duration::ZERO }
+        }
         // A member probes the seeds before answering.
         Query::Join { .. } => FORWARD_TIMEOUT,
         _ => Duration::ZERO,

@@ -16,6 +16,7 @@ pub(super) fn list(node: &Node) -> Vec<EntitiesReport> {
         moving: metrics.moving as u64,
         waiting: metrics.buffered as u64,
         unknown_outcomes: metrics.unknown_outcomes,
+        observed_keys: metrics.observed_keys as u64,
         stored: metrics.stored.map(|stored| StoredCounts {
             delivered: stored.delivered,
             lateness_ms: stored.lateness_ms,

@@ -2,7 +2,9 @@
 //! member.
 
 use super::client::{AdminError, ask_admin};
-use super::handlers::{NODE_STOPPED, describe_command, log_command, log_command_failure, members};
+use super::handlers::{
+    NODE_STOPPED, WITHHELD, describe_command, log_command, log_command_failure, members,
+};
 use super::history::History;
 use super::query::{Query, admin_path};
 use crate::address::Address;
@@ -51,7 +53,9 @@ pub(super) async fn forward_query(
             }
             answer => answer.map_err(|error| error.to_string()),
         };
-    answer.inspect_err(|error| log_command_failure(is_logged, caller, error))
+    answer.inspect_err(|error| {
+        log_command_failure(is_logged, caller, if query.has_state() { WITHHELD } else { error });
+    })
 }
 
 /// Returns a message if `other` is no longer in the cluster. A former member refuses queries that

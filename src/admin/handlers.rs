@@ -13,7 +13,7 @@ use super::recording::{RecordedMessage, Recording};
 use super::report::{
     Counts, DowningReport, GroupReport, LinkReport, MemberReport, NodeReport, Recent, label,
 };
-use super::{entities, join, journals, stored_messages};
+use super::{entities, join, journals, states, stored_messages};
 use crate::address::Excerpt;
 use crate::address::{Address, UniqueAddress};
 use crate::association::AssociationState;
@@ -46,6 +46,7 @@ pub(super) async fn handle_query(
         // Log before executing, because leaving may end the process.
         is_logged = log_effective_command(&history, caller, &command);
     }
+    let has_state = query.has_state();
     let response = execute(node, query, caller).await;
     match &response {
         // A count of 0 means that nothing was retried or discarded, so the command had no effect.
@@ -53,6 +54,7 @@ pub(super) async fn handle_query(
             _ = log_effective_command(&history, caller, &command)
         }
         Ok(_) => {}
+        Err(_) if has_state => log_command_failure(is_logged, caller, WITHHELD),
         Err(error) => log_command_failure(is_logged, caller, error),
     }
     response
@@ -122,6 +124,7 @@ async fn execute(node: &WeakNode, query: Query, caller: &str) -> Result<String, 
         Query::DiscardMessage { kind, id } => {
             json(&stored_messages::discard(node, &kind, id).await?)
         }
+        Query::States(request) => states::execute(node, request).await,
         Query::Join { seeds } => json(&join::join(node, seeds).await?),
         Query::Leave => {
             let cluster = cluster()?;
@@ -205,6 +208,7 @@ pub(super) fn describe_command(executor: &str, query: &Query) -> Option<String> 
         Query::DiscardMessage { kind, id } => {
             format!("{executor} discards parked message {id} of {kind}")
         }
+        Query::States(request) => request.describe_command(executor)?,
         _ => return None,
     })
 }
@@ -252,7 +256,7 @@ fn truncate(text: &str) -> String {
     }
 }
 
-fn json(response: &impl Serialize) -> Result<String, String> {
+pub(super) fn json(response: &impl Serialize) -> Result<String, String> {
     serde_json::to_string(response).map_err(|error| error.to_string())
 }
 
@@ -462,4 +466,6 @@ const MAX_GROUPS: usize = 1_000;
 const MAX_GROUP_MEMBERS: usize = 100;
 /// The maximum length of a command in the log, in characters.
 const MAX_LOGGED_CHARS: usize = 300;
+/// Stands in the log for an error that only the caller may see.
+pub(super) const WITHHELD: &str = "not logged, because it may quote the state";
 pub(super) const NODE_STOPPED: &str = "the node has stopped";

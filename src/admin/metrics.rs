@@ -160,6 +160,8 @@ const METRICS: &[Definition] = &[
         |source| Counters("kind", source.stored(|counts| counts.repeated))),
     define("tellwire_unknown_outcomes_total", "Idempotent asks that ended with an unknown outcome",
         |source| Counters("kind", source.per_kind(|kind| kind.unknown_outcomes))),
+    define("tellwire_observed_keys", "Entity keys that this node observes",
+        |source| Gauges("kind", source.per_kind(|kind| kind.observed_keys))),
     define("tellwire_waiting_asks", "Asks waiting for a reply",
         |source| source.sum(|link| link.waiting_asks)),
 ];

@@ -44,6 +44,7 @@ mod query;
 mod quota;
 mod recording;
 mod report;
+mod states;
 #[cfg(all(feature = "entities", feature = "store"))]
 mod stored_messages;
 #[cfg(not(all(feature = "entities", feature = "store")))]
@@ -73,11 +74,12 @@ pub use self::report::{
     Counts, DowningReport, EntitiesReport, GroupReport, LinkReport, MemberReport, NodeReport,
     ParkedReport, PendingReport, Recent, RecentEntry, StoredCounts,
 };
+pub use self::states::{ListedState, StateFilter, StateListing, StateReport, StateText};
 
 use self::forward::forward_query;
 use self::handlers::handle_query;
 use self::history::History;
-use self::query::{PATH, Query, QueryRequest};
+use self::query::{MAX_QUERY_BYTES, PATH, Query, QueryRequest};
 use self::quota::{Permit, RequestQuota};
 use crate::address::Address;
 use crate::event::Reason;
@@ -142,7 +144,7 @@ impl Mailbox<String> for AdminMailbox {
             // Ignore a tell, because there is no caller to answer.
             return Ok(());
         };
-        match self.admit(&delivery.message, &node.address(), &asker.describe_caller()) {
+        match self.admit(&delivery.message, &node, &asker.describe_caller()) {
             Ok(admitted) => {
                 node.core().tasks.spawn(handle_request(self.node.clone(), admitted, asker))
             }
@@ -154,18 +156,19 @@ impl Mailbox<String> for AdminMailbox {
 
 impl AdminMailbox {
     /// Parses a request and reserves quota for the request, or returns an error message.
-    fn admit(
-        &self,
-        json: &str,
-        self_address: &Address,
-        caller: &str,
-    ) -> Result<AdmittedRequest, String> {
-        let (target, request) = QueryRequest::parse(json, self_address)?;
+    fn admit(&self, json: &str, node: &Node, caller: &str) -> Result<AdmittedRequest, String> {
+        let (target, mut request) = QueryRequest::parse(json, &node.address())?;
+        let target = match (target, &mut request.question) {
+            (None, Query::States(request)) => request.route(node),
+            (target, _) => target,
+        };
         let quota =
             if request.question.is_long_poll() { &self.long_running } else { &self.immediate };
         // A forwarded request counts double. The target member charges the request to this node's
         // quota, and a single caller must not be able to exhaust this quota.
         let count = if target.is_some() { 2 } else { 1 };
+        // A large state counts as several requests, so that the quota also bounds memory.
+        let count = count * json.len().div_ceil(MAX_QUERY_BYTES);
         let permit = quota
             .try_acquire(caller, count)
             .ok_or("too many pending admin requests; try again later");

@@ -29,6 +29,22 @@ impl Encoded {
     }
 }
 
+/// Encodes JSON as the primitive type with this wire name. Returns `None` for any other type.
+#[cfg(all(feature = "entities", feature = "store"))]
+pub(super) fn encode_primitive(wire_name: &str, json: &str) -> serde_json::Result<Option<Vec<u8>>> {
+    macro_rules! encode {
+        ($($type:ty),*) => {
+            $(if wire_name == crate::format::wire_name(&crate::format::of::<$type>()) {
+                let mut bytes = Vec::new();
+                let done = crate::codec::encode::<$type>(&serde_json::from_str(json)?, &mut bytes);
+                return Ok(done.ok().map(|()| bytes));
+            })*
+        };
+    }
+    encode!((), bool, i8, i16, i32, i64, u8, u16, u32, u64, f32, f64, String);
+    Ok(None)
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

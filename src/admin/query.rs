@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
+use super::states::{Operation, StateRequest};
 use crate::address::Address;
 use crate::compat::phrase;
 use crate::event::OneLine;
@@ -30,8 +32,10 @@ impl QueryRequest {
         text: &str,
         local_address: &Address,
     ) -> Result<(Option<Address>, Self), String> {
-        if text.len() > MAX_QUERY_BYTES {
-            return Err(format!("query exceeds the limit of {MAX_QUERY_BYTES} bytes"));
+        let is_large_state = text.len() > MAX_QUERY_BYTES && is_about_states(text);
+        let limit = if is_large_state { MAX_STATE_QUERY_BYTES } else { MAX_QUERY_BYTES };
+        if text.len() > limit {
+            return Err(format!("query exceeds the limit of {limit} bytes"));
         }
         let request: Self = serde_json::from_str(text).map_err(|error| {
             format!("tellwire {VERSION} {}: {}", phrase::UNKNOWN_QUERY, describe_json_error(&error))
@@ -122,6 +126,8 @@ pub(super) enum Query {
         kind: String,
         id: u64,
     },
+    /// Reads or changes stored states, at a host of their kind.
+    States(StateRequest),
     /// Requests an empty response.
     Ping,
     /// Leaves the cluster gracefully.
@@ -154,7 +160,12 @@ impl Query {
                 | Self::Forget { .. }
                 | Self::RetryMessage { .. }
                 | Self::DiscardMessage { .. }
-        )
+        ) || matches!(self, Self::States(request) if request.is_command())
+    }
+
+    /// Returns whether the query contains a state, which the error of a codec may quote.
+    pub(super) fn has_state(&self) -> bool {
+        matches!(self, Self::States(StateRequest { operation: Operation::Replace { .. }, .. }))
     }
 
     /// Returns whether the response waits for an event. The node can abandon such a response when
@@ -165,6 +176,7 @@ impl Query {
                 since.wait_ms > 0
             }
             Self::Leave => true,
+            Self::States(request) => request.is_long_poll(),
             _ => false,
         }
     }
@@ -185,6 +197,20 @@ impl Cursor {
     }
 }
 
+/// Returns whether a request is a [`Query::States`], without copying its content.
+fn is_about_states(text: &str) -> bool {
+    #[derive(Deserialize)]
+    struct Request {
+        question: Question,
+    }
+    #[derive(Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    enum Question {
+        States(IgnoredAny),
+    }
+    matches!(serde_json::from_str(text), Ok(Request { question: Question::States(IgnoredAny) }))
+}
+
 /// Describes a JSON parse error by its position, without quoting any of the input.
 pub(super) fn describe_json_error(error: &serde_json::Error) -> String {
     let problem = if error.is_data() { "unexpected type" } else { "invalid or incomplete JSON" };
@@ -201,7 +227,9 @@ pub(super) const PATH: &str = crate::node::losses::ADMIN_PATH;
 /// This node's tellwire version, which is included in the error for an unknown query.
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The maximum size of a query in bytes, which exceeds the size of the longest allowed seed list.
-const MAX_QUERY_BYTES: usize = 64 * 1024;
+pub(super) const MAX_QUERY_BYTES: usize = 64 * 1024;
+/// The maximum size in bytes of a query that may contain a new state.
+const MAX_STATE_QUERY_BYTES: usize = 8 << 20;
 /// The maximum length, in characters, of the name of a command's original caller. The name consists
 /// of an address and a certificate's owner.
 const MAX_CALLER_CHARS: usize = 300;

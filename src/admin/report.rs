@@ -209,6 +209,9 @@ pub struct EntitiesReport {
     /// The number of the node's calls of `ask_once` that have ended with an unknown outcome.
     #[serde(skip_serializing_if = "is_zero")]
     pub unknown_outcomes: u64,
+    /// The number of the kind's keys that the node observes.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub observed_keys: u64,
     /// The metrics of the kind's reminders and posts. `None` unless the node hosts the kind with a
     /// store or has found parked messages, and for a node of an earlier version.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -262,6 +265,10 @@ pub struct PendingReport {
     pub error: Option<String>,
     /// The codec and the manifest of the message.
     pub wire_name: String,
+    /// The entity that waits for the outcome of a request or a task, as `kind/key`. A listing
+    /// spends at most 2 s on reading senders, and omits the rest.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sender: Option<String>,
 }
 
 /// A parked journal record: a record on which a follower has failed too often.

@@ -10,6 +10,7 @@ use crate::node::WeakNode;
 use crate::service::entity::PendingMessages;
 use crate::service::entity::metrics::{check_key, pending_messages};
 use crate::service::entity::{MessageOrigin, PendingError, PendingMessage};
+use crate::store::pending_listing::Selection;
 
 /// Lists the stored messages of the entity `key`, or the parked messages of the kind.
 pub(super) async fn list(
@@ -18,13 +19,21 @@ pub(super) async fn list(
     key: Option<&str>,
 ) -> Result<Vec<PendingReport>, String> {
     key.map(check_key).transpose().map_err(|error| error.to_string())?;
+    select(node, kind, key.map_or(Selection::Parked, |key| Selection::Entity(key.into()))).await
+}
+
+/// Lists the stored messages of a kind that are due first.
+pub(super) async fn oldest(node: &WeakNode, kind: &str) -> Result<Vec<PendingReport>, String> {
+    select(node, kind, Selection::Oldest).await
+}
+
+async fn select(
+    node: &WeakNode,
+    kind: &str,
+    selection: Selection,
+) -> Result<Vec<PendingReport>, String> {
     let listing = async {
-        let messages = open(node, kind).await?;
-        let listed = match key {
-            Some(key) => messages.of_entity(key).await,
-            None => messages.parked().await,
-        };
-        listed.map_err(|error| error.to_string())
+        open(node, kind).await?.with_senders(selection).await.map_err(|error| error.to_string())
     };
     let listed = timeout(STORE_TIMEOUT, listing).await.map_err(|_| NO_RESPONSE)??;
     let mut bytes = 0;
@@ -67,7 +76,7 @@ async fn open(node: &WeakNode, kind: &str) -> Result<PendingMessages, String> {
     })
 }
 
-fn report(message: PendingMessage) -> PendingReport {
+fn report((message, sender): (PendingMessage, Option<String>)) -> PendingReport {
     let (origin, name) = match message.origin {
         MessageOrigin::Reminder(name) => ("reminder", Some(name)),
         MessageOrigin::Post => ("post", None),
@@ -87,11 +96,13 @@ fn report(message: PendingMessage) -> PendingReport {
         attempts: message.attempts,
         error: message.error,
         wire_name: message.wire_name,
+        sender,
     }
 }
 
-const NO_RESPONSE: &str = "the store does not respond; run `tellwire explain` for the cause";
+pub(super) const NO_RESPONSE: &str =
+    "the store does not respond; run `tellwire explain` for the cause";
 /// The timeout for the store, which ends before the caller's request times out.
-const STORE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The size in bytes at which a listing ends, so that the response fits into a message.
 const MAX_LISTING_BYTES: usize = 512 << 10;

@@ -12,6 +12,9 @@ use super::pending::RowStatus;
 pub(crate) enum Selection {
     /// The rows of the entity with this key, ordered by due time and ID.
     Entity(Arc<str>),
+    /// The first [`MAX_OLDEST`] rows, ordered by due time and ID.
+    #[cfg_attr(not(feature = "admin"), allow(dead_code, reason = "only operators list them"))]
+    Oldest,
     /// The parked rows, ordered by ID.
     Parked,
     /// The row with this ID, if it is parked.
@@ -44,6 +47,8 @@ pub(crate) struct Backlog {
 
 /// The maximum number of rows in a listing.
 pub(crate) const MAX_LISTED: usize = 1_000;
+/// The number of rows in [`Selection::Oldest`]. A listing may read as many from each bucket.
+pub(super) const MAX_OLDEST: usize = 100;
 /// The number of parked rows at which counting stops, which bounds the cost of a summary.
 pub(crate) const MAX_COUNTED: u64 = 100_000;
 /// The maximum number of kinds that are read from a store.

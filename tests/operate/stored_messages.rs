@@ -69,7 +69,7 @@ async fn park(node: &Node, invoices: &Entities, keys: &[&str]) -> Vec<String> {
     parked().await.iter().map(|message| message.id.to_string()).collect()
 }
 
-async fn wait_until(what: &str, condition: impl AsyncFn() -> bool) {
+pub(crate) async fn wait_until(what: &str, condition: impl AsyncFn() -> bool) {
     let polling = async {
         while !condition().await {
             sleep(Duration::from_millis(50)).await;

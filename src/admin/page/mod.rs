@@ -3,6 +3,7 @@
 //! | Path | Response | Access |
 //! |---|---|---|
 //! | `/` | The dashboard, which updates itself | Browsers on this machine |
+//! | `/states` | Stored states, if enabled | Browsers on this machine |
 //! | `/healthz` | Liveness: whether the process is working | Any client |
 //! | `/readyz` | Readiness: whether the node is ready and has synchronized its shared state | Any client |
 //! | `/metrics` | The node's metrics for Prometheus | Any client |
@@ -11,6 +12,7 @@
 
 mod live;
 mod overview;
+mod states;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -125,6 +127,7 @@ fn serve(node: &Node, address: &str) -> std::io::Result<()> {
         .route("/page.css", get(static_file("text/css", include_str!("page.css"))))
         .route("/page.js", get(static_file("text/javascript", include_str!("page.js"))))
         .route("/live", get(live))
+        .merge(states::routes(node))
         .layer(from_fn(require_local))
         .route("/healthz", get("ok\n"))
         .route("/readyz", get(ready))

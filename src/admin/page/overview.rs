@@ -44,6 +44,8 @@ struct Overview {
     groups: Vec<GroupReport>,
     events: Vec<RecentEntry>,
     dead_letters: Vec<RecentEntry>,
+    /// Whether the view of stored states is enabled.
+    shows_states: bool,
 }
 
 /// A member's responses to the dashboard's queries.
@@ -130,6 +132,7 @@ impl OverviewCache {
             explanation: explanation.map(|explanation| explanation.to_string()).unwrap_or_default(),
             counts: handlers::counts(&node),
             seen: views,
+            shows_states: super::states::is_enabled(&node),
             groups: handlers::groups(&node),
             events: events.into_iter().rev().take(MAX_ENTRIES).collect(),
             dead_letters: group_dead_letters(

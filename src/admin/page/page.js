@@ -212,6 +212,16 @@ function showStoredMessages({ seen }) {
   }));
 }
 
+// Links to the states of each persistent kind. Unchanged links stay, so that they keep the focus.
+function showStateLinks({ seen, shows_states }) {
+  const reports = seen.flatMap((member) => member.entities).filter((report) => shows_states && report.stored);
+  const kinds = [...new Set(reports.map((report) => report.kind))].sort();
+  const links = byId("state-kinds");
+  links.closest("section").hidden = kinds.length === 0;
+  if (links.textContent === kinds.join("")) return;
+  links.replaceChildren(...kinds.map((kind) => createElement("a", kind, { href: `states?${new URLSearchParams({ kind })}` })));
+}
+
 function showStores({ seen }) {
   const stores = seen.flatMap((member) => member.stores.map((store) => ({ ...store, node: hostPort(member.by) })));
   fillTable("stores", stores.map((store) => [
@@ -257,6 +267,7 @@ function show(overview) {
   showMembers(overview);
   showShards(overview);
   showStoredMessages(overview);
+  showStateLinks(overview);
   showStores(overview);
   showLinks(overview);
   fillTable("groups", overview.groups.map((group) => [

@@ -178,13 +178,22 @@ pub(crate) enum Command {
         #[arg(long, conflicts_with_all = ["sent", "fast", "again"])]
         show: bool,
     },
-    /// List the reminders and posts that wait for an entity, up to 1,000
+    /// List the keys of an entity kind, with the types and sizes of their stored states
+    States(crate::states::ListArgs),
+    /// Show, replace or delete the stored state of an entity
+    State(crate::states::StateArgs),
+    /// Rebuild the indexes of an entity kind; queries of an index fail until its build ends
+    Reindex {
+        /// The entity kind
+        kind: String,
+    },
+    /// List the reminders, posts, requests and tasks that wait for an entity, up to 1,000
     Pending {
         /// The entity kind
         kind: String,
-        /// The entity key
+        /// The entity key; without a key, list the kind's oldest 100 messages
         #[arg(value_name = "KEY")]
-        entity: String,
+        entity: Option<String>,
     },
     /// List the journal records or entity messages parked after repeated failures, up to 1,000
     #[command(alias = "set-aside")]
@@ -245,6 +254,9 @@ pub(crate) enum Command {
         /// Ping this member through the connected node
         member: Option<String>,
     },
+    /// Work on a store directly, without a node
+    #[command(subcommand)]
+    Store(crate::store::StoreCommand),
     /// Print a shell completion script
     Completions {
         /// The shell to generate completions for
@@ -332,12 +344,12 @@ Exit codes:
   0  success; explain: no problem was found
   1  explain: a problem was found; replay: a reply differs from the recording
   2  invalid arguments
-  3  the node could not be reached or did not answer
-  4  the node or the actor refused the request
+  3  the node or the database could not be reached or did not answer
+  4  the node, the actor or the store refused the request
   5  the link was lost or timed out, and the command may have run; check `tellwire members`
   130  interrupted by Ctrl-C
 
-The node must be built with `.admin(Peers::Trusted)`, except for tell and ask.";
+The node must be built with `.admin(Peers::Trusted)`, except for tell, ask and store.";
 
 #[cfg(test)]
 mod tests;

@@ -63,6 +63,9 @@ impl From<AdminError> for CliError {
             (AdminErrorKind::Stopping | AdminErrorKind::Unreached, _) => {
                 Self::NoAnswer(error.to_string())
             }
+            (AdminErrorKind::UnknownQuery, _) => Self::Refused(format!(
+                "the node's release is too old for this command; upgrade the node ({error})"
+            )),
             (AdminErrorKind::Indeterminate, _) => Self::Indeterminate(error.to_string()),
             _ => Self::Refused(error.to_string()),
         }

@@ -10,6 +10,7 @@ mod connection;
 mod error;
 mod explain;
 mod join;
+mod json_text;
 mod leave;
 mod output;
 mod query;
@@ -17,6 +18,8 @@ mod query_failure;
 mod record;
 mod recording_file;
 mod replay;
+mod states;
+mod store;
 mod stored_messages;
 mod tell;
 mod top;
@@ -49,6 +52,7 @@ async fn run(arguments: Arguments) -> Result<(), CliError> {
     // connecting too.
     let recording = match &command {
         Command::Completions { shell } => return print_completions(*shell),
+        Command::Store(command) => return store::run(command, json).await,
         Command::Man => {
             return Ok(clap_mangen::Man::new(Arguments::command()).render(&mut stdout())?);
         }

@@ -14,7 +14,7 @@ use crate::join::join;
 use crate::leave::{down, leave};
 use crate::output::{format_time, json, line, lines, table};
 use crate::query_failure::{is_non_member, refused_by_non_member};
-use crate::stored_messages;
+use crate::{states, stored_messages};
 
 pub(crate) async fn run(
     connection: &Connection,
@@ -50,7 +50,13 @@ pub(crate) async fn run(
                 .await
         }
         Command::Ping { member } => ping(&select_admin(connection, member).await?, as_json).await,
-        Command::Pending { kind, entity } => {
+        Command::States(args) => states::list(admin, args, as_json).await,
+        Command::State(args) => states::state(admin, &args, as_json).await,
+        Command::Reindex { kind } => states::reindex(admin, &kind, as_json).await,
+        Command::Pending { kind, entity: None } => {
+            stored_messages::print(&admin.oldest_messages(&kind).await?, as_json)
+        }
+        Command::Pending { kind, entity: Some(entity) } => {
             stored_messages::print(&admin.pending_messages(&kind, &entity).await?, as_json)
         }
         Command::Parked { kind: Some(kind) } => {
@@ -75,6 +81,7 @@ pub(crate) async fn run(
         | Command::Ask(_)
         | Command::Record { .. }
         | Command::Replay { .. }
+        | Command::Store(_)
         | Command::Completions { .. }
         | Command::Man => Ok(()),
     }

@@ -12,10 +12,11 @@ pub(crate) fn print(messages: &[PendingReport], as_json: bool) -> Result<(), Cli
     }
     let row = |message: &PendingReport| {
         let name = message.name.as_ref().map(|name| format!(" {name}")).unwrap_or_default();
+        let sender = message.sender.as_ref().map(|sender| format!(" from {sender}"));
         vec![
             message.id.to_string(),
             message.key.clone(),
-            format!("{}{name}", message.origin),
+            format!("{}{name}{}", message.origin, sender.unwrap_or_default()),
             message.wire_name.clone(),
             message.due_ms.map_or_else(|| "parked".to_owned(), format_date_time),
             message.attempts.to_string(),

@@ -39,6 +39,10 @@ pub use self::api::reads::{Found, Page};
 #[cfg(feature = "store")]
 pub use self::api::tasks::{Task, TaskId};
 pub use self::api::typed::{PersistentEntity, TypedEntityRef};
+#[cfg(feature = "store")]
+pub use self::api::verify::{
+    StoredRole, TypeCount, VerifyBuilder, VerifyError, VerifyFailure, VerifyFault, VerifyReport,
+};
 pub use self::error::{EntitiesError, ReadError};
 #[cfg(feature = "store")]
 pub use self::host::edits::EditError;
@@ -54,6 +58,8 @@ pub(crate) use self::inspect::metrics;
 pub use self::inspect::pending::{MessageOrigin, PendingError, PendingMessage};
 #[cfg(feature = "simulation")]
 pub(crate) use self::inspect::simulation;
+#[cfg(all(feature = "admin", feature = "store"))]
+pub(crate) use self::inspect::states;
 pub use self::pdu::query::{Cursor, ParseCursorError, Query};
 pub use self::routing::reference::EntityRef;
 #[cfg(feature = "store")]

@@ -16,7 +16,7 @@ use super::target::QUERY_TIMEOUT;
 use super::writer::closed_error;
 use crate::store::pending::{Attributes, PARKED, RowStatus, Timed, bucket_of};
 use crate::store::pending_listing::{
-    Backlog, ListedRow, MAX_COUNTED, MAX_KINDS, MAX_LISTED, Selection,
+    Backlog, ListedRow, MAX_COUNTED, MAX_KINDS, MAX_LISTED, MAX_OLDEST, Selection,
 };
 use crate::store::{StoreError, recv_from_thread};
 
@@ -32,8 +32,10 @@ impl PostgresBackend {
         selection: Selection,
     ) -> Result<Vec<ListedRow>, StoreError> {
         let ids = |first, last| [PARKED, first, last].map(Arg::number).into();
+        let limit = if matches!(selection, Selection::Oldest) { MAX_OLDEST } else { MAX_LISTED };
         let (sql, filter) = match selection {
             Selection::Entity(key) => (OF_ENTITY, vec![Arg::text(escape(&key))]),
+            Selection::Oldest => (OLDEST, Vec::new()),
             Selection::Parked => (PARKED_ROWS, ids(0, MAX_ID)),
             Selection::ParkedWithId(id) if id > MAX_ID => return Ok(Vec::new()),
             Selection::ParkedWithId(id) => (PARKED_ROWS, ids(id, id)),
@@ -41,7 +43,7 @@ impl PostgresBackend {
                 (AFTER, vec![Arg::text(escape(&key)), Arg::number(due), Arg::number(id)])
             }
         };
-        let args = [Arg::text(escape(kind)), Arg::count(MAX_LISTED)].into_iter().chain(filter);
+        let args = [Arg::text(escape(kind)), Arg::count(limit)].into_iter().chain(filter);
         Ok(self.inspect(sql, args.collect()).await?.iter().map(listed).collect())
     }
 
@@ -122,6 +124,16 @@ const PAYLOAD: &str = "SELECT message FROM tellwire.pending \
 const AFTER: &str = "SELECT id, key, name, due, scheduled, attempts, takeovers, error, format, \
     recurrence FROM tellwire.pending WHERE kind = $1 AND (key, due, id) > ($3, $4, $5) \
     ORDER BY key, due, id LIMIT $2";
+const OLDEST: &str = "SELECT entry.* FROM (SELECT probe.*, buckets.bucket \
+        FROM generate_series(0, 1023) buckets (bucket), \
+            LATERAL (SELECT it.key, it.due, it.id FROM tellwire.pending it \
+                WHERE it.kind = $1 AND it.bucket = buckets.bucket \
+                ORDER BY it.due, it.id LIMIT $2) probe \
+        ORDER BY probe.due, probe.id LIMIT $2) found, \
+    LATERAL (SELECT id, key, name, due, scheduled, attempts, takeovers, error, format, recurrence \
+        FROM tellwire.pending it WHERE it.kind = $1 AND it.key = found.key AND it.due = found.due \
+            AND it.id = found.id AND it.bucket = found.bucket LIMIT 1) entry \
+    ORDER BY entry.due, entry.id";
 const PARKED_ROWS: &str = "SELECT entry.* FROM (SELECT probe.*, buckets.bucket \
         FROM generate_series(0, 1023) buckets (bucket), \
             LATERAL (SELECT it.key, it.id FROM tellwire.pending it \

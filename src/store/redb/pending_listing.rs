@@ -12,7 +12,7 @@ use super::schema::{DbError, RedbBackend, corrupted};
 use crate::store::StoreError;
 use crate::store::pending::{Attributes, IMMEDIATE, PARKED, RowStatus};
 use crate::store::pending_listing::{
-    Backlog, ListedRow, MAX_COUNTED, MAX_KINDS, MAX_LISTED, Selection,
+    Backlog, ListedRow, MAX_COUNTED, MAX_KINDS, MAX_LISTED, MAX_OLDEST, Selection,
 };
 
 /// The tables of stored messages in a read transaction.
@@ -34,6 +34,7 @@ impl RedbBackend {
     ) -> Result<Vec<ListedRow>, StoreError> {
         self.read_pending(|tables| match selection {
             Selection::Entity(key) => tables.of_entity(kind, key),
+            Selection::Oldest => tables.oldest(kind),
             Selection::Parked => tables.parked(kind, 0..=u64::MAX),
             Selection::ParkedWithId(id) => tables.parked(kind, *id..=*id),
             Selection::After(key, due, id) => {
@@ -122,6 +123,22 @@ impl Tables {
             Ok(listed(row_key.value(), value.value()))
         });
         rows.collect()
+    }
+
+    fn oldest(&self, kind: &str) -> Result<Vec<ListedRow>, DbError> {
+        let mut keys = BTreeMap::new();
+        for bucket in self.buckets(kind)? {
+            for entry in self.by_bucket.range((kind, bucket, 0, 0)..(kind, bucket + 1, 0, 0))? {
+                let (bucket_key, key) = entry?;
+                let (_, _, due, id) = bucket_key.value();
+                keys.insert((due, id), key.value().to_owned());
+                let is_full = keys.len() > MAX_OLDEST;
+                if is_full && keys.pop_last().is_some_and(|(last, _)| last == (due, id)) {
+                    break;
+                }
+            }
+        }
+        keys.iter().map(|((due, id), key)| self.row((kind, key, *due, *id))).collect()
     }
 
     /// Returns the parked rows with the lowest IDs in a range.

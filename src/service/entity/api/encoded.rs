@@ -88,7 +88,11 @@ impl Node {
         let handler = Arc::new(handler);
         let new = move |state| Hosted { state, handler: Arc::clone(&handler) };
         let factory = EntityFactory {
-            codec: Some(state_codec(new.clone())),
+            codec: Some(StateCodec {
+                #[cfg(all(feature = "admin", feature = "store"))]
+                wire_names: vec![initial.wire_name.clone()],
+                ..state_codec(new.clone())
+            }),
             ..EntityFactory::new::<Received, _>(move |_| new(initial.clone()))
         };
         let accept = move |target: &InboxTarget| {
@@ -127,6 +131,8 @@ fn state_codec<H: EncodedEntity>(
         state_type: TypeId::of::<Encoded>(),
         #[cfg(feature = "store")]
         transcode: |_, _, _| None,
+        #[cfg(all(feature = "admin", feature = "store"))]
+        wire_names: Vec::new(),
         restore: Box::new(|actor, _, state| {
             actor.get_mut::<Hosted<H>>().state.clone_from(state);
             Ok(())

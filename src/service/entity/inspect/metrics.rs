@@ -15,6 +15,7 @@ use crate::service::entity::host::service::KindRegistry;
 use crate::service::entity::host::stored::{PendingMessages, kinds_in};
 use crate::service::entity::ids::PREFIX;
 pub(crate) use crate::service::entity::ids::check_key;
+use crate::service::entity::pdu::states::Read;
 #[cfg(feature = "store")]
 use crate::service::journal::DeliveryRegistry;
 use crate::service::routing::RouteError;
@@ -34,6 +35,7 @@ pub(crate) struct KindMetrics {
     pub(crate) buffered: usize,
     /// The number of idempotent asks from this node that have ended with an unknown outcome.
     pub(crate) unknown_outcomes: u64,
+    pub(crate) observed_keys: usize,
     /// `None` unless this node hosts the kind with a store, or has found parked messages.
     pub(crate) stored: Option<StoredMetrics>,
 }
@@ -78,22 +80,37 @@ pub(crate) fn oldest_backlogs(core: &Core) -> Vec<(String, Arc<str>, Instant)> {
 /// while the shard has no owner.
 pub(crate) fn locate(node: &Node, kind: &str, key: &str) -> Result<Option<Address>, RouteError> {
     check_key(key)?;
-    let core = node.core();
-    // A lookup adds the kind to this node's table permanently, so look up only kinds that some node
-    // has hosted.
-    let states: Option<Arc<StateService>> = core.slots.get();
-    let host_entries = states.map(|states| states.entries(&format!("{PREFIX}{kind}")));
-    let kinds: Option<Arc<KindRegistry>> = core.slots.get();
-    let kinds = kinds.filter(|_| host_entries.is_some_and(|entries| !entries.is_empty()));
-    let found = kinds.and_then(|kinds| kinds.kind(core, kind));
     let no_host = || RouteError::NoHost { kind: kind.to_owned() };
-    let found = found.ok_or_else(no_host)?;
+    let found = hosted_kind(node.core(), kind).ok_or_else(no_host)?;
     let routes = found.router.routes.read();
     if routes.has_hosts() {
         Ok(routes.owner(key).map(|owner| owner.node.address().clone()))
     } else {
         Err(no_host())
     }
+}
+
+/// Returns a reachable host with the store of a kind, unless this node is such a host. Prefers a
+/// host whose release can read states.
+pub(crate) fn remote_reader(core: &Arc<Core>, kind: &str) -> Option<Address> {
+    let kind = hosted_kind(core, kind)?;
+    let routes = kind.router.routes.read();
+    let host = routes.reader("", core.address(), |host| {
+        host.remote.peer().negotiation.lists::<Read>() != Some(false)
+    });
+    let host = host?.node.address();
+    (host != core.address()).then(|| host.clone())
+}
+
+/// Returns a kind that some node has hosted.
+pub(super) fn hosted_kind(core: &Arc<Core>, kind: &str) -> Option<Arc<Kind>> {
+    // A lookup adds the kind to this node's table permanently, so look up only kinds that some node
+    // has hosted.
+    let states: Option<Arc<StateService>> = core.slots.get();
+    let host_entries = states.map(|states| states.entries(&format!("{PREFIX}{kind}")));
+    let kinds: Option<Arc<KindRegistry>> = core.slots.get();
+    let kinds = kinds.filter(|_| host_entries.is_some_and(|entries| !entries.is_empty()));
+    kinds?.kind(core, kind)
 }
 
 /// Finds the stored messages of a kind in this node's stores, even if the kind has no host. Returns
@@ -164,6 +181,7 @@ impl Kind {
             },
             buffered,
             unknown_outcomes: self.router.unknown_outcomes.load(Relaxed),
+            observed_keys: self.router.feeds.key_count(),
             stored,
         }
     }

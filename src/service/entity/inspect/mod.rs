@@ -8,3 +8,5 @@ pub(crate) mod metrics;
 pub(crate) mod pending;
 #[cfg(feature = "simulation")]
 pub(crate) mod simulation;
+#[cfg(all(feature = "admin", feature = "store"))]
+pub(crate) mod states;

@@ -96,6 +96,28 @@ impl PendingMessages {
         Ok(self.list(Selection::Parked).await?.into_iter().map(describe).collect())
     }
 
+    /// Lists messages, each with its sender as `kind/key` if it is a request or a task.
+    #[cfg(feature = "admin")]
+    pub(crate) async fn with_senders(
+        &self,
+        selection: Selection,
+    ) -> Result<Vec<(PendingMessage, Option<String>)>, PendingError> {
+        /// Each sender takes a read of a payload, which must not make the listing time out.
+        const MAX_TIME: std::time::Duration = std::time::Duration::from_secs(2);
+
+        let rows = self.list(selection).await?;
+        let mut senders = vec![None; rows.len()];
+        let reading = async {
+            for (row, sender) in rows.iter().zip(&mut senders) {
+                // The read fails if the request has ended since the listing.
+                let read = request::Requester::read(&self.core, &self.store, &self.kind, row).await;
+                *sender = read.ok().flatten().map(|from| format!("{}/{}", from.kind, from.key));
+            }
+        };
+        drop(tokio::time::timeout(MAX_TIME, reading).await);
+        Ok(rows.into_iter().map(describe).zip(senders).collect())
+    }
+
     pub(crate) async fn retry(&self, id: u64) -> Result<(), PendingError> {
         self.change_parked(id, Event::Retry).await
     }

@@ -69,6 +69,14 @@ pub(crate) struct Observer {
     seen: Option<u64>,
 }
 
+#[cfg(feature = "admin")]
+impl Feeds {
+    /// Returns the number of observed keys. A key has several feeds if its observers' types differ.
+    pub(crate) fn key_count(&self) -> usize {
+        self.0.lock().keys().map(|id| &id.key).collect::<crate::deterministic::HashSet<_>>().len()
+    }
+}
+
 impl EntityRef {
     /// Joins the feed of this entity, and starts the feed if necessary.
     pub(crate) fn observer(

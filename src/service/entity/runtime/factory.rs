@@ -122,6 +122,9 @@ pub(crate) struct StateCodec {
     pub(crate) state: Box<StateOf>,
     #[cfg(feature = "store")]
     pub(crate) state_type: std::any::TypeId,
+    /// The versions and encodings of the state, in order of preference.
+    #[cfg(all(feature = "admin", feature = "store"))]
+    pub(crate) wire_names: Vec<String>,
     /// Converts a stored state into the first version and encoding that a reader accepts.
     #[cfg(feature = "store")]
     pub(crate) transcode: fn(&Core, &Payload, &[String]) -> Option<Payload>,
@@ -158,6 +161,8 @@ impl StateCodec {
             state_type: std::any::TypeId::of::<S>(),
             #[cfg(feature = "store")]
             transcode: transcode::<S>,
+            #[cfg(all(feature = "admin", feature = "store"))]
+            wire_names: crate::service::entity::pdu::wire_names::<S>(),
             restore: Box::new(move |actor, core, state| {
                 *state_mut(actor.get_mut()) = decode(core, state)?;
                 Ok(())

@@ -1,0 +1,177 @@
+//! Executes the requests for stored states on a host of their kind.
+
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::de::IgnoredAny;
+use tokio::time::{sleep, timeout};
+
+use super::report::{ListedState, StateFilter, StateListing, StateReport, StateText};
+use super::{CHANGE_WAIT, Operation, Read, StateRequest};
+use crate::admin::handlers::{NODE_STOPPED, json};
+use crate::admin::primitive_json::encode_primitive;
+use crate::admin::query::describe_json_error;
+use crate::admin::stored_messages::{self, NO_RESPONSE, STORE_TIMEOUT};
+use crate::compat::phrase::MAY_BE_TAKEN;
+use crate::node::{Encoded, WeakNode};
+use crate::service::entity::metrics::check_key;
+pub(super) use crate::service::entity::states::other_host;
+use crate::service::entity::states::{Action, Inspector, Refusal, Row};
+use crate::service::entity::{Cursor, EditError, Query, ReadError};
+use crate::{format, hex};
+
+/// This node, as a host of the requested kind.
+struct Host {
+    address: String,
+    inspector: Inspector,
+}
+
+/// Returns the JSON response to a request, or an error message.
+pub(in crate::admin) async fn execute(
+    node: &WeakNode,
+    request: StateRequest,
+) -> Result<String, String> {
+    let StateRequest { kind, operation, .. } = request;
+    let host = || Host::open(node, &kind);
+    match operation {
+        Operation::Read(Read::List(filter)) => json(&host()?.list(*filter).await?),
+        Operation::Read(Read::State { key }) => json(&host()?.state(&key).await?),
+        Operation::Read(Read::Pending { key: None }) => {
+            json(&stored_messages::oldest(node, &kind).await?)
+        }
+        Operation::Read(Read::Pending { key }) => {
+            json(&stored_messages::list(node, &kind, key.as_deref()).await?)
+        }
+        Operation::NextState { key, version } => json(&host()?.next_state(&key, version).await?),
+        Operation::Replace { key, version, state } => {
+            let host = host()?;
+            let state = host.encode(state)?.into();
+            json(&host.edit(&key, Action::Replace { version, state }).await?)
+        }
+        Operation::Delete { key, version } => {
+            json(&host()?.edit(&key, Action::Purge { version: Some(version) }).await?)
+        }
+        Operation::Reindex => json(&host()?.reindex().await?),
+    }
+}
+
+impl Host {
+    fn open(node: &WeakNode, kind: &str) -> Result<Self, String> {
+        let core = Arc::clone(node.upgrade().ok_or(NODE_STOPPED)?.core());
+        let inspector = Inspector::open(&core, kind)
+            .map_err(|error| format!("entity kind `{kind}` {error}"))?;
+        Ok(Self { address: core.address().to_string(), inspector })
+    }
+
+    async fn list(&self, filter: StateFilter) -> Result<StateListing, String> {
+        let indexes = self.inspector.index_names();
+        let page = timeout(STORE_TIMEOUT, self.inspector.page(query_of(&filter)?)).await;
+        let page = page.map_err(|_| NO_RESPONSE)?.map_err(|refusal| match refusal {
+            Refusal::UnknownIndex(name) => {
+                format!("the kind has no index `{name}`; its indexes are [{}]", indexes.join(", "))
+            }
+            refusal => ReadError::from(refusal).to_string(),
+        })?;
+        let next = page.next().map(|cursor| cursor.to_string());
+        let listed = |Row { value, key, state }| ListedState {
+            key,
+            value: filter.index.is_some().then(|| String::from_utf8_lossy(&value).into_owned()),
+            wire_name: format::wire_name(&state.format).to_owned(),
+            bytes: state.bytes.0.len() as u64,
+        };
+        Ok(StateListing { states: page.rows.into_iter().map(listed).collect(), next, indexes })
+    }
+
+    async fn state(&self, key: &str) -> Result<StateReport, String> {
+        check_key(key).map_err(|error| error.to_string())?;
+        let found = in_time(self.inspector.get(key)).await?;
+        Ok(found.map_or_else(StateReport::default, |found| StateReport {
+            version: found.version,
+            wire_name: Some(found.stored_type),
+            bytes: found.stored_bytes as u64,
+            state: Some(text_of(&found.state)),
+            error: found.error.map(|error| error.to_string()),
+        }))
+    }
+
+    /// Polls the store, because only the entity's owner learns of its commits.
+    async fn next_state(&self, key: &str, known: u64) -> Result<StateReport, String> {
+        check_key(key).map_err(|error| error.to_string())?;
+        let changed = async {
+            sleep(POLL_INTERVAL).await;
+            while self.inspector.version(key).await.is_ok_and(|version| version == known) {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        drop(timeout(CHANGE_WAIT, changed).await);
+        self.state(key).await
+    }
+
+    /// Returns 1, or 0 if the state has another version.
+    async fn edit(&self, key: &str, action: Action) -> Result<u64, String> {
+        match self.inspector.edit(key, action, STORE_TIMEOUT).await {
+            Ok(()) => Ok(1),
+            Err(EditError::Conflict) => Ok(0),
+            Err(EditError::Unknown(cause)) => Err(self.unknown_outcome(&cause)),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    async fn reindex(&self) -> Result<Vec<String>, String> {
+        in_time(self.inspector.reindex()).await.map_err(|cause| self.unknown_outcome(&cause))
+    }
+
+    fn unknown_outcome(&self, cause: &str) -> String {
+        format!("{}{MAY_BE_TAKEN}{cause}", self.address)
+    }
+
+    /// Gives a new state its wire name. The owner checks that the bytes are a state of that type.
+    fn encode(&self, state: StateText) -> Result<Encoded, String> {
+        let wire_name = self.inspector.own_name().ok_or("the kind stores no states")?.to_owned();
+        let invalid = |error| format!("the new state is invalid: {}", describe_json_error(&error));
+        let payload = match (state, self.inspector.json_name()) {
+            (StateText::Hex(digits), _) => {
+                hex::decode(&digits).ok_or("the new state must be pairs of hexadecimal digits")?
+            }
+            (StateText::Json(text), Some(wire_name)) => {
+                serde_json::from_str::<IgnoredAny>(&text).map_err(invalid)?;
+                return Ok(Encoded { wire_name, payload: text.into() });
+            }
+            (StateText::Json(text), None) => {
+                let no_json = || format!("`{wire_name}` has no JSON codec; give the state in hex");
+                encode_primitive(&wire_name, &text).map_err(invalid)?.ok_or_else(no_json)?
+            }
+        };
+        Ok(Encoded { wire_name, payload })
+    }
+}
+
+async fn in_time<T, E: ToString>(work: impl Future<Output = Result<T, E>>) -> Result<T, String> {
+    timeout(STORE_TIMEOUT, work).await.map_err(|_| NO_RESPONSE)?.map_err(|error| error.to_string())
+}
+
+fn query_of(filter: &StateFilter) -> Result<Query, String> {
+    let cursor = filter.cursor.as_deref().map(str::parse::<Cursor>).transpose();
+    let start = filter.from.as_deref().map_or(Bound::Unbounded, Bound::Included);
+    let end = filter.before.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+    let query = filter.index.as_deref().map_or_else(Query::all, Query::index);
+    let query = query.range((start, end)).after(cursor.map_err(|error| error.to_string())?);
+    let query = filter.equals.as_deref().into_iter().fold(query, Query::equals);
+    let query = filter.prefix.as_deref().into_iter().fold(query, Query::prefix);
+    let query = filter.limit.into_iter().fold(query, Query::limit);
+    Ok(if filter.is_reversed { query.reverse() } else { query })
+}
+
+fn text_of(state: &Encoded) -> StateText {
+    // The text of JSON is kept, because parsing would round large numbers and reorder fields.
+    let json = if state.wire_name.starts_with("json:") {
+        let text = String::from_utf8(state.payload.clone()).ok();
+        text.filter(|text| serde_json::from_str::<IgnoredAny>(text).is_ok())
+    } else {
+        state.to_json().map(|value| value.to_string())
+    };
+    json.map_or_else(|| StateText::Hex(hex::encode(&state.payload)), StateText::Json)
+}
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);

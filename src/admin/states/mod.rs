@@ -1,0 +1,102 @@
+//! Admin queries and commands for the stored states of entities.
+//!
+//! Only a host of a kind has its store and its types, so any other member forwards the request to a
+//! host. States are private data: they appear in responses, but never in a log or a history.
+
+mod client;
+#[cfg(all(feature = "entities", feature = "store"))]
+mod host;
+#[cfg(not(all(feature = "entities", feature = "store")))]
+#[path = "no_host.rs"]
+mod host;
+mod report;
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+pub(super) use self::host::execute;
+pub use self::report::{ListedState, StateFilter, StateListing, StateReport, StateText};
+use crate::address::Address;
+use crate::event::OneLine;
+use crate::node::Node;
+
+/// A request that a host of the kind executes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct StateRequest {
+    pub(super) kind: String,
+    pub(super) operation: Operation,
+    /// Whether a member has chosen the receiver as a host. The request then travels no further.
+    pub(super) is_routed: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Operation {
+    Read(Read),
+    /// The state, once it no longer has this version, or after [`CHANGE_WAIT`].
+    NextState {
+        key: String,
+        version: u64,
+    },
+    Replace {
+        key: String,
+        version: u64,
+        state: StateText,
+    },
+    Delete {
+        key: String,
+        version: u64,
+    },
+    Reindex,
+}
+
+/// The operations that the dashboard may request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Read {
+    List(Box<StateFilter>),
+    State {
+        key: String,
+    },
+    /// The stored messages of an entity, or the oldest stored messages of the kind.
+    Pending {
+        key: Option<String>,
+    },
+}
+
+impl StateRequest {
+    pub(super) fn new(kind: &str, operation: Operation) -> Self {
+        Self { kind: kind.to_owned(), operation, is_routed: false }
+    }
+
+    /// Returns the host to which the request must be forwarded, or `None` to execute it here.
+    pub(super) fn route(&mut self, node: &Node) -> Option<Address> {
+        let was_routed = std::mem::replace(&mut self.is_routed, true);
+        if was_routed { None } else { host::other_host(node.core(), &self.kind) }
+    }
+
+    pub(super) fn is_command(&self) -> bool {
+        !matches!(self.operation, Operation::Read(_) | Operation::NextState { .. })
+    }
+
+    pub(super) fn is_long_poll(&self) -> bool {
+        matches!(self.operation, Operation::NextState { .. })
+    }
+
+    /// Describes a command for the log, or returns `None` for a query.
+    pub(super) fn describe_command(&self, executor: &str) -> Option<String> {
+        let kind = OneLine(&self.kind);
+        Some(match &self.operation {
+            Operation::Read(_) | Operation::NextState { .. } => return None,
+            Operation::Replace { key, .. } => {
+                format!("{executor} replaces the state of {kind}/{}", OneLine(key))
+            }
+            Operation::Delete { key, .. } => format!("{executor} purges {kind}/{}", OneLine(key)),
+            Operation::Reindex => format!("{executor} rebuilds the indexes of {kind}"),
+        })
+    }
+}
+
+/// How long a host waits for a state to change. It is short, so that a dead node is noticed soon.
+pub(super) const CHANGE_WAIT: Duration = Duration::from_secs(3);

@@ -1,0 +1,116 @@
+//! The arguments and results of the admin queries for stored states.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// Selects a page for [`Admin::states`](crate::admin::Admin::states). The default selects the first
+/// 100 states of a kind, in an arbitrary but stable order.
+///
+/// All conditions must hold. The conditions and the reverse order need an index.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct StateFilter {
+    /// The index by whose values the states are selected and sorted.
+    pub index: Option<String>,
+    /// The exact value.
+    pub equals: Option<String>,
+    /// The beginning of the value.
+    pub prefix: Option<String>,
+    /// The lowest value.
+    pub from: Option<String>,
+    /// The first value that is too high.
+    pub before: Option<String>,
+    /// Whether the order is descending.
+    pub is_reversed: bool,
+    /// The maximum number of states, from 1 to 1,000. A page also ends at 4 MiB of states.
+    pub limit: Option<usize>,
+    /// The [`next`](StateListing::next) cursor of the previous page.
+    pub cursor: Option<String>,
+}
+
+/// A page of the stored states of a kind, without their contents.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct StateListing {
+    /// The states. An entity appears once for each of its matching index values.
+    pub states: Vec<ListedState>,
+    /// The cursor of the next page, if there is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
+    /// The names of the indexes that the answering host declares.
+    pub indexes: Vec<String>,
+}
+
+/// An entry of a [`StateListing`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ListedState {
+    /// The key of the entity.
+    pub key: String,
+    /// The value in the index, if the listing uses an index.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub value: Option<String>,
+    /// The codec and the manifest with which the state is stored.
+    pub wire_name: String,
+    /// The stored size in bytes.
+    pub bytes: u64,
+}
+
+/// The committed state of an entity.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct StateReport {
+    /// A hash of the stored state, or 0 if no state is stored. In JSON the version is a string,
+    /// because JavaScript would round the number.
+    #[serde(with = "decimal")]
+    pub version: u64,
+    /// The codec and the manifest with which the state is stored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wire_name: Option<String>,
+    /// The stored size in bytes.
+    pub bytes: u64,
+    /// The state in the host's version of its type, or as stored if it cannot be converted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub state: Option<StateText>,
+    /// The reason why the host cannot decode the state.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+/// A state as text. The `Debug` output omits the content.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum StateText {
+    /// A JSON document, for a primitive type or a type with the JSON codec.
+    Json(String),
+    /// The bytes of the type's preferred codec, as hexadecimal digits.
+    Hex(String),
+}
+
+impl fmt::Debug for StateText {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Json(_) => "Json(..)",
+            Self::Hex(_) => "Hex(..)",
+        })
+    }
+}
+
+mod decimal {
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(number: &u64, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(number)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
+        String::deserialize(from)?.parse().map_err(D::Error::custom)
+    }
+}

@@ -1,0 +1,216 @@
+//! Subcommands for the stored states of entities: `states`, `state` and `reindex`.
+
+use std::path::Path;
+
+use clap::{ArgGroup, Args, value_parser};
+use serde::Serialize;
+use serde::de::IgnoredAny;
+use serde_json::value::RawValue;
+use tellwire::admin::{Admin, AdminError, ListedState, StateFilter, StateReport, StateText};
+
+use crate::connection::with_retry;
+use crate::error::CliError;
+use crate::json_text::{compact, indented};
+use crate::output::{json, line, lines, notice, table};
+
+#[derive(Debug, Args)]
+pub(crate) struct ListArgs {
+    /// The entity kind
+    kind: String,
+    /// Select and sort by the values of this index
+    #[arg(long, value_name = "NAME")]
+    index: Option<String>,
+    /// List only this index value
+    #[arg(long, requires = "index", value_name = "VALUE")]
+    equals: Option<String>,
+    /// List only the index values that begin with this text
+    #[arg(long, requires = "index", value_name = "TEXT")]
+    prefix: Option<String>,
+    /// List only this index value and higher values, compared as text
+    #[arg(long, requires = "index", value_name = "VALUE")]
+    from: Option<String>,
+    /// List only the index values below this value
+    #[arg(long, requires = "index", value_name = "VALUE")]
+    before: Option<String>,
+    /// List the index in descending order
+    #[arg(long, requires = "index")]
+    reverse: bool,
+    /// The maximum number of states, up to 1,000; a page also ends at 4 MiB of states
+    #[arg(long, default_value = "100", value_parser = value_parser!(u16).range(1..=1_000))]
+    limit: u16,
+    /// Continue after the page that printed this cursor
+    #[arg(long)]
+    cursor: Option<String>,
+}
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("edit").requires("if_version"))]
+pub(crate) struct StateArgs {
+    /// The entity kind
+    kind: String,
+    /// The entity key
+    #[arg(value_name = "KEY")]
+    entity: String,
+    /// Keep printing the latest state when it changes, up to five times a second
+    #[arg(short, long, conflicts_with_all = ["edit", "if_version", "hex"])]
+    follow: bool,
+    /// Replace or delete only if the state still has this version; 0 stands for no state
+    #[arg(long, requires = "edit", value_name = "VERSION")]
+    if_version: Option<u64>,
+    /// The new state as JSON, @FILE to read a file, or - to read from standard input
+    #[arg(long, group = "edit", value_name = "JSON", allow_negative_numbers = true)]
+    replace: Option<String>,
+    /// With --replace, the new state is hexadecimal bytes, for a type without the JSON codec
+    #[arg(long, requires = "replace", conflicts_with = "delete")]
+    hex: bool,
+    /// Permanently delete the state, its stored replies, and all messages that wait for the entity
+    #[arg(long, group = "edit")]
+    delete: bool,
+}
+
+/// The JSON output of `state`, in which the state is a nested document.
+#[derive(Serialize)]
+struct Document {
+    #[serde(flatten)]
+    report: StateReport,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    state: Option<Box<RawValue>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hex: Option<String>,
+}
+
+pub(crate) async fn list(admin: &Admin, args: ListArgs, as_json: bool) -> Result<(), CliError> {
+    let mut headings = vec!["KEY", "TYPE", ">BYTES"];
+    headings.extend(args.index.is_some().then_some("VALUE"));
+    let mut filter = StateFilter::default();
+    filter.index = args.index;
+    filter.equals = args.equals;
+    filter.prefix = args.prefix;
+    filter.from = args.from;
+    filter.before = args.before;
+    filter.is_reversed = args.reverse;
+    filter.limit = Some(args.limit.into());
+    filter.cursor = args.cursor;
+    let listing = admin.states(&args.kind, filter).await?;
+    if as_json {
+        return json(&listing);
+    }
+    let row = |ListedState { key, wire_name, bytes, value, .. }| {
+        [key, wire_name, bytes.to_string()].into_iter().chain(value).collect()
+    };
+    table(&headings, &listing.states.into_iter().map(row).collect::<Vec<_>>())?;
+    if let Some(cursor) = listing.next {
+        notice(&format!("more states follow; continue with --cursor {cursor}"));
+    }
+    Ok(())
+}
+
+pub(crate) async fn state(admin: &Admin, args: &StateArgs, as_json: bool) -> Result<(), CliError> {
+    if let Some(version) = args.if_version {
+        return edit(admin, args, version, as_json).await;
+    }
+    let StateArgs { kind, entity, .. } = args;
+    let print = if as_json { print_json } else { print_text };
+    let first = admin.state(kind, entity).await?;
+    let mut version = first.version;
+    print(first)?;
+    if !args.follow {
+        return Ok(());
+    }
+    loop {
+        let (next, _) = with_retry(async || admin.next_state(kind, entity, version).await).await?;
+        if next.version != version {
+            version = next.version;
+            print(next)?;
+        }
+    }
+}
+
+pub(crate) async fn reindex(admin: &Admin, kind: &str, as_json: bool) -> Result<(), CliError> {
+    let names = admin.reindex(kind).await.map_err(|error| advise(error, "repeat the command"))?;
+    if as_json {
+        json(&names)
+    } else if names.is_empty() {
+        line(&format!("`{kind}` has no indexes"))
+    } else {
+        line(&format!("rebuilding {}; `tellwire explain` shows the progress", names.join(", ")))
+    }
+}
+
+async fn edit(
+    admin: &Admin,
+    args: &StateArgs,
+    version: u64,
+    as_json: bool,
+) -> Result<(), CliError> {
+    let StateArgs { kind, entity, .. } = args;
+    let (result, verb) = match args.new_state()? {
+        Some(state) => (admin.replace_state(kind, entity, version, state).await, "replaced"),
+        None => (admin.delete_state(kind, entity, version).await, "deleted"),
+    };
+    if !result.map_err(|error| advise(error, "read the state to find out"))? {
+        Err(CliError::Refused(format!(
+            "the state of `{entity}` does not have the version {version}, so nothing was {verb}; \
+             read the state again"
+        )))
+    } else if as_json {
+        json(&true)
+    } else {
+        line(&format!("the state of `{entity}` was {verb}"))
+    }
+}
+
+/// Replaces the general advice for an unknown outcome, which is about membership.
+fn advise(error: AdminError, advice: &str) -> CliError {
+    let AdminError::Unknown { node, why } = error else { return error.into() };
+    CliError::Indeterminate(format!("{node}: the change may have been stored; {advice}: {why}"))
+}
+
+impl StateArgs {
+    fn new_state(&self) -> Result<Option<StateText>, CliError> {
+        let Some(argument) = &self.replace else { return Ok(None) };
+        let text = match argument.strip_prefix('@').map(Path::new) {
+            Some(file) => {
+                std::fs::read_to_string(file).map_err(|error| CliError::in_file(file, error))?
+            }
+            None if argument == "-" => std::io::read_to_string(std::io::stdin())?,
+            None => argument.clone(),
+        };
+        let text = text.trim_start_matches('\u{feff}');
+        if self.hex {
+            return Ok(Some(StateText::Hex(text.split_whitespace().collect())));
+        }
+        serde_json::from_str::<IgnoredAny>(text).map_err(|error| {
+            CliError::usage(format!("the new state is not valid JSON: {error}"))
+        })?;
+        Ok(Some(StateText::Json(compact(text))))
+    }
+}
+
+fn print_text(report: StateReport) -> Result<(), CliError> {
+    let StateReport { version, wire_name, bytes, state, error, .. } = report;
+    let stored_type = wire_name.unwrap_or_default();
+    let heading = format!("version {version}, stored as {stored_type} in {bytes} B");
+    if let Some(error) = error {
+        notice(&format!("the host cannot decode this state: {error}"));
+    }
+    match state {
+        Some(StateText::Json(text)) => line(&heading).and_then(|()| lines(&indented(&text))),
+        Some(StateText::Hex(digits)) => {
+            line(&format!("{heading}, shown in hex")).and_then(|()| line(&digits))
+        }
+        _ => line(&format!("version {version}, no state is stored")),
+    }
+}
+
+fn print_json(report: StateReport) -> Result<(), CliError> {
+    let mut document = Document { report, state: None, hex: None };
+    match document.report.state.take() {
+        Some(StateText::Json(text)) => {
+            document.state = Some(RawValue::from_string(compact(&text)).map_err(CliError::usage)?);
+        }
+        Some(StateText::Hex(digits)) => document.hex = Some(digits),
+        _ => {}
+    }
+    json(&document)
+}

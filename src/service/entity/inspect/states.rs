@@ -1,0 +1,120 @@
+//! Stored states for operators, who have no Rust types: finds a host, and chooses an encoding.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::metrics::{hosted_kind, remote_reader};
+use crate::address::Address;
+use crate::codec::DecodeError;
+use crate::format;
+use crate::node::Encoded;
+use crate::node::core::Core;
+use crate::service::entity::host::edits::EditError;
+use crate::service::entity::host::states::States;
+use crate::service::entity::pdu::Payload;
+use crate::service::entity::pdu::query::Query;
+pub(crate) use crate::service::entity::pdu::states::{Action, Refusal, Row};
+use crate::service::entity::pdu::states::{Rows, Versioned};
+use crate::service::entity::runtime::EntityRuntime;
+use crate::store::StoreError;
+
+/// The stored states of a kind that this node hosts.
+pub(crate) struct Inspector {
+    core: Arc<Core>,
+    runtime: Arc<EntityRuntime>,
+    states: States,
+}
+
+/// The reason why this node cannot inspect the states of a kind.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unavailable {
+    #[error("has no reachable host; see `tellwire entities` and `tellwire explain`")]
+    NoHost,
+    #[error("is not persistent, so it has no stored states")]
+    NotPersistent,
+}
+
+/// A stored state, prepared for display.
+pub(crate) struct Inspected {
+    pub(crate) version: u64,
+    pub(crate) stored_type: String,
+    pub(crate) stored_bytes: usize,
+    /// The state with the [JSON name](Inspector::json_name) or else the
+    /// [own name](Inspector::own_name) of its type, or as stored if it cannot be converted.
+    pub(crate) state: Encoded,
+    pub(crate) error: Option<DecodeError>,
+}
+
+/// Returns another member that can inspect a kind, unless this node can.
+pub(crate) fn other_host(core: &Arc<Core>, kind: &str) -> Option<Address> {
+    remote_reader(core, kind).filter(|_| Inspector::open(core, kind).is_err())
+}
+
+impl Inspector {
+    pub(crate) fn open(core: &Arc<Core>, kind: &str) -> Result<Self, Unavailable> {
+        let kind = hosted_kind(core, kind).ok_or(Unavailable::NoHost)?;
+        let runtime = kind.runtime().ok_or(Unavailable::NoHost)?;
+        runtime.store().ok_or(Unavailable::NotPersistent)?;
+        // Until the cluster has chosen its store, the local store may be the wrong one.
+        let states = kind.router.store_in_use().and_then(|_| States::new(core, &kind, &runtime));
+        Ok(Self { core: Arc::clone(core), runtime, states: states.ok_or(Unavailable::NoHost)? })
+    }
+
+    pub(crate) fn index_names(&self) -> Vec<String> {
+        self.runtime.factory.indexes.iter().map(|index| index.name.to_string()).collect()
+    }
+
+    /// Returns the preferred wire name of the state's type.
+    pub(crate) fn own_name(&self) -> Option<&str> {
+        self.runtime.factory.codec.as_ref()?.wire_names.first().map(String::as_str)
+    }
+
+    /// Returns the wire name of the type's current version in JSON. An earlier version does not
+    /// qualify, because an edit in that version would lose the newer fields.
+    pub(crate) fn json_name(&self) -> Option<String> {
+        let name = format!("json:{}", self.own_name()?.split_once(':')?.1);
+        self.runtime.factory.codec.as_ref()?.wire_names.contains(&name).then_some(name)
+    }
+
+    /// Reads a page of states in their stored form.
+    pub(crate) async fn page(&self, query: Query) -> Result<Rows, Refusal> {
+        self.states.page(query.0, &[], usize::MAX).await
+    }
+
+    pub(crate) async fn version(&self, key: &str) -> Result<u64, StoreError> {
+        Ok(self.states.get(&key.into(), &[]).await?.version)
+    }
+
+    pub(crate) async fn get(&self, key: &str) -> Result<Option<Inspected>, StoreError> {
+        let Versioned { version, state } = self.states.get(&key.into(), &[]).await?;
+        Ok(state.map(|stored| self.inspect(version, stored)))
+    }
+
+    pub(crate) async fn edit(
+        &self,
+        key: &str,
+        action: Action,
+        wait: Duration,
+    ) -> Result<(), EditError> {
+        self.states.edit(key, action, wait).await
+    }
+
+    pub(crate) async fn reindex(&self) -> Result<Vec<String>, StoreError> {
+        self.states.reindex().await
+    }
+
+    fn inspect(&self, version: u64, stored: Payload) -> Inspected {
+        let codec = self.runtime.factory.codec.as_ref();
+        let stored_type = format::wire_name(&stored.format).to_owned();
+        let stored_bytes = stored.bytes.0.len();
+        let wanted = self.json_name().or_else(|| self.own_name().map(str::to_owned));
+        let conversion = codec.zip(wanted.filter(|wanted| *wanted != stored_type));
+        let converted =
+            conversion.and_then(|(codec, name)| (codec.transcode)(&self.core, &stored, &[name]));
+        let stored = Encoded { wire_name: stored.format, payload: stored.bytes.0 };
+        let error = codec.and_then(|codec| (codec.unpack)(&self.core, &stored).err());
+        let Payload { format, bytes } = converted.unwrap_or_else(|| stored.into());
+        let state = Encoded { wire_name: format::wire_name(&format).to_owned(), payload: bytes.0 };
+        Inspected { version, stored_type, stored_bytes, state, error }
+    }
+}

@@ -1,0 +1,88 @@
+//! Tests of the dashboard's view of stored states.
+
+use std::net::SocketAddr;
+
+use serde_json::{Value, json};
+use tellwire::node::NodeBuilder;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use crate::browser::{self, Browser};
+use crate::dashboard::get;
+use crate::states::Orders;
+
+/// Requests a read of orders, and returns the status code.
+async fn post(page: SocketAddr, host: &str, read: &Value) -> u16 {
+    let body = json!({ "kind": "order", "read": read }).to_string();
+    let headers = format!("Host: {host}\r\nContent-Length: {}\r\nConnection: close", body.len());
+    let request = format!("POST /states/read HTTP/1.1\r\n{headers}\r\n\r\n{body}");
+    let mut stream = TcpStream::connect(page).await.unwrap();
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    response.split(' ').nth(1).unwrap().parse().unwrap()
+}
+
+fn reads() -> [Value; 3] {
+    [json!({ "list": {} }), json!({ "state": { "key": "ada" } }), json!({ "pending": {} })]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dashboard_shows_no_states_by_default() {
+    let orders = Orders::start(|builder| builder).await;
+    orders.set("ada", "new").await;
+    let page = orders.shop.nodes[0].page_address().unwrap();
+    assert!(get(page, "/states?kind=order", "localhost").await.starts_with("HTTP/1.1 404"));
+    for read in reads() {
+        assert_eq!(post(page, "localhost", &read).await, 404, "{read}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn enabled_view_is_local_and_read_only() {
+    let orders = Orders::start(NodeBuilder::dashboard_states).await;
+    let page = orders.shop.nodes[0].page_address().unwrap();
+    for read in reads() {
+        assert_eq!(post(page, "localhost", &read).await, 200, "{read}");
+        assert_eq!(post(page, "other.example", &read).await, 403, "{read}");
+    }
+    for change in [json!("reindex"), json!({ "delete": { "key": "ada", "version": 0 } })] {
+        assert_eq!(post(page, "localhost", &change).await, 400, "{change}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn browser_pages_through_keys_and_shows_html_as_text() {
+    const HTML: &str = "<img src=x onerror=alert(1)>";
+    if !browser::is_installed() {
+        return;
+    }
+    let orders = Orders::start(NodeBuilder::dashboard_states).await;
+    for number in 1_000..1_024 {
+        orders.set(&number.to_string(), ["new", "paid", "shipped"][number % 3]).await;
+    }
+    orders.set("<b>ada</b>", HTML).await;
+    orders.wait_for_index().await;
+    let browser = Browser::open(orders.shop.nodes[1].page_address().unwrap()).await;
+    let click = async |selector: &str| {
+        browser.evaluate(&format!("document.querySelector('{selector}').click()")).await;
+    };
+    browser.wait_for_text(&["Stored states"]).await;
+    click("#state-kinds a").await;
+    browser.wait_for_text(&["Page 1"]).await;
+    click("#next").await;
+    browser.wait_for_text(&["Page 2"]).await;
+    assert_eq!(browser.rows("keys").await.len(), 5);
+
+    browser.evaluate("byId('index').value = 'status'").await;
+    click("#filter button").await;
+    browser.wait_for_text(&["Page 1", "<b>ada</b>", HTML]).await;
+    click("#keys button").await;
+    let status = format!("\"status\": \"{HTML}\"");
+    browser.wait_for_text(&[&status, &u128::MAX.to_string(), "reminder “expire”"]).await;
+    assert_eq!(browser.evaluate("document.querySelectorAll('img, b').length").await, 0);
+
+    browser.evaluate("byId('value').value = 'lost'").await;
+    click("#filter button").await;
+    browser.wait_for_text(&["No state matches"]).await;
+}
