@@ -12,6 +12,10 @@
 //! | `sql`      | Entities against one statement per request   | Milliseconds per round: 1,000 |
 //! | `once`     | `ask_once` against `ask` and plain SQL       | Milliseconds per round: 1,000 |
 //! | `tasks`    | Tasks against posts, and their round trip    | Tasks per round: 5,000        |
+//! | `indexes`  | Commits with two indexes against none        | Milliseconds per round: 750   |
+//! | `observe`  | Commits with 1,000 observers against none    | Milliseconds per round: 1,000 |
+//! | `pages`    | A page among many states, and an index build | States: 1,000,000             |
+//! | `copy`     | Time and memory of `verify` and `copy_to`    | States: 1,000,000             |
 //!
 //! Without a scenario, all scenarios run. Two further arguments modify a scenario:
 //!
@@ -27,13 +31,17 @@
 mod common;
 
 mod commit;
+mod copy;
 mod counter;
 mod database;
 mod drain;
 mod future;
+mod indexes;
 mod lateness;
 mod load;
+mod observers;
 mod once;
+mod pages;
 mod relay;
 mod sql;
 mod tasks;
@@ -55,7 +63,10 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
     let arguments = Arguments::read();
-    let scenarios = ["commit", "drain", "lateness", "future", "timers", "sql", "once", "tasks"];
+    let scenarios = [
+        "commit", "drain", "lateness", "future", "timers", "sql", "once", "tasks", "copy",
+        "indexes", "observe", "pages",
+    ];
     let wants_all = !scenarios.iter().any(|name| arguments.contains(name));
     let wants = |name| wants_all || arguments.contains(name);
     let size = |default, smoke_test| arguments.workload_size(default, smoke_test).max(1);
@@ -88,9 +99,21 @@ async fn main() -> Result<(), BoxError> {
     if wants("tasks") {
         tasks::run(&server, size(5_000, 50)).await?;
     }
+    if wants("indexes") {
+        indexes::run(&server, Duration::from_millis(size(750, 20))).await?;
+    }
+    if wants("observe") {
+        observers::run(&server, Duration::from_millis(size(1_000, 20))).await?;
+    }
     // The large tables come last, so that their vacuuming does not disturb the other scenarios.
+    if wants("pages") {
+        pages::run(&server, size(1_000_000, 2_000)).await?;
+    }
     if wants("future") {
         future::run(&server, size(1_000_000, 1_000)).await?;
+    }
+    if wants("copy") {
+        copy::run(&server, size(1_000_000, 1_000)).await?;
     }
     if wants("drain") {
         let cap = if arguments.contains("uncapped") { Duration::MAX } else { DRAIN_CAP };

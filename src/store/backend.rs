@@ -18,6 +18,7 @@ use super::indexes::{IndexChange, IndexStatus, PageQuery, PageResult};
 use super::pending::{DueKeys, DueRows, DueScan, Timed};
 use super::pending_listing::{Backlog, ListedRow, Selection};
 use super::receipts::{ReceiptQuery, StoredReplies};
+use super::transfer::Transfer;
 use super::{
     EncodedState, ParkedEntry, ParkedRun, PartDelta, Position, Progress, ReadLimit, Record,
     RecordStamp, RedbBackend, SharedPosition, Snapshot, StoreError, StoredRecord, Term,
@@ -64,7 +65,7 @@ impl JournalInfo {
 
 /// A complete storage backend.
 pub(crate) trait Backend:
-    LogStorage + OffsetStorage + SyncStorage + fmt::Display + Send + Sync + 'static
+    LogStorage + OffsetStorage + SyncStorage + Transfer + fmt::Display + Send + Sync + 'static
 {
     /// Returns the random ID that was chosen when the store was created. Cached.
     fn id(&self) -> u128;

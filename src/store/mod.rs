@@ -17,6 +17,7 @@ mod delta;
 #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used for entity states"))]
 mod entities;
 mod health;
+mod identity;
 #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have indexes"))]
 pub(crate) mod indexes;
 mod journals;
@@ -34,6 +35,7 @@ mod record;
 mod redb;
 #[cfg(feature = "testkit")]
 mod simulated;
+pub(crate) mod transfer;
 
 #[cfg(feature = "admin")]
 use std::collections::BTreeSet;
@@ -202,6 +204,13 @@ pub enum StoreError {
         /// The number of the last record.
         highest: u64,
     },
+    /// The store is the destination of a [copy](Store::copy_to) that is still running or was
+    /// interrupted. Only another copy makes the store usable.
+    #[error("{store} holds an unfinished copy; wait for the copy, or run it again")]
+    UnfinishedCopy {
+        /// The path of the file, or the name of the database.
+        store: String,
+    },
 }
 
 debug_in_words!(StoreError);
@@ -216,6 +225,16 @@ impl Store {
     /// Returns [`StoreError`] if the file is already open, is corrupt, was written by a newer
     /// version, or cannot be accessed. The file is left unchanged.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, StoreError> {
+        let store = Self::open_for_copy(path)?;
+        store.check_finished().map(|()| store)
+    }
+
+    /// Like [`open`](Self::open), but also opens the destination of an interrupted
+    /// [copy](Self::copy_to). Such a store refuses all writes until another copy has finished.
+    ///
+    /// # Errors
+    /// Returns the errors of [`open`](Self::open), except for [`StoreError::UnfinishedCopy`].
+    pub fn open_for_copy(path: impl AsRef<Path>) -> Result<Self, StoreError> {
         let path = path.as_ref();
         if ["postgres://", "postgresql://"]
             .iter()
@@ -317,6 +336,7 @@ impl Store {
     }
 
     async fn write_directly(&self, ops: Vec<WriteOp>) -> Result<Outcome, WriteError> {
+        self.check_not_copying()?;
         let mut journals: Vec<_> = ops.iter().filter_map(WriteOp::appends_to).collect();
         journals.dedup();
         let journals: Vec<_> = journals.into_iter().cloned().collect();
@@ -360,6 +380,9 @@ impl Store {
     /// Queues a best-effort write, for data that can be reconstructed if lost. Returns `false` if
     /// the write queue is full.
     pub(crate) fn try_write(&self, op: WriteOp) -> bool {
+        if self.check_not_copying().is_err() {
+            return false;
+        }
         let write = Write { ops: vec![op], done: None };
         #[cfg(feature = "testkit")]
         if let Some(writer) = &self.0.inline_writer {

@@ -39,6 +39,8 @@ mod script;
 mod sharding;
 #[path = "../common/simulated.rs"]
 mod simulated;
+#[expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+mod store_copy;
 #[path = "../common/stores.rs"]
 #[expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 mod store_fixtures;

@@ -78,6 +78,7 @@ use crate::service::redelivery::DEFAULT_MAX_ATTEMPTS;
 #[doc(hidden)]
 pub use crate::store::Retention as Keep;
 pub use crate::store::Retention;
+pub use crate::store::transfer::{CopyBuilder, CopyError, CopyPhase, CopyProgress, CopyReport};
 use crate::store::{DELETED_FORMAT, FormatName, OpenJournal, Outcome, WriteOp};
 #[doc(no_inline)]
 pub use crate::store::{Store, StoreError};

@@ -6,12 +6,21 @@ use super::link::{Arg, Failure, Link};
 use super::migrations::LOCK_TIMEOUT;
 use super::reads::unescape;
 use super::target::Target;
+use crate::store::identity::UNFINISHED_VERSION;
 use crate::store::{StoreError, slot_of};
 
+/// The contents of `tellwire.about`.
+#[derive(Clone, Copy, Default)]
+pub(super) struct About {
+    pub(super) version: u32,
+    pub(super) id: u128,
+    pub(super) is_copy: bool,
+}
+
 impl Target {
-    /// Opens the first connection and prepares the schema. Returns the connection, the ID of the
-    /// store, and warnings about the server's settings.
-    pub(super) async fn open(&self) -> Result<(Link, u128, Vec<&'static str>), StoreError> {
+    /// Opens the first connection and prepares the schema. Returns the connection, the store's
+    /// metadata, and warnings about the server's settings.
+    pub(super) async fn open(&self) -> Result<(Link, About, Vec<&'static str>), StoreError> {
         let to_error = |failure: Failure| self.error(failure.reason());
         let link = self.connect().await.map_err(to_error)?;
         let settings = link.rows(self, SETTINGS, &[]).await.map_err(to_error)?;
@@ -25,15 +34,15 @@ impl Target {
         if !exists {
             link.execute(self, CREATE_TABLES).await.map_err(to_error)?;
         }
-        let (version, id) = self.read_version(&link).await.map_err(to_error)??;
-        if version > VERSION {
+        let about @ About { version, .. } = self.read_version(&link).await.map_err(to_error)??;
+        if version > VERSION && version != UNFINISHED_VERSION {
             return Err(StoreError::Newer { path: self.name.clone().into(), version });
         }
         self.migrate(&link).await.map_err(to_error)?;
-        Ok((link, id, warnings))
+        Ok((link, about, warnings))
     }
 
-    async fn read_version(&self, link: &Link) -> Result<Result<(u32, u128), StoreError>, Failure> {
+    async fn read_version(&self, link: &Link) -> Result<Result<About, StoreError>, Failure> {
         let mut metadata = link.rows(self, ABOUT, &[]).await?;
         if metadata.iter().any(is_first_version) {
             self.upgrade_from_v1(link).await?;
@@ -45,7 +54,9 @@ impl Target {
         };
         let version = value("version").parse();
         let id = u128::from_str_radix(&value("id"), 16);
-        Ok(version.ok().zip(id.ok()).ok_or_else(|| StoreError::Damaged {
+        let is_copy = !value("copied").is_empty();
+        let about = version.ok().zip(id.ok()).map(|(version, id)| About { version, id, is_copy });
+        Ok(about.ok_or_else(|| StoreError::Damaged {
             path: self.name.clone().into(),
             why: "the table `tellwire.about` has no valid `version` or `id`".to_owned(),
         }))
@@ -162,7 +173,7 @@ const CREATE_TABLES: &str = concat!(
     "\nEND IF; END $make$"
 );
 /// The current schema version.
-const VERSION: u32 = 2;
+pub(super) const VERSION: u32 = 2;
 const BEGIN_UPGRADE: &str =
     "BEGIN; SELECT pg_advisory_xact_lock(hashtextextended('tellwire tables', 0))";
 /// Waits for entity writes in progress to finish.

@@ -95,7 +95,7 @@ impl PostgresBackend {
 #[async_trait]
 impl Lease for Arc<PostgresBackend> {
     fn id(&self) -> Option<String> {
-        Some(format!("{:032x}", self.id))
+        Some(format!("{:032x}", self.identity.id()))
     }
 
     async fn take(

@@ -7,7 +7,7 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout;
 use tokio_postgres::error::{DbError, Severity, SqlState};
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{Client, Config, Error, Row, SimpleQueryMessage};
+use tokio_postgres::{Client, Config, Error, Row, RowStream, SimpleQueryMessage};
 
 use super::notices::Notices;
 use super::target::{Connector, QUERY_TIMEOUT, Target};
@@ -197,6 +197,18 @@ impl Link {
             Ok(rows) => self.notices.check().and(rows.map_err(|error| target.call_failure(&error))),
             Err(_) => Err(Failure::TimedOut(limit)),
         }
+    }
+
+    /// Starts a query without a timeout, whose rows arrive as fast as they are consumed.
+    pub(super) async fn stream(
+        &self,
+        target: &Target,
+        sql: &str,
+        args: &[Arg],
+    ) -> Result<RowStream, Failure> {
+        let args =
+            args.iter().map(|Arg(value, sql_type)| (&**value as &dyn ToSql, sql_type.clone()));
+        self.client.query_typed_raw(sql, args).await.map_err(|error| target.call_failure(&error))
     }
 
     /// Executes several SQL statements without parameters.

@@ -73,6 +73,12 @@ const MIGRATIONS: &[Migration] = &[
             AND EXISTS (SELECT FROM pg_trigger WHERE tgfoid = to_regproc('tellwire.unindex_6'))",
     },
     Migration {
+        marker: "terms",
+        revision: 1,
+        sql: include_str!("terms.sql"),
+        is_present: "to_regclass('tellwire.terms') IS NOT NULL",
+    },
+    Migration {
         marker: "writes",
         revision: 4,
         sql: concat!(include_str!("writes.sql"), include_str!("released/writes.sql")),

@@ -16,6 +16,7 @@
 
 mod batch;
 mod cache;
+mod copied;
 mod entities;
 mod indexes;
 mod init;
@@ -34,10 +35,12 @@ mod receipts;
 mod retention;
 mod sync;
 mod target;
+mod transfer;
 mod write_queue;
 mod writer;
 
 use std::fmt;
+use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Weak};
 use std::thread;
@@ -51,6 +54,7 @@ use tokio_postgres::Row;
 
 use self::cache::MetadataCache;
 use self::entities::{ListKeys, Queue, ReadState};
+use self::init::About;
 use self::leases::LeaseQueue;
 use self::link::{Arg, Failure};
 use self::pending::ReadDue;
@@ -60,6 +64,7 @@ use self::target::{QUERY_TIMEOUT, Target};
 use self::writer::Writer;
 use super::Write;
 use super::health::Health;
+use super::identity::{Identity, UNFINISHED_VERSION};
 use super::pending::DueScan;
 use super::receipts::ReceiptQuery;
 use super::{Inner, Journals, Store, StoreError, WRITE_QUEUE_CAPACITY};
@@ -70,7 +75,9 @@ use crate::store::recv_from_thread;
 /// The state of a PostgreSQL store in this process, shared by the store's tasks.
 pub(super) struct PostgresBackend {
     target: Target,
-    id: u128,
+    identity: Identity,
+    /// Whether the database has received a copy; see [`copied`].
+    is_copy: AtomicBool,
     /// The runtime of the store's thread.
     runtime: Handle,
     /// The idle read connections.
@@ -149,6 +156,16 @@ impl Store {
     /// Returns [`StoreError::Newer`] if the tables have a version that only a newer release
     /// supports.
     pub async fn connect(url: &str) -> Result<Self, StoreError> {
+        let store = Self::connect_for_copy(url).await?;
+        store.check_finished().map(|()| store)
+    }
+
+    /// Like [`connect`](Self::connect), but also opens the destination of an interrupted
+    /// [copy](Self::copy_to). Such a store refuses all writes until another copy has finished.
+    ///
+    /// # Errors
+    /// Returns the errors of [`connect`](Self::connect), except for [`StoreError::UnfinishedCopy`].
+    pub async fn connect_for_copy(url: &str) -> Result<Self, StoreError> {
         let target = Target::parse(url)?;
         let (writes, queue) = mpsc::channel(WRITE_QUEUE_CAPACITY);
         let (commits, committed) = watch::channel(0);
@@ -185,11 +202,11 @@ fn run(
         Err(error) => return drop(open_sender.send(Err(target.error(error.to_string())))),
     };
     runtime.block_on(async {
-        let (link, id, warnings) = match target.open().await {
+        let (link, about, warnings) = match target.open().await {
             Ok(link) => link,
             Err(error) => return drop(open_sender.send(Err(error))),
         };
-        let backend = Arc::new(PostgresBackend::new(target, id));
+        let backend = Arc::new(PostgresBackend::new(target, about));
         let link = backend.pool.adopt(link);
         backend.runtime.spawn(entities::run::<ReadState>(Arc::clone(&backend)));
         backend.runtime.spawn(entities::run::<ListKeys>(Arc::clone(&backend)));
@@ -217,10 +234,16 @@ fn run(
 }
 
 impl PostgresBackend {
-    fn new(target: Target, id: u128) -> Self {
+    fn new(target: Target, about: About) -> Self {
+        let identity = Identity::default();
+        identity.set_id(about.id);
+        if about.version == UNFINISHED_VERSION {
+            identity.mark_unfinished();
+        }
         Self {
             target,
-            id,
+            identity,
+            is_copy: about.is_copy.into(),
             runtime: Handle::current(),
             idle: Mutex::default(),
             pool: Pool::default(),

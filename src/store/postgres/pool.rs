@@ -68,10 +68,15 @@ impl Pool {
         Connection { link, ownership: Some(ownership) }
     }
 
-    async fn borrow(&self, target: &Target) -> Option<Connection> {
+    /// Returns the open connections.
+    pub(super) fn links(&self) -> Vec<Arc<Link>> {
         let owned: Vec<_> = self.owned.lock().iter().filter_map(Weak::upgrade).collect();
-        let link = owned.into_iter().map(|owner| Arc::clone(&owner.0));
-        let link = fastrand::choice(link.filter(|link| !link.is_closed()).collect::<Vec<_>>())?;
+        let links = owned.into_iter().map(|owner| Arc::clone(&owner.0));
+        links.filter(|link| !link.is_closed()).collect()
+    }
+
+    async fn borrow(&self, target: &Target) -> Option<Connection> {
+        let link = fastrand::choice(self.links())?;
         // A connection to a vanished server still appears open. Ping first, because waiting for a
         // call to time out would delay the switch to the new primary.
         timeout(PING_TIMEOUT, link.rows(target, "SELECT 1", &[])).await.ok()?.ok()?;

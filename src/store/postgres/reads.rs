@@ -122,7 +122,7 @@ impl PostgresBackend {
 
 impl Backend for Arc<PostgresBackend> {
     fn id(&self) -> u128 {
-        self.id
+        self.identity.id()
     }
 
     fn health(&self) -> &Health {
@@ -182,10 +182,8 @@ impl LogStorage for Arc<PostgresBackend> {
         Ok(self.query(SNAPSHOT, args)?.first().map(snapshot))
     }
 
-    fn term(&self, _: &str, _: u64) -> Result<Term, StoreError> {
-        // All nodes append to the same store, whose timestamps distinguish records, so a single
-        // term is enough.
-        Ok(Term { id: self.id, ..Term::default() })
+    fn term(&self, journal: &str, number: u64) -> Result<Term, StoreError> {
+        self.read_term(journal, number)
     }
 }
 
@@ -463,6 +461,7 @@ impl SharedBackend for Arc<PostgresBackend> {
     }
 
     fn position(&self, key: &str) -> Result<SharedPosition, StoreError> {
+        self.adopt_positions(key)?;
         let store = key.get(..16).unwrap_or(key);
         let rest = key.get(32..).unwrap_or_default();
         let args = vec![Arg::text(escape(key)), Arg::text(escape(store)), Arg::text(escape(rest))];

@@ -99,7 +99,7 @@ impl LogStorage for RedbBackend {
 
     fn term(&self, journal: &str, number: u64) -> Result<Term, StoreError> {
         self.with_database(|database| {
-            let initial_term = Term { id: self.id, ..Term::default() };
+            let initial_term = Term { id: self.identity.id(), ..Term::default() };
             let read = database.begin_read()?;
             let Some(journal) = journal_number(&read, journal)? else { return Ok(initial_term) };
             let Some(terms) = open_optional(&read, TERMS)? else { return Ok(initial_term) };
@@ -107,7 +107,7 @@ impl LogStorage for RedbBackend {
                 terms.range((journal, 0)..=(journal, number))?.next_back().transpose()?;
             let next = terms.range((journal, number + 1)..=(journal, u64::MAX))?.next();
             let (first, id) =
-                containing.map_or((0, self.id), |(key, id)| (key.value().1, id.value()));
+                containing.map_or((0, self.identity.id()), |(key, id)| (key.value().1, id.value()));
             Ok(Term { id, first, until: next.transpose()?.map(|(key, _)| key.value().1) })
         })
     }

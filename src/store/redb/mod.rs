@@ -42,6 +42,7 @@ mod skipped;
 #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have states"))]
 mod state_pages;
 mod terms;
+mod transfer;
 mod version_vector;
 mod watchdog;
 mod writer;

@@ -259,7 +259,9 @@ fn lists(posts_after: Option<u64>, has_timed: bool) -> impl Iterator<Item = Rang
     posts.into_iter().chain(has_timed.then_some(first_timed..(PARKED, 0)))
 }
 
-fn read_last_id(about: &impl ReadableTable<&'static str, &'static [u8]>) -> Result<u64, DbError> {
+pub(super) fn read_last_id(
+    about: &impl ReadableTable<&'static str, &'static [u8]>,
+) -> Result<u64, DbError> {
     let stored = about.get(LAST_ID_KEY)?;
     Ok(stored.and_then(|id| id.value().try_into().ok()).map_or(0, u64::from_le_bytes))
 }
@@ -291,6 +293,6 @@ fn decode_row(row_key: RowKey<'_>, value: RowValue<'_>) -> PendingRow {
 }
 
 /// The key in `about` of the last ID of a stored message.
-const LAST_ID_KEY: &str = "pending id";
+pub(super) const LAST_ID_KEY: &str = "pending id";
 /// The first store format with stored messages.
-const FORMAT_VERSION: u32 = 3;
+pub(super) const FORMAT_VERSION: u32 = 3;

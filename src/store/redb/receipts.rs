@@ -145,4 +145,4 @@ fn has_expired(
 }
 
 /// The first store format with receipts.
-const FORMAT_VERSION: u32 = 4;
+pub(super) const FORMAT_VERSION: u32 = 4;

@@ -21,7 +21,7 @@ use std::time::Instant;
 
 use parking_lot::RwLock;
 use redb::backends::InMemoryBackend;
-use redb::{Database, DatabaseError, ReadableTable, StorageBackend};
+use redb::{Database, DatabaseError, ReadableTable, StorageBackend, WriteTransaction};
 
 use super::cache::{Metadata, MetadataCache};
 use super::entities::migrate_to_slots;
@@ -38,6 +38,7 @@ use super::version_vector::{PARTS, RUNS};
 use crate::deterministic::fill_random;
 use crate::files::private_options;
 use crate::store::StoreError;
+use crate::store::identity::UNFINISHED_VERSION;
 
 /// The state of a store's file.
 #[derive(Debug)]
@@ -96,8 +97,18 @@ impl RedbBackend {
     pub(super) fn unopened(path: Option<PathBuf>, disk: Box<dyn Disk>) -> Self {
         let state = RwLock::new(State::Closed(None));
         let cache = MetadataCache::default();
-        let (unsynced, health, hit_size_limit, retry_generation) = Default::default();
-        Self { path, disk, state, unsynced, cache, health, hit_size_limit, retry_generation, id: 0 }
+        let (unsynced, health, hit_size_limit, retry_generation, identity) = Default::default();
+        Self {
+            path,
+            disk,
+            state,
+            unsynced,
+            cache,
+            health,
+            hit_size_limit,
+            retry_generation,
+            identity,
+        }
     }
 
     /// Opens the file for the first time.
@@ -105,7 +116,8 @@ impl RedbBackend {
         let (opened, id) = self.load()?;
         // Remove any sibling file left by a crash.
         self.disk.remove_sibling();
-        (self.state, self.id) = (RwLock::new(State::Open(opened)), id);
+        self.state = RwLock::new(State::Open(opened));
+        self.identity.set_id(id);
         Ok(self)
     }
 
@@ -204,7 +216,7 @@ impl RedbBackend {
     fn open_database(&self, guard: &Arc<Guard>) -> Result<(OpenFile, u128), StoreError> {
         let file = GuardedFile(Arc::clone(guard));
         let length = file.len().map_err(|error| self.io_error(&error))?;
-        if length == 0 && self.id != 0 {
+        if length == 0 && self.identity.id() != 0 {
             return Err(self.file_error("the file is empty"));
         }
         // Verify the header first, because redb rewrites the header with a valid checksum over any
@@ -274,7 +286,8 @@ impl RedbBackend {
             synced.map_err(|error| self.io_error(&error))?;
         }
         *self.unsynced.lock() = None;
-        if self.id == 0 && (has_fallen_back.load(Ordering::Relaxed) || !is_header_intact) {
+        if self.identity.id() == 0 && (has_fallen_back.load(Ordering::Relaxed) || !is_header_intact)
+        {
             tracing::warn!(
                 store = %self,
                 "discarded an incomplete last write after a crash; the write was never \
@@ -295,17 +308,21 @@ impl RedbBackend {
         let to_store_error = |error: DbError| self.db_error(error);
         let is_new = opened
             .with_database(|database| Ok(database.begin_read()?.list_tables()?.next().is_none()));
-        let is_new = self.id == 0 && is_new.map_err(to_store_error)?;
+        let is_new = self.identity.id() == 0 && is_new.map_err(to_store_error)?;
         if is_new {
             opened.with_database(initialize).map_err(to_store_error)?;
         }
         match opened.with_database(read_version_and_id).map_err(to_store_error)? {
             (None, _) => Err(self.damaged("the format version is missing")),
-            (Some(version), _) if version > FORMAT_VERSION => {
+            (Some(version), _) if version > FORMAT_VERSION && version != UNFINISHED_VERSION => {
                 Err(StoreError::Newer { path: self.path(), version })
             }
-            (_, id) if self.id != 0 && id != self.id => {
+            (_, id) if self.identity.id() != 0 && id != self.identity.id() => {
                 Err(self.file_error("the file was replaced by another store"))
+            }
+            (Some(UNFINISHED_VERSION), id) => {
+                self.identity.mark_unfinished();
+                Ok((id, false))
             }
             (Some(BASE_FORMAT_VERSION..=FORMAT_VERSION), id) if id != 0 => {
                 let is_backup = opened.with_database(finish_restore).map_err(to_store_error)?;
@@ -517,16 +534,22 @@ fn initialize(database: &Database) -> Result<(), DbError> {
             fill_random(&mut id)?;
             about.insert("id", &id[..])?;
         }
-        write.open_table(JOURNALS)?;
-        write.open_table(FORMATS)?;
-        write.open_table(RECORDS)?;
-        write.open_table(CONFIRMED)?;
-        write.open_table(HANDLED)?;
-        write.open_table(SNAPSHOTS)?;
-        write.open_table(PARTS)?;
-        write.open_table(RUNS)?;
     }
+    create_base_tables(&write)?;
     Ok(write.commit()?)
+}
+
+/// Creates the tables that readers expect in every store.
+pub(super) fn create_base_tables(write: &WriteTransaction) -> Result<(), DbError> {
+    write.open_table(JOURNALS)?;
+    write.open_table(FORMATS)?;
+    write.open_table(RECORDS)?;
+    write.open_table(CONFIRMED)?;
+    write.open_table(HANDLED)?;
+    write.open_table(SNAPSHOTS)?;
+    write.open_table(PARTS)?;
+    write.open_table(RUNS)?;
+    Ok(())
 }
 
 /// The backoff after a failed move into a copy, as a multiple of the duration of the attempt.

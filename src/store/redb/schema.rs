@@ -45,6 +45,7 @@ use super::recovery::State;
 use crate::store::StoreError;
 use crate::store::backend::{Backend, DELETED_FORMAT};
 use crate::store::health::Health;
+use crate::store::identity::Identity;
 
 /// The tables of an open store.
 pub(crate) struct RedbBackend {
@@ -61,8 +62,7 @@ pub(crate) struct RedbBackend {
     pub(super) hit_size_limit: AtomicBool,
     /// The number of writes that have queued parked records for a retry.
     pub(super) retry_generation: AtomicU64,
-    /// The random store ID, generated when the store was created.
-    pub(crate) id: u128,
+    pub(super) identity: Identity,
 }
 
 /// A boxed redb error.
@@ -137,7 +137,7 @@ impl RedbBackend {
 
 impl Backend for RedbBackend {
     fn id(&self) -> u128 {
-        self.id
+        self.identity.id()
     }
 
     fn health(&self) -> &Health {

@@ -13,7 +13,7 @@
 
 use std::io;
 
-use redb::{ReadTransaction, ReadableTable, TableDefinition};
+use redb::{ReadTransaction, ReadableTable, TableDefinition, WriteTransaction};
 
 use super::parked::open_optional;
 use super::schema::{ABOUT, DbError, FORMATS, RecordHeader};
@@ -74,31 +74,40 @@ impl AnnotatedValue<'_> {
 impl WriteTables<'_> {
     /// Returns the number of a record format, assigning a number to a new format.
     pub(super) fn format_number(&mut self, format: &str) -> Result<u16, DbError> {
-        let (wire_name, hashes) = format::split(format);
-        if hashes.is_some() {
-            // Earlier releases write with the lowest number of a wire name, so the lowest number
-            // must have no hash.
-            self.format_number(wire_name)?;
-        }
-        let mut about = self.transaction.open_table(ABOUT)?;
-        let mut new_number = 0;
-        for entry in self.formats.iter()? {
-            let (number, name) = entry?;
-            let number = number.value();
-            if name.value() == wire_name && hashes_of(&about, number)?.as_deref() == hashes {
-                return Ok(number);
-            }
-            new_number = number + 1;
-        }
-        if new_number >= RecordHeader::MAX_FORMATS {
-            return Err(io::Error::other("the store has too many record formats").into());
-        }
-        self.formats.insert(new_number, wire_name)?;
-        if let Some(hashes) = hashes {
-            about.insert(&*schema_key(new_number), hashes.as_bytes())?;
-        }
-        Ok(new_number)
+        format_number(self.transaction, &mut self.formats, format)
     }
+}
+
+/// Implements [`WriteTables::format_number`] for any transaction.
+pub(super) fn format_number(
+    transaction: &WriteTransaction,
+    formats: &mut redb::Table<'_, u16, &'static str>,
+    format: &str,
+) -> Result<u16, DbError> {
+    let (wire_name, hashes) = format::split(format);
+    if hashes.is_some() {
+        // Earlier releases write with the lowest number of a wire name, so the lowest number
+        // must have no hash.
+        format_number(transaction, formats, wire_name)?;
+    }
+    let mut about = transaction.open_table(ABOUT)?;
+    let mut new_number = 0;
+    for entry in formats.iter()? {
+        let (number, name) = entry?;
+        let number = number.value();
+        if name.value() == wire_name && hashes_of(&about, number)?.as_deref() == hashes {
+            return Ok(number);
+        }
+        new_number = number + 1;
+    }
+    if new_number >= RecordHeader::MAX_FORMATS {
+        return Err(io::Error::other("the store has too many record formats").into());
+    }
+    formats.insert(new_number, wire_name)?;
+    if let Some(hashes) = hashes {
+        about.insert(&*schema_key(new_number), hashes.as_bytes())?;
+    }
+    Ok(new_number)
 }
 
 /// Returns a record format with its hashes.

@@ -105,7 +105,9 @@ impl RedbBackend {
         read: impl Fn(&JournalView) -> Result<T, DbError>,
     ) -> Result<T, StoreError> {
         let view = |database: &Database| {
-            JournalView::open(database, journal, self.id)?.map(|view| read(&view)).transpose()
+            JournalView::open(database, journal, self.identity.id())?
+                .map(|view| read(&view))
+                .transpose()
         };
         Ok(self.with_database(view)?.unwrap_or(default))
     }

@@ -195,7 +195,7 @@ impl Writer {
         registry: Arc<Journals>,
         commits: watch::Sender<u64>,
     ) -> Self {
-        Self { store: backend.id, registry, commits, ..Self::default() }
+        Self { store: backend.identity.id(), registry, commits, ..Self::default() }
     }
 
     /// Schedules the sealing commit.
@@ -430,6 +430,8 @@ impl Writer {
         deferred: &HashMap<CoalescingKey, WriteOp>,
         seals: bool,
     ) -> Result<Vec<Outcome>, DbError> {
+        // An empty store takes the ID of a store that is copied into it.
+        self.store = backend.identity.id();
         let transaction = database.begin_write()?;
         let changes_before = self.deleted_records + self.marks_written;
         let outcomes = {

@@ -23,12 +23,15 @@ fn command_line_reference_is_current() {
 }
 
 fn section(command: &Command) -> String {
+    if command.has_subcommands() {
+        return command.get_subcommands().map(section).collect();
+    }
     let about = command.get_about().expect("every command has a help text");
     let usage = command.clone().render_usage().to_string();
     let is_local = |argument: &&Arg| !argument.is_global_set() && argument.get_id() != "help";
     format!(
-        "### tellwire {}\n\n{}\n\n```text\n{}\n```\n\n{}",
-        command.get_name(),
+        "### {}\n\n{}\n\n```text\n{}\n```\n\n{}",
+        command.get_bin_name().expect("the commands are built"),
         generated::wrap(&format!("{about}.")),
         usage.trim_start_matches("Usage: "),
         table(command.get_arguments().filter(is_local)),
@@ -36,7 +39,7 @@ fn section(command: &Command) -> String {
 }
 
 fn table<'a>(arguments: impl Iterator<Item = &'a Arg>) -> String {
-    let rows: String = arguments.map(row).collect();
+    let rows: String = arguments.filter(|argument| !argument.is_hide_set()).map(row).collect();
     if rows.is_empty() { rows } else { format!("| Argument | Description |\n|---|---|\n{rows}\n") }
 }
 

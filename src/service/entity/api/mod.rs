@@ -27,3 +27,5 @@ pub(super) mod tasks;
 pub(super) mod type_checks;
 pub(super) mod typed;
 pub(super) mod untyped;
+#[cfg(feature = "store")]
+pub(super) mod verify;

@@ -16,7 +16,7 @@ async fn concurrent_reads_are_each_retried_until_deadline() {
     let folder = tempfile::tempdir().unwrap();
     let host = folder.path().to_str().unwrap().replace('/', "%2F");
     let target = Target::parse(&format!("postgres://postgres@{host}/absent")).unwrap();
-    let backend = std::sync::Arc::new(PostgresBackend::new(target, 0));
+    let backend = std::sync::Arc::new(PostgresBackend::new(target, Default::default()));
     let deadline = Instant::now() + Duration::from_secs(1);
     let mut reads = JoinSet::new();
     for _ in 0..20 {

@@ -1,0 +1,165 @@
+//! The result of verifying a kind.
+
+use std::fmt;
+
+use crate::event::OneLine;
+
+/// The result of [`Store::verify`](crate::Store::verify). It names keys and types, but never the
+/// contents of a state or a message.
+///
+/// The report is displayed as follows:
+///
+/// ```text
+/// kind `order`: FAILED (1203 decoded, 1 failed)
+///   state json:shop.v1.Order: 1200 decoded
+///   message json:shop.v1.Command: 3 decoded, 1 failed
+/// first failures:
+///   key `o-17`, message json:shop.v1.Command (ID 42): the value does not fit this build's type
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+#[must_use = "undecodable data is not an error; check `is_ok`"]
+pub struct VerifyReport {
+    /// The name of the kind.
+    pub kind: String,
+    /// The counts for each stored type, ordered by role and wire name.
+    pub types: Vec<TypeCount>,
+    /// The first 10 failures for each entry of `types`.
+    pub failures: Vec<VerifyFailure>,
+}
+
+/// The number of stored values with the same role and type.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TypeCount {
+    /// What the values are used for.
+    pub role: StoredRole,
+    /// The stored type, as `codec:manifest`.
+    pub wire_name: String,
+    /// The values that this build can decode.
+    pub decoded: u64,
+    /// The values that this build cannot decode.
+    pub failed: u64,
+    /// The replies skipped for lack of an [`outcome`](super::VerifyBuilder::outcome) type.
+    pub unchecked: u64,
+}
+
+/// A stored value that this build cannot decode.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct VerifyFailure {
+    /// The key of the entity that would fail.
+    pub key: String,
+    /// The ID of the stored message that holds the value, or `None` for a state.
+    pub message_id: Option<u64>,
+    /// What the value is used for.
+    pub role: StoredRole,
+    /// The stored type, as `codec:manifest`.
+    pub wire_name: String,
+    /// The cause.
+    pub fault: VerifyFault,
+}
+
+/// What an entity uses a stored value for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum StoredRole {
+    /// The state of an entity.
+    State,
+    /// A reminder, a post, a request, or the input of a task.
+    Message,
+    /// The message that an entity receives when its request or task ends.
+    Continuation,
+    /// The reply to a request, or the output of a task.
+    Outcome,
+}
+
+/// The reason why a stored value cannot be decoded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum VerifyFault {
+    /// The stored type is not a version of any type that was named for the kind.
+    #[error("the kind does not accept this type or version")]
+    UnknownType,
+    /// The value was written with another schema hash.
+    #[error("the type has changed without a new version")]
+    SchemaMismatch,
+    /// The codec rejects the value, for example after a variant or a field was renamed.
+    #[error("the value does not fit this build's type")]
+    Undecodable,
+    /// The schedule of a recurring reminder cannot be parsed.
+    #[error("the schedule is invalid, or needs the `cron` feature")]
+    Schedule,
+}
+
+impl VerifyReport {
+    /// Returns whether no value has failed.
+    #[must_use]
+    pub fn is_ok(&self) -> bool {
+        self.failed() == 0
+    }
+
+    /// Returns the number of values that were decoded.
+    #[must_use]
+    pub fn decoded(&self) -> u64 {
+        self.types.iter().map(|count| count.decoded).sum()
+    }
+
+    /// Returns the number of values that have failed.
+    #[must_use]
+    pub fn failed(&self) -> u64 {
+        self.types.iter().map(|count| count.failed).sum()
+    }
+}
+
+impl fmt::Display for VerifyReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = OneLine(&self.kind);
+        let verdict = if self.is_ok() { "ok" } else { "FAILED" };
+        write!(
+            f,
+            "kind `{kind}`: {verdict} ({} decoded, {} failed)",
+            self.decoded(),
+            self.failed()
+        )?;
+        self.types.iter().try_for_each(|count| write!(f, "\n  {count}"))?;
+        if !self.failures.is_empty() {
+            f.write_str("\nfirst failures:")?;
+        }
+        self.failures.iter().try_for_each(|failure| write!(f, "\n  {failure}"))
+    }
+}
+
+impl fmt::Display for TypeCount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}: {} decoded", self.role, OneLine(&self.wire_name), self.decoded)?;
+        if self.failed > 0 {
+            write!(f, ", {} failed", self.failed)?;
+        }
+        if self.unchecked > 0 {
+            write!(f, ", {} unchecked (name the type with `outcome`)", self.unchecked)?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for VerifyFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "key `{}`, {} {}", OneLine(&self.key), self.role, OneLine(&self.wire_name))?;
+        if let Some(id) = self.message_id {
+            write!(f, " (ID {id})")?;
+        }
+        write!(f, ": {}", self.fault)
+    }
+}
+
+impl fmt::Display for StoredRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::State => "state",
+            Self::Message => "message",
+            Self::Continuation => "continuation",
+            Self::Outcome => "outcome",
+        })
+    }
+}

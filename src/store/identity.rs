@@ -1,0 +1,61 @@
+//! The ID of an open store, and its part in a [copy](super::transfer).
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::RwLock;
+
+/// The properties of a store that change only when it is copied, or receives a copy.
+#[derive(Debug, Default)]
+pub(crate) struct Identity {
+    id: RwLock<u128>,
+    is_unfinished: AtomicBool,
+    is_locked: AtomicBool,
+}
+
+/// A guard that makes a handle refuse writes and further copies.
+pub(super) struct CopyLock<'a>(&'a Identity);
+
+impl Identity {
+    /// Returns the ID, or 0 while a file is being opened for the first time.
+    pub(super) fn id(&self) -> u128 {
+        *self.id.read()
+    }
+
+    pub(super) fn set_id(&self, id: u128) {
+        *self.id.write() = id;
+    }
+
+    /// Returns whether the store has the version [`UNFINISHED_VERSION`].
+    pub(super) fn is_unfinished(&self) -> bool {
+        self.is_unfinished.load(Ordering::Acquire)
+    }
+
+    pub(super) fn mark_unfinished(&self) {
+        self.is_unfinished.store(true, Ordering::Release);
+    }
+
+    /// Records that the store has become a complete copy of the store `id`.
+    pub(super) fn finish_copy(&self, id: u128) {
+        self.set_id(id);
+        self.is_unfinished.store(false, Ordering::Release);
+    }
+
+    pub(super) fn is_locked(&self) -> bool {
+        self.is_locked.load(Ordering::Acquire)
+    }
+
+    /// Returns `None` if the store is already locked.
+    pub(super) fn lock(&self) -> Option<CopyLock<'_>> {
+        (!self.is_locked.swap(true, Ordering::AcqRel)).then(|| CopyLock(self))
+    }
+}
+
+impl Drop for CopyLock<'_> {
+    fn drop(&mut self) {
+        self.0.is_locked.store(false, Ordering::Release);
+    }
+}
+
+/// The format version of a destination until its copy is verified. Earlier releases refuse the
+/// store because they take it for the work of a newer release.
+pub(super) const UNFINISHED_VERSION: u32 = 999_999;

@@ -1,0 +1,178 @@
+//! The database's side of a [transfer](crate::store::transfer).
+//!
+//! An export or import is one transaction on a connection of its own. Nothing is retried, because a
+//! broken connection ends the transaction.
+
+mod session;
+mod tables;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread;
+
+use self::session::{Session, column_arg};
+use self::tables::{Column, Mapping, STATES};
+use super::PostgresBackend;
+use super::batch::escape;
+use super::init::VERSION;
+use super::link::{Arg, number};
+use crate::store::StoreError;
+use crate::store::identity::{Identity, UNFINISHED_VERSION};
+use crate::store::transfer::{
+    CopyError, Exporter, Importer, Row, Scope, Sink, Table, Transfer, USE_CHECK_INTERVAL,
+    USE_CHECKS,
+};
+
+/// An open transaction.
+struct Transaction<'a> {
+    session: Session<'a>,
+    scope: Scope,
+}
+
+impl Transfer for Arc<PostgresBackend> {
+    fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    fn check_unused(&self) -> Result<(), CopyError> {
+        let session = Session::open(self)?;
+        let mut other = String::new();
+        for _ in 0..USE_CHECKS {
+            let own = Arg::numbers(self.runtime.block_on(self.own_sessions()));
+            let Some(row) = session.query(OTHER_SESSION, &[own])?.pop() else { return Ok(()) };
+            other = row.get(0);
+            thread::sleep(USE_CHECK_INTERVAL);
+        }
+        Err(CopyError::in_use(self, other))
+    }
+
+    fn export(&self, scope: Scope) -> Result<Box<dyn Exporter + '_>, StoreError> {
+        let session = Session::open(self)?;
+        session.begin("ISOLATION LEVEL REPEATABLE READ READ ONLY")?;
+        Ok(Box::new(Transaction { session, scope }))
+    }
+
+    fn import(&self) -> Result<Box<dyn Importer + '_>, StoreError> {
+        let session = Session::open(self)?;
+        self.identity.mark_unfinished();
+        session.set_about("version", UNFINISHED_VERSION)?;
+        session.begin("READ WRITE")?;
+        // The index entries are copied, so the trigger on the states must not add placeholders.
+        session.query("SELECT set_config('tellwire.writes_entries', 'on', true)", &[])?;
+        // An interrupted import is rolled back, but a node may have written just before the mark.
+        for mapping in Table::ALL.iter().copied().filter_map(Mapping::of) {
+            session.query(&format!("DELETE FROM tellwire.{}", mapping.name), &[])?;
+        }
+        Ok(Box::new(Transaction { session, scope: Scope::Native }))
+    }
+}
+
+impl PostgresBackend {
+    /// Returns the server's process IDs for the pooled connections of this handle.
+    async fn own_sessions(&self) -> Vec<u64> {
+        let mut sessions = Vec::new();
+        for link in self.pool.links() {
+            // A broken connection has no session.
+            let rows = link.rows(&self.target, "SELECT pg_backend_pid()::int8", &[]).await;
+            sessions.extend(rows.iter().flatten().map(|row| number(row, 0)));
+        }
+        sessions
+    }
+}
+
+impl Exporter for Transaction<'_> {
+    fn count(&self, table: Table) -> Result<u64, StoreError> {
+        let Some(mapping) = Mapping::of(table) else { return Ok(0) };
+        self.session.number(&format!("SELECT count(*) FROM {}", mapping.source(table, self.scope)))
+    }
+
+    fn read(&self, table: Table, sink: Sink<'_>) -> Result<(), StoreError> {
+        let Some(mapping) = Mapping::of(table) else { return Ok(()) };
+        self.session.stream(&mapping, &mapping.source(table, self.scope), &[], sink)
+    }
+
+    fn read_states(&self, kind: &str, sink: Sink<'_>) -> Result<(), StoreError> {
+        let source = "tellwire.entities it WHERE it.kind = $1";
+        self.session.stream(&STATES, source, &[Arg::text(escape(kind))], sink)
+    }
+
+    fn last_message_id(&self) -> Result<u64, StoreError> {
+        self.session.number("SELECT greatest(tellwire.last_id_4(), max(id)) FROM tellwire.pending")
+    }
+
+    fn finish(self: Box<Self>) -> Result<(), CopyError> {
+        let in_snapshot = self.session.number(LAST_WRITE)?;
+        self.session.query("COMMIT", &[])?;
+        if self.session.number(LAST_WRITE)? > in_snapshot {
+            return Err(CopyError::in_use(self.session.backend, "it was written during the copy"));
+        }
+        Ok(())
+    }
+}
+
+impl Importer for Transaction<'_> {
+    fn write(&mut self, table: Table, rows: &[Row]) -> Result<(), StoreError> {
+        let Some(mapping) = Mapping::of(table) else { return Ok(()) };
+        let mut args = Vec::new();
+        for (index, (column, _)) in mapping.columns.iter().enumerate() {
+            if *column == Column::Format {
+                let formats =
+                    BTreeSet::<&str>::from_iter(rows.iter().flat_map(|row| row.get(index)));
+                let formats = Arg::texts(formats.into_iter().map(escape).collect());
+                self.session.query("SELECT tellwire.name_2('{}', '{}', $1)", &[formats])?;
+            }
+            args.push(column_arg(rows, index, *column).map_err(|error| self.session.error(error))?);
+        }
+        self.session.query(&mapping.insert(), &args).map(drop)
+    }
+
+    fn read_back(&mut self) -> Result<&dyn Exporter, StoreError> {
+        // Without statistics, the server would plan for empty tables.
+        for mapping in Table::ALL.iter().copied().filter_map(Mapping::of) {
+            if self.session.query(IS_OWNER, &[Arg::text(mapping.name)])?.pop().is_some() {
+                self.session.query(&format!("ANALYZE tellwire.{}", mapping.name), &[])?;
+            }
+        }
+        Ok(self)
+    }
+
+    fn finish(self: Box<Self>, id: u128, last_message_id: u64) -> Result<(), StoreError> {
+        let session = &self.session;
+        let id = format!("{id:032x}");
+        session.query(ADD_LOCAL_PARTS, &[Arg::text(&id)])?;
+        // Only the owner may set a sequence directly, but any role may advance it past a row.
+        session.query(ADD_LAST_MESSAGE, &[Arg::number(last_message_id)])?;
+        session.query("SELECT tellwire.check_ids_4(), tellwire.advance_ids_2()", &[])?;
+        session.query("DELETE FROM tellwire.pending WHERE kind = '/' AND key = ''", &[])?;
+        session.set_about("id", id)?;
+        session.set_about("copied", 1)?;
+        session.set_about("version", VERSION)?;
+        session.query("COMMIT", &[])?;
+        session.backend.is_copy.store(true, Ordering::Release);
+        Ok(())
+    }
+}
+
+/// Describes a session of another store handle. Nodes of all releases keep a connection open. One
+/// with a custom `application_name` is recognized by its last statement. The sessions of transfers
+/// have a name of their own.
+const OTHER_SESSION: &str = r"SELECT format('the session %s (%s) from %s is connected', pid,
+        application_name, coalesce(host(client_addr), 'a local or hidden address'))
+    FROM pg_stat_activity WHERE datname = current_database() AND pid <> ALL ($1)
+        AND pid <> pg_backend_pid() AND application_name <> 'tellwire transfer'
+        AND (application_name IN ('tellwire', current_setting('application_name'))
+            OR backend_type = 'client backend' AND query ~ 'tellwire[.]([a-z_]+_[0-9]+[(]|batches)')
+    LIMIT 1";
+/// Every write of a node adds a row to `batches`.
+const LAST_WRITE: &str =
+    "SELECT (extract(epoch FROM max(time)) * 1000000)::int8 FROM tellwire.batches";
+const IS_OWNER: &str = "SELECT 1 FROM pg_tables \
+    WHERE schemaname = 'tellwire' AND tablename = $1 AND pg_has_role(tableowner, 'USAGE')";
+/// Adds the local parts that [`Table::Parts`] omits.
+const ADD_LOCAL_PARTS: &str = "INSERT INTO tellwire.parts (journal, id, last, time, covered) \
+    SELECT j.id, $1, 0, 0, 0 FROM tellwire.journals j WHERE j.format <> 'tellwire:deleted' \
+    AND NOT EXISTS (SELECT FROM tellwire.parts WHERE journal = j.id AND covered IS NOT NULL)";
+const ADD_LAST_MESSAGE: &str = "INSERT INTO tellwire.pending \
+    (kind, key, due, id, bucket, slot, scheduled, format, message) \
+    VALUES ('/', '', 0, $1, 0, 0, 0, '', '')";

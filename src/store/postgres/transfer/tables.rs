@@ -1,0 +1,199 @@
+//! The SQL that converts between the database's tables and neutral rows.
+
+use self::Column::{Bytes, Format, Number, Text};
+use crate::store::transfer::{Scope, Table};
+
+/// The type of a neutral column.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Column {
+    Number,
+    Text,
+    Bytes,
+    /// A text that is stored as a reference to `tellwire.formats`.
+    Format,
+}
+
+/// The storage of a neutral table.
+#[derive(Clone, Copy)]
+pub(super) struct Mapping {
+    pub(super) name: &'static str,
+    /// The type and name of each neutral column. By default, a stored column has the same name.
+    pub(super) columns: &'static [(Column, &'static str)],
+    /// The number of leading columns by which an export is sorted.
+    sorted_by: usize,
+    /// The neutral columns that are not stored as they are, with their expressions over `it`.
+    reads: &'static [(&'static str, &'static str)],
+    /// The stored columns that are not neutral columns, with their expressions over `new`.
+    writes: &'static [(&'static str, &'static str)],
+}
+
+impl Mapping {
+    /// Returns `None` for a table that only files have.
+    pub(super) fn of(table: Table) -> Option<Self> {
+        Some(match table {
+            Table::Journals => JOURNALS,
+            Table::Records => RECORDS,
+            Table::Terms => TERMS,
+            Table::Parts => PARTS,
+            Table::Runs => RUNS,
+            Table::Offsets => OFFSETS,
+            Table::Acks => ACKS,
+            Table::Parked => PARKED,
+            Table::Snapshots => SNAPSHOTS,
+            Table::Positions => POSITIONS,
+            Table::Epochs => EPOCHS,
+            Table::States => STATES,
+            Table::Messages => MESSAGES,
+            Table::Receipts => RECEIPTS,
+            Table::Indexes => INDEXES,
+            Table::IndexEntries => INDEX_ENTRIES,
+            Table::AgeMarks | Table::Gaps => return None,
+        })
+    }
+
+    const fn new(
+        name: &'static str,
+        sorted_by: usize,
+        columns: &'static [(Column, &'static str)],
+    ) -> Self {
+        Self { name, columns, sorted_by, reads: &[], writes: &[] }
+    }
+
+    /// Returns a query for the neutral rows of `source`, in which the table is named `it`.
+    pub(super) fn select(&self, source: &str) -> String {
+        let values = self.columns.iter().map(|(column, name)| {
+            let value = self.read(name).map_or_else(|| format!("it.{name}"), str::to_owned);
+            match column {
+                Number => format!("({value})::int8"),
+                Format => format!("(SELECT label FROM tellwire.formats WHERE id = {value})"),
+                Text | Bytes => value,
+            }
+        });
+        // A slot follows from its key, and only the primary key of the states includes it.
+        let order = self.columns.iter().take(self.sorted_by).map(|(_, name)| *name);
+        let order = order.filter(|name| *name != "slot" || self.name == STATES.name);
+        let order = list(order.map(|name| format!("it.{name}")));
+        format!("SELECT {} FROM {source} ORDER BY {order}", list(values))
+    }
+
+    /// Returns the `FROM` and `WHERE` clauses of an export.
+    pub(super) fn source(&self, table: Table, scope: Scope) -> String {
+        let all = format!("tellwire.{} it", self.name);
+        // A file has no journal without records.
+        let is_kept = if scope == Scope::Portable { HAS_RECORDS } else { "true" };
+        let journals = "SELECT FROM tellwire.journals j WHERE j.id";
+        let live = format!(
+            "{all} WHERE EXISTS ({journals} = it.journal \
+             AND j.format IS DISTINCT FROM 'tellwire:deleted' AND {is_kept})"
+        );
+        match table {
+            Table::Journals => format!(
+                "{all} WHERE EXISTS ({journals} = it.id \
+                 AND (j.format = 'tellwire:deleted' OR {is_kept}))"
+            ),
+            Table::Parts => format!("{live} AND it.covered IS DISTINCT FROM 0"),
+            Table::Positions if scope == Scope::Portable => FILE_POSITIONS.to_owned(),
+            _ if table.belongs_to_journal() => live,
+            _ => all,
+        }
+    }
+
+    /// Returns a statement that takes one array for each neutral column.
+    pub(super) fn insert(&self) -> String {
+        let direct = self.columns.iter().filter(|(_, name)| self.read(name).is_none());
+        let direct = direct.map(|(column, name)| match column {
+            Format => {
+                (*name, format!("(SELECT id FROM tellwire.formats WHERE label = new.{name})"))
+            }
+            Number | Text | Bytes => (*name, format!("new.{name}")),
+        });
+        let computed = self.writes.iter().map(|(name, value)| (*name, (*value).to_owned()));
+        let (targets, values): (Vec<_>, Vec<_>) = direct.chain(computed).unzip();
+        format!(
+            "INSERT INTO tellwire.{} ({}) OVERRIDING SYSTEM VALUE \
+             SELECT {} FROM unnest({}) new ({})",
+            self.name,
+            targets.join(", "),
+            values.join(", "),
+            list((1..=self.columns.len()).map(|index| format!("${index}"))),
+            list(self.columns.iter().map(|(_, name)| (*name).to_owned())),
+        )
+    }
+
+    fn read(&self, column: &str) -> Option<&'static str> {
+        self.reads.iter().find(|(name, _)| *name == column).map(|(_, value)| *value)
+    }
+}
+
+fn list(items: impl Iterator<Item = String>) -> String {
+    Vec::from_iter(items).join(", ")
+}
+
+const HAS_RECORDS: &str =
+    "(SELECT min(r.number) FROM tellwire.records r WHERE r.journal = j.id) IS NOT NULL";
+/// The positions as a file keys them: without the escaped NUL and the owner that follow the actor's
+/// path. Of several owners, the furthest position counts.
+const FILE_POSITIONS: &str = r"(SELECT DISTINCT ON (1)
+    regexp_replace(key, $$\\0(?!/)([^\\]|\\\\)*\Z$$, '') AS key, time, number, exact
+    FROM tellwire.handled ORDER BY 1, time DESC, number DESC, exact) it";
+
+/// Creates a [`Mapping`] from the table's name, its sort key and its other columns.
+macro_rules! table {
+    ($table:ident[$($key:ident: $key_type:ident),+] $($name:ident: $type:ident),*) => {
+        Mapping::new(
+            stringify!($table),
+            [$($key_type),+].len(),
+            &[$(($key_type, stringify!($key)),)+ $(($type, stringify!($name))),*],
+        )
+    };
+}
+
+const JOURNALS: Mapping = table!(journals[id: Number] name: Text, format: Text);
+const RECORDS: Mapping = table!(records[journal: Number, number: Number]
+    time: Number, upto: Number, written: Number, format: Format, message: Bytes);
+const TERMS: Mapping = table!(terms[journal: Number, first: Number] id: Text);
+const PARTS: Mapping =
+    table!(parts[journal: Number, id: Text] last: Number, time: Number, covered: Number);
+const RUNS: Mapping = Mapping {
+    reads: &[("place", "it.first + it.shift")],
+    writes: &[("shift", "new.place - new.first")],
+    ..table!(runs[journal: Number, part: Text] first: Number, last: Number, place: Number)
+};
+const OFFSETS: Mapping = table!(confirmed[journal: Number, follower: Text]
+    number: Number, skipped_after: Number, skipped_to: Number);
+const ACKS: Mapping = Mapping {
+    reads: &[("unhandled", "array_to_string(it.lacks, ',')")],
+    writes: &[("lacks", "string_to_array(new.unhandled, ',')::int8[]")],
+    ..table!(done[journal: Number, receiver: Text] last: Number, unhandled: Text)
+};
+const PARKED: Mapping = Mapping {
+    reads: &[("is_retried", "(it.asked IS NOT NULL)::int")],
+    writes: &[("asked", "CASE new.is_retried WHEN 1 THEN tellwire.now_2() END")],
+    ..table!(aside[journal: Number, follower: Text, number: Number]
+        at: Number, why: Text, format: Format, time: Number, message: Bytes, is_retried: Number)
+};
+const SNAPSHOTS: Mapping = Mapping {
+    reads: &[("journal_name", "(SELECT name FROM tellwire.journals WHERE id = it.journal)")],
+    ..table!(snapshots[journal: Number]
+        journal_name: Text, name: Text, number: Number, format: Text, state: Bytes)
+};
+const POSITIONS: Mapping = Mapping {
+    reads: &[("is_exact", "it.exact::int")],
+    writes: &[("exact", "new.is_exact = 1")],
+    ..table!(handled[key: Text] time: Number, number: Number, is_exact: Number)
+};
+const EPOCHS: Mapping = table!(shards[kind: Text, shard: Number] number: Number);
+pub(super) const STATES: Mapping =
+    table!(entities[kind: Text, slot: Number, key: Text] format: Text, hashes: Text, state: Bytes);
+const MESSAGES: Mapping = Mapping {
+    writes: &[("bucket", "new.slot >> 6")],
+    ..table!(pending[kind: Text, slot: Number, key: Text, due: Number, id: Number]
+        name: Text, scheduled: Number, recurrence: Text, attempts: Number, takeovers: Number,
+        error: Text, format: Text, message: Bytes)
+};
+const RECEIPTS: Mapping =
+    table!(receipts[kind: Text, key: Text, id: Text] expires: Number, format: Text, reply: Bytes);
+const INDEXES: Mapping =
+    table!(indexes[kind: Text, name: Text] build: Number, cursor: Text, declared_at: Number);
+const INDEX_ENTRIES: Mapping =
+    table!(index_entries[kind: Text, key: Text, name: Text, value: Bytes] slot: Number);

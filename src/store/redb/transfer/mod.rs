@@ -1,0 +1,141 @@
+//! The file store's side of a [transfer](crate::store::transfer).
+
+mod export;
+mod import;
+
+use std::io;
+
+use redb::{Database, TableHandle, WriteTransaction};
+
+use self::export::FileExporter;
+use super::cache::Metadata;
+use super::pending::{self, LAST_ID_KEY};
+use super::recovery::create_base_tables;
+use super::schema::{ABOUT, BASE_FORMAT_VERSION, CHANGES_KEY, DbError, RedbBackend};
+use super::{indexes, receipts};
+use crate::store::StoreError;
+use crate::store::identity::{Identity, UNFINISHED_VERSION};
+use crate::store::transfer::{
+    CopyError, Exporter, Importer, InvalidColumn, Row, Scope, Table, Transfer,
+};
+
+/// Writes past the writer thread, which is idle because the handle refuses writes.
+struct FileImporter<'a> {
+    backend: &'a RedbBackend,
+    transaction: Option<WriteTransaction>,
+    uncommitted_bytes: usize,
+    /// The earliest store format that has all tables written so far.
+    version: u32,
+    written: Option<FileExporter<'a>>,
+}
+
+impl Transfer for RedbBackend {
+    fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    fn check_unused(&self) -> Result<(), CopyError> {
+        // The lock on the file excludes other processes.
+        Ok(())
+    }
+
+    fn export(&self, _: Scope) -> Result<Box<dyn Exporter + '_>, StoreError> {
+        Ok(Box::new(FileExporter::new(self)?))
+    }
+
+    fn import(&self) -> Result<Box<dyn Importer + '_>, StoreError> {
+        self.identity.mark_unfinished();
+        // After a disk failure, the reopened file must contain every cached journal.
+        self.cache.write().journals.clear();
+        self.write(reset)?;
+        Ok(Box::new(FileImporter {
+            backend: self,
+            transaction: None,
+            uncommitted_bytes: 0,
+            version: BASE_FORMAT_VERSION,
+            written: None,
+        }))
+    }
+}
+
+impl Importer for FileImporter<'_> {
+    fn write(&mut self, table: Table, rows: &[Row]) -> Result<(), StoreError> {
+        self.version = self.version.max(first_version_with(table));
+        // The closure owns the transaction, which must end before a failure closes the file.
+        let open = self.transaction.take();
+        self.transaction = Some(self.backend.write(|database| {
+            let transaction = match open {
+                Some(transaction) => transaction,
+                None => database.begin_write()?,
+            };
+            import::insert(&transaction, table, rows)?;
+            Ok(transaction)
+        })?);
+        self.uncommitted_bytes += rows.iter().map(Row::size).sum::<usize>();
+        if self.uncommitted_bytes >= COMMIT_BYTES { self.commit() } else { Ok(()) }
+    }
+
+    fn read_back(&mut self) -> Result<&dyn Exporter, StoreError> {
+        self.commit()?;
+        Ok(self.written.insert(FileExporter::new(self.backend)?))
+    }
+
+    fn finish(mut self: Box<Self>, id: u128, last_message_id: u64) -> Result<(), StoreError> {
+        self.written = None;
+        let metadata = self.backend.write(|database| {
+            let transaction = database.begin_write()?;
+            let mut about = transaction.open_table(ABOUT)?;
+            about.insert("id", &id.to_le_bytes()[..])?;
+            about.insert("version", &self.version.to_le_bytes()[..])?;
+            about.insert(LAST_ID_KEY, &last_message_id.to_le_bytes()[..])?;
+            drop(about);
+            transaction.commit()?;
+            Metadata::read(&database.begin_read()?)
+        })?;
+        *self.backend.cache.write() = metadata;
+        Ok(())
+    }
+}
+
+impl FileImporter<'_> {
+    fn commit(&mut self) -> Result<(), StoreError> {
+        self.uncommitted_bytes = 0;
+        let Some(transaction) = self.transaction.take() else { return Ok(()) };
+        self.backend.write(|_| Ok(transaction.commit()?))
+    }
+}
+
+// An I/O error, because corruption would be blamed on the destination.
+impl From<InvalidColumn> for redb::Error {
+    fn from(error: InvalidColumn) -> Self {
+        Self::Io(io::Error::other(error))
+    }
+}
+
+/// Empties the store, and marks it as unfinished.
+fn reset(database: &Database) -> Result<(), DbError> {
+    let transaction = database.begin_write()?;
+    let tables = Vec::from_iter(transaction.list_tables()?);
+    for table in tables.into_iter().filter(|table| table.name() != ABOUT.name()) {
+        transaction.delete_table(table)?;
+    }
+    create_base_tables(&transaction)?;
+    let mut about = transaction.open_table(ABOUT)?;
+    about.retain(|key, _| matches!(key, "id" | CHANGES_KEY))?;
+    about.insert("version", &UNFINISHED_VERSION.to_le_bytes()[..])?;
+    drop(about);
+    Ok(transaction.commit()?)
+}
+
+fn first_version_with(table: Table) -> u32 {
+    match table {
+        Table::Messages => pending::FORMAT_VERSION,
+        Table::Receipts => receipts::FORMAT_VERSION,
+        Table::Indexes | Table::IndexEntries => indexes::FORMAT_VERSION,
+        _ => BASE_FORMAT_VERSION,
+    }
+}
+
+/// The size of the rows in a commit, in bytes. Each commit rewrites the index pages that it has
+/// touched, whereas a single commit would have to remember all pages of the file.
+const COMMIT_BYTES: usize = 128 << 20;

@@ -1,0 +1,140 @@
+//! The steps of a copy, which are the same for all pairs of backends.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use super::{CopyError, CopyPhase, CopyProgress, CopyReport, Exporter, Row, Scope, Table};
+use crate::store::identity::CopyLock;
+use crate::store::{Backend, StoreError};
+
+pub(super) type OnProgress = dyn FnMut(CopyProgress) + Send;
+
+/// Reads tables in batches, and reports the progress.
+struct Reader<'a> {
+    destination: &'a dyn Backend,
+    progress: CopyProgress,
+    on_progress: &'a mut OnProgress,
+    is_wanted: &'a dyn Fn() -> bool,
+}
+
+/// A summary of a table that does not depend on the order of its rows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Digest {
+    table: Table,
+    rows: u64,
+    hash_sum: u64,
+}
+
+/// Copies and verifies a store. Aborts once `is_wanted` returns false.
+pub(super) fn copy(
+    source: &dyn Backend,
+    destination: &dyn Backend,
+    on_progress: &mut OnProgress,
+    is_wanted: &dyn Fn() -> bool,
+) -> Result<CopyReport, CopyError> {
+    let _locks = [lock(source)?, lock(destination)?];
+    check_empty(destination)?;
+    let is_native = source.shared().is_some() == destination.shared().is_some();
+    let exporter = source.export(if is_native { Scope::Native } else { Scope::Portable })?;
+    let tables = Table::ALL.iter().copied().filter(|table| is_native || table.is_portable());
+    let total = tables.clone().map(|table| exporter.count(table)).sum::<Result<_, _>>()?;
+
+    let mut importer = destination.import()?;
+    // A node may have connected before the destination was marked.
+    destination.check_unused()?;
+    let progress = CopyProgress { phase: CopyPhase::Copying, rows: 0, total };
+    let mut reader = Reader { destination, progress, on_progress, is_wanted };
+    reader.advance(0)?;
+    let copy_table = |table| reader.read(&*exporter, table, |rows| importer.write(table, rows));
+    let digests: Vec<_> = tables.map(copy_table).collect::<Result<_, _>>()?;
+    reader.verify(importer.read_back()?, &digests)?;
+
+    let last_message_id = exporter.last_message_id()?;
+    source.check_unused()?;
+    exporter.finish()?;
+    importer.finish(source.id(), last_message_id)?;
+    destination.identity().finish_copy(source.id());
+    let counts = digests.iter().map(|digest| (digest.table.name(), digest.rows));
+    Ok(CopyReport { counts: counts.collect() })
+}
+
+fn lock(store: &dyn Backend) -> Result<CopyLock<'_>, CopyError> {
+    store.check_unused()?;
+    store.identity().lock().ok_or_else(|| CopyError::in_use(store, "it is already part of a copy"))
+}
+
+fn check_empty(destination: &dyn Backend) -> Result<(), CopyError> {
+    if destination.identity().is_unfinished() {
+        return Ok(());
+    }
+    let contents = destination.export(Scope::Native)?;
+    for table in Table::ALL {
+        if contents.count(*table)? > 0 {
+            return Err(CopyError::NotEmpty { store: destination.to_string() });
+        }
+    }
+    Ok(())
+}
+
+impl Reader<'_> {
+    fn read(
+        &mut self,
+        exporter: &dyn Exporter,
+        table: Table,
+        mut consume: impl FnMut(&[Row]) -> Result<(), StoreError>,
+    ) -> Result<Digest, StoreError> {
+        let mut digest = Digest { table, rows: 0, hash_sum: 0 };
+        let mut flush = |batch: &mut Vec<Row>| {
+            consume(batch)?;
+            self.advance(batch.len() as u64)?;
+            batch.drain(..).for_each(|row| digest.add(&row));
+            Ok(())
+        };
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        exporter.read(table, &mut |row| {
+            bytes += row.size();
+            batch.push(row);
+            if bytes < BATCH_BYTES {
+                return Ok(());
+            }
+            bytes = 0;
+            flush(&mut batch)
+        })?;
+        if !batch.is_empty() {
+            flush(&mut batch)?;
+        }
+        Ok(digest)
+    }
+
+    fn verify(&mut self, copy: &dyn Exporter, digests: &[Digest]) -> Result<(), CopyError> {
+        let total = self.progress.rows;
+        self.progress = CopyProgress { phase: CopyPhase::Verifying, rows: 0, total };
+        self.advance(0)?;
+        for digest in digests {
+            if self.read(copy, digest.table, |_| Ok(()))? != *digest {
+                let store = self.destination.to_string();
+                return Err(CopyError::Mismatch { store, data: digest.table.name() });
+            }
+        }
+        Ok(())
+    }
+
+    fn advance(&mut self, rows: u64) -> Result<(), StoreError> {
+        self.progress.rows += rows;
+        (self.on_progress)(self.progress);
+        let cancelled = || self.destination.store_error("the copy was cancelled");
+        (self.is_wanted)().then_some(()).ok_or_else(cancelled)
+    }
+}
+
+impl Digest {
+    fn add(&mut self, row: &Row) {
+        let mut hasher = DefaultHasher::new();
+        row.hash(&mut hasher);
+        self.hash_sum = self.hash_sum.wrapping_add(hasher.finish());
+        self.rows += 1;
+    }
+}
+
+/// The size at which a batch ends, in bytes: about 4,000 small rows, which amortize a round trip.
+const BATCH_BYTES: usize = 1 << 20;

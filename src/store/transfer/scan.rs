@@ -1,0 +1,62 @@
+//! A scan of entity states and stored messages that needs no node.
+
+use super::{InvalidColumn, Row, Scope, Table};
+use crate::format;
+use crate::store::pending::Attributes;
+use crate::store::{Store, StoreError};
+
+/// The parts of a stored message that a host must be able to decode.
+pub(crate) struct ScannedMessage<'a> {
+    pub(crate) kind: &'a str,
+    pub(crate) key: &'a str,
+    pub(crate) id: u64,
+    pub(crate) recurrence: Option<&'a str>,
+    pub(crate) format: &'a str,
+    pub(crate) bytes: &'a [u8],
+}
+
+pub(crate) trait Visitor: Send + 'static {
+    fn state(&mut self, key: &str, format: &str, bytes: &[u8]);
+    fn message(&mut self, message: &ScannedMessage<'_>);
+}
+
+impl Store {
+    /// Visits the states of one kind and the stored messages of all kinds, in one snapshot.
+    pub(crate) async fn scan<V: Visitor>(
+        &self,
+        kind: String,
+        mut visitor: V,
+    ) -> Result<V, StoreError> {
+        self.check_finished()?;
+        let scanned = self.run_transfer(move |store, is_wanted| {
+            let failed = |reason: &str| store.backend().store_error(reason);
+            let proceed = |visited: Result<(), InvalidColumn>| {
+                visited.map_err(|error| failed(&error.to_string()))?;
+                is_wanted().then_some(()).ok_or_else(|| failed("the scan was cancelled"))
+            };
+            let snapshot = store.backend().export(Scope::Native)?;
+            snapshot.read_states(&kind, &mut |row| proceed(visit_state(&mut visitor, &row)))?;
+            snapshot
+                .read(Table::Messages, &mut |row| proceed(visit_message(&mut visitor, &row)))?;
+            Ok(visitor)
+        });
+        scanned.await?
+    }
+}
+
+fn visit_state(visitor: &mut impl Visitor, row: &Row) -> Result<(), InvalidColumn> {
+    visitor.state(row.get(2)?, &format::join(row.get(3)?, row.get(4)?), row.get(5)?);
+    Ok(())
+}
+
+fn visit_message(visitor: &mut impl Visitor, row: &Row) -> Result<(), InvalidColumn> {
+    visitor.message(&ScannedMessage {
+        kind: row.get(0)?,
+        key: row.get(2)?,
+        id: row.get(4)?,
+        recurrence: row.get(7)?,
+        format: Attributes::split(row.get(11)?).0,
+        bytes: row.get(12)?,
+    });
+    Ok(())
+}
