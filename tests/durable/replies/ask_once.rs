@@ -317,7 +317,7 @@ async fn malformed_idempotent_ask_is_refused() {
 }
 
 /// Starts a client on the machine of `neighbour`.
-async fn client(bank: &Bank, neighbour: &Node) -> Node {
+pub(super) async fn client(bank: &Bank, neighbour: &Node) -> Node {
     let machine = bank.network.number_of(&neighbour.address()).unwrap();
     let client = Node::builder("Test").preset(Preset::Lan).client();
     let client = client.seeds(bank.network.nodes().iter().map(Node::address));

@@ -10,6 +10,7 @@ use tellwire::settings::Preset;
 use tellwire::testkit::{DatabaseConnection, Network, SimulatedDatabase, TestClock};
 
 use super::account::{Account, Job, Ledger, Probe, Reply, Run, Step, Steps};
+use super::indexes::{digits, padded_balance};
 use crate::deployments::clock_ahead_by;
 use crate::fixtures::{Backend, WAIT, eventually};
 use crate::postgres::relay::Relay;
@@ -32,6 +33,8 @@ pub(super) struct Options {
     pub(super) max_attempts: u32,
     /// The `max_in_flight` of the jobs, or 0 to host no jobs.
     pub(super) max_jobs: usize,
+    /// Whether the accounts have the indexes `balance` and `digit`.
+    pub(super) is_indexed: bool,
 }
 
 pub(super) struct Bank {
@@ -40,7 +43,7 @@ pub(super) struct Bank {
     pub(super) options: Options,
     /// The handles of the accounts and the jobs on the host that has started last.
     pub(super) kinds: Vec<Entities>,
-    clock: TestClock,
+    pub(super) clock: TestClock,
     file: Option<Store>,
     /// Cuts a host's connection to the database, which a crash on the network leaves intact.
     disconnect: HashMap<usize, Box<dyn FnOnce()>>,
@@ -87,6 +90,7 @@ impl Default for Options {
             retry_delay: Duration::from_millis(10),
             max_attempts: 3,
             max_jobs: 256,
+            is_indexed: false,
         }
     }
 }
@@ -100,6 +104,12 @@ impl Bank {
     /// Starts three hosts.
     pub(super) async fn cluster(site: Site, options: Options) -> Self {
         Self::start(site, 3, options).await
+    }
+
+    /// Starts three hosts, or one host for a file.
+    pub(super) async fn widest(site: Site, options: Options) -> Self {
+        let size = if matches!(site, Site::Real(Backend::File(_))) { 1 } else { 3 };
+        Self::start(site, size, options).await
     }
 
     async fn start(site: Site, size: usize, options: Options) -> Self {
@@ -174,6 +184,14 @@ impl Bank {
         self.network = start_network(self.network.size(), &self.clock).await;
         for host in 0..self.network.size() {
             self.host(host).await;
+        }
+    }
+
+    pub(super) async fn store(&self) -> Store {
+        match (&self.site, &self.file) {
+            (_, Some(file)) => file.clone(),
+            (Site::Simulated(database, _), None) => database.connect().store(),
+            (Site::Real(backend), None) => backend.open().await,
         }
     }
 
@@ -263,7 +281,12 @@ pub(super) fn start_kinds(
     let jobs = if options.max_jobs == 0 { jobs.role("absent") } else { jobs };
     let probe = Arc::clone(probe);
     let accounts = node.entities_of(move |_| Account(Arc::clone(&probe))).idle_after(SECOND);
-    vec![start!(accounts), start!(jobs)]
+    let accounts = if options.is_indexed {
+        accounts.index("balance", padded_balance).index("digit", digits)
+    } else {
+        accounts
+    };
+    vec![start!(accounts.readable()), start!(jobs)]
 }
 
 async fn start_network(size: usize, clock: &TestClock) -> Network {

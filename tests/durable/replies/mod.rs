@@ -1,4 +1,4 @@
-//! Stored replies: idempotent asks, refusals, requests and tasks.
+//! A small service: idempotent asks, requests and tasks, and access to its stored states.
 
 /// Runs an `async fn(Site)` on each of the listed stores.
 macro_rules! on_stores {
@@ -31,7 +31,12 @@ macro_rules! on_stores {
 mod account;
 mod ask_once;
 mod bank;
+mod copy;
+mod edits;
 mod formats;
+mod indexes;
+mod reads;
 mod requests;
 mod tasks;
+mod verify;
 mod versions;

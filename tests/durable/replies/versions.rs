@@ -1,4 +1,4 @@
-//! Idempotent asks between builds whose message types differ.
+//! Idempotent asks and reads between builds whose message types differ.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -11,7 +11,7 @@ use crate::fixtures::WAIT;
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Old(u32);
 
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct New(String, u32);
 
 impl From<Old> for New {
@@ -68,4 +68,19 @@ async fn old_and_new_builds_understand_each_other() {
     assert_eq!(once("new", "id").await, Some(Old(1).into()));
     assert_eq!(once("old", "id").await, Some(Old(2).into()));
     assert_eq!(once("new", "other").await.as_ref(), Some(&message));
+
+    let amounts = new.entities_with(
+        "amount",
+        message.clone(),
+        async |_: &mut New, (): (), _: &mut Context| {},
+    );
+    amounts
+        .persist_in(&store)
+        .readable()
+        .start()
+        .unwrap()
+        .replace("ada", &message, WAIT)
+        .await
+        .unwrap();
+    assert_eq!(old.entity("amount", "ada").read(WAIT).await, Ok(Some(Only(2))));
 }

@@ -12,6 +12,7 @@ use crate::node::AskError;
 use crate::node::clock::{deadline_after, now};
 use crate::node::core::Core;
 use crate::service::entity::host::edits::EditError;
+use crate::service::entity::host::service::entity_ref;
 use crate::service::entity::host::states::States;
 use crate::service::entity::pdu::Payload;
 use crate::service::entity::pdu::states::{Action, Versioned};
@@ -99,8 +100,12 @@ impl Entities {
         wait: Duration,
         mut rewrite: impl FnMut(&Core, Option<&Payload>) -> Result<Payload, EditError>,
     ) -> Result<(), EditError> {
-        let (core, states) = self.states()?;
         let deadline = deadline_after(wait);
+        // Until the kind has an owner, the cluster may still choose another store than this node's.
+        let entity = entity_ref(&self.states()?.0, &self.kind.name, key);
+        let route = entity.wait_for_route(deadline).await.map_err(EditError::Route)?;
+        route.ok_or_else(|| EditError::Route(AskError::Timeout(wait).into()))?;
+        let (core, states) = self.states()?;
         let remaining = || deadline.saturating_duration_since(now());
         loop {
             let Versioned { version, state: stored } = read(&states, key, deadline, wait).await?;

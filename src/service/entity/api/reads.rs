@@ -96,6 +96,7 @@ impl EntityRef {
     ///
     /// The result includes every commit that was acknowledged before the call. Any host reads the
     /// state from the store, so the call neither activates the entity nor waits for its turns.
+    /// A state is first stored by the turn that changes its initial value.
     ///
     /// # Cancel safety
     ///

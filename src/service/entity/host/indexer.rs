@@ -30,11 +30,14 @@ struct Indexer<'a> {
     has_reported: bool,
     /// Whether the current round has met a state that cannot be indexed.
     has_failed: bool,
+    /// Whether a query has started the current round.
+    is_wanted: bool,
 }
 
 /// Maintains the indexes of a kind. Never returns.
 pub(super) async fn run(states: &States, clock: &StoreClock) {
-    let mut indexer = Indexer { states, clock, has_reported: false, has_failed: false };
+    let mut indexer =
+        Indexer { states, clock, has_reported: false, has_failed: false, is_wanted: false };
     let completing = async {
         while !states.runtime.factory.indexes.is_empty() {
             let began = now();
@@ -42,15 +45,17 @@ pub(super) async fn run(states: &States, clock: &StoreClock) {
             // States that keep failing must not occupy the store.
             let rest = if indexer.has_failed { 9 * (now() - began) } else { Duration::ZERO };
             sleep(rest.max(MIN_INTERVAL)).await;
-            drop(timeout(POLL_INTERVAL, states.kind.index_wanted.notified()).await);
+            let wanted = states.kind.index_wanted.notified();
+            indexer.is_wanted = timeout(POLL_INTERVAL, wanted).await.is_ok();
         }
     };
     let retiring = async {
         loop {
-            sleep(Duration::from_millis(DECLARE_INTERVAL_MS)).await;
+            sleep(RETIRE_INTERVAL).await;
             let cutoff = clock.now().saturating_sub(RETIRE_AFTER_MS);
+            // The store reports its own problems.
             if let Err(error) = states.retire_undeclared(cutoff).await {
-                tracing::warn!(kind = %states.kind.name, %error, "failed to look for unused indexes");
+                tracing::debug!(kind = %states.kind.name, %error, "failed to look for unused indexes");
             }
         }
     };
@@ -165,13 +170,17 @@ impl Indexer<'_> {
             let (mut states, next) = self.read(index, Scope::Index(range)).await?;
             cursor = next;
             states.retain(|state| state.values != [PLACEHOLDER]);
-            if !states.is_empty() {
+            if states.is_empty() {
+                continue;
+            }
+            // Every deploy of a new index leaves placeholders, which matter only to queries.
+            if self.is_wanted {
                 let message =
                     "states were written without their index entries, and are being indexed";
                 self.report(message, format!("every host must declare `{}`", index.name));
-                let fill = Fill { build, from: None, to: None, states };
-                self.states.change_index(&index.name, IndexChange::Fill(fill)).await?;
             }
+            let fill = Fill { build, from: None, to: None, states };
+            self.states.change_index(&index.name, IndexChange::Fill(fill)).await?;
         }
         Ok(())
     }
@@ -241,6 +250,10 @@ const MIN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The time between two rounds while no query waits for an index.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The time between two searches for unused indexes. After a long downtime, it lets the other hosts
+/// declare their indexes first.
+const RETIRE_INTERVAL: Duration = Duration::from_secs(300);
 
 const DECLARE_INTERVAL_MS: u64 = 3_600_000;
 

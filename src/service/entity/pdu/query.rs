@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::{Bound, RangeBounds};
 use std::str::FromStr;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::hex;
 
@@ -40,8 +40,8 @@ pub(crate) struct Selection {
 
 /// The position after a page, for [`Query::after`].
 ///
-/// A cursor never expires. Its text form is safe in a URL, and reveals the last key and index value
-/// of its page.
+/// A cursor never expires. Its text form, which serde uses too, is safe in a URL, and reveals the
+/// last key and index value of its page.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Cursor {
     pub(crate) value: Vec<u8>,
@@ -142,6 +142,18 @@ impl FromStr for Cursor {
         let key = hex::decode(key).and_then(|key| String::from_utf8(key).ok());
         let parts = key.filter(|key| !key.is_empty()).zip(hex::decode(value));
         parts.map(|(key, value)| Self { value, key }).ok_or(ParseCursorError)
+    }
+}
+
+impl Serialize for Cursor {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for Cursor {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(de::Error::custom)
     }
 }
 

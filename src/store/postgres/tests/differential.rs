@@ -5,6 +5,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
+mod indexes;
+
 use std::sync::Arc;
 
 use fastrand::Rng;
@@ -63,6 +65,8 @@ async fn file_and_server_give_the_same_results() {
                 assert_eq!(file.entity(key).await, database.entity(key).await, "{place}");
                 assert_eq!(file.receipts(key).await, database.receipts(key).await, "{place}");
             }
+            assert_eq!(file.change_index().await, database.change_index().await, "{place}");
+            assert_eq!(file.pages().await, database.pages().await, "{place}");
             if round % 10 == 9 {
                 assert_eq!(file.expire().await, database.expire().await, "{place}");
             }
@@ -121,7 +125,7 @@ impl Subject {
                 vec![WriteOp::CheckEntity { kind, shard: 0, epoch, key: entity, base }]
             }
             _ => vec![WriteOp::WriteEntity {
-                entries: None,
+                entries: self.entries(),
                 kind,
                 shard: 0,
                 epoch,
@@ -135,6 +139,8 @@ impl Subject {
         ops.extend(settled.map(|change| self.pending(key, change)));
         if self.rng.u8(..3) == 0 {
             ops.push(self.receipt(key));
+        } else if self.rng.u8(..8) == 0 {
+            ops.push(WriteOp::DeleteReceipts { kind: Arc::clone(&self.name), key: key.into() });
         }
         for _ in 0..self.rng.u8(..4) {
             ops.push(self.effect(key));

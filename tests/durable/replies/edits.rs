@@ -1,0 +1,143 @@
+//! Updating and purging entities from outside.
+
+use std::fs;
+
+use tellwire::entity::{EditError, Query};
+use tellwire::transport::InProcessNetwork;
+use tellwire::{Node, Store};
+use tokio::task::JoinSet;
+
+use super::account::Step::{Add, Fail, Gate, Post, Remind, Request};
+use super::account::{Ledger, Probe, Steps};
+use super::bank::{Bank, Options, SECOND, Site, start_kinds};
+use super::indexes::{indexed, keys};
+use super::reads::next;
+use crate::fixtures::{Backend, WAIT, eventually};
+use crate::formats::{dump, path};
+
+on_stores!(update_reaches_the_entity_its_index_and_its_observers: simulated, file, postgres);
+async fn update_reaches_the_entity_its_index_and_its_observers(site: Site) {
+    let bank = Bank::widest(site, indexed()).await;
+    let accounts = &bank.kinds[0];
+    let set = async |key, balance| {
+        accounts.update(key, WAIT, |ledger: &mut Ledger| ledger.balance = balance).await
+    };
+    for key in ["ada", "bob", "eve"] {
+        assert_eq!(set(key, 7).await, Err(EditError::NotFound));
+        bank.run(key, &[Add(1)]).await;
+        let mut states = bank.account(key).observe(WAIT).await.unwrap();
+        assert_eq!(next(&mut states).await, Some(1));
+        set(key, 7).await.unwrap();
+        assert_eq!(bank.account(key).ask(&Steps(vec![]), WAIT).await.unwrap().unwrap().balance, 7);
+        assert_eq!(next(&mut states).await, Some(7));
+    }
+    assert!(matches!(set("ada", -2).await, Err(EditError::Failed(_))));
+    assert!(matches!(accounts.replace("ada", &true, WAIT).await, Err(EditError::Failed(_))));
+    assert!(matches!(
+        accounts.update("ada", WAIT, |_: &mut bool| {}).await,
+        Err(EditError::Decode(_))
+    ));
+    assert_eq!(keys(&bank.node(), Query::index("digit").equals("7")).await, ["ada", "bob", "eve"]);
+}
+
+on_stores!(updates_of_a_busy_entity_succeed_and_lose_no_turn: simulated, file, postgres);
+async fn updates_of_a_busy_entity_succeed_and_lose_no_turn(site: Site) {
+    const MILLION: i64 = 1_000_000;
+    let bank = Bank::widest(site, Options::default()).await;
+    bank.run("ada", &[Add(1)]).await;
+    let mut tasks = JoinSet::new();
+    for _ in 0..8 {
+        let ada = bank.account("ada");
+        tasks.spawn(async move {
+            let mut added = 1;
+            while ada.ask(&Steps(vec![Add(1)]), WAIT).await.unwrap().unwrap().balance < 8 * MILLION
+            {
+                added += 1;
+            }
+            added
+        });
+        let accounts = bank.kinds[0].clone();
+        tasks.spawn(async move {
+            accounts
+                .update("ada", WAIT, |ledger: &mut Ledger| ledger.balance += MILLION)
+                .await
+                .unwrap();
+            MILLION
+        });
+    }
+    let added: i64 = tasks.join_all().await.iter().sum();
+    assert_eq!(bank.run("ada", &[]).await.balance, 1 + added);
+}
+
+#[tokio::test(start_paused = true)]
+async fn edit_that_times_out_behind_a_turn_is_dropped() {
+    let bank = Bank::single(Site::simulated(), Options::default()).await;
+    bank.account("ada").tell(&Steps(vec![Add(1), Gate])).unwrap();
+    eventually(async || (bank.probe.waiting() == 1).then_some(())).await;
+    assert!(matches!(bank.kinds[0].purge("ada", SECOND).await, Err(EditError::Unknown(_))));
+    bank.probe.open_gate();
+    assert_eq!(bank.run("ada", &[]).await.balance, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn update_on_a_new_host_does_not_read_the_wrong_store() {
+    let network = InProcessNetwork::new();
+    let host = async |address: &str| {
+        let node = Node::builder("Test").transport(network.clone()).listen(address);
+        let node = node.seeds(["mem://first:1"]).start().await.unwrap();
+        let kinds = start_kinds(&node, &Store::in_memory(), &Probe::new(), Options::default());
+        (node, kinds)
+    };
+    let (_first, kinds) = host("mem://first:1").await;
+    kinds[0].replace("ada", &Ledger::default(), WAIT).await.unwrap();
+    let (_second, kinds) = host("mem://second:1").await;
+    assert_eq!(kinds[0].update("ada", WAIT, |_: &mut Ledger| {}).await, Err(EditError::NotHost));
+}
+
+on_stores!(purge_leaves_no_trace: simulated, file, postgres);
+async fn purge_leaves_no_trace(site: Site) {
+    const KEY: &str = "erased-customer";
+    let mut bank = Bank::single(site, Options { max_attempts: 1, ..indexed() }).await;
+    bank.once(KEY, "first", &[Add(1), Remind(60 * WAIT, vec![]), Post(KEY.into(), vec![Fail])])
+        .await
+        .unwrap()
+        .unwrap();
+    eventually(async || bank.kinds[0].parked().await.unwrap().pop()).await;
+    bank.options = Options { retry_delay: 60 * WAIT, ..indexed() };
+    bank.restart_all().await;
+    // The messages and the receipts each need more than one commit.
+    let calls = (0..1_100).map(|id| {
+        let account = bank.account(KEY);
+        async move {
+            account
+                .ask_once(&id.to_string(), &Steps(vec![Post(KEY.into(), vec![Fail])]), WAIT)
+                .await
+                .unwrap()
+        }
+    });
+    JoinSet::from_iter(calls).join_all().await;
+    bank.once("other", "kept", &[Add(2), Request(KEY.into(), vec![Fail], vec![])])
+        .await
+        .unwrap()
+        .unwrap();
+
+    bank.kinds[0].purge(KEY, WAIT).await.unwrap();
+    assert_eq!(bank.account(KEY).read(WAIT).await, Ok(None));
+    assert_eq!(bank.kinds[0].pending(KEY).await.unwrap(), []);
+    assert_eq!(keys(&bank.node(), Query::index("digit")).await, ["other"]);
+    assert!(bank.outcomes("other", 1).await[0].is_err());
+    assert!(dump_of(&bank).await.is_none_or(|dump| dump.contains("kept") && !dump.contains(KEY)));
+    assert_eq!(bank.once(KEY, "first", &[Add(5)]).await.unwrap().unwrap().balance, 5);
+}
+
+async fn dump_of(bank: &Bank) -> Option<String> {
+    match &bank.site {
+        Site::Simulated(..) => None,
+        Site::Real(Backend::Database { server, url }) => Some(dump(server, url, &[])),
+        Site::Real(Backend::File(_)) => {
+            let backup = Backend::file();
+            bank.store().await.back_up(path(&backup)).await.unwrap();
+            Some(String::from_utf8_lossy(&fs::read(path(&backup)).unwrap()).into_owned())
+        }
+    }
+}
