@@ -103,7 +103,8 @@ const INSERT_REMINDERS: &str = "INSERT INTO tellwire.pending \
     (kind, key, due, bucket, slot, name, scheduled, format, message) \
     SELECT kind, keys.key, $1 + keys.key::bigint, keys.slot >> 6, keys.slot, name, \
     $1 + keys.key::bigint, format, message FROM keys, reminder";
-const END_FILL: &str = "INSERT INTO tellwire.entities (kind, slot, key, format, hashes, state) \
+const END_FILL: &str = "SET tellwire.writes_entries = on; \
+    INSERT INTO tellwire.entities (kind, slot, key, format, hashes, state) \
     SELECT kind, keys.slot, keys.key, format, hashes, state FROM keys, entity \
     ORDER BY keys.slot, keys.key; \
     DROP TABLE keys, reminder, entity";

@@ -90,13 +90,13 @@ pub enum ReadError {
     #[error("the kind has no index `{}`; declare it with `index` on the hosts", OneLine(.0))]
     UnknownIndex(String),
     /// The index with this name does not cover all states yet. Try again later.
-    #[error("the index `{}` is not complete yet; `explain` gives the reason", OneLine(.0))]
+    #[error("the index `{}` is being built, or not every host declares it; see `explain`", OneLine(.0))]
     IndexBuilding(String),
     /// The query has a condition or a direction, but no index.
     #[error("`equals`, `prefix`, `range` and `reverse` require a query with an index")]
     NeedsIndex,
     /// This node observes too many keys, or too many reads are waiting at the host.
-    #[error("too many states are being read or observed; try again later")]
+    #[error("too many queries or reads are waiting, or too many keys are observed")]
     TooMany,
     /// The store has kept failing until the timeout, most recently with this message.
     #[error("failed to read the store: {}", OneLine(.0))]

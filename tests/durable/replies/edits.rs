@@ -94,6 +94,22 @@ async fn update_on_a_new_host_does_not_read_the_wrong_store() {
     assert_eq!(kinds[0].update("ada", WAIT, |_: &mut Ledger| {}).await, Err(EditError::NotHost));
 }
 
+#[tokio::test(start_paused = true)]
+async fn owner_accepts_edits_only_from_hosts() {
+    const PURGE: &[u8] = b"\x07account\x03ada\x02\x00";
+    let bank = Bank::cluster(Site::simulated(), Options::default()).await;
+    bank.run("ada", &[Add(1)]).await;
+    bank.kinds[0].clone().stop(WAIT).await;
+    tokio::time::sleep(10 * SECOND).await;
+    let path = format!("{}/system/entity-edits", bank.owner("ada").await);
+    for (sender, is_host) in [(2, false), (1, true)] {
+        let service = bank.network.node(sender).unwrap().resolve(path.as_str()).unwrap();
+        let answer = service.ask_encoded("bincode:tellwire.v1.Edit", PURGE, WAIT).await;
+        assert_eq!(answer.is_ok(), is_host, "{answer:?}");
+        assert_eq!(bank.account("ada").read(WAIT).await.unwrap().is_none(), is_host);
+    }
+}
+
 on_stores!(purge_leaves_no_trace: simulated, file, postgres);
 async fn purge_leaves_no_trace(site: Site) {
     const KEY: &str = "erased-customer";

@@ -4,6 +4,7 @@ use tellwire::diagnostic::Code;
 use tellwire::entity::{Query, ReadError, StateStream};
 use tellwire::node::Peers;
 use tellwire::prelude::*;
+use tellwire::testkit::SimulatedDatabase;
 use tellwire::transport::InProcessNetwork;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -190,6 +191,22 @@ async fn observed_keys_are_limited_and_shared() {
     assert_eq!(observe(8).await.unwrap_err(), ReadError::TooMany);
     drop(streams);
     observe(8).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn overload_refuses_queries_and_timeouts_name_the_callers_limit() {
+    let database = SimulatedDatabase::new().latency(SECOND / 10);
+    let bank = Bank::single(Site::Simulated(database, Vec::new()), Options::default()).await;
+    bank.run("ada", &[Add(1)]).await;
+    let query = async |node: Node| node.find::<Account>(Query::all(), SECOND).await.map(drop);
+    let results = JoinSet::from_iter((0..1_500).map(|_| query(bank.node()))).join_all().await;
+    for expected in
+        [Ok(()), Err(ReadError::TooMany), Err(ReadError::Route(AskError::Timeout(SECOND).into()))]
+    {
+        assert!(results.contains(&expected), "{expected:?}");
+    }
+    sleep(SECOND).await;
+    assert_eq!(query(bank.node()).await, Ok(()));
 }
 
 async fn set(state: &mut String, text: String, cx: &mut Context) {

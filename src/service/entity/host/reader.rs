@@ -62,6 +62,10 @@ impl Reader {
         };
         let cost = u32::try_from(envelope.bytes + overhead).unwrap_or(u32::MAX);
         let Ok(permit) = Arc::clone(budget).try_acquire_many_owned(cost) else {
+            if let Some(held_back) = core.log.admit() {
+                let kind = &self.target.kind.name;
+                tracing::warn!(%kind, held_back, "refusing a read, because too many are waiting");
+            }
             return asker.reply_from_service(&ReadAnswer::Refused(Refusal::TooMany));
         };
         let is_from_client = envelope.source.is_some_and(|source| source.is_from_client());

@@ -147,8 +147,9 @@ impl Observer {
                 Some(Err(error)) if self.seen.is_none() && !is_transient(&error) => {
                     return Err(error);
                 }
+                Some(Ok(_) | Err(ReadError::Route(RouteAskError::Ask(AskError::Timeout(_)))))
+                | None => ReadError::Route(AskError::Timeout(self.wait).into()),
                 Some(Err(error)) => error,
-                Some(Ok(_)) | None => ReadError::Route(AskError::Timeout(self.wait).into()),
             };
             let since = if self.seen.is_some() { reading_since } else { Some(self.joined_at) };
             let stopped = |_| RouteAskError::from(AskError::Failed(Reason::NodeStopped));
