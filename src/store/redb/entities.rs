@@ -166,6 +166,19 @@ impl RedbBackend {
     }
 }
 
+pub(super) fn read_state(
+    read: &ReadTransaction,
+    kind: &str,
+    key: &str,
+) -> Result<Option<EncodedState>, DbError> {
+    let Some(entities) = open_optional(read, ENTITIES)? else { return Ok(None) };
+    let Some(entry) = entities.get((kind, slot_of(key), key))? else { return Ok(None) };
+    let (wire_name, bytes) = entry.value();
+    let value = AnnotatedValue { key: (kind, key), header: wire_name.as_bytes(), bytes };
+    let hashes = value.annotation(read, STATE_SCHEMAS)?;
+    Ok(Some((format::join(wire_name, hashes.as_deref()), bytes.to_vec())))
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs;
@@ -191,17 +204,4 @@ mod tests {
             assert_eq!(found, Some(("bincode:cart".to_owned(), vec![1])));
         }
     }
-}
-
-pub(super) fn read_state(
-    read: &ReadTransaction,
-    kind: &str,
-    key: &str,
-) -> Result<Option<EncodedState>, DbError> {
-    let Some(entities) = open_optional(read, ENTITIES)? else { return Ok(None) };
-    let Some(entry) = entities.get((kind, slot_of(key), key))? else { return Ok(None) };
-    let (wire_name, bytes) = entry.value();
-    let value = AnnotatedValue { key: (kind, key), header: wire_name.as_bytes(), bytes };
-    let hashes = value.annotation(read, STATE_SCHEMAS)?;
-    Ok(Some((format::join(wire_name, hashes.as_deref()), bytes.to_vec())))
 }

@@ -3,6 +3,8 @@
 use std::fs;
 
 use tellwire::entity::{EditError, Query};
+use tellwire::event::Reason;
+use tellwire::node::AskError;
 use tellwire::transport::InProcessNetwork;
 use tellwire::{Node, Store};
 use tokio::task::JoinSet;
@@ -103,9 +105,11 @@ async fn owner_accepts_edits_only_from_hosts() {
     tokio::time::sleep(10 * SECOND).await;
     let path = format!("{}/system/entity-edits", bank.owner("ada").await);
     for (sender, is_host) in [(2, false), (1, true)] {
-        let service = bank.network.node(sender).unwrap().resolve(path.as_str()).unwrap();
+        let node = bank.network.node(sender).unwrap();
+        let service =
+            node.resolve(path.as_str()).unwrap().sent_by(&node.path("/user/tool").unwrap());
         let answer = service.ask_encoded("bincode:tellwire.v1.Edit", PURGE, WAIT).await;
-        assert_eq!(answer.is_ok(), is_host, "{answer:?}");
+        assert_eq!(answer.err(), (!is_host).then_some(AskError::Failed(Reason::MailboxGone)));
         assert_eq!(bank.account("ada").read(WAIT).await.unwrap().is_none(), is_host);
     }
 }

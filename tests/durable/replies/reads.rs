@@ -79,7 +79,7 @@ async fn changes_arrive_promptly_and_new_observers_start_at_the_current_state() 
     for key in ["ada", "bob", "eve", "joe"] {
         let account = client.entity_of::<Account>(key);
         let mut first = account.observe(SECOND * 10).await.unwrap();
-        sleep(WAIT).await;
+        sleep(12 * SECOND).await;
         for balance in 1..10 {
             bank.run(key, &[Add(1)]).await;
             if balance > 3 {
@@ -91,7 +91,7 @@ async fn changes_arrive_promptly_and_new_observers_start_at_the_current_state() 
                 .unwrap();
         }
     }
-    sleep(WAIT).await;
+    sleep(12 * SECOND).await;
     for node in bank.network.nodes().iter().chain([&client]) {
         assert_eq!(node.stats().dead_letters, []);
     }
