@@ -142,7 +142,7 @@ impl PendingRow {
     }
 
     /// Returns this reminder after `new` has been set under the same name, or `None` if `new`
-    /// replaces it. `write_messages_3` in `writes.sql` applies the same rule.
+    /// replaces it. `writes/messages.sql` applies the same rule.
     ///
     /// A reminder with the same schedule keeps its ID, and thus its token and its attempts. A
     /// recurring reminder that is waiting after crashes returns to its schedule if the message has

@@ -298,6 +298,10 @@ impl Arg {
         Self(Box::new(flags), Type::BOOL_ARRAY)
     }
 
+    pub(super) fn message(message: Vec<u8>) -> Self {
+        Self(Box::new(message), Type::BYTEA)
+    }
+
     pub(super) fn messages(messages: Vec<Vec<u8>>) -> Self {
         Self(Box::new(messages), Type::BYTEA_ARRAY)
     }

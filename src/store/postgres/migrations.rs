@@ -38,16 +38,16 @@ const MIGRATIONS: &[Migration] = &[
     },
     Migration {
         marker: "safe_writes",
-        revision: 1,
+        revision: 2,
         sql: include_str!("safe_writes.sql"),
         is_present: "to_regproc('tellwire.version_2') IS NOT NULL",
     },
     Migration {
         marker: "pending",
-        revision: 2,
+        revision: 3,
         sql: concat!(include_str!("pending.sql"), include_str!("released/pending.sql")),
         is_present: "to_regclass('tellwire.pending') IS NOT NULL \
-            AND to_regproc('tellwire.due_rows_4') IS NOT NULL",
+            AND to_regproc('tellwire.due_rows_6') IS NOT NULL",
     },
     Migration {
         marker: "deletion",
@@ -80,8 +80,13 @@ const MIGRATIONS: &[Migration] = &[
     },
     Migration {
         marker: "writes",
-        revision: 4,
-        sql: concat!(include_str!("writes.sql"), include_str!("released/writes.sql")),
+        revision: 5,
+        sql: concat!(
+            include_str!("writes.sql"),
+            include_str!("writes/messages.sql"),
+            include_str!("writes/shortcuts.sql"),
+            include_str!("released/writes.sql")
+        ),
         is_present: "to_regproc('tellwire.write_6') IS NOT NULL",
     },
 ];

@@ -2,7 +2,7 @@
 //! node.
 //!
 //! ```text
-//! writes ─▶ Writer ─ one call of `write_6`, in one transaction ─▶ database (writes.sql)
+//! writes ─▶ Writer ─ one call of a function in one transaction ─▶ database (writes.sql)
 //! reads  ─▶ two read connections ◀───────────────────────────────────┤
 //!           polling for writes by other nodes ◀──────────────────────┘
 //! ```
@@ -32,6 +32,7 @@ mod polling;
 mod pool;
 mod reads;
 mod receipts;
+mod requests;
 mod retention;
 mod sync;
 mod target;
@@ -53,12 +54,13 @@ use tokio::time::{sleep, timeout_at};
 use tokio_postgres::Row;
 
 use self::cache::MetadataCache;
-use self::entities::{ListKeys, Queue, ReadState};
+use self::entities::{ListKeys, ReadState};
 use self::init::About;
 use self::leases::LeaseQueue;
 use self::link::{Arg, Failure};
 use self::pending::ReadDue;
 use self::pool::{Connection, Pool};
+use self::requests::Queue;
 use self::retention::RetentionState;
 use self::target::{QUERY_TIMEOUT, Target};
 use self::writer::Writer;
@@ -208,11 +210,11 @@ fn run(
         };
         let backend = Arc::new(PostgresBackend::new(target, about));
         let link = backend.pool.adopt(link);
-        backend.runtime.spawn(entities::run::<ReadState>(Arc::clone(&backend)));
-        backend.runtime.spawn(entities::run::<ListKeys>(Arc::clone(&backend)));
-        backend.runtime.spawn(entities::run::<DueScan>(Arc::clone(&backend)));
-        backend.runtime.spawn(entities::run::<ReadDue>(Arc::clone(&backend)));
-        backend.runtime.spawn(entities::run::<ReceiptQuery>(Arc::clone(&backend)));
+        backend.runtime.spawn(requests::run::<ReadState>(Arc::clone(&backend)));
+        backend.runtime.spawn(requests::run::<ListKeys>(Arc::clone(&backend)));
+        backend.runtime.spawn(requests::run::<DueScan>(Arc::clone(&backend)));
+        backend.runtime.spawn(requests::run::<ReadDue>(Arc::clone(&backend)));
+        backend.runtime.spawn(requests::run::<ReceiptQuery>(Arc::clone(&backend)));
         backend.runtime.spawn(retention::run(Arc::clone(&backend), Weak::clone(&journals)));
         backend.runtime.spawn(polling::run(
             Arc::clone(&backend),
@@ -438,6 +440,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a read or a write waits for an unavailable server, measured from the time of the
 /// request.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The interval between checks for reads and writes that have timed out.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 
 #[cfg(all(test, feature = "testkit", unix))]
 mod tests;

@@ -7,9 +7,9 @@ use tokio_postgres::Row;
 
 use super::PostgresBackend;
 use super::batch::escape;
-use super::entities::{Queue, Request};
 use super::link::{Arg, number};
 use super::reads::unescape;
+use super::requests::{Queue, Request};
 use crate::store::pending::{
     Attributes, DueKey, DueKeys, DueRows, DueScan, Horizon, MAX_ROW_BYTES, MAX_ROWS, PendingRow,
     RowStatus, Timed,
@@ -77,7 +77,7 @@ impl Request for DueScan {
 
 impl Request for ReadDue {
     type Response = Timed<DueRows>;
-    const SQL: &str = "SELECT * FROM tellwire.due_rows_4($1, $2, $3, $4, $5, $6)";
+    const SQL: &str = "SELECT * FROM tellwire.due_rows_6($1, $2, $3, $4, $5, $6)";
     const MAX_BATCH: usize = 1_024;
 
     fn queue(backend: &PostgresBackend) -> &Queue<Self> {
@@ -96,44 +96,44 @@ impl Request for ReadDue {
     }
 
     fn parse_row(row: &Row) -> Self::Response {
-        let next_due = row.try_get::<_, i64>(1).ok().map(i64::unsigned_abs);
-        let rows = parse_rows(row).unwrap_or_default();
-        Timed { value: DueRows { rows, next_due }, server_time: Some(number(row, 0)) }
+        let mut due = DueRows::default();
+        add_row(&mut due, row);
+        Timed { value: due, server_time: Some(number(row, 1)) }
+    }
+
+    fn parse(rows: &[Row]) -> Vec<Self::Response> {
+        let entities = rows.chunk_by(|row, next| row.get::<_, i32>(0) == next.get::<_, i32>(0));
+        let parse = |(first, others): (&Row, &[Row])| {
+            let mut due = Self::parse_row(first);
+            others.iter().for_each(|row| add_row(&mut due.value, row));
+            due
+        };
+        entities.filter_map(<[Row]>::split_first).map(parse).collect()
     }
 }
 
-/// Parses the arrays that `due_rows_4` returns, each of which has one element per row.
-fn parse_rows(row: &Row) -> Option<Vec<PendingRow>> {
-    let counter = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
-    let mut names = array::<Option<&str>>(row, 3);
-    let mut dues = numbers(row, 4);
-    let mut scheduled = numbers(row, 5);
-    let mut attempts = numbers(row, 6).map(counter);
-    let mut takeovers = numbers(row, 7).map(counter);
-    let mut errors = array::<Option<&str>>(row, 8);
-    let mut recurrences = array::<Option<&str>>(row, 9);
-    let mut formats = array::<&str>(row, 10);
-    let mut messages = array::<Vec<u8>>(row, 11);
-    let parse = |id| {
-        let format = unescape(formats.next()?);
-        let (format, attributes) = Attributes::split(&format);
-        Some(PendingRow {
-            id,
-            name: names.next()?.map(|name| unescape(name).into()),
-            status: RowStatus {
-                due: dues.next()?,
-                scheduled: scheduled.next()?,
-                attempts: attempts.next()?,
-                takeovers: takeovers.next()?,
-                error: errors.next()?.map(unescape),
-            },
-            recurrence: recurrences.next()?.map(unescape),
-            format: format.to_owned(),
-            message: messages.next()?,
-            attributes,
-        })
-    };
-    numbers(row, 2).map(parse).collect()
+/// Adds a row from `due_rows_6` to the rows of its entity.
+fn add_row(due: &mut DueRows, row: &Row) {
+    let text = |column| row.get::<usize, Option<&str>>(column).map(unescape);
+    let counter = |column| u32::try_from(number(row, column)).unwrap_or(u32::MAX);
+    let Some(format) = text(10) else { return };
+    let Some(message) = row.get(11) else { return due.note_due(number(row, 4)) };
+    let (format, attributes) = Attributes::split(&format);
+    due.rows.push(PendingRow {
+        id: number(row, 2),
+        name: text(3).map(Arc::from),
+        status: RowStatus {
+            due: number(row, 4),
+            scheduled: number(row, 5),
+            attempts: counter(6),
+            takeovers: counter(7),
+            error: text(8),
+        },
+        recurrence: text(9),
+        format: format.to_owned(),
+        message,
+        attributes,
+    });
 }
 
 /// Returns the elements of an array column, which is NULL instead of empty.

@@ -129,61 +129,76 @@ BEGIN
                 ORDER BY it.due, it.id LIMIT most) entry;
 END $$;
 
--- Returns one row for each entity, with the content of `DueRows` in `store/pending.rs` as arrays.
--- Skips the new posts up to the ID in `afters`. Omits the last entities once the result holds
--- `all_bytes`.
-CREATE OR REPLACE FUNCTION tellwire.due_rows_4(
+-- Returns the first new posts and the first timed rows of each entity, as `DueRows` in
+-- `store/pending.rs` describes them. A list with further rows ends with a row without a message.
+-- An entity without rows gets a row without an ID. Skips the new posts up to the ID in `afters`,
+-- and omits the last entities once the result holds `all_bytes`.
+CREATE OR REPLACE FUNCTION tellwire.due_rows_6(
     kinds text[], keys text[], afters bigint[], most bigint, most_bytes bigint, all_bytes bigint
 ) RETURNS TABLE (
-    present bigint, next_due bigint, ids bigint[], names text[], dues bigint[], times bigint[],
-    attempts bigint[], takeovers bigint[], errors text[], recurrences text[], formats text[],
-    messages bytea[]
+    place integer, present bigint, id bigint, name text, due bigint, scheduled bigint,
+    attempts bigint, takeovers bigint, error text, recurrence text, format text, message bytea
 ) LANGUAGE plpgsql SET plan_cache_mode = force_generic_plan SET enable_seqscan = off
 SET enable_bitmapscan = off SET enable_sort = off SET jit = off AS $$
 DECLARE
-    entry tellwire.pending;
-    count bigint;
-    bytes bigint;
-    -- The ID of the new post after which to read on, or NULL once the entity is complete.
-    start bigint;
-    is_timed boolean;
+    -- Each entity has an even number for its new posts, and the next number for its timed rows.
+    list integer;
+    previous integer := 0;
+    -- The number of rows that the list may still return, or -1 after its end.
+    free bigint;
+    -- The value of `all_bytes` at which the list is full.
+    floor bigint;
 BEGIN
     present := tellwire.now_2() / 1000;
-    FOR place IN 1 .. cardinality(keys) LOOP
-        next_due := NULL; ids := NULL; names := NULL; dues := NULL; times := NULL;
-        attempts := NULL; takeovers := NULL; errors := NULL; recurrences := NULL;
-        formats := NULL; messages := NULL;
-        start := afters[place];
-        -- One pass reads both lists. A second pass skips the new posts that did not fit.
-        WHILE start IS NOT NULL LOOP
-            count := 0; bytes := 0; is_timed := false;
-            <<pass>> BEGIN
-                FOR entry IN SELECT * FROM tellwire.pending it
-                    WHERE it.kind = kinds[place] AND it.key = keys[place]
-                        AND (it.due, it.id) > (0, start) AND it.due <= 9223372036854775806
-                    ORDER BY it.due, it.id LOOP
-                    IF entry.due > 0 AND NOT is_timed THEN
-                        count := 0; bytes := 0; is_timed := true;
-                    END IF;
-                    IF count = most OR bytes >= most_bytes OR entry.due > present THEN
-                        next_due := least(next_due, entry.due);
-                        start := CASE WHEN NOT is_timed THEN 9223372036854775807 END;
-                        EXIT pass;
-                    END IF;
-                    count := count + 1;
-                    bytes := bytes + octet_length(entry.message);
-                    all_bytes := all_bytes - octet_length(entry.message);
-                    ids := ids || entry.id; names := names || entry.name; dues := dues || entry.due;
-                    times := times || entry.scheduled; attempts := attempts || entry.attempts;
-                    takeovers := takeovers || entry.takeovers; errors := errors || entry.error;
-                    recurrences := recurrences || entry.recurrence;
-                    formats := formats || entry.format;
-                    messages := array_append(messages, entry.message);
-                END LOOP;
-                start := NULL;
-            END;
-        END LOOP;
+    FOR place, list, id, name, due, scheduled, attempts, takeovers, error, recurrence, format,
+            message
+        IN SELECT e.place, 2 * e.place + (entry.due > 0 IS TRUE)::integer, entry.*
+        FROM (SELECT unnest(kinds) AS kind, unnest(keys) AS key, unnest(afters) AS after,
+            generate_series(1, cardinality(keys)) AS place) e
+        LEFT JOIN LATERAL (
+            (SELECT it.id, it.name, it.due, it.scheduled, it.attempts, it.takeovers, it.error,
+                    it.recurrence, it.format, it.message FROM tellwire.pending it
+                WHERE it.kind = e.kind AND it.key = e.key AND it.due = 0 AND it.id > e.after
+                ORDER BY it.id LIMIT most + 1)
+            UNION ALL
+            (SELECT it.id, it.name, it.due, it.scheduled, it.attempts, it.takeovers, it.error,
+                    it.recurrence, it.format, it.message FROM tellwire.pending it
+                WHERE it.kind = e.kind AND it.key = e.key
+                    AND it.due BETWEEN 1 AND 9223372036854775806
+                ORDER BY it.due, it.id LIMIT most + 1)) entry ON true
+    LOOP
+        IF list <> previous THEN
+            EXIT WHEN all_bytes <= 0 AND place > previous / 2;
+            previous := list;
+            free := most;
+            floor := all_bytes - most_bytes;
+        END IF;
+        IF free > 0 AND all_bytes > floor AND due <= present THEN
+            free := free - 1;
+            all_bytes := all_bytes - octet_length(message);
+            RETURN NEXT;
+        ELSIF free >= 0 THEN
+            free := -1;
+            message := NULL;
+            RETURN NEXT;
+        END IF;
+    END LOOP;
+END $$;
+
+-- Returns one row for each entity, with its state if it has one. Omits the last entities once the
+-- result holds `most_bytes`.
+CREATE OR REPLACE FUNCTION tellwire.read_states_6(
+    kinds text[], slots bigint[], keys text[], most_bytes bigint
+) RETURNS TABLE (format text, state bytea) LANGUAGE plpgsql
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off AS $$
+BEGIN
+    FOR format, state IN SELECT stored.format || coalesce(' ' || stored.hashes, ''), stored.state
+        FROM (SELECT unnest(kinds) AS kind, unnest(slots) AS slot, unnest(keys) AS key) e
+        LEFT JOIN LATERAL (SELECT it.format, it.hashes, it.state FROM tellwire.entities it
+            WHERE it.kind = e.kind AND it.slot = e.slot AND it.key = e.key LIMIT 1) stored ON true
+    LOOP
         RETURN NEXT;
-        EXIT WHEN all_bytes <= 0;
+        most_bytes := most_bytes - coalesce(octet_length(state), 0);
+        EXIT WHEN most_bytes <= 0;
     END LOOP;
 END $$;

@@ -6,9 +6,9 @@ use tokio_postgres::Row;
 
 use super::PostgresBackend;
 use super::batch::{escape, sql_index};
-use super::entities::{Queue, Request};
 use super::link::{Arg, number};
 use super::reads::unescape;
+use super::requests::{Queue, Request};
 use crate::store::StoreError;
 use crate::store::receipts::{MAX_EXPIRED, MAX_REPLY_BYTES, ReceiptQuery, StoredReplies};
 

@@ -6,17 +6,20 @@
 
 -- Configures the transaction of a call that writes.
 CREATE OR REPLACE FUNCTION tellwire.careful_2(patience text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    unused text;
 BEGIN
-    -- The caller may be gone, so the call must not wait for a lock indefinitely.
-    PERFORM set_config('lock_timeout', patience, true),
+    -- The caller may be gone, so the call must not wait for a lock indefinitely. An assignment is
+    -- cheaper than `PERFORM`, which starts a statement.
+    unused := set_config('lock_timeout', patience, true)
         -- Planning takes longer than writing, so plans are cached. A plan that was made while a
         -- table was small must still look rows up by index when the table is large.
-        set_config('plan_cache_mode', 'force_generic_plan', true),
-        set_config('enable_seqscan', 'off', true),
+        || set_config('plan_cache_mode', 'force_generic_plan', true)
+        || set_config('enable_seqscan', 'off', true)
         -- The cost penalty of a disabled plan type would trigger JIT compilation.
-        set_config('jit', 'off', true),
+        || set_config('jit', 'off', true)
         -- Only a warning tells the client that its wait for the standby was cancelled.
-        set_config('client_min_messages', 'warning', true);
+        || set_config('client_min_messages', 'warning', true);
     IF current_setting('synchronous_commit') NOT IN ('on', 'remote_apply') THEN
         PERFORM set_config('synchronous_commit', 'on', true);
     END IF;

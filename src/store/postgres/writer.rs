@@ -26,7 +26,7 @@ use super::link::{Arg, Failure};
 use super::pool::Connection;
 use super::target::QUERY_TIMEOUT;
 use super::write_queue::WriteQueue;
-use super::{BACKOFF, OUTAGE_TIMEOUT, PostgresBackend};
+use super::{BACKOFF, EXPIRY_INTERVAL, OUTAGE_TIMEOUT, PostgresBackend};
 use crate::deterministic::{HashMap, watch};
 use crate::store::backend::JournalCache;
 use crate::store::op::CoalescingKey;
@@ -427,8 +427,6 @@ const MAX_LINGER_WRITES: usize = 64;
 const LOCK_REPORT_DELAY: Duration = Duration::from_secs(5);
 /// The number of writes that may be set aside for locked rows. Beyond it, all writes wait.
 const MAX_BLOCKED: usize = 16 * WRITE_QUEUE_CAPACITY;
-/// The interval between checks for timed-out writes.
-const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns the error for an operation on a closed store.
 pub(super) fn closed_error(backend: &PostgresBackend) -> StoreError {

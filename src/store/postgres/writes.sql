@@ -1,4 +1,5 @@
--- The migration `writes`: the function `write_6`, which commits a batch of writes.
+-- The migration `writes`: the function `write_6`, which commits a batch of writes. The files in
+-- `writes/` continue the migration.
 --
 -- A batch is divided by table into six parts. Each part is a set of parallel arrays with one
 -- element per operation, and `write` is the index of the operation's write. A part that the batch
@@ -159,103 +160,6 @@ BEGIN
             PERFORM tellwire.replace_entries_6(of_kind, names, slots, keys, lists);
         END IF;
     END LOOP;
-END $$;
-
--- Locks the stored messages that are updated or deleted, and checks that they are unchanged.
---
--- All indexes of the table begin with the kind, and a plan that is made while the table is empty
--- may choose any of them. Each statement therefore names a row in both main indexes, or requests
--- an order that only the right index provides.
-CREATE OR REPLACE FUNCTION tellwire.check_messages_3(part tellwire.messages_3, outcomes bigint[])
-RETURNS bigint[] LANGUAGE plpgsql AS $$
-DECLARE
-    write integer;
-BEGIN
-    IF part.step && ARRAY['update', 'delete'] THEN
-        FOR write IN SELECT p.write
-            FROM unnest(part.write, part.step, part.kind, part.key, part.slot, part.old_due, part.id)
-                p (write, step, kind, key, slot, due, id)
-            WHERE p.step IN ('update', 'delete') AND outcomes[p.write] >= 0
-                AND (SELECT 1 FROM tellwire.pending it WHERE it.kind = p.kind AND it.key = p.key
-                    AND it.bucket = p.slot >> 6 AND it.due = p.due AND it.id = p.id
-                    FOR UPDATE) IS NULL LOOP
-            outcomes[write] := -9223372036854775808;
-        END LOOP;
-    END IF;
-    RETURN outcomes;
-END $$;
-
--- Changes the stored messages one by one, because a change may depend on the preceding changes.
-CREATE OR REPLACE FUNCTION tellwire.write_messages_3(part tellwire.messages_3, outcomes bigint[])
-RETURNS bigint[] LANGUAGE plpgsql SET enable_sort = off AS $$
-DECLARE
-    step record;
-    locations tid[];
-BEGIN
-    IF part.step && ARRAY['post', 'set'] THEN
-        PERFORM tellwire.advance_ids_3();
-    END IF;
-    FOR step IN SELECT * FROM unnest(part.write, part.step, part.kind, part.key, part.slot,
-            part.name, part.id, part.old_due, part.due, part.scheduled, part.attempts,
-            part.takeovers, part.text, part.format, part.message) WITH ORDINALITY
-            p (write, step, kind, key, slot, name, id, old_due, due, scheduled, attempts, takeovers,
-                text, format, message, place)
-        WHERE outcomes[p.write] >= 0 ORDER BY p.place LOOP
-        CASE step.step
-        WHEN 'post' THEN
-            INSERT INTO tellwire.pending (kind, key, due, bucket, slot, scheduled, format, message)
-                VALUES (step.kind, step.key, step.due, step.slot >> 6, step.slot,
-                    CASE WHEN step.due = 0 AND step.scheduled = 0 THEN tellwire.now_2() / 1000
-                        ELSE step.scheduled END, step.format, step.message);
-        -- The rule is that of `PendingRow::set_again`. Attributes follow a format after ` @`.
-        WHEN 'set' THEN
-            INSERT INTO tellwire.pending AS it
-                    (kind, key, due, bucket, slot, name, scheduled, recurrence, format, message)
-                VALUES (step.kind, step.key, step.due, step.slot >> 6, step.slot, step.name,
-                    step.scheduled, step.text, step.format, step.message)
-                ON CONFLICT (kind, key, name) WHERE name IS NOT NULL DO UPDATE
-                    SET id = excluded.id, due = excluded.due, scheduled = excluded.scheduled,
-                        recurrence = excluded.recurrence, attempts = 0, takeovers = 0,
-                        error = NULL, format = excluded.format, message = excluded.message
-                    WHERE it.recurrence IS DISTINCT FROM excluded.recurrence
-                        OR it.recurrence IS NULL
-                        AND (it.scheduled, split_part(it.format, ' @', 1), it.message) <>
-                            (step.scheduled, split_part(step.format, ' @', 1), step.message);
-            IF NOT FOUND AND step.text IS NOT NULL THEN
-                SELECT ARRAY[it.ctid] INTO locations FROM tellwire.pending it
-                    WHERE it.kind = step.kind AND it.key = step.key
-                        AND it.name BETWEEN step.name AND step.name ORDER BY it.name;
-                UPDATE tellwire.pending it
-                    SET format = step.format, message = step.message, due = least(it.due, step.due),
-                        attempts = CASE it.due WHEN 9223372036854775807 THEN 0 ELSE it.attempts END,
-                        takeovers = CASE it.due WHEN 9223372036854775807
-                            THEN least(it.takeovers, 2) ELSE it.takeovers END
-                    WHERE it.ctid = ANY (locations) AND (it.due = 9223372036854775807
-                        OR (it.format, it.message) <> (step.format, step.message));
-            END IF;
-        WHEN 'cancel' THEN
-            locations := ARRAY(SELECT it.ctid FROM tellwire.pending it
-                WHERE it.kind = step.kind AND it.key = step.key
-                    AND it.name BETWEEN step.name AND step.name ORDER BY it.name FOR UPDATE);
-            DELETE FROM tellwire.pending it WHERE it.ctid = ANY (locations);
-        -- The empty name belongs to a declared schedule.
-        WHEN 'cancel all' THEN
-            locations := ARRAY(SELECT it.ctid FROM tellwire.pending it
-                WHERE it.kind = step.kind AND it.key = step.key
-                    AND coalesce(it.name > '', strpos(it.format, ' @own') > 0)
-                ORDER BY it.due, it.id FOR UPDATE);
-            DELETE FROM tellwire.pending it WHERE it.ctid = ANY (locations);
-        WHEN 'update' THEN
-            UPDATE tellwire.pending it SET due = step.due, scheduled = step.scheduled,
-                    attempts = step.attempts, takeovers = step.takeovers, error = step.text
-                WHERE it.kind = step.kind AND it.key = step.key AND it.bucket = step.slot >> 6
-                    AND it.due = step.old_due AND it.id = step.id;
-        WHEN 'delete' THEN
-            DELETE FROM tellwire.pending it WHERE it.kind = step.kind AND it.key = step.key
-                AND it.bucket = step.slot >> 6 AND it.due = step.old_due AND it.id = step.id;
-        END CASE;
-    END LOOP;
-    RETURN outcomes;
 END $$;
 
 -- Locks the positions, and refuses the writes whose record was handled before. A write is also
@@ -478,18 +382,19 @@ END $$;
 CREATE OR REPLACE FUNCTION tellwire.write_6(
     of_store text, batch bigint, writes integer, patience text,
     entities tellwire.entities_3, messages tellwire.messages_3, positions tellwire.positions_3,
-    appends tellwire.appends_3, steps tellwire.steps_3, receipts tellwire.receipts_5, entries tellwire.entries_6
+    appends tellwire.appends_3, steps tellwire.steps_3, receipts tellwire.receipts_5,
+    entries tellwire.entries_6
 ) RETURNS bigint[] LANGUAGE plpgsql AS $$
 DECLARE
     successes CONSTANT bigint[] := array_fill(0::bigint, ARRAY[writes]);
     outcomes bigint[] := successes;
     checked record;
-    unused text;
+    settled record;
+    unused text := tellwire.careful_2(patience);
 BEGIN
     -- The call is registered with its most likely result, which then needs no second write.
     INSERT INTO tellwire.batches (store, number, outcome, time)
-        SELECT of_store, batch, successes, now() FROM tellwire.careful_2(patience)
-        ON CONFLICT (store, number) DO NOTHING;
+        VALUES (of_store, batch, successes, now()) ON CONFLICT (store, number) DO NOTHING;
     IF NOT FOUND THEN
         RETURN tellwire.again_2(of_store, batch);
     END IF;
@@ -499,7 +404,8 @@ BEGIN
         outcomes := checked.outcomes;
     END IF;
     IF messages.write IS NOT NULL THEN
-        outcomes := tellwire.check_messages_3(messages, outcomes);
+        settled := tellwire.check_messages_6(messages, outcomes);
+        outcomes := settled.outcomes;
     END IF;
     IF positions.write IS NOT NULL THEN
         outcomes := tellwire.check_positions_3(positions, outcomes);
@@ -521,7 +427,7 @@ BEGIN
         outcomes := tellwire.write_entities_3(entities, outcomes, checked.locations);
     END IF;
     IF messages.write IS NOT NULL THEN
-        outcomes := tellwire.write_messages_3(messages, outcomes);
+        outcomes := tellwire.write_messages_6(messages, outcomes, settled.locations);
     END IF;
     IF positions.write IS NOT NULL THEN
         outcomes := tellwire.write_positions_3(positions, outcomes);

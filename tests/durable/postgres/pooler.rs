@@ -7,7 +7,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use tellwire::journal::{Committed, JournalError, Store};
-use tellwire::node::Context;
+use tellwire::node::{Context, EffectError};
+use tellwire::time::Schedule;
 use tokio::sync::mpsc;
 
 use super::{check_concurrent_writers, node, rounds};
@@ -72,6 +73,40 @@ async fn store_works_through_transaction_pooler() {
     for _ in 0..rounds(1) {
         check_through_pooler().await;
     }
+}
+
+#[tokio::test]
+async fn entities_work_through_transaction_pooler() {
+    let Some(server) = server() else { return };
+    let url = server.database().unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let Some((_pooler, url)) = start(&url, folder.path()).await else { return };
+    let store = Store::connect(&url).await.unwrap();
+    let node = node().await;
+    node.cluster().join([node.address()]).await.unwrap();
+    let receiver = node.entity("sums", "receiver");
+    let add = async |sum: &mut u64, amount: u64, cx: &mut Context| {
+        *sum += amount;
+        if amount == 100 {
+            cx.set_reminder("later", Schedule::after(Duration::from_millis(1)), &10_u64)?;
+        } else if amount == 10 {
+            cx.post(&cx.resolve_entity("sums", "receiver"), &1_u64)?;
+        }
+        drop(cx.reply(sum));
+        Ok::<_, EffectError>(())
+    };
+    node.entities_with("sums", 0_u64, add).persist_in(&store).start().unwrap();
+    let timeout = Duration::from_secs(60);
+    for key in 0..20 {
+        let sender = node.entity("sums", &key.to_string());
+        for (amount, expected) in [(1_u64, 1), (1, 2), (100, 102)] {
+            let sum: u64 = sender.ask(&amount, timeout).await.unwrap();
+            assert_eq!(sum, expected);
+        }
+    }
+    let sum = async || -> u64 { receiver.ask(&0_u64, timeout).await.unwrap() };
+    within("all posts", async { while sum().await < 20 {} }).await;
+    assert_eq!(sum().await, 20);
 }
 
 async fn check_through_pooler() {

@@ -118,7 +118,7 @@ async fn forward(mut client: TcpStream, mut server: UnixStream, shared: Arc<Shar
             read = client.read(&mut request) => {
                 let Ok(count @ 1..) = read else { return };
                 let request = &request[..count];
-                if request.windows(8).any(|part| part == b"write_6(") {
+                if request.windows(22).any(|part| part == b"SELECT tellwire.write_") {
                     fault = shared.next_fault.lock().unwrap().take();
                     shared.calls.fetch_add(1, Ordering::Relaxed);
                 }

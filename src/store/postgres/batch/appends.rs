@@ -89,6 +89,18 @@ impl Appends {
         ]
     }
 
+    /// Returns the arguments of `write_records_6` if all records share their journal and format.
+    pub(super) fn take_uniform_args(&mut self) -> Option<Vec<Arg>> {
+        let ([(journal, _)], [format]) = (&*self.journals, &*self.formats) else { return None };
+        let messages = mem::take(&mut self.records.messages);
+        let ends = messages.iter().scan(0, |end, message| {
+            *end += message.len() as u64;
+            Some(*end)
+        });
+        let ends = Arg::numbers(ends.collect());
+        Some(vec![Arg::text(escape(journal)), Arg::text(format), ends, Arg::messages(messages)])
+    }
+
     /// Advances `lasts`, the last record of each journal before the batch, past the new records.
     /// Replaces the outcome of each successful write with the number of its last record.
     pub(super) fn assign_numbers(&self, outcomes: &mut [i64], lasts: &mut [i64]) {

@@ -1,4 +1,11 @@
 //! The part of a batch that changes stored messages: `messages_3` in `writes.sql`.
+//!
+//! Changes of the same type share a statement. The server runs these statements first, in the order
+//! update, delete, post, set, and then applies the other changes one by one. Only the order within
+//! an entity matters. Its changes can therefore be shared until it first sets or cancels a
+//! reminder, because every later change may concern the same row.
+
+use std::sync::Arc;
 
 use super::escape;
 use crate::deterministic::HashSet;
@@ -26,6 +33,8 @@ pub(super) struct Messages {
     messages: Vec<Option<Vec<u8>>>,
     /// The IDs of the rows that the batch updates or deletes.
     settled: HashSet<u64>,
+    /// The entities whose further changes cannot be shared.
+    ordered: HashSet<(Arc<str>, Arc<str>)>,
 }
 
 impl Messages {
@@ -35,28 +44,55 @@ impl Messages {
         matches!(change, PendingChange::Settle { id, .. } if self.settled.contains(id))
     }
 
-    pub(super) fn push(&mut self, write: i32, kind: &str, key: &str, change: PendingChange) {
+    /// Returns the step for the next change of an entity.
+    fn step(&mut self, entity: (Arc<str>, Arc<str>), change: &PendingChange) -> &'static str {
+        let (step, shared) = match change {
+            PendingChange::Put(row) if row.name.is_none() => ("post", Some("shared post")),
+            PendingChange::Put(row) => ("set", row.recurrence.is_none().then_some("shared set")),
+            PendingChange::Cancel { .. } => ("cancel", None),
+            PendingChange::CancelAll => ("cancel all", None),
+            PendingChange::Settle { id, status: Some(_), .. } => {
+                ("update", self.settled.insert(*id).then_some("shared update"))
+            }
+            PendingChange::Settle { id, status: None, .. } => {
+                ("delete", self.settled.insert(*id).then_some("shared delete"))
+            }
+        };
+        let shared = shared.filter(|_| !self.ordered.contains(&entity));
+        if shared.is_none() || step == "set" {
+            self.ordered.insert(entity);
+        }
+        shared.unwrap_or(step)
+    }
+
+    pub(super) fn push(
+        &mut self,
+        write: i32,
+        kind: &Arc<str>,
+        key: &Arc<str>,
+        change: PendingChange,
+    ) {
+        let step = self.step((Arc::clone(kind), Arc::clone(key)), &change);
         let (mut name, mut text, mut format, mut message) = Default::default();
         let (mut id, mut old_due) = (0, 0);
-        let (step, status) = match change {
+        let status = match change {
             PendingChange::Put(row) => {
                 name = row.name;
                 text = row.recurrence;
                 format = Some(row.attributes.append_to(&row.format));
                 message = Some(row.message);
-                (if name.is_some() { "set" } else { "post" }, row.status)
+                row.status
             }
             PendingChange::Cancel { name: cancelled } => {
                 name = Some(cancelled);
-                ("cancel", RowStatus::default())
+                RowStatus::default()
             }
-            PendingChange::CancelAll => ("cancel all", RowStatus::default()),
+            PendingChange::CancelAll => RowStatus::default(),
             PendingChange::Settle { id: settled, due, mut status } => {
                 id = settled;
-                self.settled.insert(id);
                 old_due = due;
                 text = status.as_mut().and_then(|status| status.error.take());
-                (if status.is_some() { "update" } else { "delete" }, status.unwrap_or_default())
+                status.unwrap_or_default()
             }
         };
         self.writes.push(write);

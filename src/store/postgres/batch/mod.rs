@@ -8,6 +8,7 @@ mod entities;
 mod messages;
 mod positions;
 mod receipts;
+mod shortcuts;
 mod steps;
 
 use std::collections::VecDeque;
@@ -173,17 +174,22 @@ impl Batch {
                 let args = vec![Arg::text(escape(&journal)), part, Arg::number(after), new];
                 (SPLIT.to_owned(), args)
             }
-            _ => self.take_write_call(writer_id, call_number, lock_timeout),
+            _ => {
+                let mut args = vec![Arg::text(writer_id), Arg::number(call_number)];
+                args.push(Arg::text(lock_timeout.as_millis().to_string()));
+                match self.take_shortcut() {
+                    Some((sql, fields)) => {
+                        (sql.to_owned(), args.into_iter().chain(fields).collect())
+                    }
+                    None => self.take_write_call(args),
+                }
+            }
         }
     }
 
     /// Returns a call of `write_6`. The server parses each call, so unused parts are left out.
-    fn take_write_call(
-        &mut self,
-        writer_id: &str,
-        call_number: u64,
-        lock_timeout: Duration,
-    ) -> (String, Vec<Arg>) {
+    /// `args` are the writer, the number of the call and the lock timeout.
+    pub(super) fn take_write_call(&mut self, mut args: Vec<Arg>) -> (String, Vec<Arg>) {
         self.entities.sort();
         let entries = self.entities.entry_args();
         let parts = [
@@ -195,10 +201,8 @@ impl Batch {
             ("receipts_5", mem::take(&mut self.receipts).into_args()),
             ("entries_6", entries),
         ];
-        let writes = Arg::index(sql_index(self.callers.len()));
-        let mut args = vec![Arg::text(writer_id), Arg::number(call_number), writes];
-        args.push(Arg::text(lock_timeout.as_millis().to_string()));
-        let mut sql = "SELECT tellwire.write_6($1, $2, $3, $4".to_owned();
+        args.push(Arg::index(sql_index(self.callers.len())));
+        let mut sql = "SELECT tellwire.write_6($1, $2, $4, $3".to_owned();
         for (sql_type, fields) in parts {
             if fields.is_empty() {
                 sql.push_str(", NULL");

@@ -13,7 +13,12 @@ use crate::store::{Outcome, Store, StoreError, Version, Write, WriteOp};
 use crate::testkit::Postgres;
 
 /// Returns a write that changes a state of one byte from `base` to `new`.
-fn change(key: &str, (shard, epoch): (u16, u64), base: Option<u8>, new: Option<u8>) -> WriteOp {
+pub(super) fn change(
+    key: &str,
+    (shard, epoch): (u16, u64),
+    base: Option<u8>,
+    new: Option<u8>,
+) -> WriteOp {
     WriteOp::WriteEntity {
         entries: None,
         kind: "carts".into(),

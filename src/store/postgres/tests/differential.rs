@@ -76,6 +76,38 @@ async fn file_and_server_give_the_same_results() {
     }
 }
 
+#[tokio::test]
+async fn file_and_server_limit_due_rows_alike() {
+    let Some(server) = Postgres::start().unwrap() else { return };
+    let directory = tempfile::tempdir().unwrap();
+    let file = Store::open(directory.path().join("store")).unwrap();
+    let database = Store::connect(&server.database().unwrap()).await.unwrap();
+    let mut subject =
+        Subject { store: file, name: "kind".into(), rng: Rng::with_seed(0), epoch: 1 };
+    // The number and the size of the rows in each list. The largest rows end a query early.
+    let lists = [(31, 1), (0, 0), (32, 0), (33, 1), (2, 1 << 20), (3, 16 << 10), (4, 16_000)];
+    let mut reads = Vec::new();
+    for (number, (count, size)) in lists.into_iter().enumerate() {
+        let key = Arc::<str>::from(number.to_string());
+        for due in [IMMEDIATE, 5, FUTURE, PARKED] {
+            let row = PendingRow { message: vec![0; size], ..subject.row(due) };
+            let ops = vec![subject.pending(&key, PendingChange::Put(row)); count];
+            subject.store.write(ops.clone()).await.unwrap();
+            database.write(ops).await.unwrap();
+        }
+        let file = subject.store.backend().local().unwrap();
+        let expected = file.due_rows("kind", &key, 0, FUTURE - 1).unwrap();
+        let database = database.clone();
+        reads.push(async move {
+            let server = database.backend().shared().unwrap();
+            let found = server.due_rows("kind".into(), key, 0).await.unwrap().value;
+            assert_eq!(found.next_due, expected.next_due, "{count} rows of {size} bytes");
+            assert!(found.rows == expected.rows, "{count} rows of {size} bytes");
+        });
+    }
+    JoinSet::from_iter(reads).join_all().await;
+}
+
 impl Subject {
     /// Makes concurrent writes, which may share a transaction. As on a node, each entity has at
     /// most one commit in flight.
@@ -135,16 +167,22 @@ impl Subject {
             }],
         };
         let rows = self.list(Selection::Entity(key.into())).await;
-        let settled = self.rng.choice(rows).map(|row| self.settle(&row));
-        ops.extend(settled.map(|change| self.pending(key, change)));
+        let mut effects = Vec::new();
+        for _ in 0..self.pick([0, 1, 1, 2]) {
+            let settled = self.rng.choice(&rows).map(|row| self.settle(row));
+            effects.extend(settled.map(|change| self.pending(key, change)));
+        }
         if self.rng.u8(..3) == 0 {
             ops.push(self.receipt(key));
         } else if self.rng.u8(..8) == 0 {
             ops.push(WriteOp::DeleteReceipts { kind: Arc::clone(&self.name), key: key.into() });
         }
         for _ in 0..self.rng.u8(..4) {
-            ops.push(self.effect(key));
+            effects.push(self.effect(key));
         }
+        // The server regroups the changes, which must be invisible for any order.
+        self.rng.shuffle(&mut effects);
+        ops.extend(effects);
         ops
     }
 

@@ -5,6 +5,7 @@ mod batches;
 mod differential;
 mod outages;
 mod settings;
+mod shortcuts;
 mod standby;
 
 use std::sync::Arc;

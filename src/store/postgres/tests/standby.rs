@@ -124,6 +124,11 @@ async fn assert_calls_wait_for_standby(interrupt: &str) {
     let version = Version::of("bincode:cart", &[9]);
     assert_eq!(pair.run_interrupted("state", interrupt, write).await, Ok(Some(version)));
 
+    let state = Some(("bincode:cart".to_owned(), vec![8]));
+    let write = store.write_entity(&kind, 3, 7, &key, version, state);
+    let version = Version::of("bincode:cart", &[8]);
+    assert_eq!(pair.run_interrupted("update", interrupt, write).await, Ok(Some(version)));
+
     let part = 7 << 100;
     let merged =
         pair.run_interrupted("merge", interrupt, merge(&store, part, &[(0, 0), (1, 10), (2, 20)]));
@@ -152,7 +157,7 @@ async fn assert_calls_wait_for_standby(interrupt: &str) {
          tellwire.parts), (SELECT follower FROM tellwire.confirmed), \
          (SELECT string_agg(name, ',') FROM tellwire.leases WHERE holder = 'ada')",
     );
-    assert_eq!(promoted, "4|7|09|3|ada|held");
+    assert_eq!(promoted, "4|7|08|3|ada|held");
 }
 
 #[tokio::test]
