@@ -2,6 +2,8 @@
 //!
 //! The arguments are the address of the SDK's endpoint and the progress address.
 
+#![allow(missing_docs, reason = "the SDK's macro generates an undocumented method")]
+
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use restate_sdk::prelude::*;
