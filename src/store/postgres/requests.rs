@@ -51,19 +51,37 @@ struct Pending<R: Request> {
     reply: Option<oneshot::Sender<Result<R::Response, StoreError>>>,
 }
 
+/// Fails all queued and later requests when the task that serves and times out the requests ends.
+struct CloseOnDrop<'a, R: Request>(&'a Queue<R>);
+
+impl<R: Request> Drop for CloseOnDrop<'_, R> {
+    fn drop(&mut self) {
+        self.0.capacity.close();
+        self.0.waiting.lock().clear();
+    }
+}
+
 impl PostgresBackend {
     /// Queues a request and waits for its answer, for at most [`OUTAGE_TIMEOUT`].
     pub(super) async fn request<R: Request>(
         self: &Arc<Self>,
         request: R,
     ) -> Result<R::Response, StoreError> {
-        R::queue(self).submit(request).await.unwrap_or_else(|| Err(self.timed_out()))
+        let queue = R::queue(self);
+        match queue.submit(request).await {
+            Some(result) => result,
+            None if queue.capacity.is_closed() => {
+                Err(self.target.error("the read task has stopped"))
+            }
+            None => Err(self.timed_out()),
+        }
     }
 }
 
 /// Serves requests of one type until the store's runtime shuts down.
 pub(super) async fn run<R: Request>(backend: Arc<PostgresBackend>) {
     let queue = R::queue(&backend);
+    let _guard = CloseOnDrop(queue);
     let mut limit = R::MAX_BATCH;
     loop {
         let mut batch = queue.take(limit).await;
@@ -125,18 +143,20 @@ impl<R: Request> Queue<R> {
         Self { waiting: Mutex::default(), capacity, pushed: Notify::new() }
     }
 
-    /// Returns the response, or `None` after a timeout.
+    /// Returns the response, or `None` if the request times out or the queue is closed.
     async fn submit(&self, request: R) -> Option<Result<R::Response, StoreError>> {
         let deadline = Instant::now() + OUTAGE_TIMEOUT;
         // The permits belong to earlier requests, which time out first.
         let _permit = self.capacity.acquire().await.ok()?;
         let now = Instant::now();
-        if deadline <= now {
-            return None;
-        }
+
         let (reply, receiver) = oneshot::channel();
         {
             let mut waiting = self.waiting.lock();
+            // Checked under the lock, so that no request is added after the queue was cleared.
+            if deadline <= now || self.capacity.is_closed() {
+                return None;
+            }
             if waiting.len() >= 2 * WRITE_QUEUE_CAPACITY {
                 waiting.retain(|pending| pending.is_awaited(now));
             }

@@ -1,11 +1,14 @@
 //! Tests with a server that is down or allows too few connections.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, yield_now};
+use tokio::time::timeout;
 
-use super::super::PostgresBackend;
+use super::super::entities::ReadState;
 use super::super::target::{QUERY_TIMEOUT, Target};
+use super::super::{PostgresBackend, requests};
 use super::append;
 use crate::lease::Lease;
 use crate::store::{Outcome, Store};
@@ -16,17 +19,33 @@ async fn concurrent_reads_are_each_retried_until_deadline() {
     let folder = tempfile::tempdir().unwrap();
     let host = folder.path().to_str().unwrap().replace('/', "%2F");
     let target = Target::parse(&format!("postgres://postgres@{host}/absent")).unwrap();
-    let backend = std::sync::Arc::new(PostgresBackend::new(target, Default::default()));
+    let backend = Arc::new(PostgresBackend::new(target, Default::default()));
     let deadline = Instant::now() + Duration::from_secs(1);
     let mut reads = JoinSet::new();
     for _ in 0..20 {
-        let backend = std::sync::Arc::clone(&backend);
+        let backend = Arc::clone(&backend);
         reads.spawn(async move {
             backend.rows_until(deadline, QUERY_TIMEOUT, "SELECT 1", &[]).await.unwrap_err();
             Instant::now()
         });
     }
     assert!(reads.join_all().await.iter().all(|failed| *failed >= deadline));
+}
+
+#[tokio::test]
+async fn queued_and_later_reads_fail_when_their_task_ends() {
+    let folder = tempfile::tempdir().unwrap();
+    let host = folder.path().to_str().unwrap().replace('/', "%2F");
+    let target = Target::parse(&format!("postgres://postgres@{host}/absent")).unwrap();
+    let backend = Arc::new(PostgresBackend::new(target, Default::default()));
+    let task = tokio::spawn(requests::run::<ReadState>(Arc::clone(&backend)));
+    yield_now().await;
+    // The task ends only after the first read has been queued.
+    task.abort();
+    for _ in 0..2 {
+        let read = backend.request(ReadState { kind: "carts".into(), key: "ada".into() });
+        timeout(Duration::from_secs(10), read).await.expect("the read hangs").unwrap_err();
+    }
 }
 
 #[tokio::test]
