@@ -1,5 +1,8 @@
 //! Tests of actors and of every kind of mailbox.
 
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+use std::task::{Wake, Waker};
 use std::time::Duration;
 
 use crate::common::{
@@ -7,11 +10,13 @@ use crate::common::{
     until_accounted, within,
 };
 use serde::{Deserialize, Serialize};
-use tellwire::ActorPath;
 use tellwire::codec::RemoteMessage;
-use tellwire::event::Reason;
-use tellwire::node::{Actor, AskError, Context, Delivery, Peers, RegisterError, WhenFull, bounded};
+use tellwire::event::{NodeEvent, Reason};
+use tellwire::node::{
+    Actor, AskError, Context, Delivery, Observed, Peers, RegisterError, WhenFull, bounded,
+};
 use tellwire::transport::InProcessNetwork;
+use tellwire::{ActorPath, Node};
 
 /// An actor that adds up numbers, and replies with the sum.
 #[derive(Default)]
@@ -138,6 +143,33 @@ async fn actor_can_stop_itself() {
         until("the dead letter", || ada.stats().dead_letters_for(Reason::UnknownPath) == 1).await;
     })
     .await;
+}
+
+#[tokio::test]
+async fn path_is_released_before_panic_is_announced() {
+    /// Records whether the path is registered at the moment of the wakeup.
+    struct Probe(Node, OnceLock<bool>);
+
+    impl Wake for Probe {
+        fn wake(self: Arc<Self>) {
+            self.1.get_or_init(|| self.0.directory().contains("/user/clumsy"));
+        }
+    }
+
+    let network = InProcessNetwork::new();
+    let node = Node::builder("Shop").transport(network).listen("ada:1").start().await.unwrap();
+    let panicking = async |count: u32, _: &mut Context| assert_ne!(count, 0, "intentional panic");
+    let actor = node.spawn("/user/clumsy", panicking).unwrap();
+    let probe = Arc::new(Probe(node.clone(), OnceLock::new()));
+    let waker = Waker::from(Arc::clone(&probe));
+    let mut events = node.events();
+    let mut event = pin!(events.next());
+    assert!(event.as_mut().poll(&mut std::task::Context::from_waker(&waker)).is_pending());
+
+    node.resolve(actor.path()).unwrap().tell(&0_u32).unwrap();
+    actor.stopped().await;
+    assert_eq!(probe.1.get(), Some(&false));
+    assert!(matches!(event.await, Some(Observed::Item(NodeEvent::ActorPanicked { .. }))));
 }
 
 #[tokio::test]

@@ -156,7 +156,7 @@ pub struct LocalActor {
 struct StopSignal {
     is_requested: AtomicBool,
     requested: Notify,
-    /// Whether the actor stops because the adapted framework actor has panicked.
+    /// Whether the actor stops because it, or the adapted framework actor, has panicked.
     has_panicked: AtomicBool,
     /// Interrupts the actor even in the middle of a message, as the shutdown of the node does.
     interrupted: CancellationToken,

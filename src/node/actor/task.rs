@@ -263,21 +263,19 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
         }
         tracing::error!(path = %self.context.path, "actor panicked and is stopped");
         self.reject_current(Reason::Panicked, "the actor panicked while handling this message");
-        self.record_panic();
-    }
-
-    fn record_panic(&self) {
-        self.life.record_panic();
-        let path = self.context.path.clone();
-        self.context.core.observers.publish_event(NodeEvent::ActorPanicked { path });
+        self.stop.has_panicked.store(true, Ordering::Release);
     }
 
     /// Unregisters the actor. An interrupted message and all queued messages become dead letters,
     /// and their senders are notified.
     fn shut_down(mut self) {
         self.context.core.unregister_exactly(&self.registration);
+        // The event follows the release of the path. Otherwise, a subscriber could mistake the
+        // panicked actor for its replacement.
         if self.stop.has_panicked.load(Ordering::Acquire) {
-            self.record_panic();
+            self.life.record_panic();
+            let path = self.context.path.clone();
+            self.context.core.observers.publish_event(NodeEvent::ActorPanicked { path });
         }
         if self.is_handling {
             self.context.fail_interrupted();
