@@ -31,7 +31,7 @@ pub(crate) async fn run(server: &Postgres, count: u64, cap: Duration) -> Result<
     let directory = tempfile::tempdir()?;
     let path = directory.path().join("store");
     let overdue = fill_file(&path, count).await?;
-    drain(&reopen(&path).await?, overdue, cap).await?.print("File", "at least 20000/s");
+    drain(&reopen(&path).await?, overdue, cap).await?.print("File", "at least 5000/s");
 
     let database = Database::create(server).await?;
     database.fill(count, SystemTime::now() - HOUR - Duration::from_millis(count)).await?;

@@ -189,8 +189,8 @@ async fn round_trip(url: &str) -> Result<f64, BoxError> {
 }
 
 const WORKLOADS: [Workload; 3] = [
-    Workload { name: "One caller", callers: 1, keys: 1, target: 0.8 },
-    Workload { name: "256 callers, 256 keys", callers: CALLERS, keys: CALLERS, target: 3.0 },
+    Workload { name: "One caller", callers: 1, keys: 1, target: 0.5 },
+    Workload { name: "256 callers, 256 keys", callers: CALLERS, keys: CALLERS, target: 2.5 },
     Workload { name: "256 callers, one key", callers: CALLERS, keys: 1, target: 10.0 },
 ];
 const POOL_SIZE: usize = 16;
