@@ -34,6 +34,7 @@ mod recorder;
 mod reminders;
 #[expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 mod replies;
+mod restore;
 mod schedules;
 mod script;
 mod sharding;
