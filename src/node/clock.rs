@@ -42,9 +42,12 @@ pub(crate) async fn sleep_until(time: Option<Instant>) {
 pub(crate) fn wall_clock_lead_ms() -> i64 {
     use rustix::time::{ClockId, clock_gettime};
 
+    let read_ms = |clock| {
+        let time = clock_gettime(clock);
+        time.tv_sec.saturating_mul(1_000).saturating_add(time.tv_nsec / 1_000_000)
+    };
     // The coarse clocks take only a few nanoseconds to read.
-    let lead = clock_gettime(ClockId::RealtimeCoarse) - clock_gettime(ClockId::MonotonicCoarse);
-    lead.tv_sec.saturating_mul(1_000).saturating_add(lead.tv_nsec / 1_000_000)
+    measure_lead_ms(|| read_ms(ClockId::RealtimeCoarse), || read_ms(ClockId::MonotonicCoarse))
 }
 
 /// Returns by how many milliseconds the system's wall clock is ahead of its monotonic clock. The
@@ -52,8 +55,23 @@ pub(crate) fn wall_clock_lead_ms() -> i64 {
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn wall_clock_lead_ms() -> i64 {
     static ORIGIN: std::sync::LazyLock<Instant> = std::sync::LazyLock::new(Instant::now);
-    let wall = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(wall.saturating_sub(ORIGIN.elapsed()).as_millis()).unwrap_or(i64::MAX)
+    let ms = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
+    let wall = || ms(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
+    measure_lead_ms(wall, || ms(ORIGIN.elapsed()))
+}
+
+/// Subtracts two clocks. The measurement is repeated if the thread was preempted between the reads,
+/// because the pause would look like a step of the wall clock.
+fn measure_lead_ms(wall: impl Fn() -> i64, monotonic: impl Fn() -> i64) -> i64 {
+    /// The longest tick of a coarse clock.
+    const TICK_MS: u64 = 10;
+    loop {
+        let before = monotonic();
+        let lead = wall().saturating_sub(before);
+        if monotonic().abs_diff(before) <= TICK_MS {
+            return lead;
+        }
+    }
 }
 
 /// A point in time, on both the monotonic clock and the wall clock.
@@ -202,6 +220,15 @@ mod tests {
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn preemption_between_reads_does_not_change_the_lead() {
+        for reads_before_pause in 0..4 {
+            let reads = std::cell::Cell::new(0);
+            let time = || if reads.replace(reads.get() + 1) < reads_before_pause { 0 } else { 300 };
+            assert_eq!(measure_lead_ms(|| time() + 5_000, time), 5_000);
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn wall_clock_adopts_large_step_only_after_one_minute() {

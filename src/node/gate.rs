@@ -26,6 +26,7 @@ pub(crate) struct Gate {
     /// The lead of the wall clock over the monotonic clock, as of the current lease. The monotonic
     /// clock stands still while the machine is suspended, so a different lead voids the lease.
     clock_lead_ms: AtomicI64,
+    read_lead_ms: fn() -> i64,
     extended: Notify,
     /// The passes for actors that are about to be spawned, by local path.
     reserved: DashMap<Box<str>, Pass>,
@@ -43,11 +44,13 @@ pub(crate) struct PassSlot(AtomicU64);
 impl Gate {
     /// Creates a gate that is open until a lease is [required](Self::set_lease).
     pub(crate) fn new() -> Self {
+        let read_lead_ms = lead_source();
         Self {
             origin: now(),
             until: AtomicU64::new(NO_LEASE_NEEDED),
             pass: AtomicU64::new(1),
-            clock_lead_ms: AtomicI64::new(wall_clock_lead_ms()),
+            clock_lead_ms: AtomicI64::new(read_lead_ms()),
+            read_lead_ms,
             extended: Notify::new(),
             reserved: DashMap::with_hasher_and_shard_amount(HashKeys::default(), 2),
         }
@@ -71,7 +74,7 @@ impl Gate {
         let lead = self.clock_lead_ms.load(Ordering::Acquire);
         let until = self.until.load(Ordering::Acquire);
         pass == self.pass()
-            && (until == NO_LEASE_NEEDED || self.nanos(now()) < until && !has_changed(lead))
+            && (until == NO_LEASE_NEEDED || self.nanos(now()) < until && !self.has_changed(lead))
     }
 
     /// Waits until the gate is open for this pass. Cancel safe.
@@ -126,13 +129,13 @@ impl Gate {
     /// Returns whether the machine may have been suspended since the last call. If so, the current
     /// lease ends.
     pub(crate) fn detect_suspend(&self) -> bool {
-        if !has_changed(self.clock_lead_ms.load(Ordering::Acquire)) {
+        if !self.has_changed(self.clock_lead_ms.load(Ordering::Acquire)) {
             return false;
         }
         if self.until.load(Ordering::Acquire) != NO_LEASE_NEEDED {
             self.until.store(0, Ordering::Release);
         }
-        self.clock_lead_ms.store(wall_clock_lead_ms(), Ordering::Release);
+        self.clock_lead_ms.store((self.read_lead_ms)(), Ordering::Release);
         true
     }
 
@@ -147,6 +150,12 @@ impl Gate {
     /// Returns the pass slot for a new actor at the path `local`.
     pub(crate) fn slot_for(&self, local: &str) -> PassSlot {
         PassSlot(AtomicU64::new(self.reserved.get(local).map_or(0, |pass| pass.0)))
+    }
+
+    /// Returns whether the wall clock has moved relative to the monotonic clock. A step of the
+    /// wall clock looks like a suspend, and merely closes the gate until the next lease.
+    fn has_changed(&self, lead_ms: i64) -> bool {
+        (self.read_lead_ms)().abs_diff(lead_ms) > CLOCK_RESOLUTION_MS
     }
 
     fn nanos(&self, time: Instant) -> u64 {
@@ -166,10 +175,14 @@ impl PassSlot {
     }
 }
 
-/// Returns whether the wall clock has moved relative to the monotonic clock. A step of the wall
-/// clock looks like a suspend, and merely closes the gate until the next lease.
-fn has_changed(lead_ms: i64) -> bool {
-    wall_clock_lead_ms().abs_diff(lead_ms) > CLOCK_RESOLUTION_MS
+/// Returns the function that reads the wall clock's lead. A simulated run must not depend on the
+/// clocks of the real machine.
+fn lead_source() -> fn() -> i64 {
+    #[cfg(feature = "testkit")]
+    if crate::deterministic::run::current().is_some() {
+        return || 0;
+    }
+    wall_clock_lead_ms
 }
 
 const NO_LEASE_NEEDED: u64 = u64::MAX;
@@ -202,6 +215,15 @@ mod tests {
         let pass = gate.pass();
         gate.revoke_passes();
         assert!(!gate.is_open(pass) && gate.is_open(gate.pass()));
+    }
+
+    #[cfg(feature = "testkit")]
+    #[tokio::test(start_paused = true)]
+    async fn only_a_simulated_gate_ignores_the_real_clocks() {
+        let real = Gate::new();
+        let _run = crate::deterministic::run::begin();
+        assert!(real.has_changed(0) && !real.detect_suspend());
+        assert!(!Gate::new().has_changed(0));
     }
 
     #[tokio::test(start_paused = true)]
