@@ -222,7 +222,8 @@ impl Negotiation {
     /// Returns whether the peer accepts replies of any type in the format `codec`.
     pub(crate) fn accepts_replies_in(&self, codec: &str) -> bool {
         let known = self.known.read();
-        known.as_ref().is_some_and(|known| known.accepted.find(codec, ANY_REPLY).is_some())
+        let lists = |wildcard| known.as_ref()?.accepted.find(codec, wildcard);
+        lists(ANY_REPLY).or_else(|| lists(ANYTHING)).is_some()
     }
 
     #[inline]
