@@ -58,6 +58,20 @@ impl NodeBuilder {
                 .map_err(|error| StartError::Page { at: address, why: error.to_string() })
         })
     }
+
+    /// Makes `/healthz` and `/readyz` fail while `check` returns an error, for example because a
+    /// thread outside the runtime is stuck.
+    ///
+    /// The function must not block, and any client can read its error.
+    pub fn health_check(
+        self,
+        check: impl Fn() -> Result<(), String> + Send + Sync + 'static,
+    ) -> Self {
+        self.before_opening(move |node| {
+            node.core().slots.insert(Arc::new(HealthCheck(Box::new(check))));
+            Ok(())
+        })
+    }
 }
 
 impl Node {
@@ -115,6 +129,9 @@ impl HttpClient {
     }
 }
 
+/// The function that was passed to [`NodeBuilder::health_check`].
+struct HealthCheck(Box<dyn Fn() -> Result<(), String> + Send + Sync>);
+
 fn serve(node: &Node, address: &str) -> std::io::Result<()> {
     let address = address.trim().trim_start_matches("http://").trim_end_matches('/');
     let listener = std::net::TcpListener::bind(address)?;
@@ -129,7 +146,7 @@ fn serve(node: &Node, address: &str) -> std::io::Result<()> {
         .route("/live", get(live))
         .merge(states::routes(node))
         .layer(from_fn(require_local))
-        .route("/healthz", get("ok\n"))
+        .route("/healthz", get(healthy))
         .route("/readyz", get(ready))
         .route("/metrics", get(serve_metrics))
         .layer(from_fn(protect_slot))
@@ -252,9 +269,24 @@ fn is_allowed_host(host: &str) -> bool {
     name.eq_ignore_ascii_case("localhost") || address.parse::<IpAddr>().is_ok()
 }
 
+fn health_problem(node: &Node) -> Option<String> {
+    let check: Arc<HealthCheck> = node.core().slots.get()?;
+    (check.0)().err()
+}
+
+async fn healthy(State(overviews): State<Arc<OverviewCache>>) -> (StatusCode, String) {
+    match overviews.node.upgrade().and_then(|node| health_problem(&node)) {
+        Some(problem) => (StatusCode::SERVICE_UNAVAILABLE, problem + "\n"),
+        None => (StatusCode::OK, "ok\n".to_owned()),
+    }
+}
+
 async fn ready(State(overviews): State<Arc<OverviewCache>>) -> (StatusCode, String) {
     let unready = |reason: &str| (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"));
     let Some(node) = overviews.node.upgrade() else { return unready(NODE_STOPPED) };
+    if let Some(problem) = health_problem(&node) {
+        return unready(&problem);
+    }
     if !is_ready(&node) {
         // This response is public, so the response must not reveal seeds or their errors.
         let is_joining = node.cluster().phase() == Phase::Joining && !node.core().is_stopping();
