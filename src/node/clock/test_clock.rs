@@ -44,6 +44,8 @@ pub struct Overdue;
 pub(crate) trait Timetable: Send + Sync {
     /// Returns the earliest due time in Unix milliseconds, ignoring parked messages.
     async fn earliest_due(&self) -> Option<u64>;
+    /// Returns the number of deliveries so far, or `None` while a delivery is running.
+    fn past_deliveries(&self) -> Option<u64>;
     /// Announces that the clock has skipped ahead.
     fn wake(&self);
 }
@@ -118,11 +120,14 @@ impl TestClock {
     ) -> Result<(), Overdue> {
         let target = self.since_1970().saturating_add(duration).min(MAX_TIME);
         let mut waiting = None;
+        let mut follow_ups = 0;
         loop {
             let due = self.earliest_due().await;
             let time = self.since_1970();
-            // The last messages may post further messages, slightly after the target.
-            let horizon = time.clamp(target, target + FOLLOW_UP_TIME);
+            // The last messages may post further messages, after the target.
+            let is_late = |time: Duration| time > target + FOLLOW_UP_TIME;
+            let has_ended = is_late(time) && follow_ups >= MAX_LATE_FOLLOW_UPS;
+            let horizon = if has_ended { target + FOLLOW_UP_TIME } else { time.max(target) };
             let due = due.filter(|due| *due <= horizon);
             let gap = due.unwrap_or(target).saturating_sub(time);
             if !gap.is_zero() {
@@ -131,7 +136,8 @@ impl TestClock {
                 crate::deterministic::run::current().inspect(|run| run.skip(gap));
             }
             let Some(due) = due else { return Ok(()) };
-            waiting.take_if(|(awaited, _)| *awaited != due);
+            let handled = waiting.take_if(|(awaited, _)| *awaited != due);
+            follow_ups += usize::from(handled.is_some() && is_late(due));
             let waited = now() - waiting.get_or_insert((due, now())).1;
             if waited >= MAX_WAIT {
                 return Err(Overdue);
@@ -158,12 +164,24 @@ impl TestClock {
         self.timetables().iter().for_each(|timetable| timetable.wake());
     }
 
+    /// Reads the timetables in turn. A delivery may meanwhile replace its message by a post to a
+    /// timetable that has already been read, so such a pass is repeated.
     async fn earliest_due(&self) -> Option<Duration> {
-        let mut times = Vec::new();
-        for timetable in self.timetables() {
-            times.extend(timetable.earliest_due().await);
+        let timetables = self.timetables();
+        let deliveries = || timetables.iter().map(|timetable| timetable.past_deliveries()).sum();
+        let mut earliest = None;
+        for _ in 0..MAX_PASSES {
+            let before: Option<u64> = deliveries();
+            for timetable in &timetables {
+                let due = timetable.earliest_due().await.map(Duration::from_millis);
+                earliest = earliest.into_iter().chain(due).min();
+            }
+            let is_due = earliest.is_some_and(|due| due <= self.since_1970());
+            if is_due || before.is_some() && before == deliveries() {
+                break;
+            }
         }
-        times.into_iter().min().map(Duration::from_millis)
+        earliest
     }
 
     fn timetables(&self) -> Vec<Arc<dyn Timetable>> {
@@ -204,6 +222,10 @@ const MAX_TIME: Duration = Duration::from_secs(253_370_764_800);
 const MAX_WAIT: Duration = Duration::from_secs(300);
 /// How long after its target `advance` still waits for new messages that are due.
 const FOLLOW_UP_TIME: Duration = Duration::from_secs(1);
+/// How many further messages `advance` waits for after that time, as when a slow task has an outcome.
+/// The limit lets `advance` return although entities keep posting.
+const MAX_LATE_FOLLOW_UPS: usize = 16;
+const MAX_PASSES: usize = 16;
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -212,6 +234,50 @@ mod tests {
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
+
+    /// A kind whose only message is at `places[index]`.
+    struct Kind {
+        places: Arc<Mutex<[Option<u64>; 2]>>,
+        index: usize,
+    }
+
+    #[async_trait]
+    impl Timetable for Kind {
+        async fn earliest_due(&self) -> Option<u64> {
+            let due = self.places.lock()[self.index];
+            sleep(SECOND / 10).await;
+            due
+        }
+
+        fn past_deliveries(&self) -> Option<u64> {
+            self.places.lock()[self.index].is_none().then_some(1)
+        }
+
+        fn wake(&self) {}
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn advance_waits_for_the_outcome_of_a_task_whenever_the_task_ends() {
+        for end in (50..3_000).step_by(100) {
+            let clock = TestClock::new(SystemTime::UNIX_EPOCH);
+            let places = Arc::new(Mutex::new([None, Some(0)]));
+            let kinds = [0, 1].map(|index| {
+                Arc::new(Kind { places: Arc::clone(&places), index }) as Arc<dyn Timetable>
+            });
+            clock.timetables.lock().extend(kinds.iter().map(Arc::downgrade));
+            let delivering = async {
+                sleep(Duration::from_millis(end)).await;
+                *places.lock() = [Some(end), None];
+                sleep(SECOND).await;
+                *places.lock() = [None, None];
+            };
+            let advancing = async {
+                clock.advance(Duration::ZERO).await.unwrap();
+                assert_eq!(*places.lock(), [None, None], "the task ended after {end} ms");
+            };
+            tokio::join!(delivering, advancing);
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn test_clock_can_be_set_stepped_and_made_to_drift() {

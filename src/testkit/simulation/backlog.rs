@@ -95,6 +95,11 @@ impl Timetable for State {
         kinds.iter().filter_map(|kind| tables.backlog(kind).ok()?.earliest_due).min()
     }
 
+    fn past_deliveries(&self) -> Option<u64> {
+        // The hosts count the deliveries in their own timetables.
+        Some(0)
+    }
+
     fn wake(&self) {}
 }
 

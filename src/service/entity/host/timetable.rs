@@ -2,6 +2,7 @@
 //! each of them.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
 
@@ -49,6 +50,15 @@ impl Timetable for KindTimetable {
         let kind = Arc::clone(&self.kind.name);
         let messages = PendingMessages { core: Arc::clone(&self.core), store, kind };
         messages.backlog().await.map_or(Some(IMMEDIATE), |backlog| backlog.value.earliest_due)
+    }
+
+    fn past_deliveries(&self) -> Option<u64> {
+        let runtime = self.kind.runtime();
+        let Some(due) = runtime.as_ref().and_then(|runtime| runtime.dispatcher()) else {
+            return Some(0);
+        };
+        let returned = due.counters.tickets_returned.load(Ordering::SeqCst);
+        (returned == due.counters.tickets_issued.load(Ordering::SeqCst)).then_some(returned)
     }
 
     fn wake(&self) {

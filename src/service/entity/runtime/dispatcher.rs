@@ -94,6 +94,8 @@ pub(crate) struct DeliveryCounters {
     pub(crate) given_up: AtomicU64,
     /// The number of idempotent asks that were answered from a receipt.
     pub(crate) repeated: AtomicU64,
+    pub(crate) tickets_issued: AtomicU64,
+    pub(crate) tickets_returned: AtomicU64,
 }
 
 /// The permission for an entity to handle its due messages. If the ticket is dropped without
@@ -171,9 +173,7 @@ impl Dispatcher {
         let wakeup =
             self.tasks.as_ref().and_then(|_| self.agenda.lock().wake_cancelled(&key.into()));
         match wakeup {
-            Some(wakeup) => {
-                runtime.deliver(Ticket { dispatcher: Arc::clone(self), wakeup, is_finished: false })
-            }
+            Some(wakeup) => runtime.deliver(Ticket::new(self, wakeup)),
             None => self.hint(slot_of(key), IMMEDIATE),
         }
     }
@@ -266,7 +266,7 @@ impl Dispatcher {
         };
         self.was_saturated.fetch_or(self.agenda.lock().free() == 0, Ordering::Relaxed);
         for wakeup in woken {
-            runtime.deliver(Ticket { dispatcher: Arc::clone(self), wakeup, is_finished: false });
+            runtime.deliver(Ticket::new(self, wakeup));
         }
         Ok(true)
     }
@@ -296,6 +296,11 @@ impl Dispatcher {
 }
 
 impl Ticket {
+    fn new(dispatcher: &Arc<Dispatcher>, wakeup: Wakeup) -> Self {
+        dispatcher.counters.tickets_issued.fetch_add(1, Ordering::SeqCst);
+        Self { dispatcher: Arc::clone(dispatcher), wakeup, is_finished: false }
+    }
+
     pub(crate) fn key(&self) -> &Arc<str> {
         &self.wakeup.key
     }
@@ -335,6 +340,7 @@ impl Drop for Ticket {
         if !self.is_finished {
             dispatcher.agenda.lock().fail(self.key(), dispatcher.clock.now());
         }
+        dispatcher.counters.tickets_returned.fetch_add(1, Ordering::SeqCst);
         dispatcher.changed.notify_one();
     }
 }
