@@ -93,6 +93,14 @@ pub(crate) fn wire_name(format: &str) -> &str {
     split(format).0
 }
 
+/// Returns whether a reader's list of wire names includes an encoding. An entry without a manifest,
+/// such as `json:`, includes all types in its format.
+#[cfg(all(feature = "entities", feature = "store"))]
+pub(crate) fn is_listed(accepted: &[String], codec: &str, manifest: &str) -> bool {
+    let mut names = accepted.iter().filter_map(|name| name.split_once(':'));
+    names.any(|name| name == (codec, manifest) || name == (codec, ""))
+}
+
 /// Decodes stored bytes. Fails if the bytes were written with another schema.
 pub(crate) fn decode<M: RemoteMessage>(
     registry: &CodecRegistry,

@@ -6,3 +6,4 @@ mod determinism;
 mod runner;
 mod shop;
 mod suite;
+mod untyped;

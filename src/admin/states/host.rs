@@ -91,7 +91,7 @@ impl Host {
             wire_name: Some(found.stored_type),
             bytes: found.stored_bytes as u64,
             state: Some(text_of(&found.state)),
-            error: found.error.map(|error| error.to_string()),
+            error: found.error,
         }))
     }
 

@@ -131,7 +131,8 @@ impl Context {
     }
 
     fn begin_turn(&mut self) -> Arc<Turn> {
-        let held = HeldTurn::begin(self.is_ask(), self.source.clone());
+        let held =
+            HeldTurn::begin(self.reply.as_ref().filter(|_| self.is_ask()), self.source.clone());
         let turn = Arc::clone(&held.turn);
         if let Some(reply_to) = &mut self.reply {
             reply_to.join(&turn);
@@ -181,8 +182,7 @@ impl Context {
             );
         }
         // An idempotent ask or a request is repeated, so it is not a dead letter.
-        #[cfg(feature = "store")]
-        if self.reply.as_ref().is_some_and(|reply_to| reply_to.is_recording()) {
+        if self.staged.open.as_ref().is_some_and(|open| open.is_recorded) {
             return self.fail_current(Reason::ActorStopped, "the handler was interrupted");
         }
         if self.has_replied() {

@@ -12,6 +12,7 @@ use crate::event::Reason;
 use crate::node::mailbox::Envelope;
 use crate::node::mailbox::rejected::TellSource;
 use crate::node::mailbox::sink::DeliverError;
+use crate::node::peer::reply_to::ReplyTo;
 use crate::node::peer::turn::{Turn, TurnError};
 
 /// The delivery details of a reminder or a post, as returned by `Context::stored`.
@@ -38,6 +39,8 @@ pub struct StoredMessage {
 /// The kind of an entity on this node, as its handlers see it.
 pub(crate) trait EntityHost: Send + Sync {
     fn accepts(&self, message_type: TypeId) -> bool;
+    #[cfg(feature = "store")]
+    fn accepts_encoded(&self, wire_name: &str, payload: &[u8]) -> bool;
     /// Counts the running timers of an entity whose names match `filter`.
     fn count_timers(&self, key: &str, filter: &dyn Fn(&str) -> bool) -> usize;
     /// Returns the time of the kind's store in milliseconds, or `None` without a store.
@@ -64,6 +67,8 @@ pub(crate) struct StagedEffects {
     pub(crate) stored: Option<Box<StoredMessage>>,
     /// The entity service's outcome of a request, if the message is a continuation.
     pub(crate) outcome: Option<Box<dyn Any + Send + Sync>>,
+    /// The index values that the handler of an untyped entity has supplied.
+    pub(crate) index_values: Option<Box<[Vec<String>]>>,
     pub(super) failure: Option<Failure>,
     is_refused: bool,
 }
@@ -94,6 +99,8 @@ pub(crate) struct Failure {
 pub(crate) struct HeldTurn {
     pub(super) turn: Arc<Turn>,
     pub(super) is_ask: bool,
+    /// Whether the reply is stored instead of sent.
+    pub(super) is_recorded: bool,
     /// For a tell, the message's route, which is used to report a failed commit to the sender.
     source: Option<Arc<TellSource>>,
     /// The error of a turn that was rolled back.
@@ -106,6 +113,7 @@ impl StagedEffects {
     pub(crate) fn finish(&mut self) -> FinishedTurn {
         self.stored = None;
         self.outcome = None;
+        self.index_values = None;
         FinishedTurn {
             held: self.open.take(),
             timers: mem::take(&mut self.timers),
@@ -151,8 +159,19 @@ impl StagedEffects {
 }
 
 impl HeldTurn {
-    pub(super) fn begin(is_ask: bool, source: Option<Arc<TellSource>>) -> Self {
-        Self { turn: Turn::begin(), is_ask, source, rollback: None, is_ended: false }
+    pub(super) fn begin(reply: Option<&ReplyTo>, source: Option<Arc<TellSource>>) -> Self {
+        #[cfg(feature = "store")]
+        let is_recorded = reply.is_some_and(ReplyTo::is_recording);
+        #[cfg(not(feature = "store"))]
+        let is_recorded = false;
+        Self {
+            turn: Turn::begin(),
+            is_ask: reply.is_some(),
+            is_recorded,
+            source,
+            rollback: None,
+            is_ended: false,
+        }
     }
 
     /// Makes [`release`](Self::release) discard the staged replies, and fail an ask with `error`.

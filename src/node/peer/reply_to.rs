@@ -340,6 +340,11 @@ impl ReplyTo {
     /// Use this method to choose a format before calling `reply_encoded`.
     #[must_use]
     pub fn accepts(&self, wire_name: &str) -> bool {
+        #[cfg(all(feature = "entities", feature = "store"))]
+        if let Some(recorder) = &self.0.recorder {
+            return recorder.accepts(wire_name);
+        }
+
         self.is_journal_delivery() || self.0.caller.resolve_name(wire_name).is_ok()
     }
 

@@ -32,12 +32,14 @@ pub use self::api::ask_once::AskOnceError;
 pub use self::api::builder::EntitiesBuilder;
 #[cfg(feature = "store")]
 pub use self::api::effects::PostTarget;
-pub use self::api::encoded::{EncodedEntity, LeaseGate};
+pub use self::api::encoded::{EncodedEntity, EncodedState, LeaseGate};
 pub use self::api::entities::Entities;
 pub use self::api::observe::StateStream;
 pub use self::api::reads::{Found, Page};
 #[cfg(feature = "store")]
-pub use self::api::tasks::{Task, TaskId};
+pub use self::api::requests::EncodedRequest;
+#[cfg(feature = "store")]
+pub use self::api::tasks::{Task, TaskId, TaskIds};
 pub use self::api::typed::{PersistentEntity, TypedEntityRef};
 #[cfg(feature = "store")]
 pub use self::api::verify::{

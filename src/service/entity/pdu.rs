@@ -64,6 +64,11 @@ impl Payload {
     pub(crate) fn decode<M: RemoteMessage>(&self, core: &Core) -> Result<M, DecodeError> {
         format::decode(&core.registry, &self.format, &self.bytes.0)
     }
+
+    /// Returns the message for a reader without Rust types.
+    pub(crate) fn to_encoded(&self, core: &Core) -> Result<Encoded, DecodeError> {
+        without_hashes(core, &self.format, &self.bytes.0)
+    }
 }
 
 impl From<(String, Vec<u8>)> for Payload {
@@ -76,6 +81,22 @@ impl From<Encoded> for Payload {
     fn from(Encoded { wire_name, payload }: Encoded) -> Self {
         (wire_name, payload).into()
     }
+}
+
+impl From<Payload> for Encoded {
+    fn from(Payload { format, bytes }: Payload) -> Self {
+        Self { wire_name: format, payload: bytes.0 }
+    }
+}
+
+/// Checks and removes the schema hashes of a value that typed code may have written.
+pub(crate) fn without_hashes(
+    core: &Core,
+    format: &str,
+    bytes: &[u8],
+) -> Result<Encoded, DecodeError> {
+    format::check(&core.registry, "", format)?;
+    Ok(Encoded { wire_name: format::split(format).0.to_owned(), payload: bytes.to_vec() })
 }
 
 /// Returns the versions and encodings of a type, in order of preference.

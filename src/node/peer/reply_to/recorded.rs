@@ -77,8 +77,9 @@ impl Recorder {
     /// Encodes the newest version that the reader accepts, or else this node's own version.
     fn encode<R: RemoteMessage>(&self, reply: &R) -> Result<Recorded, CodecError> {
         let mut payload = Vec::new();
-        for encoding in R::ENCODINGS.iter().copied().flatten() {
-            if self.accepts(encoding.codec(), encoding.manifest()) {
+        let in_json = R::MADE.and_then(|composite| composite.in_json);
+        for encoding in R::ENCODINGS.iter().copied().flatten().chain(in_json) {
+            if format::is_listed(&self.accepted, encoding.codec(), encoding.manifest()) {
                 encoding.encode(reply, &mut payload)?;
                 return Ok((format::of_encoding(encoding), payload));
             }
@@ -87,8 +88,12 @@ impl Recorder {
         Ok((format::with_codec::<R>(codec), payload))
     }
 
-    fn accepts(&self, codec: &str, manifest: &str) -> bool {
-        self.accepted.iter().any(|name| name.split_once(':') == Some((codec, manifest)))
+    /// Returns whether the reader accepts an encoded reply. A reader without a list is typed code,
+    /// which knows the application's types, but not those that a language binding has defined.
+    pub(super) fn accepts(&self, wire_name: &str) -> bool {
+        let (codec, manifest) = wire_name.split_once(':').unwrap_or_default();
+        format::is_listed(&self.accepted, codec, manifest)
+            || self.accepted.is_empty() && !manifest.starts_with("tellwire.v")
     }
 }
 

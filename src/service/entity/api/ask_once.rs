@@ -9,8 +9,8 @@ use crate::backoff::Backoff;
 use crate::codec::{CodecError, DecodeError, RemoteMessage};
 use crate::event::OneLine;
 use crate::format;
-use crate::node::AskError;
 use crate::node::clock::{deadline_after, now};
+use crate::node::{AskError, Encoded};
 use crate::service::entity::error::{is_unsupported, may_have_run};
 use crate::service::entity::pdu::{Answer, AskOnce, MAX_ID_BYTES, Payload, encodings, wire_names};
 use crate::service::entity::routing::reference::{EntityRef, MAX_RETRY_DELAY, MIN_RETRY_DELAY};
@@ -76,6 +76,28 @@ impl EntityRef {
         let reply =
             self.ask_until_answered(&AskOnce { id: id.to_owned(), accepted, forms }, wait).await?;
         reply.decode(self.core()).map_err(AskOnceError::Reply)
+    }
+
+    /// Like [`ask_once`](Self::ask_once), but without Rust types.
+    ///
+    /// The entity handles the first of the `forms` of the message that it accepts. If possible, the
+    /// reply has one of the `accepted` wire names, where `json:` stands for any type in JSON. Each
+    /// list has at most 32 entries.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`ask_once`](Self::ask_once).
+    pub async fn ask_once_encoded(
+        &self,
+        id: &str,
+        forms: Vec<Encoded>,
+        accepted: Vec<String>,
+        wait: Duration,
+    ) -> Result<Encoded, AskOnceError> {
+        let forms = forms.into_iter().map(Payload::from).collect();
+        let reply =
+            self.ask_until_answered(&AskOnce { id: id.to_owned(), accepted, forms }, wait).await?;
+        reply.to_encoded(self.core()).map_err(AskOnceError::Reply)
     }
 
     async fn ask_until_answered(

@@ -108,6 +108,24 @@ impl Context {
         self.stage_post(to.entity_ref(), status, message)
     }
 
+    /// Like [`post`](Self::post), or with a `time` like [`post_at`](Self::post_at), but with an
+    /// already encoded message.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`post`](Self::post).
+    pub fn post_encoded(
+        &mut self,
+        to: &EntityRef,
+        time: Option<std::time::SystemTime>,
+        message: Encoded,
+    ) -> Result<(), EffectError> {
+        check_size(&message.payload)?;
+        let immediate = || RowStatus { scheduled: unix_ms(self.now()), ..RowStatus::default() };
+        let status = time.map(unix_ms).map_or_else(immediate, timed);
+        self.stage_encoded_post(to, status, (message.wire_name, message.payload))
+    }
+
     /// Sends `message` to this entity according to `schedule`, even after passivation, a crash or a
     /// restart of the whole cluster.
     ///
@@ -152,13 +170,7 @@ impl Context {
         self.entity_store()?;
         check_name(name)?;
         check_size(&message.payload)?;
-        let core = self.core();
-        let path = self.path().local();
-        let codec = core.codec(path, &message.wire_name);
-        if !core.directory.accepts(path, codec, &core.observers, core.peers.local()) {
-            let manifest = codec.map_or("an unregistered type", CodecEntry::manifest);
-            return Err(EffectError::NotAccepted { manifest });
-        }
+        self.check_accepts_encoded(&message)?;
         let declared = Declared { schedule, format: message.wire_name, message: message.payload };
         self.change_reminders(PendingChange::Put(declared.row(name, unix_ms(self.now()))))
     }
@@ -176,16 +188,37 @@ impl Context {
         self.change_reminders(PendingChange::Cancel { name: name.into() })
     }
 
+    pub(super) fn check_accepts_encoded(&self, message: &Encoded) -> Result<(), EffectError> {
+        // The directory would not do, because a stopping node unregisters a kind before its turns end.
+        let Encoded { wire_name, payload } = message;
+        if !self.entity_host().is_some_and(|host| host.accepts_encoded(wire_name, payload)) {
+            let codec = self.core().codec(self.path().local(), wire_name);
+            let manifest = codec.map_or("an unregistered type", CodecEntry::manifest);
+            return Err(EffectError::NotAccepted { manifest });
+        }
+        Ok(())
+    }
+
     fn stage_post<M: RemoteMessage>(
         &mut self,
         to: &EntityRef,
         status: RowStatus,
         message: &M,
     ) -> Result<(), EffectError> {
+        self.entity_store()?;
+        let message = encode_message(self.core(), message)?;
+        self.stage_encoded_post(to, status, message)
+    }
+
+    fn stage_encoded_post(
+        &mut self,
+        to: &EntityRef,
+        status: RowStatus,
+        message: (String, Vec<u8>),
+    ) -> Result<(), EffectError> {
         let is_own =
             self.entity().is_some_and(|own| (&*own.kind, &*own.key) == (to.kind(), to.key()));
         let store_id = self.entity_store()?.id();
-        let message = encode_message(self.core(), message)?;
         let row = PendingRow::post(status, message, Attributes { is_own, ..traced() });
         self.stage(post_op(store_id, to, row)?)
     }

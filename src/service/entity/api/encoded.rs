@@ -5,14 +5,18 @@ use std::future::Future;
 use std::sync::Arc;
 
 use super::builder::EntitiesBuilder;
-use crate::codec::DecodeError;
-use crate::format;
+#[cfg(feature = "store")]
 use crate::node::core::Core;
 use crate::node::gate::{Gate, Pass};
 use crate::node::mailbox::received;
 use crate::node::{Actor, Context, Encoded, Node, Received};
 use crate::service::entity::host::inbox::{Inbox, InboxTarget};
+use crate::service::entity::pdu::without_hashes;
+#[cfg(feature = "store")]
+use crate::service::entity::runtime::conversion::{Convert, Loaded};
 use crate::service::entity::runtime::factory::{EntityFactory, StateCodec};
+#[cfg(feature = "store")]
+use crate::service::entity::runtime::indexes::Index;
 use crate::service::entity::runtime::{AnyActor, Message, Slot, Wrap};
 
 /// The handler of an entity kind whose states and messages have no Rust types.
@@ -31,6 +35,45 @@ pub trait EncodedEntity: Send + Sync + 'static {
         message: Received,
         cx: &mut Context,
     ) -> impl Future<Output = Result<(), String>> + Send;
+
+    /// Returns the wire names that [`convert_states`](Self::convert_states) can produce, beginning
+    /// with the name under which states are stored. By default, states are never converted.
+    fn state_names(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Returns the names of the kind's indexes. Their values come from
+    /// [`Context::set_index_values`] and [`convert_states`](Self::convert_states).
+    fn index_names(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Decodes stored states, and encodes each again as `wire_name`. The host calls this method to
+    /// build an index, to check a replacement, and for a reader that needs another format.
+    fn convert_states(
+        &self,
+        states: Vec<Encoded>,
+        wire_name: &str,
+    ) -> impl Future<Output = Vec<Result<EncodedState, String>>> + Send {
+        _ = wire_name;
+        async { states.into_iter().map(|state| Ok(state.into())).collect() }
+    }
+}
+
+/// The state of an [`EncodedEntity`], with its index values.
+#[derive(Debug, Clone)]
+pub struct EncodedState {
+    /// The state, under a plain wire name without schema hashes.
+    pub encoded: Encoded,
+    /// The values for each of the [`index_names`](EncodedEntity::index_names). `None` or a missing
+    /// element means that the index has failed.
+    pub index_values: Vec<Option<Vec<String>>>,
+}
+
+impl From<Encoded> for EncodedState {
+    fn from(encoded: Encoded) -> Self {
+        Self { encoded, index_values: Vec::new() }
+    }
 }
 
 /// Tells code outside an entity's task when the entity is suspended, because its node has no
@@ -49,6 +92,13 @@ impl Context {
         let gate = Arc::clone(&self.core().gate);
         LeaseGate { pass: gate.pass(), gate }
     }
+
+    /// Supplies the values of the new state, for each of the
+    /// [`index_names`](EncodedEntity::index_names). A turn of an [`EncodedEntity`] with indexes
+    /// fails if it changes the state without this call.
+    pub fn set_index_values(&mut self, values: Vec<Vec<String>>) {
+        self.staged().index_values = Some(values.into());
+    }
 }
 
 impl LeaseGate {
@@ -66,8 +116,7 @@ impl LeaseGate {
 
 /// The actor that runs an [`EncodedEntity`].
 struct Hosted<H> {
-    /// The wire name is a plain wire name, without schema hashes.
-    state: Encoded,
+    state: EncodedState,
     handler: Arc<H>,
 }
 
@@ -86,15 +135,11 @@ impl Node {
         handler: H,
     ) -> EntitiesBuilder<Received, impl Actor<Received> + use<H>> {
         let handler = Arc::new(handler);
-        let new = move |state| Hosted { state, handler: Arc::clone(&handler) };
-        let factory = EntityFactory {
-            codec: Some(StateCodec {
-                #[cfg(all(feature = "admin", feature = "store"))]
-                wire_names: vec![initial.wire_name.clone()],
-                ..state_codec(new.clone())
-            }),
-            ..EntityFactory::new::<Received, _>(move |_| new(initial.clone()))
-        };
+        #[cfg(feature = "store")]
+        let index_names = handler.index_names();
+        let codec = Some(state_codec(&handler, &initial));
+        let new = move |_| Hosted::new(&handler, initial.clone());
+        let factory = EntityFactory { codec, ..EntityFactory::new::<Received, _>(new) };
         let accept = move |target: &InboxTarget| {
             let wrap: Wrap<Received, Received> = Arc::new(|message| {
                 Message::Native(message, |_, message| {
@@ -106,43 +151,85 @@ impl Node {
         };
         let mut builder = EntitiesBuilder::<_, Hosted<H>>::with_defaults(self, kind, factory);
         builder.options.accepted.push((TypeId::of::<Received>(), Box::new(accept)));
+        #[cfg(feature = "store")]
+        for (place, name) in index_names.into_iter().enumerate() {
+            let values = move |state: &dyn std::any::Any| {
+                state.downcast_ref::<EncodedState>()?.index_values.get(place)?.clone()
+            };
+            let index = Index { name: name.into(), values: Box::new(values) };
+            builder.options.add_index(index, TypeId::of::<EncodedState>(), "EncodedState");
+        }
         builder.rollback_on_error().group_commit()
+    }
+}
+
+impl<H> Hosted<H> {
+    fn new(handler: &Arc<H>, state: impl Into<EncodedState>) -> Self {
+        Self { state: state.into(), handler: Arc::clone(handler) }
     }
 }
 
 impl<H: EncodedEntity> Actor<Received> for Hosted<H> {
     async fn receive(&mut self, message: Received, cx: &mut Context) {
-        let result = self.handler.handle(&mut self.state, message, cx).await;
+        let result = self.handler.handle(&mut self.state.encoded, message, cx).await;
+        let values = cx.staged().index_values.take().unwrap_or_default();
+        self.state.index_values = values.into_iter().map(Some).collect();
         cx.log_failure(result.err());
     }
 }
 
-fn state_codec<H: EncodedEntity>(
-    new: impl Fn(Encoded) -> Hosted<H> + Send + Sync + 'static,
-) -> StateCodec {
+#[cfg_attr(not(feature = "store"), expect(unused_variables, reason = "only a store has readers"))]
+fn state_codec<H: EncodedEntity>(handler: &Arc<H>, initial: &Encoded) -> StateCodec {
+    let names = Some(handler.state_names()).filter(|names| !names.is_empty());
+    let unpacker = Arc::clone(handler);
     StateCodec {
-        pack: Box::new(|actor, _| Ok(actor.get::<Hosted<H>>().state.clone())),
-        unpack: Box::new(move |core, stored| read_state(core, stored).map(&new).map(AnyActor::new)),
-        encode_stored: Box::new(|actor, _| Ok(actor.get::<Hosted<H>>().state.clone())),
+        pack: Box::new(|actor, _| Ok(actor.get::<Hosted<H>>().state.encoded.clone())),
+        unpack: Box::new(move |core, stored| {
+            let state = without_hashes(core, &stored.wire_name, &stored.payload)?;
+            Ok(AnyActor::new(Hosted::new(&unpacker, state)))
+        }),
+        encode_stored: Box::new(|actor, _| Ok(actor.get::<Hosted<H>>().state.encoded.clone())),
         #[cfg(feature = "store")]
         check_format: |_| {},
         state: Box::new(|actor| &actor.get::<Hosted<H>>().state),
         #[cfg(feature = "store")]
-        state_type: TypeId::of::<Encoded>(),
+        state_type: TypeId::of::<EncodedState>(),
         #[cfg(feature = "store")]
         transcode: |_, _, _| None,
-        #[cfg(all(feature = "admin", feature = "store"))]
-        wire_names: Vec::new(),
+        #[cfg(feature = "store")]
+        convert: Some(converter(Arc::clone(handler))),
+        #[cfg(feature = "store")]
+        wire_names: names.unwrap_or_else(|| vec![initial.wire_name.clone()]),
         restore: Box::new(|actor, _, state| {
-            actor.get_mut::<Hosted<H>>().state.clone_from(state);
+            actor.get_mut::<Hosted<H>>().state = state.clone().into();
             Ok(())
         }),
     }
 }
 
-/// Checks and removes the schema hashes of a state that a typed entity may have written.
-fn read_state(core: &Core, stored: &Encoded) -> Result<Encoded, DecodeError> {
-    format::check(&core.registry, "", &stored.wire_name)?;
-    let (wire_name, _) = format::split(&stored.wire_name);
-    Ok(Encoded { wire_name: wire_name.to_owned(), payload: stored.payload.clone() })
+#[cfg(feature = "store")]
+fn converter<H: EncodedEntity>(handler: Arc<H>) -> Box<Convert> {
+    Box::new(move |core, stored, name| Box::pin(convert(Arc::clone(&handler), core, stored, name)))
+}
+
+/// Passes the states whose schema hashes match to the handler.
+#[cfg(feature = "store")]
+async fn convert<H: EncodedEntity>(
+    handler: Arc<H>,
+    core: &Core,
+    stored: Vec<Encoded>,
+    wire_name: &str,
+) -> Vec<Loaded> {
+    let mut states = Vec::new();
+    let mut checks = Vec::new();
+    for Encoded { wire_name, payload } in stored {
+        checks.push(without_hashes(core, &wire_name, &payload).map(|state| states.push(state)));
+    }
+    let mut converted = handler.convert_states(states, wire_name).await.into_iter();
+    let actors = checks.into_iter().map(|check| {
+        check.map_err(|error| error.to_string())?;
+        let state = converted.next().ok_or("the handler has not converted the state")??;
+        Ok(AnyActor::new(Hosted::new(&handler, state)))
+    });
+    actors.collect()
 }

@@ -35,7 +35,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         values: impl Fn(&S) -> V + Send + Sync + 'static,
     ) -> Self {
         let values = move |state: &dyn Any| {
-            state.downcast_ref().into_iter().flat_map(&values).take(MAX_VALUES + 1).collect()
+            Some(values(state.downcast_ref()?).into_iter().take(MAX_VALUES + 1).collect())
         };
         let index = Index { name: name.into(), values: Box::new(values) };
         self.options.add_index(index, TypeId::of::<S>(), type_name::<S>());
@@ -44,7 +44,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
 }
 
 impl KindOptions {
-    fn add_index(&mut self, index: Index, state_type: TypeId, type_name: &str) {
+    pub(super) fn add_index(&mut self, index: Index, state_type: TypeId, type_name: &str) {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
         let has_valid_name =
             (1..=MAX_NAME_BYTES).contains(&index.name.len()) && index.name.bytes().all(is_allowed);

@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use futures_core::Stream;
 
+use super::reads::Decode;
 use super::typed::{PersistentEntity, TypedEntityRef};
-use crate::codec::{DecodeError, RemoteMessage};
+use crate::codec::RemoteMessage;
+use crate::node::Encoded;
 use crate::node::core::Core;
 use crate::service::entity::error::ReadError;
 use crate::service::entity::pdu::states::Versioned;
@@ -27,7 +29,7 @@ use crate::service::entity::runtime::BoxFuture;
 /// The stream ends only after an error.
 pub struct StateStream<S> {
     core: Arc<Core>,
-    decode: fn(&Payload, &Core) -> Result<S, DecodeError>,
+    decode: Decode<S>,
     /// The next state, or the error that has ended the stream.
     next: Result<NextState, ReadError>,
 }
@@ -56,10 +58,33 @@ impl EntityRef {
         &self,
         wait: Duration,
     ) -> Result<StateStream<S>, ReadError> {
-        let first = next_state(self.observer(wire_names::<S>(), wait)?).await?;
+        self.observe_with(wire_names::<S>(), Payload::decode, wait).await
+    }
+
+    /// Like [`observe`](Self::observe), but yields the states as
+    /// [`read_encoded`](Self::read_encoded) returns them.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`observe`](Self::observe).
+    pub async fn observe_encoded(
+        &self,
+        accepted: Vec<String>,
+        wait: Duration,
+    ) -> Result<StateStream<Encoded>, ReadError> {
+        self.observe_with(accepted, Payload::to_encoded, wait).await
+    }
+
+    async fn observe_with<S>(
+        &self,
+        accepted: Vec<String>,
+        decode: Decode<S>,
+        wait: Duration,
+    ) -> Result<StateStream<S>, ReadError> {
+        let first = next_state(self.observer(accepted, wait)?).await?;
         Ok(StateStream {
             core: Arc::clone(self.core()),
-            decode: Payload::decode,
+            decode,
             next: Ok(Box::pin(ready(Ok(first)))),
         })
     }

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use super::typed::{PersistentEntity, TypedEntityRef};
 use crate::codec::{DecodeError, RemoteMessage};
-use crate::node::Node;
+use crate::node::core::Core;
+use crate::node::{Encoded, Node};
 use crate::service::entity::error::ReadError;
 use crate::service::entity::pdu::query::{Cursor, Query};
 use crate::service::entity::pdu::states::Row;
-use crate::service::entity::pdu::wire_names;
+use crate::service::entity::pdu::{Payload, wire_names};
 use crate::service::entity::routing::reference::EntityRef;
 
 /// States from one snapshot of the store, as returned by [`Node::find`].
@@ -30,6 +31,9 @@ pub struct Found<S> {
     /// The committed state. A state that cannot be decoded does not fail its page.
     pub state: Result<S, DecodeError>,
 }
+
+/// Converts a stored state for its reader.
+pub(super) type Decode<S> = fn(&Payload, &Core) -> Result<S, DecodeError>;
 
 impl Node {
     /// Returns a page of the stored states of a `readable` kind, without activating any entity.
@@ -83,10 +87,36 @@ impl Node {
         query: Query,
         wait: Duration,
     ) -> Result<Page<S>, ReadError> {
+        self.find_with(kind, query, wire_names::<S>(), Payload::decode, wait).await
+    }
+
+    /// Like [`find`](Self::find), but returns the states as [`EntityRef::read_encoded`] does.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as `find`.
+    pub async fn find_encoded(
+        &self,
+        kind: &str,
+        query: Query,
+        accepted: Vec<String>,
+        wait: Duration,
+    ) -> Result<Page<Encoded>, ReadError> {
+        self.find_with(kind, query, accepted, Payload::to_encoded, wait).await
+    }
+
+    async fn find_with<S>(
+        &self,
+        kind: &str,
+        query: Query,
+        accepted: Vec<String>,
+        decode: Decode<S>,
+        wait: Duration,
+    ) -> Result<Page<S>, ReadError> {
         // A random key spreads the queries over the hosts.
         let host = self.entity(kind, &self.core().entropy.next_u64().to_string());
-        let page = host.read_page(wire_names::<S>(), query, wait).await?;
-        let decode = |Row { key, state, .. }| Found { key, state: state.decode(self.core()) };
+        let page = host.read_page(accepted, query, wait).await?;
+        let decode = |Row { key, state, .. }| Found { key, state: decode(&state, self.core()) };
         Ok(Page { next: page.next(), entries: page.rows.into_iter().map(decode).collect() })
     }
 }
@@ -109,6 +139,21 @@ impl EntityRef {
     pub async fn read<S: RemoteMessage>(&self, wait: Duration) -> Result<Option<S>, ReadError> {
         let stored = self.read_state(wire_names::<S>(), wait).await?;
         Ok(stored.state.map(|state| state.decode(self.core())).transpose()?)
+    }
+
+    /// Like [`read`](Self::read), but does not decode the state. If possible, the host converts the
+    /// state to one of the `accepted` wire names, of which there are at most 32.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`read`](Self::read).
+    pub async fn read_encoded(
+        &self,
+        accepted: Vec<String>,
+        wait: Duration,
+    ) -> Result<Option<Encoded>, ReadError> {
+        let stored = self.read_state(accepted, wait).await?;
+        Ok(stored.state.map(|state| state.to_encoded(self.core())).transpose()?)
     }
 }
 

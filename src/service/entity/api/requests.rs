@@ -3,11 +3,24 @@
 use super::effects::PostTarget;
 use crate::codec::RemoteMessage;
 use crate::node::actor::effect_error::MAX_PAYLOAD_BYTES;
-use crate::node::{Context, EffectError};
+use crate::node::{Context, EffectError, Encoded};
 use crate::service::entity::pdu::Payload;
+use crate::service::entity::routing::reference::EntityRef;
 use crate::service::entity::storage::declared::encode_message;
 use crate::service::entity::storage::request::{self, GaveUp, Request, RequestResult, Requester};
 use crate::service::journal::check_stored_format;
+
+/// A request, or the input of a task, without Rust types.
+#[derive(Debug, Clone)]
+pub struct EncodedRequest {
+    /// The message for the receiver.
+    pub message: Encoded,
+    /// The continuation, which the sender must accept.
+    pub then: Encoded,
+    /// The wire names of the replies that the sender can decode, as for
+    /// [`ask_once_encoded`](EntityRef::ask_once_encoded).
+    pub accepted: Vec<String>,
+}
 
 impl Context {
     /// [Posts](Self::post) a message to an entity, and has the reply posted back.
@@ -50,6 +63,38 @@ impl Context {
         }
     }
 
+    /// Like [`request`](Self::request), but with already encoded messages.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`request`](Self::request).
+    pub fn request_encoded(
+        &mut self,
+        to: &EntityRef,
+        request: EncodedRequest,
+    ) -> Result<(), EffectError> {
+        let payload = self.wrap_encoded(request)?;
+        self.post_internal(to, request::REQUEST, payload, None)
+    }
+
+    /// Like [`outcome`](Self::outcome), but does not decode the reply.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`outcome`](Self::outcome).
+    pub fn outcome_encoded(&self) -> Result<Result<Encoded, GaveUp>, EffectError> {
+        match self.staged_outcome::<RequestResult>().ok_or(EffectError::NoOutcome)? {
+            Ok(reply) => reply.to_encoded(self.core()).map(Ok).map_err(EffectError::Decode),
+            Err(gave_up) => Ok(Err(gave_up.clone())),
+        }
+    }
+
+    pub(super) fn wrap_encoded(&self, request: EncodedRequest) -> Result<Vec<u8>, EffectError> {
+        self.entity_store()?;
+        self.check_accepts_encoded(&request.then)?;
+        self.wrap_request(request.message.into(), request.then.into(), request.accepted)
+    }
+
     pub(super) fn encode_request<M: RemoteMessage, C: RemoteMessage>(
         &self,
         message: &M,
@@ -58,17 +103,26 @@ impl Context {
         self.entity_store()?;
         self.check_accepts::<C>()?;
         let message = encode_message(self.core(), message)?;
-        self.wrap_request(message.into(), encode_message(self.core(), then)?.into())
+        self.wrap_request(message.into(), encode_message(self.core(), then)?.into(), Vec::new())
     }
 
-    fn wrap_request(&self, message: Payload, then: Payload) -> Result<Vec<u8>, EffectError> {
+    fn wrap_request(
+        &self,
+        message: Payload,
+        then: Payload,
+        accepted: Vec<String>,
+    ) -> Result<Vec<u8>, EffectError> {
         let size = message.bytes.0.len() + then.bytes.0.len();
         if size > MAX_PAYLOAD_BYTES {
             return Err(EffectError::TooLarge { size, limit: MAX_PAYLOAD_BYTES });
         }
         let entity = self.entity().ok_or(EffectError::NotPersistent)?;
-        let requester =
-            Requester { kind: entity.kind.to_string(), key: entity.key.to_string(), then };
-        Ok(request::encode(&Request { requester, message }))
+        let requester = Requester {
+            kind: entity.kind.to_string(),
+            key: entity.key.to_string(),
+            then,
+            accepted,
+        };
+        Ok(Request { requester, message }.encode())
     }
 }

@@ -9,9 +9,12 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::{Digest, Sha256};
 
 use super::builder::EntitiesBuilder;
+use super::encoded::EncodedEntity;
+use super::requests::EncodedRequest;
 use super::typed::PersistentEntity;
 use crate::codec::RemoteMessage;
-use crate::node::{Actor, Context, EffectError, Node};
+use crate::node::core::Core;
+use crate::node::{Actor, Context, EffectError, Encoded, Node, Received};
 use crate::service::entity::storage::persistence::{Writes, token_of};
 use crate::service::entity::storage::request::{CANCEL, TASK};
 use crate::store::WriteOp;
@@ -80,6 +83,16 @@ pub struct TaskId {
     token: u128,
 }
 
+/// Creates the IDs for [`Context::start_task_encoded`], for a handler that needs an ID before it can
+/// reach its context. The IDs are valid only in the turn that has called [`Context::task_ids`].
+pub struct TaskIds {
+    core: Arc<Core>,
+    /// The token of the stored message that is being handled.
+    cause: Option<u128>,
+}
+
+debug_by!(TaskIds, |ids| cause: ids.cause);
+
 /// The entity that runs one task.
 struct Runner<T>(Arc<T>);
 
@@ -95,6 +108,24 @@ impl Node {
     ) -> EntitiesBuilder<T::Input, impl Actor<T::Input> + use<T>> {
         let task = Arc::new(task);
         let mut builder = self.entities_of(move |_| Runner(Arc::clone(&task)));
+        builder.options.turns.is_task = true;
+        builder.turn_timeout(DEFAULT_TIMEOUT)
+    }
+
+    /// Like [`tasks_of`](Self::tasks_of), for inputs that stay encoded, as in
+    /// [`entities_encoded`](Self::entities_encoded).
+    ///
+    /// Each attempt is a turn without a state. The handler finds its token in [`Context::stored`],
+    /// and replies with the output.
+    pub fn tasks_encoded<H: EncodedEntity>(
+        &self,
+        kind: &str,
+        wire_names: Vec<String>,
+        handler: H,
+    ) -> EntitiesBuilder<Received, impl Actor<Received> + use<H>> {
+        let no_state = Encoded { wire_name: String::new(), payload: Vec::new() };
+        let mut builder =
+            self.entities_encoded(kind, no_state, wire_names, Runner(Arc::new(handler)));
         builder.options.turns.is_task = true;
         builder.turn_timeout(DEFAULT_TIMEOUT)
     }
@@ -115,14 +146,30 @@ impl Context {
         then: &impl RemoteMessage,
     ) -> Result<TaskId, EffectError> {
         let payload = self.encode_request(input, then)?;
-        let task = TaskId { kind: T::KIND.to_owned(), token: self.next_token(T::KIND) };
-        self.post_internal(
-            &self.resolve_entity(T::KIND, &task.key()),
-            TASK,
-            payload,
-            Some(task.token),
-        )?;
+        let task = self.task_ids().nth(T::KIND, self.started_tasks(T::KIND));
+        self.post_task(&task, payload)?;
         Ok(task)
+    }
+
+    /// Like [`start_task`](Self::start_task), but with already encoded messages, and a new ID from
+    /// [`task_ids`](Self::task_ids).
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`request`](Self::request).
+    pub fn start_task_encoded(
+        &mut self,
+        task: &TaskId,
+        request: EncodedRequest,
+    ) -> Result<(), EffectError> {
+        let payload = self.wrap_encoded(request)?;
+        self.post_task(task, payload)
+    }
+
+    /// Returns the source of IDs for the tasks of this turn.
+    #[must_use]
+    pub fn task_ids(&self) -> TaskIds {
+        TaskIds { core: Arc::clone(self.core()), cause: self.stored().map(|cause| cause.token) }
     }
 
     /// Cancels a task once this turn is committed: its host drops the running attempt, and starts
@@ -139,20 +186,9 @@ impl Context {
         self.post_internal(&self.resolve_entity(&task.kind, &task.key()), CANCEL, Vec::new(), None)
     }
 
-    /// Returns the token of a new task. Like that of a post, it is derived from the token of the
-    /// stored message that is being handled, if any, and thus survives a restore.
-    fn next_token(&mut self, kind: &str) -> u128 {
-        let mut digest = Sha256::new().chain_update(TASK);
-        if let Some(cause) = self.stored() {
-            digest.update(cause.token.to_le_bytes());
-            digest.update(self.started_tasks(kind).to_le_bytes());
-        } else {
-            let core = self.core();
-            for number in [core.clock.ms(), core.entropy.next_u64(), core.entropy.next_u64()] {
-                digest.update(number.to_le_bytes());
-            }
-        }
-        token_of(digest.chain_update(kind))
+    fn post_task(&mut self, task: &TaskId, payload: Vec<u8>) -> Result<(), EffectError> {
+        let runner = self.resolve_entity(&task.kind, &task.key());
+        self.post_internal(&runner, TASK, payload, Some(task.token))
     }
 
     /// Counts the tasks of a kind that this turn has started.
@@ -169,6 +205,27 @@ impl Context {
     }
 }
 
+impl TaskIds {
+    /// Returns the ID of a new task, after the turn has started `started` tasks of the same kind.
+    ///
+    /// Like that of a post, the token is derived from the token of the stored message that is being
+    /// handled, if any, and thus survives a restore.
+    #[must_use]
+    pub fn nth(&self, kind: &str, started: u64) -> TaskId {
+        let mut digest = Sha256::new().chain_update(TASK);
+        if let Some(cause) = self.cause {
+            digest.update(cause.to_le_bytes());
+            digest.update(started.to_le_bytes());
+        } else {
+            let core = &self.core;
+            for number in [core.clock.ms(), core.entropy.next_u64(), core.entropy.next_u64()] {
+                digest.update(number.to_le_bytes());
+            }
+        }
+        TaskId { kind: kind.to_owned(), token: token_of(digest.chain_update(kind)) }
+    }
+}
+
 impl TaskId {
     /// Returns the token that [`Task::run`] receives. A compensation can use the token to name a
     /// call whose response was lost.
@@ -181,7 +238,9 @@ impl TaskId {
         format!("{:032x}", self.token)
     }
 
-    fn parse(text: &str) -> Option<Self> {
+    /// Reads a displayed ID. Returns `None` if the text is not of the form `kind/key`.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
         let (kind, key) = text.rsplit_once('/')?;
         Some(Self { kind: kind.to_owned(), token: u128::from_str_radix(key, 16).ok()? })
     }
@@ -220,12 +279,28 @@ impl<T: Task> PersistentEntity for Runner<T> {
         input: T::Input,
         cx: &mut Context,
     ) -> Result<T::Output, String> {
-        // The entity leaves memory after the attempt.
-        cx.stop();
-        let request = cx.stored().filter(|_| cx.is_ask());
-        let token = request.ok_or("a task can only be started with `start_task`")?.token;
+        let token = begin_attempt(cx)?;
         self.0.run(input, token, cx).await.map_err(|error| format!("{error:#}"))
     }
+}
+
+impl<H: EncodedEntity> EncodedEntity for Runner<H> {
+    async fn handle(
+        &self,
+        state: &mut Encoded,
+        input: Received,
+        cx: &mut Context,
+    ) -> Result<(), String> {
+        begin_attempt(cx)?;
+        self.0.handle(&mut state.clone(), input, cx).await
+    }
+}
+
+/// Makes the entity leave memory after the attempt, and returns the token of the task.
+fn begin_attempt(cx: &mut Context) -> Result<u128, &'static str> {
+    cx.stop();
+    let request = cx.stored().filter(|_| cx.is_ask());
+    Ok(request.ok_or("a task can only be started with `start_task`")?.token)
 }
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5 * 60);

@@ -14,6 +14,7 @@ use crate::diagnostic::{Code, Diagnostic, Subject};
 use crate::event::OneLine;
 use crate::node::Encoded;
 use crate::node::clock::now;
+use crate::service::entity::runtime::conversion::{Loaded, NO_STATES};
 use crate::service::entity::runtime::indexes::Index;
 use crate::service::entity::storage::store_clock::StoreClock;
 use crate::store::indexes::{
@@ -95,10 +96,10 @@ impl States {
         self.store.change_index(&self.kind.name, name, change).await
     }
 
-    fn evaluate(&self, index: &Index, stored: &Encoded) -> Result<Vec<String>, String> {
-        let codec = self.runtime.factory.codec.as_ref().ok_or("the kind stores no states")?;
+    fn evaluate(&self, index: &Index, loaded: Loaded) -> Result<Vec<String>, String> {
+        let codec = self.runtime.factory.codec.as_ref().ok_or(NO_STATES)?;
         // The error of a codec may quote the state.
-        let actor = (codec.unpack)(&self.core, stored).map_err(|_| "it cannot be decoded")?;
+        let actor = loaded.map_err(|_| "it cannot be decoded")?;
         index.evaluate((codec.state)(&actor))
     }
 }
@@ -200,20 +201,25 @@ impl Indexer<'_> {
         };
         let StatePage { rows, has_more } = store.state_page(core, query).await?.unwrap_or_default();
         let last = rows.last().filter(|_| has_more).map(|row| row.key.clone());
-        Ok((rows.into_iter().map(|row| self.values_of(index, row)).collect(), last))
+        let split = |StateRow { key, state: (wire_name, payload), .. }| {
+            let version = Version::of(&wire_name, &payload);
+            (IndexedState { key, version, values: Vec::new() }, Encoded { wire_name, payload })
+        };
+        let (mut states, stored): (Vec<_>, Vec<_>) = rows.into_iter().map(split).unzip();
+        let actors = self.states.runtime.load_states(core, stored).await;
+        for (state, actor) in states.iter_mut().zip(actors) {
+            state.values = self.values_of(index, &state.key, actor);
+        }
+        Ok((states, last))
     }
 
-    fn values_of(&mut self, index: &Index, row: StateRow) -> IndexedState {
-        let StateRow { key, state: (wire_name, payload), .. } = row;
-        let version = Version::of(&wire_name, &payload);
-        let values =
-            self.states.evaluate(index, &Encoded { wire_name, payload }).unwrap_or_else(|error| {
-                let detail = format!("`{}` lacks `{}`: {error}", index.name, OneLine(&key));
-                self.report("a state cannot be indexed until it is repaired or deleted", detail);
-                self.has_failed = true;
-                vec![PLACEHOLDER.to_owned()]
-            });
-        IndexedState { key, version, values }
+    fn values_of(&mut self, index: &Index, key: &str, actor: Loaded) -> Vec<String> {
+        self.states.evaluate(index, actor).unwrap_or_else(|error| {
+            let detail = format!("`{}` lacks `{}`: {error}", index.name, OneLine(key));
+            self.report("a state cannot be indexed until it is repaired or deleted", detail);
+            self.has_failed = true;
+            vec![PLACEHOLDER.to_owned()]
+        })
     }
 
     /// Reports an incomplete index, unless this round has found a state that needs an operator.

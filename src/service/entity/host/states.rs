@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use super::kind::Kind;
-use crate::format;
 use crate::node::core::Core;
 use crate::service::entity::pdu::Payload;
 use crate::service::entity::pdu::query::{MAX_PAGE_STATES, Selection};
 use crate::service::entity::pdu::states::{Refusal, Row, Rows, Versioned};
 use crate::service::entity::runtime::EntityRuntime;
 use crate::store::indexes::{IndexGap, IndexRange, PageQuery, Scope, StatePage, StateRow};
-use crate::store::{EncodedState, Store, StoreError, Version};
+use crate::store::{Store, StoreError, Version};
 
 /// The stored states of a kind that this node hosts.
 pub(crate) struct States {
@@ -46,10 +45,9 @@ impl States {
         let stored = self.store.entity(&self.core, &self.kind.name, key).await?;
         let version =
             stored.as_ref().map_or(Version::NONE, |(format, bytes)| Version::of(format, bytes));
-        Ok(Versioned {
-            version: version.0,
-            state: stored.map(|state| self.convert(state, accepted)),
-        })
+        let mut state = stored.map(Payload::from);
+        self.runtime.transcode_states(&self.core, Vec::from_iter(&mut state), accepted).await;
+        Ok(Versioned { version: version.0, state })
     }
 
     /// Reads a page that fits into a message of `max_bytes`, unless its first state does not.
@@ -73,7 +71,7 @@ impl States {
         };
         let is_declared = || self.runtime.factory.indexes.iter().any(|index| *index.name == *name);
         match self.store.state_page(&self.core, query).await? {
-            Ok(page) => Ok(self.convert_page(page, accepted, max_bytes)),
+            Ok(page) => Ok(self.convert_page(page, accepted, max_bytes).await),
             Err(IndexGap::Unregistered) if !is_declared() => Err(Refusal::UnknownIndex(name)),
             Err(_) => {
                 self.kind.index_wanted.notify_one();
@@ -82,28 +80,21 @@ impl States {
         }
     }
 
-    fn convert_page(&self, page: StatePage, accepted: &[String], max_bytes: usize) -> Rows {
-        let mut rows = Vec::new();
+    async fn convert_page(&self, page: StatePage, accepted: &[String], max_bytes: usize) -> Rows {
+        let row = |StateRow { value, key, state }| Row { value, key, state: state.into() };
+        let mut rows = Vec::from_iter(page.rows.into_iter().map(row));
+        let states = rows.iter_mut().map(|row| &mut row.state).collect();
+        self.runtime.transcode_states(&self.core, states, accepted).await;
         let mut bytes = 0;
-        for StateRow { value, key, state } in page.rows {
-            let state = self.convert(state, accepted);
+        let fitting = rows.iter().take_while(|Row { value, key, state }| {
             bytes +=
                 value.len() + key.len() + state.format.len() + state.bytes.0.len() + ROW_OVERHEAD;
-            if bytes > max_bytes && !rows.is_empty() {
-                return Rows { rows, has_more: true };
-            }
-            rows.push(Row { value, key, state });
-        }
-        Rows { rows, has_more: page.has_more }
-    }
-
-    /// Converts a state for a reader that does not accept its stored version or encoding. If that
-    /// fails, the reader receives the stored form, and reports the error.
-    fn convert(&self, stored: EncodedState, accepted: &[String]) -> Payload {
-        let stored = Payload::from(stored);
-        let is_accepted = accepted.iter().any(|name| name == format::wire_name(&stored.format));
-        let codec = self.runtime.factory.codec.as_ref().filter(|_| !is_accepted);
-        codec.and_then(|codec| (codec.transcode)(&self.core, &stored, accepted)).unwrap_or(stored)
+            bytes <= max_bytes
+        });
+        let count = fitting.count().max(1);
+        let has_more = page.has_more || count < rows.len();
+        rows.truncate(count);
+        Rows { rows, has_more }
     }
 }
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use super::metrics::{hosted_kind, remote_reader};
 use crate::address::Address;
-use crate::codec::DecodeError;
 use crate::format;
 use crate::node::Encoded;
 use crate::node::core::Core;
@@ -42,7 +41,7 @@ pub(crate) struct Inspected {
     /// The state with the [JSON name](Inspector::json_name) or else the
     /// [own name](Inspector::own_name) of its type, or as stored if it cannot be converted.
     pub(crate) state: Encoded,
-    pub(crate) error: Option<DecodeError>,
+    pub(crate) error: Option<String>,
 }
 
 /// Returns another member that can inspect a kind, unless this node can.
@@ -87,7 +86,8 @@ impl Inspector {
 
     pub(crate) async fn get(&self, key: &str) -> Result<Option<Inspected>, StoreError> {
         let Versioned { version, state } = self.states.get(&key.into(), &[]).await?;
-        Ok(state.map(|stored| self.inspect(version, stored)))
+        let Some(stored) = state else { return Ok(None) };
+        Ok(Some(self.inspect(version, stored).await))
     }
 
     pub(crate) async fn edit(
@@ -103,17 +103,14 @@ impl Inspector {
         self.states.reindex().await
     }
 
-    fn inspect(&self, version: u64, stored: Payload) -> Inspected {
-        let codec = self.runtime.factory.codec.as_ref();
+    async fn inspect(&self, version: u64, mut stored: Payload) -> Inspected {
         let stored_type = format::wire_name(&stored.format).to_owned();
         let stored_bytes = stored.bytes.0.len();
         let wanted = self.json_name().or_else(|| self.own_name().map(str::to_owned));
-        let conversion = codec.zip(wanted.filter(|wanted| *wanted != stored_type));
-        let converted =
-            conversion.and_then(|(codec, name)| (codec.transcode)(&self.core, &stored, &[name]));
-        let stored = Encoded { wire_name: stored.format, payload: stored.bytes.0 };
-        let error = codec.and_then(|codec| (codec.unpack)(&self.core, &stored).err());
-        let Payload { format, bytes } = converted.unwrap_or_else(|| stored.into());
+        let error = self.runtime.load_state(&self.core, stored.clone().into()).await.err();
+        let error = error.filter(|_| self.runtime.factory.codec.is_some());
+        self.runtime.transcode_states(&self.core, vec![&mut stored], wanted.as_slice()).await;
+        let Payload { format, bytes } = stored;
         let state = Encoded { wire_name: format::wire_name(&format).to_owned(), payload: bytes.0 };
         Inspected { version, stored_type, stored_bytes, state, error }
     }

@@ -11,10 +11,11 @@ use tokio::time::{sleep, timeout};
 use super::EntityRuntime;
 use super::access::Access;
 use super::commit::{Change, Pipeline};
+use super::conversion::NO_STATES;
 use super::shard::Row;
 use super::task::{Absence, Task};
 use crate::event::{OneLine, Reason};
-use crate::node::{Context, Encoded, ReplyTo};
+use crate::node::{Context, ReplyTo};
 use crate::service::entity::ids::shard_of;
 use crate::service::entity::pdu::Payload;
 use crate::service::entity::pdu::states::{Action, EditAnswer};
@@ -88,7 +89,8 @@ impl Task {
         base: Version,
         state: Payload,
     ) -> Result<(), PersistError> {
-        let change = self.access.replacement(state)?;
+        let change = self.cancel.run_until_cancelled(self.access.replacement(state)).await;
+        let change = change.ok_or(PersistError::Cancelled)??;
         self.unload(cx).await;
         self.commit_edit(base, change).await?;
         let entity = &self.access.entity;
@@ -152,13 +154,12 @@ impl Access {
     }
 
     /// Returns the change that stores a state in this host's own format, with its index entries.
-    fn replacement(&self, state: Payload) -> Result<Change, PersistError> {
+    async fn replacement(&self, state: Payload) -> Result<Change, PersistError> {
         let Self { runtime, core, .. } = self;
-        let codec = runtime.factory.codec.as_ref().filter(|_| !runtime.turns.is_task);
-        let codec =
-            codec.ok_or_else(|| PersistError::Rejected("the kind stores no states".into()))?;
-        let actor =
-            (codec.unpack)(core, &Encoded { wire_name: state.format, payload: state.bytes.0 });
+        if runtime.factory.codec.is_none() || runtime.turns.is_task {
+            return Err(PersistError::Rejected(NO_STATES.into()));
+        }
+        let actor = runtime.load_state(core, state.into()).await;
         let actor = actor.map_err(|error| {
             PersistError::Rejected(format!("the owner cannot decode the new state: {error}"))
         })?;

@@ -123,11 +123,15 @@ pub(crate) struct StateCodec {
     #[cfg(feature = "store")]
     pub(crate) state_type: std::any::TypeId,
     /// The versions and encodings of the state, in order of preference.
-    #[cfg(all(feature = "admin", feature = "store"))]
+    #[cfg(feature = "store")]
     pub(crate) wire_names: Vec<String>,
     /// Converts a stored state into the first version and encoding that a reader accepts.
     #[cfg(feature = "store")]
     pub(crate) transcode: fn(&Core, &Payload, &[String]) -> Option<Payload>,
+    /// Decodes states of which `unpack` and `transcode` know nothing, because their type is defined
+    /// in another language.
+    #[cfg(feature = "store")]
+    pub(crate) convert: Option<Box<super::conversion::Convert>>,
 }
 
 type StateOf = dyn (Fn(&AnyActor) -> &dyn Any) + Send + Sync;
@@ -161,7 +165,9 @@ impl StateCodec {
             state_type: std::any::TypeId::of::<S>(),
             #[cfg(feature = "store")]
             transcode: transcode::<S>,
-            #[cfg(all(feature = "admin", feature = "store"))]
+            #[cfg(feature = "store")]
+            convert: None,
+            #[cfg(feature = "store")]
             wire_names: crate::service::entity::pdu::wire_names::<S>(),
             restore: Box::new(move |actor, core, state| {
                 *state_mut(actor.get_mut()) = decode(core, state)?;
@@ -177,12 +183,8 @@ fn transcode<S: RemoteMessage>(
     stored: &Payload,
     accepted: &[String],
 ) -> Option<Payload> {
-    let names = || accepted.iter().filter_map(|name| name.split_once(':'));
-    let encoding = encodings::<S>().find(|encoding| {
-        names().any(|(codec, manifest)| {
-            codec == encoding.codec() && (manifest.is_empty() || manifest == encoding.manifest())
-        })
-    })?;
+    let encoding = encodings::<S>()
+        .find(|encoding| format::is_listed(accepted, encoding.codec(), encoding.manifest()))?;
     let mut bytes = Vec::new();
     encoding.encode(&stored.decode(core).ok()?, &mut bytes).ok()?;
     Some((format::of_encoding(encoding), bytes).into())

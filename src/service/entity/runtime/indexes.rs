@@ -10,25 +10,29 @@ use crate::service::entity::storage::persistence::{Entries, IndexValues, Persist
 /// An index that this host declares.
 pub(crate) struct Index {
     pub(crate) name: Arc<str>,
-    /// Returns the values of a state, or at least one more than [`MAX_VALUES`].
+    /// Returns the values of a state, or at least one more than [`MAX_VALUES`]. Returns `None` if
+    /// a language binding has not supplied the values.
     pub(crate) values: Box<IndexFn>,
 }
 
-type IndexFn = dyn Fn(&dyn Any) -> Vec<String> + Send + Sync;
+type IndexFn = dyn Fn(&dyn Any) -> Option<Vec<String>> + Send + Sync;
 
 impl Index {
     /// Returns the sorted, distinct values of a state. An error never contains a value.
     pub(crate) fn evaluate(&self, state: &dyn Any) -> Result<Vec<String>, String> {
         let problem = match catch_unwind(AssertUnwindSafe(|| (self.values)(state))) {
             Err(_) => "panicked".to_owned(),
-            Ok(values) if values.len() > MAX_VALUES => format!("has more than {MAX_VALUES} values"),
-            Ok(values) if values.iter().any(|value| value.len() > MAX_VALUE_BYTES) => {
+            Ok(None) => "has failed".to_owned(),
+            Ok(Some(values)) if values.len() > MAX_VALUES => {
+                format!("has more than {MAX_VALUES} values")
+            }
+            Ok(Some(values)) if values.iter().any(|value| value.len() > MAX_VALUE_BYTES) => {
                 format!("has a value of more than {MAX_VALUE_BYTES} bytes")
             }
-            Ok(values) if values.iter().any(|value| value.contains('\0')) => {
+            Ok(Some(values)) if values.iter().any(|value| value.contains('\0')) => {
                 "has a value that contains NUL".to_owned()
             }
-            Ok(mut values) => {
+            Ok(Some(mut values)) => {
                 values.sort_unstable();
                 values.dedup();
                 return Ok(values);

@@ -21,6 +21,8 @@ mod ask_once;
 mod cancellation;
 mod commit;
 mod control;
+#[cfg(feature = "store")]
+pub(super) mod conversion;
 mod decoders;
 #[cfg(feature = "store")]
 mod delivery;
@@ -352,6 +354,12 @@ impl EntityRuntime {
 impl EntityHost for EntityRuntime {
     fn accepts(&self, message_type: TypeId) -> bool {
         self.decoders.read().accepts(message_type)
+    }
+
+    #[cfg(feature = "store")]
+    fn accepts_encoded(&self, wire_name: &str, payload: &[u8]) -> bool {
+        let core = self.core.upgrade();
+        core.is_some_and(|core| self.decoders.read().decode(&core, wire_name, payload).is_ok())
     }
 
     fn count_timers(&self, key: &str, filter: &dyn Fn(&str) -> bool) -> usize {

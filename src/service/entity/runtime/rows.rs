@@ -111,7 +111,7 @@ impl Access {
             message.map(|message| Content { message, requester: None, outcome: None })
         };
         if is_request(&row.format) {
-            let Request { requester, message } = request::decode(&row.message)?;
+            let Request { requester, message } = Request::decode(&row.message)?;
             Ok(Content { requester: Some(requester), ..decode(&message.format, &message.bytes.0)? })
         } else if row.format == OUTCOME {
             let Outcome { then, result } = request::decode(&row.message)?;
@@ -129,7 +129,7 @@ impl Access {
         requester: Requester,
         consume: &mut Writes,
     ) -> ReplyTo {
-        let recorder = Recorder::new(!self.core.has_earlier_members(), Vec::new());
+        let recorder = Recorder::new(!self.core.has_earlier_members(), requester.accepted.clone());
         let attributes = outcome_attributes(self.token(row), row.attributes.trace.clone());
         let dispatcher = Arc::clone(dispatcher);
         let post = move |reply| requester.post(Ok(reply), dispatcher.clock.now(), attributes);

@@ -53,6 +53,10 @@ pub(crate) struct Requester {
     pub(crate) key: String,
     /// The continuation, which the entity receives with the outcome.
     pub(crate) then: Payload,
+    /// The wire names of the replies that an untyped entity accepts. They follow the encoded
+    /// [`Request`], unless there are none.
+    #[serde(skip)]
+    pub(crate) accepted: Vec<String>,
 }
 
 /// The content of a row in the format [`OUTCOME`].
@@ -63,6 +67,21 @@ pub(crate) struct Outcome {
 }
 
 pub(crate) type RequestResult = Result<Payload, GaveUp>;
+
+impl Request {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let accepted = &self.requester.accepted;
+        if accepted.is_empty() { encode(self) } else { encode(&(self, accepted)) }
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
+        let (mut request, length) = decode_prefix::<Self>(bytes)?;
+        if let Some(rest) = bytes.get(length..).filter(|rest| !rest.is_empty()) {
+            request.requester.accepted = decode(rest)?;
+        }
+        Ok(request)
+    }
+}
 
 impl Requester {
     /// Returns the sender of a row, or `None` if the row is not a readable request.
@@ -132,9 +151,14 @@ pub(crate) fn encode(content: &impl Serialize) -> Vec<u8> {
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    decode_prefix(bytes).map(|(content, _)| content)
+}
+
+/// Decodes a value, and also returns its length in bytes.
+fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), String> {
     let config = bincode::config::standard().with_limit::<MAX_ROW_BYTES>();
     let decoded = bincode::serde::decode_from_slice(bytes, config);
-    decoded.map(|(content, _)| content).map_err(|error| format!("the row is damaged: {error}"))
+    decoded.map_err(|error| format!("the row is damaged: {error}"))
 }
 
 pub(crate) const REQUEST: &str = "bincode:tellwire.v1.Request";

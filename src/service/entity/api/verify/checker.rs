@@ -15,7 +15,12 @@ pub(super) struct Types {
     pub(super) state: Decode,
     pub(super) messages: Vec<Decode>,
     pub(super) outcomes: Vec<Decode>,
+    /// Replaces the other fields, for a kind without Rust types.
+    pub(super) untyped: Option<Box<DecodeUntyped>>,
 }
+
+type DecodeUntyped =
+    dyn Fn(StoredRole, &str, &[u8]) -> Option<Result<(), VerifyFault>> + Send + Sync;
 
 type Decode = fn(&CodecRegistry, StoredRole, &str, &[u8]) -> Result<(), VerifyFault>;
 
@@ -110,12 +115,8 @@ impl Checker {
             return self.fail(place, row.format, VerifyFault::Undecodable);
         };
         self.check_payload(Place { role: StoredRole::Continuation, ..place }, &then);
-        match result {
-            Ok(reply) if self.types.outcomes.is_empty() => {
-                self.count(StoredRole::Outcome, &reply.format).unchecked += 1;
-            }
-            Ok(reply) => self.check_payload(Place { role: StoredRole::Outcome, ..place }, &reply),
-            Err(_) => {}
+        if let Ok(reply) = result {
+            self.check_payload(Place { role: StoredRole::Outcome, ..place }, &reply);
         }
     }
 
@@ -124,9 +125,27 @@ impl Checker {
     }
 
     fn check(&mut self, place: Place<'_>, format: &str, bytes: &[u8]) {
-        match self.find_fault(place.role, format, bytes) {
-            Some(fault) => self.fail(place, format, fault),
-            None => self.count(place.role, format).decoded += 1,
+        match self.try_decode(place.role, format, bytes) {
+            Some(Ok(())) => self.count(place.role, format).decoded += 1,
+            Some(Err(fault)) => self.fail(place, format, fault),
+            None => self.count(place.role, format).unchecked += 1,
+        }
+    }
+
+    /// Returns `None` if the type of the value is known only to a handler.
+    fn try_decode(
+        &self,
+        role: StoredRole,
+        format: &str,
+        bytes: &[u8],
+    ) -> Option<Result<(), VerifyFault>> {
+        match &self.types.untyped {
+            Some(_) if format::check(&self.registry, "", format).is_err() => {
+                Some(Err(VerifyFault::SchemaMismatch))
+            }
+            Some(decode) => decode(role, format::wire_name(format), bytes),
+            None if role == StoredRole::Outcome && self.types.outcomes.is_empty() => None,
+            None => Some(self.find_fault(role, format, bytes).map_or(Ok(()), Err)),
         }
     }
 

@@ -74,8 +74,26 @@ impl Store {
     /// Like [`verify`](Self::verify), for any kind with states of type `S`. Name its message types
     /// with [`VerifyBuilder::accept`].
     pub fn verify_kind<S: RemoteMessage>(&self, kind: &str) -> VerifyBuilder {
-        let types = Types { state: decode::<S>, messages: Vec::new(), outcomes: Vec::new() };
+        let types =
+            Types { state: decode::<S>, messages: Vec::new(), outcomes: Vec::new(), untyped: None };
         VerifyBuilder { store: self.clone(), kind: kind.to_owned(), types, registry: None }
+    }
+
+    /// Like [`verify`](Self::verify), for a kind without Rust types.
+    ///
+    /// `decode` receives the role, the wire name and the bytes of each value, and may block. It
+    /// returns `None` to leave a value [unchecked](TypeCount::unchecked).
+    pub fn verify_encoded(
+        &self,
+        kind: &str,
+        decode: impl Fn(StoredRole, &str, &[u8]) -> Option<Result<(), VerifyFault>>
+        + Send
+        + Sync
+        + 'static,
+    ) -> VerifyBuilder {
+        let mut builder = self.verify_kind::<()>(kind);
+        builder.types.untyped = Some(Box::new(decode));
+        builder
     }
 }
 

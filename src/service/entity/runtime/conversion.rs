@@ -1,0 +1,70 @@
+//! The decoding of stored states outside their entities, for indexes, readers and operators.
+//!
+//! The functions are asynchronous and take many states, because a language binding decodes on a
+//! thread of its own.
+
+use super::{AnyActor, BoxFuture, EntityRuntime};
+use crate::format;
+use crate::node::Encoded;
+use crate::node::core::Core;
+use crate::service::entity::pdu::Payload;
+
+/// Returns an actor for each state, whose state has been converted to the given wire name.
+pub(crate) type Convert =
+    dyn for<'a> Fn(&'a Core, Vec<Encoded>, &'a str) -> BoxFuture<'a, Vec<Loaded>> + Send + Sync;
+
+/// An actor, or the error of its codec, which may quote the state.
+pub(crate) type Loaded = Result<AnyActor, String>;
+
+impl EntityRuntime {
+    /// Decodes each state into an actor whose indexes can be evaluated.
+    pub(crate) async fn load_states(&self, core: &Core, states: Vec<Encoded>) -> Vec<Loaded> {
+        let Some(codec) = &self.factory.codec else {
+            return states.iter().map(|_| Err(NO_STATES.to_owned())).collect();
+        };
+        if let Some((convert, own_name)) = codec.convert.as_ref().zip(codec.wire_names.first()) {
+            return convert(core, states, own_name).await;
+        }
+        let unpack = |state| (codec.unpack)(core, state).map_err(|error| error.to_string());
+        states.iter().map(unpack).collect()
+    }
+
+    pub(crate) async fn load_state(&self, core: &Core, state: Encoded) -> Loaded {
+        self.load_states(core, vec![state]).await.pop().ok_or(NO_STATES)?
+    }
+
+    /// Converts the states whose version or encoding a reader does not accept. If that fails, the
+    /// reader receives the stored form, and reports the error.
+    pub(crate) async fn transcode_states(
+        &self,
+        core: &Core,
+        mut states: Vec<&mut Payload>,
+        accepted: &[String],
+    ) {
+        let is_accepted = |wire_name: &str| {
+            let (codec, manifest) = wire_name.split_once(':').unwrap_or_default();
+            format::is_listed(accepted, codec, manifest)
+        };
+        states.retain(|state| !is_accepted(format::wire_name(&state.format)));
+        let Some(codec) = self.factory.codec.as_ref().filter(|_| !states.is_empty()) else {
+            return;
+        };
+        let wanted = codec.wire_names.iter().find(|name| is_accepted(name));
+        let converted: Vec<_> = if let Some((convert, wanted)) = codec.convert.as_ref().zip(wanted)
+        {
+            let stored = states.iter().map(|state| Payload::clone(state).into()).collect();
+            let encode =
+                |actor: Loaded| Some((codec.encode_stored)(&actor.ok()?, core).ok()?.into());
+            convert(core, stored, wanted).await.into_iter().map(encode).collect()
+        } else {
+            states.iter().map(|state| (codec.transcode)(core, state, accepted)).collect()
+        };
+        for (state, converted) in states.into_iter().zip(converted) {
+            if let Some(converted) = converted {
+                *state = converted;
+            }
+        }
+    }
+}
+
+pub(crate) const NO_STATES: &str = "the kind stores no states";
