@@ -158,7 +158,7 @@ impl Queue {
     fn open<'py>(&self, py: Python<'py>, letter: Letter) -> PyResult<Taken<'py>> {
         let (codec, manifest, payload) = letter.take_message()?;
         let index = self.names.iter().position(|name| name.0 == codec && name.1 == manifest);
-        Ok((index.unwrap_or(usize::MAX), PyBytes::new(py, &payload), letter))
+        Ok((index, PyBytes::new(py, &payload), letter))
     }
 
     fn wake(&self, was_empty: bool) {
@@ -211,7 +211,8 @@ impl Inbox {
 }
 
 /// A message as passed to Python: the index of its wire name, its payload, and its envelope.
-type Taken<'py> = (usize, Bound<'py, PyBytes>, Letter);
+/// The placeholder of a timer has no index.
+type Taken<'py> = (Option<usize>, Bound<'py, PyBytes>, Letter);
 
 #[pymethods]
 impl Inbox {
@@ -298,6 +299,12 @@ impl Inbox {
             drop(tokio::time::timeout(delay, gathered).await);
             Ok(Success::Nothing)
         })
+    }
+
+    /// Queues the placeholder for the message of a timer. Each timer has at most one at a time.
+    fn push_tick(&self) -> PyResult<()> {
+        Sender(Arc::clone(self.0.get()?)).push(Letter::tick());
+        Ok(())
     }
 
     /// Returns the number of queued messages.

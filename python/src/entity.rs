@@ -1,11 +1,16 @@
 //! Python bindings for references to entities.
 
+use std::time::Duration;
+
 use pyo3::prelude::*;
 use tellwire::address::Address;
 use tellwire::entity::EntityRef;
+use tellwire::node::Encoded;
 
+use crate::effect::Message;
 use crate::failure::{Failure, snake_case_name};
 use crate::port::{Port, Success, run};
+use crate::reads::States;
 use crate::runtime::{ProcessLocal, runtime};
 use crate::sending::receiver_methods;
 
@@ -30,6 +35,48 @@ receiver_methods! {
 
     fn repeat_lost_asks(&self) -> PyResult<Self> {
         Ok(Self::new(self.0.get()?.clone().repeat_lost_asks()))
+    }
+
+    fn ask_once(
+        &self,
+        py: Python<'_>,
+        port: Option<&Port>,
+        id: String,
+        forms: Vec<Message>,
+        accepted: Vec<String>,
+        wait: Duration,
+    ) -> PyResult<Py<PyAny>> {
+        let entity = self.0.get()?.clone();
+        let forms = forms.into_iter().map(Encoded::from).collect();
+        run(py, port, async move {
+            Ok(Success::Reply(entity.ask_once_encoded(&id, forms, accepted, wait).await?))
+        })
+    }
+
+    fn read(
+        &self,
+        py: Python<'_>,
+        port: Option<&Port>,
+        accepted: Vec<String>,
+        wait: Duration,
+    ) -> PyResult<Py<PyAny>> {
+        let entity = self.0.get()?.clone();
+        run(py, port, async move {
+            Ok(entity.read_encoded(accepted, wait).await?.map_or(Success::Nothing, Success::Reply))
+        })
+    }
+
+    fn observe(
+        &self,
+        py: Python<'_>,
+        port: Option<&Port>,
+        accepted: Vec<String>,
+        wait: Duration,
+    ) -> PyResult<Py<PyAny>> {
+        let entity = self.0.get()?.clone();
+        run(py, port, async move {
+            Ok(States::opened(entity.observe_encoded(accepted, wait).await?))
+        })
     }
 
     /// Waits until the entity terminates on its current host, and returns its path and the cause.

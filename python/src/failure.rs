@@ -3,6 +3,7 @@
 use std::fmt::Debug;
 
 use pyo3::prelude::*;
+use tellwire::entity::{AskOnceError, EditError, PendingError, ReadError, VerifyError};
 use tellwire::event::Reason;
 use tellwire::group::{BroadcastError, GroupError, RouteAskError, RouteError};
 use tellwire::node::{AskError, RegisterError, ResolveError, StartError, TellError};
@@ -121,6 +122,41 @@ impl From<RouteAskError> for Failure {
     }
 }
 
+impl From<AskOnceError> for Failure {
+    fn from(error: AskOnceError) -> Self {
+        let (class, may_have_run) = match error {
+            AskOnceError::Failed(message) => return AskError::ActorFailed(message).into(),
+            AskOnceError::NotHandled(error) => return error.into(),
+            AskOnceError::Unsupported | AskOnceError::InvalidId => ("AskError", false),
+            AskOnceError::Reply(_) => ("UnexpectedReply", true),
+            _ => ("OutcomeUnknown", true),
+        };
+        let reason = match error {
+            AskOnceError::Unsupported => "unsupported",
+            AskOnceError::InvalidId => "invalid_id",
+            _ => "",
+        };
+        Self { reason: reason.to_owned(), may_have_run, ..Self::new(class, error) }
+    }
+}
+
+impl From<ReadError> for Failure {
+    fn from(error: ReadError) -> Self {
+        let (class, reason) = match error {
+            ReadError::Route(error) => return error.into(),
+            ReadError::IndexBuilding(_) => ("IndexBuilding", "index_building"),
+            ReadError::NotReadable => ("ReadError", "not_readable"),
+            ReadError::UnknownIndex(_) => ("ReadError", "unknown_index"),
+            ReadError::NeedsIndex => ("ReadError", "needs_index"),
+            ReadError::TooMany => ("ReadError", "too_many"),
+            ReadError::Store(_) => ("ReadError", "store"),
+            ReadError::Decode(_) => ("ReadError", "decode"),
+            _ => ("ReadError", "unsupported"),
+        };
+        Self { reason: reason.to_owned(), ..Self::new(class, error) }
+    }
+}
+
 impl From<StreamError> for Failure {
     fn from(error: StreamError) -> Self {
         let (class, reason, text) = match error {
@@ -145,7 +181,7 @@ failures! {
     "StartError": StartError;
     "ResolveError": ResolveError, tellwire::path::PathError;
     "TellError": BroadcastError;
-    "Error": RegisterError, GroupError;
+    "Error": RegisterError, GroupError, EditError, PendingError, VerifyError;
 }
 
 /// Returns the name of an enum variant in snake case, such as `link_lost` for `LinkLost`.

@@ -11,11 +11,11 @@ use tellwire::node::{Delivery, Received, ReplyTo};
 use tellwire::stream::{EncodedStreamSender, StreamSendError};
 
 use crate::failure::Failure;
-use crate::host::Turn;
 use crate::node::Node;
 use crate::plain;
 use crate::port::{Port, Success, run};
 use crate::runtime::{ProcessLocal, runtime};
+use crate::turn::Turn;
 
 /// The envelope of a message.
 #[pyclass(frozen)]
@@ -26,7 +26,7 @@ pub(crate) struct Letter {
 }
 
 struct State {
-    /// `None` once the message has been rejected.
+    /// `None` for a timer, and once the message has been rejected.
     delivery: Option<Delivery<Received>>,
     /// The stream that has replaced the reply handle. Replies then become its items.
     stream: Option<EncodedStreamSender>,
@@ -39,6 +39,12 @@ impl Letter {
         let size = delivery.message.payload.len();
         let state = State { delivery: Some(delivery), stream: None, turn };
         Self { state: ProcessLocal::new(Mutex::new(state)), size }
+    }
+
+    /// Creates the placeholder for the message of a timer, which stays in Python.
+    pub(crate) fn tick() -> Self {
+        let state = State { delivery: None, stream: None, turn: None };
+        Self { state: ProcessLocal::new(Mutex::new(state)), size: 0 }
     }
 
     /// Takes the format, the manifest and the payload of the message.

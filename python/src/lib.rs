@@ -9,10 +9,14 @@
 //! immutable bytes and numeric ids, which Python maps to its futures and actors.
 
 mod actor;
+mod clock;
 mod cluster;
+mod conversion;
+mod effect;
 mod entity;
 mod failure;
 mod group;
+mod heartbeat;
 mod host;
 mod kubernetes;
 mod letter;
@@ -20,23 +24,34 @@ mod log;
 mod node;
 mod plain;
 mod port;
+mod reads;
 mod refs;
 mod runtime;
 mod sending;
+mod store;
 mod stream;
+mod turn;
 
 #[pyo3::pymodule(gil_used = false)]
 mod _native {
     #[pymodule_export]
     use crate::actor::Inbox;
     #[pymodule_export]
+    use crate::clock::Clock;
+    #[pymodule_export]
     use crate::cluster::{ClusterEvents, DeadLetters};
+    #[pymodule_export]
+    use crate::conversion::{Conversion, Conversions};
+    #[pymodule_export]
+    use crate::effect::{Effect, Schedule};
     #[pymodule_export]
     use crate::entity::Entity;
     #[pymodule_export]
     use crate::group::{Group, GroupChanges};
     #[pymodule_export]
-    use crate::host::{Schedule, Store, Turn, open_store};
+    use crate::heartbeat::Heartbeat;
+    #[pymodule_export]
+    use crate::host::Hosting;
     #[pymodule_export]
     use crate::letter::Letter;
     #[pymodule_export]
@@ -48,9 +63,15 @@ mod _native {
     #[pymodule_export]
     use crate::port::{Port, Running};
     #[pymodule_export]
+    use crate::reads::States;
+    #[pymodule_export]
     use crate::refs::Ref;
     #[pymodule_export]
     use crate::runtime::{forked, shutdown_all};
     #[pymodule_export]
+    use crate::store::{Store, open_store};
+    #[pymodule_export]
     use crate::stream::Stream;
+    #[pymodule_export]
+    use crate::turn::Turn;
 }

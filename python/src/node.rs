@@ -11,13 +11,17 @@ use tellwire::settings::Preset;
 use tellwire::transport::{Identity, InProcessNetwork, Tls};
 
 use crate::actor::{Inbox, Limits};
+use crate::clock::Clock;
 use crate::cluster::{ClusterEvents, DeadLetters, MemberParts, parts};
+use crate::conversion::Conversions;
 use crate::entity::Entity;
 use crate::failure::Failure;
 use crate::group::Group;
-use crate::host::{KindOptions, start_kind};
+use crate::heartbeat::Heartbeat;
+use crate::host::{Hosting, KindOptions, start_kind};
 use crate::kubernetes::{Kubernetes, KubernetesOptions};
 use crate::port::{Port, Success, run};
+use crate::reads::{QueryOptions, find};
 use crate::refs::Ref;
 use crate::runtime::{ProcessLocal, runtime, shutdown_at_exit};
 
@@ -46,6 +50,8 @@ pub(crate) struct Options {
     /// The wire names that the node accepts, with their schema hashes.
     names: Vec<(String, Option<u64>)>,
     network: Option<Py<Network>>,
+    clock: Option<Py<Clock>>,
+    heartbeat: Heartbeat,
 }
 
 /// An in-process network, for tests.
@@ -91,6 +97,7 @@ fn builder(options: Options) -> Result<NodeBuilder, Failure> {
     let mut builder = tellwire::Node::builder(options.system)
         .registry(registry.map_err(|error| start_error(&error))?)
         .replies_in(["messagepack", "json"])
+        .health_check(move || options.heartbeat.check())
         .seeds(options.seeds);
     if let Some(preset) = options.preset {
         builder = builder.preset(match &*preset {
@@ -114,6 +121,9 @@ fn builder(options: Options) -> Result<NodeBuilder, Failure> {
     }
     if let Some(network) = options.network {
         builder = builder.transport(network.get().0.clone());
+    }
+    if let Some(clock) = options.clock {
+        builder = builder.wall_clock(&clock.get().0);
     }
     macro_rules! set {
         ($($option:ident),*) => {
@@ -196,13 +206,13 @@ impl Node {
         names: Vec<(String, String)>,
         port: Option<&Port>,
         limits: Limits,
-    ) -> PyResult<Inbox> {
+    ) -> PyResult<(Inbox, Hosting, Conversions)> {
         let node = self.0.get()?;
         let _guard = runtime()?.enter();
         let wire_names = wire_names(&names);
         let (inbox, mailbox) = Inbox::new(names, port, limits);
-        start_kind(node, kind, wire_names, mailbox)?;
-        Ok(inbox)
+        let (hosting, conversions) = start_kind(node, kind, wire_names, mailbox)?;
+        Ok((inbox, hosting, conversions))
     }
 
     /// Returns the hosts and ports on which the node listens, and those of the peers that it dials.
@@ -246,6 +256,18 @@ impl Node {
         let node = self.0.get()?;
         let _guard = runtime()?.enter();
         Ok(Entity::new(node.entity(kind, key)))
+    }
+
+    fn find(
+        &self,
+        py: Python<'_>,
+        port: Option<&Port>,
+        kind: String,
+        query: QueryOptions,
+        accepted: Vec<String>,
+        wait: Duration,
+    ) -> PyResult<Py<PyAny>> {
+        run(py, port, find(self.0.get()?.clone(), kind, query.into_query()?, accepted, wait))
     }
 
     fn members(&self) -> PyResult<Vec<MemberParts>> {

@@ -8,7 +8,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -202,16 +202,19 @@ fn wait(
     let (done, mut outcomes) = sync_channel(1);
     // If the caller has stopped waiting, the result is discarded.
     let task = runtime()?.spawn(async move { drop(done.send(work.await)) });
+    let outcome = receive(py, &mut outcomes).inspect_err(|_| task.abort())?;
+    outcome.map_err(|error| error.into_error(py))?.into_object(py)
+}
+
+/// Releases the GIL, and blocks until a value arrives or a signal handler raises an exception.
+pub(crate) fn receive<T: Send>(py: Python<'_>, values: &mut Receiver<T>) -> PyResult<T> {
     loop {
-        let outcome;
-        (outcomes, outcome) = py.detach(move || {
-            let outcome = outcomes.recv_timeout(SIGNAL_POLL_INTERVAL);
-            (outcomes, outcome)
-        });
+        let values = &mut *values;
+        let received = py.detach(move || values.recv_timeout(SIGNAL_POLL_INTERVAL));
         park_if_exiting(py);
-        match outcome {
-            Ok(outcome) => return outcome.map_err(|error| error.into_error(py))?.into_object(py),
-            Err(RecvTimeoutError::Timeout) => py.check_signals().inspect_err(|_| task.abort())?,
+        match received {
+            Ok(value) => return Ok(value),
+            Err(RecvTimeoutError::Timeout) => py.check_signals()?,
             Err(RecvTimeoutError::Disconnected) => {
                 return Err(PyRuntimeError::new_err("internal tellwire task failed; see the log"));
             }

@@ -11,7 +11,7 @@ import os
 from tellwire import _native
 from tellwire._cluster import Cluster, ClusterEvent, DeadLetter, Member
 from tellwire._context import Context
-from tellwire._entities import EntityContext, Reminder
+from tellwire._entity_ref import Entity, PendingMessage
 from tellwire._errors import (
     ActorFailed,
     AskError,
@@ -19,9 +19,12 @@ from tellwire._errors import (
     EmptyGroup,
     Error,
     Full,
+    IndexBuilding,
     MessageError,
     NoContact,
     NoHost,
+    OutcomeUnknown,
+    ReadError,
     ResolveError,
     StartError,
     StreamLost,
@@ -33,9 +36,12 @@ from tellwire._handlers import on
 from tellwire._kubernetes import Kubernetes
 from tellwire._messages import message, model
 from tellwire._node import Node, Tls, before_fork, forked
-from tellwire._refs import Entity, Group, GroupChange, Ref, Terminated
+from tellwire._queries import Page
+from tellwire._refs import Group, GroupChange, Ref, Terminated
 from tellwire._replies import Reply
+from tellwire._turn_context import EntityContext, GaveUp, Refuse, Reminder, TaskContext
 from tellwire._values import Err, Ok, Result
+from tellwire._verify import VerifyReport
 
 __all__ = [
     "ActorFailed",
@@ -51,8 +57,10 @@ __all__ = [
     "Err",
     "Error",
     "Full",
+    "GaveUp",
     "Group",
     "GroupChange",
+    "IndexBuilding",
     "Kubernetes",
     "Member",
     "MessageError",
@@ -60,18 +68,25 @@ __all__ = [
     "NoHost",
     "Node",
     "Ok",
+    "OutcomeUnknown",
+    "Page",
+    "PendingMessage",
+    "ReadError",
     "Ref",
+    "Refuse",
     "Reminder",
     "Reply",
     "ResolveError",
     "Result",
     "StartError",
     "StreamLost",
+    "TaskContext",
     "TellError",
     "Terminated",
     "Tls",
     "UnexpectedReply",
     "Unreached",
+    "VerifyReport",
     "message",
     "model",
     "on",

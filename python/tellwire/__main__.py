@@ -1,4 +1,4 @@
-"""Run a node, or list the message types that a module declares."""
+"""Run a node, verify its stored data, or list the message types that a module declares."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ import time
 from pathlib import Path
 from types import FrameType, ModuleType
 
+from tellwire._errors import Error
 from tellwire._messages import declared
 from tellwire._node import Node
 from tellwire._shutdown import DUPLICATE_SIGNAL_WINDOW
@@ -29,8 +30,12 @@ def main() -> int:
     )
     messages = commands.add_parser("messages", help="list the message types that a module declares")
     messages.add_argument("module", metavar="MODULE")
+    verify = commands.add_parser("verify", help="check that a node can load all its stored data")
+    verify.add_argument("node", metavar="MODULE:NODE")
     options = parser.parse_args()
     sys.path.insert(0, "")
+    if options.command == "verify":
+        return _verify(_import_node(options.node))
     if options.command == "messages":
         _import(options.module)
         for kind in sorted(declared()):
@@ -55,8 +60,8 @@ def _import(name: str) -> ModuleType:
         sys.exit(f"module `{error.name}` not found in {Path.cwd()} or in the installed packages")
 
 
-def _run_one(name: str) -> int:
-    """Run the node named by `MODULE:NODE` in this process, and return the exit code."""
+def _import_node(name: str) -> Node:
+    """Return the node named by `MODULE:NODE`, and exit if there is none."""
     module, _, attribute = name.partition(":")
     node = getattr(_import(module), attribute or "node", None)
     if not isinstance(node, Node):
@@ -64,7 +69,24 @@ def _run_one(name: str) -> int:
             f"{name} is not a tellwire.Node; expected MODULE:NODE, such as `embed:node`",
             file=sys.stderr,
         )
+        sys.exit(2)
+    return node
+
+
+def _verify(node: Node) -> int:
+    """Print a report for each kind, and return the exit code."""
+    try:
+        reports = node.verify()
+    except Error as error:
+        print(error, file=sys.stderr)
         return 2
+    print("\n".join(map(str, reports)) or "the node hosts no kind with a store")
+    return int(any(report.failed for report in reports))
+
+
+def _run_one(name: str) -> int:
+    """Run the node named by `MODULE:NODE` in this process, and return the exit code."""
+    node = _import_node(name)
     index = os.environ.get(_INDEX_VARIABLE)
     if index is not None:
         node._offset_ports(int(index))

@@ -6,8 +6,9 @@ import asyncio
 import threading
 import time
 import weakref
+from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
@@ -16,18 +17,23 @@ from typing import TYPE_CHECKING, Any
 from tellwire import _native
 from tellwire._calls import BatchCall, Call
 from tellwire._context import Context
-from tellwire._errors import AskError, MessageError, safe_str
+from tellwire._errors import MessageError, safe_str
+from tellwire._gate import current_runner
 from tellwire._handlers import Handler, Shape, functions_of, inspect_handler
 from tellwire._messages import kind_of
 from tellwire._port import TIME_SLICE, Port, current, wait, wait_blocking
 from tellwire._replies import Reply, stream, stream_blocking
-from tellwire._timers import Timers
+from tellwire._states import encode_checked
+from tellwire._timers import Tick, Timers
 
 if TYPE_CHECKING:
     from tellwire._node import Node
 
-_Messages = list[tuple[int, bytes, _native.Letter]]
-"""Messages from the mailbox, each as the index of its wire name, its payload and its envelope."""
+_Messages = list[tuple[int | None, bytes, _native.Letter]]
+"""Messages from the mailbox, each as the index of its wire name, its payload and its envelope.
+
+A message without an index stands for the next tick of a timer.
+"""
 
 
 @dataclass
@@ -64,6 +70,9 @@ class ActorOptions:
 class Actor:
     """A mailbox in Rust, together with the Python functions that handle the messages."""
 
+    streams_take_slots = True
+    """Whether open streams count towards `concurrency`."""
+
     def __init__(
         self,
         options: ActorOptions,
@@ -93,6 +102,10 @@ class Actor:
         # Not a `WeakSet`, because another thread may iterate over the set during shutdown.
         self.deferred_replies: set[weakref.ref[Reply]] = set()
         self.timers = Timers()
+        self._ticks: deque[Tick] = deque()
+        self._threads: set[object] = set()
+        self.streams: set[Call] = set()
+        """The open streams that have given up their slots."""
         self._port: Port | None = None
         self._is_stopping = False
         self.node: Node
@@ -106,14 +119,26 @@ class Actor:
     def start(self, node: Node, native: _native.Node) -> None:
         """Register the mailbox, and start handling messages on the event loop or on threads."""
         self.node, self._is_stopping, self._free_slots = node, False, self.options.concurrency
+        self._ticks.clear()
         self._port = current() if self.is_async else None
         self._inbox = inbox = self._register(native, self._port.native if self._port else None)
         if self._port is not None and inbox.number is not None:
             self._port.actors[inbox.number] = partial(self._wake, inbox)
             return
-        for number in range(self.options.concurrency):
-            name = f"tellwire {self.path} {number}"
-            threading.Thread(target=self._run_thread, args=(inbox,), name=name, daemon=True).start()
+        self._threads = set()
+        for _ in range(self.options.concurrency):
+            self._start_thread(inbox)
+
+    def _start_thread(self, inbox: _native.Inbox) -> None:
+        name = f"tellwire {self.path} {len(self._threads)}"
+        thread = threading.Thread(target=self._run_thread, args=(inbox,), name=name, daemon=True)
+        self._threads.add(thread)
+        thread.start()
+
+    def is_waiting_for_caller(self) -> bool:
+        """Return whether the calling code occupies the only slot of the actor."""
+        runner = current_runner()
+        return self.options.concurrency == 1 and (runner in self._tasks or runner in self._threads)
 
     def _register(self, native: _native.Node, port: _native.Port | None) -> _native.Inbox:
         return native.register(self.path, self._names, port, self.options)
@@ -124,12 +149,19 @@ class Actor:
         """Start a timer that sends `message` to this actor."""
         if kind_of(message).name not in self.names:
             raise MessageError(f"{self.path} does not accept {type(message).__name__}")
-        own = self.node.resolve(self.path)
+        kind, inbox = kind_of(message), self._inbox
+        fmt = kind.formats[0]
+        route = self._names.index((fmt.codec, kind.name))
 
         async def tick() -> None:
-            # Waiting for the reply keeps ticks from piling up. The actor logs its own failures.
-            with suppress(AskError):
-                await own.ask(message, timeout=None)
+            assert inbox is not None
+            due = Tick(
+                route, encode_checked(message)[1], partial(self.timers.is_running, name, tick)
+            )
+            self._ticks.append(due)
+            inbox.push_tick()
+            # Waiting for the handler keeps ticks from piling up.
+            await asyncio.wrap_future(due.handled)
 
         if not self._is_stopping and not self.node._is_shutting_down:
             self.timers.start(self.node._timer_loop(), name, tick, after, every)
@@ -180,9 +212,9 @@ class Actor:
 
     async def _run(self, inbox: _native.Inbox) -> None:
         """Handle queued messages sequentially on the event loop, until the mailbox is empty."""
-        handled, yield_at = 0, time.monotonic() + TIME_SLICE
+        handled, yield_at, has_slot = 0, time.monotonic() + TIME_SLICE, True
         try:
-            while not self._is_stopping:
+            while has_slot and not self._is_stopping:
                 if self.options.gather and 0 < len(inbox) < self._max_messages:
                     await wait(inbox.gather, self._max_messages, timedelta(0, self.options.gather))
                 messages = inbox.take(self._max_messages, handled)
@@ -195,8 +227,9 @@ class Actor:
                     try:
                         result = await call.handler.function(*call.arguments)
                         if call.complete(result):
-                            await stream(call.letter, result, call.handler.reply_type)
-                            call.finish()
+                            has_slot = self.streams_take_slots
+                            with self._streaming(inbox, call):
+                                await stream(call.letter, result, call.handler.reply_type)
                     except asyncio.CancelledError as error:
                         if self._is_stopping:
                             raise
@@ -209,13 +242,13 @@ class Actor:
                         await asyncio.sleep(0)
                         yield_at = time.monotonic() + TIME_SLICE
         finally:
-            self._free_slots += 1
+            self._free_slots += has_slot
             inbox.take(0, handled)
 
     def _run_thread(self, inbox: _native.Inbox) -> None:
         """Handle messages sequentially on the current thread, until the actor stops."""
-        handled = 0
-        while not self._is_stopping:
+        handled, thread = 0, threading.current_thread()
+        while thread in self._threads and not self._is_stopping:
             messages = inbox.wait(self._max_messages, handled)
             if messages is None:
                 return
@@ -241,11 +274,28 @@ class Actor:
             try:
                 result = call.handler.function(*call.arguments)
                 if call.complete(result):
-                    stream_blocking(call.letter, result, call.handler.reply_type)
-                    call.finish()
+                    with self._streaming(inbox, call):
+                        stream_blocking(call.letter, result, call.handler.reply_type)
             except BaseException as error:
                 call.fail(error)
         return len(messages)
+
+    @contextmanager
+    def _streaming(self, inbox: _native.Inbox, call: Call) -> Iterator[None]:
+        """Run a stream. Unless streams take slots, another task or thread takes over the slot."""
+        try:
+            if not self.streams_take_slots:
+                self.streams.add(call)
+                if self.is_async:
+                    self._free_slots += 1
+                    self._wake(inbox)
+                else:
+                    self._start_thread(inbox)
+                    self._threads.discard(threading.current_thread())
+            yield
+        finally:
+            self.streams.discard(call)
+        call.finish()
 
     def _calls(self, messages: _Messages) -> Iterator[Call]:
         """Decode the messages and yield the handler calls: a call per message, or batch calls.
@@ -254,6 +304,7 @@ class Actor:
         """
         taken, routes, is_single = _TakenMessages(messages), self._routes, not self.options.batch
         runs: list[tuple[Handler, list[Any], list[_native.Letter]]] = []
+        ticks: list[Tick] = []
         # Reuse a single object, to avoid an allocation per message.
         call = Call(self.node)
         self._in_flight.add(taken)
@@ -264,6 +315,11 @@ class Actor:
                     continue
                 if letter.skip_if_cancelled():
                     continue
+                if number is None:
+                    ticks.append(tick := self._ticks.popleft())
+                    if not tick.is_wanted():
+                        continue
+                    number, payload = tick.route, tick.payload
                 decode, handler = routes[number]
                 try:
                     message = decode(payload)
@@ -286,6 +342,8 @@ class Actor:
                 del taken.in_progress[: len(letters)]
         finally:
             self._in_flight.discard(taken)
+            for tick in ticks:
+                tick.finish()
 
     def _prepare(self, call: Call, message: object) -> Call | None:
         """Set the arguments of a call. Return `None` if the message has failed instead."""

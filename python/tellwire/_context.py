@@ -83,7 +83,7 @@ class Context(MessageContext):
         self._actor.start_timer(name, message, after, every)
 
     def cancel_timer(self, name: str) -> None:
-        """Cancel a timer. A message that is already due may still be handled."""
+        """Cancel a timer, even if its message is already due. An unknown name is ignored."""
         self._actor.timers.cancel(name)
 
     def stop(self) -> None:

@@ -90,6 +90,23 @@ class UnexpectedReply(AskError):
     may_have_run = True
 
 
+class OutcomeUnknown(AskError):
+    """The turn of `ask_once` may have been committed. Repeat the call with the same ID."""
+
+    reason = "unknown"
+    may_have_run = True
+
+
+class ReadError(AskError):
+    """A host has refused or failed to read states, or a state cannot be decoded; see `reason`."""
+
+    reason = "decode"
+
+
+class IndexBuilding(ReadError):
+    """The index does not cover all states yet. Try again later."""
+
+
 class EmptyGroup(TellError, AskError):
     """The group has no members, so the message was not sent."""
 
@@ -110,7 +127,7 @@ class NoContact(EmptyGroup, NoHost):
 
 def make(name: str, text: str, reason: str, may_have_run: bool, formats: list[str]) -> Error:
     """Create the exception for a Rust error. The extension calls this function by name."""
-    if name == "StartError":
+    if name in ("StartError", "ReadError"):
         for rust_hint, python_hint in _HINTS.items():
             text = text.replace(rust_hint, python_hint)
     error = _CLASSES[name](text)
@@ -124,6 +141,8 @@ def make(name: str, text: str, reason: str, may_have_run: bool, formats: list[st
 def describe(error: BaseException) -> str:
     """Format an exception as `Type: message`, for transmission to the caller."""
     text = safe_str(error)
+    if type(error).__name__.endswith("ExceptionGroup"):
+        text = "; ".join([text, *map(describe, getattr(error, "exceptions", ())[:3])])
     return f"{type(error).__name__}: {text}" if text else type(error).__name__
 
 
@@ -139,12 +158,14 @@ _HINTS: Final[dict[str, str]] = {
     "call `transport(Tls::new(identity))`, which requires the `tls` feature": (
         "pass `tls=Tls(certificate, key, authorities)`"
     ),
+    "call `persist_in` and `readable`": "pass `store` and `readable=True`",
+    "declare it with `index`": "declare it in `indexes`",
     "call `allow_plaintext`": "pass `allow_plaintext=True`",
     "call `advertise` with a reachable address": (
         "set `advertise` to an endpoint that peers can reach"
     ),
 }
-"""The hints about the Rust API in startup errors, and their Python equivalents."""
+"""The hints about the Rust API in errors, and their Python equivalents."""
 _CLASSES: Final[dict[str, type[Error]]] = {
     cls.__name__: cls
     for cls in (
@@ -161,6 +182,9 @@ _CLASSES: Final[dict[str, type[Error]]] = {
         Unreached,
         UnexpectedReply,
         EmptyGroup,
+        OutcomeUnknown,
+        ReadError,
+        IndexBuilding,
         NoContact,
         NoHost,
     )

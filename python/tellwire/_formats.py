@@ -18,6 +18,7 @@ import msgspec
 from msgspec import inspect as shapes
 
 from tellwire._errors import MessageError
+from tellwire._unset_fields import mark_unset, restore_unset
 
 
 class Format(NamedTuple):
@@ -62,6 +63,15 @@ def formats_of(name: str, cls: Any) -> tuple[Format, ...]:
     if _Needs.COMPARISON in needs:
         return tuple(map(_compared, formats))
     return tuple(_compared_if_subclassed(fmt, nested) if nested else fmt for fmt in formats)
+
+
+def decode_again(fmt: Format, payload: bytes, value: object) -> Any:
+    """Decode a value that is about to be stored, or raise `MessageError` if that fails."""
+    try:
+        return fmt.decode(payload)
+    except Exception as error:
+        text = f"this {type(value).__name__} does not match its class: {without_values(error)}"
+        raise MessageError(text) from None
 
 
 def is_pydantic(cls: Any) -> bool:
@@ -112,9 +122,15 @@ def _pydantic_format(cls: Any, codec: str, needs: _Needs) -> _Coders:
         fields = model.model_dump(mode=mode, by_alias=True, round_trip=True)
         if is_binary:
             fields = msgspec.to_builtins(fields, builtin_types=_BUFFERS, enc_hook=_encode_or_str)
-        return encode(fields)
+        return encode(fields if codec == "json" else mark_unset(model, fields))
 
-    return encode_model, lambda payload: cls.model_validate(decode(payload), strict=False)
+    def decode_model(payload: Any) -> Any:
+        model = cls.model_validate(decode(payload), strict=False)
+        if codec != "json":
+            restore_unset(model, payload)
+        return model
+
+    return encode_model, decode_model
 
 
 def _has_entry(cls: Any, key: str, value: object) -> bool:
@@ -226,7 +242,7 @@ def _compared(fmt: Format) -> Format:
         except MessageError:
             raise
         except Exception as error:
-            raise MessageError(f"cannot send this {name}: {_without_values(error)}") from None
+            raise MessageError(f"cannot send this {name}: {without_values(error)}") from None
         if changed is not None:
             text = f"{changed} would not arrive as it is; give the field a type that is sent "
             raise MessageError(text + "unchanged (not a subclass), and one name to read and write")
@@ -245,7 +261,7 @@ def _compared_if_subclassed(fmt: Format, nested: set[type]) -> Format:
     return fmt._replace(encode=encode)
 
 
-def _without_values(error: Any) -> str:
+def without_values(error: Any) -> str:
     """Describe an error. The text of a pydantic error would include the values of the fields."""
     if not callable(getattr(error, "errors", None)):
         return str(error)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import sys
 import typing
 from collections import abc
 from collections.abc import Callable
@@ -63,6 +64,11 @@ def functions_of(handler: Any) -> list[Callable[..., Any]]:
     raise MessageError(f"{handler!r} has no handlers; mark handler methods with `@tellwire.on`")
 
 
+def caller_locals() -> dict[str, Any]:
+    """Return the local variables of the caller's caller, for resolving string annotations."""
+    return sys._getframe(2).f_locals
+
+
 def _is_marked(attribute: object) -> bool:
     return getattr(attribute, "_tellwire_on", False) is True
 
@@ -76,6 +82,10 @@ def inspect_handler(
         hints = typing.get_type_hints(getattr(function, "__func__", function), localns=local_names)
     except NameError as error:
         raise MessageError(f"{name}: {error}") from error
+    # Check the outermost signature, because a decorator may supply the remaining arguments.
+    outer = inspect.signature(function, follow_wrapped=False).parameters
+    if "cx" in outer and outer["cx"].default is inspect.Parameter.empty:
+        hints.setdefault("cx", shape.context_type)
     annotations = [hints.get(parameter) for parameter in inspect.signature(function).parameters]
     annotations += [None] * 3
     state_type = annotations.pop(0) if shape.has_state else None
@@ -84,9 +94,7 @@ def inspect_handler(
         raise MessageError(f"{name} must annotate the message parameter, as in `{example}`")
     kinds = kinds_of(_message_type(name, annotations[0], shape.is_batch))
     wants_context = annotations[1] is shape.context_type
-    # Check the outermost signature, because a decorator may supply the remaining arguments.
-    outer_signature = inspect.signature(function, follow_wrapped=False)
-    for extra in list(outer_signature.parameters.values())[1 + shape.has_state + wants_context :]:
+    for extra in list(outer.values())[1 + shape.has_state + wants_context :]:
         if extra.default is extra.empty and extra.kind not in _VARIADIC:
             text = f"{name} has an unexpected parameter `{extra.name}`; "
             text += f"only a `tellwire.{shape.context_type.__name__}` may follow the message"

@@ -6,7 +6,6 @@ import asyncio
 import inspect
 import logging
 import os
-import sys
 import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
@@ -18,14 +17,19 @@ from typing import Any, NamedTuple, TypeVar
 from tellwire import _fork, _native
 from tellwire._actor import Actor, ActorOptions
 from tellwire._cluster import Cluster, DeadLetter
-from tellwire._entities import EntityKind, KindOptions, store_arguments
+from tellwire._entities import HostedKind
+from tellwire._entity_ref import Entity
 from tellwire._errors import Error, MessageError, StartError
+from tellwire._handlers import caller_locals
+from tellwire._hosting import HostingMethods
 from tellwire._kubernetes import Kubernetes
 from tellwire._messages import declared
 from tellwire._port import current, flush_log, start_log, wait, wait_blocking
-from tellwire._refs import Entity, Group, Ref
+from tellwire._queries import QueryMethods
+from tellwire._refs import Group, Ref
 from tellwire._shutdown import Signals, Watchdog
 from tellwire._timers import Timers, check_times
+from tellwire._times import time_limit
 
 F = TypeVar("F", bound=Callable[..., Any])
 _logger = logging.getLogger("tellwire")
@@ -39,7 +43,7 @@ class Tls(NamedTuple):
     authorities: str | os.PathLike[str]
 
 
-class Node:
+class Node(HostingMethods, QueryMethods):
     """An endpoint that hosts actors and connects to peers, as a cluster member or as a client.
 
     Creating a node does not start the node. Use `run` or `serve` in a worker program, `async with`
@@ -73,6 +77,8 @@ class Node:
         page: The address at which to serve the dashboard, such as `127.0.0.1:8558`.
         messages: The message classes that the node accepts. The default is all classes declared
             before startup.
+        stall_timeout: The time, in seconds, for which the event loop may be blocked before
+            `/healthz` and `/readyz` fail, or `None` for no limit. Start hooks are exempt.
     """
 
     def __init__(
@@ -98,7 +104,11 @@ class Node:
         admin: bool = False,
         page: str | None = None,
         messages: Iterable[Any] | None = None,
+        stall_timeout: float | None = 30.0,
     ) -> None:
+        if stall_timeout is not None and not stall_timeout > 0:
+            raise ValueError(f"invalid stall_timeout {stall_timeout}; expected more than 0 seconds")
+        self._stall_timeout = time_limit(stall_timeout)
         settings = {
             **(settings or {}),
             **({} if downing is None else {"downing.strategy": downing}),
@@ -123,6 +133,7 @@ class Node:
             "admin": admin,
             "page": page,
             "network": None,
+            "clock": None,
         }
         self._messages = None if messages is None else list(messages)
         self._actors: dict[str, Actor] = {}
@@ -138,6 +149,7 @@ class Node:
         self._thread: int | None = None
         self._notify_stop: Callable[[], None] | None = None
         self._watchdog: Watchdog | None = None
+        self._next_beat: asyncio.TimerHandle | None = None
         self._is_shutdown_requested = self._is_shutting_down = self._has_unfinished_work = False
 
     # Actors
@@ -184,7 +196,7 @@ class Node:
                 registered at `path`.
         """
         options = ActorOptions(path, group, batch, gather, concurrency, capacity, max_bytes)
-        local_names = _caller_locals()
+        local_names = caller_locals()
 
         def decorate(function: F) -> F:
             self._add(Actor(options, function, local_names))
@@ -216,72 +228,24 @@ class Node:
                 registered at `path`.
         """
         options = ActorOptions(path, group, batch, gather, concurrency, capacity, max_bytes)
-        self._add(Actor(options, handler, _caller_locals()))
+        self._add(Actor(options, handler, caller_locals()))
 
     def get_or_spawn(self, path: str, factory: Callable[[], Any], **options: Any) -> Ref:
         """Return a reference to the local actor at `path`, and spawn `factory()` if there is none.
 
         The options and the errors are the same as for `spawn`. The node must be running.
         """
-        local_names = _caller_locals()
+        local_names = caller_locals()
         ref = self.resolve(path)
         with self._actors_lock:
             if path not in self._actors:
                 self._add(Actor(ActorOptions(path, **options), factory(), local_names))
         return ref
 
-    def entities(
-        self,
-        kind: str,
-        *,
-        store: str | os.PathLike[str] | None = None,
-        idle_after: float | None = None,
-        role: str | None = None,
-        concurrency: int | None = None,
-    ) -> Callable[[F], F]:
-        """Return a decorator that makes this node a host of an entity kind.
-
-        The handler takes the entity's state, the message, and optionally an `EntityContext`. The
-        state is an instance of a message class whose fields all have defaults, and the handler
-        changes it in place. When the handler returns, the state and the reminders are committed,
-        and then the reply is sent. If the handler raises, the changes are discarded.
-
-        Each entity handles one message at a time. The decorator also accepts an object whose
-        methods are marked with `tellwire.on`.
-
-        Args:
-            kind: The name of the kind, as passed to `entity`.
-            store: Where the states and reminders are persisted: a `postgres://` URL, the path of a
-                file on the only host, or `:memory:` for tests. Without a store, the states move
-                between hosts, but are lost in a crash.
-            idle_after: The time, in seconds, after which an idle entity leaves memory. The default
-                is two minutes with a store, and never without.
-            role: The role that a member needs in order to host the entities.
-            concurrency: The maximum number of entities that run at once. The default is 1,024 for
-                `async def`, and 8 threads for `def`.
-
-        Raises:
-            MessageError: The handler's signature or its state class is invalid.
-            StartError: The node is running, and the store cannot be opened.
-            Error: The node is a client, or is running and already hosts the kind.
-        """
-        if self._options["client"]:
-            raise Error("a client cannot host entities")
-        options, local_names = (
-            KindOptions(kind, store, idle_after, role, concurrency),
-            _caller_locals(),
-        )
-
-        def decorate(handler: F) -> F:
-            self._add(EntityKind(options, handler, local_names))
-            return handler
-
-        return decorate
-
     def _add(self, actor: Actor) -> None:
         with self._actors_lock:
             other, native = self._actors.get(actor.path), self._native
-            may_replace = not isinstance(other, EntityKind) if native else _is_rerun(other, actor)
+            may_replace = not isinstance(other, HostedKind) if native else _is_rerun(other, actor)
             if other is not None and not may_replace:
                 raise Error(
                     f"cannot register {actor.handler_name}: "
@@ -309,16 +273,9 @@ class Node:
         if actor.is_async and not _has_loop():
             raise RuntimeError("an `async def` actor must be started on an event loop")
 
-    def _missing_store(self, actor: Actor) -> tuple[str | None, str | None] | None:
-        """Return the arguments for opening the store of an entity kind, unless it is open."""
-        if not isinstance(actor, EntityKind) or actor.kind.store is None:
-            return None
-        arguments = store_arguments(actor.kind.store)
-        return None if arguments in self._stores else arguments
-
     def _start_actor(self, actor: Actor, native: _native.Node) -> None:
-        if isinstance(actor, EntityKind) and actor.kind.store is not None:
-            actor.store = self._stores[store_arguments(actor.kind.store)]
+        if isinstance(actor, HostedKind) and (arguments := self._store_of(actor)):
+            actor.store = self._stores[arguments]
         actor.start(self, native)
 
     def _join_group(self, actor: Actor) -> None:
@@ -486,6 +443,15 @@ class Node:
             await wait(lambda port: native.shutdown(port, timedelta(0)))
             self._finish_shutdown((0, 0, True))
             raise
+        if native.page is not None:
+            self._beat(options["heartbeat"])
+
+    def _beat(self, heartbeat: _native.Heartbeat) -> None:
+        """Show the health probes that the event loop is running, until the node has stopped."""
+        heartbeat.beat()
+        if self._loop is not None:
+            delay = min(1.0, self._stall_timeout.total_seconds() / 4)
+            self._next_beat = self._loop.call_later(delay, self._beat, heartbeat)
 
     async def _start_all(self, native: _native.Node) -> None:
         """Start the actors, run the start hooks, and open the node to its peers."""
@@ -560,7 +526,7 @@ class Node:
         self._is_shutting_down = True
         for timers in (self._timers, *(actor.timers for actor in list(self._actors.values()))):
             timers.cancel_all()
-        timer = threading.Timer(deadline * _ACTOR_DEADLINE_FRACTION, self._abandon_actors)
+        timer = threading.Timer(deadline * _ACTOR_DEADLINE_FRACTION, self._interrupt_actors)
         timer.daemon = True
         if self._actors:
             timer.start()
@@ -569,19 +535,26 @@ class Node:
         finally:
             timer.cancel()
 
-    def _abandon_actors(self) -> None:
-        native = self._native
+    def _interrupt_actors(self) -> None:
         for actor in list(self._actors.values()):
-            if native is not None and not isinstance(actor, EntityKind):
-                # Unregistering notifies the senders of messages that are waiting for mailbox
-                # capacity.
-                with suppress(Error):
-                    native.unregister(actor.path)
-            self._has_unfinished_work |= actor.abandon()
+            if isinstance(actor, HostedKind):
+                # Rust interrupts the turns itself, and repeats them without counting a failure.
+                self._has_unfinished_work |= actor.interrupt_streams()
+            else:
+                self._abandon(actor)
+
+    def _abandon(self, actor: Actor) -> None:
+        native = self._native
+        if native is not None and not isinstance(actor, HostedKind):
+            # Unregistering notifies the senders of messages that are waiting for mailbox capacity.
+            with suppress(Error):
+                native.unregister(actor.path)
+        self._has_unfinished_work |= actor.abandon()
 
     def _finish_shutdown(self, report: tuple[int, int, bool]) -> None:
         unhandled, unsent, is_in_time = report
-        self._abandon_actors()
+        for actor in list(self._actors.values()):
+            self._abandon(actor)
         self._has_unfinished_work |= bool(unhandled or unsent or not is_in_time)
         if unhandled or unsent:
             text = "node shut down with unfinished work: %d messages unhandled, %d unsent"
@@ -597,10 +570,12 @@ class Node:
     def _forget_run(self) -> None:
         """Drop everything that belongs to a run of the node, which closes its stores."""
         self._native = self._thread = self._loop = None
+        if self._next_beat is not None:
+            self._next_beat.cancel()
         self._stores.clear()
         for actor in self._actors.values():
-            if isinstance(actor, EntityKind):
-                actor.store = None
+            if isinstance(actor, HostedKind):
+                actor.store = actor.hosting = None
 
     async def __aenter__(self) -> Node:
         await self.start()
@@ -625,7 +600,14 @@ class Node:
         self._names = {kind.name for kind in kinds}
         names = [(fmt.wire_name, kind.schema) for kind in kinds for fmt in kind.formats]
         tls = None if self._variable("TLS_CERT") else self._options["tls"]
-        return {**self._options, "names": names, "listen": self._listen(), "tls": tls}
+        heartbeat = _native.Heartbeat(self._stall_timeout)
+        return {
+            **self._options,
+            "heartbeat": heartbeat,
+            "names": names,
+            "listen": self._listen(),
+            "tls": tls,
+        }
 
     def _listen(self) -> str | None:
         """Return the listen endpoint: loopback, unless an argument or variable sets an endpoint."""
@@ -733,11 +715,6 @@ def _call_soon(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) ->
 
 def _has_loop() -> bool:
     return asyncio._get_running_loop() is not None
-
-
-def _caller_locals() -> dict[str, Any]:
-    """Return the local variables of the caller's caller, for resolving string annotations."""
-    return sys._getframe(2).f_locals
 
 
 def _is_local(seed: str) -> bool:

@@ -1,4 +1,4 @@
-"""References to actors, entities and groups."""
+"""References to actors and groups."""
 
 from __future__ import annotations
 
@@ -8,13 +8,16 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, overload
 
 from tellwire import _native
-from tellwire._errors import AskError, TellError, UnexpectedReply
+from tellwire._errors import AskError, TellError, UnexpectedReply, make
 from tellwire._formats import Format
 from tellwire._messages import Kind, kind_of
 from tellwire._port import wait, wait_blocking
+from tellwire._times import time_limit
 from tellwire._values import read_reply
 
 if TYPE_CHECKING:
+    from typing_extensions import TypeForm
+
     from tellwire._node import Node
 
 R = TypeVar("R")
@@ -47,7 +50,7 @@ class _Target:
 
     @overload
     def ask_stream(
-        self, message: object, item: type[R], *, timeout: float | None = 5.0
+        self, message: object, item: TypeForm[R], *, timeout: float | None = 5.0
     ) -> AsyncGenerator[R, None]: ...
     @overload
     def ask_stream(
@@ -74,7 +77,7 @@ class _Target:
             AskError: The stream could not be opened, as described in `Ref.ask`.
         """
         try:
-            stream = await self._call(self._ask_stream, message, _duration(timeout))
+            stream = await self._call(self._ask_stream, message, self._ask_limit(timeout))
         except UnexpectedReply:
             raise UnexpectedReply(_NOT_A_STREAM) from None
         try:
@@ -86,7 +89,7 @@ class _Target:
 
     @overload
     def ask_stream_blocking(
-        self, message: object, item: type[R], *, timeout: float | None = 5.0
+        self, message: object, item: TypeForm[R], *, timeout: float | None = 5.0
     ) -> Generator[R, None, None]: ...
     @overload
     def ask_stream_blocking(
@@ -101,7 +104,7 @@ class _Target:
         node's event loop.
         """
         try:
-            stream = self._call_blocking(self._ask_stream, message, _duration(timeout))
+            stream = self._call_blocking(self._ask_stream, message, self._ask_limit(timeout))
         except UnexpectedReply:
             raise UnexpectedReply(_NOT_A_STREAM) from None
         try:
@@ -110,6 +113,15 @@ class _Target:
                     yield read_reply(answer, item)
         finally:
             stream.close()
+
+    def _ask_limit(self, timeout: float | None) -> timedelta:
+        """Return the time limit of an ask, or raise if the target could never answer."""
+        if self._is_caller():
+            raise make("AskError", _SELF_ASK, "self_ask", False, [])
+        return time_limit(timeout)
+
+    def _is_caller(self) -> bool:
+        return False
 
     def _tell(self, tell: Callable[[str, bytes], R], message: object) -> R:
         kind = _checked_kind(message)
@@ -161,7 +173,7 @@ class _Target:
         return ()
 
 
-class _SingleTarget(_Target):
+class SingleTarget(_Target):
     """The base class of references to a single actor or entity."""
 
     _actor: _native.Ref | _native.Entity
@@ -197,7 +209,9 @@ class _SingleTarget(_Target):
         self._call_blocking(self._actor.send, message)
 
     @overload
-    async def ask(self, message: object, reply: type[R], *, timeout: float | None = 5.0) -> R: ...
+    async def ask(
+        self, message: object, reply: TypeForm[R], *, timeout: float | None = 5.0
+    ) -> R: ...
     @overload
     async def ask(
         self, message: object, reply: Any = None, *, timeout: float | None = 5.0
@@ -220,12 +234,12 @@ class _SingleTarget(_Target):
             AskError: The ask failed for another reason; see `reason` and `may_have_run`.
             MessageError: `message` is not an instance of a declared message class.
         """
-        answer = await self._call(self._actor.ask, message, _duration(timeout))
+        answer = await self._call(self._actor.ask, message, self._ask_limit(timeout))
         return read_reply(answer, reply)
 
     @overload
     def ask_blocking(
-        self, message: object, reply: type[R], *, timeout: float | None = 5.0
+        self, message: object, reply: TypeForm[R], *, timeout: float | None = 5.0
     ) -> R: ...
     @overload
     def ask_blocking(
@@ -239,7 +253,7 @@ class _SingleTarget(_Target):
         In addition to the errors of `ask`, the method raises `RuntimeError` if called on the node's
         event loop.
         """
-        answer = self._call_blocking(self._actor.ask, message, _duration(timeout))
+        answer = self._call_blocking(self._actor.ask, message, self._ask_limit(timeout))
         return read_reply(answer, reply)
 
     async def watch(self) -> Terminated:
@@ -251,7 +265,7 @@ class _SingleTarget(_Target):
         return Terminated(*await wait(self._actor.watch))
 
 
-class Ref(_SingleTarget):
+class Ref(SingleTarget):
     """A reference to a local or remote actor, returned by `Node.resolve`.
 
     References with the same path are equal, and `str(ref)` returns the path.
@@ -260,6 +274,11 @@ class Ref(_SingleTarget):
     def __init__(self, node: Node, native: _native.Ref) -> None:
         super().__init__(node, native.ask_stream)
         self._actor, self._path = native, native.path
+        self._local_path = self._path.removeprefix(node._native.address if node._native else "")
+
+    def _is_caller(self) -> bool:
+        actor = self._node._actors.get(self._local_path)
+        return actor is not None and actor.is_waiting_for_caller()
 
     @property
     def path(self) -> str:
@@ -277,44 +296,6 @@ class Ref(_SingleTarget):
 
     def __hash__(self) -> int:
         return hash(self.path)
-
-
-class Entity(_SingleTarget):
-    """A reference to an entity, returned by `Node.entity`.
-
-    An entity is an actor identified by a kind and a key, and started on demand on one of the
-    kind's hosts. Sending raises `NoHost` if no known member hosts the kind, and `ResolveError` if
-    the key is invalid.
-    """
-
-    _actor: _native.Entity
-
-    def __init__(self, node: Node, native: _native.Entity, kind: str, key: str) -> None:
-        super().__init__(node, native.ask_stream)
-        self._actor, self.kind, self.key = native, kind, key
-
-    def via(self, host: str) -> Entity:
-        """Return a reference that routes messages through `host`, a node that hosts the kind.
-
-        A client without seeds needs this method, because it knows no hosts.
-
-        Raises:
-            ResolveError: `host` is not a valid node address.
-        """
-        # Resolve a path on the host first, to get a descriptive error for an invalid address.
-        self._node.resolve(f"{host.rstrip('/')}/entity")
-        return Entity(self._node, self._actor.via(host), self.kind, self.key)
-
-    def repeat_lost_asks(self) -> Entity:
-        """Return a reference that retries an ask if the entity is lost before replying.
-
-        The retry goes to the entity's next host. Use this option only for idempotent messages,
-        because the entity may already have processed the first attempt.
-        """
-        return Entity(self._node, self._actor.repeat_lost_asks(), self.kind, self.key)
-
-    def __repr__(self) -> str:
-        return f"<Entity {self.kind} {self.key}>"
 
 
 class Group(_Target):
@@ -417,7 +398,7 @@ class Group(_Target):
 
     @overload
     async def ask_any(
-        self, message: object, reply: type[R], *, timeout: float | None = 5.0
+        self, message: object, reply: TypeForm[R], *, timeout: float | None = 5.0
     ) -> R: ...
     @overload
     async def ask_any(
@@ -435,12 +416,12 @@ class Group(_Target):
             EmptyGroup: The group has no members.
             AskError: The ask failed, as described in `Ref.ask`.
         """
-        answer = await self._call(self._native.ask, message, _duration(timeout))
+        answer = await self._call(self._native.ask, message, self._ask_limit(timeout))
         return read_reply(answer, reply)
 
     @overload
     def ask_any_blocking(
-        self, message: object, reply: type[R], *, timeout: float | None = 5.0
+        self, message: object, reply: TypeForm[R], *, timeout: float | None = 5.0
     ) -> R: ...
     @overload
     def ask_any_blocking(
@@ -454,17 +435,11 @@ class Group(_Target):
         In addition to the errors of `ask_any`, the method raises `RuntimeError` if called on the
         node's event loop.
         """
-        answer = self._call_blocking(self._native.ask, message, _duration(timeout))
+        answer = self._call_blocking(self._native.ask, message, self._ask_limit(timeout))
         return read_reply(answer, reply)
 
     def __repr__(self) -> str:
         return f"<Group {self.name}>"
-
-
-def _duration(timeout: float | None) -> timedelta:
-    if timeout is None or timeout > _NO_TIMEOUT_SECONDS:
-        return timedelta(0, _NO_TIMEOUT_SECONDS)
-    return timedelta(0, timeout)
 
 
 def _checked_kind(message: object) -> Kind:
@@ -497,5 +472,5 @@ def _name_wrong_field(error: TellError | AskError, fmt: Format, message: object)
 
 
 _checked: set[str] = set()
-_NO_TIMEOUT_SECONDS = 365 * 86_400
 _NOT_A_STREAM = "the actor sent a single reply instead of a stream; use `ask`"
+_SELF_ASK = "an actor cannot ask itself, because it handles one message at a time; use `tell`"

@@ -44,7 +44,13 @@ class Err(Generic[E]):
     error: E
 
 
-Result = Union[Ok[T], Err[E]]  # noqa: UP007
+if typing.TYPE_CHECKING:
+    from typing_extensions import TypeAliasType
+
+    # mypy does not let an ordinary alias of a union take arguments in an expression.
+    Result = TypeAliasType("Result", Ok[T] | Err[E], type_params=(T, E))
+else:
+    Result = Union[Ok[T], Err[E]]  # noqa: UP007
 """A reply that corresponds to Rust's `Result<T, E>`, written as `Result[Receipt, str]`."""
 
 
@@ -62,6 +68,13 @@ def composite_formats(value: Any, hint: Any) -> list[Format]:
     ]
     # A message with bytes has no JSON format.
     return formats if _has_json(value) else formats[:1]
+
+
+def accepted_names(expected: Any) -> list[str]:
+    """Return the wire names in which a host should store a reply, or return a state."""
+    if kind := kind_of_class(expected):
+        return [fmt.wire_name for fmt in kind.formats]
+    return [f"{codec}:" for codec in MODULES]
 
 
 def read_reply(answer: Any, expected: Any) -> Any:
@@ -190,19 +203,19 @@ def _annotation_with(digest: str) -> Any:
     raise UnexpectedReply("the reply is a list, an optional or a result; pass its type to `ask`")
 
 
-def _leaves(value: Any) -> Iterator[Any]:
+def leaves(value: Any) -> Iterator[Any]:
     """Yield the values inside a composite, at any depth."""
     if isinstance(value, list):
         for item in value:
-            yield from _leaves(item)
+            yield from leaves(item)
     elif isinstance(value, (Ok, Err)):
-        yield from _leaves(value.value if isinstance(value, Ok) else value.error)
+        yield from leaves(value.value if isinstance(value, Ok) else value.error)
     else:
         yield value
 
 
 def _has_json(value: Any) -> bool:
-    kinds = filter(None, map(kind_of_value, _leaves(value)))
+    kinds = filter(None, map(kind_of_value, leaves(value)))
     return all(len(kind.formats) == len(MODULES) for kind in kinds)
 
 

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+import inspect
 import os
 import queue
+import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 from collections.abc import Iterator
@@ -22,6 +26,17 @@ TIMEOUT = 60.0
 # If a script starts the tests with `&`, SIGINT is ignored, and subprocesses would inherit the
 # setting. Restore the default handler.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
+    """Run an `async def` test on a new event loop, with a timeout."""
+    test = pyfuncitem.obj
+    if not inspect.iscoroutinefunction(test):
+        return None
+    arguments = {name: pyfuncitem.funcargs[name] for name in inspect.signature(test).parameters}
+    asyncio.run(asyncio.wait_for(test(**arguments), 2 * TIMEOUT))
+    return True
 
 
 class Program:
@@ -135,3 +150,41 @@ def rust() -> Iterator[str]:
     program = Program(TARGET / "debug" / "peer", "serve")
     yield program.line("tcp://")
     program.kill()
+
+
+class Postgres:
+    """A PostgreSQL server that listens on a Unix socket in its data directory."""
+
+    def __init__(self, binaries: Path, folder: str) -> None:
+        self._binaries, self._folder = binaries, folder
+        # PostgreSQL refuses to run as root.
+        self._user = "nobody" if os.getuid() == 0 else None
+        if self._user:
+            shutil.chown(folder, self._user)
+        self.url = f"host={folder} user=test dbname=postgres"
+        self._run("initdb", "--no-sync", "-A", "trust", "-U", "test")
+
+    def start(self) -> None:
+        self._run("pg_ctl", "start", "-l", "log", "-o", f"-F -k {self._folder} -h ''")
+
+    def crash(self) -> None:
+        """Stop the server without a checkpoint, if it is running."""
+        if Path(self._folder, "postmaster.pid").exists():
+            self._run("pg_ctl", "stop", "-m", "immediate")
+
+    def _run(self, name: str, *arguments: str) -> None:
+        command = [self._binaries / name, "-D", self._folder, *arguments]
+        subprocess.run(command, user=self._user, cwd=self._folder, check=True, capture_output=True)
+
+
+@pytest.fixture
+def postgres() -> Iterator[Postgres]:
+    """Provide a PostgreSQL server that runs for the duration of the test."""
+    found = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb")) or [shutil.which("initdb")]
+    if found[-1] is None:
+        pytest.skip("PostgreSQL is not installed")
+    with tempfile.TemporaryDirectory() as folder:
+        server = Postgres(Path(found[-1]).parent, folder)
+        server.start()
+        yield server
+        server.crash()

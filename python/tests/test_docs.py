@@ -11,6 +11,7 @@ from test_main import free_ports
 
 GUIDE = HERE.parent.parent / "docs" / "guides" / "python.md"
 SERVICES = GUIDE.with_name("python-services.md")
+ENTITIES = GUIDE.with_name("python-entities.md")
 
 
 def guide_programs(port: str) -> tuple[str, str]:
@@ -35,9 +36,11 @@ def test_guide_worker_answers_guide_client_and_rust(programs: Programs, tmp_path
 
 
 def write_services(directory: Path, port: int) -> None:
-    """Write the programs of the second guide, changed to use the given port."""
-    sources = re.findall(r"```python\n(.*?)```", SERVICES.read_text(), re.DOTALL)
-    for name, source in zip(("worker", "web", "shop"), sources, strict=True):
+    """Write the programs of the other guides, changed to use the given port."""
+    sources = re.findall(
+        r"```python\n(.*?)```", SERVICES.read_text() + ENTITIES.read_text(), re.DOTALL
+    )
+    for name, source in zip(("worker", "web", "shop", "orders", "payment"), sources, strict=True):
         source = source.replace("2551", str(port)).replace("shop.db", str(directory / "shop.db"))
         (directory / f"{name}.py").write_text(source)
 
@@ -62,6 +65,13 @@ def test_guide_entity_keeps_its_state_between_runs(programs: Programs, tmp_path:
         assert shop.seen == [expected]
 
 
+def test_guide_order_passes_its_test(programs: Programs, tmp_path: Path) -> None:
+    write_services(tmp_path, free_ports(1))
+    test = programs.file(tmp_path / "payment.py")
+    assert test.wait() == 0, test.seen
+    assert not (tmp_path / "shop.db").exists()
+
+
 def test_guides_have_at_most_1500_words() -> None:
-    for guide in (GUIDE, SERVICES):
+    for guide in (GUIDE, SERVICES, ENTITIES):
         assert len(guide.read_text().split()) <= 1500

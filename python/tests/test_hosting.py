@@ -2,24 +2,16 @@
 
 import asyncio
 import dataclasses
-import glob
-import os
-import shutil
 import signal
-import subprocess
-import tempfile
 import time
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pydantic
 import pytest
-from conftest import TIMEOUT, Programs
+from conftest import TIMEOUT, Postgres, Programs
 from programs.carts import Cart, Command, cart
 from programs.shared import Text
-from programs.ticker import Ticks
-from test_main import free_ports
 
 import tellwire
 from tellwire import testing
@@ -58,47 +50,10 @@ def test_state_and_reminders_survive_a_kill(programs: Programs, tmp_path: Path) 
     assert host.wait() == 0, host.seen
 
 
-@pytest.fixture
-def postgres() -> Iterator[str]:
-    """Provide the URL of a PostgreSQL server that runs for the duration of the test."""
-    found = sorted(glob.glob("/usr/lib/postgresql/*/bin/initdb")) or [shutil.which("initdb")]  # noqa: PTH207
-    if found[-1] is None:
-        pytest.skip("PostgreSQL is not installed")
-    binaries, port = Path(found[-1]).parent, free_ports(1)
-    # PostgreSQL refuses to run as root.
-    user = "nobody" if os.getuid() == 0 else None
-    with tempfile.TemporaryDirectory() as folder:
-        if user:
-            shutil.chown(folder, user)
-        setup = [binaries / "initdb", "--no-sync", "-A", "trust", "-U", "test", folder]
-        subprocess.run(setup, user=user, cwd=folder, check=True, capture_output=True)
-        command = [
-            binaries / "postgres",
-            "-F",
-            "-D",
-            folder,
-            "-p",
-            str(port),
-            "-k",
-            "",
-            "-h",
-            "127.0.0.1",
-        ]
-        with subprocess.Popen(
-            command, user=user, cwd=folder, stderr=subprocess.PIPE, text=True
-        ) as server:
-            try:
-                assert server.stderr
-                assert any("ready to accept connections" in line for line in server.stderr)
-                yield f"postgres://test@127.0.0.1:{port}/postgres?sslmode=disable"
-            finally:
-                server.send_signal(signal.SIGQUIT)
-
-
-def test_carts_fail_over_between_hosts_on_postgres(postgres: str, programs: Programs) -> None:
-    hosts = [programs.python("carts.py", postgres)]
+def test_carts_fail_over_between_hosts_on_postgres(postgres: Postgres, programs: Programs) -> None:
+    hosts = [programs.python("carts.py", postgres.url)]
     seed = hosts[0].line("tcp://")
-    hosts += [programs.python("carts.py", postgres, seed) for _ in range(2)]
+    hosts += [programs.python("carts.py", postgres.url, seed) for _ in range(2)]
 
     async def wait_for_hosts() -> None:
         async with tellwire.Node("Shop", seeds=[seed]) as observer:
@@ -217,33 +172,9 @@ def test_older_state_class_preserves_newer_fields(tmp_path: Path) -> None:
     run_version(False, slide)
     assert run_version(True, lambda *_: None) == ([(20, "b"), (3, "c"), (4, "")], "gift")
 
+    def shift_and_replace(state: Any, line: Any) -> None:
+        state.lines = [state.lines[1], line(9), dataclasses.replace(state.lines[0])]
+        state.lines[0].count = 30
 
-def test_evicted_async_handler_is_not_resumed(programs: Programs) -> None:
-    hosts = [programs.python("ticker.py")]
-    seed = hosts[0].line("tcp://")
-    hosts += [programs.python("ticker.py", seed) for _ in range(2)]
-    victim, address = hosts[2], hosts[2].line("tcp://")
-
-    async def main() -> None:
-        async with tellwire.Node("Shop", seeds=[seed], preset="local") as node:
-            while "failover: active" not in await node.cluster.explain():
-                await asyncio.sleep(0.1)
-            for key in range(100_000):
-                entity = node.entity("ticker", str(key)).repeat_lost_asks()
-                host, number = (await entity.ask(Ticks(), str, timeout=30)).split()
-                if host == address:
-                    break
-            entity.tell(Ticks(1000))
-            await asyncio.to_thread(victim.line, "tick")
-            victim.process.send_signal(signal.SIGSTOP)
-            host, new_number = (await entity.ask(Ticks(), str, timeout=60)).split()
-            assert host != address
-            assert int(new_number) > int(number)
-            while victim.poll("tick"):
-                pass
-            printed = len(victim.seen)
-            victim.process.send_signal(signal.SIGCONT)
-            await asyncio.to_thread(victim.line, "cancelled")
-            assert "tick" not in victim.seen[printed:]
-
-    asyncio.run(asyncio.wait_for(main(), 120))
+    run_version(False, shift_and_replace)
+    assert run_version(True, lambda *_: None) == ([(30, "c"), (9, ""), (20, "b")], "gift")

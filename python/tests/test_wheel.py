@@ -27,16 +27,21 @@ def pythons() -> list[Path]:
     return [found[version] for version in sorted(found) if version >= (3, 10)]
 
 
+def clean_python(folder: Path, which: int) -> Path:
+    """Install the wheel into a new environment of one of the `pythons`, and return its interpreter."""
+    wheels = sorted((TARGET / "wheels").glob("*.whl"), key=lambda wheel: wheel.stat().st_mtime)
+    assert wheels, "build the wheel first, as `python/check` does"
+    python = folder / "environment" / "bin" / "python"
+    subprocess.run([pythons()[which], "-m", "venv", folder / "environment"], check=True)
+    subprocess.run([python, "-m", "pip", "install", "-q", wheels[-1]], check=True)
+    return python
+
+
 @pytest.mark.parametrize("which", [0, -1], ids=["oldest", "newest"])
 def test_guide_worker_runs_in_a_clean_environment(
     programs: Programs, tmp_path: Path, which: int
 ) -> None:
-    wheels = sorted((TARGET / "wheels").glob("*.whl"), key=lambda wheel: wheel.stat().st_mtime)
-    assert wheels, "build the wheel first, as `python/check` does"
-    environment, port = tmp_path / "environment", str(free_ports(1))
-    python = environment / "bin" / "python"
-    subprocess.run([pythons()[which], "-m", "venv", environment], check=True)
-    subprocess.run([python, "-m", "pip", "install", "-q", wheels[-1]], check=True)
+    python, port = clean_python(tmp_path, which), str(free_ports(1))
     program = tmp_path / "embed.py"
     program.write_text(guide_programs(port)[0])
     running = programs.run(python, program)

@@ -10,10 +10,15 @@
 //! watch SEED                          Joins the cluster, and prints membership events.
 //! journal PATH COUNT                  Delivers a journal to an actor, and reports completion.
 //! client SEED                         Calls Python actors and entities, and prints the results.
+//! orders ROLE URL SEED                Hosts `order` or `charge`, or calls both as a `client`.
+//! json PATH MANIFEST JSON             Asks as `tellwire ask` does, and prints the reply.
 //! wrong PATH                          Sends incompatible messages, and prints the errors.
 //! ```
 //!
 //! If `ask` or `load` is given a seed, `PATH` is the name of a group.
+
+mod orders;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::Read;
 use std::time::{Duration, Instant};
@@ -168,6 +173,8 @@ async fn main() -> Result<(), Error> {
         ["watch", seed] => watch(seed).await,
         ["journal", path, count] => journal(path, count.parse()?).await,
         ["client", seed] => client(seed).await,
+        ["orders", role, url, seed] => orders::run(role, url, seed).await,
+        ["json", path, manifest, body] => ask_in_json(path, manifest, body).await,
         ["wrong", path] => wrong(path).await,
         _ => Err("invalid arguments; see the usage in peer/src/main.rs".into()),
     }
@@ -176,6 +183,15 @@ async fn main() -> Result<(), Error> {
 async fn start(seeds: &[&str]) -> Result<Node, Error> {
     let builder = Node::builder("Search").codecs(SEARCH).codecs(RUST).codecs(WEB);
     Ok(builder.listen("tcp://127.0.0.1:0").seeds(seeds).start().await?)
+}
+
+async fn ask_in_json(path: &str, manifest: &str, body: &str) -> Result<(), Error> {
+    let node = Node::builder("Search").codecs(RUST).client().replies_in_json().start().await?;
+    let name = format!("json:{manifest}");
+    let reply =
+        node.resolve(path)?.ask_encoded(&name, body.as_bytes(), Duration::from_secs(30)).await?;
+    println!("{}", reply.to_json().ok_or(reply.wire_name)?);
+    Ok(())
 }
 
 async fn serve(seeds: &[&str]) -> Result<(), Error> {

@@ -1,0 +1,136 @@
+//! The effects of a Python handler, which are staged when the handler has returned.
+
+use std::time::{Duration, SystemTime};
+
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use tellwire::entity::{EncodedRequest, TaskId};
+use tellwire::node::{Context, EffectError, Encoded};
+use tellwire::time;
+
+/// A wire name and a payload.
+#[derive(FromPyObject)]
+pub(crate) struct Message(String, Vec<u8>);
+
+impl From<Message> for Encoded {
+    fn from(Message(wire_name, payload): Message) -> Self {
+        Self { wire_name, payload }
+    }
+}
+
+/// A call on the context of an entity.
+#[pyclass(frozen, from_py_object)]
+#[derive(Clone)]
+pub(crate) struct Effect(Action);
+
+#[derive(Clone)]
+enum Action {
+    SetReminder { name: String, schedule: time::Schedule, message: Encoded },
+    CancelReminder(String),
+    Post { kind: String, key: String, time: Option<SystemTime>, message: Encoded },
+    Request { kind: String, key: String, request: EncodedRequest },
+    StartTask(TaskId, EncodedRequest),
+    CancelTask(TaskId),
+    Forget,
+}
+
+#[pymethods]
+impl Effect {
+    #[staticmethod]
+    fn set_reminder(name: String, schedule: Schedule, message: Message) -> Self {
+        Self(Action::SetReminder { name, schedule: schedule.0, message: message.into() })
+    }
+
+    #[staticmethod]
+    fn cancel_reminder(name: String) -> Self {
+        Self(Action::CancelReminder(name))
+    }
+
+    #[staticmethod]
+    fn post(kind: String, key: String, message: Message, since_epoch: Option<Duration>) -> Self {
+        let time = since_epoch.map(|time| SystemTime::UNIX_EPOCH + time);
+        Self(Action::Post { kind, key, time, message: message.into() })
+    }
+
+    #[staticmethod]
+    fn request(kind: String, key: String, message: Message, then: Message) -> Self {
+        Self(Action::Request { kind, key, request: request(message, then) })
+    }
+
+    #[staticmethod]
+    fn start_task(task: &str, message: Message, then: Message) -> PyResult<Self> {
+        Ok(Self(Action::StartTask(task_id(task)?, request(message, then))))
+    }
+
+    #[staticmethod]
+    fn cancel_task(task: &str) -> PyResult<Self> {
+        Ok(Self(Action::CancelTask(task_id(task)?)))
+    }
+
+    #[staticmethod]
+    fn forget() -> Self {
+        Self(Action::Forget)
+    }
+}
+
+impl Effect {
+    pub(crate) fn stage(self, cx: &mut Context) -> Result<(), EffectError> {
+        match self.0 {
+            Action::SetReminder { name, schedule, message } => {
+                cx.set_reminder_encoded(&name, schedule, message)
+            }
+            Action::CancelReminder(name) => cx.cancel_reminder(&name),
+            Action::Post { kind, key, time, message } => {
+                cx.post_encoded(&cx.resolve_entity(&kind, &key), time, message)
+            }
+            Action::Request { kind, key, request } => {
+                cx.request_encoded(&cx.resolve_entity(&kind, &key), request)
+            }
+            Action::StartTask(task, request) => cx.start_task_encoded(&task, request),
+            Action::CancelTask(task) => cx.cancel_task(task),
+            Action::Forget => {
+                cx.forget();
+                Ok(())
+            }
+        }
+    }
+}
+
+/// When a reminder fires.
+#[pyclass(frozen, from_py_object)]
+#[derive(Clone)]
+pub(crate) struct Schedule(time::Schedule);
+
+#[pymethods]
+impl Schedule {
+    #[staticmethod]
+    fn after(delay: Duration) -> Self {
+        Self(time::Schedule::after(delay))
+    }
+
+    #[staticmethod]
+    fn at(since_epoch: Duration) -> Self {
+        Self(time::Schedule::at(SystemTime::UNIX_EPOCH + since_epoch))
+    }
+
+    #[staticmethod]
+    fn every(period: Duration) -> Self {
+        Self(time::Schedule::every(period))
+    }
+
+    #[staticmethod]
+    fn cron(expression: &str, zone: &str) -> PyResult<Self> {
+        let schedule = time::Schedule::cron(expression, zone);
+        schedule.map(Self).map_err(|error| PyValueError::new_err(error.to_string()))
+    }
+}
+
+fn request(message: Message, then: Message) -> EncodedRequest {
+    let accepted = vec!["messagepack:".to_owned(), "json:".to_owned()];
+    EncodedRequest { message: message.into(), then: then.into(), accepted }
+}
+
+fn task_id(text: &str) -> PyResult<TaskId> {
+    let invalid = || PyValueError::new_err("invalid task ID; expected the result of `start_task`");
+    TaskId::parse(text).ok_or_else(invalid)
+}

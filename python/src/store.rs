@@ -1,0 +1,118 @@
+//! Python bindings for stores.
+
+use std::path::PathBuf;
+use std::sync::mpsc::{SyncSender, sync_channel};
+
+use pyo3::prelude::*;
+use tellwire::codec::CodecRegistry;
+use tellwire::entity::{StoredRole, VerifyError, VerifyFault, VerifyReport};
+use tellwire::journal;
+use tellwire::node::Encoded;
+
+use crate::failure::{Failure, snake_case_name};
+use crate::port::{Port, Success, receive, run};
+use crate::runtime::{ProcessLocal, runtime};
+
+/// A store for the states and reminders of entities.
+#[pyclass(frozen)]
+pub(crate) struct Store(ProcessLocal<journal::Store>);
+
+/// Opens the PostgreSQL database at `url`, or else the file at `path`, or else a store in memory.
+#[pyfunction]
+pub(crate) fn open_store(
+    py: Python<'_>,
+    port: Option<&Port>,
+    url: Option<String>,
+    path: Option<PathBuf>,
+) -> PyResult<Py<PyAny>> {
+    run(py, port, async move {
+        let store = match (url, path) {
+            (Some(url), _) => journal::Store::connect(&url).await,
+            (None, Some(path)) => tokio::task::block_in_place(|| journal::Store::open(path)),
+            (None, None) => Ok(journal::Store::in_memory()),
+        };
+        let store = store.map_err(|error| Failure::new("StartError", error))?;
+        Ok(Success::value(Store(ProcessLocal::new(store))))
+    })
+}
+
+/// What the thread that scans the store passes to the Python thread that has called `verify`.
+enum Scanned {
+    Value(StoredRole, Encoded, SyncSender<Option<Result<(), VerifyFault>>>),
+    End(Result<VerifyReport, VerifyError>),
+}
+
+/// The fields of `tellwire.VerifyReport`.
+#[derive(IntoPyObject)]
+struct ReportFields {
+    kind: String,
+    decoded: u64,
+    failed: u64,
+    failed_keys: Vec<String>,
+    text: String,
+}
+
+impl Store {
+    pub(crate) fn get(&self) -> PyResult<&journal::Store> {
+        self.0.get()
+    }
+}
+
+#[pymethods]
+impl Store {
+    /// Calls `check` on this thread with the role and the content of each stored value of a kind.
+    /// The function returns `ok`, `unchecked`, `unknown_type` or `undecodable`.
+    fn verify(
+        &self,
+        kind: &str,
+        names: Vec<(String, Option<u64>)>,
+        check: &Bound<'_, PyAny>,
+    ) -> PyResult<ReportFields> {
+        let registry = CodecRegistry::from_tables(&[]).and_then(|empty| empty.with_names(names));
+        let registry = registry.map_err(|error| Failure::new("MessageError", error))?;
+        let (sender, mut scanned) = sync_channel(1);
+        let values = sender.clone();
+        let scan = self.get()?.verify_encoded(kind, move |role, wire_name, payload| {
+            let value = Encoded { wire_name: wire_name.to_owned(), payload: payload.to_vec() };
+            let (answer, verdict) = sync_channel(1);
+            values.send(Scanned::Value(role, value, answer)).ok()?;
+            verdict.recv().ok()?
+        });
+        // Dropping the set cancels the scan.
+        let mut running = tokio::task::JoinSet::new();
+        let scanning =
+            async move { drop(sender.send(Scanned::End(scan.registry(registry).await))) };
+        running.spawn_on(scanning, runtime()?.handle());
+        loop {
+            match receive(check.py(), &mut scanned)? {
+                Scanned::End(report) => return Ok(report.map_err(Failure::from)?.into()),
+                Scanned::Value(role, value, answer) => {
+                    let value = (value.wire_name, value.payload);
+                    let word: String = check.call1((snake_case_name(&role), value))?.extract()?;
+                    answer.send(verdict_of(&word)).map_err(|error| Failure::new("Error", error))?;
+                }
+            }
+        }
+    }
+}
+
+impl From<VerifyReport> for ReportFields {
+    fn from(report: VerifyReport) -> Self {
+        Self {
+            decoded: report.decoded(),
+            failed: report.failed(),
+            text: report.to_string(),
+            failed_keys: report.failures.into_iter().map(|failure| failure.key).collect(),
+            kind: report.kind,
+        }
+    }
+}
+
+fn verdict_of(word: &str) -> Option<Result<(), VerifyFault>> {
+    match word {
+        "ok" => Some(Ok(())),
+        "unchecked" => None,
+        "unknown_type" => Some(Err(VerifyFault::UnknownType)),
+        _ => Some(Err(VerifyFault::Undecodable)),
+    }
+}

@@ -1,0 +1,186 @@
+//! The turns of Python entities, and the attempts of Python tasks.
+//!
+//! The entity service owns the encoded state. For each turn, Python receives the state and the
+//! message, and returns the new state with the effects to commit.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use parking_lot::Mutex;
+use pyo3::IntoPyObjectExt;
+use pyo3::prelude::*;
+use tellwire::entity::{GaveUp, LeaseGate, StoredMessage, TaskIds};
+use tellwire::node::{Context, Delivery, EffectError, Encoded, Envelope, Received};
+use tokio::sync::{oneshot, watch};
+
+use crate::actor::Sender;
+use crate::effect::{Effect, Message};
+use crate::failure::Failure;
+use crate::letter::Letter;
+use crate::port::{Port, Success, run};
+use crate::runtime::ProcessLocal;
+
+/// The handling of one message by an entity. Dropping an unfinished turn rolls it back.
+#[pyclass(frozen)]
+pub(crate) struct Turn {
+    #[pyo3(get)]
+    key: String,
+    #[pyo3(get)]
+    number: u64,
+    /// The store's time at the start of the turn, since the Unix epoch.
+    #[pyo3(get)]
+    now: Duration,
+    gate: LeaseGate,
+    /// Closed when the entity no longer waits for this turn.
+    is_awaited: watch::Receiver<()>,
+    /// The wire name and the payload of the state before the turn.
+    #[pyo3(get)]
+    state: (String, Vec<u8>),
+    stored: Option<StoredMessage>,
+    outcome: Result<Result<Encoded, GaveUp>, EffectError>,
+    open: ProcessLocal<Mutex<Option<OpenTurn>>>,
+}
+
+/// What a turn releases at its end, because Python may keep the object.
+struct OpenTurn {
+    done: oneshot::Sender<Result<Commit, String>>,
+    task_ids: TaskIds,
+}
+
+/// What a handler has done.
+struct Commit {
+    /// The state, if it has changed.
+    state: Option<Encoded>,
+    index_values: Vec<Vec<String>>,
+    effects: Vec<Effect>,
+}
+
+/// Has Python handle a message, and applies the result.
+pub(crate) async fn run_turn(
+    mailbox: &Sender,
+    state: &mut Encoded,
+    message: Received,
+    cx: &mut Context,
+) -> Result<(), String> {
+    let (done, result) = oneshot::channel();
+    let (_awaiting, is_awaited) = watch::channel(());
+    let turn = Turn {
+        key: cx.entity().map(|entity| entity.key.to_string()).unwrap_or_default(),
+        number: cx.entity().map_or(0, |entity| entity.number),
+        now: cx.now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default(),
+        gate: cx.lease_gate(),
+        is_awaited,
+        state: (state.wire_name.clone(), state.payload.clone()),
+        stored: cx.stored().cloned(),
+        outcome: cx.outcome_encoded(),
+        open: ProcessLocal::new(Mutex::new(Some(OpenTurn { done, task_ids: cx.task_ids() }))),
+    };
+    let mut envelope = Envelope::default();
+    envelope.sender = cx.sender().cloned().map(Arc::new);
+    envelope.reply = cx.take_reply();
+    mailbox.push(Letter::new(Delivery::new(message, envelope), Some(Box::new(turn))));
+    let commit = result.await.map_err(|_| "the handler was interrupted".to_owned())??;
+    for effect in commit.effects {
+        effect.stage(cx).map_err(|error| error.to_string())?;
+    }
+    if let Some(changed) = commit.state {
+        *state = changed;
+        cx.set_index_values(commit.index_values);
+    }
+    Ok(())
+}
+
+#[pymethods]
+impl Turn {
+    /// Returns the name, the number of missed occurrences, the attempt and the token of the
+    /// stored message that is being handled.
+    #[getter]
+    fn stored(&self) -> Option<(Option<String>, u64, u32, u128)> {
+        let stored = self.stored.as_ref()?;
+        Some((
+            stored.name.as_deref().map(str::to_owned),
+            stored.missed,
+            stored.attempt,
+            stored.token,
+        ))
+    }
+
+    #[getter]
+    fn is_continuation(&self) -> bool {
+        !matches!(self.outcome, Err(EffectError::NoOutcome))
+    }
+
+    /// Returns `True` and the reply, or `False` and the fields of `GaveUp`.
+    fn outcome(&self, py: Python<'_>) -> PyResult<(bool, Py<PyAny>)> {
+        Ok(match self.outcome.clone().map_err(|error| Failure::new("Error", error))? {
+            Ok(reply) => (true, Success::Reply(reply).into_object(py)?),
+            Err(end) => (false, (end.attempts, end.error, end.is_cancelled).into_py_any(py)?),
+        })
+    }
+
+    /// Returns the ID for a task, after `started` tasks of the same kind.
+    fn task_id(&self, kind: &str, started: u64) -> PyResult<String> {
+        let id = self.open.get()?.lock().as_ref().map(|open| open.task_ids.nth(kind, started));
+        Ok(id.ok_or_else(|| Failure::new("Error", "the turn has ended"))?.to_string())
+    }
+
+    /// Returns whether the entity still waits for the handler.
+    #[getter]
+    fn is_awaited(&self) -> bool {
+        self.is_awaited.has_changed().is_ok()
+    }
+
+    #[getter]
+    fn has_lease(&self) -> bool {
+        self.gate.is_open()
+    }
+
+    #[getter]
+    fn may_run(&self) -> bool {
+        self.has_lease() && self.is_awaited()
+    }
+
+    /// Waits until the handler may run, and returns `False` if it never will.
+    fn resumed(&self, py: Python<'_>, port: Option<&Port>) -> PyResult<Py<PyAny>> {
+        let gate = self.gate.clone();
+        let mut is_awaited = self.is_awaited.clone();
+        run(py, port, async move {
+            Ok(Success::value(tokio::select! { biased;
+                _ = is_awaited.changed() => false,
+                () = gate.opened() => true,
+            }))
+        })
+    }
+
+    /// Waits until the entity no longer waits for the handler.
+    fn abandoned(&self, py: Python<'_>, port: Option<&Port>) -> PyResult<Py<PyAny>> {
+        let mut is_awaited = self.is_awaited.clone();
+        run(py, port, async move {
+            drop(is_awaited.changed().await);
+            Ok(Success::Nothing)
+        })
+    }
+
+    /// Ends the turn successfully.
+    fn commit(
+        &self,
+        state: Option<Message>,
+        index_values: Vec<Vec<String>>,
+        effects: Vec<Effect>,
+    ) -> PyResult<()> {
+        self.end(Ok(Commit { state: state.map(Encoded::from), index_values, effects }))
+    }
+
+    /// Rolls the turn back.
+    pub(crate) fn fail(&self, error: String) -> PyResult<()> {
+        self.end(Err(error))
+    }
+}
+
+impl Turn {
+    fn end(&self, result: Result<Commit, String>) -> PyResult<()> {
+        // The entity may have been interrupted in the meantime, and has then failed its message.
+        drop(self.open.get()?.lock().take().map(|open| open.done.send(result)));
+        Ok(())
+    }
+}

@@ -1,0 +1,205 @@
+"""References to entities."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Generator
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
+
+from tellwire import _native
+from tellwire._errors import ReadError, UnexpectedReply
+from tellwire._gate import is_handler_of
+from tellwire._messages import kind_of
+from tellwire._port import wait, wait_blocking
+from tellwire._refs import SingleTarget
+from tellwire._states import Encoded, encode_checked
+from tellwire._times import EPOCH, time_limit
+from tellwire._values import accepted_names, read_reply
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm
+
+    from tellwire._node import Node
+
+R = TypeVar("R")
+
+
+@dataclass(frozen=True)
+class PendingMessage:
+    """A message that waits in the store, without its content."""
+
+    origin: str
+    """`reminder`, `post`, `request`, `task`, `cancellation`, `outcome` or `schedule`."""
+    name: str | None
+    """The name of a reminder."""
+    due: datetime | None
+    """The time of the next attempt, or `None` if the message is parked."""
+    attempts: int
+    """The number of failed attempts."""
+    error: str | None
+    """The error of the last failed attempt."""
+    wire_name: str
+    """The format and the manifest, such as `messagepack:shop.v1.Expire`."""
+
+
+class Entity(SingleTarget):
+    """A reference to an entity, returned by `Node.entity`.
+
+    An entity is an actor identified by a kind and a key, and started on demand on one of the
+    kind's hosts. Sending raises `NoHost` if no known member hosts the kind, and `ResolveError` if
+    the key is invalid.
+    """
+
+    _actor: _native.Entity
+
+    def __init__(self, node: Node, native: _native.Entity, kind: str, key: str) -> None:
+        super().__init__(node, native.ask_stream)
+        self._actor, self.kind, self.key = native, kind, key
+
+    def via(self, host: str) -> Entity:
+        """Return a reference that routes messages through `host`, a node that hosts the kind.
+
+        A client without seeds needs this method, because it knows no hosts.
+
+        Raises:
+            ResolveError: `host` is not a valid node address.
+        """
+        # Resolve a path on the host first, to get a descriptive error for an invalid address.
+        self._node.resolve(f"{host.rstrip('/')}/entity")
+        return Entity(self._node, self._actor.via(host), self.kind, self.key)
+
+    def repeat_lost_asks(self) -> Entity:
+        """Return a reference that retries an ask if the entity is lost before replying.
+
+        The retry goes to the entity's next host. Use this option only for idempotent messages,
+        because the entity may already have processed the first attempt.
+        """
+        return Entity(self._node, self._actor.repeat_lost_asks(), self.kind, self.key)
+
+    @overload
+    async def ask_once(
+        self, id: str, message: object, reply: TypeForm[R], *, timeout: float | None = 5.0
+    ) -> R: ...
+    @overload
+    async def ask_once(
+        self, id: str, message: object, reply: Any = None, *, timeout: float | None = 5.0
+    ) -> Any: ...
+    async def ask_once(
+        self, id: str, message: object, reply: Any = None, *, timeout: float | None = 5.0
+    ) -> Any:
+        """Ask a persistent entity with an idempotency key, so that retries take effect only once.
+
+        The entity stores its reply under `id`, together with its state. A later call with the same
+        `id` receives that reply without running the handler. The call retries lost asks and failed
+        commits until its timeout, and can be repeated after any error.
+
+        Raises:
+            ActorFailed: The handler has raised an exception, and nothing is stored.
+            OutcomeUnknown: The turn may have been committed.
+            UnexpectedReply: The turn is committed, but its reply does not match `reply`.
+            AskError: No attempt has reached the handler, or `id` is not 1 to 255 bytes long.
+        """
+        arguments = (id, _forms(message), accepted_names(reply), self._ask_limit(timeout))
+        return read_reply(await wait(self._actor.ask_once, *arguments), reply)
+
+    @overload
+    def ask_once_blocking(
+        self, id: str, message: object, reply: TypeForm[R], *, timeout: float | None = 5.0
+    ) -> R: ...
+    @overload
+    def ask_once_blocking(
+        self, id: str, message: object, reply: Any = None, *, timeout: float | None = 5.0
+    ) -> Any: ...
+    def ask_once_blocking(
+        self, id: str, message: object, reply: Any = None, *, timeout: float | None = 5.0
+    ) -> Any:
+        """Ask like `ask_once`, but block the calling thread."""
+        self._node._check_may_block()
+        arguments = (id, _forms(message), accepted_names(reply), self._ask_limit(timeout))
+        return read_reply(wait_blocking(self._actor.ask_once, *arguments), reply)
+
+    async def read(self, state: type[R], *, timeout: float | None = 5.0) -> R | None:
+        """Return the committed state of a `readable` entity, or `None` if none is stored.
+
+        The result includes every commit that was acknowledged before the call. The call neither
+        activates the entity nor waits for its turns.
+
+        Raises:
+            ReadError: The kind is not readable, the store has failed, or the state is not a `state`.
+            AskError: No host has answered in time.
+        """
+        stored = await wait(self._actor.read, accepted_names(state), time_limit(timeout))
+        return None if stored is None else read_state(stored, state)
+
+    def read_blocking(self, state: type[R], *, timeout: float | None = 5.0) -> R | None:
+        """Return the committed state like `read`, but block the calling thread."""
+        self._node._check_may_block()
+        stored = wait_blocking(self._actor.read, accepted_names(state), time_limit(timeout))
+        return None if stored is None else read_state(stored, state)
+
+    async def observe(
+        self, state: type[R], *, timeout: float | None = 60.0
+    ) -> AsyncGenerator[R | None, None]:
+        """Yield the result of `read`, and then later states in commit order, also across failovers.
+
+        A slow consumer skips to the latest state. `timeout` limits how long the state may be
+        unreadable, not the time between two changes. The errors are those of `read`.
+        """
+        states = await wait(self._actor.observe, accepted_names(state), time_limit(timeout))
+        while True:
+            stored = await wait(states.next)
+            yield None if stored is None else read_state(stored, state)
+
+    def observe_blocking(
+        self, state: type[R], *, timeout: float | None = 60.0
+    ) -> Generator[R | None, None, None]:
+        """Yield the committed states like `observe`, but block the calling thread."""
+        self._node._check_may_block()
+        states = wait_blocking(self._actor.observe, accepted_names(state), time_limit(timeout))
+        while True:
+            stored = wait_blocking(states.next)
+            yield None if stored is None else read_state(stored, state)
+
+    async def pending(self) -> list[PendingMessage]:
+        """Return the first 1,000 stored messages for the entity, in the order in which they are due.
+
+        Raises:
+            Error: This node does not host the kind, or cannot read its store.
+        """
+        rows = await wait(self._node._hosting(self.kind).pending, self.key)
+        for row in rows:
+            row["due"] = None if row["due"] is None else EPOCH + row["due"]
+        return [PendingMessage(**row) for row in rows]
+
+    async def purge(self, *, timeout: float | None = 30.0) -> None:
+        """Erase the entity's state, reminders and stored replies, and all posts to the entity.
+
+        Raises:
+            Error: This node does not host the kind, or the purge is not known to be complete.
+        """
+        await wait(self._node._hosting(self.kind).purge, self.key, self._ask_limit(timeout))
+
+    def _is_caller(self) -> bool:
+        return is_handler_of((self._node, self.kind, self.key))
+
+    def __repr__(self) -> str:
+        return f"<Entity {self.kind} {self.key}>"
+
+
+def read_state(stored: Any, expected: type[R]) -> R:
+    """Decode a state that a host has read, or raise `ReadError`."""
+    try:
+        return cast("R", read_reply(stored, expected))
+    except UnexpectedReply as error:
+        raise ReadError(f"failed to decode the stored state: {error}") from None
+
+
+def _forms(message: object) -> list[Encoded]:
+    """Encode a message in all its formats. Only the preferred format has to succeed."""
+    forms = [encode_checked(message)]
+    for fmt in kind_of(message).formats[1:]:
+        with suppress(TypeError, ValueError):
+            forms.append((fmt.wire_name, fmt.encode(message)))
+    return forms

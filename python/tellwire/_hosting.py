@@ -1,0 +1,179 @@
+"""The methods of a node that host entities and tasks, and manage their stores."""
+
+from __future__ import annotations
+
+import os
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Mapping
+from pathlib import Path
+from typing import Any, TypeVar
+
+from tellwire import _native
+from tellwire._actor import Actor
+from tellwire._entities import (
+    EntityKind,
+    HostedKind,
+    KindOptions,
+    Seconds,
+    TaskKind,
+    store_arguments,
+)
+from tellwire._errors import Error, StartError
+from tellwire._handlers import caller_locals
+from tellwire._port import wait_blocking
+from tellwire._states import IndexFunction
+from tellwire._verify import VerifyReport, verify
+
+H = TypeVar("H")
+_StoreArguments = tuple[str | None, str | None]
+
+
+class HostingMethods(ABC):
+    """The part of `Node` that hosts kinds."""
+
+    _options: dict[str, Any]
+    _actors: dict[str, Actor]
+    _stores: dict[_StoreArguments, _native.Store]
+
+    @abstractmethod
+    def _add(self, actor: Actor) -> None: ...
+
+    def entities(
+        self,
+        kind: str,
+        *,
+        store: str | os.PathLike[str] | None = None,
+        idle_after: Seconds | None = None,
+        role: str | None = None,
+        concurrency: int | None = None,
+        readable: bool = False,
+        indexes: Mapping[str, IndexFunction] | None = None,
+        upgrades: Iterable[Callable[[Any], Any]] = (),
+        timeout: Seconds | None = None,
+        max_attempts: int | None = None,
+        retry_delay: tuple[Seconds, Seconds] | None = None,
+        keep_replies: Seconds | None = None,
+    ) -> Callable[[H], H]:
+        """Return a decorator that makes this node a host of an entity kind.
+
+        The handler takes the entity's state, the message, and optionally an `EntityContext`. The
+        state is an instance of a message class whose fields all have defaults, and the handler
+        changes it in place. When the handler returns, the state and the effects are committed,
+        and then the reply is sent. If the handler raises, the changes are discarded.
+
+        Each entity handles one message at a time. The decorator also accepts an object whose
+        methods are marked with `tellwire.on`.
+
+        Args:
+            kind: The name of the kind, as passed to `entity`.
+            store: Where the states and reminders are persisted: a `postgres://` URL, the path of a
+                file on the only host, or `:memory:` for tests. Without a store, the states move
+                between hosts, but are lost in a crash.
+            idle_after: The time, in seconds, after which an idle entity leaves memory. The default
+                is two minutes with a store, and never without.
+            role: The role that a member needs in order to host the entities.
+            concurrency: The maximum number of entities that run at once. The default is 1,024 for
+                `async def`, and 8 threads for `def`.
+            readable: Whether members and clients may `read`, `observe` and `find` whole states.
+            indexes: Pure functions by name, which return the texts under which `find` lists a
+                state: a `str`, several, or `None`. Rename an index when its function changes.
+            upgrades: Pure functions that each convert a stored state of another class, named by the
+                annotation of the parameter.
+            timeout: The time, in seconds, after which a turn fails. By default, there is no limit.
+            max_attempts: How often a stored message is attempted. The default is 370.
+            retry_delay: The first and the longest delay between two attempts, in seconds. The
+                default is `(0.1, 10)`.
+            keep_replies: How long the replies to `ask_once` are stored. The default is 24 hours.
+
+        Raises:
+            MessageError: The handler's signature or its state class is invalid.
+            StartError: The node is running, and the store cannot be opened.
+            Error: The node is a client, or is running and already hosts the kind.
+        """
+        options = KindOptions(
+            kind,
+            store,
+            role,
+            concurrency,
+            timeout,
+            max_attempts,
+            retry_delay,
+            idle_after,
+            keep_replies,
+            readable,
+        )
+        names = caller_locals()
+        return self._host(
+            lambda handler: EntityKind(options, handler, names, upgrades, indexes or {})
+        )
+
+    def task(
+        self,
+        kind: str,
+        *,
+        store: str | os.PathLike[str],
+        role: str | None = None,
+        concurrency: int | None = None,
+        timeout: Seconds = 300.0,
+        max_attempts: int | None = None,
+        retry_delay: tuple[Seconds, Seconds] | None = None,
+    ) -> Callable[[H], H]:
+        """Return a decorator that makes this node run the tasks of a kind.
+
+        A task is a slow step that an entity starts with `EntityContext.start_task`. The handler
+        takes the input, and optionally a `TaskContext`, and returns the output. An exception or the
+        timeout causes a retry, and so does a crash, so a task may run more than once.
+
+        `store` must be that of the entities. `concurrency` is the number of tasks that run at once
+        on this node: by default 256 for `async def`, and 8 threads for `def`. The other options and
+        the errors are those of `entities`.
+        """
+        options = KindOptions(kind, store, role, concurrency, timeout, max_attempts, retry_delay)
+        names = caller_locals()
+        return self._host(lambda handler: TaskKind(options, handler, names))
+
+    def verify(self) -> list[VerifyReport]:
+        """Load all stored states and messages of this node's kinds, and return a report per kind.
+
+        The node need not be running. The call blocks, and writes nothing apart from the migrations
+        that opening a store applies.
+
+        Raises:
+            StartError: A store cannot be opened.
+            Error: A store cannot be read.
+        """
+        stores, reports = dict(self._stores), []
+        for kind in list(self._actors.values()):
+            if isinstance(kind, HostedKind) and (arguments := self._store_of(kind)):
+                if arguments not in stores:
+                    if arguments[1] is not None and not Path(arguments[1]).exists():
+                        raise StartError(f"the store {arguments[1]} does not exist")
+                    stores[arguments] = wait_blocking(_native.open_store, *arguments)
+                reports.append(verify(kind, stores[arguments]))
+        return reports
+
+    def _host(self, create: Callable[[Any], HostedKind]) -> Callable[[H], H]:
+        if self._options["client"]:
+            raise Error("a client cannot host entities or tasks")
+
+        def decorate(handler: H) -> H:
+            self._add(create(handler))
+            return handler
+
+        return decorate
+
+    def _hosting(self, kind: str) -> _native.Hosting:
+        actor = self._actors.get(f"/entity/{kind}")
+        if not isinstance(actor, HostedKind) or actor.hosting is None:
+            raise Error(f"this call requires a running host of the kind `{kind}`")
+        return actor.hosting
+
+    def _store_of(self, actor: Actor) -> _StoreArguments | None:
+        if not isinstance(actor, HostedKind) or actor.kind.store is None:
+            return None
+        return store_arguments(self._options.get("test_store") or actor.kind.store)
+
+    def _missing_store(self, actor: Actor) -> _StoreArguments | None:
+        """Return the arguments for opening the store of a kind, unless it is open."""
+        arguments = self._store_of(actor)
+        return None if arguments in self._stores else arguments

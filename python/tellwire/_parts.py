@@ -1,0 +1,51 @@
+"""Relates the parts of a value to the elements of its encoded form."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections import deque
+from collections.abc import Iterator
+from typing import Any
+
+
+def without_root(value: Any) -> Any:
+    """Return the content of a pydantic root model, or any other value as it is."""
+    return value.root if getattr(type(value), "__pydantic_root_model__", False) else value
+
+
+def field_names(value: Any) -> dict[str, str]:
+    """Return the names of a record's fields by their encoded names."""
+    cls = type(value)
+    if hasattr(cls, "model_fields"):
+        return {field.serialization_alias or name: name for name, field in cls.model_fields.items()}
+    if hasattr(cls, "__struct_fields__"):
+        return dict(zip(cls.__struct_encode_fields__, cls.__struct_fields__, strict=True))
+    fields: Any = (
+        dataclasses.fields(cls)
+        if dataclasses.is_dataclass(cls)
+        else getattr(cls, "__attrs_attrs__", ())
+    )
+    return {field.name: field.name for field in fields}
+
+
+def is_flat(value: Any) -> bool:
+    """Return whether a value is a primitive or a collection of primitives."""
+    if not isinstance(value, _COLLECTIONS):
+        return type(value) in _PRIMITIVES
+    return _PRIMITIVES.issuperset(map(type, value.values() if isinstance(value, dict) else value))
+
+
+def parts_of(value: Any, encoded: Any) -> Iterator[tuple[Any, Any]]:
+    """Yield the parts that may contain records, each with its key or index in `encoded`."""
+    if is_flat(value) or not isinstance(encoded, (dict, list)):
+        return
+    places = list(encoded) if isinstance(encoded, dict) else range(len(encoded))
+    if not isinstance(value, _COLLECTIONS):
+        names = field_names(value)
+        yield from ((key, getattr(value, names[key])) for key in places if key in names)
+    elif len(value) == len(encoded):
+        yield from zip(places, value.values() if isinstance(value, dict) else value, strict=True)
+
+
+_COLLECTIONS = (dict, list, tuple, deque, set, frozenset)
+_PRIMITIVES = frozenset([str, int, float, bool, bytes, type(None)])

@@ -1,0 +1,153 @@
+"""The state class of an entity kind: its encoding, its older versions and its indexes."""
+
+from __future__ import annotations
+
+import enum
+import inspect
+import logging
+import typing
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any
+
+from tellwire import _native
+from tellwire._errors import MessageError, safe_str
+from tellwire._formats import Format, decode_again, has_excluded_field, type_name, without_values
+from tellwire._messages import kind_of, kinds_of, members_of
+from tellwire._unknown_fields import UnknownFields
+
+Encoded = tuple[str, bytes]
+"""A wire name and a payload."""
+IndexFunction = Callable[[Any], str | Iterable[str] | None]
+_logger = logging.getLogger("tellwire")
+
+
+class StateClass:
+    """Loads and stores the states of a kind."""
+
+    def __init__(
+        self,
+        annotation: Any,
+        upgrades: Iterable[Callable[[Any], Any]],
+        indexes: Mapping[str, IndexFunction],
+        local_names: dict[str, Any],
+    ) -> None:
+        self._classes = members_of(annotation) or (annotation,)
+        self.indexes = dict(indexes)
+        self._upgrades = {_parameter_class(each, local_names): each for each in upgrades}
+        self.formats: dict[str, Format] = {}
+        self._class_of: dict[str, type] = {}
+        for cls in (*self._classes, *self._upgrades):
+            for fmt in kinds_of(cls)[0].formats:
+                self.formats[fmt.wire_name], self._class_of[fmt.wire_name] = fmt, cls
+        for cls in filter(has_excluded_field, self._classes):
+            text = "has a field with `exclude=True`, which an entity's state would lose"
+            raise MessageError(f"{type_name(cls)} {text}")
+        self.new = self._classes[0]
+        self.wire_names = list(self.formats)
+        try:
+            self.initial = encode(self.new())
+        except (TypeError, ValueError) as error:
+            text = f"{type_name(self.new)} needs a default for each field, to be the state "
+            raise MessageError(f"{text}of a new entity: {error}") from error
+
+    def decode(self, encoded: Encoded) -> Any:
+        """Decode a state, and upgrade it until it has a class that the handler takes."""
+        wire_name, payload = encoded
+        if wire_name not in self.formats:
+            text = f"the state is stored as `{wire_name}`, not as `{self.wire_names[0]}`; "
+            raise MessageError(text + "pass a function that converts it in `upgrades`")
+        state = self._upgrade(self.formats[wire_name].decode(payload), self._classes)
+        if type(state) not in self._classes:
+            raise MessageError(f"no upgrade leads from `{wire_name}` to {type_name(self.new)}")
+        return state
+
+    def _upgrade(self, state: object, wanted: tuple[type, ...]) -> Any:
+        """Apply upgrades until the state has a wanted class, or no further upgrade applies."""
+        unused = dict(self._upgrades)
+        while type(state) not in wanted and type(state) in unused:
+            state = unused.pop(type(state))(state)
+        return state
+
+    def check(self, encoded: Encoded, state: object) -> list[list[str]]:
+        """Return the index values of a new state, or raise if the state could not be loaded."""
+        loaded = decode_again(self.formats[encoded[0]], encoded[1], state)
+        return [self._values(name, loaded) for name in self.indexes]
+
+    def serve(self, conversions: _native.Conversions) -> None:
+        """Convert stored states for index builds, readers and operators, until the kind stops."""
+        failed_indexes: set[str] = set()
+        while (job := conversions.next()) is not None:
+            job.finish(
+                [self._convert(state, job.wire_name, failed_indexes) for state in job.states]
+            )
+
+    def _convert(self, stored: Encoded, wire_name: str, failed_indexes: set[str]) -> object:
+        try:
+            state = self.decode(stored)
+            converted = self._upgrade(state, (self._class_of[wire_name],))
+            codec, formats = self.formats[wire_name].codec, kind_of(converted).formats
+            fmt = next((each for each in formats if each.codec == codec), formats[0])
+            encoded = fmt.wire_name, fmt.encode(converted)
+            if (
+                converted is state
+                and type(state) is self._class_of[stored[0]]
+                and encoded != stored
+            ):
+                encoded = self._with_unknown_fields(state, stored, encoded)
+        except Exception as error:
+            return safe_str(without_values(error))
+        return encoded, [self._try_values(name, state, failed_indexes) for name in self.indexes]
+
+    def _with_unknown_fields(self, state: object, stored: Encoded, encoded: Encoded) -> Encoded:
+        source = self.formats[stored[0]]
+        unknown = UnknownFields(state, stored, (stored[0], source.encode(state)))
+        # Such a field in an operator's replacement may be a typo, and JSON does not tell its type.
+        if source.codec == "json" and (names := unknown.names()):
+            raise MessageError(f"{type(state).__name__} has no field {names[0]!r} on this host")
+        return unknown.restore(state, encoded)
+
+    def _try_values(self, name: str, state: object, failed: set[str]) -> list[str] | None:
+        try:
+            return self._values(name, state)
+        except Exception:
+            if name not in failed:
+                failed.add(name)
+                _logger.exception("function of the index %r failed on a stored state", name)
+            return None
+
+    def _values(self, name: str, state: object) -> list[str]:
+        result = self.indexes[name](state)
+        is_single = isinstance(result, str) or not isinstance(result, Iterable)
+        items: Any = [result] if is_single else result
+        values = [
+            item.value if isinstance(item, enum.Enum) else item
+            for item in items
+            if item is not None
+        ]
+        for value in values:
+            if not isinstance(value, str):
+                text = f"the index {name!r} has a value of type {type(value).__name__}; "
+                raise TypeError(text + "return `str`, and pad numbers with zeros")
+        return [value.encode().decode() for value in values]  # This rejects lone surrogates.
+
+
+def encode(value: object) -> Encoded:
+    """Encode a state or a message in its preferred format."""
+    fmt = kind_of(value).formats[0]
+    return fmt.wire_name, fmt.encode(value)
+
+
+def encode_checked(message: object) -> Encoded:
+    """Encode a message for the store, or raise `MessageError` if it could never be delivered."""
+    encoded = encode(message)
+    decode_again(kind_of(message).formats[0], encoded[1], message)
+    return encoded
+
+
+def _parameter_class(upgrade: Callable[[Any], Any], local_names: dict[str, Any]) -> Any:
+    first = next(iter(inspect.signature(upgrade).parameters), "")
+    cls = typing.get_type_hints(upgrade, localns=local_names).get(first)
+    if not isinstance(cls, type):
+        example = "def upgrade(old: CartV1) -> Cart"
+        raise MessageError(f"an upgrade must annotate the old class, as in `{example}`")
+    return cls

@@ -1,0 +1,288 @@
+"""The contexts of entities and tasks: the details of a turn, and its effects."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, TypeVar, overload
+
+from tellwire import _native
+from tellwire._context import MessageContext
+from tellwire._entity_ref import Entity
+from tellwire._errors import Error, MessageError
+from tellwire._gate import checkpoint
+from tellwire._messages import kind_of
+from tellwire._native import Effect
+from tellwire._port import wait
+from tellwire._states import Encoded, encode_checked
+from tellwire._times import EPOCH, duration, since_epoch
+from tellwire._values import read_reply
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm
+
+    from tellwire._entities import HostedKind
+
+R = TypeVar("R")
+
+
+class Reminder(NamedTuple):
+    """The delivery details of a reminder, a post, a request or a continuation."""
+
+    name: str | None
+    """The name of the reminder, or `None` for any other stored message."""
+    missed: int
+    """The number of later occurrences that are also due, and that this message stands for."""
+    attempt: int
+    """The number of the attempt, starting at 1."""
+    token: int
+    """An idempotency key, which is the same for all attempts of an occurrence."""
+
+
+@dataclass(frozen=True)
+class GaveUp:
+    """The outcome of a request or a task that has ended without a reply.
+
+    The receiver of a request has committed nothing, but a task may have had its external effect.
+    """
+
+    attempts: int
+    """The number of failed attempts, without those that were interrupted."""
+    error: str
+    is_cancelled: bool
+    """Whether `cancel_task` has ended the task."""
+
+    def __bool__(self) -> bool:
+        """Return `False`, so that `if cx.outcome(bool):` does not take this for a success."""
+        return False
+
+
+class Refuse(Exception):
+    """Raised by an entity's handler to discard the changes of its turn, and answer with `reply`.
+
+    Unlike any other exception, a refusal is final: `ask_once` stores the reply, and a post, a
+    reminder or a request is consumed without a retry.
+    """
+
+    def __init__(self, reply: object = None) -> None:
+        super().__init__()
+        self.reply = reply
+
+
+class TurnContext(MessageContext):
+    """The part of a context that entities and tasks share."""
+
+    _actor: HostedKind
+
+    def __init__(self, kind: HostedKind, letter: _native.Letter, turn: _native.Turn) -> None:
+        super().__init__(kind, letter)
+        self._turn = turn
+        self._effects: list[Effect] | None = []
+        """`None` once the turn has ended."""
+
+    @property
+    def number(self) -> int:
+        """A fencing token for external writes, which grows with each change of hosts."""
+        return self._turn.number
+
+    @property
+    def now(self) -> datetime:
+        """The time at the start of the turn, in UTC, by the clock of the store or of the test."""
+        return EPOCH + self._turn.now
+
+    def checkpoint(self) -> None:
+        """Do for a thread what each `await` does for an `async def` handler.
+
+        The call blocks while the node has no lease.
+
+        Raises:
+            asyncio.CancelledError: The turn is over, for example because of an eviction, a timeout
+                or `cancel_task`.
+        """
+        checkpoint(self._turn)
+
+
+class TaskContext(TurnContext):
+    """The details of an attempt of a task."""
+
+    @property
+    def token(self) -> int:
+        """An idempotency key of 128 bits, which is the same for all attempts of the task."""
+        return int(self._turn.key, 16)
+
+    @property
+    def attempt(self) -> int:
+        """The number of the attempt, starting at 1. Interrupted attempts are not counted."""
+        stored = self._turn.stored
+        return Reminder(*stored).attempt if stored else 1
+
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether the attempt is over, so that its output would be ignored."""
+        return not self._turn.is_awaited
+
+    async def cancelled(self) -> None:
+        """Wait until `is_cancelled` is true."""
+        await wait(self._turn.abandoned)
+
+
+class EntityContext(TurnContext):
+    """The metadata of an entity's current message, and the effects of its turn.
+
+    The effects are committed together with the state, and discarded if the handler raises. They
+    raise `Error` if the kind has no store or the turn has ended, and `MessageError` for an invalid
+    message. An effect that exceeds a limit fails the turn when the handler returns.
+    """
+
+    _started_tasks: Counter[str] | None = None
+
+    @property
+    def key(self) -> str:
+        """The key of the entity."""
+        return self._turn.key
+
+    @property
+    def reminder(self) -> Reminder | None:
+        """The details of the stored message that is being handled, or `None` for a tell or an ask."""
+        stored = self._turn.stored
+        return Reminder(*stored) if stored else None
+
+    def set_reminder(
+        self,
+        name: str,
+        message: object,
+        *,
+        after: float | timedelta | None = None,
+        at: datetime | None = None,
+        every: float | timedelta | None = None,
+        cron: str | None = None,
+        zone: str = "UTC",
+    ) -> None:
+        """Send `message` to this entity later, even after a crash or a restart of the cluster.
+
+        Pass one of `after`, `at`, `every` and `cron`. Numbers are seconds, and `zone` is the time
+        zone of a cron expression. Setting a name again replaces the reminder.
+
+        Raises:
+            Error: The kind has no store, or the turn has ended.
+            MessageError: The entity does not accept the message.
+            ValueError: The schedule is invalid.
+        """
+        own, schedule = self._own(message), _schedule(after, at, every, cron, zone)
+        self._durable("reminders").append(Effect.set_reminder(name, schedule, own))
+
+    def cancel_reminder(self, name: str) -> None:
+        """Cancel a reminder, even if it is already due. An unknown name is ignored."""
+        self._durable("reminders").append(Effect.cancel_reminder(name))
+
+    def post(self, to: Entity, message: object, *, at: datetime | None = None) -> None:
+        """Send a message to an entity in the same store, with exactly-once effect.
+
+        The message survives crashes and restarts, and is not delivered before `at`. If its handler
+        raises, the message is retried, and eventually parked.
+        """
+        time = None if at is None else since_epoch(at)
+        self._durable("posts").append(Effect.post(*_names(to), encode_checked(message), time))
+
+    def request(self, to: Entity, message: object, *, then: object) -> None:
+        """Post a message to an entity, and have the reply posted back.
+
+        This entity later receives the continuation `then` exactly once, and reads the reply with
+        `outcome`. Neither entity waits for the other.
+        """
+        effect = Effect.request(*_names(to), encode_checked(message), self._own(then))
+        self._durable("requests").append(effect)
+
+    def start_task(self, kind: str, message: object, *, then: object) -> str:
+        """Start a task once this turn is committed, and return its ID for `cancel_task`.
+
+        When the task ends, this entity receives the continuation `then` exactly once, and reads the
+        output with `outcome`. The ID is `kind/token`, with the task's token in hexadecimal.
+        """
+        effects = self._durable("tasks")
+        started = self._started_tasks = self._started_tasks or Counter()
+        task = self._turn.task_id(kind, started[kind])
+        effects.append(Effect.start_task(task, encode_checked(message), self._own(then)))
+        started[kind] += 1
+        return task
+
+    def cancel_task(self, task: str) -> None:
+        """Cancel a task once this turn is committed, unless the task has ended.
+
+        The task still has exactly one outcome: its output if it has finished first, or `GaveUp`.
+
+        Raises:
+            ValueError: `task` is not an ID from `start_task`.
+        """
+        self._durable("tasks").append(Effect.cancel_task(task))
+
+    @overload
+    def outcome(self, reply: TypeForm[R]) -> R | GaveUp: ...
+    @overload
+    def outcome(self, reply: Any = None) -> Any: ...
+    def outcome(self, reply: Any = None) -> Any:
+        """Return the reply to a request, the output of a task, or `GaveUp`, in a continuation.
+
+        Raises:
+            Error: The current message is not a continuation.
+            UnexpectedReply: The outcome does not have the type `reply`.
+        """
+        has_reply, content = self._turn.outcome()
+        return read_reply(content, reply) if has_reply else GaveUp(*content)
+
+    def forget(self) -> None:
+        """Stop the entity after the current message, and delete its state and reminders.
+
+        This includes the changes and the reminders of the current turn.
+        """
+        self._open_effects().append(Effect.forget())
+
+    def _own(self, message: object) -> Encoded:
+        if kind_of(message).name not in self._actor.names:
+            raise MessageError(f"{self._actor.path} does not accept {type(message).__name__}")
+        return encode_checked(message)
+
+    def _durable(self, name: str) -> list[Effect]:
+        if self._actor.kind.store is None:
+            raise Error(f"{name} require a store; pass `store` to `Node.entities`")
+        return self._open_effects()
+
+    def _open_effects(self) -> list[Effect]:
+        return reject_late_change() if self._effects is None else self._effects
+
+
+def reject_late_change() -> NoReturn:
+    """Raise the error for a change after the end of the turn."""
+    raise Error(
+        "an entity's generator or background task runs after the turn, and cannot change the state "
+        "or add effects; make the changes before the handler returns"
+    )
+
+
+def _names(to: Entity) -> tuple[str, str]:
+    if not isinstance(to, Entity):
+        raise TypeError('the receiver must be an entity, such as `cx.node.entity("cart", "ada")`')
+    return to.kind, to.key
+
+
+def _schedule(
+    after: float | timedelta | None,
+    at: datetime | None,
+    every: float | timedelta | None,
+    cron: str | None,
+    zone: str,
+) -> _native.Schedule:
+    if [after, at, every, cron].count(None) != 3:
+        raise ValueError("a reminder requires exactly one of `after`, `at`, `every` and `cron`")
+    if cron is not None:
+        return _native.Schedule.cron(cron, zone)
+    if at is not None:
+        return _native.Schedule.at(since_epoch(at))
+    time = every if after is None else after
+    delay = duration(time or 0)
+    if after is not None:
+        return _native.Schedule.after(max(delay, timedelta(0)))
+    if delay <= timedelta(0):
+        raise ValueError("the period of a reminder must be positive")
+    return _native.Schedule.every(delay)

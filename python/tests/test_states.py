@@ -1,0 +1,161 @@
+"""Stored states of Python entities: validation, upgrades, indexes and verification."""
+
+import asyncio
+
+import pytest
+from msgspec import msgpack
+
+import tellwire
+from tellwire import testing
+from tellwire._states import StateClass
+
+
+@tellwire.message("states.v1.Chat")
+class ChatV1:
+    title: str = ""
+
+
+@tellwire.message("states.v2.Chat")
+class Chat:
+    subject: str = ""
+
+
+@tellwire.message("states.v1.Rename")
+class Rename:
+    text: str | None
+
+
+@tellwire.message("states.v1.Expire")
+class Expire:
+    pass
+
+
+async def old(state: ChatV1, message: Rename | Expire, cx) -> None:
+    state.title += message.text
+    cx.set_reminder("expire", Expire(), after=3600)
+
+
+async def new(state: Chat, message: Rename) -> str:
+    previous, state.subject = state.subject, message.text
+    return previous
+
+
+def upgrade(state: ChatV1) -> Chat:
+    return Chat(state.title)
+
+
+def host(handler, store, **options) -> tellwire.Node:
+    node = tellwire.Node("States")
+    node.entities("chat", store=store, readable=True, **options)(handler)
+    return node
+
+
+async def rename(node: tellwire.Node, key: str, text: str | None) -> str:
+    return await node.entity("chat", key).ask(Rename(text), timeout=60)
+
+
+async def find(node: tellwire.Node, **query) -> list[tuple[str, Chat]]:
+    while True:
+        try:
+            return [entry async for entry in node.find("chat", Chat, timeout=30, **query)]
+        except tellwire.IndexBuilding:
+            pass
+
+
+async def test_state_that_cannot_be_loaded_or_indexed_fails_only_its_turn():
+    indexes = {"words": lambda state: 7 if state.subject == "number" else state.subject.split()}
+    async with testing.isolated(host(new, "unused.db", indexes=indexes)) as node:
+        await rename(node, "ada", "green tea")
+        for text, cause in {
+            None: "does not match its class",
+            "number": "type int",
+            "x" * 600: "512 bytes",
+        }.items():
+            with pytest.raises(tellwire.ActorFailed, match=cause):
+                await rename(node, "ada", text)
+        assert await rename(node, "ada", "black tea") == "green tea"
+        assert await find(node, index="words", equals="green") == []
+        assert await find(node, index="words") == [("ada", Chat("black tea"))] * 2
+
+
+async def test_old_states_are_upgraded_for_turns_readers_and_a_new_index(tmp_path):
+    store, keys = tmp_path / "chats.db", [f"{number:03}" for number in range(250)]
+    async with host(old, store) as node:
+        await asyncio.gather(*(rename(node, key, key) for key in keys))
+    async with host(
+        new, store, upgrades=[upgrade], indexes={"subject": lambda state: state.subject}
+    ) as node:
+        assert await find(node, index="subject") == [(key, Chat(key)) for key in keys]
+        assert await rename(node, "000", "changed") == "000"
+        assert await rename(node, "001", "001") == "001"
+        found = await find(node, index="subject", start="248", reverse=True)
+        assert [key for key, _ in found] == ["000", "249", "248"]
+    # Only the changed state has been stored in the new version.
+    async with host(old, store) as node:
+        await rename(node, "001", "!")
+        with pytest.raises(tellwire.ActorFailed, match="upgrades"):
+            await rename(node, "000", "!")
+        page = await node.find_page("chat", ChatV1, limit=1000, timeout=30)
+        assert (len(page.entries), list(page.undecodable)) == (249, ["000"])
+        with pytest.raises(tellwire.ReadError, match="'000'"):
+            [entry async for entry in node.find("chat", ChatV1, timeout=30)]
+
+
+async def test_downgrade_serves_old_readers_and_a_rollback(tmp_path):
+    def downgrade(state: Chat) -> ChatV1:
+        return ChatV1(state.subject)
+
+    for handler, expected in ((new, "a"), (old, "aa")):
+        async with host(handler, tmp_path / "chats.db", upgrades=[upgrade, downgrade]) as node:
+            await rename(node, "ada", "a")
+            for cls in (Chat, ChatV1):
+                assert await node.entity("chat", "ada").read(cls, timeout=30) == cls(expected)
+
+
+async def test_handler_may_take_several_state_classes(tmp_path):
+    async def both(state: Chat | ChatV1, _: Rename) -> str:
+        return repr(state)
+
+    async with host(old, tmp_path / "chats.db") as node:
+        await rename(node, "ada", "tea")
+    async with host(both, tmp_path / "chats.db") as node:
+        assert [await rename(node, key, "") for key in ("ada", "bob")] == [
+            repr(ChatV1("tea")),
+            repr(Chat()),
+        ]
+
+
+async def test_verify_finds_unknown_states_and_messages(tmp_path, programs):
+    store = tmp_path / "chats.db"
+    with pytest.raises(tellwire.StartError, match="does not exist"):
+        host(old, store).verify()
+    async with host(old, store) as node:
+        await rename(node, "ada", "tea")
+    hosts = [host(old, store), host(new, store, upgrades=[upgrade]), host(new, store)]
+    reports = [node.verify()[0] for node in hosts]
+    assert [(report.decoded, report.failed_keys) for report in reports] == [
+        (2, []),
+        (1, ["ada"]),
+        (0, ["ada"] * 2),
+    ]
+    (tmp_path / "app.py").write_text(f"from test_states import *\nnode = host(new, {str(store)!r})")
+    command = programs.tellwire("verify", "app:node", PYTHONPATH=str(tmp_path))
+    assert (command.wait(), command.seen) == (1, str(reports[2]).splitlines())
+
+
+async def test_states_are_private_by_default():
+    async with testing.cluster(1) as (node,):
+        node.entities("chat", store=":memory:")(new)
+        with pytest.raises(tellwire.ReadError, match="readable=True") as raised:
+            await node.entity("chat", "ada").read(Chat, timeout=30)
+        assert raised.value.reason == "not_readable"
+
+
+def test_operators_see_unknown_fields_and_cannot_erase_them_by_accident():
+    states = StateClass(Chat, (), {}, {})
+    binary, text = states.wire_names
+    shown, _ = states._convert(
+        (binary, msgpack.encode({"subject": "a", "credit": 50})), text, set()
+    )
+    assert shown == (text, b'{"subject":"a","credit":50}')
+    assert "no field 'credit'" in states._convert(shown, binary, set())
