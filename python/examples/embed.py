@@ -43,8 +43,8 @@ class Model:
         mask = np.array([encoding.attention_mask for encoding in tokens])
         inputs = {"input_ids": ids, "attention_mask": mask, "token_type_ids": np.zeros_like(ids)}
         (states, *_) = self.session.run(None, inputs)
-        means = (states * mask[:, :, None]).sum(1) / mask.sum(1)[:, None]
-        return means / np.linalg.norm(means, axis=1, keepdims=True)
+        means = (np.asarray(states) * mask[:, :, None]).sum(1) / mask.sum(1)[:, None]
+        return np.asarray(means / np.linalg.norm(means, axis=1, keepdims=True))
 
 
 ENDPOINT = "tcp://127.0.0.1:2551"

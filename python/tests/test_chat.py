@@ -6,16 +6,24 @@ import re
 import signal
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
 
 import httpx
 import pytest
-from conftest import HERE, TIMEOUT, Program, Programs
+from conftest import HERE, TIMEOUT, Postgres, Program, Programs
 from test_main import free_ports
 
 EXAMPLE = str(HERE.parent / "examples" / "chat")
 STORY = "Tell a long story about a fox."
+
+
+def download_model() -> None:
+    hub = pytest.importorskip("huggingface_hub")
+    try:
+        hub.hf_hub_download("HuggingFaceTB/SmolLM2-135M-Instruct", "model.safetensors")
+    except OSError as error:
+        pytest.skip(f"cannot download the model: {error}")
 
 
 def answer(port: int, text: str, max_tokens: int) -> Iterator[str]:
@@ -46,11 +54,7 @@ def generated(workers: list[Program], text: str) -> tuple[Program, int]:
 def test_chat_example_survives_closed_tabs_and_killed_processes(
     programs: Programs, request: pytest.FixtureRequest
 ) -> None:
-    hub = pytest.importorskip("huggingface_hub")
-    try:
-        hub.hf_hub_download("HuggingFaceTB/SmolLM2-135M-Instruct", "model.safetensors")
-    except OSError as error:
-        pytest.skip(f"cannot download the model: {error}")
+    download_model()
     first_port = free_ports(5)
     seeds = [f"tcp://127.0.0.1:{first_port + number}" for number in range(3)]
     env = {"PYTHONPATH": EXAMPLE, "CHAT_SEEDS": ",".join(seeds), "OPENBLAS_NUM_THREADS": "1"}
@@ -89,3 +93,77 @@ def test_chat_example_survives_closed_tabs_and_killed_processes(
     web.line("died")
     for _ in range(3):
         assert list(answer(port, STORY, 5)) == expected[:5]
+
+
+class Browser:
+    """Makes the requests of the example's page."""
+
+    def __init__(self, port: int) -> None:
+        self.http = httpx.Client(base_url=f"http://127.0.0.1:{port}", timeout=180, trust_env=False)
+
+    def ask(self, key: str, max_tokens: int, idempotency_key: str = "first") -> int:
+        body = {"user": "ada", "text": STORY, "max_tokens": max_tokens}
+        headers = {"Idempotency-Key": idempotency_key}
+        return self.http.post(
+            f"/conversations/{key}/questions", json=body, headers=headers
+        ).status_code
+
+    def until(self, key: str, condition: Callable[[dict], object]) -> dict:
+        """Open a conversation, and close it as soon as its only exchange meets a condition."""
+        with self.http.stream("GET", f"/conversations/{key}") as response:
+            for line in filter(None, response.iter_lines()):
+                (exchange,) = json.loads(line.removeprefix("data: "))["exchanges"]
+                if condition(exchange):
+                    return exchange
+        raise AssertionError("the response ended early")
+
+    def until_end(self, key: str) -> tuple[str, str]:
+        end = self.until(key, lambda exchange: exchange["status"] not in ("charging", "answering"))
+        return end["status"], end["answer"]
+
+
+def test_conversation_survives_crashes_and_is_charged_once(
+    postgres: Postgres, programs: Programs
+) -> None:
+    download_model()
+    port = free_ports(4)
+    seeds = [f"tcp://127.0.0.1:{port + number}" for number in (1, 2, 3)]
+    env = {
+        "PYTHONPATH": EXAMPLE,
+        "CHAT_SEEDS": ",".join(seeds),
+        "CHAT_DATABASE": postgres.url,
+        "OPENBLAS_NUM_THREADS": "1",
+    }
+    # These members keep the majority, so that the only host and the only worker can be killed.
+    member = "import tellwire; tellwire.Node('Chat', env='CHAT').run()"
+    for seed in seeds:
+        programs.run(sys.executable, "-c", member, CHAT_LISTEN=seed, **env)
+
+    def start(name: str) -> Program:
+        program = programs.tellwire("run", f"{name}:node", CHAT_LISTEN="tcp://127.0.0.1:0", **env)
+        program.line("is up", 180)
+        return program
+
+    running = {name: start(name) for name in ("worker", "host")}
+    programs.run(sys.executable, "-m", "uvicorn", "web:app", "--port", str(port), **env).line(
+        "Uvicorn running"
+    )
+    expected, browser = "".join(answer(port, STORY, 40)), Browser(port)
+    for victim in ("host", "worker", "database"):
+        assert browser.ask(victim, 40) == 200
+        assert browser.until(victim, lambda exchange: exchange["answer"])["status"] == "answering"
+        if victim == "database":
+            postgres.crash()
+            postgres.start()
+        else:
+            running[victim].kill()
+            running[victim] = start(victim)
+        assert browser.until_end(victim) == ("done", expected)
+        assert browser.ask(victim, 40) == 200
+
+    assert browser.ask("long", 1000) == 200
+    browser.until("long", lambda exchange: exchange["answer"])
+    assert browser.ask("long", 5, "second") == 409
+    browser.http.post("/conversations/long/stop").raise_for_status()
+    assert browser.until_end("long")[0] == "stopped"
+    assert browser.http.get("/budgets/ada").json() == 96

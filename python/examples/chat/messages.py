@@ -1,4 +1,7 @@
-"""The messages that the web processes and the workers share."""
+"""The messages and states that the processes share."""
+
+from dataclasses import dataclass, field
+from typing import Literal
 
 import tellwire
 
@@ -9,8 +12,44 @@ class Prompt:
     max_tokens: int = 200
     skip: int = 0
     """The number of tokens that the caller already has from a worker that has failed."""
+    history: list[tuple[str, str]] = field(default_factory=list)
+    """Earlier questions with their answers."""
 
 
 @tellwire.message("chat.v1.Token")
 class Token:
     text: str
+
+
+@dataclass
+class Exchange:
+    question: str
+    answer: str = ""
+    status: Literal["charging", "answering", "done", "stopped", "failed", "no budget"] = "charging"
+    task: str | None = None
+
+    @property
+    def is_open(self) -> bool:
+        return self.status in ("charging", "answering")
+
+
+@tellwire.message("chat.v1.Conversation")
+class Conversation:
+    exchanges: list[Exchange] = field(default_factory=list)
+
+
+@tellwire.message("chat.v1.Budget")
+class Budget:
+    answers: int = 100
+
+
+@tellwire.message("chat.v1.Question")
+class Question:
+    user: str
+    text: str
+    max_tokens: int = 200
+
+
+@tellwire.message("chat.v1.Stop")
+class Stop:
+    pass

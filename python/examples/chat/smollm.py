@@ -4,7 +4,7 @@ Any library that yields tokens can take the place of this module.
 """
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import numpy as np
 from huggingface_hub import hf_hub_download
@@ -25,9 +25,14 @@ class SmolLm:
         self.weights = read_bfloat16(hf_hub_download(REPOSITORY, "model.safetensors"))
         self.head_size = self.config["hidden_size"] // self.config["num_attention_heads"]
 
-    def generate(self, question: str, max_tokens: int) -> Iterator[str]:
+    def generate(
+        self, question: str, max_tokens: int, history: Iterable[tuple[str, str]] = ()
+    ) -> Iterator[str]:
         """Yield the most likely tokens of the answer."""
-        prompt = f"<|im_start|>user\n{question}<|im_end|>\n<|im_start|>assistant\n"
+        prompt = "<|im_end|>\n".join(
+            f"<|im_start|>user\n{asked}<|im_end|>\n<|im_start|>assistant\n{answer}"
+            for asked, answer in [*history, (question, "")]
+        )
         ids = list(self.tokenizer.encode(prompt).ids)
         empty = np.empty((self.config["num_key_value_heads"], 0, self.head_size), np.float32)
         cache = [(empty, empty)] * self.config["num_hidden_layers"]
@@ -53,7 +58,7 @@ class SmolLm:
             gate = self.project(y, f"{name}.mlp.gate_proj")
             hidden = gate * (1 + np.tanh(gate / 2)) / 2 * self.project(y, f"{name}.mlp.up_proj")
             x = x + self.project(hidden, f"{name}.mlp.down_proj")
-        return embeddings @ self.normalize(x[-1], "model.norm")
+        return np.asarray(embeddings @ self.normalize(x[-1], "model.norm"))
 
     def attend(self, x: np.ndarray, layer: int, cache: Cache) -> np.ndarray:
         name, count = f"model.layers.{layer}.self_attn", len(x)
@@ -67,8 +72,8 @@ class SmolLm:
         values = np.concatenate([old_values, values], axis=1)
         cache[layer] = (keys, values)
         # Several query heads share each key head.
-        queries = self.rotate(queries, positions).reshape(len(keys), -1, count, self.head_size)
-        scores = queries @ keys[:, None].swapaxes(2, 3) / self.head_size**0.5
+        groups = self.rotate(queries, positions).reshape(len(keys), -1, count, self.head_size)
+        scores = groups @ keys[:, None].swapaxes(2, 3) / self.head_size**0.5
         scores = np.where(np.arange(keys.shape[1]) <= positions[:, None], scores, -np.inf)
         weights = np.exp(scores - scores.max(-1, keepdims=True))
         heads = weights / weights.sum(-1, keepdims=True) @ values[:, None]
@@ -83,10 +88,10 @@ class SmolLm:
 
     def normalize(self, x: np.ndarray, name: str) -> np.ndarray:
         scale = np.sqrt((x * x).mean(-1, keepdims=True) + self.config["rms_norm_eps"])
-        return x / scale * self.weights[f"{name}.weight"]
+        return np.asarray(x / scale * self.weights[f"{name}.weight"])
 
     def project(self, x: np.ndarray, name: str) -> np.ndarray:
-        return x @ self.weights[f"{name}.weight"].T
+        return np.asarray(x @ self.weights[f"{name}.weight"].T)
 
 
 def read_bfloat16(path: str) -> dict[str, np.ndarray]:

@@ -1,22 +1,28 @@
-"""A web server that streams tokens from a group of model workers, as server-sent events.
+"""A chat server in front of a group of model workers.
 
     pip install fastapi uvicorn huggingface_hub numpy 'tokenizers>=1'
     python -m tellwire run worker:node --processes 3    # downloads the 270 MB model on first use
+    python -m tellwire run host:node                    # stores the conversations in `chat.db`
     uvicorn web:app --workers 2
-    curl -N 'http://127.0.0.1:8000/chat?text=Why+is+the+sky+blue'
 
-Each web process is a client, so it can be killed without affecting the cluster. Closing the
-connection stops the generation. If a worker is killed, its answers continue on another worker.
+Open http://127.0.0.1:8000 for a conversation, whose answers survive a closed tab and the crash of
+any process. To run several hosts, give each the same `postgres://` URL in `CHAT_DATABASE`. The
+example has no authentication, and trusts the user's name.
+
+`curl -N 'http://127.0.0.1:8000/chat?text=Why+is+the+sky+blue'` streams a single answer without a
+host. Closing that connection stops the generation.
 """
 
+import dataclasses
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from pathlib import Path
 from typing import Annotated
 
-from fastapi import FastAPI, Query
-from fastapi.responses import StreamingResponse
-from messages import Prompt, Token
+from fastapi import Body, FastAPI, Header, HTTPException, Query, Request
+from fastapi.responses import FileResponse, JSONResponse, StreamingResponse
+from messages import Budget, Conversation, Prompt, Question, Stop, Token
 
 import tellwire
 
@@ -31,6 +37,54 @@ async def lifespan(_: FastAPI) -> AsyncIterator[None]:
 
 
 app = FastAPI(lifespan=lifespan)
+
+
+@app.exception_handler(tellwire.Error)
+async def report(_: Request, error: tellwire.Error) -> JSONResponse:
+    status = 400 if isinstance(error, tellwire.ResolveError) else 503
+    return JSONResponse({"detail": str(error)}, status)
+
+
+@app.get("/")
+async def page() -> FileResponse:
+    return FileResponse(Path(__file__).with_name("page.html"))
+
+
+@app.post("/conversations/{key}/questions")
+async def ask(
+    key: str,
+    idempotency_key: Annotated[str, Header(min_length=1, max_length=100)],
+    user: Annotated[str, Body(min_length=1, max_length=100)],
+    text: Annotated[str, Body(min_length=1, max_length=2000)],
+    max_tokens: Annotated[int, Body(ge=1, le=1000)] = 200,
+) -> int:
+    conversation, question = node.entity("conversation", key), Question(user, text, max_tokens)
+    reply = await conversation.ask_once(
+        idempotency_key, question, tellwire.Result[int, str], timeout=30
+    )
+    if isinstance(reply, tellwire.Err):
+        raise HTTPException(409, reply.error)
+    return reply.value
+
+
+@app.post("/conversations/{key}/stop")
+async def stop(key: str) -> None:
+    await node.entity("conversation", key).repeat_lost_asks().ask(Stop(), timeout=30)
+
+
+@app.get("/conversations/{key}")
+async def follow(key: str) -> StreamingResponse:
+    # Each event has the whole conversation, so a browser resumes simply by reconnecting.
+    states = node.entity("conversation", key).observe(Conversation)
+    texts = (json.dumps(dataclasses.asdict(state or Conversation())) async for state in states)
+    return StreamingResponse(
+        (f"data: {text}\n\n" async for text in texts), media_type="text/event-stream"
+    )
+
+
+@app.get("/budgets/{user}")
+async def budget(user: str) -> int:
+    return (await node.entity("budget", user).read(Budget, timeout=30) or Budget()).answers
 
 
 @app.get("/chat")

@@ -18,7 +18,8 @@ model = SmolLm()
 def generate(prompt: Prompt) -> Iterator[Token]:
     count = 0
     try:
-        for count, text in enumerate(model.generate(prompt.text, prompt.max_tokens), 1):
+        texts = model.generate(prompt.text, prompt.max_tokens, prompt.history)
+        for count, text in enumerate(texts, 1):
             if count > prompt.skip:
                 yield Token(text)
     finally:
