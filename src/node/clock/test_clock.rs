@@ -222,7 +222,7 @@ const MAX_TIME: Duration = Duration::from_secs(253_370_764_800);
 const MAX_WAIT: Duration = Duration::from_secs(300);
 /// How long after its target `advance` still waits for new messages that are due.
 const FOLLOW_UP_TIME: Duration = Duration::from_secs(1);
-/// How many further messages `advance` waits for after that time, as when a slow task has an outcome.
+/// How many further messages `advance` waits for after that time, such as a slow task's outcome.
 /// The limit lets `advance` return although entities keep posting.
 const MAX_LATE_FOLLOW_UPS: usize = 16;
 const MAX_PASSES: usize = 16;

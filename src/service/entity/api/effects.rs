@@ -189,7 +189,7 @@ impl Context {
     }
 
     pub(super) fn check_accepts_encoded(&self, message: &Encoded) -> Result<(), EffectError> {
-        // The directory would not do, because a stopping node unregisters a kind before its turns end.
+        // Ask the kind itself, because a stopping node unregisters a kind before its turns end.
         let Encoded { wire_name, payload } = message;
         if !self.entity_host().is_some_and(|host| host.accepts_encoded(wire_name, payload)) {
             let codec = self.core().codec(self.path().local(), wire_name);

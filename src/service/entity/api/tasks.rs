@@ -83,7 +83,7 @@ pub struct TaskId {
     token: u128,
 }
 
-/// Creates the IDs for [`Context::start_task_encoded`], for a handler that needs an ID before it can
+/// Creates IDs for [`Context::start_task_encoded`], for a handler that needs an ID before it can
 /// reach its context. The IDs are valid only in the turn that has called [`Context::task_ids`].
 pub struct TaskIds {
     core: Arc<Core>,
