@@ -127,7 +127,7 @@ class Entity(SingleTarget):
         activates the entity nor waits for its turns.
 
         Raises:
-            ReadError: The kind is not readable, the store has failed, or the state is not a `state`.
+            ReadError: The kind is not readable, the store has failed, or decoding has failed.
             AskError: No host has answered in time.
         """
         stored = await wait(self._actor.read, accepted_names(state), time_limit(timeout))
@@ -163,7 +163,7 @@ class Entity(SingleTarget):
             yield None if stored is None else read_state(stored, state)
 
     async def pending(self) -> list[PendingMessage]:
-        """Return the first 1,000 stored messages for the entity, in the order in which they are due.
+        """Return the first 1,000 stored messages for the entity, ordered by due time.
 
         Raises:
             Error: This node does not host the kind, or cannot read its store.

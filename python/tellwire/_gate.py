@@ -3,7 +3,7 @@
 `wait_for`, `gather` and `TaskGroup` run their work in new tasks. A task factory therefore puts each
 task that is created during a turn behind the turn's gate, until the handler has ended.
 
-An interruption cancels only the handler, and lets asyncio pass the cancellation on, because a second
+An interruption cancels only the handler, and asyncio passes the cancellation on, because a second
 cancellation would abort a task's cleanup. The other tasks are held meanwhile. Those that no parent
 cancels are then cancelled by the gate, one generation at a time.
 """
@@ -37,7 +37,7 @@ class Gate:
         """The unfinished tasks, each with its number of ancestors in this turn."""
         self._cancelled: set[object] = set()
         self._cleaning_up: set[object] = set()
-        """The tasks that have received their cancellation, and the tasks that those have started."""
+        """The tasks that have received their cancellation, and their new child tasks."""
         self._interrupted_at: float | None = None
         self._watch: _native.Running | None = None
 

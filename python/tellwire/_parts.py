@@ -7,6 +7,8 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Any
 
+from msgspec.inspect import type_info
+
 
 def without_root(value: Any) -> Any:
     """Return the content of a pydantic root model, or any other value as it is."""
@@ -26,6 +28,15 @@ def field_names(value: Any) -> dict[str, str]:
         else getattr(cls, "__attrs_attrs__", ())
     )
     return {field.name: field.name for field in fields}
+
+
+def required_keys(cls: Any) -> list[str] | None:
+    """Return the encoded names of the fields without defaults, or `None` if `cls` is no record."""
+    if hasattr(cls, "model_fields"):
+        fields = cls.model_fields.items()
+        return [field.serialization_alias or name for name, field in fields if field.is_required()]
+    fields = getattr(type_info(cls), "fields", None)
+    return None if fields is None else [field.encode_name for field in fields if field.required]
 
 
 def is_flat(value: Any) -> bool:

@@ -60,7 +60,7 @@ class QueryMethods(ABC):
         """Yield the keys and the committed states of a `readable` kind, without activating any.
 
         With `index`, the entities are sorted by their values in that index, and can be selected by
-        `equals`, `prefix`, or the range from `start` to `before`; `reverse=True` reverses the order.
+        `equals`, `prefix`, or the range from `start` to `before`; `reverse=True` sorts downwards.
         The states are read in pages, each within `timeout` seconds (5 by default). An entity whose
         value changes between two pages may be missed or repeated.
 

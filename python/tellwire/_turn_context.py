@@ -144,7 +144,7 @@ class EntityContext(TurnContext):
 
     @property
     def reminder(self) -> Reminder | None:
-        """The details of the stored message that is being handled, or `None` for a tell or an ask."""
+        """The details of the current stored message, or `None` for a tell or an ask."""
         stored = self._turn.stored
         return Reminder(*stored) if stored else None
 

@@ -1,7 +1,7 @@
 """Preserves which fields of a pydantic model are unset.
 
 An unset field cannot be left out, because its default may be random or changed in place, and a Rust
-receiver may have none. An extra key would break receivers that forbid unknown fields. The name of an
+receiver may have none. An extra key breaks receivers that forbid unknown fields. The name of an
 unset field is therefore written in MessagePack's longest string form, which every decoder accepts,
 and no encoder chooses for a short text.
 """

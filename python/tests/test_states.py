@@ -1,13 +1,17 @@
 """Stored states of Python entities: validation, upgrades, indexes and verification."""
 
 import asyncio
+import dataclasses
 
+import msgspec
+import pydantic
 import pytest
 from msgspec import msgpack
 
 import tellwire
 from tellwire import testing
 from tellwire._states import StateClass
+from tellwire._unknown_fields import UnknownFields
 
 
 @tellwire.message("states.v1.Chat")
@@ -159,3 +163,18 @@ def test_operators_see_unknown_fields_and_cannot_erase_them_by_accident():
     )
     assert shown == (text, b'{"subject":"a","credit":50}')
     assert "no field 'credit'" in states._convert(shown, binary, set())
+
+
+@pytest.mark.parametrize("make", [dataclasses.make_dataclass, msgspec.defstruct, None])
+def test_changed_copy_inherits_unknown_fields_but_another_record_does_not(make):
+    fields = [("id", str), ("status", str, "new")]
+    job = make("Job", fields) if make else pydantic.create_model("Job", id=str, status=(str, "new"))
+
+    def encode(jobs):
+        return "messagepack:", msgpack.encode(jobs, enc_hook=dict)
+
+    before = [job(id="a"), job(id="b")]
+    stored = encode([{"id": each.id, "status": "new", "approved": True} for each in before])
+    after = [job(id="a", status="done"), job(id="c")]
+    _, payload = UnknownFields(before, stored, encode(before)).restore(after, encode(after))
+    assert [each.get("approved") for each in msgpack.decode(payload)] == [True, None]

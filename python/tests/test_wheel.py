@@ -28,7 +28,7 @@ def pythons() -> list[Path]:
 
 
 def clean_python(folder: Path, which: int) -> Path:
-    """Install the wheel into a new environment of one of the `pythons`, and return its interpreter."""
+    """Install the wheel into a new environment of one of the `pythons`, and return its Python."""
     wheels = sorted((TARGET / "wheels").glob("*.whl"), key=lambda wheel: wheel.stat().st_mtime)
     assert wheels, "build the wheel first, as `python/check` does"
     python = folder / "environment" / "bin" / "python"
