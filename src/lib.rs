@@ -241,6 +241,8 @@ mod manual {
     struct GuidesPython;
     #[doc = include_str!("../docs/guides/python-services.md")]
     struct GuidesPythonServices;
+    #[doc = include_str!("../docs/guides/python-entities.md")]
+    struct GuidesPythonEntities;
     #[doc = include_str!("../docs/guides/streams.md")]
     struct GuidesStreams;
     #[cfg(feature = "page")]
