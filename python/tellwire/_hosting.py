@@ -77,8 +77,8 @@ class HostingMethods(ABC):
             readable: Whether members and clients may `read`, `observe` and `find` whole states.
             indexes: Pure functions by name, which return the texts under which `find` lists a
                 state: a `str`, several, or `None`. Rename an index when its function changes.
-            upgrades: Pure functions that each convert a stored state of another class, named by the
-                annotation of the parameter.
+            upgrades: Pure functions that each convert a state between the two classes in their
+                annotations. They are chained as needed.
             timeout: The time, in seconds, after which a turn fails. By default, there is no limit.
             max_attempts: How often a stored message is attempted. The default is 370.
             retry_delay: The first and the longest delay between two attempts, in seconds. The

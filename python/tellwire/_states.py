@@ -7,7 +7,7 @@ import inspect
 import logging
 import typing
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from tellwire import _native
 from tellwire._errors import MessageError, safe_str
@@ -19,6 +19,12 @@ Encoded = tuple[str, bytes]
 """A wire name and a payload."""
 IndexFunction = Callable[[Any], str | Iterable[str] | None]
 _logger = logging.getLogger("tellwire")
+
+
+class _Upgrade(NamedTuple):
+    source: type
+    target: type
+    function: Callable[[Any], Any]
 
 
 class StateClass:
@@ -33,10 +39,10 @@ class StateClass:
     ) -> None:
         self._classes = members_of(annotation) or (annotation,)
         self.indexes = dict(indexes)
-        self._upgrades = {_parameter_class(each, local_names): each for each in upgrades}
+        self._upgrades = [_inspect_upgrade(each, local_names) for each in upgrades]
         self.formats: dict[str, Format] = {}
         self._class_of: dict[str, type] = {}
-        for cls in (*self._classes, *self._upgrades):
+        for cls in (*self._classes, *(each.source for each in self._upgrades)):
             for fmt in kinds_of(cls)[0].formats:
                 self.formats[fmt.wire_name], self._class_of[fmt.wire_name] = fmt, cls
         for cls in filter(has_excluded_field, self._classes):
@@ -62,10 +68,18 @@ class StateClass:
         return state
 
     def _upgrade(self, state: object, wanted: tuple[type, ...]) -> Any:
-        """Apply upgrades until the state has a wanted class, or no further upgrade applies."""
-        unused = dict(self._upgrades)
-        while type(state) not in wanted and type(state) in unused:
-            state = unused.pop(type(state))(state)
+        """Apply the shortest chain of upgrades that leads to a wanted class, if there is one."""
+        classes: list[type] = [type(state)]
+        chains: dict[type, list[_Upgrade]] = {type(state): []}
+        for cls in classes:
+            if cls in wanted:
+                for upgrade in chains[cls]:
+                    state = upgrade.function(state)
+                break
+            for upgrade in self._upgrades:
+                if upgrade.source is cls and upgrade.target not in chains:
+                    chains[upgrade.target] = [*chains[cls], upgrade]
+                    classes.append(upgrade.target)
         return state
 
     def check(self, encoded: Encoded, state: object) -> list[list[str]]:
@@ -144,10 +158,11 @@ def encode_checked(message: object) -> Encoded:
     return encoded
 
 
-def _parameter_class(upgrade: Callable[[Any], Any], local_names: dict[str, Any]) -> Any:
-    first = next(iter(inspect.signature(upgrade).parameters), "")
-    cls = typing.get_type_hints(upgrade, localns=local_names).get(first)
-    if not isinstance(cls, type):
+def _inspect_upgrade(function: Callable[[Any], Any], local_names: dict[str, Any]) -> _Upgrade:
+    first = next(iter(inspect.signature(function).parameters), "")
+    hints = typing.get_type_hints(function, localns=local_names)
+    source, target = hints.get(first), hints.get("return")
+    if not isinstance(source, type) or not isinstance(target, type):
         example = "def upgrade(old: CartV1) -> Cart"
-        raise MessageError(f"an upgrade must annotate the old class, as in `{example}`")
-    return cls
+        raise MessageError(f"an upgrade must annotate both classes, as in `{example}`")
+    return _Upgrade(source, target, function)

@@ -178,3 +178,29 @@ def test_changed_copy_inherits_unknown_fields_but_another_record_does_not(make):
     after = [job(id="a", status="done"), job(id="c")]
     _, payload = UnknownFields(before, stored, encode(before)).restore(after, encode(after))
     assert [each.get("approved") for each in msgpack.decode(payload)] == [True, None]
+
+
+async def test_second_migration_keeps_the_upgrades_of_the_first(tmp_path):
+    @tellwire.message("states.v3.Chat")
+    class ChatV3:
+        topic: str = ""
+
+    def to_v3(state: Chat) -> ChatV3:
+        return ChatV3(state.subject)
+
+    def to_v2(state: ChatV3) -> Chat:
+        return Chat(state.topic)
+
+    def to_v1(state: Chat) -> ChatV1:
+        return ChatV1(state.subject)
+
+    async def newest(state: ChatV3, message: Rename) -> None:
+        state.topic += message.text
+
+    for count, handler in enumerate((old, newest, old), 1):
+        async with host(
+            handler, tmp_path / "chats.db", upgrades=[upgrade, to_v1, to_v3, to_v2]
+        ) as node:
+            await rename(node, "ada", "a")
+            for cls in (ChatV1, Chat, ChatV3):
+                assert await node.entity("chat", "ada").read(cls, timeout=30) == cls("a" * count)
