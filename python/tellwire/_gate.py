@@ -170,6 +170,11 @@ class Gate:
         # The handler may be within its own timeout, and would continue after catching that.
         return task is not self._runner and hasattr(task, "cancelling") and task.cancelling() > 0
 
+    def _adopts_new_tasks(self) -> bool:
+        """Return whether an `async def` handler runs, or the caller is cleaning up after it."""
+        is_cleanup = self._interrupted_at is not None and current_runner() in self._tasks
+        return is_cleanup or isinstance(self._runner, asyncio.Task)
+
     def _adopt(self, task: asyncio.Task[Any]) -> None:
         self._tasks[task] = self._tasks.get(current_runner(), 0) + 1
         task.add_done_callback(self._tasks.pop)
@@ -186,11 +191,7 @@ class _TaskFactory:
     def __call__(self, loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> Any:
         context = options.get("context")
         gate = _current.get() if context is None else context.get(_current)
-        if (
-            gate is None
-            or not isinstance(gate._runner, asyncio.Task)
-            or not asyncio.iscoroutine(coroutine)
-        ):
+        if gate is None or not gate._adopts_new_tasks() or not asyncio.iscoroutine(coroutine):
             return self._create(loop, coroutine, options)
         task = self._create(loop, gate._run_child(coroutine), options)
         gate._adopt(task)
@@ -225,6 +226,7 @@ def is_handler_of(entity: object) -> bool:
 
 _current: ContextVar[Gate | None] = ContextVar("tellwire gate", default=None)
 _GENERATION_SECONDS = 0.05
+"""How long cancelled tasks have to cancel their own children, before the gate does."""
 _CLEANUP_SECONDS = 2.0
 """How long cancelled code may still await, for example to close a connection, given a lease."""
 _INTERRUPTED = "the turn was stopped on this node before the handler finished"

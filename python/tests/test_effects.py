@@ -246,3 +246,44 @@ async def test_turn_that_ends_late_in_a_shutdown_commits_its_effects(tmp_path, m
         asking = asyncio.create_task(node.entity("log", "main").ask_once("a", Do(""), timeout=60))
         await started.wait()
     assert await asking == 1
+
+
+async def test_task_that_starts_during_a_cleanup_is_cancelled_too():
+    started, late_tasks = asyncio.Event(), asyncio.Queue()
+
+    async def call() -> None:
+        try:
+            started.set()
+            await asyncio.Event().wait()
+        finally:
+            late_tasks.put_nowait(asyncio.create_task(asyncio.Event().wait()))
+
+    async def work(_: Do) -> None:
+        await asyncio.wait([asyncio.create_task(call())])
+
+    async with testing.isolated(host(work)) as node:
+        await do(node, "start 1")
+        await started.wait()
+        await do(node, "cancel")
+        late = await late_tasks.get()
+        await asyncio.wait([late], timeout=30)
+        assert late.cancelled()
+
+
+async def test_unknown_outcome_is_resolved_by_a_repeat():
+    may_finish = asyncio.Event()
+
+    async def slow(state: Log, do: Do) -> int:
+        if do.action:
+            await may_finish.wait()
+            state.lines.append(do.action)
+        return len(state.lines)
+
+    async with testing.cluster(1) as (node,):
+        node.entities("log", store=":memory:")(slow)
+        await do(node, "")
+        log = node.entity("log", "main")
+        with pytest.raises(tellwire.OutcomeUnknown):
+            await log.ask_once("a", Do("add"), timeout=2)
+        may_finish.set()
+        assert await log.ask_once("a", Do("add"), timeout=30) == 1
