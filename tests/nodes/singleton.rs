@@ -228,6 +228,8 @@ async fn leaving_node_waits_to_deliver_tells_to_starting_singleton() {
         node.spawn_with(path, sender.clone(), forward)
     };
     nodes[0].singleton_with("late", start).start().unwrap();
+    // A tell from before the first contact would keep the node from starting to leave.
+    within("the first contact", nodes[1].state::<u64>("any").when_ready()).await;
     let group = nodes[1].group("late");
     until("the node to stand by", || group.tell_any(&7_u32).is_ok()).await;
     let leaving = tokio::spawn({
