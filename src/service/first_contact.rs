@@ -35,6 +35,16 @@ impl FirstContact {
         }
     }
 
+    /// Ends the wait and returns `true`, unless `may_have_tells` returns `true`.
+    ///
+    /// The check and the update are atomic, so no tell is accepted between them.
+    pub(super) fn end_unless(core: &Core, may_have_tells: impl FnOnce() -> bool) -> bool {
+        let Some(contact) = core.slots.get::<Self>() else { return true };
+        let mut reason = contact.reason.lock();
+        reason.take_if(|_| !may_have_tells());
+        reason.is_none()
+    }
+
     /// Returns the reason why the node is still waiting, if it is.
     pub(super) fn missing(core: &Core) -> Option<String> {
         core.slots.get::<Self>()?.reason.lock().clone()

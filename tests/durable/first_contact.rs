@@ -11,7 +11,7 @@ use tellwire::event::Reason;
 use tellwire::group::{RouteAskError, RouteError};
 use tellwire::node::{Context, NodeBuilder};
 use tellwire::seeds::{Seeds, SeedsError};
-use tellwire::testkit::SimulatedDatabase;
+use tellwire::testkit::{Network, SimulatedDatabase};
 use tellwire::transport::{InProcessNetwork, Link, Listener, Privacy, Transport, TransportError};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -74,6 +74,29 @@ async fn first_tells_wait_for_the_first_contact_and_keep_their_routing() {
         let later = node.group("none").tell_any(&1_u64);
         assert!(matches!(later, Err(RouteError::Empty { .. })), "{later:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn accepted_first_tell_is_delivered_whenever_it_is_sent() {
+    let mut accepted = 0;
+    for delay in (0..1_200).step_by(15).map(Duration::from_millis) {
+        let network = Network::builder(2).seeds([0]).latency(SECOND / 20).start().await.unwrap();
+        let (host, node) = (network.node(0).unwrap(), network.node(1).unwrap());
+        node.cluster().when_up().await.unwrap();
+        sleep(delay).await;
+        let (sender, mut received) = mpsc::unbounded_channel();
+        let record = move |number: u64, _: &mut Context| {
+            sender.send(number).unwrap();
+            std::future::ready(())
+        };
+        host.spawn("/user/a", record).unwrap();
+        host.group("workers").join("/user/a").unwrap();
+        if node.group("workers").tell_any(&1_u64).is_ok() {
+            accepted += 1;
+            assert_eq!(timeout(WAIT, received.recv()).await, Ok(Some(1)), "after {delay:?}");
+        }
+    }
+    assert!(accepted > 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -374,13 +374,13 @@ impl StateService {
     async fn await_first_contact(self: Arc<Self>, core: Arc<Core>) {
         drop(self.cluster.view().wait_for(|view| view.phase != Phase::Joining).await);
         let deadline = now() + FIRST_USE_WAIT;
-        while !self.other_members(&[]).is_empty() && now() < deadline {
-            if self.is_started.load(Ordering::Acquire) {
-                return self.wait_for_sync(&core).await;
-            }
+        let is_used = || self.is_started.load(Ordering::Acquire);
+        while !is_used() && !self.other_members(&[]).is_empty() && now() < deadline {
             tokio::time::sleep(FIRST_USE_POLL).await;
         }
-        FirstContact::update(&core, None);
+        if !FirstContact::end_unless(&core, is_used) {
+            self.wait_for_sync(&core).await;
+        }
     }
 
     /// Starts the gossip task, unless the task is already running.
