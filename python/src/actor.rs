@@ -68,6 +68,16 @@ impl Sender {
         drop(mail);
         self.0.wake(was_empty);
     }
+
+    /// Removes the abandoned turns at the front of the queue, where turns time out first. They
+    /// would otherwise pile up while all threads are blocked.
+    pub(crate) fn discard_abandoned(&self) {
+        let mut mail = self.0.mail.lock();
+        while mail.waiting.front().is_some_and(Letter::is_abandoned) {
+            let size = mail.waiting.pop_front().map_or(0, |letter| letter.size);
+            mail.bytes = mail.bytes.saturating_sub(size);
+        }
+    }
 }
 
 impl Mailbox<Received> for Sender {

@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::pin::{Pin, pin};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Waker};
 
 use parking_lot::{Mutex, MutexGuard};
@@ -20,10 +21,13 @@ use crate::turn::Turn;
 /// The envelope of a message.
 #[pyclass(frozen)]
 pub(crate) struct Letter {
-    state: ProcessLocal<Mutex<State>>,
+    state: ProcessLocal<Arc<Mutex<State>>>,
     /// The size of the payload, in bytes.
     pub(crate) size: usize,
 }
+
+/// A handle that can fail the ask of a letter while Python holds the letter.
+pub(crate) struct WeakLetter(Weak<Mutex<State>>);
 
 struct State {
     /// `None` for a timer, and once the message has been rejected.
@@ -38,13 +42,13 @@ impl Letter {
     pub(crate) fn new(delivery: Delivery<Received>, turn: Option<Box<Turn>>) -> Self {
         let size = delivery.message.payload.len();
         let state = State { delivery: Some(delivery), stream: None, turn };
-        Self { state: ProcessLocal::new(Mutex::new(state)), size }
+        Self { state: ProcessLocal::new(Arc::new(Mutex::new(state))), size }
     }
 
     /// Creates the placeholder for the message of a timer, which stays in Python.
     pub(crate) fn tick() -> Self {
         let state = State { delivery: None, stream: None, turn: None };
-        Self { state: ProcessLocal::new(Mutex::new(state)), size: 0 }
+        Self { state: ProcessLocal::new(Arc::new(Mutex::new(state))), size: 0 }
     }
 
     /// Takes the format, the manifest and the payload of the message.
@@ -54,6 +58,15 @@ impl Letter {
         Ok(message.map_or_else(Default::default, |message| {
             (message.codec, message.manifest, std::mem::take(&mut message.payload))
         }))
+    }
+
+    pub(crate) fn downgrade(&self) -> WeakLetter {
+        WeakLetter(self.state.get().map(Arc::downgrade).unwrap_or_default())
+    }
+
+    /// Returns whether the letter carries a turn for which its entity no longer waits.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.lock().is_ok_and(|state| state.turn.as_ref().is_some_and(|turn| !turn.is_awaited()))
     }
 
     fn lock(&self) -> PyResult<MutexGuard<'_, State>> {
@@ -72,6 +85,12 @@ impl Letter {
     }
 }
 
+impl WeakLetter {
+    pub(crate) fn fail(&self, message: &str) {
+        self.0.upgrade().into_iter().for_each(|state| state.lock().fail(message));
+    }
+}
+
 impl State {
     fn reply(&self) -> Option<&ReplyTo> {
         self.delivery.as_ref()?.envelope.reply.as_ref()
@@ -79,6 +98,11 @@ impl State {
 
     fn take_reply(&mut self) -> Option<ReplyTo> {
         self.delivery.as_mut()?.envelope.reply.take()
+    }
+
+    fn fail(&mut self, message: &str) {
+        self.take_reply().into_iter().for_each(|reply| reply.fail_with(message));
+        self.stream.take().into_iter().for_each(|stream| stream.fail(message));
     }
 
     /// Sends the reply, or the next item of the stream.
@@ -212,9 +236,7 @@ impl Letter {
 
     /// Fails the ask or the stream with the given error message.
     fn fail(&self, message: &str) -> PyResult<()> {
-        let mut state = self.lock()?;
-        state.take_reply().into_iter().for_each(|reply| reply.fail_with(message));
-        state.stream.take().into_iter().for_each(|stream| stream.fail(message));
+        self.lock()?.fail(message);
         Ok(())
     }
 

@@ -16,7 +16,7 @@ use tokio::sync::{oneshot, watch};
 use crate::actor::Sender;
 use crate::effect::{Effect, Message};
 use crate::failure::Failure;
-use crate::letter::Letter;
+use crate::letter::{Letter, WeakLetter};
 use crate::port::{Port, Success, run};
 use crate::runtime::ProcessLocal;
 
@@ -55,6 +55,24 @@ struct Commit {
     effects: Vec<Effect>,
 }
 
+/// Ends the message of a turn that the entity service drops, for example at its timeout. Python
+/// cannot do that while its threads are blocked.
+struct AbandonGuard<'a> {
+    mailbox: &'a Sender,
+    /// `None` once the handler has ended.
+    letter: Option<WeakLetter>,
+    awaiting: Option<watch::Sender<()>>,
+}
+
+impl Drop for AbandonGuard<'_> {
+    fn drop(&mut self) {
+        let Some(letter) = &self.letter else { return };
+        letter.fail("the turn timed out, or was stopped on its node, before the handler finished");
+        self.awaiting = None;
+        self.mailbox.discard_abandoned();
+    }
+}
+
 /// Has Python handle a message, and applies the result.
 pub(crate) async fn run_turn(
     mailbox: &Sender,
@@ -63,7 +81,7 @@ pub(crate) async fn run_turn(
     cx: &mut Context,
 ) -> Result<(), String> {
     let (done, result) = oneshot::channel();
-    let (_awaiting, is_awaited) = watch::channel(());
+    let (awaiting, is_awaited) = watch::channel(());
     let turn = Turn {
         key: cx.entity().map(|entity| entity.key.to_string()).unwrap_or_default(),
         number: cx.entity().map_or(0, |entity| entity.number),
@@ -78,8 +96,13 @@ pub(crate) async fn run_turn(
     let mut envelope = Envelope::default();
     envelope.sender = cx.sender().cloned().map(Arc::new);
     envelope.reply = cx.take_reply();
-    mailbox.push(Letter::new(Delivery::new(message, envelope), Some(Box::new(turn))));
-    let commit = result.await.map_err(|_| "the handler was interrupted".to_owned())??;
+    let letter = Letter::new(Delivery::new(message, envelope), Some(Box::new(turn)));
+    let mut guard =
+        AbandonGuard { mailbox, letter: Some(letter.downgrade()), awaiting: Some(awaiting) };
+    mailbox.push(letter);
+    let result = result.await;
+    guard.letter = None;
+    let commit = result.map_err(|_| "the handler was interrupted".to_owned())??;
     for effect in commit.effects {
         effect.stage(cx).map_err(|error| error.to_string())?;
     }
@@ -126,7 +149,7 @@ impl Turn {
 
     /// Returns whether the entity still waits for the handler.
     #[getter]
-    fn is_awaited(&self) -> bool {
+    pub(crate) fn is_awaited(&self) -> bool {
         self.is_awaited.has_changed().is_ok()
     }
 

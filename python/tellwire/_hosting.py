@@ -79,7 +79,8 @@ class HostingMethods(ABC):
                 state: a `str`, several, or `None`. Rename an index when its function changes.
             upgrades: Pure functions that each convert a state between the two classes in their
                 annotations. They are chained as needed.
-            timeout: The time, in seconds, after which a turn fails. By default, there is no limit.
+            timeout: The time, in seconds, after which a turn is rolled back, and its ask fails with
+                the reason `panicked`. By default, there is no limit.
             max_attempts: How often a stored message is attempted. The default is 370.
             retry_delay: The first and the longest delay between two attempts, in seconds. The
                 default is `(0.1, 10)`.
