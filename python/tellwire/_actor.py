@@ -23,6 +23,7 @@ from tellwire._handlers import Handler, Shape, functions_of, inspect_handler
 from tellwire._messages import kind_of
 from tellwire._port import TIME_SLICE, Port, current, wait, wait_blocking
 from tellwire._replies import Reply, stream, stream_blocking
+from tellwire._stalls import WatchedThreads
 from tellwire._states import encode_checked
 from tellwire._timers import Tick, Timers
 
@@ -104,6 +105,7 @@ class Actor:
         self.timers = Timers()
         self._ticks: deque[Tick] = deque()
         self._threads: set[object] = set()
+        self.watched_threads: list[WatchedThreads] = []
         self.streams: set[Call] = set()
         """The open streams that have given up their slots."""
         self._port: Port | None = None

@@ -21,6 +21,7 @@ from tellwire._gate import Gate
 from tellwire._handlers import Shape, functions_of
 from tellwire._messages import kind_of_value
 from tellwire._replies import GENERATORS
+from tellwire._stalls import WatchedThreads
 from tellwire._states import Encoded, IndexFunction, StateClass, encode, encode_checked
 from tellwire._times import duration
 from tellwire._turn_context import (
@@ -94,6 +95,10 @@ class HostedKind(Actor):
         self.hosting: _native.Hosting | None = None
         # A turn must not wait behind the stream of another entity.
         self._max_messages = 1
+        timeout = None if kind.timeout is None else duration(kind.timeout).total_seconds()
+        self.handler_threads = WatchedThreads(f"the handler of `{kind.name}`", concurrency, timeout)
+        self._state_thread = WatchedThreads(f"the indexes and upgrades of `{kind.name}`", 1, 0.0)
+        self.watched_threads = [self.handler_threads, self._state_thread]
 
     def interrupt_streams(self) -> bool:
         """End the open streams for a shutdown, and return whether there were any."""
@@ -115,7 +120,7 @@ class HostedKind(Actor):
         if states is not None and self.store is not None:
             name = f"tellwire {self.path} states"
             threading.Thread(
-                target=states.serve, args=(conversions,), name=name, daemon=True
+                target=states.serve, args=(conversions, self._state_thread), name=name, daemon=True
             ).start()
         return inbox
 
@@ -179,7 +184,11 @@ class _TurnCall(Call):
     def __init__(self, kind: HostedKind, call: Call, turn: _native.Turn) -> None:
         super().__init__(call.node)
         gate = Gate(turn, (call.node, kind.kind.name, turn.key), is_attempt=kind.states is None)
-        run: Callable[..., Any] = gate.run if call.handler.is_async else gate.run_blocking
+        run: Callable[..., Any] = (
+            gate.run
+            if call.handler.is_async
+            else partial(gate.run_blocking, kind.handler_threads.call)
+        )
         self.handler = call.handler._replace(function=partial(run, call.handler.function))
         self.letter, self._kind, self._turn = call.letter, kind, turn
         self.context = self.context_type(kind, call.letter, turn)
@@ -211,8 +220,7 @@ class _TurnCall(Call):
         if isinstance(error, Refuse) and is_open and not self.context._is_reply_taken:
             self._refuse(error.reply)
         elif isinstance(error, asyncio.CancelledError) and is_open and not self._turn.is_awaited:
-            # The entity service has ended the turn, and reports the cause.
-            self.letter.fail(describe(error))
+            pass  # The entity service has ended the turn and its ask, and reports the cause.
         else:
             super().fail(error)
             self._turn.fail(describe(error))

@@ -28,6 +28,7 @@ from tellwire._port import current, flush_log, start_log, wait, wait_blocking
 from tellwire._queries import QueryMethods
 from tellwire._refs import Group, Ref
 from tellwire._shutdown import Signals, Watchdog
+from tellwire._stalls import StallMonitor
 from tellwire._timers import Timers, check_times
 from tellwire._times import time_limit
 
@@ -79,6 +80,8 @@ class Node(HostingMethods, QueryMethods):
             before startup.
         stall_timeout: The time, in seconds, for which the event loop may be blocked before
             `/healthz` and `/readyz` fail, or `None` for no limit. Start hooks are exempt.
+            The limit also applies to an index or upgrade function outside a turn, and to a kind
+            whose threads have all exceeded its `timeout`.
     """
 
     def __init__(
@@ -149,7 +152,7 @@ class Node(HostingMethods, QueryMethods):
         self._thread: int | None = None
         self._notify_stop: Callable[[], None] | None = None
         self._watchdog: Watchdog | None = None
-        self._next_beat: asyncio.TimerHandle | None = None
+        self._stall_monitor: StallMonitor | None = None
         self._is_shutdown_requested = self._is_shutting_down = self._has_unfinished_work = False
 
     # Actors
@@ -443,15 +446,13 @@ class Node(HostingMethods, QueryMethods):
             await wait(lambda port: native.shutdown(port, timedelta(0)))
             self._finish_shutdown((0, 0, True))
             raise
-        if native.page is not None:
-            self._beat(options["heartbeat"])
-
-    def _beat(self, heartbeat: _native.Heartbeat) -> None:
-        """Show the health probes that the event loop is running, until the node has stopped."""
-        heartbeat.beat()
-        if self._loop is not None:
-            delay = min(1.0, self._stall_timeout.total_seconds() / 4)
-            self._next_beat = self._loop.call_later(delay, self._beat, heartbeat)
+        # The event loop must not keep a node without actors alive.
+        actors = self._actors.values()
+        self._stall_monitor = StallMonitor(
+            options["heartbeat"],
+            self._stall_timeout.total_seconds(),
+            lambda: (threads for actor in list(actors) for threads in actor.watched_threads),
+        )
 
     async def _start_all(self, native: _native.Node) -> None:
         """Start the actors, run the start hooks, and open the node to its peers."""
@@ -570,8 +571,8 @@ class Node(HostingMethods, QueryMethods):
     def _forget_run(self) -> None:
         """Drop everything that belongs to a run of the node, which closes its stores."""
         self._native = self._thread = self._loop = None
-        if self._next_beat is not None:
-            self._next_beat.cancel()
+        if self._stall_monitor is not None:
+            self._stall_monitor.stop()
         self._stores.clear()
         for actor in self._actors.values():
             if isinstance(actor, HostedKind):

@@ -13,6 +13,7 @@ from tellwire import _native
 from tellwire._errors import MessageError, safe_str
 from tellwire._formats import Format, decode_again, has_excluded_field, type_name, without_values
 from tellwire._messages import kind_of, kinds_of, members_of
+from tellwire._stalls import WatchedThreads
 from tellwire._unknown_fields import UnknownFields
 
 Encoded = tuple[str, bytes]
@@ -87,12 +88,15 @@ class StateClass:
         loaded = decode_again(self.formats[encoded[0]], encoded[1], state)
         return [self._values(name, loaded) for name in self.indexes]
 
-    def serve(self, conversions: _native.Conversions) -> None:
+    def serve(self, conversions: _native.Conversions, thread: WatchedThreads) -> None:
         """Convert stored states for index builds, readers and operators, until the kind stops."""
         failed_indexes: set[str] = set()
         while (job := conversions.next()) is not None:
             job.finish(
-                [self._convert(state, job.wire_name, failed_indexes) for state in job.states]
+                [
+                    thread.call(self._convert, state, job.wire_name, failed_indexes)
+                    for state in job.states
+                ]
             )
 
     def _convert(self, stored: Encoded, wire_name: str, failed_indexes: set[str]) -> object:

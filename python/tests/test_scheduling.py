@@ -1,4 +1,4 @@
-"""Handlers that would otherwise wait for each other, and a stalled event loop."""
+"""Handlers that would otherwise wait for each other, a stalled event loop, and stuck threads."""
 
 import asyncio
 import threading
@@ -7,7 +7,7 @@ import time
 import httpx
 import pytest
 from conftest import TIMEOUT
-from programs.carts import Cart
+from programs.carts import Cart, Command, cart
 from programs.shared import Text
 
 import tellwire
@@ -78,17 +78,123 @@ async def test_due_timer_does_not_fire_after_its_cancellation_or_replacement():
         assert await fired.get() == "replacement"
 
 
-async def test_probes_fail_while_the_event_loop_is_blocked():
-    def wait_for_status(status: int) -> None:
-        deadline = time.monotonic() + TIMEOUT
-        for path in ("healthz", "readyz"):
-            while (
-                httpx.get(f"http://{node._running.page}/{path}", trust_env=False).status_code
-                != status
-            ):
-                assert time.monotonic() < deadline
-                time.sleep(0.1)
+async def test_stream_beyond_the_limit_is_refused_until_another_ends(monkeypatch):
+    monkeypatch.setattr("tellwire._entities._MAX_STREAMS", 2)
+    finish = asyncio.Event()
 
-    async with tellwire.Node("Shop", page="127.0.0.1:0", stall_timeout=1) as node:
-        wait_for_status(503)
-        await asyncio.to_thread(wait_for_status, 200)
+    async def watch(state: Cart, _: Text):
+        yield 1
+        await finish.wait()
+
+    async with testing.cluster(1) as (node,):
+        node.entities("cart", concurrency=1)(watch)
+        ada = node.entity("cart", "ada")
+        streams = [ada.ask_stream(Text(""), timeout=30) for _ in range(2)]
+        assert await asyncio.gather(*map(anext, streams)) == [1, 1]
+        with pytest.raises(tellwire.ActorFailed, match="too many open streams"):
+            await anext(ada.ask_stream(Text(""), timeout=30))
+        finish.set()
+        assert [item for stream in streams async for item in stream] == []
+        assert [item async for item in ada.ask_stream(Text(""), timeout=30)] == [1]
+
+
+@pytest.mark.parametrize("store", [None, ":memory:"])
+async def test_timeout_ends_running_and_queued_turns_of_a_blocked_thread(store):
+    release = threading.Event()
+
+    def add(state: Cart, text: Text) -> list[str]:
+        state.items.append(text.body)
+        release.wait()
+        return state.items
+
+    async with testing.cluster(1) as (node,):
+        node.entities("cart", store=store, concurrency=1, timeout=2)(add)
+        carts = [node.entity("cart", str(key)) for key in range(20)]
+        asks = [each.ask(Text("late"), timeout=30) for each in carts]
+        for error in await asyncio.gather(*asks, return_exceptions=True):
+            assert isinstance(error, tellwire.AskError)
+            assert "panicked" in str(error)
+        await asyncio.sleep(0.5)
+        assert len(node._actors["/entity/cart"]._inbox) == 0
+        release.set()
+        for each in carts:
+            assert await each.ask(Text("tea"), list[str], timeout=30) == ["tea"]
+
+
+def wait_for_probes(node, status, text=""):
+    deadline = time.monotonic() + TIMEOUT
+    for path in ("healthz", "readyz"):
+        while True:
+            response = httpx.get(f"http://{node._running.page}/{path}", trust_env=False)
+            if response.status_code == status and text in response.text:
+                break
+            assert time.monotonic() < deadline, response.text
+            time.sleep(0.1)
+
+
+def probed_node():
+    return tellwire.Node("Shop", page="127.0.0.1:0", stall_timeout=1)
+
+
+async def test_probes_fail_while_the_event_loop_is_blocked():
+    async with probed_node() as node:
+        wait_for_probes(node, 503)
+        await asyncio.to_thread(wait_for_probes, node, 200)
+
+
+async def test_probes_fail_while_all_threads_of_a_kind_are_stuck(caplog):
+    release = threading.Event()
+
+    def hang(state: Cart, _: Text) -> None:
+        release.wait()
+
+    node = probed_node()
+    node.entities("cart", concurrency=2, timeout=2)(hang)
+    async with node:
+        with pytest.raises(tellwire.AskError, match="panicked"):
+            await node.entity("cart", "ada").ask(Text(""), timeout=30)
+        await asyncio.sleep(2)
+        await asyncio.to_thread(wait_for_probes, node, 200)
+        node.entity("cart", "bob").tell(Text(""))
+        await asyncio.to_thread(wait_for_probes, node, 503, "the handler of `cart`")
+        assert caplog.text.count("in hang") == 1
+        release.set()
+        await asyncio.to_thread(wait_for_probes, node, 200)
+
+
+async def test_stuck_threads_without_a_timeout_are_only_logged(caplog):
+    release = threading.Event()
+
+    def hang(state: Cart, _: Text) -> None:
+        release.wait()
+
+    node = probed_node()
+    node.entities("cart", concurrency=1)(hang)
+    async with node:
+        reply = asyncio.create_task(node.entity("cart", "ada").ask(Text(""), timeout=TIMEOUT))
+        while "in hang" not in caplog.text and not reply.done():
+            await asyncio.wait([reply], timeout=0.1)
+        await asyncio.to_thread(wait_for_probes, node, 200)
+        release.set()
+        await reply
+
+
+async def test_probes_fail_while_an_index_build_is_stuck(tmp_path, caplog):
+    release = threading.Event()
+
+    def hang(state: Cart) -> list[str]:
+        release.wait()
+        return state.items
+
+    def host(**options):
+        node = probed_node()
+        node.entities("cart", store=tmp_path / "carts.db", readable=True, **options)(cart)
+        return node
+
+    async with host() as node:
+        await node.entity("cart", "ada").ask(Command("add", "tea"), timeout=30)
+    async with host(indexes={"items": hang}) as node:
+        await asyncio.to_thread(wait_for_probes, node, 503, "the indexes and upgrades of `cart`")
+        assert "in hang" in caplog.text
+        release.set()
+        await asyncio.to_thread(wait_for_probes, node, 200)
