@@ -297,8 +297,9 @@ async fn tells_to_unreachable_peer_become_dead_letters_when_node_gives_up() {
 #[tokio::test]
 async fn peer_is_redialled_after_node_gave_up() {
     on_each_transport(async |net| {
+        // Giving up also aborts a handshake, so the limit must allow for one on a busy machine.
         let bob = net
-            .node_with(|settings| settings.association.give_up_after = Duration::from_millis(50))
+            .node_with(|settings| settings.association.give_up_after = Duration::from_secs(1))
             .await;
         let address = {
             let ada = net.node().await;
