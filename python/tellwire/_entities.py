@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from tellwire import _native
 from tellwire._actor import Actor, ActorOptions
@@ -33,6 +33,9 @@ from tellwire._turn_context import (
 )
 from tellwire._unknown_fields import UnknownFields
 from tellwire._values import leaves
+
+if TYPE_CHECKING:
+    from tellwire._node import Node
 
 _logger = logging.getLogger("tellwire")
 Seconds = float | timedelta
@@ -95,10 +98,14 @@ class HostedKind(Actor):
         self.hosting: _native.Hosting | None = None
         # A turn must not wait behind the stream of another entity.
         self._max_messages = 1
+
+    def start(self, node: Node, native: _native.Node) -> None:
+        kind, concurrency = self.kind, self.options.concurrency
         timeout = None if kind.timeout is None else duration(kind.timeout).total_seconds()
         self.handler_threads = WatchedThreads(f"the handler of `{kind.name}`", concurrency, timeout)
         self._state_thread = WatchedThreads(f"the indexes and upgrades of `{kind.name}`", 1, 0.0)
         self.watched_threads = [self.handler_threads, self._state_thread]
+        super().start(node, native)
 
     def interrupt_streams(self) -> bool:
         """End the open streams for a shutdown, and return whether there were any."""
@@ -134,7 +141,7 @@ class HostedKind(Actor):
             else _TurnCall(self, call, turn)
         )
         try:
-            turn_call.load(message)
+            self.handler_threads.call(turn_call.load, message)
         except Exception as error:
             turn_call.fail(error)
             return None
@@ -261,7 +268,9 @@ class _EntityCall(_TurnCall):
         # An upgrade alone is not stored, so that the previous version can still load the state.
         is_upgraded = self._stored[0] != before[0]
         changed = None if after == (before if is_upgraded else self._stored) else after
-        return self._commit(result, changed, states.check(changed, self._state) if changed else [])
+        threads = self._kind.handler_threads
+        index_values = threads.call(states.check, changed, self._state) if changed else []
+        return self._commit(result, changed, index_values)
 
     def finish(self) -> None:
         if encode(self._state) != self._encoded:

@@ -446,7 +446,9 @@ class Node(HostingMethods, QueryMethods):
             await wait(lambda port: native.shutdown(port, timedelta(0)))
             self._finish_shutdown((0, 0, True))
             raise
-        # The event loop must not keep a node without actors alive.
+        if self._native is None:
+            return  # A start hook has shut the node down.
+        # The monitor must not refer to `self`, or the event loop would keep a dropped node alive.
         actors = self._actors.values()
         self._stall_monitor = StallMonitor(
             options["heartbeat"],

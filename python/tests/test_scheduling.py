@@ -14,6 +14,11 @@ import tellwire
 from tellwire import testing
 
 
+@tellwire.message("cart.v0.Cart")
+class OldCart:
+    item: str = ""
+
+
 @pytest.mark.parametrize("is_async", [True, False])
 async def test_streams_leave_the_slots_of_a_kind_to_turns(is_async):
     finish = threading.Event()
@@ -136,6 +141,16 @@ def probed_node():
     return tellwire.Node("Shop", page="127.0.0.1:0", stall_timeout=1)
 
 
+def hanging_node(**options):
+    node, release = probed_node(), threading.Event()
+
+    @node.entities("cart", **options)
+    def hang(state: Cart, _: Text) -> None:
+        release.wait()
+
+    return node, release
+
+
 async def test_probes_fail_while_the_event_loop_is_blocked():
     async with probed_node() as node:
         wait_for_probes(node, 503)
@@ -143,13 +158,7 @@ async def test_probes_fail_while_the_event_loop_is_blocked():
 
 
 async def test_probes_fail_while_all_threads_of_a_kind_are_stuck(caplog):
-    release = threading.Event()
-
-    def hang(state: Cart, _: Text) -> None:
-        release.wait()
-
-    node = probed_node()
-    node.entities("cart", concurrency=2, timeout=2)(hang)
+    node, release = hanging_node(concurrency=2, timeout=2)
     async with node:
         with pytest.raises(tellwire.AskError, match="panicked"):
             await node.entity("cart", "ada").ask(Text(""), timeout=30)
@@ -163,13 +172,7 @@ async def test_probes_fail_while_all_threads_of_a_kind_are_stuck(caplog):
 
 
 async def test_stuck_threads_without_a_timeout_are_only_logged(caplog):
-    release = threading.Event()
-
-    def hang(state: Cart, _: Text) -> None:
-        release.wait()
-
-    node = probed_node()
-    node.entities("cart", concurrency=1)(hang)
+    node, release = hanging_node(concurrency=1)
     async with node:
         reply = asyncio.create_task(node.entity("cart", "ada").ask(Text(""), timeout=TIMEOUT))
         while "in hang" not in caplog.text and not reply.done():
@@ -198,3 +201,45 @@ async def test_probes_fail_while_an_index_build_is_stuck(tmp_path, caplog):
         assert "in hang" in caplog.text
         release.set()
         await asyncio.to_thread(wait_for_probes, node, 200)
+
+
+@pytest.mark.parametrize("stage", ["index", "upgrade"])
+async def test_probes_fail_while_a_turn_is_stuck_outside_its_handler(stage, tmp_path):
+    release, store = threading.Event(), tmp_path / "carts.db"
+
+    def index(state: Cart) -> list[str]:
+        if "milk" in state.items:
+            release.wait()
+        return state.items
+
+    def upgrade(state: OldCart) -> Cart:
+        if stage == "upgrade":
+            release.wait()
+        return Cart([state.item])
+
+    def old_cart(state: OldCart, command: Command) -> None:
+        state.item = command.item
+
+    old, new = probed_node(), probed_node()
+    old.entities("cart", store=store)(old_cart)
+    async with old:
+        await old.entity("cart", "ada").ask(Command("add", "tea"), timeout=30)
+    options = {"upgrades": [upgrade], "indexes": {"items": index} if stage == "index" else {}}
+    new.entities("cart", store=store, concurrency=1, timeout=2, **options)(cart)
+    async with new:
+        with pytest.raises(tellwire.AskError, match="panicked"):
+            await new.entity("cart", "ada").ask(Command("add", "milk"), timeout=30)
+        await asyncio.to_thread(wait_for_probes, new, 503, "the handler of `cart`")
+        release.set()
+
+
+async def test_restarted_node_ignores_the_stuck_threads_of_its_previous_run():
+    node, release = hanging_node(concurrency=1, timeout=2)
+    await node.start()
+    with pytest.raises(tellwire.AskError, match="panicked"):
+        await node.entity("cart", "ada").ask(Text(""), timeout=30)
+    await asyncio.to_thread(wait_for_probes, node, 503, "the handler of `cart`")
+    await node.shutdown(1)
+    async with node:
+        await asyncio.to_thread(wait_for_probes, node, 200)
+    release.set()
