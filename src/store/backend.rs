@@ -77,6 +77,14 @@ pub(crate) trait Backend:
     /// Copies the store into a new file. Aborts as soon as `is_wanted` returns `false`.
     fn back_up(&self, to: &Path, is_wanted: &dyn Fn() -> bool) -> Result<(), StoreError>;
 
+    /// Fails if the store was opened read-only. Cached.
+    fn check_not_read_only(&self) -> Result<(), StoreError> {
+        if self.identity().is_read_only() {
+            return Err(StoreError::ReadOnly { store: self.to_string() });
+        }
+        Ok(())
+    }
+
     /// Returns the additional operations of a store that several nodes share.
     fn shared(&self) -> Option<&dyn SharedBackend> {
         None

@@ -4,18 +4,36 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::RwLock;
 
-/// The properties of a store that change only when it is copied, or receives a copy.
+/// The properties of an open store that change only when it is copied, or receives a copy.
 #[derive(Debug, Default)]
 pub(crate) struct Identity {
     id: RwLock<u128>,
     is_unfinished: AtomicBool,
     is_locked: AtomicBool,
+    access: Access,
+}
+
+/// The operations for which a store was opened.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Access {
+    #[default]
+    ReadWrite,
+    /// The store is neither created, migrated nor written.
+    ReadOnly,
 }
 
 /// A guard that makes a handle refuse writes and further copies.
 pub(super) struct CopyLock<'a>(&'a Identity);
 
 impl Identity {
+    pub(super) fn new(access: Access) -> Self {
+        Self { access, ..Self::default() }
+    }
+
+    pub(super) fn is_read_only(&self) -> bool {
+        self.access == Access::ReadOnly
+    }
+
     /// Returns the ID, or 0 while a file is being opened for the first time.
     pub(super) fn id(&self) -> u128 {
         *self.id.read()

@@ -80,6 +80,8 @@ use crate::lease::{Lease, LeaseError, Taken};
 /// - [`Store::open`] opens a file, which can be open in only one process at a time.
 /// - `Store::connect` opens a database that many nodes can share, with the `postgres` feature.
 /// - [`Store::in_memory`] creates a store whose data is lost when the store is closed.
+/// - [`Store::open_read_only`] and `Store::connect_read_only` open an existing store for tools that
+///   only read.
 ///
 /// A store holds any number of journals, which are opened with
 /// [`Node::journal`](crate::Node::journal). In a file or a database, a write is durable when it is
@@ -211,6 +213,18 @@ pub enum StoreError {
         /// The path of the file, or the name of the database.
         store: String,
     },
+    /// The file or database holds no store, and was opened [read-only](Store::open_read_only).
+    #[error("there is no store at {store}; check the path, or the name of the database")]
+    NotFound {
+        /// The path of the file, or the name of the database.
+        store: String,
+    },
+    /// The store was opened [read-only](Store::open_read_only). Nothing was written.
+    #[error("{store} was opened read-only; use `Store::open` or `Store::connect` to write")]
+    ReadOnly {
+        /// The path of the file, or the name of the database.
+        store: String,
+    },
 }
 
 debug_in_words!(StoreError);
@@ -235,16 +249,22 @@ impl Store {
     /// # Errors
     /// Returns the errors of [`open`](Self::open), except for [`StoreError::UnfinishedCopy`].
     pub fn open_for_copy(path: impl AsRef<Path>) -> Result<Self, StoreError> {
-        let path = path.as_ref();
-        if ["postgres://", "postgresql://"]
-            .iter()
-            .any(|scheme| path.to_string_lossy().starts_with(scheme))
-        {
-            // Omit the rest of the URL, which may contain a password.
-            let reason = "expected a file path; use `Store::connect` to open a database".to_owned();
-            return Err(StoreError::File { path: "postgres://…".into(), why: reason });
-        }
-        Ok(Self::new(RedbBackend::open(path)?))
+        Ok(Self::new(RedbBackend::open(check_path(path.as_ref())?)?))
+    }
+
+    /// Opens an existing store in a file for reading, for example to verify or
+    /// [copy](Self::copy_to) the store.
+    ///
+    /// The file is never created or changed, so neither the file nor its directory needs to be
+    /// writable. Recovery from a crash and upgrades of the format take place in memory. Every write
+    /// fails with [`StoreError::ReadOnly`].
+    ///
+    /// # Errors
+    /// Returns [`StoreError::NotFound`] if the file is missing or empty, and otherwise the errors
+    /// of [`open`](Self::open). In particular, a file that a node has open is refused.
+    pub fn open_read_only(path: impl AsRef<Path>) -> Result<Self, StoreError> {
+        let store = Self::new(RedbBackend::open_read_only(check_path(path.as_ref())?)?);
+        store.check_finished().map(|()| store)
     }
 
     /// Creates a store in memory. The data is lost when the store is closed or the process exits.
@@ -286,7 +306,7 @@ impl Store {
     #[doc(alias = "backup")]
     #[doc(alias = "copy")]
     pub async fn back_up(&self, to: impl AsRef<Path>) -> Result<(), StoreError> {
-        let to = to.as_ref().to_owned();
+        let to = check_path(to.as_ref())?.to_owned();
         let path = to.clone();
         let copied = self.run_on_new_thread("tellwire-backup", move |store, is_wanted| {
             store.backend().back_up(&path, is_wanted)
@@ -336,7 +356,7 @@ impl Store {
     }
 
     async fn write_directly(&self, ops: Vec<WriteOp>) -> Result<Outcome, WriteError> {
-        self.check_not_copying()?;
+        self.check_writable()?;
         let mut journals: Vec<_> = ops.iter().filter_map(WriteOp::appends_to).collect();
         journals.dedup();
         let journals: Vec<_> = journals.into_iter().cloned().collect();
@@ -380,7 +400,7 @@ impl Store {
     /// Queues a best-effort write, for data that can be reconstructed if lost. Returns `false` if
     /// the write queue is full.
     pub(crate) fn try_write(&self, op: WriteOp) -> bool {
-        if self.check_not_copying().is_err() {
+        if self.check_writable().is_err() {
             return false;
         }
         let write = Write { ops: vec![op], done: None };
@@ -459,6 +479,20 @@ impl Store {
     }
 }
 
+/// Refuses a path that cannot name the file of a store.
+fn check_path(path: &Path) -> Result<&Path, StoreError> {
+    let text = path.to_string_lossy();
+    let (path, reason) = if text.is_empty() {
+        ("\"\"", "expected a file path, but the path is empty")
+    } else if ["postgres://", "postgresql://"].iter().any(|scheme| text.starts_with(scheme)) {
+        // Omit the rest of the URL, which may contain a password.
+        ("postgres://…", "expected a file path; use `Store::connect` to open a database")
+    } else {
+        return Ok(path);
+    };
+    Err(StoreError::File { path: path.into(), why: reason.to_owned() })
+}
+
 /// The `Lease` implementation returned by `Store::leases`.
 struct Leases(Store);
 
@@ -468,7 +502,9 @@ impl Leases {
         if let Some(link) = &self.0.0.link {
             return Ok(link.leases());
         }
-        let shared = self.0.backend().shared();
+        let backend = self.0.backend();
+        backend.check_not_read_only().map_err(|error| LeaseError::new(error.to_string()))?;
+        let shared = backend.shared();
         let unsupported = || {
             LeaseError::new(
                 "a file store does not support leases, because only one process can use it",

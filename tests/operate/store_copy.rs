@@ -25,6 +25,11 @@ async fn store_copy_moves_a_file_to_a_database_and_back_without_printing_passwor
     };
 
     copy(&[&new, &url], 2).await;
+    copy(&[&url, &new], 2).await;
+    assert_eq!(server.run(&url, "SELECT to_regnamespace('tellwire')").unwrap(), "");
+    assert!(!std::fs::exists(&new).unwrap());
+    copy(&["", &new], 2).await;
+    copy(&[&old, ""], 4).await;
     copy(&[&old, &url.replacen("postgres", "postgers", 1)], 2).await;
     copy(&[&old, "user=shop", "password=hunter2"], 2).await;
     assert!(text(&copy(&[&old, &url], 0).await.stderr).contains("100%"));

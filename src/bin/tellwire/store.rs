@@ -41,10 +41,13 @@ pub(crate) async fn run(command: &StoreCommand, json: bool) -> Result<(), CliErr
     if !surplus.is_empty() {
         return Err(CliError::usage("expected only FROM and TO; quote arguments with spaces"));
     }
+    if from.is_empty() {
+        return Err(CliError::usage("FROM is empty; expected a path or a postgres:// URL"));
+    }
     let from = Location::parse("FROM", from)?;
     let to = Location::parse("TO", to)?;
     if let Location::File(path) = from {
-        // Opening would create an empty store.
+        // A source that cannot be accessed is a usage error.
         path.metadata().map_err(|error| CliError::in_file(path, error))?;
     }
     let report = tokio::select! { biased;
@@ -60,8 +63,8 @@ pub(crate) async fn run(command: &StoreCommand, json: bool) -> Result<(), CliErr
 
 async fn copy(from: Location<'_>, to: Location<'_>) -> Result<CopyReport, CopyError> {
     let source = match from {
-        Location::File(path) => Store::open(path)?,
-        Location::Database(url) => Store::connect(url).await?,
+        Location::File(path) => Store::open_read_only(path)?,
+        Location::Database(url) => Store::connect_read_only(url).await?,
     };
     let destination = match to {
         Location::File(path) => Store::open_for_copy(path)?,
@@ -74,6 +77,7 @@ async fn copy(from: Location<'_>, to: Location<'_>) -> Result<CopyReport, CopyEr
 fn to_cli_error(error: CopyError) -> CliError {
     match error {
         CopyError::Store(StoreError::Away { .. }) => CliError::NoAnswer(error.to_string()),
+        CopyError::Store(StoreError::NotFound { .. }) => CliError::usage(error),
         _ => CliError::Refused(error.to_string()),
     }
 }

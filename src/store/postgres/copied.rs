@@ -36,7 +36,8 @@ impl PostgresBackend {
     /// the file does not know its node, so the first owner that asks takes the positions.
     pub(super) fn adopt_positions(self: &Arc<Self>, key: &str) -> Result<(), StoreError> {
         let parts = key.get(..16).zip(key.get(32..).and_then(|rest| rest.rsplit_once('\0')));
-        let parts = parts.filter(|_| self.is_copy.load(Ordering::Acquire));
+        let may_adopt = self.is_copy.load(Ordering::Acquire) && !self.target.is_read_only();
+        let parts = parts.filter(|_| may_adopt);
         let Some((store, (actor, owner))) = parts else { return Ok(()) };
         let args = [store, actor, &format!("\0{owner}")].map(|text| Arg::text(escape(text)));
         self.query(ADOPT, args.into()).map(drop)

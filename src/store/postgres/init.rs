@@ -19,13 +19,21 @@ pub(super) struct About {
 
 impl Target {
     /// Opens the first connection and prepares the schema. Returns the connection, the store's
-    /// metadata, and warnings about the server's settings.
+    /// metadata, and warnings about the server's settings. A read-only store takes the schema as it
+    /// is, and does not depend on the settings.
     pub(super) async fn open(&self) -> Result<(Link, About, Vec<&'static str>), StoreError> {
         let to_error = |failure: Failure| self.error(failure.reason());
         let link = self.connect().await.map_err(to_error)?;
-        let settings = link.rows(self, SETTINGS, &[]).await.map_err(to_error)?;
         let exists = link.rows(self, TABLES_EXIST, &[]).await.map_err(to_error)?;
         let exists = exists.first().is_some_and(|row| row.get(0));
+        if self.is_read_only() {
+            if !exists {
+                return Err(StoreError::NotFound { store: self.name.clone() });
+            }
+            let about = self.read_version(&link).await.map_err(to_error)??;
+            return Ok((link, about, Vec::new()));
+        }
+        let settings = link.rows(self, SETTINGS, &[]).await.map_err(to_error)?;
         let mut warnings = Vec::new();
         if let Some(settings) = settings.first() {
             warnings = self.check_settings(settings)?;
@@ -34,10 +42,7 @@ impl Target {
         if !exists {
             link.execute(self, CREATE_TABLES).await.map_err(to_error)?;
         }
-        let about @ About { version, .. } = self.read_version(&link).await.map_err(to_error)??;
-        if version > VERSION && version != UNFINISHED_VERSION {
-            return Err(StoreError::Newer { path: self.name.clone().into(), version });
-        }
+        let about = self.read_version(&link).await.map_err(to_error)??;
         self.migrate(&link).await.map_err(to_error)?;
         Ok((link, about, warnings))
     }
@@ -45,6 +50,10 @@ impl Target {
     async fn read_version(&self, link: &Link) -> Result<Result<About, StoreError>, Failure> {
         let mut metadata = link.rows(self, ABOUT, &[]).await?;
         if metadata.iter().any(is_first_version) {
+            if self.is_read_only() {
+                let reason = "the schema has version 1; upgrade it with `Store::connect` first";
+                return Ok(Err(self.error(reason)));
+            }
             self.upgrade_from_v1(link).await?;
             metadata = link.rows(self, ABOUT, &[]).await?;
         }
@@ -56,10 +65,17 @@ impl Target {
         let id = u128::from_str_radix(&value("id"), 16);
         let is_copy = !value("copied").is_empty();
         let about = version.ok().zip(id.ok()).map(|(version, id)| About { version, id, is_copy });
-        Ok(about.ok_or_else(|| StoreError::Damaged {
-            path: self.name.clone().into(),
-            why: "the table `tellwire.about` has no valid `version` or `id`".to_owned(),
-        }))
+        let path = self.name.clone().into();
+        Ok(match about {
+            Some(About { version, .. }) if version > VERSION && version != UNFINISHED_VERSION => {
+                Err(StoreError::Newer { path, version })
+            }
+            Some(about) => Ok(about),
+            None => Err(StoreError::Damaged {
+                path,
+                why: "the table `tellwire.about` has no valid `version` or `id`".to_owned(),
+            }),
+        })
     }
 
     /// Upgrades the tables from version 1 to the current version in a single transaction. After a

@@ -20,6 +20,7 @@ pub(super) struct Link {
     notices: Notices,
     /// The TLS connector for the separate connection that cancels a query.
     tls: Connector,
+    is_writable: bool,
 }
 
 /// The reason why a call failed. The strings are only displayed, never inspected.
@@ -44,7 +45,7 @@ impl Target {
     /// Classifies the failure of a call on an open connection.
     pub(super) fn call_failure(&self, error: &Error) -> Failure {
         let Some(error) = error.as_db_error() else { return Failure::Transient(root_cause(error)) };
-        let reason = advice(error, self.user()).unwrap_or_else(|| error.message().to_owned());
+        let reason = advice(error, self).unwrap_or_else(|| error.message().to_owned());
         // A server or pooler can end the session after the commit, with any code.
         if ends_session(error) {
             Failure::Transient(reason)
@@ -98,9 +99,23 @@ fn ends_session(error: &DbError) -> bool {
 }
 
 /// Returns a message that names the grant or setting that resolves an error, if known.
-fn advice(error: &DbError, user: &str) -> Option<String> {
+fn advice(error: &DbError, target: &Target) -> Option<String> {
     let message = error.message();
+    let user = target.user();
     match *error.code() {
+        SqlState::INSUFFICIENT_PRIVILEGE if target.is_read_only() => Some(format!(
+            "{message}: to read the store, user `{user}` needs `GRANT USAGE ON SCHEMA tellwire`, \
+             `GRANT SELECT ON ALL TABLES IN SCHEMA tellwire`, `GRANT SELECT ON ALL SEQUENCES IN \
+             SCHEMA tellwire` and `GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA tellwire`"
+        )),
+        SqlState::UNDEFINED_TABLE | SqlState::UNDEFINED_COLUMN | SqlState::UNDEFINED_FUNCTION
+            if target.is_read_only() =>
+        {
+            Some(format!(
+                "{message}: this read needs a migration, which a read-only store does not apply; \
+                 upgrade a node first"
+            ))
+        }
         // Only the localized message identifies the missing privilege, so list all required
         // privileges.
         SqlState::INSUFFICIENT_PRIVILEGE => Some(format!(
@@ -130,20 +145,27 @@ impl Link {
         let (client, connection) = config.connect(tls.clone()).await?;
         let notices = Notices::default();
         let task = Handle::current().spawn(notices.clone().watch(connection));
-        Ok(Self { client, task: task.abort_handle(), notices, tls })
+        Ok(Self { client, task: task.abort_handle(), notices, tls, is_writable: false })
     }
 
-    /// Returns this connection if its server accepts writes.
-    pub(super) async fn require_writable(self, target: &Target) -> Result<Self, Failure> {
+    /// Returns this connection if its server accepts writes, or if the store only reads.
+    pub(super) async fn start_session(mut self, target: &Target) -> Result<Self, Failure> {
         let messages = self.client.simple_query("SHOW transaction_read_only").await;
         let is_on = |message: &SimpleQueryMessage| match message {
             SimpleQueryMessage::Row(row) => matches!(row.try_get(0), Ok(Some("on"))),
             _ => false,
         };
-        if messages.map_err(|error| target.login_failure(&error))?.iter().any(is_on) {
+        let messages = messages.map_err(|error| target.login_failure(&error))?;
+        self.is_writable = !messages.iter().any(is_on);
+        if !self.is_writable && !target.is_read_only() {
             return Err(Failure::Transient(READ_ONLY.to_owned()));
         }
         Ok(self)
+    }
+
+    /// Returns whether the server accepted writes when the session started.
+    pub(super) fn is_writable(&self) -> bool {
+        self.is_writable
     }
 
     pub(super) fn is_closed(&self) -> bool {

@@ -66,7 +66,7 @@ use self::target::{QUERY_TIMEOUT, Target};
 use self::writer::Writer;
 use super::Write;
 use super::health::Health;
-use super::identity::{Identity, UNFINISHED_VERSION};
+use super::identity::{Access, Identity, UNFINISHED_VERSION};
 use super::pending::DueScan;
 use super::receipts::ReceiptQuery;
 use super::{Inner, Journals, Store, StoreError, WRITE_QUEUE_CAPACITY};
@@ -168,7 +168,32 @@ impl Store {
     /// # Errors
     /// Returns the errors of [`connect`](Self::connect), except for [`StoreError::UnfinishedCopy`].
     pub async fn connect_for_copy(url: &str) -> Result<Self, StoreError> {
-        let target = Target::parse(url)?;
+        Self::connect_to(Target::parse(url)?).await
+    }
+
+    /// Opens an existing store in a PostgreSQL database for reading, for example to verify or
+    /// [copy](Self::copy_to) the store. Nodes may use the store meanwhile.
+    ///
+    /// Requires the `postgres` feature.
+    ///
+    /// Unlike [`connect`](Self::connect), this function neither creates nor migrates the schema,
+    /// and works with a standby, or with a role that may only read. Of several hosts, a server that
+    /// accepts writes is preferred. Every write fails with [`StoreError::ReadOnly`].
+    ///
+    /// Verifying and copying also work with the schema of an earlier release. Other reads may fail
+    /// until a node of this release has migrated the schema.
+    ///
+    /// # Errors
+    /// Returns [`StoreError::NotFound`] if the database holds no store, and otherwise the errors of
+    /// [`connect`](Self::connect).
+    pub async fn connect_read_only(url: &str) -> Result<Self, StoreError> {
+        let mut target = Target::parse(url)?;
+        target.access = Access::ReadOnly;
+        let store = Self::connect_to(target).await?;
+        store.check_finished().map(|()| store)
+    }
+
+    async fn connect_to(target: Target) -> Result<Self, StoreError> {
         let (writes, queue) = mpsc::channel(WRITE_QUEUE_CAPACITY);
         let (commits, committed) = watch::channel(0);
         let (open_sender, open_receiver) = oneshot::channel();
@@ -215,7 +240,9 @@ fn run(
         backend.runtime.spawn(requests::run::<DueScan>(Arc::clone(&backend)));
         backend.runtime.spawn(requests::run::<ReadDue>(Arc::clone(&backend)));
         backend.runtime.spawn(requests::run::<ReceiptQuery>(Arc::clone(&backend)));
-        backend.runtime.spawn(retention::run(Arc::clone(&backend), Weak::clone(&journals)));
+        if !backend.target.is_read_only() {
+            backend.runtime.spawn(retention::run(Arc::clone(&backend), Weak::clone(&journals)));
+        }
         backend.runtime.spawn(polling::run(
             Arc::clone(&backend),
             Weak::clone(&journals),
@@ -237,7 +264,7 @@ fn run(
 
 impl PostgresBackend {
     fn new(target: Target, about: About) -> Self {
-        let identity = Identity::default();
+        let identity = Identity::new(target.access);
         identity.set_id(about.id);
         if about.version == UNFINISHED_VERSION {
             identity.mark_unfinished();

@@ -329,6 +329,7 @@ impl SharedBackend for Arc<PostgresBackend> {
     }
 
     async fn expire_receipts(&self, now: u64) -> Result<u64, StoreError> {
+        self.check_not_read_only()?;
         self.delete_expired_receipts(now).await
     }
 
@@ -350,6 +351,7 @@ impl SharedBackend for Arc<PostgresBackend> {
         name: &str,
         change: IndexChange,
     ) -> Result<bool, StoreError> {
+        self.check_not_read_only()?;
         self.write_index(kind, name, change).await
     }
 
@@ -396,6 +398,7 @@ impl SharedBackend for Arc<PostgresBackend> {
     }
 
     fn delete_chunk(&self, journal: &str) -> Result<u64, StoreError> {
+        self.check_not_read_only()?;
         let rows = self.query("SELECT tellwire.delete_3($1)", vec![Arg::text(escape(journal))])?;
         // NULL means that the journal never had a record.
         let count = rows.first().and_then(|row| row.get::<_, Option<i64>>(0));
@@ -403,6 +406,7 @@ impl SharedBackend for Arc<PostgresBackend> {
     }
 
     fn register_follower(&self, journal: &str, follower: &str) -> Result<u64, StoreError> {
+        self.check_not_read_only()?;
         let rows =
             self.query(FOLLOW, vec![Arg::text(escape(journal)), Arg::text(escape(follower))])?;
         let confirmed = rows.first().and_then(|row| row.get::<_, Option<i64>>(0));
@@ -421,6 +425,7 @@ impl SharedBackend for Arc<PostgresBackend> {
         follower: &str,
         number: u64,
     ) -> Result<(), StoreError> {
+        self.check_not_read_only()?;
         let args =
             vec![Arg::text(escape(journal)), Arg::text(escape(follower)), Arg::number(number)];
         self.query(INSERT_FOLLOWER, args).map(drop)

@@ -28,6 +28,7 @@ use self::options::{Environment, Options, UserFile};
 use self::server::Server;
 use self::tls::{TlsFiles, TlsOptions};
 use crate::store::StoreError;
+use crate::store::identity::Access;
 
 /// A database, with the user and the settings for connecting.
 #[derive(Clone)]
@@ -35,6 +36,7 @@ pub(super) struct Target {
     settings: Arc<Settings>,
     /// The name of the database in errors and logs. The name never contains the password.
     pub(super) name: String,
+    pub(super) access: Access,
 }
 
 struct Settings {
@@ -67,6 +69,10 @@ impl Target {
         StoreError::Away { store: self.name.clone(), why: reason.into() }
     }
 
+    pub(super) fn is_read_only(&self) -> bool {
+        self.access == Access::ReadOnly
+    }
+
     pub(super) fn user(&self) -> &str {
         self.settings.config.get_user().unwrap_or_default()
     }
@@ -81,7 +87,7 @@ impl Target {
         let servers = Server::list(&options).map_err(unnamed)?;
         let name = name(&options, &servers);
         let settings = Settings::new(&options, servers).map_err(|reason| invalid(&name, reason))?;
-        Ok(Self { settings: Arc::new(settings), name })
+        Ok(Self { settings: Arc::new(settings), name, access: Access::ReadWrite })
     }
 }
 

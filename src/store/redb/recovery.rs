@@ -30,6 +30,7 @@ use super::integrity::{CHECKSUM_MISMATCH, FileImage, is_falling_back};
 use super::io::disk::{Disk, PAGE_SIZE, fsync_parent, with_suffix};
 use super::io::guard::{Guard, GuardedFile};
 use super::io::mount::Mount;
+use super::io::read_only::ReadOnlyDisk;
 use super::schema::{
     ABOUT, BASE_FORMAT_VERSION, CONFIRMED, DbError, FORMAT_VERSION, FORMATS, HANDLED, JOURNALS,
     RECORDS, RedbBackend, SNAPSHOTS,
@@ -38,7 +39,7 @@ use super::version_vector::{PARTS, RUNS};
 use crate::deterministic::fill_random;
 use crate::files::private_options;
 use crate::store::StoreError;
-use crate::store::identity::UNFINISHED_VERSION;
+use crate::store::identity::{Access, Identity, UNFINISHED_VERSION};
 
 /// The state of a store's file.
 #[derive(Debug)]
@@ -86,6 +87,18 @@ impl RedbBackend {
             tracing::info!("created a new store at {backend}");
         }
         Ok(backend)
+    }
+
+    /// Opens the existing file of a store, without changing the file or its directory.
+    pub(in crate::store) fn open_read_only(path: &Path) -> Result<Self, StoreError> {
+        let absolute = path::absolute(path).unwrap_or_else(|_| path.to_owned());
+        let mut backend = Self::unopened(Some(path.to_owned()), Box::new(ReadOnlyDisk(absolute)));
+        backend.identity = Identity::new(Access::ReadOnly);
+        // Opening a named pipe would block.
+        if !backend.file_exists(path)? || !path.is_file() {
+            return Err(StoreError::NotFound { store: backend.to_string() });
+        }
+        backend.start()
     }
 
     pub(in crate::store) fn in_memory() -> Self {
@@ -169,11 +182,11 @@ impl RedbBackend {
     }
 
     /// Opens the file, and returns the database and the store ID. If the page cache may hold data
-    /// that the disk lacks, the store first moves into a copy.
+    /// that the disk lacks, a writable store first moves into a copy.
     fn load(&self) -> Result<(OpenFile, u128), StoreError> {
         let guard = Guard::open(&*self.disk).map_err(|error| self.db_error(error))?;
         self.update_unsynced(&guard);
-        if self.is_unsynced(&guard) {
+        if self.is_unsynced(&guard) && !self.identity.is_read_only() {
             self.recover_into_copy(&guard)
         } else {
             self.load_from(guard)
@@ -309,7 +322,9 @@ impl RedbBackend {
         let is_new = opened
             .with_database(|database| Ok(database.begin_read()?.list_tables()?.next().is_none()));
         let is_new = self.identity.id() == 0 && is_new.map_err(to_store_error)?;
-        if is_new {
+        if is_new && self.identity.is_read_only() {
+            return Err(StoreError::NotFound { store: self.to_string() });
+        } else if is_new {
             opened.with_database(initialize).map_err(to_store_error)?;
         }
         match opened.with_database(read_version_and_id).map_err(to_store_error)? {

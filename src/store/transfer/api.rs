@@ -107,7 +107,7 @@ impl Store {
     /// # async fn run() -> Result<(), tellwire::BoxError> {
     /// use tellwire::Store;
     ///
-    /// let old = Store::open("shop.db")?;
+    /// let old = Store::open_read_only("shop.db")?;
     /// let new = Store::open_for_copy("/data/shop.db")?;
     /// let copy = old.copy_to(&new).on_progress(|progress| eprintln!("{progress:?}"));
     /// println!("{}", copy.await?);
@@ -126,8 +126,9 @@ impl Store {
         Ok(())
     }
 
-    /// Fails if a write could be lost because of a copy.
-    pub(in crate::store) fn check_not_copying(&self) -> Result<(), StoreError> {
+    /// Fails if the store is read-only, or if a write could be lost because of a copy.
+    pub(in crate::store) fn check_writable(&self) -> Result<(), StoreError> {
+        self.backend().check_not_read_only()?;
         if self.backend().identity().is_locked() {
             return Err(self.backend().store_error("the store cannot be written during a copy"));
         }
@@ -165,6 +166,7 @@ impl CopyBuilder<'_> {
 
     async fn run(self) -> Result<CopyReport, CopyError> {
         let Self { source, destination, mut on_progress } = self;
+        destination.backend().check_not_read_only()?;
         source.wait_until_sole_handle().await?;
         destination.wait_until_sole_handle().await?;
         // A database needs a real thread, which a store in a simulated run does not provide.

@@ -151,3 +151,9 @@ async fn role_with_the_grants_of_a_node_can_copy() {
     let report = filled(3).await.copy_to(&database).await.unwrap();
     assert_eq!(database.copy_to(&Store::in_memory()).await.unwrap(), report);
 }
+
+#[test]
+fn empty_path_is_refused_before_a_file_is_created() {
+    Store::open_for_copy("").unwrap_err();
+    assert!(!std::path::Path::new(".unfinished").exists());
+}

@@ -2,6 +2,7 @@
 
 mod guards;
 mod journals;
+mod read_only;
 mod tables;
 
 use tellwire::journal::CopyReport;

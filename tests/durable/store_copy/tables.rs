@@ -24,7 +24,7 @@ fn has_word(text: &str, word: &str) -> bool {
 }
 
 /// Returns all copied rows, independently of the code that copies them.
-fn dump(server: &Postgres, url: &str) -> String {
+pub(super) fn dump(server: &Postgres, url: &str) -> String {
     let tables = "SELECT tablename FROM pg_tables WHERE schemaname = 'tellwire' AND tablename";
     let tables = server.run(url, &format!("{tables} NOT IN {NOT_COPIED}")).unwrap();
     let rows = tables.lines().map(|table| {

@@ -60,7 +60,8 @@ pub(in super::super) struct Handshake {
 }
 
 impl Target {
-    /// Connects to the first server that accepts writes.
+    /// Connects to the first server that accepts writes. A read-only store falls back to any other
+    /// server, whose data may lag.
     ///
     /// The last working server is tried first, because waiting for a dead server takes longer than
     /// a lease can wait.
@@ -69,15 +70,17 @@ impl Target {
         let mut servers: Vec<_> = self.settings.servers.iter().enumerate().collect();
         self.order(&mut servers, |(index, _)| last.is_some_and(|last| last.server == *index));
         let mut failures = Vec::new();
+        let mut fallback = None;
         for (index, server) in servers {
             let connected =
                 async { self.connect_to(index, server, self.resolve(server).await?).await };
             match connected.await {
-                Ok(link) => return Ok(link),
+                Ok(link) if link.is_writable() => return Ok(link),
+                Ok(link) => fallback = fallback.or(Some(link)),
                 Err(failure) => failures.push((server.to_string(), failure)),
             }
         }
-        Err(combine(failures))
+        fallback.ok_or_else(|| combine(failures))
     }
 
     /// Tries each address of a server, with a timeout for each.
@@ -176,7 +179,7 @@ impl Target {
             Mode::Require | Mode::VerifyCa | Mode::VerifyFull => SslMode::Require,
         });
         let error = match Link::open(&config, tls.clone()).await {
-            Ok(link) => return link.require_writable(self).await,
+            Ok(link) => return link.start_session(self).await,
             Err(error) => error,
         };
         let is_started = tls.is_started.load(Ordering::Relaxed);
@@ -187,7 +190,7 @@ impl Target {
             _ => return Err(first),
         };
         let second = match Link::open(&config, tls.clone()).await {
-            Ok(link) => return link.require_writable(self).await,
+            Ok(link) => return link.start_session(self).await,
             Err(error) => {
                 let is_started = mode == Mode::Allow && tls.is_started.load(Ordering::Relaxed);
                 self.describe(&error, &config, is_started, credentials)

@@ -3,6 +3,7 @@
 //! An export or import is one transaction on a connection of its own. Nothing is retried, because a
 //! broken connection ends the transaction.
 
+mod schema;
 mod session;
 mod tables;
 
@@ -11,8 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread;
 
+use self::schema::Schema;
 use self::session::{Session, column_arg};
-use self::tables::{Column, Mapping, STATES};
+use self::tables::{Column, Mapping};
 use super::PostgresBackend;
 use super::batch::escape;
 use super::init::VERSION;
@@ -27,6 +29,7 @@ use crate::store::transfer::{
 /// An open transaction.
 struct Transaction<'a> {
     session: Session<'a>,
+    schema: Schema,
     scope: Scope,
 }
 
@@ -50,7 +53,7 @@ impl Transfer for Arc<PostgresBackend> {
     fn export(&self, scope: Scope) -> Result<Box<dyn Exporter + '_>, StoreError> {
         let session = Session::open(self)?;
         session.begin("ISOLATION LEVEL REPEATABLE READ READ ONLY")?;
-        Ok(Box::new(Transaction { session, scope }))
+        Ok(Box::new(Transaction { schema: Schema::read(&session)?, session, scope }))
     }
 
     fn import(&self) -> Result<Box<dyn Importer + '_>, StoreError> {
@@ -64,7 +67,7 @@ impl Transfer for Arc<PostgresBackend> {
         for mapping in Table::ALL.iter().copied().filter_map(Mapping::of) {
             session.query(&format!("DELETE FROM tellwire.{}", mapping.name), &[])?;
         }
-        Ok(Box::new(Transaction { session, scope: Scope::Native }))
+        Ok(Box::new(Transaction { schema: Schema::read(&session)?, session, scope: Scope::Native }))
     }
 }
 
@@ -83,22 +86,23 @@ impl PostgresBackend {
 
 impl Exporter for Transaction<'_> {
     fn count(&self, table: Table) -> Result<u64, StoreError> {
-        let Some(mapping) = Mapping::of(table) else { return Ok(0) };
+        let Some(mapping) = self.schema.mapping(table) else { return Ok(0) };
         self.session.number(&format!("SELECT count(*) FROM {}", mapping.source(table, self.scope)))
     }
 
     fn read(&self, table: Table, sink: Sink<'_>) -> Result<(), StoreError> {
-        let Some(mapping) = Mapping::of(table) else { return Ok(()) };
+        let Some(mapping) = self.schema.mapping(table) else { return Ok(()) };
         self.session.stream(&mapping, &mapping.source(table, self.scope), &[], sink)
     }
 
     fn read_states(&self, kind: &str, sink: Sink<'_>) -> Result<(), StoreError> {
+        let Some(states) = self.schema.mapping(Table::States) else { return Ok(()) };
         let source = "tellwire.entities it WHERE it.kind = $1";
-        self.session.stream(&STATES, source, &[Arg::text(escape(kind))], sink)
+        self.session.stream(&states, source, &[Arg::text(escape(kind))], sink)
     }
 
     fn last_message_id(&self) -> Result<u64, StoreError> {
-        self.session.number("SELECT greatest(tellwire.last_id_4(), max(id)) FROM tellwire.pending")
+        self.schema.last_id_query().map_or(Ok(0), |query| self.session.number(&query))
     }
 
     fn finish(self: Box<Self>) -> Result<(), CopyError> {

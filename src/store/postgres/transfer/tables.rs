@@ -25,6 +25,8 @@ pub(super) struct Mapping {
     reads: &'static [(&'static str, &'static str)],
     /// The stored columns that are not neutral columns, with their expressions over `new`.
     writes: &'static [(&'static str, &'static str)],
+    /// Whether the database has the columns of the migration `schema_hashes`.
+    has_hashes: bool,
 }
 
 impl Mapping {
@@ -56,16 +58,25 @@ impl Mapping {
         sorted_by: usize,
         columns: &'static [(Column, &'static str)],
     ) -> Self {
-        Self { name, columns, sorted_by, reads: &[], writes: &[] }
+        Self { name, columns, sorted_by, reads: &[], writes: &[], has_hashes: true }
+    }
+
+    /// Adapts the reads to a database that lacks the migration `schema_hashes`.
+    pub(super) fn without_hashes(self) -> Self {
+        Self { has_hashes: false, ..self }
     }
 
     /// Returns a query for the neutral rows of `source`, in which the table is named `it`.
     pub(super) fn select(&self, source: &str) -> String {
+        let label = if self.has_hashes { "label" } else { "name" };
         let values = self.columns.iter().map(|(column, name)| {
+            if !self.has_hashes && HASH_COLUMNS.contains(&(self.name, *name)) {
+                return "NULL::text".to_owned();
+            }
             let value = self.read(name).map_or_else(|| format!("it.{name}"), str::to_owned);
             match column {
                 Number => format!("({value})::int8"),
-                Format => format!("(SELECT label FROM tellwire.formats WHERE id = {value})"),
+                Format => format!("(SELECT {label} FROM tellwire.formats WHERE id = {value})"),
                 Text | Bytes => value,
             }
         });
@@ -129,6 +140,8 @@ fn list(items: impl Iterator<Item = String>) -> String {
     Vec::from_iter(items).join(", ")
 }
 
+/// The columns that the migration `schema_hashes` adds to the copied tables.
+const HASH_COLUMNS: [(&str, &str); 2] = [("entities", "hashes"), ("snapshots", "format")];
 const HAS_RECORDS: &str =
     "(SELECT min(r.number) FROM tellwire.records r WHERE r.journal = j.id) IS NOT NULL";
 /// The positions as a file keys them: without the escaped NUL and the owner that follow the actor's
@@ -183,7 +196,7 @@ const POSITIONS: Mapping = Mapping {
     ..table!(handled[key: Text] time: Number, number: Number, is_exact: Number)
 };
 const EPOCHS: Mapping = table!(shards[kind: Text, shard: Number] number: Number);
-pub(super) const STATES: Mapping =
+const STATES: Mapping =
     table!(entities[kind: Text, slot: Number, key: Text] format: Text, hashes: Text, state: Bytes);
 const MESSAGES: Mapping = Mapping {
     writes: &[("bucket", "new.slot >> 6")],

@@ -72,15 +72,7 @@ pub(crate) trait Disk: fmt::Debug + Send + Sync {
 
 impl Disk for PathBuf {
     fn open(&self) -> Result<Box<dyn StorageBackend>, DatabaseError> {
-        let file = File::options().read(true).write(true).open(self)?;
-        let opened = file.metadata()?;
-        let file = FileBackend::new(file)?;
-        // The previous holder of the lock may have just replaced the file through compaction.
-        if is_same_file(&opened, &fs::metadata(self)?) {
-            Ok(Box::new(file))
-        } else {
-            Err(DatabaseError::DatabaseAlreadyOpen)
-        }
+        lock_file(File::options().read(true).write(true).open(self)?, self)
     }
 
     fn anonymous_file(&self) -> io::Result<Box<dyn StorageBackend>> {
@@ -136,6 +128,18 @@ impl Disk for PathBuf {
     #[cfg(target_os = "linux")]
     fn mount(&self) -> Mount {
         Mount::of(self)
+    }
+}
+
+/// Locks a file that was opened at `path` for exclusive use.
+pub(super) fn lock_file(file: File, path: &Path) -> Result<Box<dyn StorageBackend>, DatabaseError> {
+    let opened = file.metadata()?;
+    let file = FileBackend::new(file)?;
+    // The previous holder of the lock may have just replaced the file through compaction.
+    if is_same_file(&opened, &fs::metadata(path)?) {
+        Ok(Box::new(file))
+    } else {
+        Err(DatabaseError::DatabaseAlreadyOpen)
     }
 }
 

@@ -3,4 +3,5 @@
 pub(super) mod disk;
 pub(super) mod guard;
 pub(super) mod mount;
+pub(super) mod read_only;
 mod verified;
