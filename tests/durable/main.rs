@@ -26,6 +26,7 @@ mod limits;
 mod malformed;
 mod operations;
 mod order;
+mod partitioned;
 mod poison;
 #[expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 mod postgres;

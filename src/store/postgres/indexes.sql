@@ -59,12 +59,14 @@ CREATE OR REPLACE FUNCTION tellwire.replace_entries_6(
     of_kind text, names text[], slots bigint[], keys text[], entries text[]
 ) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
-    DELETE FROM tellwire.index_entries it WHERE it.ctid = ANY (ARRAY(SELECT stored.ctid
-        FROM (SELECT unnest(keys) AS key, unnest(entries) AS list) e,
-            LATERAL (SELECT entry.ctid, entry.name, entry.value FROM tellwire.index_entries entry
-                WHERE entry.kind = of_kind AND entry.key = e.key OFFSET 0) stored
-        WHERE stored.name = ANY (names) AND stored.name || '=' || encode(stored.value, 'hex')
-            <> ALL (string_to_array(e.list, ' '))));
+    DELETE FROM tellwire.index_entries it USING (SELECT stored.tableoid, stored.ctid
+            FROM (SELECT unnest(keys) AS key, unnest(entries) AS list) e,
+                LATERAL (SELECT entry.tableoid, entry.ctid, entry.name, entry.value
+                    FROM tellwire.index_entries entry
+                    WHERE entry.kind = of_kind AND entry.key = e.key OFFSET 0) stored
+            WHERE stored.name = ANY (names) AND stored.name || '=' || encode(stored.value, 'hex')
+                <> ALL (string_to_array(e.list, ' ')) OFFSET 0) chosen
+        WHERE it.ctid = chosen.ctid AND it.tableoid = chosen.tableoid;
     INSERT INTO tellwire.index_entries (kind, slot, key, name, value)
         SELECT of_kind, e.slot, e.key, split_part(e.entry, '=', 1),
             decode(split_part(e.entry, '=', 2), 'hex')
@@ -136,10 +138,11 @@ BEGIN
     END IF;
     PERFORM pg_advisory_xact_lock(hashtextextended('tellwire indexes', 0));
     IF step = 'retire' THEN
-        DELETE FROM tellwire.index_entries it WHERE it.ctid = ANY (ARRAY(
-            SELECT entry.ctid FROM tellwire.index_entries entry
-            WHERE entry.kind = of_kind AND entry.name = of_name AND entry.value < E'\\xff'
-            ORDER BY entry.value, entry.key LIMIT most));
+        DELETE FROM tellwire.index_entries it
+            USING (SELECT entry.tableoid, entry.ctid FROM tellwire.index_entries entry
+                WHERE entry.kind = of_kind AND entry.name = of_name AND entry.value < E'\\xff'
+                ORDER BY entry.value, entry.key LIMIT most) chosen
+            WHERE it.ctid = chosen.ctid AND it.tableoid = chosen.tableoid;
         GET DIAGNOSTICS count = ROW_COUNT;
         DELETE FROM tellwire.indexes it
             WHERE it.kind = of_kind AND it.name = of_name AND count < most;

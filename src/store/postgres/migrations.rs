@@ -60,14 +60,14 @@ const MIGRATIONS: &[Migration] = &[
     },
     Migration {
         marker: "receipts",
-        revision: 1,
+        revision: 2,
         sql: include_str!("receipts.sql"),
         is_present: "to_regclass('tellwire.receipts') IS NOT NULL \
                      AND to_regproc('tellwire.write_receipts_5') IS NOT NULL",
     },
     Migration {
         marker: "indexes",
-        revision: 1,
+        revision: 2,
         sql: include_str!("indexes.sql"),
         is_present: "to_regclass('tellwire.index_entries') IS NOT NULL \
             AND EXISTS (SELECT FROM pg_trigger WHERE tgfoid = to_regproc('tellwire.unindex_6'))",
@@ -80,7 +80,7 @@ const MIGRATIONS: &[Migration] = &[
     },
     Migration {
         marker: "writes",
-        revision: 5,
+        revision: 6,
         sql: concat!(
             include_str!("writes.sql"),
             include_str!("writes/messages.sql"),

@@ -456,7 +456,7 @@ impl fmt::Display for PostgresBackend {
 
 const MISSING_PRIVILEGES: &str = "SELECT 1 FROM pg_class, \
     unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) it \
-    WHERE relkind = 'r' AND relnamespace = 'tellwire'::regnamespace \
+    WHERE relkind IN ('r', 'p') AND NOT relispartition AND relnamespace = 'tellwire'::regnamespace \
     AND NOT (has_table_privilege(oid, it) AND has_schema_privilege(relnamespace, 'USAGE')) \
     UNION ALL SELECT 1 FROM pg_proc \
     WHERE pronamespace = 'tellwire'::regnamespace AND NOT has_function_privilege(oid, 'EXECUTE')";

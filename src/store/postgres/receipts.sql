@@ -98,9 +98,11 @@ DECLARE
 BEGIN
     PERFORM tellwire.careful_2('2s');
     PERFORM set_config('synchronous_commit', 'local', true);
-    DELETE FROM tellwire.receipts it WHERE it.ctid = ANY (ARRAY(
-        SELECT expired.ctid FROM tellwire.receipts expired WHERE expired.expires <= cutoff
-        ORDER BY expired.expires LIMIT most FOR UPDATE SKIP LOCKED));
+    WITH chosen AS MATERIALIZED (SELECT expired.tableoid, expired.ctid
+            FROM tellwire.receipts expired WHERE expired.expires <= cutoff
+            ORDER BY expired.expires LIMIT most FOR UPDATE SKIP LOCKED)
+        DELETE FROM tellwire.receipts it USING chosen
+            WHERE it.ctid = chosen.ctid AND it.tableoid = chosen.tableoid;
     GET DIAGNOSTICS count = ROW_COUNT;
     RETURN count;
 END $$;

@@ -9,6 +9,10 @@
 -- Starting a statement costs more than writing a row, so the frequent operations share statements.
 -- Rows are looked up in lateral subqueries, because the cached plan of a join may read a whole
 -- index.
+--
+-- A `ctid` names one row in each partition, if an administrator has partitioned the table. Every
+-- statement that goes by `ctid` therefore also matches `tableoid` or the row's key. Keys are
+-- compared with `IS NOT DISTINCT FROM`, which keeps the planner from choosing an index.
 
 -- Running nodes use the types, so they are replaced only if one of them is missing.
 IF (SELECT count(*) FROM pg_type WHERE typnamespace = 'tellwire'::regnamespace AND typname IN
@@ -98,14 +102,18 @@ BEGIN
     IF 'update' = ANY (part.step) THEN
         UPDATE tellwire.entities it SET format = e.format, hashes = e.hashes, state = e.state
             FROM (SELECT unnest(part.write) AS write, unnest(part.step) AS step,
-                unnest(locations) AS location, unnest(part.format) AS format,
-                unnest(part.hashes) AS hashes, unnest(part.state) AS state) e
-            WHERE it.ctid = e.location AND e.step = 'update' AND outcomes[e.write] >= 0;
+                unnest(locations) AS location, unnest(part.kind) AS kind, unnest(part.key) AS key,
+                unnest(part.format) AS format, unnest(part.hashes) AS hashes,
+                unnest(part.state) AS state) e
+            WHERE it.ctid = e.location AND (it.kind, it.key) IS NOT DISTINCT FROM (e.kind, e.key)
+                AND e.step = 'update' AND outcomes[e.write] >= 0;
     END IF;
     IF 'delete' = ANY (part.step) THEN
-        DELETE FROM tellwire.entities it WHERE it.ctid = ANY (ARRAY(SELECT e.location
-            FROM unnest(part.write, part.step, locations) e (write, step, location)
-            WHERE e.step = 'delete' AND outcomes[e.write] >= 0));
+        DELETE FROM tellwire.entities it
+            USING (SELECT unnest(part.write) AS write, unnest(part.step) AS step,
+                unnest(locations) AS location, unnest(part.kind) AS kind, unnest(part.key) AS key) e
+            WHERE it.ctid = e.location AND (it.kind, it.key) IS NOT DISTINCT FROM (e.kind, e.key)
+                AND e.step = 'delete' AND outcomes[e.write] >= 0;
     END IF;
     IF 'insert' = ANY (part.step) THEN
         WITH new AS (SELECT e.kind, e.slot, e.key, e.format, e.hashes, e.state
@@ -288,9 +296,11 @@ BEGIN
             outcomes[step.write] := count;
             CONTINUE;
         ELSIF step.step = 'delete receipts' THEN
-            DELETE FROM tellwire.receipts it WHERE it.ctid = ANY (ARRAY(
-                SELECT receipt.ctid FROM tellwire.receipts receipt
-                WHERE receipt.kind = step.journal AND receipt.key = step.name LIMIT step.number));
+            DELETE FROM tellwire.receipts it
+                USING (SELECT receipt.tableoid, receipt.ctid FROM tellwire.receipts receipt
+                    WHERE receipt.kind = step.journal AND receipt.key = step.name
+                    LIMIT step.number) chosen
+                WHERE it.ctid = chosen.ctid AND it.tableoid = chosen.tableoid;
             CONTINUE;
         END IF;
         of_journal := step.id;

@@ -43,16 +43,22 @@ BEGIN
         UPDATE tellwire.pending it SET due = p.due, scheduled = p.scheduled, attempts = p.attempts,
                 takeovers = p.takeovers, error = p.text
             FROM (SELECT unnest(part.write) AS write, unnest(part.step) AS step,
-                unnest(locations) AS location, unnest(part.due) AS due,
+                unnest(locations) AS location, unnest(part.kind) AS kind, unnest(part.key) AS key,
+                unnest(part.id) AS id, unnest(part.due) AS due,
                 unnest(part.scheduled) AS scheduled, unnest(part.attempts) AS attempts,
                 unnest(part.takeovers) AS takeovers, unnest(part.text) AS text) p
-            WHERE it.ctid = p.location AND p.step = 'shared update' AND outcomes[p.write] >= 0;
+            WHERE it.ctid = p.location
+                AND (it.kind, it.key, it.id) IS NOT DISTINCT FROM (p.kind, p.key, p.id)
+                AND p.step = 'shared update' AND outcomes[p.write] >= 0;
     END IF;
     IF 'shared delete' = ANY (part.step) THEN
-        DELETE FROM tellwire.pending it WHERE it.ctid = ANY (ARRAY(SELECT p.location
-            FROM (SELECT unnest(part.write) AS write, unnest(part.step) AS step,
-                unnest(locations) AS location) p
-            WHERE p.step = 'shared delete' AND outcomes[p.write] >= 0));
+        DELETE FROM tellwire.pending it
+            USING (SELECT unnest(part.write) AS write, unnest(part.step) AS step,
+                unnest(locations) AS location, unnest(part.kind) AS kind, unnest(part.key) AS key,
+                unnest(part.id) AS id) p
+            WHERE it.ctid = p.location
+                AND (it.kind, it.key, it.id) IS NOT DISTINCT FROM (p.kind, p.key, p.id)
+                AND p.step = 'shared delete' AND outcomes[p.write] >= 0;
     END IF;
     IF part.step && '{shared post,shared set}' THEN
         unused := tellwire.advance_ids_3();
@@ -100,7 +106,7 @@ CREATE OR REPLACE FUNCTION tellwire.write_messages_3(part tellwire.messages_3, o
 RETURNS bigint[] LANGUAGE plpgsql SET enable_sort = off AS $$
 DECLARE
     step record;
-    locations tid[];
+    stored record;
 BEGIN
     IF part.step && ARRAY['post', 'set'] THEN
         PERFORM tellwire.advance_ids_3();
@@ -132,7 +138,7 @@ BEGIN
                         AND (it.scheduled, split_part(it.format, ' @', 1), it.message) <>
                             (step.scheduled, split_part(step.format, ' @', 1), step.message);
             IF NOT FOUND AND step.text IS NOT NULL THEN
-                SELECT ARRAY[it.ctid] INTO locations FROM tellwire.pending it
+                SELECT it.tableoid, it.ctid INTO stored FROM tellwire.pending it
                     WHERE it.kind = step.kind AND it.key = step.key
                         AND it.name BETWEEN step.name AND step.name ORDER BY it.name;
                 UPDATE tellwire.pending it
@@ -140,21 +146,26 @@ BEGIN
                         attempts = CASE it.due WHEN 9223372036854775807 THEN 0 ELSE it.attempts END,
                         takeovers = CASE it.due WHEN 9223372036854775807
                             THEN least(it.takeovers, 2) ELSE it.takeovers END
-                    WHERE it.ctid = ANY (locations) AND (it.due = 9223372036854775807
-                        OR (it.format, it.message) <> (step.format, step.message));
+                    WHERE it.ctid = stored.ctid AND it.tableoid = stored.tableoid
+                        AND (it.due = 9223372036854775807
+                            OR (it.format, it.message) <> (step.format, step.message));
             END IF;
         WHEN 'cancel' THEN
-            locations := ARRAY(SELECT it.ctid FROM tellwire.pending it
+            FOR stored IN SELECT it.tableoid, it.ctid FROM tellwire.pending it
                 WHERE it.kind = step.kind AND it.key = step.key
-                    AND it.name BETWEEN step.name AND step.name ORDER BY it.name FOR UPDATE);
-            DELETE FROM tellwire.pending it WHERE it.ctid = ANY (locations);
+                    AND it.name BETWEEN step.name AND step.name ORDER BY it.name FOR UPDATE LOOP
+                DELETE FROM tellwire.pending it
+                    WHERE it.ctid = stored.ctid AND it.tableoid = stored.tableoid;
+            END LOOP;
         -- The empty name belongs to a declared schedule.
         WHEN 'cancel all' THEN
-            locations := ARRAY(SELECT it.ctid FROM tellwire.pending it
+            FOR stored IN SELECT it.tableoid, it.ctid FROM tellwire.pending it
                 WHERE it.kind = step.kind AND it.key = step.key
                     AND coalesce(it.name > '', strpos(it.format, ' @own') > 0)
-                ORDER BY it.due, it.id FOR UPDATE);
-            DELETE FROM tellwire.pending it WHERE it.ctid = ANY (locations);
+                ORDER BY it.due, it.id FOR UPDATE LOOP
+                DELETE FROM tellwire.pending it
+                    WHERE it.ctid = stored.ctid AND it.tableoid = stored.tableoid;
+            END LOOP;
         WHEN 'update' THEN
             UPDATE tellwire.pending it SET due = step.due, scheduled = step.scheduled,
                     attempts = step.attempts, takeovers = step.takeovers, error = step.text
