@@ -160,3 +160,38 @@ async fn administrator_of_a_managed_server_is_told_the_grant_that_works() {
     server.run(&admin, error.rsplit('`').nth(1).unwrap()).unwrap();
     Store::connect(&admin).await.unwrap();
 }
+
+#[tokio::test]
+async fn migration_cancels_an_autovacuum_of_each_table_that_it_changes() {
+    let settings = ["autovacuum=on", "autovacuum_naptime=1", "autovacuum_max_workers=4"];
+    let Some(server) = Postgres::start_with(&settings).unwrap() else { return };
+    let url = server.database().unwrap();
+    let run = |sql: &str| server.run(&url, sql).unwrap();
+    run(&fs::read_to_string("tests/golden/postgres-2.sql").unwrap());
+    // A throttled vacuum of a small table lasts as long as an ordinary vacuum of a large table.
+    for (table, values) in [
+        ("entities", "'order', n, n, '', repeat('x', 200)::bytea"),
+        ("snapshots", "n, '', 0, repeat('x', 200)::bytea"),
+        ("records", "0, n, 0, 0, 0, 0, repeat('x', 200)::bytea"),
+    ] {
+        run(&format!(
+            "ALTER TABLE tellwire.{table} SET (autovacuum_vacuum_cost_delay = 100, \
+             autovacuum_vacuum_cost_limit = 1); \
+             INSERT INTO tellwire.{table} SELECT {values} FROM generate_series(1000, 60000) n"
+        ));
+    }
+    let vacuums =
+        "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'autovacuum: %tellwire.%'";
+    eventually(async || (run(vacuums) == "3").then_some(())).await;
+    Store::connect(&url).await.unwrap();
+}
+
+/// Like a vacuum against wraparound, the held lock cannot be cancelled.
+#[tokio::test]
+async fn migration_of_functions_succeeds_during_an_endless_vacuum() {
+    let Some(backend) = database() else { return };
+    backend.open().await;
+    backend.sql("UPDATE tellwire.about SET value = 0 WHERE name = 'indexes'");
+    hold(&backend, "LOCK tellwire.entities IN SHARE UPDATE EXCLUSIVE MODE");
+    backend.open().await;
+}

@@ -3,7 +3,7 @@
 use tokio_postgres::Row;
 
 use super::link::{Arg, Failure, Link};
-use super::migrations::LOCK_TIMEOUT;
+use super::migrations::cancel_vacuums;
 use super::reads::unescape;
 use super::target::Target;
 use crate::store::identity::UNFINISHED_VERSION;
@@ -81,8 +81,9 @@ impl Target {
     /// Upgrades the tables from version 1 to the current version in a single transaction. After a
     /// failure, closing the connection rolls the transaction back.
     async fn upgrade_from_v1(&self, link: &Link) -> Result<(), Failure> {
+        let cancel_vacuums = cancel_vacuums(&["entities"]);
         let begin =
-            format!("{BEGIN_UPGRADE}; SET LOCAL lock_timeout = '{LOCK_TIMEOUT}'; {LOCK_ENTITIES}");
+            format!("{BEGIN_UPGRADE}; DO $$ BEGIN {cancel_vacuums} END $$; {LOCK_ENTITIES}");
         self.change_schema(link, "version 2", &begin).await?;
         if !link.rows(self, ABOUT, &[]).await?.iter().any(is_first_version) {
             return link.execute(self, "COMMIT").await;

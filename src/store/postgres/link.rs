@@ -235,9 +235,19 @@ impl Link {
 
     /// Executes several SQL statements without parameters.
     pub(super) async fn execute(&self, target: &Target, sql: &str) -> Result<(), Failure> {
-        match timeout(QUERY_TIMEOUT, self.client.batch_execute(sql)).await {
+        self.execute_within(target, QUERY_TIMEOUT, sql).await
+    }
+
+    /// Like [`execute`](Self::execute), with the timeout `limit`.
+    pub(super) async fn execute_within(
+        &self,
+        target: &Target,
+        limit: Duration,
+        sql: &str,
+    ) -> Result<(), Failure> {
+        match timeout(limit, self.client.batch_execute(sql)).await {
             Ok(result) => result.map_err(|error| target.call_failure(&error)),
-            Err(_) => Err(Failure::TimedOut(QUERY_TIMEOUT)),
+            Err(_) => Err(Failure::TimedOut(limit)),
         }
     }
 }

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::OUTAGE_TIMEOUT;
 use super::link::{Failure, Link};
-use super::target::Target;
+use super::target::{QUERY_TIMEOUT, Target};
 
 /// A schema change that is compatible with older releases.
 struct Migration {
@@ -19,6 +19,8 @@ struct Migration {
     /// The revision, which must be increased whenever `sql` changes after a release. A higher
     /// stored revision is accepted.
     revision: u32,
+    /// The existing tables that `sql` may lock; see [`cancel_vacuums`].
+    tables: &'static [&'static str],
     /// PL/pgSQL statements, which run in one transaction as the owner of the schema's objects. The
     /// statements must be idempotent, because restoring an older dump removes the marker but not
     /// the created objects.
@@ -33,18 +35,21 @@ const MIGRATIONS: &[Migration] = &[
     Migration {
         marker: "schema_hashes",
         revision: 1,
+        tables: &["formats", "entities", "snapshots"],
         sql: include_str!("schema_hashes.sql"),
         is_present: "to_regclass('tellwire.formats_label_key') IS NOT NULL",
     },
     Migration {
         marker: "safe_writes",
         revision: 2,
+        tables: &[],
         sql: include_str!("safe_writes.sql"),
         is_present: "to_regproc('tellwire.version_2') IS NOT NULL",
     },
     Migration {
         marker: "pending",
         revision: 3,
+        tables: &["pending"],
         sql: concat!(include_str!("pending.sql"), include_str!("released/pending.sql")),
         is_present: "to_regclass('tellwire.pending') IS NOT NULL \
             AND to_regproc('tellwire.due_rows_6') IS NOT NULL",
@@ -52,6 +57,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration {
         marker: "deletion",
         revision: 2,
+        tables: &["records"],
         sql: include_str!("deletion.sql"),
         is_present: "to_regproc('tellwire.delete_3') IS NOT NULL \
             AND to_regproc('tellwire.refuse_deleted_3') IS NOT NULL \
@@ -61,6 +67,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration {
         marker: "receipts",
         revision: 2,
+        tables: &["receipts"],
         sql: include_str!("receipts.sql"),
         is_present: "to_regclass('tellwire.receipts') IS NOT NULL \
                      AND to_regproc('tellwire.write_receipts_5') IS NOT NULL",
@@ -68,6 +75,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration {
         marker: "indexes",
         revision: 2,
+        tables: &["entities", "indexes", "index_entries"],
         sql: include_str!("indexes.sql"),
         is_present: "to_regclass('tellwire.index_entries') IS NOT NULL \
             AND EXISTS (SELECT FROM pg_trigger WHERE tgfoid = to_regproc('tellwire.unindex_6'))",
@@ -75,12 +83,14 @@ const MIGRATIONS: &[Migration] = &[
     Migration {
         marker: "terms",
         revision: 1,
+        tables: &["terms"],
         sql: include_str!("terms.sql"),
         is_present: "to_regclass('tellwire.terms') IS NOT NULL",
     },
     Migration {
         marker: "writes",
         revision: 6,
+        tables: &[],
         sql: concat!(
             include_str!("writes.sql"),
             include_str!("writes/messages.sql"),
@@ -118,7 +128,7 @@ impl Target {
     ) -> Result<(), Failure> {
         let deadline = Instant::now() + OUTAGE_TIMEOUT;
         loop {
-            match link.execute(self, sql).await {
+            match link.execute_within(self, CHANGE_TIMEOUT, sql).await {
                 // The statements may have opened a transaction.
                 Err(Failure::Locked(_)) => link.execute(self, "ROLLBACK").await?,
                 result => return result,
@@ -165,8 +175,9 @@ impl Migration {
     /// Returns the migration as a single statement, which is atomic even through a pooler. The
     /// statement takes the same advisory lock as the creation of the tables.
     fn statement(&self) -> String {
-        let Self { marker, revision, sql, .. } = self;
+        let Self { marker, revision, tables, sql, .. } = self;
         let is_applied = self.is_applied();
+        let cancel_vacuums = cancel_vacuums(tables);
         format!(
             "DO $migrate$ DECLARE template pg_proc; grantee text; BEGIN
             PERFORM pg_advisory_xact_lock(hashtextextended('tellwire tables', 0));
@@ -174,8 +185,8 @@ impl Migration {
                 RETURN;
             END IF;
             SELECT * INTO template FROM pg_proc WHERE oid = 'tellwire.careful_2'::regproc;
-            PERFORM set_config('lock_timeout', '{LOCK_TIMEOUT}', true),
-                set_config('role', pg_get_userbyid(template.proowner), true);
+            PERFORM set_config('role', pg_get_userbyid(template.proowner), true);
+            {cancel_vacuums}
             {sql}
             -- A role that could call the existing functions can call the new ones.
             FOR grantee IN SELECT CASE acl.grantee WHEN 0 THEN 'PUBLIC'
@@ -191,6 +202,28 @@ impl Migration {
     }
 }
 
+/// Returns PL/pgSQL statements that end any autovacuum of the tables, and then set [`LOCK_TIMEOUT`].
+///
+/// PostgreSQL cancels an autovacuum only for a session that has waited for `deadlock_timeout`. Such
+/// a long wait is harmless for the lock that the vacuum itself holds, because that lock delays no
+/// reads or writes. A vacuum that cannot be cancelled is no error here, because a migration that
+/// only replaces functions needs no lock.
+pub(super) fn cancel_vacuums(tables: &[&str]) -> String {
+    let locks = tables.iter().map(|table| {
+        format!(
+            "BEGIN LOCK TABLE tellwire.{table} IN SHARE UPDATE EXCLUSIVE MODE;
+            EXCEPTION WHEN lock_not_available OR undefined_table THEN NULL; END;"
+        )
+    });
+    format!(
+        "PERFORM set_config('lock_timeout', least(setting::bigint + {CANCEL_MILLIS},
+            {MAX_VACUUM_WAIT_MILLIS})::text, true) FROM pg_settings WHERE name = 'deadlock_timeout';
+        {}
+        PERFORM set_config('lock_timeout', '{LOCK_TIMEOUT}', true);",
+        String::from_iter(locks)
+    )
+}
+
 /// A query that returns a row unless the current role may migrate: the role, the owner, whether the
 /// role may act as the owner, and whether the server has the option `SET` for memberships.
 ///
@@ -203,12 +236,21 @@ const UNPRIVILEGED: &str = "SELECT quote_ident(current_user), proowner::regrole:
 const CHECK_IDS: &str = "SELECT tellwire.check_ids_4()";
 /// A query that describes the session which has held a lock in the schema for longest.
 const OLDEST_LOCK_HOLDER: &str = "SELECT format('the session %s (%s)', l.pid, \
-    coalesce(nullif(a.application_name, ''), 'unnamed')) \
+    coalesce(nullif(a.application_name, ''), \
+        CASE WHEN a.usesysid IS NULL THEN 'autovacuum' ELSE 'unnamed' END)) \
     FROM pg_locks l JOIN pg_class c ON c.oid = l.relation JOIN pg_stat_activity a USING (pid) \
     WHERE c.relnamespace = 'tellwire'::regnamespace AND l.granted AND l.pid <> pg_backend_pid() \
     AND a.datname = current_database() \
     ORDER BY a.application_name = 'tellwire', a.xact_start LIMIT 1";
 /// How long a migration may wait for a lock, and thereby stall the running nodes.
-pub(super) const LOCK_TIMEOUT: &str = "200ms";
+const LOCK_TIMEOUT: &str = "200ms";
+/// The time that a cancelled autovacuum is given to end, in milliseconds.
+const CANCEL_MILLIS: u64 = 2_000;
+/// The longest wait for the vacuum of one table, in milliseconds. This allows for a
+/// `deadlock_timeout` of 10 s.
+const MAX_VACUUM_WAIT_MILLIS: u64 = 12_000;
+/// The timeout of one attempt of a migration, which may wait for the vacuums of three tables.
+const CHANGE_TIMEOUT: Duration =
+    QUERY_TIMEOUT.saturating_add(Duration::from_millis(3 * MAX_VACUUM_WAIT_MILLIS));
 /// The time between two attempts of a migration, in which the running nodes work undisturbed.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
