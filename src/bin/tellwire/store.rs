@@ -54,6 +54,9 @@ pub(crate) async fn run(command: &StoreCommand, json: bool) -> Result<(), CliErr
         _ = tokio::signal::ctrl_c() => return Err(CliError::Interrupted),
         report = copy(from, to) => report.map_err(to_cli_error)?,
     };
+    for warning in report.warnings() {
+        output::notice(&format!("warning: {warning}"));
+    }
     if json {
         let counts = BTreeMap::from_iter(report.counts());
         return output::json(&serde_json::json!({ "rows": report.rows(), "counts": counts }));

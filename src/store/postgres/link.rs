@@ -10,9 +10,10 @@ use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Config, Error, Row, RowStream, SimpleQueryMessage};
 
 use super::notices::Notices;
+use super::presence::MARK_SESSION;
 use super::target::{Connector, QUERY_TIMEOUT, Target};
 
-/// A connection to the server. No session state outlives a call, so the connection may go through a
+/// A connection to the server. No call relies on session state, so the connection may go through a
 /// pooler.
 pub(super) struct Link {
     client: Client,
@@ -148,9 +149,12 @@ impl Link {
         Ok(Self { client, task: task.abort_handle(), notices, tls, is_writable: false })
     }
 
-    /// Returns this connection if its server accepts writes, or if the store only reads.
+    /// Returns this connection if its server accepts writes, or if the store only reads. Marks the
+    /// session of a writable store.
     pub(super) async fn start_session(mut self, target: &Target) -> Result<Self, Failure> {
-        let messages = self.client.simple_query("SHOW transaction_read_only").await;
+        let mark = if target.is_read_only() { "NULL" } else { MARK_SESSION };
+        let sql = format!("SELECT current_setting('transaction_read_only'), {mark}");
+        let messages = self.client.simple_query(&sql).await;
         let is_on = |message: &SimpleQueryMessage| match message {
             SimpleQueryMessage::Row(row) => matches!(row.try_get(0), Ok(Some("on"))),
             _ => false,

@@ -9,10 +9,10 @@
 //!
 //! The backend runs on a dedicated thread, like the writer of a file store.
 //!
-//! The backend keeps no session state on the server: no named statements, and no locks that outlive
-//! a call. A connection pooler can therefore be used, and a paused or partitioned node blocks no
-//! other node. A call whose response was lost is retried, and the server deduplicates the retry by
-//! the call's number.
+//! The backend relies on no session state on the server: it names no statements, and the only lock
+//! that outlives a call is the marker in [`presence`]. A connection pooler can therefore be used,
+//! and a paused or partitioned node blocks no other node. A call whose response was lost is
+//! retried, and the server deduplicates the retry by the call's number.
 
 mod batch;
 mod cache;
@@ -30,6 +30,7 @@ mod pending_listing;
 mod policies;
 mod polling;
 mod pool;
+mod presence;
 mod reads;
 mod receipts;
 mod requests;

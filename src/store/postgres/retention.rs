@@ -12,6 +12,7 @@ use super::PostgresBackend;
 use super::batch::escape;
 use super::link::{Arg, number};
 use super::policies::Policies;
+use super::presence::MARK_SESSION;
 use crate::store::position::{MAX_POSITION_BYTES_PER_ACTOR, POSITION_OVERHEAD_BYTES, warn_evicted};
 use crate::store::{Journals, Retention, StoreError};
 
@@ -47,6 +48,8 @@ fn round_interval(policies: &[(Arc<str>, Retention)]) -> Duration {
 
 /// Runs the retention task until the store is closed.
 pub(super) async fn run(backend: Arc<PostgresBackend>, journals: Weak<Journals>) {
+    // A pooler may have replaced the marked session, so each round marks its session again.
+    let clean_up = format!("WITH deleted AS ({DELETE_OLD_BATCHES}) SELECT {MARK_SESSION}");
     let mut next_round = Instant::now();
     loop {
         let is_round = Instant::now() >= next_round;
@@ -75,7 +78,7 @@ pub(super) async fn run(backend: Arc<PostgresBackend>, journals: Weak<Journals>)
             while backend.trim_positions().await.is_ok_and(|count| count >= CHUNK_ROWS) {}
         }
         if is_round {
-            drop(backend.rows(DELETE_OLD_BATCHES, vec![]).await);
+            drop(backend.rows(&clean_up, vec![]).await);
             backend.recheck_privileges().await;
             next_round = Instant::now() + interval;
         }

@@ -44,6 +44,7 @@ pub enum CopyPhase {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CopyReport {
     pub(super) counts: Vec<(&'static str, u64)>,
+    pub(super) warnings: Vec<String>,
 }
 
 /// The error returned by [`Store::copy_to`]. The source is unchanged.
@@ -207,6 +208,12 @@ impl CopyReport {
     /// `states`.
     pub fn counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
         self.counts.iter().copied().filter(|(_, rows)| *rows > 0)
+    }
+
+    /// Returns the reasons why a node may have been using a store unnoticed, such as a database
+    /// connection that could not be identified. The warnings are also logged.
+    pub fn warnings(&self) -> impl Iterator<Item = &str> {
+        self.warnings.iter().map(String::as_str)
     }
 }
 

@@ -31,6 +31,9 @@ pub(super) fn copy(
     on_progress: &mut OnProgress,
     is_wanted: &dyn Fn() -> bool,
 ) -> Result<CopyReport, CopyError> {
+    let mut warnings = Vec::new();
+    check_unused(source, &mut warnings)?;
+    check_unused(destination, &mut warnings)?;
     let _locks = [lock(source)?, lock(destination)?];
     check_empty(destination)?;
     let is_native = source.shared().is_some() == destination.shared().is_some();
@@ -40,7 +43,7 @@ pub(super) fn copy(
 
     let mut importer = destination.import()?;
     // A node may have connected before the destination was marked.
-    destination.check_unused()?;
+    check_unused(destination, &mut warnings)?;
     let progress = CopyProgress { phase: CopyPhase::Copying, rows: 0, total };
     let mut reader = Reader { destination, progress, on_progress, is_wanted };
     reader.advance(0)?;
@@ -49,16 +52,26 @@ pub(super) fn copy(
     reader.verify(importer.read_back()?, &digests)?;
 
     let last_message_id = exporter.last_message_id()?;
-    source.check_unused()?;
+    check_unused(source, &mut warnings)?;
     exporter.finish()?;
     importer.finish(source.id(), last_message_id)?;
     destination.identity().finish_copy(source.id());
     let counts = digests.iter().map(|digest| (digest.table.name(), digest.rows));
-    Ok(CopyReport { counts: counts.collect() })
+    Ok(CopyReport { counts: counts.collect(), warnings })
+}
+
+/// Fails if another process uses the store. Logs and collects each new warning.
+fn check_unused(store: &dyn Backend, warnings: &mut Vec<String>) -> Result<(), CopyError> {
+    let Some(reason) = store.check_unused()? else { return Ok(()) };
+    let warning = format!("{store} may be in use: {reason}");
+    if !warnings.contains(&warning) {
+        tracing::warn!(%store, reason, "a store may be in use during a copy");
+        warnings.push(warning);
+    }
+    Ok(())
 }
 
 fn lock(store: &dyn Backend) -> Result<CopyLock<'_>, CopyError> {
-    store.check_unused()?;
     store.identity().lock().ok_or_else(|| CopyError::in_use(store, "it is already part of a copy"))
 }
 

@@ -22,8 +22,8 @@ use super::identity::Identity;
 /// The bulk operations of a backend.
 pub(crate) trait Transfer {
     fn identity(&self) -> &Identity;
-    /// Fails if another process has the store open.
-    fn check_unused(&self) -> Result<(), CopyError>;
+    /// Fails if another process has the store open. Returns a warning if that cannot be ruled out.
+    fn check_unused(&self) -> Result<Option<String>, CopyError>;
     /// Takes a snapshot.
     fn export(&self, scope: Scope) -> Result<Box<dyn Exporter + '_>, StoreError>;
     /// Durably marks the store as unfinished, and discards its rows.

@@ -149,11 +149,44 @@ async fn role_with_the_grants_of_a_node_can_copy() {
     server.run(&owner, grants).unwrap();
     let database = Store::connect(&shop).await.unwrap();
     let report = filled(3).await.copy_to(&database).await.unwrap();
-    assert_eq!(database.copy_to(&Store::in_memory()).await.unwrap(), report);
+    assert!(database.copy_to(&Store::in_memory()).await.unwrap().counts().eq(report.counts()));
 }
 
 #[test]
 fn empty_path_is_refused_before_a_file_is_created() {
     Store::open_for_copy("").unwrap_err();
     assert!(!std::path::Path::new(".unfinished").exists());
+}
+
+#[tokio::test]
+async fn node_with_its_own_role_and_application_name_is_detected() {
+    let Some(server) = tellwire::testkit::Postgres::start().unwrap() else { return };
+    let root = server.url("postgres", "postgres");
+    let roles = "CREATE ROLE shop LOGIN; CREATE ROLE billing LOGIN IN ROLE pg_read_all_data, \
+        pg_write_all_data; GRANT CREATE ON DATABASE postgres TO shop";
+    server.run(&root, roles).unwrap();
+    let database = Store::connect(&server.url("shop", "postgres")).await.unwrap();
+    let url = server.url("billing", "postgres") + "?application_name=billing";
+    let node = Store::connect(&url).await.unwrap();
+    let other = Store::in_memory();
+    for (from, to) in [(&database, &other), (&other, &database)] {
+        let copied = from.copy_to(to).await;
+        assert!(matches!(copied, Err(CopyError::InUse { .. })), "{copied:?}");
+    }
+    drop(node);
+    database.copy_to(&other).await.unwrap();
+}
+
+#[tokio::test]
+async fn connection_that_cannot_be_identified_causes_a_warning() {
+    let Some(server) = tellwire::testkit::Postgres::start().unwrap() else { return };
+    let roles = "CREATE ROLE shop LOGIN; CREATE ROLE billing LOGIN; \
+        GRANT CREATE ON DATABASE postgres TO shop";
+    server.run(&server.url("postgres", "postgres"), roles).unwrap();
+    let database = Store::connect(&server.url("shop", "postgres")).await.unwrap();
+    let url = server.url("billing", "postgres");
+    let (_client, connection) = tokio_postgres::connect(&url, tokio_postgres::NoTls).await.unwrap();
+    tokio::spawn(connection);
+    let report = database.copy_to(&Store::in_memory()).await.unwrap();
+    assert!(report.warnings().any(|warning| warning.contains("billing")), "{report:?}");
 }

@@ -19,6 +19,7 @@ use super::PostgresBackend;
 use super::batch::escape;
 use super::init::VERSION;
 use super::link::{Arg, number};
+use super::presence::OTHER_SESSION;
 use crate::store::StoreError;
 use crate::store::identity::{Identity, UNFINISHED_VERSION};
 use crate::store::transfer::{
@@ -38,13 +39,18 @@ impl Transfer for Arc<PostgresBackend> {
         &self.identity
     }
 
-    fn check_unused(&self) -> Result<(), CopyError> {
+    fn check_unused(&self) -> Result<Option<String>, CopyError> {
         let session = Session::open(self)?;
         let mut other = String::new();
         for _ in 0..USE_CHECKS {
             let own = Arg::numbers(self.runtime.block_on(self.own_sessions()));
-            let Some(row) = session.query(OTHER_SESSION, &[own])?.pop() else { return Ok(()) };
+            let Some(row) = session.query(OTHER_SESSION, &[own])?.pop() else {
+                return standby_warning(&session);
+            };
             other = row.get(0);
+            if !row.get::<_, bool>(1) {
+                return Ok(standby_warning(&session)?.or(Some(format!("{other}, {UNIDENTIFIED}"))));
+            }
             thread::sleep(USE_CHECK_INTERVAL);
         }
         Err(CopyError::in_use(self, other))
@@ -158,16 +164,16 @@ impl Importer for Transaction<'_> {
     }
 }
 
-/// Describes a session of another store handle. Nodes of all releases keep a connection open. One
-/// with a custom `application_name` is recognized by its last statement. The sessions of transfers
-/// have a name of their own.
-const OTHER_SESSION: &str = r"SELECT format('the session %s (%s) from %s is connected', pid,
-        application_name, coalesce(host(client_addr), 'a local or hidden address'))
-    FROM pg_stat_activity WHERE datname = current_database() AND pid <> ALL ($1)
-        AND pid <> pg_backend_pid() AND application_name <> 'tellwire transfer'
-        AND (application_name IN ('tellwire', current_setting('application_name'))
-            OR backend_type = 'client backend' AND query ~ 'tellwire[.]([a-z_]+_[0-9]+[(]|batches)')
-    LIMIT 1";
+/// Returns a warning if the session's server is a standby.
+fn standby_warning(session: &Session<'_>) -> Result<Option<String>, CopyError> {
+    let is_standby = session.number("SELECT pg_is_in_recovery()::int::int8")? == 1;
+    Ok(is_standby.then(|| STANDBY.to_owned()))
+}
+
+const UNIDENTIFIED: &str = "and cannot be identified; if it is a node of an earlier release, stop \
+    the node and copy again";
+const STANDBY: &str = "the server is a standby, which may lag and does not show the nodes of the \
+    primary; the copy lacks their later writes";
 /// Every write of a node adds a row to `batches`.
 const LAST_WRITE: &str =
     "SELECT (extract(epoch FROM max(time)) * 1000000)::int8 FROM tellwire.batches";

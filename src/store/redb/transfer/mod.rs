@@ -34,9 +34,9 @@ impl Transfer for RedbBackend {
         &self.identity
     }
 
-    fn check_unused(&self) -> Result<(), CopyError> {
+    fn check_unused(&self) -> Result<Option<String>, CopyError> {
         // The lock on the file excludes other processes.
-        Ok(())
+        Ok(None)
     }
 
     fn export(&self, _: Scope) -> Result<Box<dyn Exporter + '_>, StoreError> {
