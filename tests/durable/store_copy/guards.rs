@@ -190,3 +190,22 @@ async fn connection_that_cannot_be_identified_causes_a_warning() {
     let report = database.copy_to(&Store::in_memory()).await.unwrap();
     assert!(report.warnings().any(|warning| warning.contains("billing")), "{report:?}");
 }
+
+/// Only PostgreSQL 17 and later have `transaction_timeout`.
+#[tokio::test]
+async fn copy_outlasts_the_timeouts_of_its_role() {
+    let Some(backend) = Backend::database() else { return };
+    backend.open().await;
+    backend.sql(
+        "CREATE FUNCTION check_timeouts() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
+         ASSERT NOT EXISTS (SELECT FROM pg_settings WHERE setting <> '0' \
+         AND name ~ '^(statement|lock|transaction|idle_in_transaction_session)_timeout$'); \
+         RETURN NULL; END $$; \
+         CREATE TRIGGER check_timeouts BEFORE DELETE ON tellwire.records \
+         EXECUTE FUNCTION check_timeouts(); \
+         DO $$ DECLARE timeout text; BEGIN FOR timeout IN SELECT name FROM pg_settings \
+         WHERE name ~ '^(statement|transaction|idle_in_transaction_session)_timeout$' LOOP \
+         EXECUTE format('ALTER ROLE postgres SET %s = 600000', timeout); END LOOP; END $$",
+    );
+    filled(1).await.copy_to(&backend.open().await).await.unwrap();
+}

@@ -113,11 +113,14 @@ fn to_neutral(row: &tokio_postgres::Row, mapping: &Mapping) -> Result<Row, tokio
     Ok(Row(values))
 }
 
-/// A statement lasts as long as the other store needs for a whole table. Reading in index order
-/// avoids a sort, and JIT compilation would take longer than most statements.
+/// A statement lasts as long as the other store needs for a whole table, so the timeouts are turned
+/// off, as in `pg_dump`. Only PostgreSQL 17 and later have `transaction_timeout`. Reading in index
+/// order avoids a sort, and JIT compilation would take longer than most statements.
 const SETTINGS: &str = "SET LOCAL application_name = 'tellwire transfer'; \
     SET LOCAL statement_timeout = 0; SET LOCAL idle_in_transaction_session_timeout = 0; \
-    SET LOCAL enable_sort = off; SET LOCAL jit = off";
+    SET LOCAL lock_timeout = 0; SET LOCAL enable_sort = off; SET LOCAL jit = off; \
+    SELECT set_config('transaction_timeout', '0', true) \
+    WHERE current_setting('transaction_timeout', true) IS NOT NULL";
 /// `careful_2` makes the commit durable, whatever the server's default.
 const SET_ABOUT: &str = "INSERT INTO tellwire.about SELECT $1, $2 FROM tellwire.careful_2('5s') \
     ON CONFLICT (name) DO UPDATE SET value = excluded.value";
