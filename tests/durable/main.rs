@@ -9,6 +9,7 @@ mod commits;
 #[path = "../common/mod.rs"]
 #[expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 mod common;
+mod compaction;
 mod composites;
 mod database;
 mod deletion;

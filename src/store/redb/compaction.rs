@@ -9,13 +9,11 @@
 
 use std::io::{self, ErrorKind};
 
-use redb::{Database, ReadTransaction, ReadableTable, ReadableTableMetadata};
+use redb::Database;
 
 use super::copy::{next_batch, write_batch};
-use super::entities::ENTITIES;
-use super::parked::{PARKED, open_optional};
-use super::pending::PENDING;
-use super::schema::{DbError, JOURNALS, RECORDS, RecordHeader, RedbBackend};
+use super::data_size::DataSize;
+use super::schema::RedbBackend;
 use super::writer::{RESERVE_BYTES, Writer};
 use crate::deterministic::HashMap;
 use crate::store::StoreError;
@@ -27,6 +25,22 @@ pub(super) struct CompactionState {
     /// The value of `Writer::deleted_records` at which to check again whether the file is mostly
     /// free space.
     next_check: u64,
+    /// The number of commits since the last check that may have removed other data.
+    unchecked_commits: u64,
+    size: DataSize,
+    /// The last measurement, which is repeated only when the file has grown, records were deleted,
+    /// or the data has shrunk by a quarter.
+    last_attempt: Option<Attempt>,
+    /// Whether a compaction has failed for a reason that may be permanent, such as a bind-mounted
+    /// file.
+    is_disabled: bool,
+}
+
+/// The length of the file and the size of its data, in bytes.
+#[derive(Clone, Copy)]
+struct Attempt {
+    length: u64,
+    bytes: u64,
 }
 
 /// A compaction in progress.
@@ -34,23 +48,6 @@ struct Compaction {
     target: RedbBackend,
     /// The last record number copied so far, by journal.
     last_copied: HashMap<u32, u64>,
-}
-
-/// The amount of data that a store retains.
-struct RetainedSize {
-    records: u64,
-    /// The total size of the data, without the overhead of its tables.
-    bytes: u64,
-}
-
-/// The location of a record within its journal.
-#[derive(Clone, Copy)]
-struct RecordExtent {
-    number: u64,
-    /// The cumulative end offset, as in `RecordHeader::end`.
-    end: u64,
-    /// The size of the message in bytes.
-    size: u64,
 }
 
 impl Writer {
@@ -62,18 +59,22 @@ impl Writer {
                 // The step may switch to the new file, whose last commit then needs sealing.
                 let result = compaction.copy_batch(backend);
                 self.schedule_seal(backend);
+                if let (Ok(None), Some(attempt)) = (&result, &mut self.compaction.last_attempt) {
+                    attempt.length = backend.length().unwrap_or(attempt.length);
+                }
                 result
             }
-            None if self.deleted_records < self.compaction.next_check => return false,
-            None => self.start_compaction(backend),
+            None if self.compaction.is_disabled => return false,
+            None => match self.needs_compaction(backend) {
+                Ok(true) => Compaction::start(backend).map(Some),
+                // If the file cannot be read, the next write reports the failure.
+                Ok(false) | Err(_) => return false,
+            },
         };
         self.compaction.running = result.unwrap_or_else(|error| {
             tracing::debug!(store = %backend, %error, "store compaction failed");
             backend.remove_sibling();
-            if !matches!(error, StoreError::Full { .. }) {
-                // Never try again: the cause may be permanent, such as a bind-mounted file.
-                self.compaction.next_check = u64::MAX;
-            }
+            self.compaction.is_disabled = !matches!(error, StoreError::Full { .. });
             None
         });
         self.compaction.running.is_some()
@@ -86,35 +87,69 @@ impl Writer {
         }
     }
 
-    fn start_compaction(
-        &mut self,
-        backend: &RedbBackend,
-    ) -> Result<Option<Compaction>, StoreError> {
-        let RetainedSize { records, bytes } =
-            backend.with_database(|database| retained_size(&database.begin_read()?))?;
-        self.compaction.next_check = self.deleted_records + (records / 2).max(MIN_DELETED_RECORDS);
-        // On a full disk, compact even a small file.
-        let is_full = backend.reserve_space(RESERVE_BYTES.start, 0)? < RESERVE_BYTES.start;
-        let min_bytes = if is_full { 0 } else { backend.disk.small_file_bytes() };
+    /// Returns whether the file is mostly free space, if a check is due.
+    fn needs_compaction(&mut self, backend: &RedbBackend) -> Result<bool, StoreError> {
+        let state = &mut self.compaction;
+        let has_deleted_records = self.deleted_records >= state.next_check;
+        let is_idle = backend.disk.seal_delay().is_some() && self.seal_at.is_none();
+        let min_commits = if is_idle { 1 } else { MIN_COMMITS };
+        if !has_deleted_records && state.unchecked_commits < min_commits {
+            return Ok(false);
+        }
+        state.unchecked_commits = 0;
+        let mut min_bytes = backend.disk.small_file_bytes();
+        if has_deleted_records {
+            // A failed check is not repeated at once.
+            state.next_check = self.deleted_records + MIN_DELETED_RECORDS;
+            let records = state.size.measure_records(backend)?;
+            state.next_check = self.deleted_records + (records / 2).max(MIN_DELETED_RECORDS);
+            state.last_attempt = None;
+            // On a full disk, compact even a small file.
+            if backend.reserve_space(RESERVE_BYTES.start, 0)? < RESERVE_BYTES.start {
+                min_bytes = 0;
+            }
+        }
         let length = backend.length()?;
-        let record_bytes = bytes + records * RECORD_OVERHEAD_BYTES;
-        if length < min_bytes.max(COMPACTION_RATIO * record_bytes) {
-            return Ok(None);
+        Ok(length >= min_bytes && state.is_mostly_free(backend, length)?)
+    }
+}
+
+impl CompactionState {
+    /// Records a commit that may have removed data other than records, and that has changed the
+    /// total size of the entity states by `state_growth` bytes.
+    pub(super) fn record_commit(&mut self, state_growth: i64) {
+        self.unchecked_commits += 1;
+        self.size.record_growth(state_growth);
+    }
+
+    /// Measures the data only if the estimate suggests a compaction, because measuring reads all
+    /// tables while the writes wait.
+    fn is_mostly_free(&mut self, backend: &RedbBackend, length: u64) -> Result<bool, StoreError> {
+        let fits = |bytes: u64| bytes.saturating_mul(COMPACTION_RATIO) <= length;
+        let estimate = self.size.estimate(backend)?;
+        let has_changed = |last: Attempt| length > last.length || estimate <= last.bytes / 4 * 3;
+        if !fits(estimate) || !self.last_attempt.is_none_or(has_changed) {
+            return Ok(false);
         }
-        // Measuring these tables reads all of them, so they are considered last.
-        let entities = backend.with_database(|database| entity_size(&database.begin_read()?))?;
-        self.compaction.next_check += entities.records / 2;
-        if length < COMPACTION_RATIO * (record_bytes + entities.bytes) {
-            return Ok(None);
+        // The records are cheap to measure, and may have grown.
+        self.size.measure_records(backend)?;
+        if !fits(self.size.estimate(backend)?) {
+            return Ok(false);
         }
-        backend.begin_verified_read()?;
-        // The new file may need the reserved space.
-        backend.release_reserve()?;
-        Ok(Some(Compaction { target: backend.create_sibling()?, last_copied: HashMap::default() }))
+        let bytes = self.size.measure_tables(backend)?;
+        self.last_attempt = Some(Attempt { length, bytes });
+        Ok(fits(bytes))
     }
 }
 
 impl Compaction {
+    fn start(backend: &RedbBackend) -> Result<Self, StoreError> {
+        backend.begin_verified_read()?;
+        // The new file may need the reserved space.
+        backend.release_reserve()?;
+        Ok(Self { target: backend.create_sibling()?, last_copied: HashMap::default() })
+    }
+
     /// Copies the next batch of records. After the last batch, copies the other tables, switches
     /// the store to the new file and returns `None`.
     fn copy_batch(mut self, source: &RedbBackend) -> Result<Option<Self>, StoreError> {
@@ -139,51 +174,10 @@ impl Compaction {
     }
 }
 
-fn retained_size(read: &ReadTransaction) -> Result<RetainedSize, DbError> {
-    let parked = open_optional(read, PARKED)?.map(|table| table.stats()).transpose()?;
-    let table = read.open_table(RECORDS)?;
-    let bytes = parked.map_or(0, |stats| stats.stored_bytes());
-    let mut totals = RetainedSize { records: 0, bytes };
-    for journal in read.open_table(JOURNALS)?.iter()? {
-        let journal = journal?.1.value().0;
-        let mut records = table.range((journal, 0)..=(journal, u64::MAX))?;
-        let first = records.next().transpose()?;
-        let last = records.next_back().transpose()?;
-        let first = first.and_then(|(key, value)| record_extent(key.value().1, value.value()));
-        let Some(first) = first else { continue };
-        let last = last.and_then(|(key, value)| record_extent(key.value().1, value.value()));
-        let last = last.unwrap_or(first);
-        totals = RetainedSize {
-            records: totals.records + last.number + 1 - first.number,
-            bytes: totals.bytes + last.end - first.end + first.size,
-        };
-    }
-    Ok(totals)
-}
-
-/// Returns the number and the size of the entity states and stored messages.
-fn entity_size(read: &ReadTransaction) -> Result<RetainedSize, DbError> {
-    let mut totals = RetainedSize { records: 0, bytes: 0 };
-    let states = open_optional(read, ENTITIES)?;
-    let pending = open_optional(read, PENDING)?;
-    let states = states.iter().map(|table| table as &dyn ReadableTableMetadata);
-    for table in states.chain(pending.iter().map(|table| table as _)) {
-        totals.records += table.len()?;
-        totals.bytes += table.stats()?.stored_bytes() + table.len()? * RECORD_OVERHEAD_BYTES;
-    }
-    Ok(totals)
-}
-
-/// Returns the extent of a stored record, or `None` if `value` is too short.
-fn record_extent(number: u64, value: &[u8]) -> Option<RecordExtent> {
-    let (header, message) = RecordHeader::decode(value)?;
-    Some(RecordExtent { number, end: header.end, size: message.len() as u64 })
-}
-
 /// The minimum number of records deleted between two checks for compaction.
 const MIN_DELETED_RECORDS: u64 = 16;
+/// The number of commits between two checks of a busy store. A check opens every table.
+const MIN_COMMITS: u64 = 16;
 /// The ratio of file size to data size at which compaction starts. Even a new file can be three
 /// times as large as its data.
 const COMPACTION_RATIO: u64 = 8;
-/// The approximate storage overhead per record, in bytes.
-const RECORD_OVERHEAD_BYTES: u64 = 64;

@@ -50,6 +50,8 @@ pub(super) struct EntityTables<'a> {
     epochs: Table<'a, (&'static str, u16), u64>,
     states: Table<'a, (&'static str, u16, &'static str), (&'static str, &'static [u8])>,
     schemas: AnnotationTable<'a>,
+    /// The change in the total size of the states, in bytes.
+    pub(super) growth: i64,
 }
 
 impl<'a> WriteTables<'a> {
@@ -100,13 +102,16 @@ impl<'a> WriteTables<'a> {
             }
             WriteOp::WriteEntity { kind, key, state: Some((format, state)), .. } => {
                 let (wire_name, hashes) = format::split(format);
-                tables.states.insert((&**kind, slot_of(key), &**key), (wire_name, &**state))?;
+                let row_key = (&**kind, slot_of(key), &**key);
+                let previous = tables.states.insert(row_key, (wire_name, &**state))?;
+                tables.growth += size(state) - previous.map_or(0, |row| size(row.value().1));
                 let value =
                     AnnotatedValue { key: (kind, key), header: wire_name.as_bytes(), bytes: state };
                 value.annotate(&mut tables.schemas, hashes)?;
             }
             WriteOp::WriteEntity { kind, key, state: None, .. } => {
-                tables.states.remove((&**kind, slot_of(key), &**key))?;
+                let previous = tables.states.remove((&**kind, slot_of(key), &**key))?;
+                tables.growth -= previous.map_or(0, |row| size(row.value().1));
                 tables.schemas.remove((&**kind, &**key))?;
             }
             _ => {}
@@ -121,6 +126,7 @@ impl<'a> WriteTables<'a> {
                 epochs: self.transaction.open_table(EPOCHS)?,
                 states: self.transaction.open_table(ENTITIES)?,
                 schemas: self.transaction.open_table(STATE_SCHEMAS)?,
+                growth: 0,
             },
         };
         Ok(self.entities.insert(tables))
@@ -177,6 +183,10 @@ pub(super) fn read_state(
     let value = AnnotatedValue { key: (kind, key), header: wire_name.as_bytes(), bytes };
     let hashes = value.annotation(read, STATE_SCHEMAS)?;
     Ok(Some((format::join(wire_name, hashes.as_deref()), bytes.to_vec())))
+}
+
+fn size(state: &[u8]) -> i64 {
+    i64::try_from(state.len()).unwrap_or(i64::MAX)
 }
 
 #[cfg(test)]

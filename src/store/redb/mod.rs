@@ -9,6 +9,7 @@ mod backup;
 mod cache;
 mod compaction;
 mod copy;
+mod data_size;
 mod deletion;
 mod delta;
 #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have states"))]

@@ -57,7 +57,7 @@ pub(super) struct Writer {
     /// After a crash, redb treats corruption in the last commit as a torn write and falls back to
     /// the previous commit. Sealing ensures that the previous commit also contains all acknowledged
     /// writes.
-    seal_at: Option<Instant>,
+    pub(super) seal_at: Option<Instant>,
     /// A reusable buffer for encoding a record.
     pub(super) encode_buffer: Vec<u8>,
     /// Failed background writes to retry with the next commit. Only the latest operation per
@@ -459,6 +459,10 @@ impl Writer {
             }
             self.apply_retention(&mut tables, writes)?;
             tables.finish_pending()?;
+            if writes.iter().flat_map(|write| &write.ops).any(|op| op.appends_to().is_none()) {
+                let entities = tables.entities.as_ref();
+                self.compaction.record_commit(entities.map_or(0, |tables| tables.growth));
+            }
             outcomes
         };
         if writes.iter().any(Write::bumps_change_counter) {
