@@ -13,6 +13,8 @@ mod attributes;
 mod backend;
 mod blocking;
 mod clock;
+#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "a file needs only the samples"))]
+pub(crate) mod clock_steps;
 mod delta;
 #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used for entity states"))]
 mod entities;

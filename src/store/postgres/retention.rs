@@ -13,6 +13,8 @@ use super::batch::escape;
 use super::link::{Arg, number};
 use super::policies::Policies;
 use super::presence::MARK_SESSION;
+use crate::store::clock::micros;
+use crate::store::clock_steps::StepGuard;
 use crate::store::position::{MAX_POSITION_BYTES_PER_ACTOR, POSITION_OVERHEAD_BYTES, warn_evicted};
 use crate::store::{Journals, Retention, StoreError};
 
@@ -23,6 +25,54 @@ pub(super) struct RetentionState {
     /// Whether the positions of some actors may exceed their size limit.
     needs_trim: AtomicBool,
     changed: Notify,
+}
+
+/// The server's clock, without the forward steps that this process has observed.
+struct ServerClock {
+    began: Instant,
+    /// The longest retention of any journal so far.
+    longest_retention: Duration,
+    records: StepGuard,
+    batches: StepGuard,
+}
+
+/// The times that deletions may assume, in microseconds since the Unix epoch. The default lets
+/// nothing expire.
+#[derive(Default)]
+struct GuardedTimes {
+    records: u64,
+    batches: u64,
+}
+
+impl ServerClock {
+    fn new() -> Self {
+        Self {
+            began: Instant::now(),
+            longest_retention: Duration::ZERO,
+            records: StepGuard::default(),
+            batches: StepGuard::default(),
+        }
+    }
+
+    async fn read(
+        &mut self,
+        backend: &PostgresBackend,
+        policies: &[(Arc<str>, Retention)],
+    ) -> GuardedTimes {
+        for (_, policy) in policies {
+            if let Retention::For(time) = policy {
+                self.longest_retention = self.longest_retention.max(*time);
+            }
+        }
+        let rows = backend.rows("SELECT tellwire.now_2() / 1000", vec![]).await.unwrap_or_default();
+        let Some(row) = rows.first() else { return GuardedTimes::default() };
+        let uptime = self.began.elapsed();
+        let time = number(row, 0);
+        GuardedTimes {
+            records: 1_000 * self.records.sample(uptime, time, self.longest_retention),
+            batches: 1_000 * self.batches.sample(uptime, time, KEEP_BATCHES),
+        }
+    }
 }
 
 impl RetentionState {
@@ -51,6 +101,7 @@ pub(super) async fn run(backend: Arc<PostgresBackend>, journals: Weak<Journals>)
     // A pooler may have replaced the marked session, so each round marks its session again.
     let clean_up = format!("WITH deleted AS ({DELETE_OLD_BATCHES}) SELECT {MARK_SESSION}");
     let mut next_round = Instant::now();
+    let mut clock = ServerClock::new();
     loop {
         let is_round = Instant::now() >= next_round;
         let due = if is_round {
@@ -63,12 +114,18 @@ pub(super) async fn run(backend: Arc<PostgresBackend>, journals: Weak<Journals>)
             backend.retention.policies.lock().take_changed()
         };
         let interval = round_interval(&due);
+        let has_age_limit = due.iter().any(|(_, policy)| matches!(policy, Retention::For(_)));
+        let times = if is_round || has_age_limit {
+            clock.read(&backend, &due).await
+        } else {
+            GuardedTimes::default()
+        };
         for (journal, policy) in due {
             let holders =
                 || journals.upgrade().map_or_else(Vec::new, |journals| journals.holders(&journal));
             // After a failure, the remaining records are deleted in a later round.
             while backend
-                .delete_expired(&journal, policy, &holders())
+                .delete_expired(&journal, policy, &holders(), times.records)
                 .await
                 .is_ok_and(|count| count >= CHUNK_ROWS)
             {}
@@ -78,7 +135,8 @@ pub(super) async fn run(backend: Arc<PostgresBackend>, journals: Weak<Journals>)
             while backend.trim_positions().await.is_ok_and(|count| count >= CHUNK_ROWS) {}
         }
         if is_round {
-            drop(backend.rows(&clean_up, vec![]).await);
+            let cutoff = times.batches.saturating_sub(micros(KEEP_BATCHES));
+            drop(backend.rows(&clean_up, vec![Arg::number(cutoff)]).await);
             backend.recheck_privileges().await;
             next_round = Instant::now() + interval;
         }
@@ -97,11 +155,12 @@ impl PostgresBackend {
         journal: &str,
         policy: Retention,
         holders: &[Arc<str>],
+        now: u64,
     ) -> Result<u64, StoreError> {
         let (condition, bound) = match policy {
             Retention::All => return Ok(0),
             Retention::UntilConfirmed => (UNTIL_CONFIRMED, 0),
-            Retention::For(time) => (FOR_TIME, u64::try_from(time.as_micros()).unwrap_or(u64::MAX)),
+            Retention::For(time) => (FOR_TIME, now.saturating_sub(micros(time))),
             Retention::Bytes(bytes) => (BYTES, bytes),
         };
         // Expired records form a prefix of the journal, so only the first `CHUNK_ROWS` records need
@@ -163,15 +222,17 @@ const UNTIL_CONFIRMED: &str = "$2 = 0 AND r.number <= (SELECT min(c.number) FROM
     tellwire.confirmed c WHERE c.journal = ends.id) AND NOT EXISTS (SELECT FROM unnest($3) \
     held (name) WHERE NOT EXISTS (SELECT FROM tellwire.confirmed c WHERE c.journal = ends.id \
     AND c.follower = held.name))";
-const FOR_TIME: &str = "r.time < tellwire.now_2() - $2";
+const FOR_TIME: &str = "r.time < $2";
 const BYTES: &str = "r.upto <= ends.upto - $2";
 /// Deletes the runs that map deleted records to their writers, since that mapping is no longer
 /// needed.
 const DELETE_RUNS: &str = "DELETE FROM tellwire.runs it USING tellwire.journals j \
     WHERE j.name = $1 AND it.journal = j.id AND it.last + it.shift <= $2";
-/// Deletes old deduplication rows. A writer that lost a response has retried within ten minutes.
+/// Deletes old deduplication rows.
 const DELETE_OLD_BATCHES: &str =
-    "DELETE FROM tellwire.batches WHERE time < now() - interval '10 min'";
+    "DELETE FROM tellwire.batches WHERE time < to_timestamp($1 / 1000000)";
+/// The time within which a writer that lost a response has retried.
+const KEEP_BATCHES: Duration = Duration::from_secs(600);
 /// The maximum number of rows deleted in one transaction.
 const CHUNK_ROWS: u64 = 10_000;
 /// The interval between retention rounds.

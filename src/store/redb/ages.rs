@@ -23,6 +23,7 @@ use super::apply::CLOCK_SKEW_TOLERANCE_MICROS;
 use super::schema::{DbError, RecordHeader};
 use super::writer::{Tail, WriteTables, Writer};
 use crate::store::clock::{boot_id, micros, uptime, wall_micros};
+use crate::store::clock_steps::ClockSamples;
 
 /// Bounds on the wall-clock time, derived from all clock samples of this process and the earliest
 /// sample of previous processes.
@@ -31,17 +32,6 @@ pub(super) struct WallClockBounds {
     samples: Option<ClockSamples>,
     /// The boot time estimate persisted in the store.
     pub(super) persisted_boot_time: Option<u64>,
-}
-
-/// A summary of the clock samples so far.
-#[derive(Clone, Copy)]
-struct ClockSamples {
-    /// The uptime at the first sample.
-    first_uptime: Duration,
-    /// The earliest estimate of the boot time, in microseconds since 1970.
-    earliest: u64,
-    /// The latest estimate of the boot time, in microseconds since 1970.
-    latest: u64,
 }
 
 /// The ages of a journal's records, as observed by this process.
@@ -174,30 +164,15 @@ fn estimate_boot_time(uptime: Duration) -> u64 {
 impl WallClockBounds {
     /// Merges a clock sample from a previous process, and returns the sample's boot time estimate.
     fn merge_sample(&mut self, first_uptime: u64, boot_time: u64) -> u64 {
-        let first_uptime = Duration::from_micros(first_uptime);
-        let sample = ClockSamples { first_uptime, earliest: boot_time, latest: boot_time };
-        let known = self.samples.unwrap_or(sample);
-        self.samples = Some(ClockSamples {
-            first_uptime: known.first_uptime.min(first_uptime),
-            earliest: known.earliest.min(boot_time),
-            latest: known.latest.max(boot_time),
-        });
+        ClockSamples::add(&mut self.samples, Duration::from_micros(first_uptime), boot_time);
         boot_time
     }
 
     /// Samples the clock, and returns the lower and upper bound of the current wall-clock time.
-    ///
-    /// Returns `None` until `CLOCK_SYNC_GRACE_PERIOD` or `retention`, whichever is shorter, has
-    /// passed since the first sample. The delay allows a clock that was wrong at boot to be
-    /// corrected.
+    /// Returns `None` until the samples are [settled](ClockSamples::is_settled).
     fn sample(&mut self, uptime: Duration, retention: Duration) -> Option<(u64, u64)> {
-        let boot_time = estimate_boot_time(uptime);
-        let sample = ClockSamples { first_uptime: uptime, earliest: boot_time, latest: boot_time };
-        let ClockSamples { first_uptime, earliest, latest } = self.samples.get_or_insert(sample);
-        (*earliest, *latest) = (boot_time.min(*earliest), boot_time.max(*latest));
-        let is_settled =
-            uptime.saturating_sub(*first_uptime) >= retention.min(CLOCK_SYNC_GRACE_PERIOD);
-        is_settled.then_some((*earliest + micros(uptime), *latest + micros(uptime)))
+        let samples = ClockSamples::add(&mut self.samples, uptime, estimate_boot_time(uptime));
+        samples.is_settled(uptime, retention).then(|| samples.bounds(uptime))
     }
 }
 
@@ -230,7 +205,5 @@ impl Ages {
     }
 }
 
-/// The time allowed for a machine to synchronize its clock after booting.
-const CLOCK_SYNC_GRACE_PERIOD: Duration = Duration::from_secs(300);
 /// The maximum number of samples per journal and retention period.
 const MAX_SAMPLES: u32 = 1_000;

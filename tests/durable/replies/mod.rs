@@ -33,6 +33,7 @@ mod ask_once;
 mod bank;
 mod copy;
 mod edits;
+mod expiry;
 mod formats;
 mod indexes;
 mod reads;

@@ -17,6 +17,7 @@ use crate::node::clock::now;
 use crate::service::entity::runtime::conversion::{Loaded, NO_STATES};
 use crate::service::entity::runtime::indexes::Index;
 use crate::service::entity::storage::store_clock::StoreClock;
+use crate::store::clock_steps::StepGuard;
 use crate::store::indexes::{
     Fill, IndexChange, IndexRange, IndexStatus, IndexedState, PLACEHOLDER, PageQuery, Scope,
     StatePage, StateRow,
@@ -51,9 +52,15 @@ pub(super) async fn run(states: &States, clock: &StoreClock) {
         }
     };
     let retiring = async {
+        let mut guard = StepGuard::default();
+        let mut guarded_time = || {
+            let (uptime, time) = clock.sample();
+            guard.sample(uptime, time, Duration::from_millis(RETIRE_AFTER_MS))
+        };
+        guarded_time();
         loop {
             sleep(RETIRE_INTERVAL).await;
-            let cutoff = clock.now().saturating_sub(RETIRE_AFTER_MS);
+            let cutoff = guarded_time().saturating_sub(RETIRE_AFTER_MS);
             // The store reports its own problems.
             if let Err(error) = states.retire_undeclared(cutoff).await {
                 tracing::debug!(kind = %states.kind.name, %error, "failed to look for unused indexes");

@@ -1,44 +1,147 @@
 //! The expiry of receipts.
+//!
+//! Expiry [ignores a forward step](crate::store::clock_steps) of the store's clock. Any host deletes
+//! the receipts of all kinds, so a host that notices a step records it in the store, for the hosts
+//! that start later and for the kinds with a shorter retention. The record is itself a receipt,
+//! which earlier releases keep and expire like any other.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
 
+use super::request::{decode, encode};
 use super::store_clock::StoreClock;
+use crate::node::clock::{deadline_after, now};
 use crate::node::core::Core;
-use crate::store::receipts::MAX_EXPIRED;
+use crate::store::clock_steps::{ClockStep, StepGuard};
+use crate::store::receipts::{MAX_EXPIRED, Receipt, ReceiptQuery};
 use crate::store::{Outcome, Store, StoreError, WriteOp};
+
+struct Expiry<'a> {
+    core: &'a Core,
+    store: &'a Store,
+    clock: &'a StoreClock,
+    retention: Duration,
+    guard: StepGuard,
+}
 
 /// Deletes the expired receipts of all kinds in a store. Never returns.
 pub(crate) async fn expire(core: &Core, store: &Store, clock: &StoreClock, retention: Duration) {
+    let mut expiry = Expiry { core, store, clock, retention, guard: StepGuard::default() };
     loop {
-        sleep(retention.clamp(MIN_INTERVAL, MAX_INTERVAL)).await;
-        // If the clocks disagree, either may be ahead.
-        while clock.skew().is_none() {
-            match delete_expired(core, store, clock.now()).await {
-                Ok(count) if count < MAX_EXPIRED as u64 => break,
-                Ok(_) => tokio::task::yield_now().await,
-                // The store reports its own problems.
-                Err(error) => {
-                    tracing::debug!(%error, "failed to delete expired receipts");
-                    break;
-                }
-            }
+        expiry.wait_for_round().await;
+        // The store reports its own problems.
+        if let Err(error) = expiry.run_round().await {
+            tracing::debug!(%error, "failed to delete expired receipts");
         }
     }
 }
 
-async fn delete_expired(core: &Core, store: &Store, now: u64) -> Result<u64, StoreError> {
-    if let Some(shared) = store.backend().shared() {
-        return shared.expire_receipts(now).await;
+impl Expiry<'_> {
+    /// Samples the clock until the next round is due, or until the clock has stepped.
+    async fn wait_for_round(&mut self) {
+        let interval = self.retention.clamp(MIN_INTERVAL, MAX_INTERVAL);
+        let due = deadline_after(interval);
+        let known = self.guard.step();
+        self.sample();
+        while now() < due && self.guard.step() == known {
+            sleep(interval.min(SAMPLE_INTERVAL)).await;
+            self.sample();
+        }
     }
-    // A write would wake an idle disk, and raise the format of a file without receipts.
-    if !store.read_local(core, move |tables| tables.has_expired_receipts(now)).await? {
-        return Ok(0);
+
+    async fn run_round(&mut self) -> Result<(), StoreError> {
+        let stored = self.read_step().await?;
+        let Some((uptime, time)) = self.sample() else { return Ok(()) };
+        let applicable = stored.filter(|step| step.applies_at(time));
+        if let Some(step) = applicable {
+            self.guard.adopt(uptime, time, step);
+        }
+        let is_recorded = |own: &ClockStep| applicable.is_some_and(|step| step.covers(own));
+        if let Some(step) = self.guard.step().filter(|own| !is_recorded(own)) {
+            self.record_step(step, stored).await?;
+        }
+        if self.guard.is_settled(uptime, self.retention) {
+            let cutoff = self.guard.sample(uptime, time, self.hold());
+            while self.delete_expired(cutoff).await? >= MAX_EXPIRED as u64 {
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(())
     }
-    let outcome = store.write(vec![WriteOp::ExpireReceipts { now }]).await?;
-    Ok(if let Outcome::Written(count) = outcome { count } else { 0 })
+
+    /// Returns the uptime and the time of a new sample, or `None` if the time is not known.
+    fn sample(&mut self) -> Option<(Duration, u64)> {
+        let (uptime, time) = self.clock.sample();
+        let is_synchronized = self.clock.synchronized.initialized() || !self.store.is_shared();
+        // If the clocks disagree, either may be ahead.
+        (is_synchronized && self.clock.skew().is_none()).then(|| {
+            self.guard.sample(uptime, time, self.hold());
+            (uptime, time)
+        })
+    }
+
+    fn hold(&self) -> Duration {
+        self.retention.max(MIN_HOLD)
+    }
+
+    async fn read_step(&self) -> Result<Option<ClockStep>, StoreError> {
+        let name = || Arc::from(STEP_NAME);
+        let query = ReceiptQuery { kind: name(), key: name(), ids: vec![name()] };
+        let stored = self.store.receipts(self.core, query).await?.pop().flatten();
+        Ok(stored.and_then(|(_, bytes)| decode(&bytes).ok()))
+    }
+
+    /// Replaces the `stored` step. If another host is faster, the next round compares again.
+    async fn record_step(
+        &self,
+        step: ClockStep,
+        stored: Option<ClockStep>,
+    ) -> Result<(), StoreError> {
+        if !self.may_have_expired(u64::MAX).await? {
+            return Ok(());
+        }
+        let name = || Arc::from(STEP_NAME);
+        if stored.is_some() {
+            self.store.write(vec![WriteOp::DeleteReceipts { kind: name(), key: name() }]).await?;
+        }
+        let format = STEP_FORMAT.to_owned();
+        let receipt = Receipt { id: name(), expires: step.until, format, reply: encode(&step) };
+        let add = WriteOp::AddReceipt { kind: name(), key: name(), receipt };
+        if self.store.write(vec![add]).await? != Outcome::Stale {
+            let size = Duration::from_millis(step.size);
+            tracing::info!(?size, "the clock has stepped forward; stored replies are kept longer");
+        }
+        Ok(())
+    }
+
+    async fn delete_expired(&self, now: u64) -> Result<u64, StoreError> {
+        if let Some(shared) = self.store.backend().shared() {
+            return shared.expire_receipts(now).await;
+        } else if !self.may_have_expired(now).await? {
+            return Ok(0);
+        }
+        let outcome = self.store.write(vec![WriteOp::ExpireReceipts { now }]).await?;
+        Ok(if let Outcome::Written(count) = outcome { count } else { 0 })
+    }
+
+    /// Returns `false` for a file without receipts that expire by the time `now`. A write would
+    /// wake an idle disk, and raise the format of a file without receipts.
+    async fn may_have_expired(&self, now: u64) -> Result<bool, StoreError> {
+        if self.store.backend().shared().is_some() {
+            return Ok(true);
+        }
+        self.store.read_local(self.core, move |tables| tables.has_expired_receipts(now)).await
+    }
 }
 
+/// The kind, the key and the ID of the receipt that records a step. No kind can have this name.
+const STEP_NAME: &str = "/clock";
+const STEP_FORMAT: &str = "bincode:tellwire.v1.ClockStep";
+/// The shortest time for which a step is ignored. A receipt lasts until the timeout of its call,
+/// which may exceed a short retention.
+const MIN_HOLD: Duration = Duration::from_secs(24 * 3_600);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(60);

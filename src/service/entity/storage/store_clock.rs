@@ -5,7 +5,7 @@
 //! more than a minute, either one may be wrong. The host then keeps the last time on which both
 //! agreed, and delivers no timed messages, because a reminder that fires early cannot be undone.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
@@ -17,6 +17,7 @@ use crate::time::CLOCK_TOLERANCE_MS;
 #[derive(Debug)]
 pub(crate) struct StoreClock {
     wall: WallClock,
+    created_at: Instant,
     state: Mutex<State>,
     /// Set once the store has been asked for its time. Until then, a wrong clock of the host would
     /// end up in the due times of reminders.
@@ -34,12 +35,29 @@ struct State {
 
 impl StoreClock {
     pub(crate) fn new(wall: WallClock) -> Self {
-        Self { wall, state: Mutex::default(), synchronized: OnceCell::new() }
+        Self {
+            created_at: wall.instant(),
+            wall,
+            state: Mutex::default(),
+            synchronized: OnceCell::new(),
+        }
     }
 
     pub(crate) fn now(&self) -> u64 {
         let estimate = self.state.lock().estimate(self.instant());
         estimate.unwrap_or_else(|| self.wall.ms())
+    }
+
+    /// Returns the monotonic age of this clock, and the time at that age.
+    pub(crate) fn sample(&self) -> (Duration, u64) {
+        loop {
+            let before = self.instant();
+            let time = self.now();
+            // A pause of the thread, or a skip of a test clock, would look like a step.
+            if ms_between(before, self.instant()) < 1_000 {
+                return (before.saturating_duration_since(self.created_at), time);
+            }
+        }
     }
 
     /// Returns the monotonic time from which this clock is extrapolated.
@@ -99,8 +117,6 @@ fn signed(time: u64) -> i64 {
 
 #[cfg(all(test, feature = "testkit"))]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::node::clock::TestClock;
     use crate::time::system_time;
