@@ -13,7 +13,7 @@ pub(crate) struct Receipt {
     pub(crate) id: Arc<str>,
     /// The time from which the receipt may be deleted, in milliseconds since the Unix epoch.
     pub(crate) expires: u64,
-    /// The [format](crate::format) of the reply.
+    /// The [format](crate::format) of the reply, and [the fingerprint](join_fingerprint), if any.
     pub(crate) format: String,
     pub(crate) reply: Vec<u8>,
 }
@@ -30,6 +30,22 @@ pub(crate) struct ReceiptQuery {
 /// early once it holds [`MAX_REPLY_BYTES`].
 pub(crate) type StoredReplies = Vec<Option<EncodedState>>;
 
+/// Appends a fingerprint to the format of a reply, in the manner of an
+/// [attribute](super::attributes). Earlier releases skip the word, so a rollback remains possible.
+pub(crate) fn join_fingerprint(format: String, fingerprint: Option<u128>) -> String {
+    match fingerprint {
+        Some(fingerprint) => format!("{format}{FINGERPRINT}{fingerprint:032x}"),
+        None => format,
+    }
+}
+
+/// Reverses [`join_fingerprint`].
+pub(crate) fn split_fingerprint(text: &str) -> (&str, Option<u128>) {
+    let Some((format, digits)) = text.rsplit_once(FINGERPRINT) else { return (text, None) };
+    (format, u128::from_str_radix(digits, 16).ok())
+}
+
+const FINGERPRINT: &str = " @fingerprint=";
 /// The total size of replies, in bytes, after which a read answers no further IDs.
 pub(super) const MAX_REPLY_BYTES: usize = 1 << 20;
 /// The maximum number of receipts that one deletion removes, so that commits do not wait long.

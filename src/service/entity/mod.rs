@@ -133,7 +133,7 @@ pub(super) const SCHEDULES: ServicePlan = ServicePlan {
 /// The messages of idempotent asks, which go to the path of a kind.
 pub(super) const IDEMPOTENT_ASKS: ServicePlan = ServicePlan {
     path: None,
-    codecs: codecs![pdu::AskOnce, pdu::Answer],
+    codecs: codecs![pdu::AskOnce, pdu::FingerprintedAsk, pdu::Answer],
     allowed_senders: Peers::Any,
     start: |_, _| None,
 };

@@ -13,6 +13,9 @@ use crate::format;
 use crate::node::Encoded;
 use crate::node::core::Core;
 
+/// The first 128 bits of the SHA-256 hash of a caller's fingerprint.
+pub(crate) type Fingerprint = u128;
+
 /// An ask whose reply is stored under an ID.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AskOnce {
@@ -22,6 +25,21 @@ pub(crate) struct AskOnce {
     /// The message in each of its versions and encodings, in order of preference. A client does not
     /// know which of them the owner accepts.
     pub(crate) forms: Vec<Payload>,
+}
+
+/// An [`AskOnce`] with a fingerprint. It has its own manifest, so that an earlier release refuses
+/// the ask instead of skipping the comparison.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct FingerprintedAsk {
+    pub(crate) fingerprint: Fingerprint,
+    pub(crate) ask: AskOnce,
+}
+
+/// An [`AskOnce`], with or without a fingerprint.
+pub(crate) trait IdempotentAsk: RemoteMessage + Sync {
+    fn ask(&self) -> &AskOnce;
+    #[cfg(feature = "store")]
+    fn into_parts(self) -> (AskOnce, Option<Fingerprint>);
 }
 
 /// The final answer to an [`AskOnce`]. After a failure that a retry may overcome, the ask itself
@@ -34,6 +52,8 @@ pub(crate) enum Answer {
     Failed(String),
     /// The kind has no store.
     Unsupported,
+    /// The ID has a receipt with another fingerprint. Only a [`FingerprintedAsk`] gets this answer.
+    Mismatch,
 }
 
 /// A message inside another message.
@@ -49,6 +69,11 @@ impl RemoteMessage for AskOnce {
     type Codec = Bincode;
 }
 
+impl RemoteMessage for FingerprintedAsk {
+    const MANIFEST: &'static str = "tellwire.v1.FingerprintedAsk";
+    type Codec = Bincode;
+}
+
 impl RemoteMessage for Answer {
     const MANIFEST: &'static str = "tellwire.v1.Answer";
     type Codec = Bincode;
@@ -57,6 +82,28 @@ impl RemoteMessage for Answer {
 impl AskOnce {
     pub(crate) fn has_valid_id(&self) -> bool {
         (1..=MAX_ID_BYTES).contains(&self.id.len())
+    }
+}
+
+impl IdempotentAsk for AskOnce {
+    fn ask(&self) -> &AskOnce {
+        self
+    }
+
+    #[cfg(feature = "store")]
+    fn into_parts(self) -> (AskOnce, Option<Fingerprint>) {
+        (self, None)
+    }
+}
+
+impl IdempotentAsk for FingerprintedAsk {
+    fn ask(&self) -> &AskOnce {
+        &self.ask
+    }
+
+    #[cfg(feature = "store")]
+    fn into_parts(self) -> (AskOnce, Option<Fingerprint>) {
+        (self.ask, Some(self.fingerprint))
     }
 }
 

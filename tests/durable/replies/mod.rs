@@ -34,6 +34,7 @@ mod bank;
 mod copy;
 mod edits;
 mod expiry;
+mod fingerprints;
 mod formats;
 mod indexes;
 mod reads;

@@ -26,6 +26,8 @@ pub(crate) struct Recorder {
 #[derive(Debug)]
 pub(crate) struct Idempotency {
     pub(crate) id: Arc<str>,
+    /// The hash of the caller's fingerprint.
+    pub(crate) fingerprint: Option<u128>,
     /// The wire names of the replies that the caller accepts.
     pub(crate) accepted: Vec<String>,
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use sha2::{Digest, Sha256};
 use tokio::time::sleep_until;
 
 use super::typed::{PersistentEntity, TypedEntityRef};
@@ -12,7 +13,10 @@ use crate::format;
 use crate::node::clock::{deadline_after, now};
 use crate::node::{AskError, Encoded};
 use crate::service::entity::error::{is_unsupported, may_have_run};
-use crate::service::entity::pdu::{Answer, AskOnce, MAX_ID_BYTES, Payload, encodings, wire_names};
+use crate::service::entity::pdu::{
+    Answer, AskOnce, Fingerprint, FingerprintedAsk, IdempotentAsk, MAX_ID_BYTES, Payload,
+    encodings, wire_names,
+};
 use crate::service::entity::routing::reference::{EntityRef, MAX_RETRY_DELAY, MIN_RETRY_DELAY};
 use crate::service::routing::RouteAskError;
 
@@ -40,6 +44,10 @@ pub enum AskOnceError {
     /// The turn may have been committed. Repeat the call with the same ID to find out.
     #[error("the outcome is unknown, so repeat the call with the same ID: {0}")]
     Unknown(RouteAskError),
+    /// The ID already has a stored reply, for a request with another
+    /// [fingerprint](EntityRef::ask_once_with_fingerprint). Nothing has run.
+    #[error("the idempotency ID was already used for a request with another fingerprint")]
+    FingerprintMismatch,
 }
 
 debug_in_words!(AskOnceError);
@@ -49,7 +57,9 @@ impl EntityRef {
     ///
     /// The entity stores its reply under `id`, in the same transaction as its state. A later call
     /// with the same `id` receives that reply without running the handler, whatever its message.
-    /// Each entity has its own IDs, and keeps them for 24 hours by default (`keep_replies`).
+    /// Each entity has its own IDs, and keeps them for 24 hours by default (`keep_replies`). To
+    /// detect an ID that is reused for another message, call
+    /// [`ask_once_with_fingerprint`](Self::ask_once_with_fingerprint).
     ///
     /// The call retries lost asks and failed commits until the timeout `wait`. The handler may
     /// therefore run more than once, but at most one of its turns is committed. The handler must
@@ -70,11 +80,35 @@ impl EntityRef {
         message: &M,
         wait: Duration,
     ) -> Result<R, AskOnceError> {
-        let accepted = wire_names::<R>();
-        let forms =
-            forms_of(message).map_err(|error| not_handled(AskError::Tell(error.into()).into()))?;
-        let reply =
-            self.ask_until_answered(&AskOnce { id: id.to_owned(), accepted, forms }, wait).await?;
+        let reply = self.ask_until_answered(&wrap::<M, R>(id, message)?, wait).await?;
+        reply.decode(self.core()).map_err(AskOnceError::Reply)
+    }
+
+    /// Like [`ask_once`](Self::ask_once), but detects an `id` that is reused for another request.
+    ///
+    /// The `fingerprint` identifies the content of the request, and must be the same for each
+    /// retry, also in later builds. The body of an HTTP request is a good choice. It may have any
+    /// length, because only its hash is sent and stored. Fingerprints are compared only if both
+    /// the first call and the repeat have one.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe, like `ask_once`.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AskOnceError::FingerprintMismatch`] if the ID has a stored reply with another
+    /// fingerprint, and [`AskOnceError::Unsupported`] if the owner or a client's gateway runs a
+    /// release without fingerprints. Otherwise returns the same errors as `ask_once`.
+    pub async fn ask_once_with_fingerprint<M: RemoteMessage, R: RemoteMessage>(
+        &self,
+        id: &str,
+        fingerprint: &[u8],
+        message: &M,
+        wait: Duration,
+    ) -> Result<R, AskOnceError> {
+        let ask = with_fingerprint(wrap::<M, R>(id, message)?, fingerprint);
+        let reply = self.ask_until_answered(&ask, wait).await?;
         reply.decode(self.core()).map_err(AskOnceError::Reply)
     }
 
@@ -94,18 +128,35 @@ impl EntityRef {
         accepted: Vec<String>,
         wait: Duration,
     ) -> Result<Encoded, AskOnceError> {
-        let forms = forms.into_iter().map(Payload::from).collect();
-        let reply =
-            self.ask_until_answered(&AskOnce { id: id.to_owned(), accepted, forms }, wait).await?;
+        let reply = self.ask_until_answered(&wrap_encoded(id, forms, accepted), wait).await?;
+        reply.to_encoded(self.core()).map_err(AskOnceError::Reply)
+    }
+
+    /// Like [`ask_once_with_fingerprint`](Self::ask_once_with_fingerprint), but without Rust types,
+    /// as in [`ask_once_encoded`](Self::ask_once_encoded).
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as `ask_once_with_fingerprint`.
+    pub async fn ask_once_encoded_with_fingerprint(
+        &self,
+        id: &str,
+        fingerprint: &[u8],
+        forms: Vec<Encoded>,
+        accepted: Vec<String>,
+        wait: Duration,
+    ) -> Result<Encoded, AskOnceError> {
+        let ask = with_fingerprint(wrap_encoded(id, forms, accepted), fingerprint);
+        let reply = self.ask_until_answered(&ask, wait).await?;
         reply.to_encoded(self.core()).map_err(AskOnceError::Reply)
     }
 
     async fn ask_until_answered(
         &self,
-        ask: &AskOnce,
+        ask: &impl IdempotentAsk,
         wait: Duration,
     ) -> Result<Payload, AskOnceError> {
-        if !ask.has_valid_id() {
+        if !ask.ask().has_valid_id() {
             return Err(AskOnceError::InvalidId);
         }
         let entity = self.reporting_lost_asks();
@@ -115,6 +166,8 @@ impl EntityRef {
         let last = loop {
             match entity.ask(ask, deadline.saturating_duration_since(now())).await {
                 Ok(Answer::Reply(reply)) => return Ok(reply),
+                // The receipt also keeps any unanswered attempt from being committed.
+                Ok(Answer::Mismatch) => return Err(AskOnceError::FingerprintMismatch),
                 Ok(Answer::Failed(error)) => break AskOnceError::Failed(error),
                 Ok(Answer::Unsupported) => break AskOnceError::Unsupported,
                 // An earlier error says more about the cause.
@@ -152,6 +205,44 @@ impl<E: PersistentEntity> TypedEntityRef<E> {
     ) -> Result<E::Reply, AskOnceError> {
         self.untyped().ask_once(id, message, wait).await
     }
+
+    /// Asks the entity with an idempotency key and a fingerprint, like
+    /// [`EntityRef::ask_once_with_fingerprint`].
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe, but the entity may still process the message.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`EntityRef::ask_once_with_fingerprint`].
+    pub async fn ask_once_with_fingerprint(
+        &self,
+        id: &str,
+        fingerprint: &[u8],
+        message: &E::Message,
+        wait: Duration,
+    ) -> Result<E::Reply, AskOnceError> {
+        self.untyped().ask_once_with_fingerprint(id, fingerprint, message, wait).await
+    }
+}
+
+fn wrap<M: RemoteMessage, R: RemoteMessage>(
+    id: &str,
+    message: &M,
+) -> Result<AskOnce, AskOnceError> {
+    let forms =
+        forms_of(message).map_err(|error| not_handled(AskError::Tell(error.into()).into()))?;
+    Ok(AskOnce { id: id.to_owned(), accepted: wire_names::<R>(), forms })
+}
+
+fn wrap_encoded(id: &str, forms: Vec<Encoded>, accepted: Vec<String>) -> AskOnce {
+    AskOnce { id: id.to_owned(), accepted, forms: forms.into_iter().map(Payload::from).collect() }
+}
+
+fn with_fingerprint(ask: AskOnce, fingerprint: &[u8]) -> FingerprintedAsk {
+    let bytes = Sha256::digest(fingerprint).into_iter().take(size_of::<Fingerprint>());
+    FingerprintedAsk { fingerprint: bytes.fold(0, |hash, byte| hash << 8 | u128::from(byte)), ask }
 }
 
 /// Encodes a message in all its forms. Only the preferred form has to succeed.

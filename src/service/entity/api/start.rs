@@ -27,6 +27,7 @@ use crate::service::entity::host::timetable;
 #[cfg(feature = "store")]
 use crate::service::entity::host::{delivery, standby};
 use crate::service::entity::ids::MAX_SHARDS;
+use crate::service::entity::pdu::{AskOnce, FingerprintedAsk};
 #[cfg(feature = "store")]
 use crate::service::entity::runtime::dispatcher::Dispatcher;
 use crate::service::entity::runtime::factory::EntityFactory;
@@ -291,8 +292,9 @@ fn acceptors(
     // The registration must still fail for a kind that accepts nothing.
     if !acceptors.is_empty() {
         acceptors.push(rejecting_acceptor(Arc::new(reads) as Arc<dyn Mailbox<_>>));
-        acceptors
-            .push(rejecting_acceptor(Arc::new(IdempotentInbox(target)) as Arc<dyn Mailbox<_>>));
+        let inbox = Arc::new(IdempotentInbox(target));
+        acceptors.push(rejecting_acceptor(Arc::clone(&inbox) as Arc<dyn Mailbox<AskOnce>>));
+        acceptors.push(rejecting_acceptor(inbox as Arc<dyn Mailbox<FingerprintedAsk>>));
     }
     acceptors
 }

@@ -4,20 +4,20 @@
 use super::inbox::{Destination, InboxTarget, refuse};
 use crate::event::Reason;
 use crate::node::{AskError, Delivery, Mailbox, Refused, RemoteRef, ReplyTo, TellError};
-use crate::service::entity::pdu::{Answer, AskOnce, MAX_FORMS};
+use crate::service::entity::pdu::{Answer, IdempotentAsk, MAX_FORMS};
 use crate::service::routing::message::{BufferedTell, Message};
 
-/// The mailbox of a kind for [`AskOnce`].
+/// The mailbox of a kind for each [`IdempotentAsk`].
 pub(crate) struct IdempotentInbox(pub(crate) InboxTarget);
 
 /// An ask on its way to an owner, which may run an earlier release.
-struct Forwarded(AskOnce);
+struct Forwarded<A>(A);
 
-impl Mailbox<AskOnce> for IdempotentInbox {
-    fn try_deliver(&self, delivery: Delivery<AskOnce>) -> Result<(), Refused<AskOnce>> {
+impl<A: IdempotentAsk> Mailbox<A> for IdempotentInbox {
+    fn try_deliver(&self, delivery: Delivery<A>) -> Result<(), Refused<A>> {
         let Delivery { message: ask, mut envelope, .. } = delivery;
-        let forms = ask.forms.len().max(ask.accepted.len());
-        if envelope.reply.is_none() || !ask.has_valid_id() || forms > MAX_FORMS {
+        let forms = ask.ask().forms.len().max(ask.ask().accepted.len());
+        if envelope.reply.is_none() || !ask.ask().has_valid_id() || forms > MAX_FORMS {
             refuse(envelope, Reason::Undecodable, "the message is not a valid idempotent ask");
             return Ok(());
         }
@@ -49,16 +49,23 @@ impl Mailbox<AskOnce> for IdempotentInbox {
 
 #[cfg(feature = "store")]
 impl IdempotentInbox {
-    fn enqueue(&self, shard: u16, key: &std::sync::Arc<str>, delivery: Delivery<AskOnce>) {
+    fn enqueue(
+        &self,
+        shard: u16,
+        key: &std::sync::Arc<str>,
+        delivery: Delivery<impl IdempotentAsk>,
+    ) {
         use crate::node::mailbox::sink::DeliverError;
         use crate::node::peer::reply_to::recorded::Idempotency;
+        use crate::service::entity::pdu::AskOnce;
         use crate::service::entity::runtime::reject;
 
-        let Delivery { message: AskOnce { id, accepted, forms }, mut envelope, .. } = delivery;
+        let Delivery { message, mut envelope, .. } = delivery;
+        let (AskOnce { id, accepted, forms }, fingerprint) = message.into_parts();
         let Some((core, asker)) = self.0.core.upgrade().zip(envelope.reply.as_mut()) else {
             return;
         };
-        asker.set_idempotency(Idempotency { id: id.into(), accepted });
+        asker.set_idempotency(Idempotency { id: id.into(), fingerprint, accepted });
         match self.0.runtime.decode_any(&core, &forms) {
             Ok(mut message) => {
                 message.set_envelope(envelope);
@@ -71,7 +78,7 @@ impl IdempotentInbox {
     }
 }
 
-impl Message for Forwarded {
+impl<A: IdempotentAsk> Message for Forwarded<A> {
     fn tell(&self, to: &RemoteRef, sender: Option<&str>, if_ready: bool) -> Result<(), TellError> {
         self.0.tell(to, sender, if_ready)
     }
@@ -82,7 +89,7 @@ impl Message for Forwarded {
 
     fn relay(&self, to: &RemoteRef, sender: &str, reply_to: ReplyTo) -> Result<(), AskError> {
         // A failed relay reports `NoReply`, after which the caller would keep retrying.
-        if to.peer().negotiation.lists::<AskOnce>() == Some(false) {
+        if to.peer().negotiation.lists::<A>() == Some(false) {
             reply_to.reply_from_service(&Answer::Unsupported);
             return Ok(());
         }

@@ -20,17 +20,39 @@ use crate::deterministic::HashMap;
 use crate::event::Reason;
 use crate::node::peer::reply_to::recorded::Recorder;
 use crate::node::{Context, Envelope, ReplyTo};
-use crate::service::entity::pdu::{Answer, Payload};
+use crate::service::entity::pdu::{Answer, Fingerprint, Payload};
 use crate::service::entity::storage::persistence::{PersistError, Writes};
 use crate::store::WriteOp;
-use crate::store::receipts::{Receipt, StoredReplies};
+use crate::store::receipts::{Receipt, StoredReplies, join_fingerprint, split_fingerprint};
 
 /// The result of an entity's latest lookup, and the receipts of its turns since then.
 pub(super) struct KnownReceipts {
     /// `None` for an ID without a receipt. A receipt may still be uncommitted.
-    by_id: HashMap<Arc<str>, Option<Arc<Answer>>>,
+    by_id: HashMap<Arc<str>, Option<KnownReceipt>>,
     /// The size of the replies that were added after the lookup.
     added_bytes: usize,
+}
+
+#[derive(Clone)]
+struct KnownReceipt {
+    reply: Arc<Answer>,
+    fingerprint: Option<Fingerprint>,
+}
+
+impl KnownReceipt {
+    fn new(reply: Payload, fingerprint: Option<Fingerprint>) -> Self {
+        Self { reply: Arc::new(Answer::Reply(reply)), fingerprint }
+    }
+
+    fn parse((format, bytes): (String, Vec<u8>)) -> Self {
+        let (format, fingerprint) = split_fingerprint(&format);
+        Self::new((format.to_owned(), bytes).into(), fingerprint)
+    }
+
+    /// Returns `false` if the receipt and the ask both have a fingerprint, and the two differ.
+    fn matches(&self, asker: &ReplyTo) -> bool {
+        self.fingerprint.zip(fingerprint_of(asker)).is_none_or(|(stored, asked)| stored == asked)
+    }
 }
 
 pub(super) fn is_idempotent(slot: &mut dyn AnySlot) -> bool {
@@ -76,9 +98,14 @@ impl Task {
         // The lookup comes first, so that a repeat does not revive a forgotten entity.
         if let Some(stored) = self.receipt(&id).await? {
             let Some(asker) = slot.take_envelope().reply else { return Ok(()) };
-            dispatcher.counters.repeated.fetch_add(1, Ordering::Relaxed);
+            let result = if stored.matches(&asker) {
+                dispatcher.counters.repeated.fetch_add(1, Ordering::Relaxed);
+                stored.reply
+            } else {
+                Arc::new(Answer::Mismatch)
+            };
             self.when_committed(Box::new(move |commit| match commit {
-                Ok(()) => answer(asker, &stored),
+                Ok(()) => answer(asker, &result),
                 Err(error) => asker.fail_with(error),
             }));
             return Ok(());
@@ -113,7 +140,9 @@ impl Task {
             .expect_reply(Arc::clone(&recorder), self.access.add_receipt(dispatcher, &id, &asker));
         let input = Input { consume: Some(writes), ..Input::new(message, envelope) };
         let result = match (self.turn(cx, input).await, recorder.reply()) {
-            (TurnEnd::Succeeded, Ok(reply)) => self.add_known_receipt(id, reply.clone().into()),
+            (TurnEnd::Succeeded, Ok(reply)) => {
+                self.add_known_receipt(id, reply.clone().into(), fingerprint_of(&asker))
+            }
             (TurnEnd::Failed(failure), _) => Arc::new(failed(&failure.text)),
             (TurnEnd::NotCommitted(error), _) => return report_commit_failure(asker, &error),
             (TurnEnd::Succeeded | TurnEnd::Interrupted, _) => return asker.fail(Reason::NoReply),
@@ -124,8 +153,8 @@ impl Task {
         }));
     }
 
-    /// Returns the answer that an earlier turn has stored for an ID, or is about to store.
-    async fn receipt(&mut self, id: &Arc<str>) -> Result<Option<Arc<Answer>>, ActivationError> {
+    /// Returns the receipt that an earlier turn has stored for an ID, or is about to store.
+    async fn receipt(&mut self, id: &Arc<str>) -> Result<Option<KnownReceipt>, ActivationError> {
         if let Some(known) = self.receipts.as_ref().and_then(|known| known.by_id.get(id)) {
             return Ok(known.clone());
         }
@@ -133,22 +162,27 @@ impl Task {
         let ids = self.access.queued_ids(id);
         let read = self.cancel.run_until_cancelled(self.access.read_receipts(&ids)).await;
         let read = read.ok_or(ActivationError::Interrupted)?;
-        let answers = read?.into_iter().map(|reply| Some(Arc::new(Answer::Reply(reply?.into()))));
-        let by_id: HashMap<_, _> = ids.into_iter().zip(answers).collect();
+        let receipts = read?.into_iter().map(|stored| stored.map(KnownReceipt::parse));
+        let by_id: HashMap<_, _> = ids.into_iter().zip(receipts).collect();
         let stored = by_id.get(id).cloned().flatten();
         self.receipts = Some(Box::new(KnownReceipts { by_id, added_bytes: 0 }));
         Ok(stored)
     }
 
-    fn add_known_receipt(&mut self, id: Arc<str>, reply: Payload) -> Arc<Answer> {
+    fn add_known_receipt(
+        &mut self,
+        id: Arc<str>,
+        reply: Payload,
+        fingerprint: Option<Fingerprint>,
+    ) -> Arc<Answer> {
         let size = reply.bytes.0.len();
-        let stored = Arc::new(Answer::Reply(reply));
+        let stored = KnownReceipt::new(reply, fingerprint);
         if let Some(known) = &mut self.receipts {
             known.added_bytes += size;
-            known.by_id.insert(id, Some(Arc::clone(&stored)));
+            known.by_id.insert(id, Some(stored.clone()));
         }
         self.receipts.take_if(|known| known.added_bytes > MAX_ADDED_BYTES);
-        stored
+        stored.reply
     }
 
     fn when_committed(&mut self, waiter: Waiter) {
@@ -194,7 +228,9 @@ impl Access {
         let dispatcher = Arc::clone(dispatcher);
         let entity = self.entity.clone();
         let id = Arc::clone(id);
+        let fingerprint = fingerprint_of(asker);
         move |Payload { format, bytes }| {
+            let format = join_fingerprint(format, fingerprint);
             let expires = dispatcher.clock.now().saturating_add(retention);
             let receipt = Receipt { id, expires, format, reply: bytes.0 };
             WriteOp::AddReceipt { kind: entity.kind, key: entity.key, receipt }
@@ -204,6 +240,10 @@ impl Access {
 
 fn id_of(envelope: &Envelope) -> Option<&Arc<str>> {
     Some(&envelope.reply.as_ref()?.idempotency()?.id)
+}
+
+fn fingerprint_of(asker: &ReplyTo) -> Option<Fingerprint> {
+    asker.idempotency()?.fingerprint
 }
 
 fn answer(asker: ReplyTo, answer: &Answer) {
