@@ -55,6 +55,8 @@ const SERVICES: &[ServicePlan] = &[
     #[cfg(all(feature = "entities", feature = "store"))]
     entity::STATE_EDITS,
     #[cfg(all(feature = "entities", feature = "store"))]
+    entity::ERASURES,
+    #[cfg(all(feature = "entities", feature = "store"))]
     entity::SCHEDULES,
     #[cfg(all(feature = "entities", feature = "store"))]
     entity::RELAYED_HINTS,

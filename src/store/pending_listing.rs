@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::pending::RowStatus;
+use super::pending::{Attributes, RowStatus};
 
 /// The rows of a kind that a listing returns, up to [`MAX_LISTED`].
 #[derive(Debug, Clone)]
@@ -21,6 +21,9 @@ pub(crate) enum Selection {
     ParkedWithId(u64),
     /// The rows after the row with this key, due time and ID, in that order.
     After(Arc<str>, u64, u64),
+    /// Examines up to [`MAX_SEARCHED`] rows like `After`, and selects those whose message starts
+    /// with `prefix`. Also selects the last row examined, so that a search can continue after it.
+    Search { after: (Arc<str>, u64, u64), prefix: Vec<u8> },
 }
 
 /// A stored message without its payload.
@@ -34,6 +37,7 @@ pub(crate) struct ListedRow {
     pub(crate) recurrence: Option<String>,
     /// The [format](crate::format) of the message.
     pub(crate) format: String,
+    pub(crate) attributes: Attributes,
 }
 
 /// A summary of the stored messages of a kind.
@@ -47,6 +51,8 @@ pub(crate) struct Backlog {
 
 /// The maximum number of rows in a listing.
 pub(crate) const MAX_LISTED: usize = 1_000;
+/// The number of rows that one [`Selection::Search`] examines, which bounds its duration.
+pub(super) const MAX_SEARCHED: usize = 5_000;
 /// The number of rows in [`Selection::Oldest`]. A listing may read as many from each bucket.
 pub(super) const MAX_OLDEST: usize = 100;
 /// The number of parked rows at which counting stops, which bounds the cost of a summary.

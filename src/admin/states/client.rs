@@ -77,6 +77,21 @@ impl Admin {
         Ok(self.ask_host::<u64>(kind, operation).await? > 0)
     }
 
+    /// Like [`delete_state`](Self::delete_state), but also cancels the entity's tasks, and drops the
+    /// outcomes of its requests.
+    ///
+    /// # Errors
+    /// Returns an [`AdminError`] if the command fails, or if the host runs an earlier release.
+    pub async fn erase_state(
+        &self,
+        kind: &str,
+        key: &str,
+        version: u64,
+    ) -> Result<bool, AdminError> {
+        let operation = Operation::Erase { key: key.to_owned(), version };
+        Ok(self.ask_host::<u64>(kind, operation).await? > 0)
+    }
+
     /// Starts to rebuild the indexes of a kind, and returns their names. Queries of an index fail
     /// until its build ends.
     ///

@@ -52,6 +52,9 @@ pub(in crate::admin) async fn execute(
         Operation::Delete { key, version } => {
             json(&host()?.edit(&key, Action::Purge { version: Some(version) }).await?)
         }
+        Operation::Erase { key, version } => {
+            json(&host()?.edit(&key, Action::Erase { version: Some(version) }).await?)
+        }
         Operation::Reindex => json(&host()?.reindex().await?),
     }
 }

@@ -48,6 +48,10 @@ pub(super) enum Operation {
         key: String,
         version: u64,
     },
+    Erase {
+        key: String,
+        version: u64,
+    },
     Reindex,
 }
 
@@ -93,6 +97,7 @@ impl StateRequest {
                 format!("{executor} replaces the state of {kind}/{}", OneLine(key))
             }
             Operation::Delete { key, .. } => format!("{executor} purges {kind}/{}", OneLine(key)),
+            Operation::Erase { key, .. } => format!("{executor} erases {kind}/{}", OneLine(key)),
             Operation::Reindex => format!("{executor} rebuilds the indexes of {kind}"),
         })
     }

@@ -61,11 +61,14 @@ pub(crate) struct StateArgs {
     #[arg(long, group = "edit", value_name = "JSON", allow_negative_numbers = true)]
     replace: Option<String>,
     /// With --replace, the new state is hexadecimal bytes, for a type without the JSON codec
-    #[arg(long, requires = "replace", conflicts_with = "delete")]
+    #[arg(long, requires = "replace", conflicts_with_all = ["delete", "erase"])]
     hex: bool,
     /// Permanently delete the state, its stored replies, and all messages that wait for the entity
     #[arg(long, group = "edit")]
     delete: bool,
+    /// Like --delete, but also cancel the entity's tasks, and drop the outcomes of its requests
+    #[arg(long, group = "edit")]
+    erase: bool,
 }
 
 /// The JSON output of `state`, in which the state is a nested document.
@@ -146,9 +149,15 @@ async fn edit(
     let StateArgs { kind, entity, .. } = args;
     let (result, verb) = match args.new_state()? {
         Some(state) => (admin.replace_state(kind, entity, version, state).await, "replaced"),
+        None if args.erase => (admin.erase_state(kind, entity, version).await, "erased"),
         None => (admin.delete_state(kind, entity, version).await, "deleted"),
     };
-    if !result.map_err(|error| advise(error, "read the state to find out"))? {
+    let advice = if args.erase {
+        "read the state, and erase it again"
+    } else {
+        "read the state to find out"
+    };
+    if !result.map_err(|error| advise(error, advice))? {
         Err(CliError::Refused(format!(
             "the state of `{entity}` does not have the version {version}, so nothing was {verb}; \
              read the state again"

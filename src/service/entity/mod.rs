@@ -163,3 +163,12 @@ pub(super) const STATE_EDITS: ServicePlan = ServicePlan {
     allowed_senders: Peers::Members,
     start: host::edits::start,
 };
+
+/// The service through which hosts erase entities at their owners.
+#[cfg(feature = "store")]
+pub(super) const ERASURES: ServicePlan = ServicePlan {
+    path: Some(host::edits::ERASURE_PATH),
+    codecs: codecs![pdu::states::Erase],
+    allowed_senders: Peers::Members,
+    start: host::edits::start_erasures,
+};

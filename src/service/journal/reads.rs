@@ -99,6 +99,17 @@ impl Store {
         .await
     }
 
+    /// Returns the kinds that have stored messages.
+    pub(in crate::service) async fn pending_kinds(
+        &self,
+        core: &Core,
+    ) -> Result<Vec<Arc<str>>, StoreError> {
+        match self.backend().shared() {
+            Some(shared) => shared.pending_kinds().await,
+            None => self.read_local(core, RedbBackend::pending_kinds).await,
+        }
+    }
+
     /// Lists stored messages of a kind, without their payloads.
     pub(in crate::service) async fn list_pending(
         &self,

@@ -16,7 +16,7 @@ use super::target::QUERY_TIMEOUT;
 use super::writer::closed_error;
 use crate::store::pending::{Attributes, PARKED, RowStatus, Timed, bucket_of};
 use crate::store::pending_listing::{
-    Backlog, ListedRow, MAX_COUNTED, MAX_KINDS, MAX_LISTED, MAX_OLDEST, Selection,
+    Backlog, ListedRow, MAX_COUNTED, MAX_KINDS, MAX_LISTED, MAX_OLDEST, MAX_SEARCHED, Selection,
 };
 use crate::store::{StoreError, recv_from_thread};
 
@@ -41,6 +41,11 @@ impl PostgresBackend {
             Selection::ParkedWithId(id) => (PARKED_ROWS, ids(id, id)),
             Selection::After(key, due, id) => {
                 (AFTER, vec![Arg::text(escape(&key)), Arg::number(due), Arg::number(id)])
+            }
+            Selection::Search { after: (key, due, id), prefix } => {
+                let mut args = vec![Arg::text(escape(&key)), Arg::number(due), Arg::number(id)];
+                args.extend([Arg::message(prefix), Arg::count(MAX_SEARCHED)]);
+                (SEARCH, args)
             }
         };
         let args = [Arg::text(escape(kind)), Arg::count(limit)].into_iter().chain(filter);
@@ -95,6 +100,8 @@ impl PostgresBackend {
 fn listed(row: &Row) -> ListedRow {
     let counter = |column| u32::try_from(number(row, column)).unwrap_or(u32::MAX);
     let text = |column| row.get::<_, Option<&str>>(column).map(unescape);
+    let format = unescape(row.get(8));
+    let (format, attributes) = Attributes::split(&format);
     ListedRow {
         id: number(row, 0),
         key: unescape(row.get(1)),
@@ -107,7 +114,8 @@ fn listed(row: &Row) -> ListedRow {
             error: text(7),
         },
         recurrence: text(9),
-        format: Attributes::split(&unescape(row.get(8))).0.to_owned(),
+        format: format.to_owned(),
+        attributes,
     }
 }
 
@@ -123,6 +131,13 @@ const PAYLOAD: &str = "SELECT message FROM tellwire.pending \
     WHERE kind = $1 AND key = $2 AND bucket = $3 AND due = $4 AND id = $5";
 const AFTER: &str = "SELECT id, key, name, due, scheduled, attempts, takeovers, error, format, \
     recurrence FROM tellwire.pending WHERE kind = $1 AND (key, due, id) > ($3, $4, $5) \
+    ORDER BY key, due, id LIMIT $2";
+const SEARCH: &str = "WITH page AS (SELECT id, key, name, due, scheduled, attempts, takeovers, \
+        error, format, recurrence, substr(message, 1, octet_length($6)) = $6 AS is_match \
+        FROM tellwire.pending WHERE kind = $1 AND (key, due, id) > ($3, $4, $5) \
+        ORDER BY key, due, id LIMIT $7) \
+    (SELECT * FROM page WHERE is_match) \
+    UNION (SELECT * FROM page ORDER BY key DESC, due DESC, id DESC LIMIT 1) \
     ORDER BY key, due, id LIMIT $2";
 const OLDEST: &str = "SELECT entry.* FROM (SELECT probe.*, buckets.bucket \
         FROM generate_series(0, 1023) buckets (bucket), \

@@ -12,7 +12,7 @@ use super::schema::{DbError, RedbBackend, corrupted};
 use crate::store::StoreError;
 use crate::store::pending::{Attributes, IMMEDIATE, PARKED, RowStatus};
 use crate::store::pending_listing::{
-    Backlog, ListedRow, MAX_COUNTED, MAX_KINDS, MAX_LISTED, MAX_OLDEST, Selection,
+    Backlog, ListedRow, MAX_COUNTED, MAX_KINDS, MAX_LISTED, MAX_OLDEST, MAX_SEARCHED, Selection,
 };
 
 /// The tables of stored messages in a read transaction.
@@ -40,6 +40,11 @@ impl RedbBackend {
             Selection::After(key, due, id) => {
                 let next_kind = format!("{kind}\0");
                 tables.rows((kind, key, *due, id.saturating_add(1))..(&next_kind, "", 0, 0))
+            }
+            Selection::Search { after: (key, due, id), prefix } => {
+                let next_kind = format!("{kind}\0");
+                let range = (kind, &**key, *due, id.saturating_add(1))..(&*next_kind, "", 0, 0);
+                tables.search(range, prefix)
             }
         })
     }
@@ -125,6 +130,19 @@ impl Tables {
         rows.collect()
     }
 
+    fn search(&self, range: Range<RowKey<'_>>, prefix: &[u8]) -> Result<Vec<ListedRow>, DbError> {
+        let mut found = Vec::new();
+        let mut entries = self.rows.range(range)?.take(MAX_SEARCHED).peekable();
+        while let Some(entry) = entries.next().filter(|_| found.len() < MAX_LISTED) {
+            let (row_key, value) = entry?;
+            let (.., message) = value.value();
+            if message.starts_with(prefix) || entries.peek().is_none() {
+                found.push(listed(row_key.value(), value.value()));
+            }
+        }
+        Ok(found)
+    }
+
     fn oldest(&self, kind: &str) -> Result<Vec<ListedRow>, DbError> {
         let mut keys = BTreeMap::new();
         for bucket in self.buckets(kind)? {
@@ -189,12 +207,14 @@ impl Tables {
 fn listed(row_key: RowKey<'_>, value: RowValue<'_>) -> ListedRow {
     let (_, key, due, id) = row_key;
     let (name, scheduled, recurrence, attempts, takeovers, error, format, _) = value;
+    let (format, attributes) = Attributes::split(format);
     ListedRow {
         id,
         key: key.to_owned(),
         name: name.map(str::to_owned),
         status: RowStatus { due, scheduled, attempts, takeovers, error: error.map(str::to_owned) },
         recurrence: recurrence.map(str::to_owned),
-        format: Attributes::split(format).0.to_owned(),
+        format: format.to_owned(),
+        attributes,
     }
 }

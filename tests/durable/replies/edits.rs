@@ -76,9 +76,35 @@ async fn edit_that_times_out_behind_a_turn_is_dropped() {
     let bank = Bank::single(Site::simulated(), Options::default()).await;
     bank.account("ada").tell(&Steps(vec![Add(1), Gate])).unwrap();
     eventually(async || (bank.probe.waiting() == 1).then_some(())).await;
-    assert!(matches!(bank.kinds[0].purge("ada", SECOND).await, Err(EditError::Unknown(_))));
+    assert!(matches!(bank.kinds[0].purge("ada", SECOND).await, Err(EditError::Failed(_))));
     bank.probe.open_gate();
     assert_eq!(bank.run("ada", &[]).await.balance, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_edit_behind_a_stuck_turn_names_the_turn() {
+    let bank = Bank::cluster(Site::simulated(), Options::default()).await;
+    let accounts = &bank.kinds[0];
+    let keys = ["ada", "bob", "eve", "joe"];
+    for (count, key) in (1..).zip(keys) {
+        bank.run(key, &[Add(1), Post(key.into(), vec![Gate])]).await;
+        eventually(async || (bank.probe.waiting() == count).then_some(())).await;
+        let first = accounts.purge(key, 5 * SECOND).await;
+        let second = accounts.purge(key, 5 * SECOND).await;
+        let (long, equal, short) = tokio::join!(
+            accounts.erase(key, 5 * SECOND),
+            accounts.purge(key, 5 * SECOND),
+            accounts.update(key, SECOND, |ledger: &mut Ledger| ledger.balance = 7),
+        );
+        for result in [first, second, long, equal, short] {
+            let is_named = matches!(&result, Err(EditError::Failed(text)) if text.contains("turn"));
+            assert!(is_named, "{result:?}");
+        }
+    }
+    bank.probe.open_gate();
+    for key in keys {
+        assert_eq!(bank.settled(key).await.balance, 1);
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -150,7 +176,7 @@ async fn purge_leaves_no_trace(site: Site) {
     assert_eq!(bank.once(KEY, "first", &[Add(5)]).await.unwrap().unwrap().balance, 5);
 }
 
-async fn dump_of(bank: &Bank) -> Option<String> {
+pub(super) async fn dump_of(bank: &Bank) -> Option<String> {
     match &bank.site {
         Site::Simulated(..) => None,
         Site::Real(Backend::Database { server, url }) => Some(dump(server, url, &[])),

@@ -33,6 +33,7 @@ mod ask_once;
 mod bank;
 mod copy;
 mod edits;
+mod erasure;
 mod expiry;
 mod fingerprints;
 mod formats;

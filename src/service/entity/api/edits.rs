@@ -60,13 +60,13 @@ impl Entities {
         self.rewrite(key, wait, |core, _| encode(core, state)).await
     }
 
-    /// Erases an entity: its state, index entries, timers, reminders and stored replies, and all
+    /// Deletes an entity: its state, index entries, timers, reminders and stored replies, and all
     /// posts to it, including parked posts. The sender of a deleted request receives
     /// [`GaveUp`](crate::entity::GaveUp).
     ///
     /// Events in journals, a declared schedule, and the posts, requests and tasks that the entity
     /// has sent remain. A later message, including the outcome of such a task, starts the entity
-    /// with the default state.
+    /// with the default state. [`erase`](Self::erase) also prevents such outcomes.
     ///
     /// # Errors
     ///
@@ -77,6 +77,27 @@ impl Entities {
     /// If the future is dropped, the entity may or may not be purged.
     pub async fn purge(&self, key: &str, wait: Duration) -> Result<(), EditError> {
         self.states()?.1.edit(key, Action::Purge { version: None }, wait).await
+    }
+
+    /// [Purges](Self::purge) an entity, cancels its tasks, and drops the outcomes of its requests,
+    /// so that nothing that the entity has started can bring it back.
+    ///
+    /// The input of each task is deleted. A running attempt is dropped shortly afterwards, and may
+    /// have had its external effect. Posts and requests that the entity has sent are still
+    /// delivered, but a request loses its sender and its continuation.
+    ///
+    /// The call searches the stored messages of all kinds, so allow more time than for a purge.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`EditError`] if the erasure is not known to be complete. Repeat the call after
+    /// [`EditError::Unknown`], because the entity may remain without its tasks and outcomes.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the outcome is unknown.
+    pub async fn erase(&self, key: &str, wait: Duration) -> Result<(), EditError> {
+        self.states()?.1.edit(key, Action::Erase { version: None }, wait).await
     }
 
     /// Starts to rebuild the indexes that this host declares, as is needed after an index function

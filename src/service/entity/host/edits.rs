@@ -10,10 +10,10 @@ use crate::event::{OneLine, Reason};
 use crate::node::cluster::Cluster;
 use crate::node::core::Core;
 use crate::node::mailbox::route::Acceptor;
-use crate::node::{AskError, RemoteRef, hooks};
+use crate::node::{AskError, RemoteRef, ReplyTo, hooks};
 use crate::service::entity::error::{is_unsupported, may_have_run};
 use crate::service::entity::ids::check_key;
-use crate::service::entity::pdu::states::{Action, Edit, EditAnswer};
+use crate::service::entity::pdu::states::{Action, Edit, EditAnswer, Erase};
 use crate::service::entity::routing::reference::EntityRef;
 use crate::service::routing::RouteAskError;
 use crate::service::routing::message::Askable;
@@ -38,7 +38,8 @@ pub enum EditError {
     /// The owner of the entity runs an earlier release.
     #[error("editing a state requires an owner whose release supports it")]
     Unsupported,
-    /// The new state is invalid, or the store has failed, with this message.
+    /// The new state is invalid, the entity has stayed in a turn until the timeout, or the store has
+    /// failed. The message names the cause.
     #[error("{}", OneLine(.0))]
     Failed(String),
     /// The key is invalid, or no owner was reached in time.
@@ -51,24 +52,35 @@ pub enum EditError {
 
 debug_in_words!(EditError);
 
-/// An edit that follows the route to an entity, but goes to the service at [`PATH`].
+/// An edit that follows the route to an entity, but goes to the service at [`PATH`] or
+/// [`ERASURE_PATH`].
 struct ToService(Edit);
 
 /// Starts the service that receives edits.
 pub(crate) fn start(core: &Arc<Core>, _: &Cluster) -> Option<Box<dyn Acceptor>> {
     let kinds: Arc<KindRegistry> = core.slots.get()?;
-    hooks::service_acceptor(&kinds, |kinds, Edit { kind, key, action }, _, asker| {
-        let Some(asker) = asker else { return };
-        // Hosts have access to the store anyway, unlike other members.
-        let kind = kinds
-            .known_kind(&kind)
-            .filter(|kind| kind.router.routes.read().host(&asker.peer().address).is_some());
-        let runtime = kind.and_then(|kind| kind.runtime());
-        match runtime.filter(|runtime| runtime.store().is_some() && check_key(&key).is_ok()) {
-            Some(runtime) => runtime.edit(&key.into(), action, asker),
-            None => asker.fail(Reason::MailboxGone),
-        }
+    hooks::service_acceptor(&kinds, |kinds, edit, _, asker| receive(kinds, edit, asker))
+}
+
+/// Starts the service that receives erasures.
+pub(crate) fn start_erasures(core: &Arc<Core>, _: &Cluster) -> Option<Box<dyn Acceptor>> {
+    let kinds: Arc<KindRegistry> = core.slots.get()?;
+    hooks::service_acceptor(&kinds, |kinds, Erase { kind, key, version }, _, asker| {
+        receive(kinds, Edit { kind, key, action: Action::Erase { version } }, asker);
     })
+}
+
+fn receive(kinds: &KindRegistry, Edit { kind, key, action }: Edit, asker: Option<ReplyTo>) {
+    let Some(asker) = asker else { return };
+    // Hosts have access to the store anyway, unlike other members.
+    let kind = kinds
+        .known_kind(&kind)
+        .filter(|kind| kind.router.routes.read().host(&asker.peer().address).is_some());
+    let runtime = kind.and_then(|kind| kind.runtime());
+    match runtime.filter(|runtime| runtime.store().is_some() && check_key(&key).is_ok()) {
+        Some(runtime) => runtime.edit(&key.into(), action, asker),
+        None => asker.fail(Reason::MailboxGone),
+    }
 }
 
 impl States {
@@ -82,7 +94,8 @@ impl States {
         let entity =
             EntityRef::new(&self.core, Some(Arc::clone(&self.kind.router)), &self.kind.name, key);
         let is_hold = matches!(action, Action::Hold);
-        let is_repeatable = is_hold || matches!(action, Action::Purge { version: None });
+        let is_repeatable = is_hold
+            || matches!(action, Action::Purge { version: None } | Action::Erase { version: None });
         let entity = if is_repeatable { entity.repeat_lost_asks() } else { entity };
         let edit = Edit { kind: self.kind.name.to_string(), key: key.to_owned(), action };
         Err(match entity.ask_message(&ToService(edit), wait).await {
@@ -99,10 +112,19 @@ impl States {
 
 impl Askable<EditAnswer> for ToService {
     async fn ask(&self, owner: &RemoteRef, timeout: Duration) -> Result<EditAnswer, AskError> {
-        let service = RemoteRef::to_service(owner.core(), PATH, &owner.peer().address);
-        service.ok_or(AskError::Failed(Reason::Unreachable))?.ask(&self.0, timeout).await
+        let service = |path| {
+            let service = RemoteRef::to_service(owner.core(), path, &owner.peer().address);
+            service.ok_or(AskError::Failed(Reason::Unreachable))
+        };
+        let Edit { kind, key, action: Action::Erase { version } } = &self.0 else {
+            return service(PATH)?.ask(&self.0, timeout).await;
+        };
+        let erase = Erase { kind: kind.clone(), key: key.clone(), version: *version };
+        service(ERASURE_PATH)?.ask(&erase, timeout).await
     }
 }
 
 /// The path of the service that receives edits.
 pub(crate) const PATH: &str = "/system/entity-edits";
+/// The path of the service that receives erasures.
+pub(crate) const ERASURE_PATH: &str = "/system/entity-erasures";

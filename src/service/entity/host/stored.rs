@@ -9,7 +9,7 @@ use crate::service::entity::storage::request::{GaveUp, Requester};
 use crate::service::journal::{Store, StoreError};
 use crate::store::pending::{Attributes, IMMEDIATE, PendingChange, Timed};
 use crate::store::pending_listing::{Backlog, ListedRow, Selection};
-use crate::store::{Outcome, RedbBackend, WriteOp};
+use crate::store::{Outcome, WriteOp};
 
 /// The stored messages of one kind in one store.
 pub(crate) struct PendingMessages {
@@ -62,13 +62,5 @@ impl PendingMessages {
         let gave_up = GaveUp { attempts: row.status.attempts, error, is_cancelled: false };
         let now = self.core.clock.ms();
         Ok(requester.map(|requester| requester.post(Err(gave_up), now, Attributes::default())))
-    }
-}
-
-/// Returns the kinds that have stored messages in a store.
-pub(crate) async fn kinds_in(core: &Core, store: &Store) -> Result<Vec<Arc<str>>, StoreError> {
-    match store.backend().shared() {
-        Some(shared) => shared.pending_kinds().await,
-        None => store.read_local(core, RedbBackend::pending_kinds).await,
     }
 }

@@ -15,7 +15,7 @@ use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::service::entity::host::kind::Kind;
 use crate::service::entity::host::service::KindRegistry;
-use crate::service::entity::host::stored::{PendingMessages, kinds_in};
+use crate::service::entity::host::stored::PendingMessages;
 use crate::service::entity::storage::parked::ParkedCounts;
 use crate::service::entity::storage::request;
 use crate::service::journal::{DeliveryRegistry, Store, StoreError};
@@ -124,7 +124,7 @@ impl Monitor {
 
 async fn inspect(core: &Arc<Core>, store: &Store) -> Result<Vec<Finding>, StoreError> {
     let mut findings = Vec::new();
-    for kind in kinds_in(core, store).await? {
+    for kind in store.pending_kinds(core).await? {
         let messages = PendingMessages { core: Arc::clone(core), store: store.clone(), kind };
         let backlog = messages.backlog().await?;
         let time = backlog.server_time.unwrap_or_else(|| core.clock.ms());

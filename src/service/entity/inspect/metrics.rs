@@ -12,7 +12,7 @@ use crate::node::core::Core;
 use crate::service::entity::host::kind::Kind;
 use crate::service::entity::host::service::KindRegistry;
 #[cfg(feature = "store")]
-use crate::service::entity::host::stored::{PendingMessages, kinds_in};
+use crate::service::entity::host::stored::PendingMessages;
 use crate::service::entity::ids::PREFIX;
 pub(crate) use crate::service::entity::ids::check_key;
 use crate::service::entity::pdu::states::Read;
@@ -127,7 +127,7 @@ pub(crate) async fn pending_messages(
     for store in DeliveryRegistry::of(&core).open_stores() {
         let is_match = match store_id {
             Some(id) => id == store.id(),
-            None => kinds_in(&core, &store).await?.iter().any(|found| **found == *kind),
+            None => store.pending_kinds(&core).await?.iter().any(|found| **found == *kind),
         };
         if is_match {
             return Ok(Some(PendingMessages { core, store, kind: kind.into() }));

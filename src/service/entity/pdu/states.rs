@@ -94,6 +94,20 @@ pub(crate) enum Action {
     Purge {
         version: Option<u64>,
     },
+    /// Travels as an [`Erase`], because an earlier release could not decode another action.
+    #[serde(skip)]
+    Erase {
+        version: Option<u64>,
+    },
+}
+
+/// A purge that also detaches the requests and tasks that the entity has sent.
+#[cfg(feature = "store")]
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Erase {
+    pub(crate) kind: String,
+    pub(crate) key: String,
+    pub(crate) version: Option<u64>,
 }
 
 #[cfg(feature = "store")]
@@ -129,6 +143,12 @@ impl RemoteMessage for ReadAnswer {
 #[cfg(feature = "store")]
 impl RemoteMessage for Edit {
     const MANIFEST: &'static str = "tellwire.v1.Edit";
+    type Codec = Bincode;
+}
+
+#[cfg(feature = "store")]
+impl RemoteMessage for Erase {
+    const MANIFEST: &'static str = "tellwire.v1.Erase";
     type Codec = Bincode;
 }
 

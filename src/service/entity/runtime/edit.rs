@@ -1,4 +1,4 @@
-//! Edits: replaces or purges the stored state of an entity between two of its turns.
+//! Edits: replaces, purges or erases the stored state of an entity between two of its turns.
 //!
 //! An edit neither activates the entity nor decodes its old state. A running actor is stopped
 //! first, so the next message loads the result from the store.
@@ -8,15 +8,13 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::EntityRuntime;
 use super::access::Access;
 use super::commit::{Change, Pipeline};
 use super::conversion::NO_STATES;
-use super::shard::Row;
+use super::edit_queue::QueuedEdit;
 use super::task::{Absence, Task};
 use crate::event::{OneLine, Reason};
 use crate::node::{Context, ReplyTo};
-use crate::service::entity::ids::shard_of;
 use crate::service::entity::pdu::Payload;
 use crate::service::entity::pdu::states::{Action, EditAnswer};
 use crate::service::entity::storage::persistence::{PersistError, Version, Writes};
@@ -25,9 +23,6 @@ use crate::store::pending::{Attributes, PendingChange, SCHEDULE_NAME};
 use crate::store::pending_listing::{MAX_LISTED, Selection};
 use crate::store::{StoreError, WriteOp};
 
-/// An edit that has not begun. If it is dropped, its caller tries again at the current owner.
-pub(super) struct QueuedEdit(Option<(Action, ReplyTo)>);
-
 /// The deletion of some of an entity's stored messages and receipts.
 #[derive(Default)]
 struct Deletion {
@@ -35,28 +30,11 @@ struct Deletion {
     has_more: bool,
 }
 
-impl EntityRuntime {
-    /// Queues an edit, unless the shard is not open or the entity already has a queued edit.
-    pub(crate) fn edit(&self, key: &Arc<str>, action: Action, asker: ReplyTo) {
-        let mut edit = Some(Box::new(QueuedEdit(Some((action, asker)))));
-        let shard = shard_of(key, self.shard_count());
-        let mut guard = self.lock_shard(shard);
-        let Some(local) = guard.as_mut().filter(|local| local.gate.admits_wakeups()) else {
-            return;
-        };
-        let task = self.wake(local, shard, key);
-        if let Some(active) = local.rows.get_mut(key).and_then(Row::active) {
-            active.edit = active.edit.take().or_else(|| edit.take());
-        }
-        drop(guard);
-        task.into_iter().for_each(Task::spawn);
-    }
-}
-
 impl Task {
     pub(super) async fn edit(&mut self, cx: &mut Context, mut edit: QueuedEdit) {
         let cancel = self.cancel.clone();
-        if let Some((_, asker)) = edit.0.take_if(|(action, _)| matches!(action, Action::Hold)) {
+        if let Some((_, asker)) = edit.request.take_if(|(action, _)| matches!(action, Action::Hold))
+        {
             asker.reply_from_service(&EditAnswer::Done);
             let next = cancel.run_until_cancelled(timeout(MAX_HOLD, self.access.next_change()));
             let Some(Ok(next)) = next.await else { return };
@@ -65,7 +43,7 @@ impl Task {
         let Some(stored) = cancel.run_until_cancelled(self.access.confirmed_version()).await else {
             return;
         };
-        let Some((action, asker)) = edit.0.take_if(|(_, asker)| !asker.is_cancelled()) else {
+        let Some((action, asker)) = edit.request.take_if(|(_, asker)| !asker.is_cancelled()) else {
             return;
         };
         let result = match (action, stored) {
@@ -77,6 +55,11 @@ impl Task {
                 if version.is_none_or(|version| version == base.0) =>
             {
                 self.purge(cx, base).await
+            }
+            (Action::Erase { version }, Ok(base))
+                if version.is_none_or(|version| version == base.0) =>
+            {
+                self.erase(cx, base).await
             }
             _ => Err(PersistError::Stale),
         };
@@ -96,6 +79,19 @@ impl Task {
         let entity = &self.access.entity;
         tracing::info!(kind = %entity.kind, key = %OneLine(&entity.key), "entity state replaced");
         Ok(())
+    }
+
+    async fn erase(&mut self, cx: &mut Context, base: Version) -> Result<(), PersistError> {
+        let detached = self.cancel.run_until_cancelled(self.access.detach_sent()).await;
+        let erased = match detached.unwrap_or(Err(PersistError::Cancelled)) {
+            Ok(()) => self.purge(cx, base).await,
+            Err(error) => Err(error),
+        };
+        // Whatever has failed, some requests and tasks may be detached.
+        erased.map_err(|error| match error {
+            PersistError::Fenced(_) | PersistError::InDoubt(_) | PersistError::Cancelled => error,
+            error => PersistError::InDoubt(error.to_string()),
+        })
     }
 
     /// Deletes everything that is stored for the entity. The first commit deletes the state, and
@@ -141,7 +137,7 @@ impl Access {
         loop {
             let queued = self
                 .with_shard(|local| local.rows.get_mut(&self.entity.key)?.active()?.edit.take());
-            match queued.flatten().filter(|edit| !matches!(edit.0, Some((Action::Hold, _)))) {
+            match queued.flatten().filter(|edit| !matches!(edit.request, Some((Action::Hold, _)))) {
                 Some(edit) => return *edit,
                 None => sleep(HOLD_POLL_INTERVAL).await,
             }
@@ -194,12 +190,6 @@ impl Access {
             writes.push(WriteOp::DeleteReceipts { kind: kind(), key: key() });
         }
         Ok(Deletion { writes, has_more: has_receipts || rows.len() == MAX_LISTED })
-    }
-}
-
-impl Drop for QueuedEdit {
-    fn drop(&mut self) {
-        self.0.take().into_iter().for_each(|(_, asker)| asker.fail(Reason::MailboxGone));
     }
 }
 

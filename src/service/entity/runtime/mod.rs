@@ -30,6 +30,10 @@ mod delivery;
 pub(super) mod dispatcher;
 #[cfg(feature = "store")]
 mod edit;
+#[cfg(feature = "store")]
+mod edit_queue;
+#[cfg(feature = "store")]
+mod erasure;
 pub(super) mod factory;
 mod gate;
 pub(super) mod idle;

@@ -11,9 +11,9 @@ use super::message::AnyMessage;
 use crate::diagnostic::Code;
 use crate::event::{DeadLetter, OneLine};
 use crate::format;
-use crate::node::ReplyTo;
 use crate::node::actor::staged::Failure;
 use crate::node::peer::reply_to::recorded::Recorder;
+use crate::node::{EntityId, ReplyTo};
 use crate::service::entity::error::report;
 use crate::service::entity::storage::lifecycle::Transition;
 use crate::service::entity::storage::persistence::{PersistError, Writes, token_of};
@@ -21,7 +21,7 @@ use crate::service::entity::storage::request::{
     self, GaveUp, OUTCOME, Outcome, Request, RequestResult, Requester, is_request,
     outcome_attributes,
 };
-use crate::store::pending::{DueRows, PendingChange, PendingRow, SCHEDULE_NAME};
+use crate::store::pending::{DueRows, PendingChange, PendingRow, RowStatus, SCHEDULE_NAME};
 use crate::store::{WriteOp, slot_of};
 use crate::time::Recurrence;
 
@@ -206,19 +206,23 @@ impl Access {
         writes
     }
 
-    /// Returns the idempotency token of a row. A database can reuse an ID after a restore or a
-    /// failover, so the token also depends on the entity and the scheduled time.
+    /// Returns the idempotency token of a row.
     pub(super) fn token(&self, row: &PendingRow) -> u128 {
-        row.attributes.token.unwrap_or_else(|| {
-            let store = self.runtime.store.as_ref().map_or(0, |store| store.id());
-            let digest = Sha256::new()
-                .chain_update(store.to_le_bytes())
-                .chain_update(row.id.to_le_bytes())
-                .chain_update(row.status.scheduled.to_le_bytes())
-                .chain_update(&*self.entity.kind)
-                .chain_update("/")
-                .chain_update(&*self.entity.key);
-            token_of(digest)
-        })
+        let EntityId { kind, key, .. } = &self.entity;
+        row.attributes.token.unwrap_or_else(|| self.default_token(kind, key, row.id, &row.status))
+    }
+
+    /// Returns the token of a row that has none among its attributes. A database can reuse an ID
+    /// after a restore or a failover, so the token also depends on the entity and the scheduled time.
+    pub(super) fn default_token(&self, kind: &str, key: &str, id: u64, status: &RowStatus) -> u128 {
+        let store = self.runtime.store.as_ref().map_or(0, |store| store.id());
+        let digest = Sha256::new()
+            .chain_update(store.to_le_bytes())
+            .chain_update(id.to_le_bytes())
+            .chain_update(status.scheduled.to_le_bytes())
+            .chain_update(kind)
+            .chain_update("/")
+            .chain_update(key);
+        token_of(digest)
     }
 }

@@ -15,7 +15,7 @@ use super::actor::AnyActor;
 #[cfg(feature = "store")]
 use super::dispatcher::Ticket;
 #[cfg(feature = "store")]
-use super::edit::QueuedEdit;
+use super::edit_queue::QueuedEdit;
 use super::factory::EntityFactory;
 use super::gate::Gate;
 use super::message::{AnySlot, BoxedMessage};

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Every write that deletes a request also adds its outcome, and is stale if the request is gone.
-//! Each request therefore has exactly one outcome.
+//! Each request therefore has exactly one outcome, unless its sender is erased.
 
 use std::fmt;
 use std::sync::Arc;
@@ -84,6 +84,17 @@ impl Request {
 }
 
 impl Requester {
+    /// Returns the sender that stands in for an erased entity, and receives no outcome.
+    pub(crate) fn erased(accepted: Vec<String>) -> Self {
+        let then = (String::new(), Vec::new()).into();
+        Self { kind: ERASED.to_owned(), key: ERASED.to_owned(), then, accepted }
+    }
+
+    /// Returns the bytes with which all requests and tasks of an entity begin.
+    pub(crate) fn prefix(kind: &str, key: &str) -> Vec<u8> {
+        encode(&(kind, key))
+    }
+
     /// Returns the sender of a row, or `None` if the row is not a readable request.
     pub(crate) fn of(format: &str, payload: &[u8]) -> Option<Self> {
         let request: Request = is_request(format).then(|| decode(payload).ok())??;
@@ -108,6 +119,11 @@ impl Requester {
 
     /// Returns the write that posts the outcome at the time `now`.
     pub(crate) fn post(self, result: RequestResult, now: u64, attributes: Attributes) -> WriteOp {
+        if self.kind == ERASED {
+            // The cancellation of a reminder that does not exist changes nothing.
+            let change = PendingChange::Cancel { name: ERASED.into() };
+            return WriteOp::Pending { kind: ERASED.into(), key: ERASED.into(), change };
+        }
         let message = encode(&Outcome { then: self.then, result });
         let status = RowStatus { scheduled: now, ..RowStatus::default() };
         let row = PendingRow::post(status, (OUTCOME.to_owned(), message), attributes);
@@ -166,5 +182,7 @@ pub(crate) const TASK: &str = "bincode:tellwire.v1.Task";
 pub(crate) const OUTCOME: &str = "bincode:tellwire.v1.Outcome";
 /// The format of an empty post to a task's key, which cancels the task.
 pub(crate) const CANCEL: &str = "bincode:tellwire.v1.CancelTask";
+/// The kind and the key of an erased sender. An earlier release posts the outcome to this entity.
+const ERASED: &str = "tellwire.erased";
 /// Bounds the allocations for a damaged row. An outcome holds at most two messages of 1 MiB.
 const MAX_ROW_BYTES: usize = 8 << 20;
