@@ -22,8 +22,9 @@ from tellwire._handlers import Shape, functions_of
 from tellwire._messages import kind_of_value
 from tellwire._replies import GENERATORS
 from tellwire._stalls import WatchedThreads
-from tellwire._states import Encoded, IndexFunction, StateClass, encode, encode_checked
+from tellwire._states import IndexFunction, StateClass, encode, encode_checked
 from tellwire._times import duration
+from tellwire._trees import Encoded
 from tellwire._turn_context import (
     EntityContext,
     Refuse,
@@ -255,22 +256,23 @@ class _EntityCall(_TurnCall):
         is_new = stored == _NEW_ENTITY
         self._state = states.new() if is_new else states.decode(stored)
         self._stored = states.initial if is_new else stored
-        self._encoded = states.initial if is_new else encode(self._state)
-        differs = self._stored[0] == self._encoded[0] and self._stored != self._encoded
+        self._encoded = encode(self._state)
+        differs = stored[0] == self._encoded[0] and stored != self._encoded
         self._unknown = UnknownFields(self._state, stored, self._encoded) if differs else None
         self.arguments = (self._state, message, self.context)[: 2 + self.handler.wants_context]
 
     def complete(self, result: object) -> bool:
-        states, before, self._encoded = self._kind.states, self._encoded, encode(self._state)
-        after = (
-            self._unknown.restore(self._state, self._encoded) if self._unknown else self._encoded
-        )
+        states, call = self._kind.states, self._kind.handler_threads.call
+        before, self._encoded = self._encoded, encode(self._state)
+        after = self._encoded
+        if self._unknown:
+            after = call(states.restore, self._unknown, self._state, after)
         # An upgrade alone is not stored, so that the previous version can still load the state.
         is_upgraded = self._stored[0] != before[0]
         changed = None if after == (before if is_upgraded else self._stored) else after
-        threads = self._kind.handler_threads
-        index_values = threads.call(states.check, changed, self._state) if changed else []
-        return self._commit(result, changed, index_values)
+        is_checked = changed is not None or self._encoded != before
+        values = call(states.check, self._state, before, self._encoded) if is_checked else []
+        return self._commit(result, changed, values if changed else [])
 
     def finish(self) -> None:
         if encode(self._state) != self._encoded:

@@ -14,8 +14,9 @@ from tellwire._gate import is_handler_of
 from tellwire._messages import kind_of
 from tellwire._port import wait, wait_blocking
 from tellwire._refs import SingleTarget
-from tellwire._states import Encoded, encode_checked
+from tellwire._states import encode_checked
 from tellwire._times import EPOCH, time_limit
+from tellwire._trees import Encoded
 from tellwire._values import accepted_names, read_reply
 
 if TYPE_CHECKING:

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import dataclasses
 import enum
+import functools
 import math
 import sys
 import typing
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
 import msgspec
@@ -84,6 +85,22 @@ def has_excluded_field(cls: Any) -> bool:
     return is_pydantic(cls) and _has_entry(cls, "serialization_exclude", True)
 
 
+def has_load_hook(cls: Any) -> bool:
+    """Return whether decoding a class other than a pydantic model runs the application's code."""
+    return not is_pydantic(cls) and any(
+        hasattr(record, "__post_init__") or hasattr(record, "__attrs_post_init__")
+        for record in _records_in(cls)
+    )
+
+
+def typed_dict_keys(cls: Any) -> list[frozenset[str]]:
+    """Return the encoded keys of each `TypedDict` inside a class."""
+    if not is_pydantic(cls):
+        records = [record for record in _records_in(cls) if issubclass(record, dict)]
+        return [record.__required_keys__ | record.__optional_keys__ for record in records]
+    return _pydantic_typed_dict_keys(cls)
+
+
 def is_numpy(value: object, class_name: str) -> bool:
     """Return whether `value` is an instance of a numpy class, without importing numpy."""
     numpy = sys.modules.get("numpy")
@@ -135,13 +152,32 @@ def _pydantic_format(cls: Any, codec: str, needs: _Needs) -> _Coders:
 
 def _has_entry(cls: Any, key: str, value: object) -> bool:
     """Return whether the core schema of a pydantic model has this entry at any depth."""
+    return any(_schemas_with(cls.__pydantic_core_schema__, key, value))
 
-    def search(schema: Any) -> bool:
-        if isinstance(schema, dict):
-            return schema.get(key) == value or any(map(search, schema.values()))
-        return isinstance(schema, (list, tuple)) and any(map(search, schema))
 
-    return search(cls.__pydantic_core_schema__)
+def _schemas_with(schema: Any, key: str, value: object) -> Iterator[dict[str, Any]]:
+    if isinstance(schema, dict) and schema.get(key) == value:
+        yield schema
+    if isinstance(schema, (dict, list, tuple)):
+        for part in schema.values() if isinstance(schema, dict) else schema:
+            yield from _schemas_with(part, key, value)
+
+
+@functools.cache
+def _pydantic_typed_dict_keys(cls: Any) -> list[frozenset[str]]:
+    schemas = _schemas_with(cls.__pydantic_core_schema__, "type", "typed-dict")
+    return [
+        frozenset(field.get("serialization_alias", name) for name, field in each["fields"].items())
+        for each in schemas
+    ]
+
+
+@functools.cache
+def _records_in(cls: Any) -> set[Any]:
+    """Return a class, and the classes with fields that occur inside it."""
+    records = {cls}
+    _needs_of(shapes.type_info(cls), type_name(cls), (), records)
+    return records
 
 
 def _needs_of(shape: Any, location: str, ancestors: tuple[Any, ...], nested: set[type]) -> _Needs:
@@ -238,7 +274,7 @@ def _compared(fmt: Format) -> Format:
         name = type(message).__name__
         try:
             payload = fmt.encode(message)
-            changed = _first_difference(message, fmt.decode(payload), name)
+            changed = first_difference(message, fmt.decode(payload), name)
         except MessageError:
             raise
         except Exception as error:
@@ -268,7 +304,7 @@ def without_values(error: Any) -> str:
     return "; ".join(f"{'.'.join(map(str, item['loc']))}: {item['msg']}" for item in error.errors())
 
 
-def _first_difference(sent: Any, received: Any, location: str) -> str | None:
+def first_difference(sent: Any, received: Any, location: str) -> str | None:
     """Return the location of the first difference between two values, or `None` if they are equal."""
     if is_numpy(sent, "ndarray"):
         is_array = is_numpy(received, "ndarray")
@@ -282,7 +318,7 @@ def _first_difference(sent: Any, received: Any, location: str) -> str | None:
     if pairs is None:
         is_nan = [isinstance(value, float) and math.isnan(value) for value in (sent, received)]
         return None if all(is_nan) else location
-    differences = (_first_difference(one, other, location + step) for step, one, other in pairs)
+    differences = (first_difference(one, other, location + step) for step, one, other in pairs)
     return next(filter(None, differences), None)
 
 

@@ -7,17 +7,27 @@ import inspect
 import logging
 import typing
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import Any, NamedTuple
 
 from tellwire import _native
 from tellwire._errors import MessageError, safe_str
-from tellwire._formats import Format, decode_again, has_excluded_field, type_name, without_values
+from tellwire._formats import (
+    Format,
+    decode_again,
+    first_difference,
+    has_excluded_field,
+    has_load_hook,
+    is_pydantic,
+    type_name,
+    without_values,
+)
+from tellwire._lost_changes import find_lost_change
 from tellwire._messages import kind_of, kinds_of, members_of
 from tellwire._stalls import WatchedThreads
+from tellwire._trees import Encoded
 from tellwire._unknown_fields import UnknownFields
 
-Encoded = tuple[str, bytes]
-"""A wire name and a payload."""
 IndexFunction = Callable[[Any], str | Iterable[str] | None]
 _logger = logging.getLogger("tellwire")
 
@@ -83,10 +93,45 @@ class StateClass:
                     classes.append(upgrade.target)
         return state
 
-    def check(self, encoded: Encoded, state: object) -> list[list[str]]:
-        """Return the index values of a new state, or raise if the state could not be loaded."""
-        loaded = decode_again(self.formats[encoded[0]], encoded[1], state)
+    def check(self, state: object, before: Encoded, after: Encoded) -> list[list[str]]:
+        """Return the index values of a new state, or raise if it would not load as it is.
+
+        `before` and `after` are the encodings of the state around its turn.
+        """
+        loaded = decode_again(self.formats[after[0]], after[1], state)
+        # For the other classes, the field types or the encoder guarantee an equal state.
+        if has_load_hook(type(state)) and (
+            lost := find_lost_change(state, before, after, encode(loaded))
+        ):
+            text = "would not load as the handler has left it, because a `__post_init__` "
+            raise MessageError(f"{lost} {text}changes it at each load")
         return [self._values(name, loaded) for name in self.indexes]
+
+    def verify(self, stored: Encoded) -> None:
+        """Raise if a stored state cannot be loaded, or would be misread."""
+        fmt, state = self.formats[stored[0]], self.decode(stored)
+        self.check(state, encoded := encode(state), encoded)
+        if type(state) is not self._class_of[stored[0]]:
+            return
+        unknown = UnknownFields(state, stored, (stored[0], fmt.encode(state)))
+        if (trimmed := unknown.without_overriding_keys()) and not self._decodes_to(state, trimmed):
+            text = "stores a value under two names or spellings, and the outdated one is read"
+            raise MessageError(f"this {type(state).__name__} {text}")
+
+    def restore(self, unknown: UnknownFields, state: object, encoded: Encoded) -> Encoded:
+        """Add the unknown fields to the encoding of a state, unless they would change the state."""
+        return unknown.restore(state, encoded, partial(self._ignores_additions, state))
+
+    def _ignores_additions(self, state: object, encoded: Encoded) -> bool:
+        # msgspec reads each field under a single name.
+        return not is_pydantic(type(state)) or self._decodes_to(state, encoded)
+
+    def _decodes_to(self, state: object, encoded: Encoded) -> bool:
+        try:
+            loaded = self.formats[encoded[0]].decode(encoded[1])
+        except Exception:
+            return False
+        return first_difference(state, loaded, type(state).__name__) is None
 
     def serve(self, conversions: _native.Conversions, thread: WatchedThreads) -> None:
         """Convert stored states for index builds, readers and operators, until the kind stops."""
@@ -122,7 +167,7 @@ class StateClass:
         # Such a field in an operator's replacement may be a typo, and JSON does not tell its type.
         if source.codec == "json" and (names := unknown.names()):
             raise MessageError(f"{type(state).__name__} has no field {names[0]!r} on this host")
-        return unknown.restore(state, encoded)
+        return self.restore(unknown, state, encoded)
 
     def _try_values(self, name: str, state: object, failed: set[str]) -> list[str] | None:
         try:

@@ -15,8 +15,9 @@ from tellwire._gate import checkpoint
 from tellwire._messages import kind_of
 from tellwire._native import Effect
 from tellwire._port import wait
-from tellwire._states import Encoded, encode_checked
+from tellwire._states import encode_checked
 from tellwire._times import EPOCH, duration, since_epoch
+from tellwire._trees import Encoded
 from tellwire._values import read_reply
 
 if TYPE_CHECKING:

@@ -3,18 +3,22 @@
 Such a field belongs to the object that was decoded without it, and follows that object wherever a
 turn moves it. A new object inherits only from an object that is gone, and of which it appears to be
 a copy: it is equal, or it takes the same place and has the same required fields.
+
+The keys of a `dict` are never fields. A decoder may also read a key that it does not write, through
+an alias or a validator. Such a key would override the handler's changes, and is then dropped.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import Any, NamedTuple
 
 from msgspec import msgpack
 
-from tellwire._formats import MODULES
+from tellwire._formats import typed_dict_keys
 from tellwire._parts import parts_of, required_keys, without_root
+from tellwire._trees import Encoded, decode_tree, encode_tree
 
 _Path = tuple[object, ...]
 
@@ -33,34 +37,90 @@ class _Owner(NamedTuple):
     unknown: dict[Any, Any]
 
 
+class _Field(NamedTuple):
+    record: dict[Any, Any]
+    name: Any
+    value: Any
+
+
 class UnknownFields:
     """The fields of a stored state that this program's classes lack."""
 
-    def __init__(self, state: object, stored: tuple[str, bytes], known: tuple[str, bytes]) -> None:
+    def __init__(self, state: object, stored: Encoded, known: Encoded) -> None:
         """Compare a stored state with `known`, which is the decoded `state` encoded again."""
-        self._stored, self._tree = stored, _decode(stored)
+        self._stored, self._known, self._tree = stored, known, decode_tree(stored)
+        self._typed_dicts = typed_dict_keys(type(state))
         self._owners: dict[int, _Owner] = {}
-        self._collect(state, self._tree, _decode(known))
+        self._respelled: list[tuple[Any, _Owner]] = []
+        """The stored records and dicts that have other keys than their decoded form."""
+        self._collect(state, self._tree, decode_tree(known))
 
     def names(self) -> list[str]:
         """Return the names of the fields, at any depth."""
         return [name for owner in self._owners.values() for name in owner.unknown]
 
-    def restore(self, state: object, encoded: tuple[str, bytes]) -> tuple[str, bytes]:
-        """Add the fields to an encoding of the state. An unchanged state keeps its bytes."""
-        tree, has_unknown = _decode(encoded), bool(self.names())
-        if has_unknown:
-            for fields, owner in self._match(list(_records(state, tree))):
-                fields.update({**owner.unknown, **fields})
-        if encoded[0] == self._stored[0] and tree == self._tree:
+    def restore(
+        self, state: object, encoded: Encoded, is_faithful: Callable[[Encoded], bool]
+    ) -> Encoded:
+        """Add the fields to an encoding of the state. An unchanged state keeps its bytes.
+
+        `is_faithful` returns whether an encoding decodes to the state.
+        """
+        tree = decode_tree(encoded)
+        kept = self._kept_fields(state, tree)
+        for fields in kept.values():
+            _add(fields)
+        if encoded == self._known and tree == self._tree:
             return self._stored
-        return (encoded[0], _codec(encoded).encode(tree)) if has_unknown else encoded
+        if not kept:
+            return encoded
+        if is_faithful(restored := encode_tree(encoded[0], tree)):
+            return restored
+        for fields in kept.values():
+            _remove(fields)
+        for fields in kept.values():
+            _add(fields)
+            if is_faithful(restored := encode_tree(encoded[0], tree)):
+                encoded = restored
+            else:
+                _remove(fields)
+        return encoded
+
+    def without_overriding_keys(self) -> Encoded | None:
+        """Return the stored state without the keys whose values were decoded in place of others.
+
+        The result is `None` if there are no such keys. No other method may be called afterwards.
+        """
+        overriding = [
+            (stored, key)
+            for stored, owner in self._respelled
+            for key in _overriding_keys(stored, owner)
+        ]
+        for stored, key in overriding:
+            del stored[key]
+        return encode_tree(self._stored[0], self._tree) if overriding else None
+
+    def _kept_fields(self, state: object, tree: Any) -> dict[tuple[type, Any], list[_Field]]:
+        """Group the fields by class and name, because a decoder treats those alike."""
+        kept: dict[tuple[type, Any], list[_Field]] = {}
+        for record, owner in self._match(list(_records(state, tree))) if self.names() else ():
+            for name, value in owner.unknown.items():
+                if name not in record:
+                    field = _Field(record, name, value)
+                    kept.setdefault((type(owner.value), name), []).append(field)
+        return kept
 
     def _collect(self, value: object, stored: Any, known: Any, path: _Path = ()) -> None:
         value = without_root(value)
         if isinstance(stored, dict) and isinstance(known, dict):
             unknown = {key: part for key, part in stored.items() if key not in known}
-            self._owners[id(value)] = _Owner(value, path, known, unknown)
+            is_record = not isinstance(value, dict) or self._is_typed_dict(known)
+            owner = _Owner(value, path, known, unknown if is_record else {})
+            self._owners[id(value)] = owner
+            if unknown:
+                self._respelled.append((stored, owner))
+            if unknown and not is_record and len(stored) == len(known):
+                stored = {**dict(zip(known, stored.values(), strict=True)), **stored}
         elif isinstance(stored, list) and isinstance(known, list) and len(stored) == len(known):
             is_set = isinstance(value, (set, frozenset))
             stored = dict(enumerate(_in_order_of(known, stored) if is_set else stored))
@@ -68,6 +128,10 @@ class UnknownFields:
             return
         for place, part in parts_of(value, known):
             self._collect(part, stored.get(place), known[place], (*path, place))
+
+    def _is_typed_dict(self, known: dict[Any, Any]) -> bool:
+        """At run time, only its keys distinguish a `TypedDict` from another `dict`."""
+        return any(keys.issuperset(known) for keys in self._typed_dicts)
 
     def _match(self, records: list[_Record]) -> list[tuple[Any, _Owner]]:
         """Pair the encoded records with their originals."""
@@ -88,6 +152,26 @@ class UnknownFields:
             if (copy := unmatched.get(owner.path)) and _is_changed_copy(copy, owner):
                 pairs.append((copy.fields, owner))
         return pairs
+
+
+def _add(fields: list[_Field]) -> None:
+    for field in fields:
+        field.record[field.name] = field.value
+
+
+def _remove(fields: list[_Field]) -> None:
+    for field in fields:
+        del field.record[field.name]
+
+
+def _overriding_keys(stored: dict[Any, Any], owner: _Owner) -> list[Any]:
+    # A migration that adds an old field to an empty one overrides nothing.
+    replacements = [
+        part
+        for key, part in owner.known.items()
+        if stored.get(key, part) != part and (stored[key] or isinstance(owner.value, dict))
+    ]
+    return [key for key, part in stored.items() if key not in owner.known and part in replacements]
 
 
 def _is_changed_copy(record: _Record, owner: _Owner) -> bool:
@@ -113,11 +197,3 @@ def _in_order_of(known: list[Any], stored: list[Any]) -> list[Any]:
 
     by_key = {key(item): item for item in stored}
     return [by_key.get(key(item)) for item in known]
-
-
-def _codec(encoded: tuple[str, bytes]) -> Any:
-    return MODULES[encoded[0].partition(":")[0]]
-
-
-def _decode(encoded: tuple[str, bytes]) -> Any:
-    return _codec(encoded).decode(encoded[1])

@@ -8,7 +8,7 @@ from functools import partial
 from tellwire import _native
 from tellwire._entities import HostedKind
 from tellwire._messages import declared, format_named
-from tellwire._states import Encoded, encode
+from tellwire._trees import Encoded
 
 
 @dataclass(frozen=True)
@@ -42,8 +42,7 @@ def _check(kind: HostedKind, role: str, value: Encoded) -> str:
 def _check_state(kind: HostedKind, value: Encoded) -> str:
     if kind.states is None or value[0] not in kind.states.formats:
         return "unknown_type"
-    state = kind.states.decode(value)
-    kind.states.check(encode(state), state)
+    kind.states.verify(value)
     return "ok"
 
 

@@ -176,7 +176,8 @@ def test_changed_copy_inherits_unknown_fields_but_another_record_does_not(make):
     before = [job(id="a"), job(id="b")]
     stored = encode([{"id": each.id, "status": "new", "approved": True} for each in before])
     after = [job(id="a", status="done"), job(id="c")]
-    _, payload = UnknownFields(before, stored, encode(before)).restore(after, encode(after))
+    unknown = UnknownFields(before, stored, encode(before))
+    _, payload = unknown.restore(after, encode(after), lambda _: True)
     assert [each.get("approved") for each in msgpack.decode(payload)] == [True, None]
 
 
