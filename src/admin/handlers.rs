@@ -13,7 +13,7 @@ use super::recording::{RecordedMessage, Recording};
 use super::report::{
     Counts, DowningReport, GroupReport, LinkReport, MemberReport, NodeReport, Recent, label,
 };
-use super::{entities, join, journals, states, stored_messages};
+use super::{entities, ignored_keys, join, journals, states, stored_messages};
 use crate::address::Excerpt;
 use crate::address::{Address, UniqueAddress};
 use crate::association::AssociationState;
@@ -125,6 +125,9 @@ async fn execute(node: &WeakNode, query: Query, caller: &str) -> Result<String, 
             json(&stored_messages::discard(node, &kind, id).await?)
         }
         Query::States(request) => states::execute(node, request).await,
+        Query::IgnoredKeys { wire_name, message } => {
+            json(&ignored_keys::in_message(&local_node()?, &wire_name, &message))
+        }
         Query::Join { seeds } => json(&join::join(node, seeds).await?),
         Query::Leave => {
             let cluster = cluster()?;

@@ -27,6 +27,7 @@ mod entities;
 mod forward;
 mod handlers;
 mod history;
+mod ignored_keys;
 mod join;
 #[cfg(feature = "store")]
 mod journals;

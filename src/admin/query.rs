@@ -128,6 +128,11 @@ pub(super) enum Query {
     },
     /// Reads or changes stored states, at a host of their kind.
     States(StateRequest),
+    /// The keys of a JSON message that the node's type ignores.
+    IgnoredKeys {
+        wire_name: String,
+        message: String,
+    },
     /// Requests an empty response.
     Ping,
     /// Leaves the cluster gracefully.

@@ -25,6 +25,7 @@ mod store_copy;
 mod stored_messages;
 mod traces;
 mod troubleshooting;
+mod typed_input;
 
 use std::process::Output;
 

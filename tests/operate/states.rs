@@ -57,7 +57,7 @@ impl Task for Charge {
 /// Two members. The first hosts the orders, and the commands go to the second.
 pub(crate) struct Orders {
     pub(crate) shop: Shop,
-    store: Store,
+    pub(crate) store: Store,
 }
 
 /// Sets the status, unless it is empty, and replies with the status.
@@ -89,14 +89,14 @@ impl Orders {
         orders
     }
 
-    async fn add_kind<S: RemoteMessage + Clone + Default>(&self, kind: &str) {
+    pub(crate) async fn add_kind<S: RemoteMessage + Clone + Default>(&self, kind: &str) {
         let ignore = async |_: &mut S, (): (), _: &mut Context| {};
         let builder = self.shop.nodes[0].entities_with(kind, S::default(), ignore);
         builder.persist_in(&self.store).readable().start().unwrap();
         self.wait_for_host(kind).await;
     }
 
-    async fn wait_for_host(&self, kind: &str) {
+    pub(crate) async fn wait_for_host(&self, kind: &str) {
         let admin = self.admin();
         wait_until("a host", async || matches!(admin.location(kind, "a").await, Ok(Some(_)))).await;
     }
@@ -116,11 +116,11 @@ impl Orders {
         self.shop.nodes[1].entity("order", key).ask(&status.to_owned(), LONG).await.unwrap()
     }
 
-    async fn text(&self, command: &str) -> String {
+    pub(crate) async fn text(&self, command: &str) -> String {
         run_ok(&arguments(&self.shop.address(1), command)).await
     }
 
-    async fn json(&self, command: &str) -> Value {
+    pub(crate) async fn json(&self, command: &str) -> Value {
         serde_json::from_str(&self.text(&format!("{command} --json")).await).unwrap()
     }
 
@@ -128,7 +128,7 @@ impl Orders {
         run_err(&arguments(&self.shop.address(1), command)).await.0
     }
 
-    fn spawn(&self, command: &str) -> Child {
+    pub(crate) fn spawn(&self, command: &str) -> Child {
         let mut process = Command::new(env!("CARGO_BIN_EXE_tellwire"));
         process.args(arguments(&self.shop.address(1), command)).kill_on_drop(true);
         process.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap()
@@ -141,7 +141,7 @@ impl Orders {
     }
 }
 
-fn arguments<'a>(node: &'a str, command: &'a str) -> Vec<&'a str> {
+pub(crate) fn arguments<'a>(node: &'a str, command: &'a str) -> Vec<&'a str> {
     ["-n", node].into_iter().chain(command.split(' ')).collect()
 }
 

@@ -78,6 +78,8 @@ pub struct CodecEntry {
     decode: &'static (dyn Any + Send + Sync),
     /// A type-erased `Option<Read<_>>`, which decodes the registered type as a part of a composite.
     part: &'static (dyn Any + Send + Sync),
+    /// `None` for other formats than JSON, so that no code is compiled for them.
+    reencode_json: Option<Reencode>,
 }
 
 impl CodecEntry {
@@ -111,6 +113,7 @@ impl CodecEntry {
             type_name: type_name::<V::Last>,
             decode: &VersionDecoder::<O, C, V>::DECODE,
             part: &VersionDecoder::<O, C, V>::PART,
+            reencode_json: VersionDecoder::<O, C, V>::REENCODE_JSON,
         }
     }
 
@@ -141,6 +144,7 @@ impl CodecEntry {
         type_name: type_name::<()>,
         decode: &(),
         part: &(),
+        reencode_json: None,
     };
 
     /// Creates an entry for a message type that has a name but no Rust type. The application
@@ -246,6 +250,15 @@ impl CodecEntry {
         self.decode.downcast_ref().copied()
     }
 
+    /// Decodes a JSON message and encodes it again, in the same version. Returns `None` if either
+    /// step fails, or if the entry has another format or no Rust type.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn reencode_json(&self, bytes: &[u8]) -> Option<Vec<u8>> {
+        let reencode = self.reencode_json?;
+        catch_panic(|| reencode(bytes)).ok()
+    }
+
     /// Returns the decoder for an `M` as a part of a composite, if this entry has such a decoder.
     pub(super) fn part<M: 'static>(&self) -> Option<Read<M>> {
         self.part.downcast_ref().copied().flatten()
@@ -302,6 +315,8 @@ enum Untyped {}
 #[doc(hidden)]
 pub type Decode<M> = fn(&[u8]) -> Result<M, Box<CodecFault>>;
 
+type Reencode = fn(&[u8]) -> Result<Vec<u8>, CodecFault>;
+
 /// The decoder for a message version: decodes an `O` in the format `C`, and converts the value
 /// through the upgrade chain `V`.
 struct VersionDecoder<O, C, V>(PhantomData<(O, C, V)>);
@@ -314,6 +329,13 @@ impl<O, C: Codec<O>, V: Upgrade<O>> VersionDecoder<O, C, V> {
             None => Err(ReadError),
         }),
         None => None,
+    };
+    const REENCODE_JSON: Option<Reencode> = match C::NAME.as_bytes() {
+        b"json" => Some(|bytes| {
+            let mut out = Vec::new();
+            C::encode(&C::decode(bytes)?, &mut out).map(|()| out)
+        }),
+        _ => None,
     };
 }
 

@@ -49,8 +49,8 @@ impl Admin {
     /// decoded. Returns `false`, and changes nothing, unless the stored state has this version.
     ///
     /// # Errors
-    /// Returns [`AdminError::Refused`] if the new state is invalid or the request exceeds 8 MiB, or
-    /// another `AdminError` if the command fails.
+    /// Returns [`AdminError::Refused`] if the new state is invalid or has a key that its type
+    /// ignores, or if the request exceeds 8 MiB. Returns another `AdminError` if the command fails.
     pub async fn replace_state(
         &self,
         kind: &str,
@@ -58,7 +58,25 @@ impl Admin {
         version: u64,
         state: StateText,
     ) -> Result<bool, AdminError> {
-        let operation = Operation::Replace { key: key.to_owned(), version, state };
+        let key = key.to_owned();
+        let operation = Operation::Replace { key, version, state, ignores_unknown_fields: false };
+        Ok(self.ask_host::<u64>(kind, operation).await? > 0)
+    }
+
+    /// Like [`replace_state`](Self::replace_state), but drops the keys of a JSON state that its
+    /// Rust type ignores.
+    ///
+    /// # Errors
+    /// Returns the other errors of `replace_state`.
+    pub async fn replace_state_ignoring_unknown_fields(
+        &self,
+        kind: &str,
+        key: &str,
+        version: u64,
+        state: StateText,
+    ) -> Result<bool, AdminError> {
+        let key = key.to_owned();
+        let operation = Operation::Replace { key, version, state, ignores_unknown_fields: true };
         Ok(self.ask_host::<u64>(kind, operation).await? > 0)
     }
 

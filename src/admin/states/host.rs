@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 use super::report::{ListedState, StateFilter, StateListing, StateReport, StateText};
 use super::{CHANGE_WAIT, Operation, Read, StateRequest};
 use crate::admin::handlers::{NODE_STOPPED, json};
+use crate::admin::ignored_keys;
 use crate::admin::primitive_json::encode_primitive;
 use crate::admin::query::describe_json_error;
 use crate::admin::stored_messages::{self, NO_RESPONSE, STORE_TIMEOUT};
@@ -44,8 +45,11 @@ pub(in crate::admin) async fn execute(
             json(&stored_messages::list(node, &kind, key.as_deref()).await?)
         }
         Operation::NextState { key, version } => json(&host()?.next_state(&key, version).await?),
-        Operation::Replace { key, version, state } => {
+        Operation::Replace { key, version, state, ignores_unknown_fields } => {
             let host = host()?;
+            if !ignores_unknown_fields {
+                host.refuse_ignored_keys(&state)?;
+            }
             let state = host.encode(state)?.into();
             json(&host.edit(&key, Action::Replace { version, state }).await?)
         }
@@ -129,6 +133,19 @@ impl Host {
         format!("{}{MAY_BE_TAKEN}{cause}", self.address)
     }
 
+    fn refuse_ignored_keys(&self, state: &StateText) -> Result<(), String> {
+        let StateText::Json(text) = state else { return Ok(()) };
+        let paths = ignored_keys::find(text, &|json| self.inspector.reencode_json(json));
+        if paths.is_empty() {
+            return Ok(());
+        }
+        Err(format!(
+            "the new state has unknown fields, so nothing was replaced; correct them, or drop them \
+             with --ignore-unknown-fields: `{}`",
+            paths.join("`, `")
+        ))
+    }
+
     /// Gives a new state its wire name. The owner checks that the bytes are a state of that type.
     fn encode(&self, state: StateText) -> Result<Encoded, String> {
         let wire_name = self.inspector.own_name().ok_or("the kind stores no states")?.to_owned();
@@ -172,7 +189,9 @@ fn text_of(state: &Encoded) -> StateText {
         let text = String::from_utf8(state.payload.clone()).ok();
         text.filter(|text| serde_json::from_str::<IgnoredAny>(text).is_ok())
     } else {
-        state.to_json().map(|value| value.to_string())
+        // JSON has no NaN and no infinity.
+        let is_valid_input = |text: &String| encode_primitive(&state.wire_name, text).is_ok();
+        state.to_json().map(|value| value.to_string()).filter(is_valid_input)
     };
     json.map_or_else(|| StateText::Hex(hex::encode(&state.payload)), StateText::Json)
 }

@@ -43,6 +43,9 @@ pub(super) enum Operation {
         key: String,
         version: u64,
         state: StateText,
+        /// Whether the state may have keys that its type ignores.
+        #[serde(default)]
+        ignores_unknown_fields: bool,
     },
     Delete {
         key: String,

@@ -87,7 +87,8 @@ pub struct StateReport {
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum StateText {
-    /// A JSON document, for a primitive type or a type with the JSON codec.
+    /// A JSON document, for a primitive type, a type with the JSON codec, or a `Vec`, `Option` or
+    /// `Result` of such types.
     Json(String),
     /// The bytes of the type's preferred codec, as hexadecimal digits.
     Hex(String),

@@ -9,6 +9,7 @@ mod comparison;
 mod connection;
 mod error;
 mod explain;
+mod input;
 mod join;
 mod json_text;
 mod leave;

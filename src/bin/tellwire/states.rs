@@ -1,5 +1,6 @@
 //! Subcommands for the stored states of entities: `states`, `state` and `reindex`.
 
+use std::fs::File;
 use std::path::Path;
 
 use clap::{ArgGroup, Args, value_parser};
@@ -10,6 +11,7 @@ use tellwire::admin::{Admin, AdminError, ListedState, StateFilter, StateReport, 
 
 use crate::connection::with_retry;
 use crate::error::CliError;
+use crate::input::read_within;
 use crate::json_text::{compact, indented};
 use crate::output::{json, line, lines, notice, table};
 
@@ -63,6 +65,9 @@ pub(crate) struct StateArgs {
     /// With --replace, the new state is hexadecimal bytes, for a type without the JSON codec
     #[arg(long, requires = "replace", conflicts_with_all = ["delete", "erase"])]
     hex: bool,
+    /// With --replace, drop the keys that the state's Rust type does not have, instead of refusing
+    #[arg(long, requires = "replace", conflicts_with_all = ["delete", "hex"])]
+    ignore_unknown_fields: bool,
     /// Permanently delete the state, its stored replies, and all messages that wait for the entity
     #[arg(long, group = "edit")]
     delete: bool,
@@ -148,6 +153,10 @@ async fn edit(
 ) -> Result<(), CliError> {
     let StateArgs { kind, entity, .. } = args;
     let (result, verb) = match args.new_state()? {
+        Some(state) if args.ignore_unknown_fields => {
+            let replace = admin.replace_state_ignoring_unknown_fields(kind, entity, version, state);
+            (replace.await, "replaced")
+        }
         Some(state) => (admin.replace_state(kind, entity, version, state).await, "replaced"),
         None if args.erase => (admin.erase_state(kind, entity, version).await, "erased"),
         None => (admin.delete_state(kind, entity, version).await, "deleted"),
@@ -164,6 +173,10 @@ async fn edit(
         )))
     } else if as_json {
         json(&true)
+    } else if args.delete && version == 0 {
+        line(&format!(
+            "`{entity}` has no stored state; its stored messages and replies, if any, were deleted"
+        ))
     } else {
         line(&format!("the state of `{entity}` was {verb}"))
     }
@@ -179,12 +192,15 @@ impl StateArgs {
     fn new_state(&self) -> Result<Option<StateText>, CliError> {
         let Some(argument) = &self.replace else { return Ok(None) };
         let text = match argument.strip_prefix('@').map(Path::new) {
-            Some(file) => {
-                std::fs::read_to_string(file).map_err(|error| CliError::in_file(file, error))?
-            }
-            None if argument == "-" => std::io::read_to_string(std::io::stdin())?,
-            None => argument.clone(),
+            Some(file) => File::open(file)
+                .and_then(|source| read_within(source, MAX_STATE_BYTES))
+                .map_err(|error| CliError::in_file(file, error))?,
+            None if argument == "-" => read_within(std::io::stdin(), MAX_STATE_BYTES)?,
+            None => Some(argument.clone()),
         };
+        let text = text.ok_or_else(|| {
+            CliError::Refused(format!("the new state exceeds the limit of {MAX_STATE_BYTES} bytes"))
+        })?;
         let text = text.trim_start_matches('\u{feff}');
         if self.hex {
             return Ok(Some(StateText::Hex(text.split_whitespace().collect())));
@@ -223,3 +239,6 @@ fn print_json(report: StateReport) -> Result<(), CliError> {
     }
     json(&document)
 }
+
+/// The size above which a node refuses a request with a new state.
+const MAX_STATE_BYTES: usize = 8 << 20;

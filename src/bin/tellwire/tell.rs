@@ -13,13 +13,14 @@ use tokio::time::timeout;
 use crate::arguments::MessageArgs;
 use crate::connection::Connection;
 use crate::error::CliError;
-use crate::output::{json, lines};
+use crate::output::{json, lines, notice};
 
 pub(crate) async fn tell(connection: &Connection, args: &MessageArgs) -> Result<(), CliError> {
     let actor = resolve_actor(connection, args)?;
     let (name, message) = encode(args)?;
     let mut dead_letters = connection.node.dead_letters();
     connection.wait_for_link().await?;
+    warn_of_ignored_keys(connection, &name, &message).await;
     actor.tell_encoded(&name, &message)?;
     if !connection.flush().await {
         return Err(CliError::NoAnswer(format!("{} did not accept the message", args.path)));
@@ -48,6 +49,7 @@ pub(crate) async fn ask(
     let mut actor = resolve_actor(connection, args)?;
     let (name, message) = encode(args)?;
     connection.wait_for_link().await?;
+    warn_of_ignored_keys(connection, &name, &message).await;
     if let Some(key) = &args.entity {
         if let Some(kind_on_host) = connection.resolve_on_host(&args.path, key).await {
             actor = entity_at(kind_on_host, key).map_err(CliError::usage)?;
@@ -67,6 +69,21 @@ pub(crate) async fn ask(
         json(&value)
     } else {
         lines(&serde_json::to_string_pretty(&value).map_err(CliError::usage)?)
+    }
+}
+
+/// Warns if the node's type ignores a key of the message. The message is sent in any case, because
+/// a node may have no admin service, or one of an earlier release.
+async fn warn_of_ignored_keys(connection: &Connection, wire_name: &str, message: &[u8]) {
+    let Ok(message) = std::str::from_utf8(message) else { return };
+    if !wire_name.starts_with("json:") || !message.contains('{') {
+        return;
+    }
+    let query = timeout(CHECK_TIMEOUT, connection.admin.ignored_keys(wire_name, message));
+    if let Ok(Ok(paths)) = query.await {
+        for path in paths {
+            notice(&format!("warning: the node ignores the unknown field `{path}`"));
+        }
     }
 }
 
@@ -117,3 +134,6 @@ fn read_json(message: &str) -> Result<Box<RawValue>, CliError> {
     serde_json::from_str(text)
         .map_err(|error| CliError::usage(format!("the message is not valid JSON: {error}")))
 }
+
+/// How long the check for ignored keys may delay a message.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);

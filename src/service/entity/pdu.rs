@@ -153,7 +153,11 @@ pub(crate) fn encodings<M: RemoteMessage>() -> impl Iterator<Item = &'static Enc
 
 /// Returns the wire names of the [`encodings`] of a type.
 pub(crate) fn wire_names<M: RemoteMessage>() -> Vec<String> {
-    encodings::<M>().map(|encoding| [encoding.codec(), ":", encoding.manifest()].concat()).collect()
+    encodings::<M>().map(wire_name).collect()
+}
+
+pub(crate) fn wire_name<M: 'static>(encoding: &Encoding<M>) -> String {
+    [encoding.codec(), ":", encoding.manifest()].concat()
 }
 
 /// The maximum length of an ID in bytes.

@@ -1,5 +1,6 @@
 //! Stored states for operators, who have no Rust types: finds a host, and chooses an encoding.
 
+use std::slice::from_ref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -75,6 +76,13 @@ impl Inspector {
         self.runtime.factory.codec.as_ref()?.wire_names.contains(&name).then_some(name)
     }
 
+    /// Decodes a state from JSON and encodes it again. Returns `None` if either step fails, or if
+    /// the type is defined in another language.
+    pub(crate) fn reencode_json(&self, json: &[u8]) -> Option<Vec<u8>> {
+        let name = self.json_name()?;
+        Some(self.transcode(&(name.clone(), json.to_vec()).into(), name)?.bytes.0)
+    }
+
     /// Reads a page of states in their stored form.
     pub(crate) async fn page(&self, query: Query) -> Result<Rows, Refusal> {
         self.states.page(query.0, &[], usize::MAX).await
@@ -103,15 +111,37 @@ impl Inspector {
         self.states.reindex().await
     }
 
-    async fn inspect(&self, version: u64, mut stored: Payload) -> Inspected {
+    async fn inspect(&self, version: u64, stored: Payload) -> Inspected {
         let stored_type = format::wire_name(&stored.format).to_owned();
         let stored_bytes = stored.bytes.0.len();
-        let wanted = self.json_name().or_else(|| self.own_name().map(str::to_owned));
         let error = self.runtime.load_state(&self.core, stored.clone().into()).await.err();
         let error = error.filter(|_| self.runtime.factory.codec.is_some());
-        self.runtime.transcode_states(&self.core, vec![&mut stored], wanted.as_slice()).await;
-        let Payload { format, bytes } = stored;
+        let Payload { format, bytes } = self.editable(stored).await;
         let state = Encoded { wire_name: format::wire_name(&format).to_owned(), payload: bytes.0 };
         Inspected { version, stored_type, stored_bytes, state, error }
+    }
+
+    /// Converts a state to JSON, or to the type's preferred format if JSON would change the state.
+    async fn editable(&self, mut stored: Payload) -> Payload {
+        if let Some(name) = self.json_name() {
+            let mut json = stored.clone();
+            self.runtime.transcode_states(&self.core, vec![&mut json], from_ref(&name)).await;
+            // Sizes are compared, because the order of a hash map differs with each decoding.
+            if format::wire_name(&json.format) == name && self.size(&json) == self.size(&stored) {
+                return json;
+            }
+        }
+        let own_name = self.own_name().map(str::to_owned);
+        self.runtime.transcode_states(&self.core, vec![&mut stored], own_name.as_slice()).await;
+        stored
+    }
+
+    /// Returns the size of a state in the preferred format of its Rust type.
+    fn size(&self, state: &Payload) -> Option<usize> {
+        Some(self.transcode(state, self.own_name()?.to_owned())?.bytes.0.len())
+    }
+
+    fn transcode(&self, state: &Payload, wire_name: String) -> Option<Payload> {
+        (self.runtime.factory.codec.as_ref()?.transcode)(&self.core, state, &[wire_name])
     }
 }

@@ -8,13 +8,15 @@ use parking_lot::Mutex;
 
 use super::indexes::Index;
 use super::{ActorVtable, AnyActor, BoxFuture};
+#[cfg(feature = "store")]
+use crate::codec::Encoding;
 use crate::codec::{CodecError, DecodeError, RemoteMessage};
 use crate::format;
 use crate::node::core::Core;
 use crate::node::stateful::{Stateful, StatefulFn};
 use crate::node::{Actor, Encoded, EntityId, RemoteRef, TellError};
 #[cfg(feature = "store")]
-use crate::service::entity::pdu::{Payload, encodings};
+use crate::service::entity::pdu::{Payload, encodings, wire_name};
 
 /// The factory and lifecycle functions for the entities of a kind.
 pub(crate) struct EntityFactory {
@@ -168,7 +170,7 @@ impl StateCodec {
             #[cfg(feature = "store")]
             convert: None,
             #[cfg(feature = "store")]
-            wire_names: crate::service::entity::pdu::wire_names::<S>(),
+            wire_names: state_encodings::<S>().map(wire_name).collect(),
             restore: Box::new(move |actor, core, state| {
                 *state_mut(actor.get_mut()) = decode(core, state)?;
                 Ok(())
@@ -177,13 +179,25 @@ impl StateCodec {
     }
 }
 
+/// Returns the encodings of a state, which include JSON for a composite whose parts all have JSON.
+#[cfg(feature = "store")]
+fn state_encodings<S: RemoteMessage>() -> impl Iterator<Item = &'static Encoding<S>> {
+    let has_json = |codec: &str, manifest: &str, _: Option<u64>| {
+        codec == "json" || manifest.starts_with("tellwire.v1.")
+    };
+    let current = S::ENCODINGS.first().and_then(|formats| formats.last());
+    let parts_have_json = current.and_then(Encoding::are_taken).is_some_and(|all| all(&has_json));
+    let in_json = S::MADE.and_then(|composite| composite.in_json).filter(|_| parts_have_json);
+    encodings::<S>().chain(in_json)
+}
+
 #[cfg(feature = "store")]
 fn transcode<S: RemoteMessage>(
     core: &Core,
     stored: &Payload,
     accepted: &[String],
 ) -> Option<Payload> {
-    let encoding = encodings::<S>()
+    let encoding = state_encodings::<S>()
         .find(|encoding| format::is_listed(accepted, encoding.codec(), encoding.manifest()))?;
     let mut bytes = Vec::new();
     encoding.encode(&stored.decode(core).ok()?, &mut bytes).ok()?;
