@@ -69,6 +69,11 @@ pub(super) trait FrameworkActor: Clone + Send + Sync + 'static {
     fn stop_gracefully(&self) -> impl Future<Output = ()> + Send;
     /// Stops the actor without draining its mailbox, and waits for termination.
     fn kill(&self) -> impl Future<Output = ()> + Send;
+    /// Like [`kill`](Self::kill), but also drops a running handler, if the framework can.
+    #[cfg(feature = "entities")]
+    fn abort(&self) -> impl Future<Output = ()> + Send {
+        self.kill()
+    }
 }
 
 /// An `Acceptor` that accepts no messages, and only reports whether the framework actor is idle or

@@ -69,7 +69,8 @@ pub struct Resident {
     actor: Arc<dyn DynFrameworkActor>,
     factory: Arc<ActorFactory>,
     node: Weak<Core>,
-    /// Whether the actor is currently handling a message.
+    /// Whether the actor is handling a message or stopping. If the entity stops waiting for either,
+    /// as at its `turn_timeout`, the actor is aborted.
     is_busy: bool,
     is_stopped: bool,
 }
@@ -86,7 +87,7 @@ trait DynFrameworkActor: Send + Sync {
     /// Waits until the actor has handled all forwarded messages.
     fn drained(&self) -> UnitFuture<'_>;
     fn stop_gracefully(&self) -> UnitFuture<'_>;
-    fn kill(&self) -> UnitFuture<'_>;
+    fn abort(&self) -> UnitFuture<'_>;
 }
 
 impl<T: FrameworkActor> DynFrameworkActor for T {
@@ -113,8 +114,8 @@ impl<T: FrameworkActor> DynFrameworkActor for T {
         Box::pin(FrameworkActor::stop_gracefully(self))
     }
 
-    fn kill(&self) -> UnitFuture<'_> {
-        Box::pin(FrameworkActor::kill(self))
+    fn abort(&self) -> UnitFuture<'_> {
+        Box::pin(FrameworkActor::abort(self))
     }
 }
 
@@ -157,7 +158,11 @@ impl<R: 'static> EntitiesOf<R> {
 
 impl Resident {
     async fn stop(mut self) {
-        self.actor.stop_gracefully().await;
+        if std::mem::replace(&mut self.is_busy, true) {
+            self.actor.abort().await;
+        } else {
+            self.actor.stop_gracefully().await;
+        }
         self.is_stopped = true;
     }
 }
@@ -178,6 +183,7 @@ impl Actor<Passed> for Resident {
             Forwarded::Pending(accepted) => accepted.await,
         };
         if !is_accepted {
+            self.is_busy = false;
             report_start_error(cx.core(), cx.path(), self.actor.start_error());
             return cx.stop_unhandled();
         }
@@ -198,7 +204,7 @@ impl Drop for Resident {
         let actor = Arc::clone(&self.actor);
         let is_busy = self.is_busy;
         node.tasks.spawn_detached(async move {
-            if is_busy { actor.kill().await } else { actor.stop_gracefully().await }
+            if is_busy { actor.abort().await } else { actor.stop_gracefully().await }
         });
     }
 }

@@ -245,6 +245,12 @@ impl<T: Message> FrameworkActor for Target<T> {
         self.actor.stop(None);
         self.terminated().await;
     }
+
+    #[cfg(feature = "entities")]
+    async fn abort(&self) {
+        self.actor.kill();
+        self.terminated().await;
+    }
 }
 
 /// A tell to be forwarded to a ractor actor.

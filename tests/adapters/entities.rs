@@ -77,6 +77,16 @@ async fn exercise_entities(
     assert_eq!(ada.stats().dead_letters_total() + bob.stats().dead_letters_total(), 0);
 }
 
+/// Checks that `turn_timeout` frees an entity whose actor hangs in a handler.
+async fn exercise_timeout(builder: impl Fn(&Node) -> EntitiesBuilder<Passed, Resident>) {
+    let node = start(None).await;
+    builder(&node).shards(16).turn_timeout(Duration::from_millis(500)).start().unwrap();
+    let till = node.entity("till", "ada");
+    till.send(&Sleep(3_600_000)).await.unwrap();
+    let count = till.ask::<_, Result<u32, String>>(&Count { at_most: 1 }, TIMEOUT);
+    assert_eq!(with_timeout(count).await, Ok(Ok(0)));
+}
+
 #[tokio::test]
 async fn kameo_actors_work_as_entities() {
     let counters = Counters::default();
@@ -89,7 +99,8 @@ async fn kameo_actors_work_as_entities() {
         let tills = adapter::entities(till).accept::<Add>().accept::<Count>();
         tills.accept::<Sleep>().accept::<Close>().on(node, "till")
     };
-    exercise_entities(builder, &counters).await;
+    exercise_entities(&builder, &counters).await;
+    exercise_timeout(builder).await;
     assert_eq!(counters.peak.load(Ordering::SeqCst), 1);
 }
 
@@ -127,7 +138,8 @@ async fn ractor_actors_work_as_entities() {
         let tills = adapter::entities(till).accept(TillMsg::Add).accept(TillMsg::Sleep);
         tills.answer(TillMsg::Count).answer(TillMsg::Close).on(node, "till")
     };
-    exercise_entities(builder, &counters).await;
+    exercise_entities(&builder, &counters).await;
+    exercise_timeout(builder).await;
     assert_eq!(counters.peak.load(Ordering::SeqCst), 1);
 }
 
@@ -145,5 +157,6 @@ async fn actix_actors_work_as_entities() {
         let tills = adapter::entities(till).accept::<Add>().accept::<Count>();
         tills.accept::<Sleep>().accept::<Close>().on(node, "till")
     };
-    exercise_entities(builder, &counters).await;
+    exercise_entities(&builder, &counters).await;
+    exercise_timeout(builder).await;
 }

@@ -48,5 +48,6 @@ mod store_copy;
 #[expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 mod store_fixtures;
 mod switchover;
+mod timeouts;
 mod timers;
 mod transfers;

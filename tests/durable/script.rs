@@ -43,6 +43,8 @@ pub(crate) enum Step {
     Sleep(Duration),
     /// Waits for [`Trace::open_gate`].
     Gate,
+    /// Calls [`spin`].
+    Spin,
     /// Runs a function that was registered with [`Rig::step`].
     Call(usize),
     /// Does nothing, but makes the message larger.
@@ -375,6 +377,7 @@ pub(crate) async fn run(
             }
             Step::Sleep(duration) => sleep(duration).await,
             Step::Gate => drop(trace.gate.acquire().await),
+            Step::Spin => spin().await,
             Step::Call(index) => {
                 let function = Arc::clone(&trace.functions.lock().unwrap()[index]);
                 function(cx);
@@ -389,6 +392,13 @@ pub(crate) async fn run(
         }
     }
     Ok(())
+}
+
+/// Runs forever, and yields only when tokio's cooperative budget is used up.
+pub(crate) async fn spin() {
+    loop {
+        tokio::task::consume_budget().await;
+    }
 }
 
 async fn run_and_reply(

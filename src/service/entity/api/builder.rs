@@ -272,11 +272,15 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         self
     }
 
-    /// Drops a handler that is still waiting after `time`. The default is five minutes for tasks,
-    /// and no limit for entities.
+    /// Drops a handler or a hook that is still running after `time`. The default is five minutes
+    /// for tasks, and no limit for entities.
     ///
     /// As after a panic, the turn is rolled back and the entity is activated again. An ask fails, a
     /// tell becomes a dead letter, and a stored message or a task has a failed attempt.
+    ///
+    /// The timeout ends any code that yields to tokio, but not code that blocks its thread. A kameo
+    /// or ractor actor is killed. actix cannot kill an actor, so the entity continues with a new
+    /// actor while the old handler runs on.
     pub fn turn_timeout(mut self, time: Duration) -> Self {
         self.options.turns.timeout = Some(time);
         self

@@ -21,6 +21,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::access::Access;
+use super::timeout::poll_unconstrained;
 use crate::node::Encoded;
 use crate::node::actor::staged::HeldTurn;
 use crate::node::actor::timers::TimerChange;
@@ -85,7 +86,7 @@ pub(super) fn drive<F: Future>(
         let output = handler.as_mut().poll(cx);
         if let Some(pipeline) = pipeline {
             if output.is_pending() || pipeline.is_overdue() {
-                _ = pipeline.poll(cx);
+                _ = poll_unconstrained(cx, |cx| pipeline.poll(cx));
             }
         }
         output

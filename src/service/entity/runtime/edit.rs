@@ -13,6 +13,7 @@ use super::commit::{Change, Pipeline};
 use super::conversion::NO_STATES;
 use super::edit_queue::QueuedEdit;
 use super::task::{Absence, Task};
+use super::timeout::Call;
 use crate::event::{OneLine, Reason};
 use crate::node::{Context, ReplyTo};
 use crate::service::entity::pdu::Payload;
@@ -155,8 +156,8 @@ impl Access {
         if runtime.factory.codec.is_none() || runtime.turns.is_task {
             return Err(PersistError::Rejected(NO_STATES.into()));
         }
-        let actor = runtime.load_state(core, state.into()).await;
-        let actor = actor.map_err(|error| {
+        let actor = self.within_timeout(Call::Conversion, runtime.load_state(core, state.into()));
+        let actor = actor.await.map_err(PersistError::Rejected)?.map_err(|error| {
             PersistError::Rejected(format!("the owner cannot decode the new state: {error}"))
         })?;
         let state = Some(runtime.encode_state(core, &actor)?.map(Arc::new));

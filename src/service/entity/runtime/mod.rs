@@ -54,6 +54,7 @@ pub(super) mod suspension;
 mod task;
 #[cfg(test)]
 mod tests;
+mod timeout;
 mod timers;
 mod transfer;
 mod turn;

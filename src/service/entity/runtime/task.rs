@@ -13,6 +13,7 @@ use super::commit::Pipeline;
 use super::factory::Hooks;
 use super::message::{AnySlot, record_lost_messages};
 use super::shard::{Cached, Shard, Step};
+use super::timeout::Call;
 use crate::event::Reason;
 use crate::node::gate::Pass;
 use crate::node::mailbox::paused::must_wait;
@@ -286,9 +287,10 @@ impl Task {
     pub(super) async fn run_stop_hook(&mut self, cx: &mut Context) {
         if let Some(cached) = &mut self.cached {
             let hook = (self.access.runtime.factory.vtable.run_stop_hook)(&mut cached.actor, cx);
+            let hook = self.access.within_timeout(Call::StopHook, hook);
             // The hook starts even in a cancelled turn, but never without a lease.
             tokio::select! { biased;
-                () = self.access.core.gate.guard_with(self.pass, hook) => {}
+                _ = self.access.core.gate.guard_with(self.pass, hook) => {}
                 () = self.cancel.cancelled() => {}
             }
             if let Hooks::PerActivation { deactivate, .. } = self.access.runtime.factory.hooks {
@@ -303,7 +305,8 @@ impl Task {
     pub(super) async fn stop_actor(&mut self, absence: Absence) {
         let actor = self.cached.take().map(|cached| cached.actor);
         if let Some((stop, actor)) = self.access.runtime.factory.stop.as_ref().zip(actor) {
-            self.cancel.run_until_cancelled(stop(actor)).await;
+            let stopping = self.access.within_timeout(Call::StopHook, stop(actor));
+            self.cancel.run_until_cancelled(stopping).await;
         }
         self.mark_stopped(absence);
     }

@@ -3,13 +3,11 @@
 //! A rollback restores the state from its encoding before the turn, which is also needed to detect
 //! whether the state has changed.
 
-use std::future::{Future, pending, poll_fn};
+use std::future::{Future, pending};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::Poll;
-use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::task::unconstrained;
 
 use super::access::Access;
 use super::actor::BoxFuture;
@@ -18,6 +16,7 @@ use super::factory::Hooks;
 use super::message::AnyMessage;
 use super::shard::Cached;
 use super::task::{Absence, Task};
+use super::timeout::{Call, within};
 use crate::diagnostic::Code;
 use crate::event::{OneLine, Reason};
 use crate::node::actor::entity::Handled;
@@ -44,6 +43,7 @@ pub(super) struct OpenTurn {
     consume: Option<Writes>,
     /// Whether an error from the handler discards the turn.
     must_succeed: bool,
+    call: Call,
 }
 
 /// The reason why a handler was dropped.
@@ -88,14 +88,17 @@ impl Task {
     pub(super) async fn turn(&mut self, cx: &mut Context, input: Input) -> TurnEnd {
         let Input { message, envelope, consume, cancellation } = input;
         let Some(mut turn) = self.begin_turn(consume) else { return TurnEnd::Interrupted };
-        turn.must_succeed |= message.is_none();
+        if message.is_none() {
+            turn.must_succeed = true;
+            turn.call = Call::StartHook;
+        }
         let handled = {
             let handle = self.access.runtime.factory.vtable.handle;
             let mut handling = handle(&mut turn.cached.actor, cx, message, envelope);
             let cancellation = cancellation.unwrap_or_else(|| Box::pin(pending()));
             tokio::select! { biased;
                 handled = self.run_handler(handling.as_mut()) => handled,
-                () = cancellation => Err(Interruption::Cancelled { has_begun: true }),
+                () = unconstrained(cancellation) => Err(Interruption::Cancelled { has_begun: true }),
             }
         };
         match self.end_turn(cx, turn, handled) {
@@ -116,7 +119,7 @@ impl Task {
             self.indexed = is_indexed.then(values).flatten();
         }
         let must_succeed = runtime.turns.rolls_back || consume.is_some();
-        Some(OpenTurn { cached, consume, must_succeed })
+        Some(OpenTurn { cached, consume, must_succeed, call: Call::Handler })
     }
 
     /// Polls a handler while the node has a lease, until the handler ends or is cancelled.
@@ -129,7 +132,7 @@ impl Task {
         let handled = {
             let handling = pin!(async {
                 has_begun = true;
-                within(timeout, handling).await
+                within(timeout, handling).await.ok_or(Interruption::TimedOut)
             });
             let pass = self.pass;
             let gated = self.access.core.gate.guard(move || Some(pass), handling);
@@ -145,11 +148,12 @@ impl Task {
         turn: OpenTurn,
         handled: Result<Handled, Interruption>,
     ) -> Ending<'a> {
-        let OpenTurn { mut cached, mut consume, must_succeed } = turn;
+        let OpenTurn { mut cached, mut consume, must_succeed, call } = turn;
         let handled = match handled {
             Ok(handled) => handled,
             Err(Interruption::TimedOut) => {
-                let failure = self.report_timeout();
+                let text = self.access.report_timeout(call);
+                let failure = Failure { reason: Reason::Panicked, text };
                 cx.fail_aborted(&failure.text);
                 drop(cx.staged().finish());
                 self.cached = Some(cached);
@@ -334,15 +338,6 @@ impl Task {
         TurnEnd::Failed(failure)
     }
 
-    fn report_timeout(&self) -> Failure {
-        let timeout = self.access.runtime.turns.timeout.unwrap_or_default();
-        if let Some(held_back) = self.access.core.log.admit() {
-            tracing::warn!(entity = ?self.access.entity, ?timeout, held_back, "handler timed out");
-        }
-        let text = format!("the handler timed out after {timeout:?} (set by `turn_timeout`)");
-        Failure { reason: Reason::Panicked, text }
-    }
-
     fn report_panic(&self, failure: Failure) -> Failure {
         let detail = format!("most recently `{}`", self.access.entity.key);
         let kind = &self.access.runtime.kind;
@@ -371,22 +366,6 @@ impl Task {
             }
         }
     }
-}
-
-/// Polls a handler until the timeout. The timer starts when the handler first has to wait, so most
-/// turns need none.
-fn within(
-    timeout: &Option<Duration>,
-    mut handling: Pin<&mut (dyn Future<Output = Handled> + Send + '_)>,
-) -> impl Future<Output = Result<Handled, Interruption>> {
-    let mut timer = None;
-    poll_fn(move |cx| match (handling.as_mut().poll(cx), timeout) {
-        (Poll::Pending, Some(timeout)) => {
-            let timer = timer.get_or_insert_with(|| Box::pin(sleep(*timeout)));
-            timer.as_mut().poll(cx).map(|()| Err(Interruption::TimedOut))
-        }
-        (handled, _) => handled.map(Ok),
-    })
 }
 
 /// The size in bytes above which a stored state is reported.

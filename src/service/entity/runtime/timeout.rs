@@ -1,0 +1,89 @@
+//! `turn_timeout`: the limit on each call of an entity into the application.
+//!
+//! The application's code shares its tokio task with the timer, the cancellation and the commits of
+//! earlier turns. Code that never has to wait yields only when it has used up the task's
+//! cooperative budget, and tokio's timers and channels are never ready without a budget. Whatever
+//! is polled after the application's code must therefore be [unconstrained](poll_unconstrained).
+
+use std::fmt;
+use std::future::{Future, poll_fn};
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tokio::task::unconstrained;
+use tokio::time::sleep;
+
+use super::access::Access;
+use crate::event::OneLine;
+
+/// A call into the application.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Call {
+    Handler,
+    StartHook,
+    /// Also the stop of an actor of another framework.
+    StopHook,
+    /// The decoding of a replacement for the state, in another language.
+    #[cfg(feature = "store")]
+    Conversion,
+}
+
+impl Access {
+    /// Runs a call other than a turn. Returns the error if the call has timed out.
+    pub(super) async fn within_timeout<F: Future>(
+        &self,
+        call: Call,
+        future: F,
+    ) -> Result<F::Output, String> {
+        let output = within(&self.runtime.turns.timeout, pin!(future)).await;
+        output.ok_or_else(|| self.report_timeout(call))
+    }
+
+    /// Logs a timeout, and returns its error.
+    pub(super) fn report_timeout(&self, call: Call) -> String {
+        let timeout = self.runtime.turns.timeout.unwrap_or_default();
+        if let Some(held_back) = self.core.log.admit() {
+            let entity = &self.entity;
+            tracing::warn!(?entity, step = %call, ?timeout, held_back, "handler timed out");
+        }
+        let key = OneLine(&self.entity.key);
+        format!("the {call} of `{key}` timed out after {timeout:?} (set by `turn_timeout`)")
+    }
+}
+
+impl fmt::Display for Call {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Handler => "handler",
+            Self::StartHook => "start hook",
+            Self::StopHook => "stop hook",
+            #[cfg(feature = "store")]
+            Self::Conversion => "state conversion",
+        })
+    }
+}
+
+/// Polls a future until the timeout, after which the result is `None`. The timer starts when the
+/// future first yields, so most turns need none.
+pub(super) fn within<F: Future + ?Sized>(
+    timeout: &Option<Duration>,
+    mut future: Pin<&mut F>,
+) -> impl Future<Output = Option<F::Output>> {
+    let mut timer = None;
+    poll_fn(move |cx| match (future.as_mut().poll(cx), timeout) {
+        (Poll::Pending, Some(timeout)) => {
+            let timer = timer.get_or_insert_with(|| Box::pin(sleep(*timeout)));
+            poll_unconstrained(cx, |cx| timer.as_mut().poll(cx)).map(|()| None)
+        }
+        (output, _) => output.map(Some),
+    })
+}
+
+/// Calls `poll` regardless of the task's cooperative budget. `poll` must do bounded work.
+pub(super) fn poll_unconstrained<T>(
+    cx: &mut Context<'_>,
+    poll: impl FnMut(&mut Context<'_>) -> Poll<T>,
+) -> Poll<T> {
+    pin!(unconstrained(poll_fn(poll))).poll(cx)
+}
