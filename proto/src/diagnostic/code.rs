@@ -135,6 +135,7 @@ codes! {
     EntityTasksSaturated "entity.tasks_saturated" "tasks are waiting for capacity",
     EntityIndexIncomplete "entity.index_incomplete" "entity index is incomplete",
     EntityStateLarge "entity.state_large" "entity state is large",
+    MessageUnreadable "message.unreadable" "stored value cannot be decoded by the build that wrote it",
 }
 
 impl Code {

@@ -80,6 +80,10 @@ pub enum EffectError {
     /// The reply to a request, or the output of a task, is not of the expected type.
     #[error("failed to decode the outcome: {0}")]
     Decode(DecodeError),
+    /// The message of a reminder or a continuation can be encoded but not decoded, so the entity
+    /// could never receive it. Examples are a NaN in JSON, and a skipped field in bincode.
+    #[error("the message could not be decoded again: {0}")]
+    Undecodable(CodecError),
 }
 
 debug_in_words!(EffectError);

@@ -5,6 +5,7 @@
 
 mod handshake;
 mod registry;
+mod unreadable;
 
 pub(crate) use self::handshake::{Caller, HandshakeFailure};
 #[cfg(feature = "admin")]

@@ -250,16 +250,23 @@ where
         } else {
             core.encode_stored(&self.state)?
         };
+        let progress = (self.records.as_ref().map_or(0, Records::bytes), state.len() as u64);
+        // The previous snapshot stays, and with it the records that the state is rebuilt from.
+        if let Err(error) = format::check_round_trip::<S>(codec, S::MANIFEST, &state) {
+            let message = "a snapshot was not stored, because this build cannot decode it";
+            core.diagnostics().report_unreadable(message, &error);
+            self.last_snapshot = Some(progress);
+            return Ok(());
+        }
         let journal = Arc::clone(&self.journal.name);
         let name = Arc::clone(&self.name);
-        let size = state.len() as u64;
         let number = self.last_applied;
         let format = Self::format(codec);
         self.journal
             .store
             .write(vec![WriteOp::Snapshot { journal, name, number, format, state }])
             .await?;
-        self.last_snapshot = Some((self.records.as_ref().map_or(0, Records::bytes), size));
+        self.last_snapshot = Some(progress);
         self.hold = None;
         Ok(())
     }

@@ -99,7 +99,7 @@ impl StoredState {
     ///
     /// Returns [`JournalError::OtherState`] unless `S` is a version of the stored type; see
     /// [`replace_type`](Self::replace_type).
-    /// Returns [`JournalError::Message`] if `state` cannot be encoded. Returns
+    /// Returns [`JournalError::Message`] if `state` cannot be encoded and decoded again. Returns
     /// [`JournalError::Store`] if the store fails, in which case the state may still have been
     /// replaced.
     pub async fn replace<S: RemoteMessage>(self, state: &S) -> Result<bool, JournalError> {
@@ -120,6 +120,7 @@ impl StoredState {
     pub async fn replace_type<S: RemoteMessage>(self, state: &S) -> Result<bool, JournalError> {
         let mut bytes = Vec::new();
         let codec = encode_stored(state, &mut bytes, || true)?;
+        format::check_round_trip::<S>(codec, S::MANIFEST, &bytes)?;
         Ok(self.write(Some((format::with_codec::<S>(codec), bytes))).await?)
     }
 

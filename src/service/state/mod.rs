@@ -329,6 +329,7 @@ impl<V: RemoteMessage> State<V> {
                 (codec, V::MANIFEST, bytes)
             }
         };
+        self.core.diagnostics().check_readable::<V>(codec, manifest, &bytes);
         Ok(Content::Value { wire_name: format!("{codec}:{manifest}"), bytes })
     }
 

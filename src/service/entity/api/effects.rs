@@ -62,6 +62,7 @@ impl Context {
         if payload.len() > journal.max_bytes {
             return Err(EffectError::TooLarge { size: payload.len(), limit: journal.max_bytes });
         }
+        self.core().diagnostics().check_readable::<E>(codec, E::MANIFEST, &payload);
         let op = journal.append_op(codec, payload);
         self.stage(op)
     }
@@ -141,8 +142,8 @@ impl Context {
     /// # Errors
     ///
     /// Returns [`EffectError`] if the entity is not persistent, if the name is not 1 to 128 bytes
-    /// long, or if the message is not accepted by the kind, cannot be encoded or exceeds a limit.
-    /// Nothing is staged.
+    /// long, or if the message is not accepted by the kind, cannot be encoded and decoded again, or
+    /// exceeds a limit. Nothing is staged.
     pub fn set_reminder<M: RemoteMessage>(
         &mut self,
         name: &str,

@@ -189,6 +189,8 @@ fn state_codec<H: EncodedEntity>(handler: &Arc<H>, initial: &Encoded) -> StateCo
             Ok(AnyActor::new(Hosted::new(&unpacker, state)))
         }),
         encode_stored: Box::new(|actor, _| Ok(actor.get::<Hosted<H>>().state.encoded.clone())),
+        // Only the handler knows the type of the state.
+        check_stored: |_, _| Ok(()),
         #[cfg(feature = "store")]
         check_format: |_| {},
         state: Box::new(|actor| &actor.get::<Hosted<H>>().state),

@@ -6,7 +6,7 @@ use crate::node::actor::effect_error::MAX_PAYLOAD_BYTES;
 use crate::node::{Context, EffectError, Encoded};
 use crate::service::entity::pdu::Payload;
 use crate::service::entity::routing::reference::EntityRef;
-use crate::service::entity::storage::declared::encode_message;
+use crate::service::entity::storage::declared::{encode_message, encode_own_message};
 use crate::service::entity::storage::request::{self, GaveUp, Request, RequestResult, Requester};
 use crate::service::journal::check_stored_format;
 
@@ -36,7 +36,7 @@ impl Context {
     /// # Errors
     ///
     /// Returns the same errors as [`post`](Self::post). Also fails if this entity does not accept
-    /// `then`, or if both messages together exceed 1 MiB. Nothing is staged.
+    /// `then` or could not decode it, or if both messages together exceed 1 MiB. Nothing is staged.
     pub fn request<M: RemoteMessage>(
         &mut self,
         to: &impl PostTarget<M>,
@@ -103,7 +103,8 @@ impl Context {
         self.entity_store()?;
         self.check_accepts::<C>()?;
         let message = encode_message(self.core(), message)?;
-        self.wrap_request(message.into(), encode_message(self.core(), then)?.into(), Vec::new())
+        let then = encode_own_message(self.core(), then)?;
+        self.wrap_request(message.into(), then.into(), Vec::new())
     }
 
     fn wrap_request(

@@ -3,6 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::EntityRuntime;
+use super::access::Access;
 use super::actor::AnyActor;
 use super::message::reject;
 use super::shard::Cached;
@@ -105,6 +106,8 @@ impl Task {
         // during that turn.
         if stored.state.is_none() && runtime.stores_keys() {
             let state = runtime.encode_state(&access.core, &actor)?;
+            let checked = state.as_ref().map_or(Ok(()), |state| access.check_decodes(state));
+            checked.inspect_err(|error| access.report_unstorable(error))?;
             let entries = runtime.entries_of(&actor, None)?;
             let commit = Commit {
                 base: Some(version),
@@ -119,6 +122,25 @@ impl Task {
         self.absence = Absence::Unloaded;
         self.cached = Some(Cached { actor, version });
         Ok(())
+    }
+}
+
+impl Access {
+    /// Fails if a state that is about to be stored could not be loaded again.
+    pub(super) fn check_decodes(&self, state: &Encoded) -> Result<(), PersistError> {
+        let runtime = &self.runtime;
+        let codec = runtime.factory.codec.as_ref().filter(|_| runtime.store.is_some());
+        let checked = codec.map_or(Ok(()), |codec| (codec.check_stored)(&self.core, state));
+        checked.map_err(|error| {
+            PersistError::Unencodable(format!("it could not be decoded again: {error}"))
+        })
+    }
+
+    pub(super) fn report_unstorable(&self, error: &PersistError) {
+        let Self { core, entity, .. } = self;
+        let detail = format!("`{}`: {error}", OneLine(&entity.key));
+        report(core, &entity.kind, Code::EntityStateFailed, "a state cannot be persisted", detail);
+        self.log_commit_failure(error);
     }
 }
 

@@ -115,6 +115,8 @@ pub(crate) struct StateCodec {
     /// The wire name is a [stored format](crate::format), which `unpack` also accepts, but which
     /// must not be sent to a peer.
     pub(crate) encode_stored: Box<EncodeStored>,
+    /// Fails if `unpack` would fail on the result of `encode_stored`.
+    pub(crate) check_stored: fn(&Core, &Encoded) -> Result<(), DecodeError>,
     /// Replaces the state of an actor with an earlier state, and keeps the rest of the actor.
     pub(crate) restore: Box<Restore>,
     /// Reports the type of the state if it is unsafe to store.
@@ -160,6 +162,9 @@ impl StateCodec {
                 let (codec, payload) = core.encode_stored(state(actor.get()))?;
                 Ok(Encoded { wire_name: [codec, ":", manifest].concat(), payload })
             }),
+            check_stored: |core, state| {
+                format::decode::<S>(&core.registry, &state.wire_name, &state.payload).map(drop)
+            },
             #[cfg(feature = "store")]
             check_format: crate::service::journal::check_stored_format::<S>,
             state: Box::new(move |actor| state(actor.get())),

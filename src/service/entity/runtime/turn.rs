@@ -207,7 +207,7 @@ impl Task {
         Some(Failure { reason: Reason::NoReply, text })
     }
 
-    /// Adds a successful turn to the next commit. Fails if the state cannot be encoded.
+    /// Adds a successful turn to the next commit. Fails if the state cannot be stored.
     fn record(
         &mut self,
         cached: &Cached,
@@ -242,6 +242,7 @@ impl Task {
         let Some(state) = state.filter(|state| Some(state) != self.snapshot.as_deref()) else {
             return Ok(());
         };
+        self.access.check_decodes(&state)?;
         if state.payload.len() > LARGE_STATE_BYTES && runtime.store.is_some() {
             let message = "a state exceeds 256 KiB, and each change writes all of it";
             let detail = format!("`{}` has {} bytes", OneLine(&entity.key), state.payload.len());
@@ -255,10 +256,7 @@ impl Task {
     }
 
     fn report_unstorable(&self, finished: &mut FinishedTurn, error: &PersistError) -> Failure {
-        let Access { core, entity, .. } = &self.access;
-        let detail = format!("`{}`: {error}", OneLine(&entity.key));
-        report(core, &entity.kind, Code::EntityStateFailed, "a state cannot be persisted", detail);
-        self.access.log_commit_failure(error);
+        self.access.report_unstorable(error);
         finished.held.take().into_iter().for_each(|held| held.release(Err(error)));
         Failure { reason: Reason::NoReply, text: error.to_string() }
     }

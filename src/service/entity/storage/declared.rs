@@ -23,7 +23,7 @@ impl Declared {
         schedule: Schedule,
         message: &M,
     ) -> Result<Self, EffectError> {
-        let (format, message) = encode_message(core, message)?;
+        let (format, message) = encode_own_message(core, message)?;
         Ok(Self { schedule, format, message })
     }
 
@@ -46,12 +46,26 @@ impl Declared {
     }
 }
 
-/// Returns the format and the bytes of a stored message.
+/// Returns the format and the bytes of a stored message for any entity. A message that this build
+/// cannot decode is only reported, because the receiver may be another program.
 pub(crate) fn encode_message<M: RemoteMessage>(
     core: &Core,
     message: &M,
 ) -> Result<(String, Vec<u8>), EffectError> {
     check_stored_format::<M>(core);
     let (codec, bytes) = encode_payload(core, message)?;
+    core.diagnostics().check_readable::<M>(codec, M::MANIFEST, &bytes);
+    Ok((format::with_codec::<M>(codec), bytes))
+}
+
+/// Like [`encode_message`], for a message that the entity itself will receive. Fails if this build
+/// cannot decode the message.
+pub(crate) fn encode_own_message<M: RemoteMessage>(
+    core: &Core,
+    message: &M,
+) -> Result<(String, Vec<u8>), EffectError> {
+    check_stored_format::<M>(core);
+    let (codec, bytes) = encode_payload(core, message)?;
+    format::check_round_trip::<M>(codec, M::MANIFEST, &bytes).map_err(EffectError::Undecodable)?;
     Ok((format::with_codec::<M>(codec), bytes))
 }
