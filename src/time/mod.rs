@@ -4,6 +4,7 @@
 mod cron;
 mod recurrence;
 
+use std::iter;
 use std::time::{Duration, SystemTime};
 
 #[cfg(feature = "cron")]
@@ -61,6 +62,33 @@ impl Schedule {
         Self(Timing::Recurring(Recurrence::Every(ceil_ms(period).max(1))))
     }
 
+    /// Lists the times that one message of this schedule stands for: the occurrence `scheduled`,
+    /// and the `missed` later occurrences that were coalesced into it.
+    ///
+    /// Take both arguments from `Context::stored`. A schedule that fires once has a single time.
+    ///
+    /// ```
+    /// use std::time::{Duration, SystemTime};
+    ///
+    /// use tellwire::time::Schedule;
+    ///
+    /// let day = Duration::from_secs(86_400);
+    /// let scheduled = SystemTime::UNIX_EPOCH + 20_000 * day;
+    /// let times: Vec<_> = Schedule::every(day).occurrences(scheduled, 2).collect();
+    /// assert_eq!(times, [scheduled, scheduled + day, scheduled + 2 * day]);
+    /// ```
+    pub fn occurrences(
+        &self,
+        scheduled: SystemTime,
+        missed: u64,
+    ) -> impl Iterator<Item = SystemTime> + use<> {
+        let recurrence = self.recurrence().cloned();
+        let times = iter::successors(Some(unix_ms(scheduled)), move |time| {
+            Some(recurrence.as_ref()?.advance(*time, *time).next).filter(|next| *next < MAX_MS)
+        });
+        (0..=missed).zip(times).map(|(_, time)| system_time(time))
+    }
+
     /// Returns the first occurrence of a schedule that starts at `now`, in milliseconds since the
     /// Unix epoch.
     pub(crate) fn first(&self, now: u64) -> u64 {
@@ -102,6 +130,20 @@ pub(crate) const MAX_MS: u64 = 253_402_300_799_999;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn schedule_that_fires_once_has_one_occurrence() {
+        let time = system_time(5_000);
+        assert!(Schedule::at(time).occurrences(time, 3).eq([time]));
+    }
+
+    #[cfg(feature = "cron")]
+    #[test]
+    fn missed_occurrences_of_a_cron_schedule_follow_the_calendar() {
+        let monthly = Schedule::cron("0 0 1 * *", "UTC").unwrap();
+        let days = [0, 31, 59, 90].map(|day| system_time(day * 86_400_000));
+        assert!(monthly.occurrences(days[0], 3).eq(days));
+    }
 
     #[test]
     fn first_occurrence_is_rounded_up_and_never_overflows() {

@@ -186,3 +186,53 @@ async fn stream_survives_a_slow_commit_and_ends_with_a_rollback() {
     entity.ask_stream::<u64>(&script(&[open, Error]), WAIT).await.unwrap_err();
     opened.recv().await.unwrap().send(&7).await.unwrap_err();
 }
+
+#[tokio::test(start_paused = true)]
+async fn occurrence_waits_while_its_entity_cannot_start() {
+    for fault in ["state", "hook"] {
+        let (_network, [rig]) = Rig::cluster().await;
+        let store = Store::in_memory();
+        let kind = rig.persist(rig.typed(), &store).max_attempts(3).start().unwrap();
+        let (record, attempts) = record_attempts(&rig);
+        let recurring = rig.reminder("r", Schedule::every(300 * SECOND), &[record, Push(2)]);
+        rig.ask(&[Push(1), recurring, Step::Stop]).await.unwrap();
+        let stored = async || store.entity_state("scripted", KEY).await.unwrap().unwrap();
+        let state = rig.node.entity_of::<Scripted>(KEY).ask(&script(&[Step::Stop]), WAIT).await;
+        sleep(SECOND).await;
+        if fault == "state" {
+            assert!(stored().await.replace_type(&true).await.unwrap());
+        } else {
+            (0..20).for_each(|_| rig.trace.on_next_activation(&[Error]));
+        }
+
+        sleep(330 * SECOND).await;
+        let waiting = kind.pending(KEY).await.unwrap().remove(0);
+        assert!(waiting.attempts == 0 && waiting.error.is_some(), "{fault}: {waiting:?}");
+        assert!(problem(&rig.node, Code::EntityMessagesFailing).await.is_some());
+
+        assert!(stored().await.replace_type(&state.unwrap()).await.unwrap());
+        sleep(200 * SECOND).await;
+        assert_eq!(rig.ask(&[]).await.unwrap(), [1, 2], "{fault}");
+        assert_eq!(attempts.lock().unwrap()[0].0, 1);
+        assert_eq!(rig.node.stats().dead_letters_total(), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn occurrence_waits_for_a_build_that_can_decode_its_message() {
+    let (_network, [rig]) = Rig::cluster().await;
+    let store = Store::in_memory();
+    let start = || rig.persist(rig.typed(), &store).max_attempts(3).start().unwrap();
+    let new = start();
+    rig.ask(&[rig.reminder("r", Schedule::every(300 * SECOND), &[Note(1)])]).await.unwrap();
+    new.stop(WAIT).await;
+
+    let old = rig.node.entities_with("scripted", 0, async |_: &mut u8, _: u8, _: &mut Context| {});
+    let old = old.shards(16).persist_in(&store).max_attempts(3).start().unwrap();
+    sleep(330 * SECOND).await;
+    old.stop(WAIT).await;
+
+    start();
+    sleep(WAIT).await;
+    assert_eq!(rig.trace.notes(), [1]);
+}

@@ -37,6 +37,7 @@ mod reminders;
 #[expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 mod replies;
 mod restore;
+mod round_trips;
 mod schedules;
 mod script;
 mod sharding;

@@ -136,6 +136,7 @@ codes! {
     EntityIndexIncomplete "entity.index_incomplete" "entity index is incomplete",
     EntityStateLarge "entity.state_large" "entity state is large",
     MessageUnreadable "message.unreadable" "stored value cannot be decoded by the build that wrote it",
+    EntityOutcomeDiscarded "entity.outcome_discarded" "outcome of a task's own request or task was discarded",
 }
 
 impl Code {

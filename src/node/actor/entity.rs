@@ -5,7 +5,8 @@
 //! node may have millions of entities, so an entity has a task only while messages are queued, and
 //! the entity service passes the messages to the entity individually.
 
-use std::future::Future;
+use std::any::Any;
+use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use crate::node::core::Core;
 use crate::node::mailbox::Envelope;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::peer::turn::Turn;
-use crate::node::schedule::panics::panics;
+use crate::node::schedule::panics::poll_catching;
 use crate::path::ActorPath;
 
 /// The identity of an entity, an actor that is addressed by a kind and a key.
@@ -95,23 +96,18 @@ impl Context {
         let is_transactional = self.staged.host().is_some_and(EntityHost::is_transactional);
         let turn = is_transactional.then(|| self.begin_turn());
         async move {
-            let has_panicked = {
+            let panic = {
                 let handler = async {
                     match message {
                         Some(message) => actor.receive(message, self).await,
                         None => actor.on_start(self).await,
                     }
                 };
-                panics(pin!(Turn::scope(turn, span.instrument(handler)))).await
+                let mut handler = pin!(Turn::scope(turn, span.instrument(handler)));
+                poll_fn(|cx| poll_catching(handler.as_mut(), cx)).await
             };
-            if has_panicked {
-                if let Some(held_back) = self.core().log.admit() {
-                    tracing::error!(entity = ?self.entity, held_back, "entity panicked");
-                }
-                self.fail_current(
-                    Reason::Panicked,
-                    "the entity panicked while handling this message",
-                );
+            if let Some(panic) = panic {
+                self.fail_panicked(&*panic);
                 return Handled::Failed;
             }
             if std::mem::take(&mut self.is_unhandled) {
@@ -128,6 +124,22 @@ impl Context {
                 Handled::Continues
             }
         }
+    }
+
+    /// Fails the current message after a panic. The text of the panic may quote the state, so a
+    /// sender never receives it. Only a stored message keeps the text, like an error of the handler.
+    #[cold]
+    fn fail_panicked(&mut self, panic: &(dyn Any + Send)) {
+        if let Some(held_back) = self.core().log.admit() {
+            tracing::error!(entity = ?self.entity, held_back, "entity panicked");
+        }
+        let detail = "the entity panicked while handling this message";
+        let formatted = panic.downcast_ref::<String>().map(String::as_str);
+        let text = formatted.or_else(|| panic.downcast_ref::<&str>().copied());
+        if let Some(text) = text.filter(|_| self.staged.stored.is_some()) {
+            self.staged.record_failure(Reason::Panicked, &format!("{detail}: {text}"));
+        }
+        self.fail_current(Reason::Panicked, detail);
     }
 
     fn begin_turn(&mut self) -> Arc<Turn> {

@@ -27,6 +27,7 @@ pub struct StoredMessage {
     pub scheduled: SystemTime,
     /// The number of later occurrences that are also due, and that this message stands for. For a
     /// cron schedule, the count stops at 1,000.
+    /// [`Schedule::occurrences`](crate::time::Schedule::occurrences) lists their times.
     pub missed: u64,
     /// The number of the attempt, starting at 1. Attempts that ended in a crash or an outage of the
     /// store are not counted.

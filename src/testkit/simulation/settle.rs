@@ -127,7 +127,10 @@ async fn poll_until(condition: impl Fn() -> bool) {
 /// Returns whether a row is a new post, a retry, or a reminder that was due at `time`. Reminders
 /// that come due later do not count, because a recurring reminder never ends.
 fn is_outstanding(row: &ListedRow, time: u64) -> bool {
-    row.status.due == IMMEDIATE || row.status.attempts > 0 || row.status.due <= time
+    let status = &row.status;
+    // An occurrence whose entity cannot start has an error, but has used no attempt.
+    let is_retry = status.attempts > 0 || status.error.is_some() && status.takeovers == 0;
+    status.due == IMMEDIATE || is_retry || status.due <= time
 }
 
 const MAX_PROBLEMS_PER_HOST: usize = 3;

@@ -31,6 +31,8 @@ pub(super) enum Step {
     /// Waits until the probe's gate is opened.
     Gate,
     Sleep(Duration),
+    /// Runs forever without waiting.
+    Spin,
     Fail,
     Panic,
     Refuse,
@@ -148,6 +150,7 @@ impl Probe {
                     drop(self.gate.acquire().await);
                 }
                 Step::Sleep(time) => sleep(time).await,
+                Step::Spin => crate::script::spin().await,
                 step => self.apply(ledger, step, cx)?,
             }
         }
@@ -158,7 +161,7 @@ impl Probe {
         match step {
             Step::Add(amount) => ledger.balance += amount,
             Step::Note => self.note(cx),
-            Step::Gate | Step::Sleep(_) | Step::Padding(_) => {}
+            Step::Gate | Step::Sleep(_) | Step::Spin | Step::Padding(_) => {}
             Step::Fail => return Err(ERROR.into()),
             Step::Panic => panic!("intentional panic"),
             Step::Refuse => return Err(Refusal::Requested.into()),

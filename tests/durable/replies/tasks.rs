@@ -3,13 +3,17 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use tellwire::Store;
 use tellwire::diagnostic::Code;
-use tellwire::entity::EntitiesError;
+use tellwire::entity::{EntitiesError, GaveUp, Task};
 use tellwire::node::{Actor, Context};
+use tellwire::prelude::BoxError;
 use tokio::time::{Instant, sleep};
 
-use super::account::Step::{Add, CancelAll, Fail, Gate, Note, Padding, Panic, Post, Remind, Start};
-use super::account::{Job, Probe, Steps};
+use super::account::Step::{
+    Add, CancelAll, Fail, Gate, Note, Padding, Panic, Post, Remind, Request, Spin, Start,
+};
+use super::account::{ERROR, Job, Probe, Steps};
 use super::bank::{Bank, Options, SECOND, Site};
 use crate::fixtures::{WAIT, eventually, problem, single_node};
 
@@ -239,4 +243,96 @@ async fn task_needs_a_store_and_a_durable_start() {
     let asked = bank.node().entity("job", "key").ask::<_, i64>(&Steps(vec![Note]), WAIT).await;
     assert!(!asked.unwrap_err().may_have_succeeded());
     assert!(bank.probe.runs().is_empty());
+}
+
+on_stores!(timeout_and_cancellation_end_a_busy_task: file);
+async fn timeout_and_cancellation_end_a_busy_task(site: Site) {
+    let mut bank = Bank::single(site, Options::default()).await;
+    bank.run("ada", &[Start(vec![Note, Spin])]).await;
+    bank.nth_run(0).await;
+    bank.run("ada", &[CancelAll]).await;
+    assert!(bank.outcomes("ada", 1).await.remove(0).unwrap_err().is_cancelled);
+
+    bank.options.turn_timeout = SECOND / 5;
+    bank.restart_all().await;
+    bank.run("bob", &[Start(vec![Spin])]).await;
+    assert_eq!(bank.outcomes("bob", 1).await.remove(0).unwrap_err().attempts, 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn output_that_cannot_be_stored_gives_up_after_one_run() {
+    /// JSON has no keys that are lists.
+    #[derive(serde::Serialize, serde::Deserialize, tellwire::RemoteMessage)]
+    #[remote(manifest = "replies.v1.Report", codec = tellwire_json::Json)]
+    struct Report(std::collections::BTreeMap<Vec<u8>, u8>, String);
+
+    struct Export(Arc<AtomicUsize>);
+    impl Task for Export {
+        const KIND: &'static str = "export";
+        type Input = bool;
+        type Output = Report;
+        type Error = BoxError;
+
+        async fn run(&self, is_large: bool, _: u128, _: &mut Context) -> Result<Report, BoxError> {
+            self.0.fetch_add(1, Ordering::Relaxed);
+            Ok(if is_large {
+                Report([].into(), "x".repeat(2 << 20))
+            } else {
+                Report([(vec![1], 1)].into(), String::new())
+            })
+        }
+    }
+
+    async fn order(error: &mut String, is_large: bool, cx: &mut Context) -> Result<(), BoxError> {
+        if cx.is_ask() {
+            cx.start_task::<Export>(&is_large, &is_large)?;
+            cx.reply(&())?;
+        } else if let Err(GaveUp { attempts: 1, error: cause, .. }) = cx.outcome::<Report>()? {
+            *error = cause;
+        }
+        Ok(())
+    }
+
+    let (node, store) = (single_node().await, Store::in_memory());
+    let runs = Arc::new(AtomicUsize::new(0));
+    node.tasks_of(Export(Arc::clone(&runs))).shards(16).persist_in(&store).start().unwrap();
+    let orders = node.entities_with("order", String::new(), order).shards(16);
+    orders.persist_in(&store).readable().start().unwrap();
+    for (is_large, cause) in [(true, "too large"), (false, "replies.v1.Report")] {
+        let order = node.entity("order", cause);
+        order.ask::<_, ()>(&is_large, WAIT).await.unwrap();
+        let error: String = eventually(async || order.read(WAIT).await.unwrap()).await;
+        assert!(error.contains(cause), "{error}");
+        assert_eq!(runs.swap(0, Ordering::Relaxed), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn gave_up_has_the_text_of_a_panic_and_the_error_before_a_cancellation() {
+    let mut bank = Bank::single(Site::simulated(), Options::default()).await;
+    bank.run("ada", &[Start(vec![Panic])]).await;
+    let gave_up = bank.outcomes("ada", 1).await.remove(0).unwrap_err();
+    assert!(gave_up.error.contains("intentional panic"), "{gave_up}");
+
+    bank.options.retry_delay = 3_600 * SECOND;
+    bank.restart_all().await;
+    bank.run("bob", &[Start(vec![Fail])]).await;
+    sleep(5 * SECOND).await;
+    bank.run("bob", &[CancelAll]).await;
+    let gave_up = bank.outcomes("bob", 1).await.remove(0).unwrap_err();
+    assert!(gave_up.is_cancelled && gave_up.error.contains(ERROR), "{gave_up}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn child_of_a_task_runs_and_its_outcome_is_discarded() {
+    for child in [Start(vec![Note]), Request("bob".into(), vec![Note], Vec::new())] {
+        let bank = Bank::single(Site::simulated(), Options::default()).await;
+        bank.run("ada", &[Start(vec![child])]).await;
+        bank.nth_run(0).await;
+        sleep(5 * SECOND).await;
+        assert_eq!(bank.kinds[1].parked().await.unwrap(), []);
+        assert!(problem(&bank.node(), Code::EntityOutcomeDiscarded).await.is_some());
+        assert_eq!(bank.outcomes("ada", 1).await, [Ok(Some(0))]);
+        assert_eq!(bank.probe.runs().len(), 1);
+    }
 }

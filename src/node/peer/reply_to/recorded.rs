@@ -7,7 +7,9 @@ use std::sync::{Arc, OnceLock};
 use super::ReplyTo;
 use crate::codec::{CodecError, RemoteMessage, encode_stored};
 use crate::format;
+use crate::node::core::Core;
 use crate::node::error::TellError;
+use crate::node::observers::Observers;
 use crate::node::peer::Peer;
 
 /// The [format](crate::format) and the bytes of a reply.
@@ -19,7 +21,16 @@ pub(crate) struct Recorder {
     may_frame: bool,
     /// The wire names that the reader of the reply is known to accept.
     accepted: Vec<String>,
-    result: OnceLock<Result<Recorded, String>>,
+    observers: Arc<Observers>,
+    result: OnceLock<Result<Recorded, Unrecorded>>,
+}
+
+/// The reason why a turn has no reply.
+enum Unrecorded {
+    /// The handler has failed the ask, with this text.
+    Failed(String),
+    /// The reply cannot be encoded or is too large.
+    Unstorable(String),
 }
 
 /// What distinguishes an idempotent ask from a plain ask.
@@ -33,8 +44,13 @@ pub(crate) struct Idempotency {
 }
 
 impl Recorder {
-    pub(crate) fn new(may_frame: bool, accepted: Vec<String>) -> Arc<Self> {
-        Arc::new(Self { may_frame, accepted, result: OnceLock::new() })
+    pub(crate) fn new(core: &Core, accepted: Vec<String>) -> Arc<Self> {
+        Arc::new(Self {
+            may_frame: !core.has_earlier_members(),
+            accepted,
+            observers: Arc::clone(&core.observers),
+            result: OnceLock::new(),
+        })
     }
 
     /// Returns the handle through which the handler replies.
@@ -48,7 +64,15 @@ impl Recorder {
 
     /// Returns the reply, or the reason why the turn has no reply.
     pub(crate) fn reply(&self) -> Result<&Recorded, &str> {
-        self.result.get().ok_or(NO_REPLY)?.as_ref().map_err(String::as_str)
+        match self.result.get().ok_or(NO_REPLY)? {
+            Ok(reply) => Ok(reply),
+            Err(Unrecorded::Failed(text) | Unrecorded::Unstorable(text)) => Err(text),
+        }
+    }
+
+    /// Returns whether the handler has given a reply that can never be stored.
+    pub(crate) fn is_unstorable(&self) -> bool {
+        matches!(self.result.get(), Some(Err(Unrecorded::Unstorable(_))))
     }
 
     pub(super) fn record<R: RemoteMessage>(&self, reply: &R) -> Result<(), TellError> {
@@ -59,13 +83,11 @@ impl Recorder {
         &self,
         reply: Result<Recorded, CodecError>,
     ) -> Result<(), TellError> {
-        let (format, payload) = reply.inspect_err(|error| self.fail(error))?;
+        let (format, payload) = reply.inspect_err(|error| self.refuse(error.to_string()))?;
         let size = payload.len();
         let limit = MAX_REPLY_BYTES;
         if size > limit {
-            self.fail(&format_args!(
-                "the reply is too large to store: {size} bytes (limit {limit})"
-            ));
+            self.refuse(format!("the reply is too large to store: {size} bytes (limit {limit})"));
             return Err(TellError::TooLarge { size, limit });
         }
         self.result.get_or_init(|| Ok((format, payload)));
@@ -73,20 +95,27 @@ impl Recorder {
     }
 
     pub(super) fn fail(&self, error: &dyn Display) {
-        self.result.get_or_init(|| Err(error.to_string()));
+        self.result.get_or_init(|| Err(Unrecorded::Failed(error.to_string())));
+    }
+
+    fn refuse(&self, cause: String) {
+        self.result.get_or_init(|| Err(Unrecorded::Unstorable(cause)));
     }
 
     /// Encodes the newest version that the reader accepts, or else this node's own version.
     fn encode<R: RemoteMessage>(&self, reply: &R) -> Result<Recorded, CodecError> {
+        let diagnostics = &self.observers.diagnostics;
         let mut payload = Vec::new();
         let in_json = R::MADE.and_then(|composite| composite.in_json);
         for encoding in R::ENCODINGS.iter().copied().flatten().chain(in_json) {
             if format::is_listed(&self.accepted, encoding.codec(), encoding.manifest()) {
                 encoding.encode(reply, &mut payload)?;
+                diagnostics.check_readable::<R>(encoding.codec(), encoding.manifest(), &payload);
                 return Ok((format::of_encoding(encoding), payload));
             }
         }
         let codec = encode_stored(reply, &mut payload, || self.may_frame)?;
+        diagnostics.check_readable::<R>(codec, R::MANIFEST, &payload);
         Ok((format::with_codec::<R>(codec), payload))
     }
 

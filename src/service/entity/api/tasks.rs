@@ -57,6 +57,8 @@ pub trait Task: Send + Sync + 'static {
     /// The input, which is stored until the task ends.
     type Input: RemoteMessage + Sync;
     /// The result. A permanent failure, such as a declined card, is an output too.
+    ///
+    /// If an output cannot be encoded or exceeds 1 MiB, the task gives up without a retry.
     type Output: RemoteMessage;
     /// The error of an attempt that is worth retrying.
     type Error: Display;
@@ -136,6 +138,9 @@ impl Context {
     ///
     /// When the task ends, this entity receives the continuation `then`, and reads the output with
     /// [`outcome`](Self::outcome). If no node hosts the kind, the task waits in the store.
+    ///
+    /// A task can start a further task, but receives no continuation: the outcome is discarded, and
+    /// reported as `entity.outcome_discarded`.
     ///
     /// # Errors
     ///

@@ -58,8 +58,7 @@ impl PendingMessages {
     /// Returns the write that tells the sender of a request that the request was discarded.
     async fn outcome_of_discarded(&self, row: &ListedRow) -> Result<Option<WriteOp>, StoreError> {
         let requester = Requester::read(&self.core, &self.store, &self.kind, row).await?;
-        let error = "an operator has discarded the request".to_owned();
-        let gave_up = GaveUp { attempts: row.status.attempts, error, is_cancelled: false };
+        let gave_up = GaveUp::ended("an operator has discarded the request", &row.status);
         let now = self.core.clock.ms();
         Ok(requester.map(|requester| requester.post(Err(gave_up), now, Attributes::default())))
     }

@@ -133,7 +133,7 @@ impl Task {
         };
         let accepted = asker.idempotency().map(|ask| ask.accepted.clone());
         let core = &self.access.core;
-        let recorder = Recorder::new(!core.has_earlier_members(), accepted.unwrap_or_default());
+        let recorder = Recorder::new(core, accepted.unwrap_or_default());
         envelope.reply = Some(recorder.reply_to(core.peers.local()));
         let mut writes = Writes::default();
         writes

@@ -106,8 +106,8 @@ impl RunningTask {
             if let Some(requester) =
                 Requester::read(core, store.store(), &entity.kind, &row).await?
             {
-                let error = "the task was cancelled".to_owned();
-                let gave_up = GaveUp { attempts: row.status.attempts, error, is_cancelled: true };
+                let ended = GaveUp::ended("the task was cancelled", &row.status);
+                let gave_up = GaveUp { is_cancelled: true, ..ended };
                 // The key of a task is its token.
                 let token = u128::from_str_radix(&entity.key, 16).unwrap_or_default();
                 let attributes = outcome_attributes(token, Vec::new());

@@ -21,7 +21,7 @@ use crate::node::clock::now;
 use crate::node::{Context, Envelope};
 use crate::service::entity::storage::agenda::Rest;
 use crate::service::entity::storage::lifecycle::{
-    Admission, CRASHED, Event, Life, Lineup, Transition, due_since,
+    Admission, CRASHED, Event, FailureKind, Life, Lineup, Transition, due_since,
 };
 use crate::service::entity::storage::parked;
 use crate::service::entity::storage::persistence::Cancelled;
@@ -48,6 +48,21 @@ struct Delivery<'a> {
 /// The end of a delivery because of the store or a handoff. The rows remain, and no attempt is
 /// counted.
 struct Abandoned;
+
+struct FailedAttempt {
+    failure: Failure,
+    kind: FailureKind,
+}
+
+impl FailedAttempt {
+    fn before_handler(reason: Reason, text: String) -> Self {
+        Self { failure: Failure { reason, text }, kind: FailureKind::BeforeHandler }
+    }
+
+    fn of_handler(failure: Failure) -> Self {
+        Self { failure, kind: FailureKind::Handler }
+    }
+}
 
 impl Delivery<'_> {
     fn life<'a>(&self, row: &'a PendingRow, recurrence: Option<&'a Recurrence>) -> Life<'a> {
@@ -201,8 +216,7 @@ impl Task {
     ) -> Result<bool, Abandoned> {
         if self.cancelled.may_include(&due.row) {
             return Ok(false);
-        } else if self.access.is_undeclared(delivery.dispatcher, &due.row) {
-            tracing::info!(entity = ?self.access.entity, "deleting a schedule that no host declares");
+        } else if self.access.is_unwanted(delivery.dispatcher, &due.row) {
             self.conclude_row(delivery, &due, Event::Cancel, None);
             return Ok(true);
         } else if admission == Admission::GiveUp {
@@ -228,10 +242,12 @@ impl Task {
                 handled => handled?,
             },
             Err(ActivationError::Store(error)) if error.is_rejection() => {
-                Some(Failure { reason: Reason::ActorStopped, text: error.to_string() })
+                Some(FailedAttempt::before_handler(Reason::ActorStopped, error.to_string()))
             }
             Err(ActivationError::Store(_) | ActivationError::Interrupted) => return Err(Abandoned),
-            Err(error) => Some(Failure { reason: Reason::Undecodable, text: error.to_string() }),
+            Err(error) => {
+                Some(FailedAttempt::before_handler(Reason::Undecodable, error.to_string()))
+            }
         };
         if is_single || is_first && is_last {
             self.flush().await;
@@ -239,11 +255,8 @@ impl Task {
         let rejection = if is_first { self.take_rejection() } else { None };
         if self.failed_commit.is_some() {
             return Err(Abandoned);
-        } else if let Some(failure) = failure.or(rejection) {
-            let Dispatcher { max_attempts, ref backoff, .. } = **delivery.dispatcher;
-            let random = self.access.core.entropy.next_u64();
-            let event = Event::Failure { error: &failure.text, max_attempts, backoff, random };
-            self.conclude_row(delivery, &due, event, Some(&failure));
+        } else if let Some(failed) = failure.or(rejection.map(FailedAttempt::of_handler)) {
+            self.conclude_attempt(delivery, &due, failed);
         }
         if is_suspect {
             self.settle().await?;
@@ -257,11 +270,11 @@ impl Task {
         cx: &mut Context,
         delivery: &Delivery<'_>,
         due: &Due,
-    ) -> Result<Option<Failure>, Abandoned> {
+    ) -> Result<Option<FailedAttempt>, Abandoned> {
         let row = &due.row;
         let Content { message, requester, outcome } = match self.access.decode_row(due) {
             Ok(content) => content,
-            Err(text) => return Ok(Some(Failure { reason: Reason::Undecodable, text })),
+            Err(text) => return Ok(Some(FailedAttempt::before_handler(Reason::Undecodable, text))),
         };
         let now = delivery.dispatcher.clock.now();
         let scheduled = row.status.scheduled;
@@ -285,9 +298,11 @@ impl Task {
         });
         let trace = row.attributes.trace.split_first_chunk();
         let trace = trace.map(|(bytes, state)| Trace::read(bytes, state)).unwrap_or_default();
-        let reply = requester.map(|requester| {
-            self.access.reply_to(delivery.dispatcher, row, requester, &mut consume)
+        let recorder = requester.map(|requester| {
+            self.access.expect_reply(delivery.dispatcher, row, requester, &mut consume)
         });
+        let local = self.access.core.peers.local();
+        let reply = recorder.as_ref().map(|recorder| recorder.reply_to(local));
         let input = Input {
             message: Some(message),
             envelope: Envelope { reply, trace, ..Envelope::default() },
@@ -296,9 +311,27 @@ impl Task {
         };
         match self.turn(cx, input).await {
             TurnEnd::Succeeded | TurnEnd::NotCommitted(_) => Ok(None),
-            TurnEnd::Failed(failure) => Ok(Some(failure)),
+            TurnEnd::Failed(failure) => {
+                // An entity's next reply may differ, and its failed turns have no effect.
+                let is_permanent = delivery.task.is_some()
+                    && recorder.is_some_and(|recorder| recorder.is_unstorable());
+                let kind = if is_permanent { FailureKind::Permanent } else { FailureKind::Handler };
+                Ok(Some(FailedAttempt { failure, kind }))
+            }
             TurnEnd::Interrupted => Err(Abandoned),
         }
+    }
+
+    fn conclude_attempt(&mut self, delivery: &Delivery<'_>, due: &Due, failed: FailedAttempt) {
+        let FailedAttempt { failure, kind } = failed;
+        if delivery.life(&due.row, due.recurrence()).waits_after(kind) {
+            let message = "a recurring reminder is waiting, because its handler cannot run";
+            self.access.report_failing(message, &due.row, &failure.text);
+        }
+        let Dispatcher { max_attempts, ref backoff, .. } = **delivery.dispatcher;
+        let random = self.access.core.entropy.next_u64();
+        let event = Event::Failure { error: &failure.text, kind, max_attempts, backoff, random };
+        self.conclude_row(delivery, due, event, Some(&failure));
     }
 
     /// Stages an outcome other than a success, with its counter and its dead letter.

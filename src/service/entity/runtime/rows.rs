@@ -11,9 +11,9 @@ use super::message::AnyMessage;
 use crate::diagnostic::Code;
 use crate::event::{DeadLetter, OneLine};
 use crate::format;
+use crate::node::EntityId;
 use crate::node::actor::staged::Failure;
 use crate::node::peer::reply_to::recorded::Recorder;
-use crate::node::{EntityId, ReplyTo};
 use crate::service::entity::error::report;
 use crate::service::entity::storage::lifecycle::Transition;
 use crate::service::entity::storage::persistence::{PersistError, Writes, token_of};
@@ -92,7 +92,7 @@ impl Access {
     }
 
     /// Returns whether the row is a schedule that no host declares any more.
-    pub(super) fn is_undeclared(&self, dispatcher: &Dispatcher, row: &PendingRow) -> bool {
+    fn is_undeclared(&self, dispatcher: &Dispatcher, row: &PendingRow) -> bool {
         let others = || dispatcher.hosts.others(&self.core, &self.entity.kind);
         row.name.as_deref() == Some(SCHEDULE_NAME)
             && !dispatcher.schedules.is_declared(&self.entity.key, &others())
@@ -121,20 +121,20 @@ impl Access {
         }
     }
 
-    /// Returns the reply handle for a request. `consume` then posts the reply as the outcome.
-    pub(super) fn reply_to(
+    /// Returns the recorder for the reply to a request, which `consume` posts as the outcome.
+    pub(super) fn expect_reply(
         &self,
         dispatcher: &Arc<Dispatcher>,
         row: &PendingRow,
         requester: Requester,
         consume: &mut Writes,
-    ) -> ReplyTo {
-        let recorder = Recorder::new(!self.core.has_earlier_members(), requester.accepted.clone());
+    ) -> Arc<Recorder> {
+        let recorder = Recorder::new(&self.core, requester.accepted.clone());
         let attributes = outcome_attributes(self.token(row), row.attributes.trace.clone());
         let dispatcher = Arc::clone(dispatcher);
         let post = move |reply| requester.post(Ok(reply), dispatcher.clock.now(), attributes);
         consume.expect_reply(Arc::clone(&recorder), post);
-        recorder.reply_to(self.core.peers.local())
+        recorder
     }
 
     /// If a transition would park a request, returns the writes that end the request instead.
@@ -155,6 +155,22 @@ impl Access {
         writes
             .after_commit(move || _ = dispatcher.counters.given_up.fetch_add(1, Ordering::Relaxed));
         Some(writes)
+    }
+
+    /// Returns whether a row is to be deleted instead of delivered, and reports the reason.
+    pub(super) fn is_unwanted(&self, dispatcher: &Dispatcher, row: &PendingRow) -> bool {
+        if self.is_undeclared(dispatcher, row) {
+            tracing::info!(entity = ?self.entity, "deleting a schedule that no host declares");
+            return true;
+        }
+        let is_orphaned = self.runtime.turns.is_task && row.format == OUTCOME;
+        if is_orphaned {
+            let message = "a task has started a task or a request, whose outcome is discarded \
+                because a task has no continuation; start both from an entity";
+            let detail = format!("most recently task `{}`", OneLine(&self.entity.key));
+            report(&self.core, &self.entity.kind, Code::EntityOutcomeDiscarded, message, detail);
+        }
+        is_orphaned
     }
 
     pub(super) fn report_failing(&self, message: &str, row: &PendingRow, error: &str) {

@@ -33,7 +33,8 @@ pub struct GaveUp {
     /// The number of failed attempts. Attempts that a cancellation, a shutdown or a crash has
     /// interrupted are not counted.
     pub attempts: u32,
-    /// The error of the last attempt, or the reason why no further attempt was made.
+    /// The error of the last attempt. If the request was ended from outside, as by a cancellation,
+    /// the text begins with that reason.
     pub error: String,
     /// Whether [`cancel_task`](crate::node::Context::cancel_task) has ended the task.
     pub is_cancelled: bool,
@@ -67,6 +68,18 @@ pub(crate) struct Outcome {
 }
 
 pub(crate) type RequestResult = Result<Payload, GaveUp>;
+
+impl GaveUp {
+    /// Returns the outcome of a request that is ended from outside, with the error of its last
+    /// attempt, if any.
+    pub(crate) fn ended(reason: &str, status: &RowStatus) -> Self {
+        let error = match &status.error {
+            Some(last) => format!("{reason}; the last attempt failed: {last}"),
+            None => reason.to_owned(),
+        };
+        Self { attempts: status.attempts, error, is_cancelled: false }
+    }
+}
 
 impl Request {
     pub(crate) fn encode(&self) -> Vec<u8> {

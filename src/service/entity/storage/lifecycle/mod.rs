@@ -17,7 +17,9 @@
 //! - **Order.** An entity's messages are attempted in the order of their times; see [`Lineup`].
 //! - **Attempts.** A failure counts if repeating the message could repeat the failure: the entity
 //!   cannot start, the message cannot be decoded, the handler fails, or the store refuses the
-//!   commit. An outage or a handoff is not an event at all.
+//!   commit. An outage or a handoff is not an event at all. A recurring reminder is the exception:
+//!   its exhausted occurrence would be skipped instead of parked, so only the failures of its
+//!   handler count, and the occurrence waits for as long as the handler cannot run.
 //! - **Crashes.** A handler that crashes its process leaves no trace. A host therefore *marks* a
 //!   message that an earlier host may have begun, by counting a takeover in the row. An outcome
 //!   clears the count, and an orderly stop withdraws the mark, so only crashes accumulate.
@@ -78,6 +80,7 @@ pub(crate) enum Event<'a> {
     /// An attempt has failed. `random` spreads the retries.
     Failure {
         error: &'a str,
+        kind: FailureKind,
         max_attempts: u32,
         backoff: &'a Backoff,
         random: u64,
@@ -91,6 +94,18 @@ pub(crate) enum Event<'a> {
     ClockCorrected {
         backoff: &'a Backoff,
     },
+}
+
+/// How far a failed attempt has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FailureKind {
+    /// The entity cannot start, or the message cannot be decoded.
+    BeforeHandler,
+    /// The handler or its commit has failed.
+    Handler,
+    /// A task has returned an output that cannot be stored. Another attempt would only repeat the
+    /// task's external effect.
+    Permanent,
 }
 
 /// The result of an event.
@@ -149,20 +164,33 @@ impl Life<'_> {
             }
             (_, Event::Release) => Transition::Unchanged,
             (_, Event::Success) => self.next(now).map_or(Transition::Removed, Transition::Updated),
-            (_, Event::Failure { error, max_attempts, .. })
-                if status.attempts.saturating_add(1) >= max_attempts =>
+            (_, Event::Failure { error, kind, backoff, random, .. }) if self.waits_after(kind) => {
+                // Without a count of attempts, the time so far makes the delay double.
+                let waited = now.saturating_sub(status.scheduled);
+                let delay = waited.min(longest_delay(backoff)).max(ms(backoff.delay_after(0)));
+                let failed = self.failed(jittered(now, delay, random), error);
+                Transition::Updated(RowStatus { attempts: status.attempts, ..failed })
+            }
+            (_, Event::Failure { error, kind, max_attempts, .. })
+                if kind == FailureKind::Permanent
+                    || status.attempts.saturating_add(1) >= max_attempts =>
             {
                 Transition::Exhausted(self.next(now).unwrap_or_else(|| self.failed(PARKED, error)))
             }
             (_, Event::Failure { error, backoff, random, .. }) => {
                 let delay = ms(backoff.delay_after(status.attempts));
-                Transition::Updated(self.failed(now + delay - random % (delay / 2 + 1), error))
+                Transition::Updated(self.failed(jittered(now, delay, random), error))
             }
             (_, Event::TooManyCrashes) => Transition::Exhausted(self.after_crashes(now)),
             (_, Event::ClockCorrected { backoff }) => {
                 self.pulled_back(now, backoff).map_or(Transition::Unchanged, Transition::Updated)
             }
         }
+    }
+
+    /// Returns whether a failure leaves the message waiting, without using up an attempt.
+    pub(crate) fn waits_after(&self, kind: FailureKind) -> bool {
+        kind == FailureKind::BeforeHandler && self.recurrence.is_some()
     }
 
     /// Returns the status of a recurring reminder at its next occurrence.
@@ -206,8 +234,12 @@ impl Life<'_> {
             _ => scheduled.max(now),
         };
         let retries = self.status.attempts.checked_sub(1);
-        let delay = retries.map_or(0, |retries| ms(backoff.delay_after(retries)));
-        let is_too_late = due > latest.saturating_add(CLOCK_TOLERANCE_MS + delay);
+        let delay = if self.recurrence.is_some() && self.status.error.is_some() {
+            longest_delay(backoff)
+        } else {
+            retries.map_or(0, |retries| ms(backoff.delay_after(retries)))
+        };
+        let is_too_late = due > latest.saturating_add(CLOCK_TOLERANCE_MS).saturating_add(delay);
         is_too_late.then(|| RowStatus { due: latest, ..self.status.clone() })
     }
 }
@@ -283,6 +315,15 @@ pub(crate) fn timed(scheduled: u64) -> RowStatus {
 /// Returns the time since which a row has been due.
 pub(crate) fn due_since(status: &RowStatus) -> u64 {
     if status.due == IMMEDIATE { status.scheduled } else { status.due }
+}
+
+/// Returns the time of a retry, after a delay that is shortened by up to half.
+fn jittered(now: u64, delay: u64, random: u64) -> u64 {
+    now + delay - random % (delay / 2 + 1)
+}
+
+fn longest_delay(backoff: &Backoff) -> u64 {
+    ms(backoff.delay_after(u32::MAX))
 }
 
 fn ms(duration: Duration) -> u64 {

@@ -14,6 +14,8 @@ const MAX_ATTEMPTS: u32 = 3;
 enum End {
     Success,
     Failure,
+    /// The entity cannot start.
+    NotStarted,
     /// The store fails, and the same host tries again.
     Outage,
     /// The host stops in an orderly way while the handler runs.
@@ -21,7 +23,8 @@ enum End {
     Crash,
 }
 
-const ENDS: [End; 5] = [End::Success, End::Failure, End::Outage, End::Deploy, End::Crash];
+const ENDS: [End; 6] =
+    [End::Success, End::Failure, End::NotStarted, End::Outage, End::Deploy, End::Crash];
 
 /// One message, its current host, and what has happened since its last outcome.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -86,14 +89,18 @@ impl World {
                 self.apply(recurrence, Event::Success);
                 (self.failures, self.crashes) = (0, 0);
             }
-            End::Failure => {
-                let event = Event::Failure {
-                    error: "no",
-                    max_attempts: MAX_ATTEMPTS,
-                    backoff: &BACKOFF,
-                    random: 7,
-                };
-                self.apply(recurrence, event);
+            End::NotStarted if recurrence.is_some() => {
+                let scheduled = self.life(recurrence).status.scheduled;
+                self.apply(recurrence, failure(FailureKind::BeforeHandler));
+                self.crashes = 0;
+                let status = self.life(recurrence).status;
+                assert_eq!((status.scheduled, self.dead_letters), (scheduled, letters));
+                assert!(status.due > self.now);
+            }
+            End::Failure | End::NotStarted => {
+                let has_run = end == End::Failure;
+                let kind = if has_run { FailureKind::Handler } else { FailureKind::BeforeHandler };
+                self.apply(recurrence, failure(kind));
                 (self.failures, self.crashes) = ((self.failures + 1) % MAX_ATTEMPTS, 0);
                 assert_eq!(self.dead_letters, letters + u32::from(self.failures == 0));
             }
@@ -107,6 +114,10 @@ impl World {
         }
         self
     }
+}
+
+fn failure(kind: FailureKind) -> Event<'static> {
+    Event::Failure { error: "no", kind, max_attempts: MAX_ATTEMPTS, backoff: &BACKOFF, random: 7 }
 }
 
 /// Calls `check` on each world that up to eight deliveries can reach.

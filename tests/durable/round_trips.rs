@@ -1,0 +1,222 @@
+//! Values that serde can encode but not decode. Such a value is refused if only its writer reads
+//! it, and is reported if another program may read it.
+#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+
+use serde::{Deserialize, Serialize};
+use tellwire::diagnostic::Code;
+use tellwire::entity::{EntitiesBuilder, EntitiesError, Task};
+use tellwire::journal::JournalError;
+use tellwire::node::{Actor, EffectError};
+use tellwire::prelude::*;
+use tokio::time::sleep;
+
+use crate::fixtures::{Backend, WAIT, eventually, problem, single_node};
+
+/// JSON encodes NaN as `null`, and does not decode `null` as a number.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize, RemoteMessage)]
+#[remote(manifest = "round_trips.v1.Average", codec = tellwire_json::Json)]
+struct Average(f64);
+
+const NAN: Average = Average(f64::NAN);
+
+/// Bincode cannot tell that the first field was skipped.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, RemoteMessage)]
+#[remote(manifest = "round_trips.v1.Cart")]
+struct Cart {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    coupon: Option<String>,
+    cents: u64,
+}
+
+/// A message that is harmless unless it holds [`NAN`].
+#[derive(Debug, Clone, Serialize, Deserialize, RemoteMessage)]
+#[remote(manifest = "round_trips.v1.Command", codec = tellwire_json::Json)]
+enum Command {
+    Get,
+    Set(Average),
+    Stop,
+    Store(Place),
+}
+
+/// The ways in which a turn stores a value.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+enum Place {
+    State,
+    Reminder,
+    RequestContinuation,
+    TaskContinuation,
+    Post,
+    DelayedPost,
+    Request,
+    TaskInput,
+    TaskOutput,
+    Event,
+    Reply,
+}
+
+struct Mean;
+
+impl Task for Mean {
+    const KIND: &'static str = "mean";
+    type Input = Average;
+    type Output = Average;
+    type Error = BoxError;
+
+    async fn run(&self, _: Average, _: u128, _: &mut Context) -> Result<Average, BoxError> {
+        Ok(NAN)
+    }
+}
+
+async fn handle(state: &mut Average, command: Command, cx: &mut Context) -> Result<(), BoxError> {
+    match command {
+        Command::Get => {}
+        Command::Set(average) => *state = average,
+        Command::Stop => cx.stop(),
+        Command::Store(Place::State) => *state = NAN,
+        Command::Store(Place::Reply) => return Ok(cx.reply(&NAN)?),
+        Command::Store(place) => store(place, cx)?,
+    }
+    Ok(cx.reply(state)?)
+}
+
+fn store(place: Place, cx: &mut Context) -> Result<(), EffectError> {
+    let other = cx.resolve_entity("other", "ada");
+    let bad = Command::Set(NAN);
+    match place {
+        Place::Reminder => cx.set_reminder("later", Schedule::after(WAIT), &bad),
+        Place::RequestContinuation => cx.request(&other, &Command::Get, &bad),
+        Place::TaskContinuation => cx.start_task::<Mean>(&Average(1.0), &bad).map(drop),
+        Place::Post => cx.post(&other, &bad),
+        Place::DelayedPost => cx.post_at(&other, cx.now() + WAIT, &bad),
+        Place::Request => cx.request(&other, &bad, &Command::Get),
+        Place::TaskInput => cx.start_task::<Mean>(&NAN, &Command::Get).map(drop),
+        Place::TaskOutput => cx.start_task::<Mean>(&Average(1.0), &Command::Get).map(drop),
+        Place::Event => cx.emit(&NAN),
+        Place::State | Place::Reply => unreachable!(),
+    }
+}
+
+fn ratings(node: &Node, store: &Store) -> EntitiesBuilder<Command, impl Actor<Command> + use<>> {
+    let ratings = node.entities_with("rating", Average::default(), handle);
+    ratings.shards(16).persist_in(store).rollback_on_error()
+}
+
+async fn ask(node: &Node, command: Command) -> Result<Average, String> {
+    node.entity("rating", "ada").ask(&command, WAIT).await.map_err(|error| error.to_string())
+}
+
+async fn assert_reported(node: &Node, what: impl std::fmt::Debug) {
+    sleep(WAIT / 10).await;
+    let problem = problem(node, Code::MessageUnreadable).await;
+    let problem = problem.unwrap_or_else(|| panic!("{what:?} is not reported"));
+    assert!(problem.subject.name.starts_with("json:round_trips.v1."), "{problem:?}");
+}
+
+#[tokio::test]
+async fn undecodable_state_fails_its_turn_and_keeps_the_last_state() {
+    for backend in Backend::all() {
+        let node = single_node().await;
+        ratings(&node, &backend.open().await).start().unwrap();
+        ask(&node, Command::Set(Average(4.5))).await.unwrap();
+        let error = ask(&node, Command::Store(Place::State)).await.unwrap_err();
+        assert!(error.contains("round_trips.v1.Average"), "{error}");
+        assert!(problem(&node, Code::EntityStateFailed).await.is_some());
+        ask(&node, Command::Stop).await.unwrap();
+        assert_eq!(ask(&node, Command::Get).await, Ok(Average(4.5)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn undecodable_initial_state_is_not_stored_for_a_remembered_entity() {
+    let (node, store) = (single_node().await, Store::in_memory());
+    let touch = async |_: &mut Cart, (): (), cx: &mut Context| cx.reply(&());
+    let initial = Cart { coupon: None, cents: 250 };
+    node.entities_with("cart", initial, touch).persist_in(&store).remembered().start().unwrap();
+    node.entity("cart", "ada").ask::<(), ()>(&(), WAIT).await.unwrap_err();
+    assert!(store.entity_state("cart", "ada").await.unwrap().is_none());
+    assert!(problem(&node, Code::EntityStateFailed).await.is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn undecodable_replacement_is_refused() {
+    let (node, store) = (single_node().await, Store::in_memory());
+    let ratings = ratings(&node, &store).start().unwrap();
+    ask(&node, Command::Set(Average(4.5))).await.unwrap();
+    ratings.replace("ada", &NAN, WAIT).await.unwrap_err();
+    let stored = store.entity_state("rating", "ada").await.unwrap().unwrap();
+    assert!(matches!(stored.replace(&NAN).await, Err(JournalError::Message(_))));
+    ask(&node, Command::Stop).await.unwrap();
+    assert_eq!(ask(&node, Command::Get).await, Ok(Average(4.5)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn undecodable_message_to_the_entity_itself_fails_its_turn() {
+    let (node, store) = (single_node().await, Store::in_memory());
+    let daily = Schedule::every(WAIT);
+    let started = ratings(&node, &store).schedule("job", daily, &Command::Set(NAN)).start();
+    assert!(matches!(started, Err(EntitiesError::Schedule { .. })), "{started:?}");
+
+    let ratings = ratings(&node, &store).start().unwrap();
+    for place in [Place::Reminder, Place::RequestContinuation, Place::TaskContinuation] {
+        let error = ask(&node, Command::Store(place)).await.unwrap_err();
+        assert!(error.contains("round_trips.v1.Command"), "{place:?}: {error}");
+    }
+    assert_eq!(ratings.pending("ada").await.unwrap(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn undecodable_effect_for_another_reader_is_stored_and_reported() {
+    use Place::{DelayedPost, Event, Post, Request, TaskInput, TaskOutput};
+    for place in [Post, DelayedPost, Request, TaskInput, TaskOutput, Event] {
+        let (node, store) = (single_node().await, Store::in_memory());
+        let events = node.journal::<Average>("events", &store).unwrap();
+        ratings(&node, &store).emits(&events).start().unwrap();
+        node.tasks_of(Mean).shards(16).persist_in(&store).start().unwrap();
+        ask(&node, Command::Set(Average(4.5))).await.unwrap();
+        assert_eq!(problem(&node, Code::MessageUnreadable).await, None);
+        ask(&node, Command::Store(place)).await.unwrap();
+        assert_reported(&node, place).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn undecodable_stored_reply_is_reported() {
+    let node = single_node().await;
+    ratings(&node, &Store::in_memory()).start().unwrap();
+    let entity = node.entity("rating", "ada");
+    entity.ask_once::<_, Average>("id", &Command::Store(Place::Reply), WAIT).await.unwrap_err();
+    assert_reported(&node, Place::Reply).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn undecodable_record_or_shared_value_is_reported() {
+    let node = single_node().await;
+    node.journal("events", &Store::in_memory()).unwrap().append(&NAN).await.unwrap();
+    assert_reported(&node, "a record").await;
+
+    let node = single_node().await;
+    node.state("averages").set("ada", &NAN).unwrap();
+    assert_reported(&node, "a shared value").await;
+}
+
+#[tokio::test]
+async fn undecodable_snapshot_does_not_replace_the_last_snapshot() {
+    let node = single_node().await;
+    let journal = node.journal::<String>("words", &Store::in_memory()).unwrap();
+    let steps = std::cell::Cell::new(0);
+    let fold = || {
+        journal.fold(Average::default(), |average, record| {
+            steps.set(steps.get() + 1);
+            *average = if record.message.is_empty() { Average(1.0) } else { NAN };
+        })
+    };
+    journal.append(&String::new()).await.unwrap();
+    fold().state().await.unwrap();
+    journal.append(&"x".repeat(100_000)).await.unwrap();
+    assert!(fold().state().await.unwrap().0.is_nan());
+    eventually(async || problem(&node, Code::MessageUnreadable).await).await;
+
+    steps.set(0);
+    assert!(fold().state().await.unwrap().0.is_nan());
+    assert_eq!(steps.get(), 1, "the fold resumes from the first snapshot");
+}
