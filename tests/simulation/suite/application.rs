@@ -118,6 +118,7 @@ pub(super) fn start(node: &Node, store: &Store, world: &World) -> Result<(), Box
         jobs = jobs.schedule("long", Schedule::every(Duration::from_secs(5)), &LONG_JOB_SECONDS);
     }
     jobs.schedule("short", Schedule::every(SHORT_JOB_PERIOD), &0_u64).start()?;
+    super::billing::start(node, store, &host)?;
     payments::application::start(node, store, &host)?;
     tickets::application::start(node, store, &host)?;
 

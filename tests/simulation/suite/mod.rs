@@ -7,6 +7,7 @@
 //! | `TELLWIRE_LOG=info` | Prints the log of each seed |
 
 mod application;
+mod billing;
 mod ledger;
 mod logs;
 mod payments;

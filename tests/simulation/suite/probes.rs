@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tellwire::Node;
-use tellwire::diagnostic::Code;
+use tellwire::diagnostic::{Code, Diagnostic};
 use tellwire::membership::MemberStatus;
 use tokio::time::{Instant, sleep};
 
@@ -96,9 +96,14 @@ pub(super) async fn check_explanations(node: Node, ledger: Arc<Ledger>) {
         let Err(error) = target.wait_for_answer(&node, PROBE_TIMEOUT).await else { continue };
         let Ok(after) = node.cluster().explain().await else { return };
         let is_leaving = after.phase != tellwire::membership::Phase::Member;
-        // An incomplete index is common in the suite, and explains no gap.
+        // An incomplete index and a failing subscription are planned, and explain no gap.
+        let is_planned = |problem: Diagnostic| {
+            problem.code == Code::EntityIndexIncomplete
+                || problem.subject.name == super::billing::KIND
+                    && matches!(problem.code, Code::EntityStateFailed | Code::EntityMessagesFailing)
+        };
         let mut problems = before.diagnostics().into_iter().chain(after.diagnostics());
-        if problems.all(|problem| problem.code == Code::EntityIndexIncomplete) && !is_leaving {
+        if problems.all(is_planned) && !is_leaving {
             let text = format!("{} names no problem, although {error}", node.address());
             ledger.violate(Property::Honesty, text);
         }

@@ -10,7 +10,7 @@ use super::application::{self, Account, Book, Command, Counter, Job, Order, Orde
 use super::ledger::Ledger;
 use super::probes::{KEYS, Target};
 use super::workload::{MAX_REMINDER_DELAY_MS, WAIT};
-use super::{payments, tickets};
+use super::{billing, payments, tickets};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Property {
@@ -20,6 +20,10 @@ pub(super) enum Property {
     OneCluster,
     /// Each acknowledged change is present. Each stored message takes effect once, with one token.
     Durability,
+    /// A state that cannot be decoded is neither acknowledged nor stored.
+    Readability,
+    /// A recurring reminder skips no occurrence while its entity cannot start.
+    NeverSkipped,
     /// No reminder fires before its delay has passed.
     NeverEarly,
     /// The stored messages of an entity are first attempted in the order of their times.
@@ -73,10 +77,12 @@ pub(super) enum Property {
 pub(super) const GRACEFUL: Faults = Faults::ORDINARY.without(Faults::EXPIRED_GRACE_PERIODS);
 
 impl Property {
-    const ALL: [Self; 24] = [
+    const ALL: [Self; 26] = [
         Self::Exclusivity,
         Self::OneCluster,
         Self::Durability,
+        Self::Readability,
+        Self::NeverSkipped,
         Self::NeverEarly,
         Self::Order,
         Self::Deletion,
@@ -149,6 +155,7 @@ pub(super) async fn check_end(world: &World) {
         check_accounts(world, &ledger).await?;
         check_orders(world, &ledger).await?;
         check_counters(world, &ledger).await?;
+        billing::check_end(world).await?;
         payments::properties::check_end(world).await?;
         tickets::properties::check_end(world).await
     };

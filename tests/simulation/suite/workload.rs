@@ -12,7 +12,7 @@ use super::application::{Account, Command, Counter, Handler, Order, OrderStep, P
 use super::ledger::Ledger;
 use super::probes::{self, KEYS, Target};
 use super::properties::{self, Property};
-use super::{payments, tickets};
+use super::{billing, payments, tickets};
 
 /// One request, with its random choices.
 struct Request {
@@ -35,6 +35,7 @@ pub(super) async fn run(world: &World) {
     let first_wait =
         if properties::may_be_graceful(world) { WAIT } else { payments::workload::SHORT_WAIT };
     requests.spawn(payments::workload::run(world.clone(), rng.fork(), first_wait));
+    requests.spawn(billing::run(world.clone()));
     requests.spawn(tickets::workload::run(world.clone(), rng.fork()));
     for id in 0..REQUESTS {
         sleep(INTERVAL).await;

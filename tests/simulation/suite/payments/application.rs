@@ -52,6 +52,8 @@ pub(super) enum Provider {
     FailsOnce,
     Fails,
     Hangs,
+    /// Returns an output that cannot be stored.
+    Overflows,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -78,6 +80,8 @@ pub(super) enum Reply {
     Done(Turn),
     Refused(Turn),
     Statement(Statement),
+    #[serde(skip)]
+    Unencodable,
 }
 
 /// The state of a wallet.
@@ -254,6 +258,8 @@ impl Task for Charge {
         let is_first = cx.stored().unwrap().attempt == 1;
         if provider == Provider::Fails || provider == Provider::FailsOnce && is_first {
             return Err(PLANNED_ERROR);
+        } else if provider == Provider::Overflows {
+            return Ok(Reply::Unencodable);
         }
         loop {
             sleep(CHARGE_TIME).await;

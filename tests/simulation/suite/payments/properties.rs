@@ -135,6 +135,9 @@ fn is_expected(action: Action, turn: Turn, outcome: &Result<Reply, GaveUp>) -> b
         (Action::Transfer(Ending::Fails) | Action::Charge(Provider::Fails), _) => {
             matches!(outcome, Err(GaveUp { attempts: MAX_ATTEMPTS, is_cancelled: false, .. }))
         }
+        (Action::Charge(Provider::Overflows), _) => {
+            matches!(outcome, Err(GaveUp { attempts: 1, is_cancelled: false, .. }))
+        }
         (Action::Charge(Provider::Hangs), _) => false,
         (Action::Transfer(Ending::Refuses), _) => *outcome == Ok(Reply::Refused(turn)),
         _ => *outcome == Ok(Reply::Done(turn)),

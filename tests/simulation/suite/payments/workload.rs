@@ -126,7 +126,7 @@ fn send_from_host(world: &World, operation: Operation, rng: &mut Rng) {
 /// A timeout that ends during the turn, and thus leaves the outcome unknown.
 pub(in crate::suite) const SHORT_WAIT: Duration = TURN_TIME.checked_div(2).unwrap();
 /// The action of an operation, and the ending of its turn.
-const CASES: [(Action, Ending); 14] = [
+const CASES: [(Action, Ending); 15] = [
     (Action::Transfer(Ending::Succeeds), Ending::Succeeds),
     (Action::Transfer(Ending::Succeeds), Ending::Refuses),
     (Action::Transfer(Ending::Refuses), Ending::Succeeds),
@@ -137,6 +137,7 @@ const CASES: [(Action, Ending); 14] = [
     (Action::Charge(Provider::Answers), Ending::Fails),
     (Action::Charge(Provider::FailsOnce), Ending::Succeeds),
     (Action::Charge(Provider::Fails), Ending::Succeeds),
+    (Action::Charge(Provider::Overflows), Ending::Succeeds),
     (Action::ChargeAndCancel(Provider::Hangs, Duration::ZERO), Ending::Succeeds),
     (Action::ChargeAndCancel(Provider::Hangs, Duration::from_secs(3)), Ending::Succeeds),
     // These cancellations race with the output and with a retry.
@@ -147,5 +148,5 @@ const CASES: [(Action, Ending); 14] = [
     (Action::ChargeAndCancel(Provider::Fails, Duration::from_millis(300)), Ending::Succeeds),
 ];
 /// The operations and their repeats last a minute, like the rest of the workload.
-const INTERVAL: Duration = Duration::from_millis(1_300);
+const INTERVAL: Duration = Duration::from_millis(1_200);
 const MAX_REPEAT_DELAY: Duration = Duration::from_secs(5);
