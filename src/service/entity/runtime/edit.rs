@@ -181,8 +181,7 @@ impl Access {
             if let Some(requester) =
                 Requester::read(core, store, &entity.kind, row).await?.filter(is_other)
             {
-                let error = "the receiver was purged".to_owned();
-                let gave_up = GaveUp { attempts: row.status.attempts, error, is_cancelled: false };
+                let gave_up = GaveUp::ended("the receiver was purged", &row.status);
                 writes.push(requester.post(Err(gave_up), core.clock.ms(), Attributes::default()));
             }
         }
