@@ -150,6 +150,9 @@ impl From<ReadError> for Error {
         if let ReadError::Route(error) = error {
             return error.into();
         }
+        if error == ReadError::CursorMismatch {
+            return Self(StatusCode::BAD_REQUEST, error.to_string());
+        }
         tracing::warn!(%error, "read failed");
         Self(StatusCode::SERVICE_UNAVAILABLE, "unavailable; retry later".into())
     }

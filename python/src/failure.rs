@@ -148,6 +148,7 @@ impl From<ReadError> for Failure {
             ReadError::NotReadable => ("ReadError", "not_readable"),
             ReadError::UnknownIndex(_) => ("ReadError", "unknown_index"),
             ReadError::NeedsIndex => ("ReadError", "needs_index"),
+            ReadError::CursorMismatch => ("ReadError", "cursor_mismatch"),
             ReadError::TooMany => ("ReadError", "too_many"),
             ReadError::Store(_) => ("ReadError", "store"),
             ReadError::Decode(_) => ("ReadError", "decode"),

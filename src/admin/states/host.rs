@@ -18,7 +18,7 @@ use crate::compat::phrase::MAY_BE_TAKEN;
 use crate::node::{Encoded, WeakNode};
 use crate::service::entity::metrics::check_key;
 pub(super) use crate::service::entity::states::other_host;
-use crate::service::entity::states::{Action, Inspector, Refusal, Row};
+use crate::service::entity::states::{Action, Inspector, Row};
 use crate::service::entity::{Cursor, EditError, Query, ReadError};
 use crate::{format, hex};
 
@@ -74,20 +74,20 @@ impl Host {
     async fn list(&self, filter: StateFilter) -> Result<StateListing, String> {
         let indexes = self.inspector.index_names();
         let page = timeout(STORE_TIMEOUT, self.inspector.page(query_of(&filter)?)).await;
-        let page = page.map_err(|_| NO_RESPONSE)?.map_err(|refusal| match refusal {
-            Refusal::UnknownIndex(name) => {
+        let (rows, next) = page.map_err(|_| NO_RESPONSE)?.map_err(|error| match error {
+            ReadError::UnknownIndex(name) => {
                 format!("the kind has no index `{name}`; its indexes are [{}]", indexes.join(", "))
             }
-            refusal => ReadError::from(refusal).to_string(),
+            error => error.to_string(),
         })?;
-        let next = page.next().map(|cursor| cursor.to_string());
+        let next = next.map(|cursor| cursor.to_string());
         let listed = |Row { value, key, state }| ListedState {
             key,
             value: filter.index.is_some().then(|| String::from_utf8_lossy(&value).into_owned()),
             wire_name: format::wire_name(&state.format).to_owned(),
             bytes: state.bytes.0.len() as u64,
         };
-        Ok(StateListing { states: page.rows.into_iter().map(listed).collect(), next, indexes })
+        Ok(StateListing { states: rows.into_iter().map(listed).collect(), next, indexes })
     }
 
     async fn state(&self, key: &str) -> Result<StateReport, String> {

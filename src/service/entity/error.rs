@@ -107,6 +107,12 @@ pub enum ReadError {
     /// No host has answered in time, the key is invalid, or `only_from` excludes this node.
     #[error(transparent)]
     Route(#[from] RouteAskError),
+    /// The cursor is from a page of another query.
+    #[error(
+        "the cursor belongs to another query; keep the kind, the index, `equals`, `prefix` and \
+         the direction for all pages"
+    )]
+    CursorMismatch,
 }
 
 debug_in_words!(EntitiesError, ReadError);

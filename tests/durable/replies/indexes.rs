@@ -7,6 +7,7 @@ use std::{env, fs};
 use fastrand::Rng;
 use tellwire::diagnostic::Code;
 use tellwire::entity::{AskOnceError, Cursor, EntitiesError, Query, ReadError};
+use tellwire::node::TellError;
 use tellwire::prelude::*;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -69,6 +70,60 @@ async fn queries_select_sort_and_page(site: Site) {
     assert_eq!(list(&node, Query::all().prefix("a")).await, Err(ReadError::NeedsIndex));
     assert_eq!(list(&node, Query::index("'\0")).await, Err(ReadError::UnknownIndex("'\0".into())));
     assert!(["", "zz.", "6.", "ff.61"].iter().all(|text| text.parse::<Cursor>().is_err()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn cursor_of_another_query_is_refused() {
+    let bank = Bank::single(Site::simulated(), indexed()).await;
+    for (key, balance) in [("a", 11), ("b", 12), ("c", 13)] {
+        bank.run(key, &[Add(balance)]).await;
+    }
+    let node = bank.node();
+    let query = || Query::index("balance").prefix("00");
+    let next = node.find::<Account>(query().limit(1), WAIT).await.unwrap().next.unwrap();
+    assert_eq!(next.to_string(), "61.30303131.e80ef887");
+    let others = [
+        Query::all(),
+        Query::index("balance"),
+        Query::index("digit").prefix("00"),
+        query().reverse(),
+        query().prefix("001"),
+        query().equals("0012"),
+    ];
+    for other in others {
+        assert_eq!(list(&node, other.after(next.clone())).await, Err(ReadError::CursorMismatch));
+    }
+    let other_kind = node.find_in::<()>("job", query().after(next.clone()), WAIT).await;
+    assert_eq!(other_kind.unwrap_err(), ReadError::CursorMismatch);
+    assert_eq!(keys(&node, query().range(.."0013").after(next)).await, ["b"]);
+    let released: Cursor = "61.30303131".parse().unwrap();
+    assert_eq!(keys(&node, query().after(released)).await, ["b", "c"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_bounds_compare_exactly_and_an_oversized_query_needs_no_host() {
+    let node = single_node().await;
+    let huge = Query::index("text").prefix(&"x".repeat(20 << 20));
+    let error = node.find_in::<String>("text", huge, WAIT).await.unwrap_err();
+    let ReadError::Route(RouteAskError::Ask(error)) = error else { panic!("{error}") };
+    assert!(matches!(error, AskError::Tell(TellError::TooLarge { .. })), "{error}");
+
+    let ignore = async |_: &mut String, (): (), _: &mut Context| {};
+    let texts = node.entities_with("text", String::new(), ignore).readable();
+    let texts = texts.index("text", |text: &String| [text.clone()]);
+    let texts = texts.persist_in(&Store::in_memory()).start().unwrap();
+    let [longest, longer] = [512, 1 << 20].map(|length| "x".repeat(length));
+    texts.replace("a", &longest, WAIT).await.unwrap();
+    let text = || Query::index("text");
+    for (query, count) in [
+        (text().equals(&longest), 1),
+        (text().prefix(&longest), 1),
+        (text().prefix(&longer), 0),
+        (text().range(&*longer..), 0),
+        (text().range(..&*longer), 1),
+    ] {
+        assert_eq!(node.find_in::<String>("text", query, WAIT).await.unwrap().entries.len(), count);
+    }
 }
 
 on_stores!(indexes_equal_a_recomputation_after_faults: simulated, postgres);

@@ -66,7 +66,8 @@ impl Node {
     /// # Errors
     ///
     /// Returns [`ReadError::IndexBuilding`] instead of a partial result, after waiting up to 2 s
-    /// for the index. Returns another `ReadError` if no host answers within `wait`.
+    /// for the index, and [`ReadError::CursorMismatch`] for the cursor of another query. Returns
+    /// another `ReadError` if no host answers within `wait`.
     #[doc(alias = "list")]
     pub async fn find<E: PersistentEntity>(
         &self,
@@ -115,9 +116,11 @@ impl Node {
     ) -> Result<Page<S>, ReadError> {
         // A random key spreads the queries over the hosts.
         let host = self.entity(kind, &self.core().entropy.next_u64().to_string());
+        let fingerprint = query.fingerprint(kind);
         let page = host.read_page(accepted, query, wait).await?;
+        let next = page.next(fingerprint);
         let decode = |Row { key, state, .. }| Found { key, state: decode(&state, self.core()) };
-        Ok(Page { next: page.next(), entries: page.rows.into_iter().map(decode).collect() })
+        Ok(Page { next, entries: page.rows.into_iter().map(decode).collect() })
     }
 }
 

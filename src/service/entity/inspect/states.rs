@@ -9,18 +9,20 @@ use crate::address::Address;
 use crate::format;
 use crate::node::Encoded;
 use crate::node::core::Core;
+use crate::service::entity::error::ReadError;
 use crate::service::entity::host::edits::EditError;
 use crate::service::entity::host::states::States;
 use crate::service::entity::pdu::Payload;
-use crate::service::entity::pdu::query::Query;
-pub(crate) use crate::service::entity::pdu::states::{Action, Refusal, Row};
-use crate::service::entity::pdu::states::{Rows, Versioned};
+use crate::service::entity::pdu::query::{Cursor, Query};
+use crate::service::entity::pdu::states::Versioned;
+pub(crate) use crate::service::entity::pdu::states::{Action, Row};
 use crate::service::entity::runtime::EntityRuntime;
 use crate::store::StoreError;
 
 /// The stored states of a kind that this node hosts.
 pub(crate) struct Inspector {
     core: Arc<Core>,
+    kind: Arc<str>,
     runtime: Arc<EntityRuntime>,
     states: States,
 }
@@ -57,7 +59,8 @@ impl Inspector {
         runtime.store().ok_or(Unavailable::NotPersistent)?;
         // Until the cluster has chosen its store, the local store may be the wrong one.
         let states = kind.router.store_in_use().and_then(|_| States::new(core, &kind, &runtime));
-        Ok(Self { core: Arc::clone(core), runtime, states: states.ok_or(Unavailable::NoHost)? })
+        let states = states.ok_or(Unavailable::NoHost)?;
+        Ok(Self { core: Arc::clone(core), kind: Arc::clone(&kind.name), runtime, states })
     }
 
     pub(crate) fn index_names(&self) -> Vec<String> {
@@ -83,9 +86,12 @@ impl Inspector {
         Some(self.transcode(&(name.clone(), json.to_vec()).into(), name)?.bytes.0)
     }
 
-    /// Reads a page of states in their stored form.
-    pub(crate) async fn page(&self, query: Query) -> Result<Rows, Refusal> {
-        self.states.page(query.0, &[], usize::MAX).await
+    /// Reads a page of states in their stored form, and the cursor of the next page.
+    pub(crate) async fn page(&self, query: Query) -> Result<(Vec<Row>, Option<Cursor>), ReadError> {
+        let fingerprint = query.fingerprint(&self.kind);
+        let page = self.states.page(query.into_selection(&self.kind)?, &[], usize::MAX).await?;
+        let next = page.next(fingerprint);
+        Ok((page.rows, next))
     }
 
     pub(crate) async fn version(&self, key: &str) -> Result<u64, StoreError> {

@@ -6,7 +6,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::hex;
+use crate::service::entity::error::ReadError;
+use crate::{hash, hex};
 
 /// Selects a page of stored states for [`Node::find`](crate::Node::find).
 ///
@@ -22,7 +23,18 @@ use crate::hex;
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
-pub struct Query(pub(crate) Selection);
+pub struct Query {
+    selection: Selection,
+    /// The sum of the hashes of the `equals` and `prefix` conditions.
+    conditions: u64,
+    /// The fingerprint in the query's cursor.
+    cursor_origin: Option<Fingerprint>,
+}
+
+/// A hash of the parts of a query that must be the same for all its pages. It leaves out `range`,
+/// whose bounds often follow the clock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct Fingerprint([u8; 4]);
 
 /// The content of a [`Query`], as it is sent to a host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +58,8 @@ pub(crate) struct Selection {
 pub struct Cursor {
     pub(crate) value: Vec<u8>,
     pub(crate) key: String,
+    /// `None` in the cursor of an earlier release, which every query accepts.
+    pub(crate) origin: Option<Fingerprint>,
 }
 
 /// The error returned when a text is not a [`Cursor`].
@@ -57,30 +71,34 @@ pub struct ParseCursorError;
 impl Query {
     /// Selects all states of a kind, in an arbitrary but stable order.
     pub fn all() -> Self {
-        Self(Selection {
+        let selection = Selection {
             index: None,
             start: Vec::new(),
             end: vec![ABOVE_TEXT],
             is_reversed: false,
             after: None,
             limit: 100,
-        })
+        };
+        Self { selection, conditions: 0, cursor_origin: None }
     }
 
     /// Selects the entries of an index, sorted by value and then by key. An entity appears once for
     /// each of its matching values.
     pub fn index(name: &str) -> Self {
-        Self(Selection { index: Some(name.to_owned()), ..Self::all().0 })
+        let mut query = Self::all();
+        query.selection.index = Some(name.to_owned());
+        query
     }
 
     /// Keeps the entries with this value.
     pub fn equals(self, value: &str) -> Self {
-        self.range(value..=value)
+        self.with_condition(b"equals", value).range(value..=value)
     }
 
     /// Keeps the entries whose values begin with `prefix`.
     pub fn prefix(self, prefix: &str) -> Self {
-        self.narrow(prefix.into(), followed_by(prefix, ABOVE_TEXT))
+        self.with_condition(b"prefix", prefix)
+            .narrow(prefix.into(), followed_by(prefix, ABOVE_TEXT))
     }
 
     /// Keeps the entries whose values are in a range.
@@ -99,23 +117,71 @@ impl Query {
     }
 
     /// Reads the index in descending order.
-    pub fn reverse(self) -> Self {
-        Self(Selection { is_reversed: true, ..self.0 })
+    pub fn reverse(mut self) -> Self {
+        self.selection.is_reversed = true;
+        self
     }
 
     /// Sets the maximum number of states, which is limited to the range from 1 to 1,000. The
     /// default is 100. A page also ends at 4 MiB, but always has room for one state.
-    pub fn limit(self, states: usize) -> Self {
-        Self(Selection { limit: states.clamp(1, MAX_PAGE_STATES), ..self.0 })
+    pub fn limit(mut self, states: usize) -> Self {
+        self.selection.limit = states.clamp(1, MAX_PAGE_STATES);
+        self
     }
 
     /// Continues after an earlier page of the same query. `None` selects the first page.
-    pub fn after(self, cursor: impl Into<Option<Cursor>>) -> Self {
-        Self(Selection { after: cursor.into().map(|Cursor { value, key }| (value, key)), ..self.0 })
+    ///
+    /// The [`limit`](Self::limit) and the [`range`](Self::range) may change between pages. After
+    /// any other change, the query fails with [`ReadError::CursorMismatch`].
+    pub fn after(mut self, cursor: impl Into<Option<Cursor>>) -> Self {
+        let cursor: Option<Cursor> = cursor.into();
+        self.cursor_origin = cursor.as_ref().and_then(|cursor| cursor.origin);
+        self.selection.after = cursor.map(|Cursor { value, key, .. }| (value, key));
+        self
     }
 
-    fn narrow(self, start: Vec<u8>, end: Vec<u8>) -> Self {
-        Self(Selection { start: self.0.start.max(start), end: self.0.end.min(end), ..self.0 })
+    /// Returns the fingerprint for the query's cursors. It must be the same in every release.
+    pub(crate) fn fingerprint(&self, kind: &str) -> Fingerprint {
+        let Selection { index, is_reversed, .. } = &self.selection;
+        let index = index.as_deref().unwrap_or_default();
+        let sum = hash_text(b"kind", kind)
+            .wrapping_add(hash_text(if *is_reversed { b"reverse" } else { b"forward" }, index))
+            .wrapping_add(self.conditions);
+        let [a, b, c, d, ..] = sum.to_be_bytes();
+        Fingerprint([a, b, c, d])
+    }
+
+    /// Returns the approximate size of the encoded query in bytes.
+    pub(crate) fn size(&self) -> usize {
+        let Selection { index, start, end, after, .. } = &self.selection;
+        let cursor = after.as_ref().map_or(0, |(value, key)| value.len() + key.len());
+        index.as_ref().map_or(0, String::len) + start.len() + end.len() + cursor
+    }
+
+    /// Checks the cursor, and returns the content for a host.
+    pub(crate) fn into_selection(self, kind: &str) -> Result<Selection, ReadError> {
+        if self.cursor_origin.is_some_and(|origin| origin != self.fingerprint(kind)) {
+            return Err(ReadError::CursorMismatch);
+        }
+        let mut selection = self.selection;
+        // No value is long enough for the rest of a bound to affect a comparison.
+        selection.start.truncate(MAX_VALUE_BYTES + 1);
+        selection.end.truncate(MAX_VALUE_BYTES + 1);
+        if let Some((value, _)) = &mut selection.after {
+            value.truncate(MAX_VALUE_BYTES + 1);
+        }
+        Ok(selection)
+    }
+
+    fn with_condition(mut self, name: &[u8], value: &str) -> Self {
+        self.conditions = self.conditions.wrapping_add(hash_text(name, value));
+        self
+    }
+
+    fn narrow(mut self, start: Vec<u8>, end: Vec<u8>) -> Self {
+        self.selection.start = self.selection.start.max(start);
+        self.selection.end = self.selection.end.min(end);
+        self
     }
 }
 
@@ -130,7 +196,11 @@ impl Selection {
 
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", hex::encode(self.key.as_bytes()), hex::encode(&self.value))
+        write!(f, "{}.{}", hex::encode(self.key.as_bytes()), hex::encode(&self.value))?;
+        match self.origin {
+            Some(Fingerprint(bytes)) => write!(f, ".{}", hex::encode(&bytes)),
+            None => Ok(()),
+        }
     }
 }
 
@@ -138,10 +208,14 @@ impl FromStr for Cursor {
     type Err = ParseCursorError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (key, value) = text.trim().split_once('.').unwrap_or((text.trim(), ""));
-        let key = hex::decode(key).and_then(|key| String::from_utf8(key).ok());
-        let parts = key.filter(|key| !key.is_empty()).zip(hex::decode(value));
-        parts.map(|(key, value)| Self { value, key }).ok_or(ParseCursorError)
+        let mut parts = text.trim().splitn(3, '.').map(hex::decode);
+        let key = parts.next().flatten().and_then(|key| String::from_utf8(key).ok());
+        let key = key.filter(|key| !key.is_empty()).ok_or(ParseCursorError)?;
+        let value = parts.next().unwrap_or(Some(Vec::new())).ok_or(ParseCursorError)?;
+        let origin = parts.next().map(|bytes| {
+            bytes.and_then(|bytes| bytes.try_into().ok()).map(Fingerprint).ok_or(ParseCursorError)
+        });
+        Ok(Self { value, key, origin: origin.transpose()? })
     }
 }
 
@@ -157,6 +231,11 @@ impl<'de> Deserialize<'de> for Cursor {
     }
 }
 
+/// Hashes a label, and as much of a text as can affect a query.
+fn hash_text(label: &[u8], text: &str) -> u64 {
+    hash::spread(hash::fnv1a(label.iter().copied().chain(text.bytes().take(MAX_VALUE_BYTES + 1))))
+}
+
 fn followed_by(text: &str, byte: u8) -> Vec<u8> {
     [text.as_bytes(), &[byte]].concat()
 }
@@ -165,3 +244,6 @@ fn followed_by(text: &str, byte: u8) -> Vec<u8> {
 const ABOVE_TEXT: u8 = 0xff;
 
 pub(crate) const MAX_PAGE_STATES: usize = 1_000;
+
+/// The maximum length of a value in an index.
+pub(crate) const MAX_VALUE_BYTES: usize = 512;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::Payload;
-use super::query::{Cursor, Selection};
+use super::query::{Cursor, Fingerprint, Selection};
 use crate::codec::{Bincode, RemoteMessage};
 
 /// A read of committed states. It is sent to the path of a kind, with the key of an entity.
@@ -124,9 +124,9 @@ pub(crate) enum EditAnswer {
 
 impl Rows {
     /// Returns the position of the next page, if there is one.
-    pub(crate) fn next(&self) -> Option<Cursor> {
+    pub(crate) fn next(&self, query: Fingerprint) -> Option<Cursor> {
         let last = self.rows.last().filter(|_| self.has_more)?;
-        Some(Cursor { value: last.value.clone(), key: last.key.clone() })
+        Some(Cursor { value: last.value.clone(), key: last.key.clone(), origin: Some(query) })
     }
 }
 

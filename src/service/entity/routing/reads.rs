@@ -7,8 +7,8 @@ use tokio::time::sleep;
 use super::reference::{EntityRef, MAX_RETRY_DELAY, MIN_RETRY_DELAY};
 use crate::backoff::Backoff;
 use crate::event::Reason;
-use crate::node::AskError;
 use crate::node::clock::{deadline_after, now};
+use crate::node::{AskError, TellError};
 use crate::service::entity::error::{ReadError, is_unsupported};
 use crate::service::entity::pdu::query::Query;
 use crate::service::entity::pdu::states::{Read, ReadAnswer, Refusal, Rows, Subject, Versioned};
@@ -29,11 +29,15 @@ impl EntityRef {
     pub(crate) async fn read_page(
         &self,
         accepted: Vec<String>,
-        Query(selection): Query,
+        query: Query,
         wait: Duration,
     ) -> Result<Rows, ReadError> {
-        let subject =
-            Subject::Page { selection, max_bytes: self.core().settings.inbound.max_message };
+        let max_bytes = self.core().settings.inbound.max_message;
+        if query.size() > max_bytes {
+            let error = TellError::TooLarge { size: query.size(), limit: max_bytes };
+            return Err(ReadError::Route(AskError::Tell(error).into()));
+        }
+        let subject = Subject::Page { selection: query.into_selection(self.kind())?, max_bytes };
         match self.read_anywhere(&Read { accepted, subject }, wait).await? {
             ReadAnswer::Page(rows) => Ok(rows),
             _ => Err(malformed()),
