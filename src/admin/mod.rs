@@ -183,6 +183,7 @@ async fn handle_request(node: WeakNode, admitted: AdmittedRequest, asker: ReplyT
     let caller = request.describe_caller(asker.describe_caller());
     let query = request.question;
     let is_leave = matches!(query, Query::Leave);
+    let returns_state = matches!(&query, Query::States(request) if request.returns_state());
     let result = match target {
         // Keep waiting even if the caller has gone, because the target member still holds the
         // request.
@@ -210,6 +211,10 @@ async fn handle_request(node: WeakNode, admitted: AdmittedRequest, asker: ReplyT
     match result {
         // The caller has disconnected, for example after following events, and needs no response.
         Ok(_) if !asker.is_connected() => drop(asker),
+        Ok(response) if returns_state => {
+            let response = states::omit_oversized(response, asker.max_service_reply());
+            asker.reply_from_service(&response);
+        }
         Ok(response) => asker.reply_from_service(&response),
         Err(error) => asker.fail_with(error),
     }

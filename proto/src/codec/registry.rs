@@ -326,6 +326,18 @@ pub enum DecodeError {
     /// causes. Retrying does not help.
     #[error(transparent)]
     Codec(#[from] CodecError),
+    /// The stored state of an entity does not fit into a message, so its host has not sent the
+    /// state. The entity itself keeps working.
+    #[error(
+        "the state has {size} bytes, which do not fit into a message of {limit} bytes; shrink the \
+         state, or raise `inbound.max_message` on the hosts and the reader"
+    )]
+    TooLarge {
+        /// The size of the encoded state in bytes.
+        size: u64,
+        /// The size limit of the message in bytes.
+        limit: u64,
+    },
 }
 
 /// Decodes a message with the entry that [`CodecRegistry::find`] returned for its wire name.

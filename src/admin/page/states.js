@@ -91,8 +91,8 @@ function showEntity(key) {
     const { version, wire_name, bytes, state, error } = report;
     const size = `${bytes.toLocaleString("en")} ${bytes === 1 ? "byte" : "bytes"}${state?.hex ? ", in hex" : ""}`;
     byId("entity-key").textContent = visible(key);
-    byId("facts").textContent = state ? visible(`Version ${version} · ${wire_name} · ${size}`) : "No state is stored.";
-    byId("decode-error").textContent = error ? visible(`The host cannot decode this state: ${error}`) : "";
+    byId("facts").textContent = state || error ? visible(`Version ${version} · ${wire_name} · ${size}`) : "No state is stored.";
+    byId("decode-error").textContent = error ? visible(`The host cannot ${state ? "decode" : "send"} this state: ${error}`) : "";
     byId("state").textContent = state ? formatState(state) : "";
     byId("no-messages").hidden = messages.length > 0;
     byId("messages").replaceChildren(...messages.map(messageItem));

@@ -91,6 +91,11 @@ impl StateRequest {
         matches!(self.operation, Operation::NextState { .. })
     }
 
+    /// Returns whether the response is a [`StateReport`].
+    pub(super) fn returns_state(&self) -> bool {
+        matches!(self.operation, Operation::Read(Read::State { .. }) | Operation::NextState { .. })
+    }
+
     /// Describes a command for the log, or returns `None` for a query.
     pub(super) fn describe_command(&self, executor: &str) -> Option<String> {
         let kind = OneLine(&self.kind);
@@ -105,6 +110,24 @@ impl StateRequest {
         })
     }
 }
+
+/// Removes the state from a [`StateReport`] that does not fit into a message of `limit` bytes. The
+/// version remains, which an operator needs to replace or delete the state.
+pub(super) fn omit_oversized(response: String, limit: usize) -> String {
+    if response.len() + LENGTH_BYTES <= limit {
+        return response;
+    }
+    let Ok(report) = serde_json::from_str::<StateReport>(&response) else { return response };
+    let error = Some(format!(
+        "the state's text has about {} bytes, which do not fit into a message of {limit} bytes \
+         (`inbound.max_message`)",
+        response.len()
+    ));
+    serde_json::to_string(&StateReport { state: None, error, ..report }).unwrap_or(response)
+}
+
+/// The maximum size of the length that precedes a response.
+const LENGTH_BYTES: usize = 5;
 
 /// How long a host waits for a state to change. It is short, so that a dead node is noticed soon.
 pub(super) const CHANGE_WAIT: Duration = Duration::from_secs(3);

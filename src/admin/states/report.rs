@@ -74,10 +74,11 @@ pub struct StateReport {
     pub wire_name: Option<String>,
     /// The stored size in bytes.
     pub bytes: u64,
-    /// The state in the host's version of its type, or as stored if it cannot be converted.
+    /// The state in the host's version of its type, or as stored if it cannot be converted. `None`
+    /// if no state is stored, or if the state does not fit into a message.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub state: Option<StateText>,
-    /// The reason why the host cannot decode the state.
+    /// The reason why the host cannot decode the state, or cannot send it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }

@@ -217,6 +217,10 @@ fn print_text(report: StateReport) -> Result<(), CliError> {
     let stored_type = wire_name.unwrap_or_default();
     let heading = format!("version {version}, stored as {stored_type} in {bytes} B");
     if let Some(error) = error {
+        if state.is_none() {
+            notice(&format!("the host cannot send this state: {error}"));
+            return line(&heading);
+        }
         notice(&format!("the host cannot decode this state: {error}"));
     }
     match state {

@@ -235,6 +235,12 @@ impl ReplyTo {
         &self.0.caller.peer
     }
 
+    /// Returns the maximum size in bytes of a built-in service's encoded reply.
+    #[cfg(any(feature = "admin", all(feature = "entities", feature = "store")))]
+    pub(crate) fn max_service_reply(&self) -> usize {
+        self.peer().max_message().min(crate::codec::Bincode::MAX_BYTES)
+    }
+
     /// Returns when the ask expires, if it has a timeout.
     pub(crate) fn expires_at(&self) -> Option<Instant> {
         self.0.deadline.map(|deadline| deadline.at)

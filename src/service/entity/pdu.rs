@@ -3,6 +3,7 @@
 //! The ID of an idempotent ask is not a frame extension, because a host of an earlier release would
 //! skip the extension and apply a repeated message twice. Such a host does not list the manifest.
 
+mod oversized;
 pub(crate) mod query;
 pub(crate) mod states;
 
@@ -109,11 +110,13 @@ impl IdempotentAsk for FingerprintedAsk {
 
 impl Payload {
     pub(crate) fn decode<M: RemoteMessage>(&self, core: &Core) -> Result<M, DecodeError> {
+        self.check_included()?;
         format::decode(&core.registry, &self.format, &self.bytes.0)
     }
 
     /// Returns the message for a reader without Rust types.
     pub(crate) fn to_encoded(&self, core: &Core) -> Result<Encoded, DecodeError> {
+        self.check_included()?;
         without_hashes(core, &self.format, &self.bytes.0)
     }
 }

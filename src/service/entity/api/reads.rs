@@ -28,7 +28,8 @@ pub struct Page<S> {
 pub struct Found<S> {
     /// The key of the entity.
     pub key: String,
-    /// The committed state. A state that cannot be decoded does not fail its page.
+    /// The committed state. A state that cannot be decoded, or that is
+    /// [too large](DecodeError::TooLarge) for a message, does not fail its page.
     pub state: Result<S, DecodeError>,
 }
 
@@ -138,7 +139,7 @@ impl EntityRef {
     /// # Errors
     ///
     /// Returns [`ReadError`] if the kind is not readable, no host can read the store within `wait`,
-    /// or the state cannot be decoded.
+    /// or the state cannot be decoded or is [too large](DecodeError::TooLarge) for a message.
     pub async fn read<S: RemoteMessage>(&self, wait: Duration) -> Result<Option<S>, ReadError> {
         let stored = self.read_state(wire_names::<S>(), wait).await?;
         Ok(stored.state.map(|state| state.decode(self.core())).transpose()?)

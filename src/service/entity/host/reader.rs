@@ -89,7 +89,7 @@ impl Call {
         let is_poll = matches!(self.read.subject, Subject::Change { .. });
         let mut is_leaving = self.reader.target.runtime.observers.is_leaving.subscribe();
         let leaving = async { drop(is_leaving.wait_for(|is_leaving| *is_leaving).await) };
-        let answer = tokio::select! {
+        let mut answer = tokio::select! {
             biased;
             () = self.asker.cancelled() => ReadAnswer::Moved,
             () = leaving, if is_poll => ReadAnswer::Moved,
@@ -99,6 +99,8 @@ impl Call {
         if self.asker.is_cancelled() || !is_poll && matches!(answer, ReadAnswer::Moved) {
             self.asker.fail(Reason::MailboxGone);
         } else {
+            // A forwarded answer is checked too, because a client may have a lower limit.
+            answer.omit_oversized(self.asker.max_service_reply());
             self.asker.reply_from_service(&answer);
         }
     }
