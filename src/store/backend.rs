@@ -14,7 +14,7 @@ use async_trait::async_trait;
 use parking_lot::MappedRwLockReadGuard;
 
 use super::health::Health;
-use super::indexes::{IndexChange, IndexStatus, PageQuery, PageResult};
+use super::indexes::{IndexChange, IndexStatus, IndexedState, PageQuery, PageResult};
 use super::pending::{DueKeys, DueRows, DueScan, Timed};
 use super::pending_listing::{Backlog, ListedRow, Selection};
 use super::receipts::{ReceiptQuery, StoredReplies};
@@ -281,6 +281,16 @@ pub(crate) trait SharedBackend: Send + Sync {
     /// Returns the registered indexes of a kind, sorted by name.
     #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used by entities"))]
     async fn indexes(&self, kind: &str) -> Result<Vec<IndexStatus>, StoreError>;
+
+    /// Returns the entries of some states in an index, with the states' versions in the same
+    /// snapshot. Keys without a state are left out.
+    #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used by entities"))]
+    async fn index_entries(
+        &self,
+        kind: &str,
+        name: &str,
+        keys: &[String],
+    ) -> Result<Vec<IndexedState>, StoreError>;
 
     /// Changes an index, and returns whether the change has applied.
     #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used by entities"))]

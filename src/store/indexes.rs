@@ -151,6 +151,16 @@ impl IndexRange {
             must_be_complete: false,
         }
     }
+
+    /// Returns the range of all entries, whether or not the index is complete.
+    pub(crate) fn values(name: &Arc<str>) -> Self {
+        Self {
+            low: (Vec::new(), String::new()),
+            // No byte of UTF-8 is this high.
+            high: (vec![0xff], String::new()),
+            ..Self::placeholders(name, String::new())
+        }
+    }
 }
 
 /// Returns the slot in which [`Scope::After`] begins.

@@ -377,7 +377,9 @@ pub fn catch_panic<T>(convert: impl FnOnce() -> Result<T, CodecFault>) -> Result
 }
 
 /// Returns the parts of a composite in parentheses, or an empty string for another manifest.
-fn describe_parts(manifest: &str) -> String {
+#[doc(hidden)]
+#[must_use]
+pub fn describe_parts(manifest: &str) -> String {
     shape::Shape::find(manifest).map(|shape| format!(" ({shape})")).unwrap_or_default()
 }
 

@@ -137,6 +137,7 @@ codes! {
     EntityStateLarge "entity.state_large" "entity state is large",
     MessageUnreadable "message.unreadable" "stored value cannot be decoded by the build that wrote it",
     EntityOutcomeDiscarded "entity.outcome_discarded" "outcome of a task's own request or task was discarded",
+    EntityIndexStale "entity.index_stale" "entity index holds the values of another function",
 }
 
 impl Code {

@@ -29,11 +29,13 @@ pub enum EntitiesError {
         /// The requested shard count.
         shards: u16,
     },
-    /// `tasks_of`, `remembered`, `takes_over_after`, `emits`, `schedule`, `readable` or `index` was
-    /// used without [`persist_in`](crate::entity::EntitiesBuilder::persist_in).
+    /// `tasks_of`, `remembered`, `takes_over_after`, `emits`, `schedule`, `readable`, `index` or
+    /// `max_state_bytes` was used without
+    /// [`persist_in`](crate::entity::EntitiesBuilder::persist_in).
     #[error(
         "entity kind `{kind}` has no store, which tasks, `remembered`, `takes_over_after`, \
-         `emits`, `schedule`, `readable` and `index` require; call `persist_in` as well"
+         `emits`, `schedule`, `readable`, `index` and `max_state_bytes` require; call \
+         `persist_in` as well"
     )]
     #[doc(alias = "NotPersistent")]
     NotKept {
@@ -101,7 +103,7 @@ pub enum ReadError {
     /// The store has kept failing until the timeout, most recently with this message.
     #[error("failed to read the store: {}", OneLine(.0))]
     Store(String),
-    /// This node cannot decode the stored state.
+    /// This node cannot decode the stored state, or the state does not fit into a message.
     #[error("failed to decode the stored state: {0}")]
     Decode(#[from] DecodeError),
     /// No host has answered in time, the key is invalid, or `only_from` excludes this node.

@@ -43,7 +43,8 @@ pub use self::api::tasks::{Task, TaskId, TaskIds};
 pub use self::api::typed::{PersistentEntity, TypedEntityRef};
 #[cfg(feature = "store")]
 pub use self::api::verify::{
-    StoredRole, TypeCount, VerifyBuilder, VerifyError, VerifyFailure, VerifyFault, VerifyReport,
+    StoredRole, TypeCount, Verdict, VerifyBuilder, VerifyError, VerifyFailure, VerifyFault,
+    VerifyReport,
 };
 pub use self::error::{EntitiesError, ReadError};
 #[cfg(feature = "store")]

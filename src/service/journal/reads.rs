@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use crate::node::core::Core;
-use crate::store::indexes::{IndexStatus, PageQuery, PageResult};
+use crate::store::indexes::{IndexStatus, IndexedState, PageQuery, PageResult};
 use crate::store::pending::{DueKeys, DueRows, DueScan, Timed};
 use crate::store::pending_listing::{ListedRow, Selection};
 use crate::store::receipts::{ReceiptQuery, StoredReplies};
@@ -183,6 +183,22 @@ impl Store {
         match self.backend().shared() {
             Some(shared) => shared.indexes(&kind).await,
             None => self.read_local(core, move |tables| tables.indexes(&kind)).await,
+        }
+    }
+
+    /// Returns the entries that some states have in an index.
+    pub(in crate::service) async fn index_entries(
+        &self,
+        core: &Core,
+        kind: Arc<str>,
+        name: Arc<str>,
+        keys: Vec<String>,
+    ) -> Result<Vec<IndexedState>, StoreError> {
+        match self.backend().shared() {
+            Some(shared) => shared.index_entries(&kind, &name, &keys).await,
+            None => {
+                self.read_local(core, move |tables| tables.index_entries(&kind, &name, &keys)).await
+            }
         }
     }
 

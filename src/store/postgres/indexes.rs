@@ -11,10 +11,10 @@ use super::link::{Arg, number};
 use super::reads::unescape;
 use crate::hex;
 use crate::store::indexes::{
-    Fill, IndexChange, IndexGap, IndexStatus, MAX_RETIRED, PageQuery, PageResult, Scope, StatePage,
-    StateRow, first_slot,
+    Fill, IndexChange, IndexGap, IndexStatus, IndexedState, MAX_RETIRED, PageQuery, PageResult,
+    Scope, StatePage, StateRow, first_slot,
 };
-use crate::store::{StoreError, slot_of};
+use crate::store::{StoreError, Version, slot_of};
 
 impl PostgresBackend {
     pub(super) async fn read_page(
@@ -38,6 +38,27 @@ impl PostgresBackend {
             declared_at: number(row, 3),
         };
         Ok(self.inspect(INDEXES, vec![Arg::text(escape(kind))]).await?.iter().map(status).collect())
+    }
+
+    pub(super) async fn read_entries(
+        self: &Arc<Self>,
+        kind: &str,
+        name: &str,
+        keys: &[String],
+    ) -> Result<Vec<IndexedState>, StoreError> {
+        let args = vec![
+            Arg::text(escape(kind)),
+            Arg::text(name),
+            Arg::numbers(keys.iter().map(|key| slot_of(key).into()).collect()),
+            Arg::texts(keys.iter().map(|key| escape(key)).collect()),
+        ];
+        let text = |value: &[u8]| String::from_utf8_lossy(value).into_owned();
+        let state = |row: &Row| IndexedState {
+            key: unescape(row.get(0)),
+            version: Version(number(row, 1)),
+            values: row.get::<_, Vec<&[u8]>>(2).into_iter().map(text).collect(),
+        };
+        Ok(self.inspect(ENTRIES, args).await?.iter().map(state).collect())
     }
 
     pub(super) async fn write_index(
@@ -143,6 +164,13 @@ fn parse_page(rows: &[Row]) -> PageResult {
 const PAGE: &str = "SELECT * FROM tellwire.state_page_6($1, $2, $3, $4, $5, $6, $7, $8, $9)";
 const INDEXES: &str =
     "SELECT name, build, cursor, declared_at FROM tellwire.indexes WHERE kind = $1 ORDER BY name";
+const ENTRIES: &str = "SELECT wanted.key, stored.version, \
+        ARRAY(SELECT it.value FROM tellwire.index_entries it \
+            WHERE it.kind = $1 AND it.key = wanted.key AND it.name = $2 ORDER BY it.value) \
+    FROM unnest($3, $4) wanted (slot, key), \
+        LATERAL (SELECT tellwire.version_2(it.format, it.state) AS version \
+            FROM tellwire.entities it \
+            WHERE it.kind = $1 AND it.slot = wanted.slot AND it.key = wanted.key LIMIT 1) stored";
 const CHANGE: &str = "SELECT tellwire.change_index_6($1, $2, $3, $4, $5, $6)";
 const FILL: &str = "SELECT tellwire.fill_index_6($1, $2, $3, $4, $5, $6, $7, $8, $9)";
 

@@ -20,7 +20,7 @@ use crate::deterministic::HashMap;
 use crate::lease::Lease;
 use crate::store::backend::{Backend, LogStorage, OffsetStorage, SharedBackend};
 use crate::store::health::Health;
-use crate::store::indexes::{IndexChange, IndexStatus, PageQuery, PageResult};
+use crate::store::indexes::{IndexChange, IndexStatus, IndexedState, PageQuery, PageResult};
 use crate::store::pending::{DueKeys, DueRows, DueScan, Timed};
 use crate::store::pending_listing::{Backlog, ListedRow, Selection};
 use crate::store::receipts::{ReceiptQuery, StoredReplies};
@@ -343,6 +343,15 @@ impl SharedBackend for Arc<PostgresBackend> {
 
     async fn indexes(&self, kind: &str) -> Result<Vec<IndexStatus>, StoreError> {
         self.read_indexes(kind).await
+    }
+
+    async fn index_entries(
+        &self,
+        kind: &str,
+        name: &str,
+        keys: &[String],
+    ) -> Result<Vec<IndexedState>, StoreError> {
+        self.read_entries(kind, name, keys).await
     }
 
     async fn change_index(

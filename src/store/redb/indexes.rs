@@ -11,11 +11,14 @@
 
 use redb::{ReadableTable, Table, TableDefinition};
 
+use super::entities::read_state;
 use super::parked::open_optional;
 use super::schema::{DbError, RedbBackend, raise_format};
 use super::writer::WriteTables;
-use crate::store::indexes::{Fill, IndexChange, IndexStatus, MAX_RETIRED, PLACEHOLDER};
-use crate::store::{StoreError, WriteOp};
+use crate::store::indexes::{
+    Fill, IndexChange, IndexStatus, IndexedState, MAX_RETIRED, PLACEHOLDER,
+};
+use crate::store::{StoreError, Version, WriteOp};
 
 pub(super) const INDEXES: TableDefinition<'_, (&str, &str), Status<'_>> =
     TableDefinition::new("indexes");
@@ -166,6 +169,33 @@ impl RedbBackend {
         self.with_database(|database| {
             let table = open_optional(&database.begin_read()?, INDEXES)?;
             table.map_or(Ok(Vec::new()), |table| registered(&table, kind))
+        })
+    }
+
+    /// Returns the entries of some states in an index, with the states' versions in the same
+    /// snapshot. Keys without a state are left out.
+    pub(crate) fn index_entries(
+        &self,
+        kind: &str,
+        name: &str,
+        keys: &[String],
+    ) -> Result<Vec<IndexedState>, StoreError> {
+        self.with_database(|database| {
+            let read = database.begin_read()?;
+            let table = open_optional(&read, ENTRIES_BY_KEY)?;
+            let mut states = Vec::new();
+            for key in keys.iter().map(String::as_str) {
+                let Some((format, bytes)) = read_state(&read, kind, key)? else { continue };
+                let mut values = Vec::new();
+                if let Some(table) = &table {
+                    for row in table.range((kind, key, name, LOWEST)..(kind, key, name, HIGHEST))? {
+                        values.push(String::from_utf8_lossy(row?.0.value().3).into_owned());
+                    }
+                }
+                let version = Version::of(&format, &bytes);
+                states.push(IndexedState { key: key.to_owned(), version, values });
+            }
+            Ok(states)
         })
     }
 }

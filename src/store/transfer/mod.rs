@@ -47,6 +47,9 @@ pub(crate) trait Exporter {
     /// Reads the rows of [`Table::States`] that belong to a kind.
     #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have states"))]
     fn read_states(&self, kind: &str, sink: Sink<'_>) -> Result<(), StoreError>;
+    /// Returns the first `limit` kinds that have states, in the order of their names.
+    #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have states"))]
+    fn kinds_with_states(&self, limit: usize) -> Result<Vec<String>, StoreError>;
     /// Returns the last ID that a stored message has ever had.
     fn last_message_id(&self) -> Result<u64, StoreError>;
     /// Ends the snapshot. Fails if another process has written to the store meanwhile.

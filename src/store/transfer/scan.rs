@@ -18,6 +18,8 @@ pub(crate) struct ScannedMessage<'a> {
 pub(crate) trait Visitor: Send + 'static {
     fn state(&mut self, key: &str, format: &str, bytes: &[u8]);
     fn message(&mut self, message: &ScannedMessage<'_>);
+    /// Receives a kind that has states, if the scanned kind has none.
+    fn other_kind(&mut self, kind: &str);
 }
 
 impl Store {
@@ -35,7 +37,16 @@ impl Store {
                 is_wanted().then_some(()).ok_or_else(|| failed("the scan was cancelled"))
             };
             let snapshot = store.backend().export(Scope::Native)?;
-            snapshot.read_states(&kind, &mut |row| proceed(visit_state(&mut visitor, &row)))?;
+            let mut has_states = false;
+            snapshot.read_states(&kind, &mut |row| {
+                has_states = true;
+                proceed(visit_state(&mut visitor, &row))
+            })?;
+            if !has_states {
+                for other in snapshot.kinds_with_states(MAX_OTHER_KINDS)? {
+                    visitor.other_kind(&other);
+                }
+            }
             snapshot
                 .read(Table::Messages, &mut |row| proceed(visit_message(&mut visitor, &row)))?;
             Ok(visitor)
@@ -60,3 +71,6 @@ fn visit_message(visitor: &mut impl Visitor, row: &Row) -> Result<(), InvalidCol
     });
     Ok(())
 }
+
+/// The maximum number of kinds that a scan names in place of a kind without data.
+pub(crate) const MAX_OTHER_KINDS: usize = 100;

@@ -26,6 +26,19 @@ impl RemoteMessage for NewSteps {
     type Codec = tellwire_json::Json;
 }
 
+/// Has a variant that only a newer build can read.
+#[derive(Serialize, Deserialize)]
+enum Meter {
+    Calls,
+    #[serde(skip_deserializing)]
+    Gpu,
+}
+
+tellwire::remote_messages! {
+    table METERS, codec = tellwire_json::Json;
+    "verify.v1.Meter" => Meter,
+}
+
 /// One type in builds with different schema hashes.
 #[derive(Serialize, Deserialize)]
 struct Hashed<const HASH: u64>;
@@ -36,7 +49,7 @@ impl<const HASH: u64> RemoteMessage for Hashed<HASH> {
     type Codec = tellwire_json::Json;
 }
 
-async fn open(site: &Site) -> Store {
+pub(super) async fn open(site: &Site) -> Store {
     match site {
         Site::Simulated(database, _) => database.connect().store(),
         Site::Real(backend) => backend.open().await,
@@ -123,4 +136,39 @@ async fn unknown_types_and_changed_schemas_are_reported(site: Site) {
     assert_eq!(faults(store.verify_kind::<Hashed<1>>(Account::KIND).accept::<u64>()).await, []);
     let changed = faults(store.verify_kind::<Hashed<2>>(Account::KIND).accept::<u64>()).await;
     assert_eq!(changed, [(State, SchemaMismatch)]);
+}
+
+#[tokio::test]
+async fn report_names_the_parts_of_a_composite_and_the_cause() {
+    let store = Store::in_memory();
+    run(&store, vec![Add(1)], 0).await;
+    let state = store.entity_state(Account::KIND, "ada").await.unwrap().unwrap();
+    assert!(state.replace_type(&vec![Meter::Calls, Meter::Gpu]).await.unwrap());
+    let report = store.verify_kind::<Vec<Meter>>(Account::KIND).await.unwrap();
+    for line in [report.types[0].to_string(), report.failures[0].to_string()] {
+        assert!(line.contains("Vec<verify.v1.Meter>"), "{line}");
+    }
+    let text = report.to_string();
+    assert!(text.contains("Calls") && !text.contains("Gpu"), "{text}");
+}
+
+on_stores!(kind_without_data_is_reported_with_the_kinds_that_exist: file, postgres);
+async fn kind_without_data_is_reported_with_the_kinds_that_exist(site: Site) {
+    let store = open(&site).await;
+    let verify = async |kind| store.verify_kind::<Ledger>(kind).await.unwrap();
+    assert_eq!(verify("acount").await.other_kinds, Some(Vec::new()));
+    // The accounts and the totals have only a state, and the jobs only a message.
+    run(&store, vec![Start(vec![Fail])], 0).await;
+    let node = single_node().await;
+    let ignore = async |_: &mut u64, (): (), _: &mut Context| {};
+    let totals = node.entities_with("total", 0_u64, ignore).persist_in(&store).start().unwrap();
+    totals.replace("all", &1_u64, WAIT).await.unwrap();
+
+    let report = verify("acount").await;
+    assert!(report.is_ok() && report.to_string().contains("`account`, `job`"), "{report}");
+    assert_eq!(report.other_kinds.unwrap(), ["account", "job", "total"]);
+    assert_eq!(
+        [verify("account").await.other_kinds, verify("job").await.other_kinds],
+        [None, None]
+    );
 }

@@ -106,6 +106,16 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         self
     }
 
+    /// Fails a turn that grows the encoded state beyond `bytes`. By default, there is no limit.
+    ///
+    /// A state that is already larger still accepts the turns that do not enlarge it, and edits are
+    /// exempt. To keep all states [`readable`](Self::readable), choose a limit at least 2 KiB below
+    /// `inbound.max_message`.
+    pub fn max_state_bytes(mut self, bytes: usize) -> Self {
+        self.options.turns.max_state_bytes = Some(bytes);
+        self
+    }
+
     /// Sets how many entities on this node may handle stored messages at the same time, or how many
     /// tasks may run. The default is 256, and the minimum is 1.
     ///

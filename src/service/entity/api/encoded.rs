@@ -1,6 +1,6 @@
 //! Untyped entities, whose states and messages stay encoded. Language bindings build on them.
 
-use std::any::TypeId;
+use std::any::{Any, TypeId};
 use std::future::Future;
 use std::sync::Arc;
 
@@ -17,6 +17,7 @@ use crate::service::entity::runtime::conversion::{Convert, Loaded};
 use crate::service::entity::runtime::factory::{EntityFactory, StateCodec};
 #[cfg(feature = "store")]
 use crate::service::entity::runtime::indexes::Index;
+use crate::service::entity::runtime::indexes::MAX_VALUES;
 use crate::service::entity::runtime::{AnyActor, Message, Slot, Wrap};
 
 /// The handler of an entity kind whose states and messages have no Rust types.
@@ -49,7 +50,8 @@ pub trait EncodedEntity: Send + Sync + 'static {
     }
 
     /// Decodes stored states, and encodes each again as `wire_name`. The host calls this method to
-    /// build an index, to check a replacement, and for a reader that needs another format.
+    /// build an index, to check a replacement or a state with more than 64 values in an index, and
+    /// for a reader that needs another format.
     fn convert_states(
         &self,
         states: Vec<Encoded>,
@@ -117,6 +119,8 @@ impl LeaseGate {
 /// The actor that runs an [`EncodedEntity`].
 struct Hosted<H> {
     state: EncodedState,
+    /// The state before the latest turn, if that turn has ended with too many index values.
+    previous: Option<Box<EncodedState>>,
     handler: Arc<H>,
 }
 
@@ -153,7 +157,7 @@ impl Node {
         builder.options.accepted.push((TypeId::of::<Received>(), Box::new(accept)));
         #[cfg(feature = "store")]
         for (place, name) in index_names.into_iter().enumerate() {
-            let values = move |state: &dyn std::any::Any| {
+            let values = move |state: &dyn Any| {
                 state.downcast_ref::<EncodedState>()?.index_values.get(place)?.clone()
             };
             let index = Index { name: name.into(), values: Box::new(values) };
@@ -165,14 +169,22 @@ impl Node {
 
 impl<H> Hosted<H> {
     fn new(handler: &Arc<H>, state: impl Into<EncodedState>) -> Self {
-        Self { state: state.into(), handler: Arc::clone(handler) }
+        Self { state: state.into(), previous: None, handler: Arc::clone(handler) }
     }
 }
 
 impl<H: EncodedEntity> Actor<Received> for Hosted<H> {
     async fn receive(&mut self, message: Received, cx: &mut Context) {
+        let previous = (!self.handler.index_names().is_empty()).then(|| self.state.encoded.clone());
         let result = self.handler.handle(&mut self.state.encoded, message, cx).await;
         let values = cx.staged().index_values.take().unwrap_or_default();
+        let is_oversized = result.is_ok() && values.iter().any(|values| values.len() > MAX_VALUES);
+        self.previous = None;
+        if let Some(previous) = previous.filter(|_| is_oversized) {
+            let name = &self.state.encoded.wire_name;
+            let converted = self.handler.convert_states(vec![previous], name).await.pop();
+            self.previous = converted.and_then(Result::ok).map(Box::new);
+        }
         self.state.index_values = values.into_iter().map(Some).collect();
         cx.log_failure(result.err());
     }
@@ -194,6 +206,7 @@ fn state_codec<H: EncodedEntity>(handler: &Arc<H>, initial: &Encoded) -> StateCo
         #[cfg(feature = "store")]
         check_format: |_| {},
         state: Box::new(|actor| &actor.get::<Hosted<H>>().state),
+        previous_state: |actor| Some(actor.get::<Hosted<H>>().previous.as_deref()? as &dyn Any),
         #[cfg(feature = "store")]
         state_type: TypeId::of::<EncodedState>(),
         #[cfg(feature = "store")]

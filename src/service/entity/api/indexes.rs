@@ -1,12 +1,12 @@
 //! The builder options for reading and finding states.
 
-use std::any::{Any, TypeId, type_name};
+use std::any::{TypeId, type_name};
 
 use super::builder::EntitiesBuilder;
 use super::start::KindOptions;
 use crate::codec::RemoteMessage;
 use crate::node::Actor;
-use crate::service::entity::runtime::indexes::{Index, MAX_VALUES};
+use crate::service::entity::runtime::indexes::Index;
 
 impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// Lets other code [`read`](crate::entity::EntityRef::read),
@@ -25,20 +25,19 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// `values` must be a pure function of the state. Its result is committed together with the
     /// state, so a query is never out of date. To leave a state out, return no value. The hosts
     /// build a new index in the background, and delete an index a day after its last host.
-    /// **If the values of existing states change, give the index a new name.**
+    /// **If the values of existing states change, give the index a new name,** or call
+    /// [`reindex`](crate::entity::Entities::reindex) after the deploy.
     ///
     /// A kind has up to 16 indexes. A turn fails if `values` panics, or returns more than 64
-    /// values, a value of more than 512 bytes, or a value that contains NUL.
+    /// values, a value of more than 512 bytes, or a value that contains NUL. A state that already
+    /// has more than 64 values may have up to 4,096.
+    /// [`VerifyBuilder::index`](crate::entity::VerifyBuilder::index) checks the stored states.
     pub fn index<S: RemoteMessage, V: IntoIterator<Item = String>>(
         mut self,
         name: &str,
         values: impl Fn(&S) -> V + Send + Sync + 'static,
     ) -> Self {
-        let values = move |state: &dyn Any| {
-            Some(values(state.downcast_ref()?).into_iter().take(MAX_VALUES + 1).collect())
-        };
-        let index = Index { name: name.into(), values: Box::new(values) };
-        self.options.add_index(index, TypeId::of::<S>(), type_name::<S>());
+        self.options.add_index(Index::new(name, values), TypeId::of::<S>(), type_name::<S>());
         self
     }
 }

@@ -115,6 +115,7 @@ impl KindOptions {
         if (self.takes_over_after.is_some()
             || self.is_remembered
             || self.turns.is_task
+            || self.turns.max_state_bytes.is_some()
             || !self.factory.indexes.is_empty())
             && self.store.is_none()
         {

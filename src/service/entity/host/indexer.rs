@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
+use super::index_audit::Audit;
 use super::states::{MAX_PAGE_BYTES, States};
 use crate::diagnostic::{Code, Diagnostic, Subject};
 use crate::event::OneLine;
@@ -28,6 +29,7 @@ use crate::store::{StoreError, Version};
 struct Indexer<'a> {
     states: &'a States,
     clock: &'a StoreClock,
+    audit: Audit<'a>,
     /// Whether the current round has reported an incomplete index.
     has_reported: bool,
     /// Whether the current round has met a state that cannot be indexed.
@@ -36,10 +38,18 @@ struct Indexer<'a> {
     is_wanted: bool,
 }
 
+/// The result of an index function for a stored state.
+pub(super) struct Computed {
+    pub(super) key: String,
+    pub(super) version: Version,
+    pub(super) values: Result<Vec<String>, String>,
+}
+
 /// Maintains the indexes of a kind. Never returns.
 pub(super) async fn run(states: &States, clock: &StoreClock) {
+    let audit = Audit::new(states);
     let mut indexer =
-        Indexer { states, clock, has_reported: false, has_failed: false, is_wanted: false };
+        Indexer { states, clock, audit, has_reported: false, has_failed: false, is_wanted: false };
     let completing = async {
         while !states.runtime.factory.indexes.is_empty() {
             let began = now();
@@ -103,6 +113,31 @@ impl States {
         self.store.change_index(&self.kind.name, name, change).await
     }
 
+    /// Computes the values for a page of states. Also returns the last key, if more states follow.
+    pub(super) async fn compute(
+        &self,
+        index: &Index,
+        scope: Scope,
+        limit: usize,
+    ) -> Result<(Vec<Computed>, Option<String>), StoreError> {
+        let Self { core, kind, store, runtime } = self;
+        let query =
+            PageQuery { kind: Arc::clone(&kind.name), scope, limit, max_bytes: MAX_PAGE_BYTES };
+        let StatePage { rows, has_more } = store.state_page(core, query).await?.unwrap_or_default();
+        let last = rows.last().filter(|_| has_more).map(|row| row.key.clone());
+        let split = |StateRow { key, state: (wire_name, payload), .. }| {
+            ((key, Version::of(&wire_name, &payload)), Encoded { wire_name, payload })
+        };
+        let (ids, stored): (Vec<_>, Vec<_>) = rows.into_iter().map(split).unzip();
+        let actors = runtime.load_states(core, stored).await;
+        let computed = ids.into_iter().zip(actors).map(|((key, version), actor)| Computed {
+            key,
+            version,
+            values: self.evaluate(index, actor),
+        });
+        Ok((computed.collect(), last))
+    }
+
     fn evaluate(&self, index: &Index, loaded: Loaded) -> Result<Vec<String>, String> {
         let codec = self.runtime.factory.codec.as_ref().ok_or(NO_STATES)?;
         // The error of a codec may quote the state.
@@ -130,6 +165,7 @@ impl Indexer<'_> {
             if self.build(index, &status).await? {
                 self.replace_placeholders(index, status.build).await?;
             }
+            self.audit.check(index, &status).await?;
         }
         Ok(())
     }
@@ -193,40 +229,25 @@ impl Indexer<'_> {
         Ok(())
     }
 
-    /// Computes the values for a page of states. Also returns the last key, if more states follow.
+    /// Returns the entries for a page of states, and the last key if more states follow.
     async fn read(
         &mut self,
         index: &Index,
         scope: Scope,
     ) -> Result<(Vec<IndexedState>, Option<String>), StoreError> {
-        let States { core, kind, store, .. } = self.states;
-        let query = PageQuery {
-            kind: Arc::clone(&kind.name),
-            scope,
-            limit: PAGE_STATES,
-            max_bytes: MAX_PAGE_BYTES,
-        };
-        let StatePage { rows, has_more } = store.state_page(core, query).await?.unwrap_or_default();
-        let last = rows.last().filter(|_| has_more).map(|row| row.key.clone());
-        let split = |StateRow { key, state: (wire_name, payload), .. }| {
-            let version = Version::of(&wire_name, &payload);
-            (IndexedState { key, version, values: Vec::new() }, Encoded { wire_name, payload })
-        };
-        let (mut states, stored): (Vec<_>, Vec<_>) = rows.into_iter().map(split).unzip();
-        let actors = self.states.runtime.load_states(core, stored).await;
-        for (state, actor) in states.iter_mut().zip(actors) {
-            state.values = self.values_of(index, &state.key, actor);
-        }
-        Ok((states, last))
+        let (computed, last) = self.states.compute(index, scope, PAGE_STATES).await?;
+        Ok((computed.into_iter().map(|state| self.entries_of(index, state)).collect(), last))
     }
 
-    fn values_of(&mut self, index: &Index, key: &str, actor: Loaded) -> Vec<String> {
-        self.states.evaluate(index, actor).unwrap_or_else(|error| {
-            let detail = format!("`{}` lacks `{}`: {error}", index.name, OneLine(key));
+    fn entries_of(&mut self, index: &Index, state: Computed) -> IndexedState {
+        let Computed { key, version, values } = state;
+        let values = values.unwrap_or_else(|error| {
+            let detail = format!("`{}` lacks `{}`: {error}", index.name, OneLine(&key));
             self.report("a state cannot be indexed until it is repaired or deleted", detail);
             self.has_failed = true;
             vec![PLACEHOLDER.to_owned()]
-        })
+        });
+        IndexedState { key, version, values }
     }
 
     /// Reports an incomplete index, unless this round has found a state that needs an operator.

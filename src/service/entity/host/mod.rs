@@ -15,6 +15,8 @@ pub(super) mod hints;
 pub(super) mod idempotent_inbox;
 pub(super) mod inbox;
 #[cfg(feature = "store")]
+mod index_audit;
+#[cfg(feature = "store")]
 pub(super) mod indexer;
 pub(super) mod kind;
 pub(super) mod read_inbox;

@@ -120,7 +120,7 @@ impl Task {
         }
         self.snapshot = None;
         self.absence = Absence::Unloaded;
-        self.cached = Some(Cached { actor, version });
+        self.cached = Some(Cached::new(actor, version));
         Ok(())
     }
 }

@@ -391,7 +391,7 @@ impl EntityRuntime {
             let since = now();
             self.idle.increment();
             self.idle.push_idle(shard, &key, since);
-            local.insert_idle(key, Cached { actor, version: Version::NONE }, since);
+            local.insert_idle(key, Cached::new(actor, Version::NONE), since);
         }
         for (key, mut message) in tells {
             if let Some(task) = self.enqueue(local, shard, &key, &mut *message) {

@@ -18,7 +18,7 @@ use crate::event::{OneLine, Reason};
 use crate::node::{Context, ReplyTo};
 use crate::service::entity::pdu::Payload;
 use crate::service::entity::pdu::states::{Action, EditAnswer};
-use crate::service::entity::storage::persistence::{PersistError, Version, Writes};
+use crate::service::entity::storage::persistence::{Entries, PersistError, Version, Writes};
 use crate::service::entity::storage::request::{GaveUp, Requester};
 use crate::store::pending::{Attributes, PendingChange, SCHEDULE_NAME};
 use crate::store::pending_listing::{MAX_LISTED, Selection};
@@ -161,7 +161,20 @@ impl Access {
             PersistError::Rejected(format!("the owner cannot decode the new state: {error}"))
         })?;
         let state = Some(runtime.encode_state(core, &actor)?.map(Arc::new));
-        Ok(Change { state, entries: runtime.entries_of(&actor, None)?, ..Change::default() })
+        let entries = runtime.entries_of(&actor, None)?;
+        self.check_replacement(entries.as_ref()).await?;
+        Ok(Change { state, entries, ..Change::default() })
+    }
+
+    /// Checks the number of index values as for a turn. Only a new state with too many values needs
+    /// the old state.
+    async fn check_replacement(&self, entries: Option<&Entries>) -> Result<(), PersistError> {
+        let Self { runtime, core, .. } = self;
+        let Err(error) = runtime.check_value_counts(entries, |_| false) else { return Ok(()) };
+        let stored = self.read().await?.state.zip(runtime.factory.codec.as_ref());
+        let Some((stored, codec)) = stored else { return Err(error) };
+        let previous = runtime.load_state(core, stored).await.map_err(|_| error)?;
+        runtime.check_value_counts(entries, |index| index.is_oversized((codec.state)(&previous)))
     }
 
     async fn next_deletion(&self) -> Result<Deletion, StoreError> {

@@ -124,6 +124,9 @@ pub(crate) struct StateCodec {
     pub(crate) check_format: fn(&Core),
     /// Returns the state of an actor, whose type is `state_type`.
     pub(crate) state: Box<StateOf>,
+    /// Returns the state before the latest turn, if the actor has kept it because `unpack` cannot
+    /// compute its index values.
+    pub(crate) previous_state: fn(&AnyActor) -> Option<&dyn Any>,
     #[cfg(feature = "store")]
     pub(crate) state_type: std::any::TypeId,
     /// The versions and encodings of the state, in order of preference.
@@ -168,6 +171,7 @@ impl StateCodec {
             #[cfg(feature = "store")]
             check_format: crate::service::journal::check_stored_format::<S>,
             state: Box::new(move |actor| state(actor.get())),
+            previous_state: |_| None,
             #[cfg(feature = "store")]
             state_type: std::any::TypeId::of::<S>(),
             #[cfg(feature = "store")]

@@ -5,41 +5,67 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use super::{AnyActor, EntityRuntime};
+use crate::service::entity::pdu::query::MAX_VALUE_BYTES;
 use crate::service::entity::storage::persistence::{Entries, IndexValues, PersistError};
 
 /// An index that this host declares.
 pub(crate) struct Index {
     pub(crate) name: Arc<str>,
-    /// Returns the values of a state, or at least one more than [`MAX_VALUES`]. Returns `None` if
-    /// a language binding has not supplied the values.
+    /// Returns the values of a state, or at least one more than [`MAX_STORED_VALUES`]. Returns
+    /// `None` if a language binding has not supplied the values.
     pub(crate) values: Box<IndexFn>,
 }
 
 type IndexFn = dyn Fn(&dyn Any) -> Option<Vec<String>> + Send + Sync;
 
 impl Index {
+    /// Creates an index over states of type `S`.
+    #[cfg(feature = "store")]
+    pub(crate) fn new<S: 'static, V: IntoIterator<Item = String>>(
+        name: &str,
+        values: impl Fn(&S) -> V + Send + Sync + 'static,
+    ) -> Self {
+        let values = move |state: &dyn Any| {
+            Some(values(state.downcast_ref()?).into_iter().take(MAX_STORED_VALUES + 1).collect())
+        };
+        Self { name: name.into(), values: Box::new(values) }
+    }
+
     /// Returns the sorted, distinct values of a state. An error never contains a value.
     pub(crate) fn evaluate(&self, state: &dyn Any) -> Result<Vec<String>, String> {
-        let problem = match catch_unwind(AssertUnwindSafe(|| (self.values)(state))) {
-            Err(_) => "panicked".to_owned(),
-            Ok(None) => "has failed".to_owned(),
-            Ok(Some(values)) if values.len() > MAX_VALUES => {
-                format!("has more than {MAX_VALUES} values")
-            }
-            Ok(Some(values)) if values.iter().any(|value| value.len() > MAX_VALUE_BYTES) => {
-                format!("has a value of more than {MAX_VALUE_BYTES} bytes")
-            }
-            Ok(Some(values)) if values.iter().any(|value| value.contains('\0')) => {
-                "has a value that contains NUL".to_owned()
-            }
-            Ok(Some(mut values)) => {
-                values.sort_unstable();
-                values.dedup();
-                return Ok(values);
-            }
-        };
-        Err(format!("the index `{}` {problem}", self.name))
+        match catch_unwind(AssertUnwindSafe(|| (self.values)(state))) {
+            Ok(values) => check_values(&self.name, values),
+            Err(_) => Err(format!("the index `{}` panicked", self.name)),
+        }
     }
+
+    /// Returns whether a state has more than [`MAX_VALUES`], whether or not they are valid.
+    pub(super) fn is_oversized(&self, state: &dyn Any) -> bool {
+        let values = catch_unwind(AssertUnwindSafe(|| (self.values)(state)));
+        values.is_ok_and(|values| values.is_some_and(|values| values.len() > MAX_VALUES))
+    }
+}
+
+/// Sorts and deduplicates the result of an index function, or fails if a store cannot hold it.
+pub(crate) fn check_values(name: &str, values: Option<Vec<String>>) -> Result<Vec<String>, String> {
+    let problem = match values {
+        None => "has failed".to_owned(),
+        Some(values) if values.len() > MAX_STORED_VALUES => {
+            format!("has more than {MAX_STORED_VALUES} values")
+        }
+        Some(values) if values.iter().any(|value| value.len() > MAX_VALUE_BYTES) => {
+            format!("has a value of more than {MAX_VALUE_BYTES} bytes")
+        }
+        Some(values) if values.iter().any(|value| value.contains('\0')) => {
+            "has a value that contains NUL".to_owned()
+        }
+        Some(mut values) => {
+            values.sort_unstable();
+            values.dedup();
+            return Ok(values);
+        }
+    };
+    Err(format!("the index `{name}` {problem}"))
 }
 
 impl EntityRuntime {
@@ -60,9 +86,28 @@ impl EntityRuntime {
         let values = values.map_err(PersistError::Unencodable)?;
         Ok(Some(Entries { is_unchanged: previous == Some(&values), values: Arc::new(values) }))
     }
+
+    /// Fails if a new state has more than [`MAX_VALUES`] in an index, unless the state that it
+    /// replaces had too many as well.
+    pub(super) fn check_value_counts(
+        &self,
+        entries: Option<&Entries>,
+        was_oversized: impl Fn(&Index) -> bool,
+    ) -> Result<(), PersistError> {
+        let values = entries.iter().flat_map(|entries| &*entries.values);
+        for (index, (name, values)) in self.factory.indexes.iter().zip(values) {
+            if values.len() > MAX_VALUES && !was_oversized(index) {
+                let problem = format!("the index `{name}` has more than {MAX_VALUES} values");
+                return Err(PersistError::Unencodable(problem));
+            }
+        }
+        Ok(())
+    }
 }
 
-/// The maximum number of values of one state in one index.
+/// The number of values in one index beyond which a change must not take a state.
 pub(crate) const MAX_VALUES: usize = 64;
 
-const MAX_VALUE_BYTES: usize = 512;
+/// The maximum number of values of a state that already had more than [`MAX_VALUES`]. Both stores
+/// replace a state's entries in quadratic time.
+const MAX_STORED_VALUES: usize = 4_096;

@@ -36,6 +36,7 @@ mod edit_queue;
 mod erasure;
 pub(super) mod factory;
 mod gate;
+mod growth;
 pub(super) mod idle;
 pub(super) mod indexes;
 mod message;
@@ -177,6 +178,8 @@ pub(crate) struct TurnOptions {
     pub(crate) timeout: Option<Duration>,
     /// Whether the entities are tasks, which have no state and can be cancelled.
     pub(crate) is_task: bool,
+    /// The encoded size beyond which a turn must not grow a state.
+    pub(crate) max_state_bytes: Option<usize>,
 }
 
 /// The limits on queued messages.

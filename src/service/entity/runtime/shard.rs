@@ -79,14 +79,19 @@ pub(super) struct Transfer {
 
 pub(super) enum Row {
     /// An idle entity is always in the list of candidates for passivation.
-    Idle {
-        cached: Cached,
-        /// The time since the shard's [`created_at`](Shard::created_at) at which the entity became
-        /// idle. An `Instant` would make each row a quarter larger.
-        since_nanos: u64,
-    },
+    Idle(Idle),
     /// Boxed, so that the rows of millions of idle entities stay small.
     Active(Box<Active>),
+}
+
+/// The [`Cached`] actor of an idle entity, packed into four words.
+pub(super) struct Idle {
+    actor: AnyActor,
+    version: Version,
+    /// The nanoseconds from the shard's [`created_at`](Shard::created_at) until the entity became
+    /// idle, followed by one bit for [`Cached::has_current_entries`]. An `Instant` or a separate
+    /// flag would make each row a quarter larger.
+    stamp: u64,
 }
 
 /// An actor in memory.
@@ -94,6 +99,15 @@ pub(super) struct Cached {
     pub(super) actor: AnyActor,
     /// The version of the stored state that the actor was last known to match.
     pub(super) version: Version,
+    /// Whether this activation has written the state's index entries. Earlier entries may come from
+    /// another index function, so the actor's values say nothing about them.
+    pub(super) has_current_entries: bool,
+}
+
+impl Cached {
+    pub(super) fn new(actor: AnyActor, version: Version) -> Self {
+        Self { actor, version, has_current_entries: false }
+    }
 }
 
 /// An entity that has a task.
@@ -198,8 +212,8 @@ impl Shard {
 
     /// Returns the time at which an entity became idle, or `None` if it is active or absent.
     pub(super) fn idle_since(&self, key: &str) -> Option<Instant> {
-        let Row::Idle { since_nanos, .. } = self.rows.get(key)? else { return None };
-        Some(self.created_at + Duration::from_nanos(*since_nanos))
+        let Row::Idle(idle) = self.rows.get(key)? else { return None };
+        Some(self.created_at + Duration::from_nanos(idle.stamp >> 1))
     }
 
     /// Records that an active entity is no longer in the list of candidates for passivation.
@@ -211,8 +225,7 @@ impl Shard {
 
     /// Returns the keys of the idle entities whose actors `select` picks.
     pub(super) fn idle_keys(&self, select: impl Fn(&AnyActor) -> bool) -> Vec<Arc<str>> {
-        let is_selected =
-            |row: &Row| matches!(row, Row::Idle { cached, .. } if select(&cached.actor));
+        let is_selected = |row: &Row| matches!(row, Row::Idle(idle) if select(&idle.actor));
         let selected = self.rows.iter().filter(|(_, row)| is_selected(row));
         selected.map(|(key, _)| Arc::clone(key)).collect()
     }
@@ -369,7 +382,7 @@ impl Shard {
         let has_work = |row: &Row| {
             let has_queue = matches!(row, Row::Active(active) if !active.queue.is_empty());
             has_queue && self.gate.is_draining()
-                || row.cached().is_some_and(|cached| factory.stops_before_move(&cached.actor))
+                || row.actor().is_some_and(|actor| factory.stops_before_move(actor))
         };
         self.gate.is_closing() && (self.gate.running() > 0 || self.rows.values().any(has_work))
     }
@@ -379,7 +392,7 @@ impl Shard {
         let now = now();
         let is_old = |row: &Row| match row {
             Row::Active(active) => active.turn_began.is_some_and(|began| began + duration <= now),
-            Row::Idle { .. } => false,
+            Row::Idle(_) => false,
         };
         self.gate.running() > 0 && self.rows.values().any(is_old)
     }
@@ -445,27 +458,31 @@ impl Active {
 
 impl Row {
     fn idle(cached: Cached, since: Duration) -> Self {
-        Self::Idle { cached, since_nanos: u64::try_from(since.as_nanos()).unwrap_or(u64::MAX) }
+        let Cached { actor, version, has_current_entries } = cached;
+        let nanos = u64::try_from(since.as_nanos()).unwrap_or(u64::MAX).min(u64::MAX >> 1);
+        Self::Idle(Idle { actor, version, stamp: (nanos << 1) | u64::from(has_current_entries) })
     }
 
     pub(super) fn active(&mut self) -> Option<&mut Active> {
         match self {
             Self::Active(active) => Some(active),
-            Self::Idle { .. } => None,
+            Self::Idle(_) => None,
         }
     }
 
     /// Returns the actor, unless a turn is in progress.
-    pub(super) fn cached(&self) -> Option<&Cached> {
+    pub(super) fn actor(&self) -> Option<&AnyActor> {
         match self {
-            Self::Idle { cached, .. } => Some(cached),
-            Self::Active(active) => active.parked.as_ref(),
+            Self::Idle(idle) => Some(&idle.actor),
+            Self::Active(active) => active.parked.as_ref().map(|cached| &cached.actor),
         }
     }
 
     fn into_cached(self) -> Option<Cached> {
         match self {
-            Self::Idle { cached, .. } => Some(cached),
+            Self::Idle(Idle { actor, version, stamp }) => {
+                Some(Cached { actor, version, has_current_entries: stamp & 1 == 1 })
+            }
             Self::Active(active) => active.parked,
         }
     }

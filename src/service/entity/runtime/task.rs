@@ -30,7 +30,7 @@ pub(super) struct Task {
     pub(super) cached: Option<Cached>,
     /// The encoded state of `cached` before the current turn.
     pub(super) snapshot: Option<Arc<Encoded>>,
-    /// The index values of `snapshot`, if that state is stored or staged.
+    /// The index values of `snapshot`, if this activation has stored or staged them.
     pub(super) indexed: Option<Arc<IndexValues>>,
     /// The turns that have not been committed yet. For the shard, they are part of the running
     /// turn, so a handoff waits for them.

@@ -109,7 +109,7 @@ impl EntityRuntime {
         // The next owner reads persistent states from the store.
         let rows = local.rows.iter().filter(|_| self.store.is_none());
         let states = rows.filter_map(|(key, row)| {
-            let state = (codec.pack)(&row.cached()?.actor, to);
+            let state = (codec.pack)(row.actor()?, to);
             Some(state.map(|state| (key.to_string(), state)))
         });
         watches.chain(states).collect()

@@ -23,7 +23,7 @@ use crate::node::actor::entity::Handled;
 use crate::node::actor::staged::{Failure, FinishedTurn};
 use crate::node::{Context, Envelope};
 use crate::service::entity::error::report;
-use crate::service::entity::storage::persistence::{PersistError, Version, Writes};
+use crate::service::entity::storage::persistence::{PersistError, Writes};
 
 /// What a turn handles, if that is not a queued message.
 pub(super) struct Input {
@@ -114,9 +114,8 @@ impl Task {
         if self.snapshot.is_none() {
             let state = runtime.encode_state(&self.access.core, &cached.actor);
             self.snapshot = state.unwrap_or_default().map(Arc::new);
-            let is_indexed = !runtime.factory.indexes.is_empty() && cached.version != Version::NONE;
             let values = || Some(runtime.entries_of(&cached.actor, None).ok()??.values);
-            self.indexed = is_indexed.then(values).flatten();
+            self.indexed = cached.has_current_entries.then(values).flatten();
         }
         let must_succeed = runtime.turns.rolls_back || consume.is_some();
         Some(OpenTurn { cached, consume, must_succeed, call: Call::Handler })
@@ -174,6 +173,7 @@ impl Task {
             Some(failure) => self.roll_back(&mut cached, finished, failure),
             None => self.record(&cached, finished, consume, handled),
         };
+        cached.has_current_entries |= self.indexed.is_some();
         self.cached = Some(cached);
         match recorded {
             Ok(end) if handled == Handled::Continues && self.may_defer_commit() => {
@@ -249,6 +249,7 @@ impl Task {
             report(core, &runtime.kind, Code::EntityStateLarge, message, detail);
         }
         change.entries = runtime.entries_of(&cached.actor, self.indexed.as_deref())?;
+        self.check_growth(&cached.actor, &state, change.entries.as_ref())?;
         self.indexed = change.entries.as_ref().map(|entries| Arc::clone(&entries.values));
         self.snapshot = Some(Arc::new(state));
         change.state = Some(self.snapshot.clone());

@@ -20,6 +20,7 @@ use super::batch::escape;
 use super::init::VERSION;
 use super::link::{Arg, number};
 use super::presence::OTHER_SESSION;
+use super::reads::unescape;
 use crate::store::StoreError;
 use crate::store::identity::{Identity, UNFINISHED_VERSION};
 use crate::store::transfer::{
@@ -105,6 +106,19 @@ impl Exporter for Transaction<'_> {
         let Some(states) = self.schema.mapping(Table::States) else { return Ok(()) };
         let source = "tellwire.entities it WHERE it.kind = $1";
         self.session.stream(&states, source, &[Arg::text(escape(kind))], sink)
+    }
+
+    fn kinds_with_states(&self, limit: usize) -> Result<Vec<String>, StoreError> {
+        if self.schema.mapping(Table::States).is_none() {
+            return Ok(Vec::new());
+        }
+        // Each step skips all states of one kind.
+        let sql = "WITH RECURSIVE kinds (kind) AS (SELECT min(kind) FROM tellwire.entities \
+            UNION ALL SELECT (SELECT min(it.kind) FROM tellwire.entities it \
+                WHERE it.kind > kinds.kind) FROM kinds WHERE kinds.kind IS NOT NULL) \
+            SELECT kind FROM kinds WHERE kind IS NOT NULL LIMIT $1";
+        let rows = self.session.query(sql, &[Arg::count(limit)])?;
+        Ok(rows.iter().map(|row| unescape(row.get(0))).collect())
     }
 
     fn last_message_id(&self) -> Result<u64, StoreError> {

@@ -70,6 +70,20 @@ impl Exporter for FileExporter<'_> {
         Ok(())
     }
 
+    fn kinds_with_states(&self, limit: usize) -> Result<Vec<String>, StoreError> {
+        let mut kinds = Vec::new();
+        let Some(table) = self.check(open_optional(&self.read, ENTITIES))? else {
+            return Ok(kinds);
+        };
+        while kinds.len() < limit {
+            let next_kind = kinds.last().map_or_else(String::new, |kind| format!("{kind}\0"));
+            let mut entries = self.check(table.range((&*next_kind, 0, "")..))?;
+            let Some(entry) = entries.next() else { break };
+            kinds.push(self.check(entry)?.0.value().0.to_owned());
+        }
+        Ok(kinds)
+    }
+
     fn last_message_id(&self) -> Result<u64, StoreError> {
         self.check(read_last_id(&self.check(self.read.open_table(ABOUT))?))
     }

@@ -1,33 +1,23 @@
-//! Decodes scanned rows as a host would, and counts the results.
+//! Finds the values of a kind in the scanned rows, and counts the results of their checks.
 
-use std::slice;
+use std::collections::BTreeSet;
 
 use super::report::{StoredRole, TypeCount, VerifyFailure, VerifyFault, VerifyReport};
-use crate::codec::{CodecRegistry, DecodeError, RemoteMessage};
+use super::types::{Problem, Types};
+use crate::codec::CodecRegistry;
 use crate::format;
 use crate::service::entity::pdu::Payload;
 use crate::service::entity::storage::request::{self, CANCEL, OUTCOME, Outcome, Request};
-use crate::store::transfer::scan::{ScannedMessage, Visitor};
+use crate::store::transfer::scan::{MAX_OTHER_KINDS, ScannedMessage, Visitor};
 use crate::time::Recurrence;
-
-/// The types that a kind can decode.
-pub(super) struct Types {
-    pub(super) state: Decode,
-    pub(super) messages: Vec<Decode>,
-    pub(super) outcomes: Vec<Decode>,
-    /// Replaces the other fields, for a kind without Rust types.
-    pub(super) untyped: Option<Box<DecodeUntyped>>,
-}
-
-type DecodeUntyped =
-    dyn Fn(StoredRole, &str, &[u8]) -> Option<Result<(), VerifyFault>> + Send + Sync;
-
-type Decode = fn(&CodecRegistry, StoredRole, &str, &[u8]) -> Result<(), VerifyFault>;
 
 pub(super) struct Checker {
     types: Types,
     registry: CodecRegistry,
     report: VerifyReport,
+    /// Whether the kind has a row, which may hold nothing to decode.
+    has_rows: bool,
+    other_kinds: BTreeSet<String>,
 }
 
 /// The place of a stored value.
@@ -38,28 +28,9 @@ struct Place<'a> {
     message_id: Option<u64>,
 }
 
-/// Decodes an `M`. The error of the codec is dropped, because it may quote the value.
-pub(super) fn decode<M: RemoteMessage>(
-    registry: &CodecRegistry,
-    role: StoredRole,
-    format: &str,
-    bytes: &[u8],
-) -> Result<(), VerifyFault> {
-    let entry = registry.find(format::wire_name(format));
-    let is_other_type = entry.is_some_and(|entry| !entry.decodes::<M>());
-    // A state or a reply of type `T` also decodes as an `Option<T>`, but a message does not.
-    if is_other_type && matches!(role, StoredRole::Message | StoredRole::Continuation) {
-        return Err(VerifyFault::UnknownType);
-    }
-    format::decode::<M>(registry, format, bytes).map(drop).map_err(|error| match error {
-        DecodeError::SchemaMismatch { .. } => VerifyFault::SchemaMismatch,
-        DecodeError::Codec(_) if !is_other_type => VerifyFault::Undecodable,
-        _ => VerifyFault::UnknownType,
-    })
-}
-
 impl Visitor for Checker {
     fn state(&mut self, key: &str, format: &str, bytes: &[u8]) {
+        self.has_rows = true;
         // A remembered entity without a state stores only its key.
         if !format.is_empty() {
             self.check(Place { role: StoredRole::State, key, message_id: None }, format, bytes);
@@ -69,6 +40,11 @@ impl Visitor for Checker {
     fn message(&mut self, row: &ScannedMessage<'_>) {
         let place = Place { role: StoredRole::Message, key: row.key, message_id: Some(row.id) };
         let is_own = row.kind == self.report.kind;
+        if is_own {
+            self.has_rows = true;
+        } else {
+            self.other_kind(row.kind);
+        }
         let has_invalid_schedule =
             || row.recurrence.is_some_and(|schedule| Recurrence::parse(schedule).is_err());
         match row.format {
@@ -80,16 +56,25 @@ impl Visitor for Checker {
             format => self.check(place, format, row.bytes),
         }
     }
+
+    fn other_kind(&mut self, kind: &str) {
+        if self.other_kinds.len() < MAX_OTHER_KINDS && !self.other_kinds.contains(kind) {
+            self.other_kinds.insert(kind.to_owned());
+        }
+    }
 }
 
 impl Checker {
     pub(super) fn new(kind: String, types: Types, registry: CodecRegistry) -> Self {
-        let report = VerifyReport { kind, types: Vec::new(), failures: Vec::new() };
-        Self { types, registry, report }
+        let report =
+            VerifyReport { kind, types: Vec::new(), failures: Vec::new(), other_kinds: None };
+        Self { types, registry, report, has_rows: false, other_kinds: BTreeSet::new() }
     }
 
     pub(super) fn into_report(self) -> VerifyReport {
-        self.report
+        let has_data = self.has_rows || !self.report.types.is_empty();
+        let other_kinds = (!has_data).then(|| Vec::from_iter(self.other_kinds));
+        VerifyReport { other_kinds, ..self.report }
     }
 
     /// Checks the parts of a request that belong to the kind, as its receiver or as its sender.
@@ -125,54 +110,23 @@ impl Checker {
     }
 
     fn check(&mut self, place: Place<'_>, format: &str, bytes: &[u8]) {
-        match self.try_decode(place.role, format, bytes) {
+        match self.types.check(&self.registry, place.role, format, bytes) {
             Some(Ok(())) => self.count(place.role, format).decoded += 1,
-            Some(Err(fault)) => self.fail(place, format, fault),
+            Some(Err(problem)) => self.fail(place, format, problem),
             None => self.count(place.role, format).unchecked += 1,
         }
     }
 
-    /// Returns `None` if the type of the value is known only to a handler.
-    fn try_decode(
-        &self,
-        role: StoredRole,
-        format: &str,
-        bytes: &[u8],
-    ) -> Option<Result<(), VerifyFault>> {
-        match &self.types.untyped {
-            Some(_) if format::check(&self.registry, "", format).is_err() => {
-                Some(Err(VerifyFault::SchemaMismatch))
-            }
-            Some(decode) => decode(role, format::wire_name(format), bytes),
-            None if role == StoredRole::Outcome && self.types.outcomes.is_empty() => None,
-            None => Some(self.find_fault(role, format, bytes).map_or(Ok(()), Err)),
-        }
-    }
-
-    fn find_fault(&self, role: StoredRole, format: &str, bytes: &[u8]) -> Option<VerifyFault> {
-        let decoders = match role {
-            StoredRole::State => slice::from_ref(&self.types.state),
-            StoredRole::Message | StoredRole::Continuation => &self.types.messages,
-            StoredRole::Outcome => &self.types.outcomes,
-        };
-        let mut most_specific = VerifyFault::UnknownType;
-        for decode in decoders {
-            let fault = decode(&self.registry, role, format, bytes).err()?;
-            if fault != VerifyFault::UnknownType {
-                most_specific = fault;
-            }
-        }
-        Some(most_specific)
-    }
-
-    fn fail(&mut self, place: Place<'_>, format: &str, fault: VerifyFault) {
+    fn fail(&mut self, place: Place<'_>, format: &str, problem: impl Into<Problem>) {
+        let Problem { fault, cause } = problem.into();
         let Place { role, key, message_id } = place;
         let count = self.count(role, format);
         count.failed += 1;
         if count.failed <= MAX_FAILURES_PER_TYPE {
             let wire_name = count.wire_name.clone();
             let key = key.to_owned();
-            self.report.failures.push(VerifyFailure { key, message_id, role, wire_name, fault });
+            let failure = VerifyFailure { key, message_id, role, wire_name, fault, cause };
+            self.report.failures.push(failure);
         }
     }
 

@@ -2,14 +2,19 @@
 
 mod checker;
 mod report;
+mod types;
 
+use std::any::{TypeId, type_name};
 use std::pin::Pin;
 
-use self::checker::{Checker, Types, decode};
+use self::checker::Checker;
 pub use self::report::{StoredRole, TypeCount, VerifyFailure, VerifyFault, VerifyReport};
+pub use self::types::Verdict;
+use self::types::{Types, decode};
 use super::tasks::Task;
 use super::typed::PersistentEntity;
 use crate::codec::{CodecRegistry, RegistryError, RemoteMessage};
+use crate::service::entity::runtime::indexes::Index;
 use crate::store::{Store, StoreError};
 
 /// A check of a kind's stored data, which runs when it is awaited. Created by [`Store::verify`].
@@ -18,6 +23,9 @@ pub struct VerifyBuilder {
     store: Store,
     kind: String,
     types: Types,
+    state_type: TypeId,
+    /// The error of the first index whose function takes another type than the state.
+    invalid_index: Option<VerifyError>,
     registry: Option<CodecRegistry>,
 }
 
@@ -32,6 +40,14 @@ pub enum VerifyError {
     /// The program's message registrations conflict, so a node would not start either.
     #[error(transparent)]
     Registry(#[from] RegistryError),
+    /// The function that was passed to [`VerifyBuilder::index`] does not take the state type.
+    #[error("the index `{name}` takes `{takes}`, which is not the kind's state type")]
+    Index {
+        /// The name of the index.
+        name: String,
+        /// The Rust type that the function takes.
+        takes: &'static str,
+    },
 }
 
 debug_in_words!(VerifyError);
@@ -74,9 +90,14 @@ impl Store {
     /// Like [`verify`](Self::verify), for any kind with states of type `S`. Name its message types
     /// with [`VerifyBuilder::accept`].
     pub fn verify_kind<S: RemoteMessage>(&self, kind: &str) -> VerifyBuilder {
-        let types =
-            Types { state: decode::<S>, messages: Vec::new(), outcomes: Vec::new(), untyped: None };
-        VerifyBuilder { store: self.clone(), kind: kind.to_owned(), types, registry: None }
+        VerifyBuilder {
+            store: self.clone(),
+            kind: kind.to_owned(),
+            types: Types::new::<S>(),
+            state_type: TypeId::of::<S>(),
+            invalid_index: None,
+            registry: None,
+        }
     }
 
     /// Like [`verify`](Self::verify), for a kind without Rust types.
@@ -91,8 +112,22 @@ impl Store {
         + Sync
         + 'static,
     ) -> VerifyBuilder {
+        self.verify_with(kind, move |role, wire_name, bytes| match decode(role, wire_name, bytes) {
+            Some(Ok(())) => Verdict::Decoded,
+            Some(Err(fault)) => Verdict::Failed(fault, None),
+            None => Verdict::Unchecked,
+        })
+    }
+
+    /// Like [`verify_encoded`](Self::verify_encoded), but `check` can also supply the cause of a
+    /// failure and the index values of a state.
+    pub fn verify_with(
+        &self,
+        kind: &str,
+        check: impl Fn(StoredRole, &str, &[u8]) -> Verdict + Send + Sync + 'static,
+    ) -> VerifyBuilder {
         let mut builder = self.verify_kind::<()>(kind);
-        builder.types.untyped = Some(Box::new(decode));
+        builder.types.untyped = Some(Box::new(check));
         builder
     }
 }
@@ -114,12 +149,30 @@ impl VerifyBuilder {
         self
     }
 
+    /// Adds an index, as [`EntitiesBuilder::index`](crate::entity::EntitiesBuilder::index) does. A
+    /// state that would keep the index incomplete is a failure.
+    pub fn index<S: RemoteMessage, V: IntoIterator<Item = String>>(
+        mut self,
+        name: &str,
+        values: impl Fn(&S) -> V + Send + Sync + 'static,
+    ) -> Self {
+        if TypeId::of::<S>() != self.state_type {
+            let error = VerifyError::Index { name: name.to_owned(), takes: type_name::<S>() };
+            self.invalid_index.get_or_insert(error);
+        }
+        self.types.indexes.push(Index::new(name, values));
+        self
+    }
+
     /// Sets the registry, for a program whose nodes do not use [`CodecRegistry::linked`].
     pub fn registry(self, registry: CodecRegistry) -> Self {
         Self { registry: Some(registry), ..self }
     }
 
     async fn run(self) -> Result<VerifyReport, VerifyError> {
+        if let Some(error) = self.invalid_index {
+            return Err(error);
+        }
         let registry = self.registry.map_or_else(CodecRegistry::linked, Ok)?;
         let checker = Checker::new(self.kind.clone(), self.types, registry);
         Ok(self.store.scan(self.kind, checker).await?.into_report())

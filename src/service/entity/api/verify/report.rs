@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::codec::describe_parts;
 use crate::event::OneLine;
 
 /// The result of [`Store::verify`](crate::Store::verify). It names keys and types, but never the
@@ -14,7 +15,7 @@ use crate::event::OneLine;
 ///   state json:shop.v1.Order: 1200 decoded
 ///   message json:shop.v1.Command: 3 decoded, 1 failed
 /// first failures:
-///   key `o-17`, message json:shop.v1.Command (ID 42): the value does not fit this build's type
+///   key `o-17`, message json:shop.v1.Command (ID 42): the value does not fit this build's type: …
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -26,6 +27,9 @@ pub struct VerifyReport {
     pub types: Vec<TypeCount>,
     /// The first 10 failures for each entry of `types`.
     pub failures: Vec<VerifyFailure>,
+    /// If nothing is stored for the kind, the names of up to 100 kinds that do have states or
+    /// messages. They reveal a wrong store or a renamed kind, which [`is_ok`](Self::is_ok) accepts.
+    pub other_kinds: Option<Vec<String>>,
 }
 
 /// The number of stored values with the same role and type.
@@ -38,13 +42,13 @@ pub struct TypeCount {
     pub wire_name: String,
     /// The values that this build can decode.
     pub decoded: u64,
-    /// The values that this build cannot decode.
+    /// The values that this build cannot decode or index.
     pub failed: u64,
     /// The replies skipped for lack of an [`outcome`](super::VerifyBuilder::outcome) type.
     pub unchecked: u64,
 }
 
-/// A stored value that this build cannot decode.
+/// A stored value that this build cannot decode or index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct VerifyFailure {
@@ -56,8 +60,10 @@ pub struct VerifyFailure {
     pub role: StoredRole,
     /// The stored type, as `codec:manifest`.
     pub wire_name: String,
-    /// The cause.
+    /// The class of the failure.
     pub fault: VerifyFault,
+    /// The error of the codec or the index, which never quotes the value.
+    pub cause: Option<String>,
 }
 
 /// What an entity uses a stored value for.
@@ -74,7 +80,7 @@ pub enum StoredRole {
     Outcome,
 }
 
-/// The reason why a stored value cannot be decoded.
+/// The reason why a stored value cannot be decoded or indexed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum VerifyFault {
@@ -90,6 +96,10 @@ pub enum VerifyFault {
     /// The schedule of a recurring reminder cannot be parsed.
     #[error("the schedule is invalid, or needs the `cron` feature")]
     Schedule,
+    /// An [index](super::VerifyBuilder::index) function fails on the state, or returns values that
+    /// no index can hold.
+    #[error("the state cannot be indexed")]
+    Unindexable,
 }
 
 impl VerifyReport {
@@ -122,6 +132,13 @@ impl fmt::Display for VerifyReport {
             self.decoded(),
             self.failed()
         )?;
+        if let Some(others) = &self.other_kinds {
+            f.write_str("\n  nothing is stored for this kind; the store has ")?;
+            f.write_str(if others.is_empty() { "no entities" } else { "the kinds" })?;
+            for (place, other) in others.iter().enumerate() {
+                write!(f, "{} `{}`", if place == 0 { "" } else { "," }, OneLine(other))?;
+            }
+        }
         self.types.iter().try_for_each(|count| write!(f, "\n  {count}"))?;
         if !self.failures.is_empty() {
             f.write_str("\nfirst failures:")?;
@@ -132,7 +149,7 @@ impl fmt::Display for VerifyReport {
 
 impl fmt::Display for TypeCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}: {} decoded", self.role, OneLine(&self.wire_name), self.decoded)?;
+        write!(f, "{} {}: {} decoded", self.role, type_name(&self.wire_name), self.decoded)?;
         if self.failed > 0 {
             write!(f, ", {} failed", self.failed)?;
         }
@@ -145,11 +162,12 @@ impl fmt::Display for TypeCount {
 
 impl fmt::Display for VerifyFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "key `{}`, {} {}", OneLine(&self.key), self.role, OneLine(&self.wire_name))?;
+        write!(f, "key `{}`, {} {}", OneLine(&self.key), self.role, type_name(&self.wire_name))?;
         if let Some(id) = self.message_id {
             write!(f, " (ID {id})")?;
         }
-        write!(f, ": {}", self.fault)
+        write!(f, ": {}", self.fault)?;
+        self.cause.iter().try_for_each(|cause| write!(f, ": {}", OneLine(cause)))
     }
 }
 
@@ -162,4 +180,10 @@ impl fmt::Display for StoredRole {
             Self::Outcome => "outcome",
         })
     }
+}
+
+/// Returns a wire name, followed by the parts of a composite, whose manifest is only a hash.
+fn type_name(wire_name: &str) -> String {
+    let (_, manifest) = wire_name.split_once(':').unwrap_or_default();
+    format!("{}{}", OneLine(wire_name), describe_parts(manifest))
 }

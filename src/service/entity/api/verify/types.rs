@@ -1,0 +1,145 @@
+//! Decodes one stored value as a host would, and evaluates the indexes of a state.
+
+use std::any::Any;
+use std::slice;
+
+use super::report::{StoredRole, VerifyFault};
+use crate::codec::{CodecRegistry, DecodeError, RemoteMessage};
+use crate::format;
+use crate::service::entity::runtime::indexes::{Index, check_values};
+
+/// The result of checking one value for [`Store::verify_with`](crate::Store::verify_with).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Verdict {
+    /// The type of the value is unknown, so the value is [unchecked](super::TypeCount::unchecked).
+    Unchecked,
+    /// The value was decoded.
+    Decoded,
+    /// A state was decoded, and has these values in the named indexes. `None` means that the index
+    /// function has failed. The values are checked against the limits of an index.
+    Indexed(Vec<(String, Option<Vec<String>>)>),
+    /// The value has failed, optionally with a [cause](super::VerifyFailure::cause). The cause must
+    /// not quote the value.
+    Failed(VerifyFault, Option<String>),
+}
+
+/// The types that a kind can decode.
+pub(super) struct Types {
+    pub(super) state: Decode,
+    pub(super) indexes: Vec<Index>,
+    pub(super) messages: Vec<Decode>,
+    pub(super) outcomes: Vec<Decode>,
+    /// Replaces the other fields, for a kind without Rust types.
+    pub(super) untyped: Option<Box<CheckUntyped>>,
+}
+
+/// The reason why a value has failed.
+pub(super) struct Problem {
+    pub(super) fault: VerifyFault,
+    pub(super) cause: Option<String>,
+}
+
+type CheckUntyped = dyn Fn(StoredRole, &str, &[u8]) -> Verdict + Send + Sync;
+
+type Decode = fn(&CodecRegistry, StoredRole, &str, &[u8]) -> Result<Box<dyn Any>, Problem>;
+
+impl Types {
+    pub(super) fn new<S: RemoteMessage>() -> Self {
+        Self {
+            state: decode::<S>,
+            indexes: Vec::new(),
+            messages: Vec::new(),
+            outcomes: Vec::new(),
+            untyped: None,
+        }
+    }
+
+    /// Checks a value. Returns `None` if its type is known only to a handler.
+    pub(super) fn check(
+        &self,
+        registry: &CodecRegistry,
+        role: StoredRole,
+        format: &str,
+        bytes: &[u8],
+    ) -> Option<Result<(), Problem>> {
+        if let Some(check) = &self.untyped {
+            return match format::check(registry, "", format) {
+                Ok(()) => check(role, format::wire_name(format), bytes).into_result(),
+                Err(error) => Some(Err(Problem::new(VerifyFault::SchemaMismatch, &error))),
+            };
+        }
+        let decoders = match role {
+            StoredRole::State => slice::from_ref(&self.state),
+            StoredRole::Message | StoredRole::Continuation => &self.messages,
+            StoredRole::Outcome if self.outcomes.is_empty() => return None,
+            StoredRole::Outcome => &self.outcomes,
+        };
+        let mut most_specific = Problem::from(VerifyFault::UnknownType);
+        for decode in decoders {
+            match decode(registry, role, format, bytes) {
+                Ok(state) if role == StoredRole::State => return Some(self.evaluate(&*state)),
+                Ok(_) => return Some(Ok(())),
+                Err(Problem { fault: VerifyFault::UnknownType, .. }) => {}
+                Err(problem) => most_specific = problem,
+            }
+        }
+        Some(Err(most_specific))
+    }
+
+    fn evaluate(&self, state: &dyn Any) -> Result<(), Problem> {
+        let result = self.indexes.iter().try_for_each(|index| index.evaluate(state).map(drop));
+        result.map_err(|cause| Problem::new(VerifyFault::Unindexable, &cause))
+    }
+}
+
+impl Verdict {
+    fn into_result(self) -> Option<Result<(), Problem>> {
+        match self {
+            Self::Unchecked => None,
+            Self::Decoded => Some(Ok(())),
+            Self::Indexed(indexes) => Some(indexes.into_iter().try_for_each(|(name, values)| {
+                let result = check_values(&name, values).map(drop);
+                result.map_err(|cause| Problem::new(VerifyFault::Unindexable, &cause))
+            })),
+            Self::Failed(fault, cause) => Some(Err(Problem { fault, cause })),
+        }
+    }
+}
+
+impl Problem {
+    fn new(fault: VerifyFault, cause: &dyn ToString) -> Self {
+        Self { fault, cause: Some(cause.to_string()) }
+    }
+}
+
+impl From<VerifyFault> for Problem {
+    fn from(fault: VerifyFault) -> Self {
+        Self { fault, cause: None }
+    }
+}
+
+/// Decodes an `M`. The fault of a codec names positions and types, but never the content.
+pub(super) fn decode<M: RemoteMessage>(
+    registry: &CodecRegistry,
+    role: StoredRole,
+    format: &str,
+    bytes: &[u8],
+) -> Result<Box<dyn Any>, Problem> {
+    let entry = registry.find(format::wire_name(format));
+    let is_other_type = entry.is_some_and(|entry| !entry.decodes::<M>());
+    // A state or a reply of type `T` also decodes as an `Option<T>`, but a message does not.
+    if is_other_type && matches!(role, StoredRole::Message | StoredRole::Continuation) {
+        return Err(VerifyFault::UnknownType.into());
+    }
+    match format::decode::<M>(registry, format, bytes) {
+        Ok(value) => Ok(Box::new(value)),
+        Err(error @ DecodeError::SchemaMismatch { .. }) => {
+            Err(Problem::new(VerifyFault::SchemaMismatch, &error))
+        }
+        Err(DecodeError::Codec(error)) if !is_other_type => {
+            Err(Problem::new(VerifyFault::Undecodable, error.fault()))
+        }
+        Err(_) => Err(VerifyFault::UnknownType.into()),
+    }
+}
