@@ -13,14 +13,19 @@ use crate::states::Orders;
 
 /// Requests a read of orders, and returns the status code.
 async fn post(page: SocketAddr, host: &str, read: &Value) -> u16 {
-    let body = json!({ "kind": "order", "read": read }).to_string();
+    respond(page, host, "order", read).await.split(' ').nth(1).unwrap().parse().unwrap()
+}
+
+/// Requests a read, and returns the whole response.
+pub(crate) async fn respond(page: SocketAddr, host: &str, kind: &str, read: &Value) -> String {
+    let body = json!({ "kind": kind, "read": read }).to_string();
     let headers = format!("Host: {host}\r\nContent-Length: {}\r\nConnection: close", body.len());
     let request = format!("POST /states/read HTTP/1.1\r\n{headers}\r\n\r\n{body}");
     let mut stream = TcpStream::connect(page).await.unwrap();
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).await.unwrap();
-    response.split(' ').nth(1).unwrap().parse().unwrap()
+    response
 }
 
 fn reads() -> [Value; 3] {

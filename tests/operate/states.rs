@@ -6,10 +6,11 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tellwire::admin::{Admin, StateFilter};
+use tellwire::admin::{Admin, StateFilter, StateText};
 use tellwire::codec::{Bincode, RemoteMessage};
 use tellwire::entity::Task;
 use tellwire::node::{Context, NodeBuilder, Peers};
+use tellwire::settings::{Preset, Settings};
 use tellwire::testkit::Postgres;
 use tellwire::time::Schedule;
 use tellwire::{Node, Store};
@@ -173,6 +174,30 @@ async fn states_are_listed_by_index_and_in_pages() {
     all.sort_unstable();
     assert_eq!((&*all.concat(), &second["next"]), ("abcd", &Value::Null));
     assert_eq!(first["states"][0]["wire_name"], "bincode:operate.v1.Order");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_and_dashboard_show_the_version_of_an_oversized_state() {
+    let orders = Orders::start(|builder| {
+        let mut settings = Settings::from(Preset::Local);
+        settings.inbound.max_message = 64 << 10;
+        builder.settings(settings).dashboard_states()
+    })
+    .await;
+    orders.add_kind::<String>("note").await;
+    let admin = orders.admin();
+    // The note fits into a message, but JSON escapes each of its control characters.
+    let text = "01".repeat(20 << 10);
+    let state = StateText::Hex(format!("fb0050{text}"));
+    assert!(admin.replace_state("note", "ada", 0, state).await.unwrap());
+    let version = admin.state("note", "ada").await.unwrap().version;
+
+    let text = orders.text("state note ada").await;
+    assert!(text.contains(&version.to_string()) && text.contains("20483 B"), "{text}");
+    let page = orders.shop.nodes[1].page_address().unwrap();
+    let read = json!({ "state": { "key": "ada" } });
+    let response = crate::state_page::respond(page, "localhost", "note", &read).await;
+    assert!(response.contains(&version.to_string()), "{response}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

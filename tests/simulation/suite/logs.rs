@@ -73,9 +73,14 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Logs {
         if self.printed.is_some_and(|printed| level <= printed) {
             eprintln!("{:9.3} {level:5} {}", began.elapsed().as_secs_f64(), line.0);
         }
-        // The hosts of the tickets deliberately disagree about their indexes, and the
-        // subscriptions deliberately fail.
-        let planned = [PLANNED_ERROR, Code::EntityIndexIncomplete.as_str(), super::billing::KIND];
+        // The hosts of the tickets deliberately disagree about their indexes, some tickets
+        // deliberately exceed the size limit, and the subscriptions deliberately fail.
+        let planned = [
+            PLANNED_ERROR,
+            Code::EntityIndexIncomplete.as_str(),
+            super::billing::KIND,
+            "`max_state_bytes`",
+        ];
         if level <= Level::WARN && !planned.iter().any(|text| line.0.contains(text)) {
             ledger.add_cost(Property::GracefulIsQuiet, format!("a warning was logged: {}", line.0));
         }

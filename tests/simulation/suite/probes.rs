@@ -96,9 +96,11 @@ pub(super) async fn check_explanations(node: Node, ledger: Arc<Ledger>) {
         let Err(error) = target.wait_for_answer(&node, PROBE_TIMEOUT).await else { continue };
         let Ok(after) = node.cluster().explain().await else { return };
         let is_leaving = after.phase != tellwire::membership::Phase::Member;
-        // An incomplete index and a failing subscription are planned, and explain no gap.
+        // An incomplete index, an oversized ticket and a failing subscription are planned, and
+        // explain no gap.
         let is_planned = |problem: Diagnostic| {
             problem.code == Code::EntityIndexIncomplete
+                || problem.subject.name == "ticket" && problem.code == Code::EntityStateFailed
                 || problem.subject.name == super::billing::KIND
                     && matches!(problem.code, Code::EntityStateFailed | Code::EntityMessagesFailing)
         };

@@ -34,6 +34,8 @@ pub(super) enum Message {
     WriteAndFail(u64),
     /// Also stores a post that races with the purge, and a reminder that outlasts the run.
     Open(u64),
+    /// Repeats the write until the state exceeds [`MAX_STATE_BYTES`].
+    Overflow(u64),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,6 +60,7 @@ pub(in crate::suite) fn start(node: &Node, store: &Store, host: &Host) -> Result
     let Host { world, ledger, .. } = host;
     let indexes = choose_indexes(host);
     let tickets = node.entities_of(host.factory(Ticket)).shards(16).persist_in(store).readable();
+    let tickets = tickets.max_state_bytes(MAX_STATE_BYTES);
     let mut tickets = if world.seed() % 3 == 2 { tickets.commit_each_turn() } else { tickets };
     for index in indexes.iter().copied() {
         tickets = tickets.index(index.name(), move |log: &Log| index.values(&log.0));
@@ -100,7 +103,10 @@ impl PersistentEntity for Ticket {
     ) -> Result<Log, BoxError> {
         self.0.report_turn(cx);
         let key = Arc::clone(&cx.entity().unwrap().key);
-        let (Message::Write(id) | Message::WriteAndFail(id) | Message::Open(id)) = message;
+        let (Message::Write(id)
+        | Message::WriteAndFail(id)
+        | Message::Open(id)
+        | Message::Overflow(id)) = message;
         log.0.push(self.next_write(id));
         sleep(TURN_TIME).await;
         match message {
@@ -108,6 +114,11 @@ impl PersistentEntity for Ticket {
             Message::WriteAndFail(_) => {
                 self.0.ledger.entries().tickets.count(Case::Rollback);
                 return Err(PLANNED_ERROR.into());
+            }
+            Message::Overflow(_) => {
+                self.0.ledger.entries().tickets.count(Case::Overflow);
+                // A write takes at least two bytes.
+                log.0.extend([self.next_write(id)].repeat(MAX_STATE_BYTES / 2));
             }
             // A delayed duplicate of the ask would otherwise bring a purged ticket back.
             Message::Open(_) if self.0.ledger.entries().tickets.purging.contains(&*key) => {
@@ -163,4 +174,6 @@ impl Index {
 /// Long enough for reads and edits to arrive while a write is uncommitted.
 pub(super) const TURN_TIME: Duration = Duration::from_millis(50);
 pub(super) const POST_DELAY: Duration = Duration::from_secs(3);
+/// Far more than the successful writes of a run need.
+const MAX_STATE_BYTES: usize = 8 << 10;
 const REMINDER_DELAY: Duration = Duration::from_secs(86_400);

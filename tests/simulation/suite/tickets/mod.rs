@@ -66,6 +66,8 @@ struct Caller {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Case {
     Rollback,
+    /// A turn has grown its state beyond `max_state_bytes`.
+    Overflow,
     Update,
     /// An update has lost a race with a turn, and has run again.
     RepeatedUpdate,

@@ -42,6 +42,7 @@ pub(super) enum Lookup {
 #[derive(Debug, Clone, Copy)]
 enum Event {
     Rollback,
+    Overflow,
     Update,
     Replace,
     OpenAndPurge,
@@ -119,10 +120,12 @@ impl Caller {
         // The event begins before, during or after the commit of the write.
         sleep(TURN_TIME.mul_f64(2.0 * rng.f64())).await;
         let call = match event {
-            Event::Rollback => {
+            Event::Rollback | Event::Overflow => {
+                let is_overflow = matches!(event, Event::Overflow);
+                let write = if is_overflow { Message::Overflow } else { Message::WriteAndFail };
                 self.ledger.entries().tickets.rejected.insert(id);
                 let ticket = self.node.entity_of::<Ticket>(key);
-                drop(ticket.ask_once(&id.to_string(), &Message::WriteAndFail(id), WAIT).await);
+                drop(ticket.ask_once(&id.to_string(), &write(id), WAIT).await);
                 HostCall::Lookup(Lookup::Read(key))
             }
             Event::Update => HostCall::Update { key, id },
@@ -214,8 +217,9 @@ impl Caller {
 
 /// The ID of the idempotent ask that opens a ticket.
 pub(super) const OPEN_ID: &str = "open";
-const EVENTS: [Event; 8] = [
+const EVENTS: [Event; 9] = [
     Event::Rollback,
+    Event::Overflow,
     Event::Update,
     Event::Update,
     Event::Update,
@@ -226,4 +230,4 @@ const EVENTS: [Event; 8] = [
 ];
 /// With `INTERVAL` and the last purge, the events last a minute, like the rest of the workload.
 const ROUNDS: usize = 3;
-const INTERVAL: Duration = Duration::from_millis(2_250);
+const INTERVAL: Duration = Duration::from_millis(2_000);
