@@ -1,4 +1,5 @@
 //! The routes. Every `POST` needs an `Idempotency-Key`, and a repeated key gets the first reply.
+//! A key that is reused with other fields gets the status 422.
 
 use std::time::Duration;
 
@@ -86,7 +87,11 @@ async fn place(
         return Err(Error(StatusCode::BAD_REQUEST, "the ID must not contain NUL".into()));
     }
     let order = node.entity_of::<Order>(&id);
-    let status = order.ask_once(key(&headers)?, &OrderCommand::Place(cart), TIMEOUT).await??;
+    let key = key(&headers)?;
+    let fields = json!([cart.item, cart.quantity, cart.card]).to_string();
+    let command = OrderCommand::Place(cart);
+    let status =
+        order.ask_once_with_fingerprint(&key, fields.as_bytes(), &command, TIMEOUT).await??;
     Ok((StatusCode::ACCEPTED, Json(status)))
 }
 
@@ -101,11 +106,22 @@ async fn restock(
     Form(delivery): Form<Delivery>,
 ) -> Result<Json<Shelf>, Error> {
     let stock = node.entity_of::<Stock>(&item);
-    Ok(Json(stock.ask_once(key(&headers)?, &StockCommand::Restock(delivery), TIMEOUT).await??))
+    let key = key(&headers)?;
+    let fields = json!([delivery.quantity, delivery.cents]).to_string();
+    let command = StockCommand::Restock(delivery);
+    Ok(Json(stock.ask_once_with_fingerprint(&key, fields.as_bytes(), &command, TIMEOUT).await??))
 }
 
-fn key(headers: &HeaderMap) -> Result<&str, AskOnceError> {
-    headers.get("idempotency-key").and_then(|key| key.to_str().ok()).ok_or(AskOnceError::InvalidId)
+/// Reads the key, which is bare, or a quoted string with the escapes `\"` and `\\`.
+fn key(headers: &HeaderMap) -> Result<String, AskOnceError> {
+    let value = headers.get("idempotency-key").and_then(|value| value.to_str().ok());
+    let value = value.ok_or(AskOnceError::InvalidId)?;
+    if value.starts_with('"') {
+        // Such a string is also a JSON string.
+        serde_json::from_str(value).map_err(|_| AskOnceError::InvalidId)
+    } else {
+        Ok(value.to_owned())
+    }
 }
 
 struct Error(StatusCode, String);
@@ -126,6 +142,14 @@ impl From<AskOnceError> for Error {
         match error {
             AskOnceError::InvalidId => {
                 Self(StatusCode::BAD_REQUEST, "send an Idempotency-Key of 1 to 255 bytes".into())
+            }
+            AskOnceError::FingerprintMismatch => Self(
+                StatusCode::UNPROCESSABLE_ENTITY,
+                "the Idempotency-Key was already used for another request".into(),
+            ),
+            // During a rollout, the owner may run a release without fingerprints.
+            AskOnceError::Unsupported => {
+                Self(StatusCode::SERVICE_UNAVAILABLE, "unavailable; retry later".into())
             }
             AskOnceError::NotHandled(error) => error.into(),
             AskOnceError::Unknown(_) => {

@@ -87,6 +87,10 @@ fn check_orders(store: &str) {
     assert_eq!(shop.page(0, "/orders/1"), r#"{"status":"paid"}"#);
     restock_and_order(&shop);
 
+    assert_eq!(shop.post_with_key("/orders/1", r#""b""#, "card=valid&item=tea&quantity=2").0, 202);
+    assert_eq!(shop.post_with_key("/orders/1", "b", "item=tea&quantity=3&card=valid").0, 422);
+    assert_eq!(shop.post_with_key("/stock/tea", r#""a""#, "quantity=6&cents=250").0, 422);
+    assert_eq!(shop.post_with_key("/orders/1", r#""b"#, cart).0, 400);
     assert_eq!(shop.post_with_key("/orders/1", "c", cart).0, 409);
     assert_eq!(shop.post_with_key("/orders/2", "d", "item=&quantity=1&card=valid").0, 422);
     assert_eq!(shop.post_with_key("/orders/2", &"x".repeat(256), cart).0, 400);
