@@ -241,6 +241,20 @@ async fn edit_with_a_stale_version_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn erase_also_cancels_the_tasks_of_the_entity() {
+    let orders = Orders::start(|builder| builder).await;
+    orders.shop.nodes[0].tasks_of(Charge).persist_in(&orders.store).start().unwrap();
+    orders.wait_for_host("charge").await;
+    orders.set("a", "charging").await;
+    let has_task = async || orders.json("pending charge").await.to_string().contains("v1.Task");
+    assert_eq!(orders.code("state order a --if-version 1 --erase").await, 4);
+    assert!(has_task().await);
+    assert_eq!(orders.json(&format!("{} --erase", orders.edit("a").await)).await, true);
+    assert!(!has_task().await);
+    assert_eq!(orders.json("pending order a").await, json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn printed_state_is_escaped_and_is_valid_input() {
     let orders = Orders::start(|builder| builder).await;
     let hostile = "\u{1b}[2J\u{9b}\u{7f}\u{202e}\r\"\\";

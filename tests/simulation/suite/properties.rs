@@ -31,7 +31,8 @@ pub(super) enum Property {
     /// A forgotten entity stays gone, unless another party sends to it.
     Deletion,
     /// An ID of `ask_once` takes effect at most once: exactly once if a call was answered, and
-    /// never if all calls ended with `Failed` or `NotHandled`. All calls get the same reply.
+    /// never if all calls ended with `Failed` or `NotHandled`. All calls get the same reply,
+    /// except that a call with another fingerprint is refused.
     Idempotency,
     /// A turn that refuses, fails or is not committed changes no state, and starts no request or
     /// task.
@@ -49,7 +50,8 @@ pub(super) enum Property {
     Indexing,
     /// An observer sees no uncommitted, older or repeated state, and reaches the final state.
     Observation,
-    /// A purged entity has no state, stored message or stored reply, and no query returns it.
+    /// A purged entity has no state, stored message or stored reply, and no query returns it. No
+    /// outcome brings an erased entity back.
     Erasure,
     /// Within 60 s of `settle`, every entity and singleton answers. Without a lease backend, this
     /// needs all hosts to return.

@@ -22,6 +22,8 @@ pub(super) struct History {
     /// The ID of the operation of each turn.
     turns: Vec<u64>,
     calls: Vec<Call>,
+    /// The number of calls that were refused because of their fingerprints.
+    mismatches: usize,
     /// The tokens that the attempts of each task have received.
     tokens: BTreeMap<Turn, BTreeSet<u128>>,
     /// The tasks whose outcome has reached a handler, and the cluster of that handler.

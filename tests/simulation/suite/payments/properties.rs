@@ -95,8 +95,8 @@ fn check_calls(ledger: &Ledger, all: &Statement, calls: &[Call]) {
         _ => false,
     };
     let has_wrong_error = calls.iter().any(|call| {
-        use AskOnceError::{InvalidId, Reply, Unsupported};
-        matches!(call.result, Some(Err(InvalidId | Reply(_) | Unsupported)))
+        use AskOnceError::{FingerprintMismatch, InvalidId, Reply, Unsupported};
+        matches!(call.result, Some(Err(FingerprintMismatch | InvalidId | Reply(_) | Unsupported)))
     });
     let results: Vec<_> = calls.iter().map(|call| (call.host, &call.result)).collect();
     let text = || format!("{operation:?} was applied in {turns:?}, and its calls got {results:?}");
@@ -169,7 +169,9 @@ fn workload_produces_each_result() {
     simulation.run(0..1, async |world| {
         workload::run(world.clone(), Rng::with_seed(0), workload::SHORT_WAIT).await;
         let Statement { outcomes, deposits, .. } = wait_for_outcomes(&world).await?;
-        let History { calls, tokens, .. } = world.shared::<Ledger>().entries().payments.clone();
+        let History { calls, tokens, mismatches, .. } =
+            world.shared::<Ledger>().entries().payments.clone();
+        assert!(mismatches > 0);
         let has_call = |is_match: fn(&Call) -> bool| calls.iter().any(is_match);
         assert!(has_call(|call| call.host.is_some() && call.reply().is_some()));
         assert!(has_call(|call| call.host.is_none() && call.reply().is_some()));

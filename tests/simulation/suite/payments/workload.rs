@@ -76,9 +76,40 @@ pub(super) async fn call(
     let index = ledger.entries().payments.calls.len();
     ledger.entries().payments.calls.push(Call { operation, host: world.host(), result: None });
     let wallet = node.entity_of::<Wallet>(&operation.wallet.to_string());
-    let result = wallet.ask_once(&operation.id.to_string(), &Message::Apply(operation), wait).await;
+    let id = operation.id.to_string();
+    let message = Message::Apply(operation);
+    let result = match fingerprint_of(operation) {
+        Some(fingerprint) => {
+            wallet.ask_once_with_fingerprint(&id, &fingerprint, &message, wait).await
+        }
+        None => wallet.ask_once(&id, &message, wait).await,
+    };
     ledger.entries().payments.calls[index].result = Some(result.clone());
     result
+}
+
+/// Reuses the ID of an answered operation for another operation, which must be refused.
+async fn reuse_id(world: &World, answered: Operation) {
+    let other = Operation { peer: (answered.peer + 1) % WALLETS, ..answered };
+    let Some(fingerprint) = fingerprint_of(other) else { return };
+    let wallet = world.client().entity_of::<Wallet>(&other.wallet.to_string());
+    let id = other.id.to_string();
+    let ledger = world.shared::<Ledger>();
+    match wallet.ask_once_with_fingerprint(&id, &fingerprint, &Message::Apply(other), WAIT).await {
+        Err(AskOnceError::FingerprintMismatch) => ledger.entries().payments.mismatches += 1,
+        Err(error @ (AskOnceError::Unknown(_) | AskOnceError::NotHandled(_))) => {
+            ledger.add_cost(Property::GracefulIsFree, format!("{other:?} failed: {error}"));
+        }
+        result => {
+            let text = format!("the reused ID of {answered:?} got {result:?}");
+            ledger.violate(Property::Idempotency, text);
+        }
+    }
+}
+
+/// Half of the operations have a fingerprint.
+fn fingerprint_of(operation: Operation) -> Option<Vec<u8>> {
+    (operation.id % 4 < 2).then(|| format!("{operation:?}").into_bytes())
 }
 
 impl Calls {
@@ -104,7 +135,7 @@ impl Calls {
 
 async fn send_from_client(world: &World, operation: Operation) {
     match call(world, world.client(), operation, WAIT).await {
-        Ok(_) => {}
+        Ok(_) => reuse_id(world, operation).await,
         Err(AskOnceError::Failed(_)) if operation.ending.may_fail() => {}
         Err(error) => {
             let text = format!("{operation:?} failed: {error}");

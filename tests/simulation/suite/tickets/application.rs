@@ -6,7 +6,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use serde::{Deserialize, Serialize};
 use tellwire::codec::Bincode;
-use tellwire::entity::PersistentEntity;
+use tellwire::entity::{PersistentEntity, Task};
 use tellwire::node::Context;
 use tellwire::testkit::simulation::BoxError;
 use tellwire::time::Schedule;
@@ -36,6 +36,8 @@ pub(super) enum Message {
     Open(u64),
     /// Repeats the write until the state exceeds [`MAX_STATE_BYTES`].
     Overflow(u64),
+    /// Also starts a task and sends a request, whose outcomes would add writes.
+    Delegate(u64),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,8 +58,12 @@ tellwire::remote_messages! {
 
 pub(super) struct Ticket(Host);
 
+/// A task that is still running when its ticket is erased.
+struct Review(Host);
+
 pub(in crate::suite) fn start(node: &Node, store: &Store, host: &Host) -> Result<(), BoxError> {
     let Host { world, ledger, .. } = host;
+    node.tasks_of(Review(host.clone())).shards(16).persist_in(store).start()?;
     let indexes = choose_indexes(host);
     let tickets = node.entities_of(host.factory(Ticket)).shards(16).persist_in(store).readable();
     let tickets = tickets.max_state_bytes(MAX_STATE_BYTES);
@@ -106,7 +112,8 @@ impl PersistentEntity for Ticket {
         let (Message::Write(id)
         | Message::WriteAndFail(id)
         | Message::Open(id)
-        | Message::Overflow(id)) = message;
+        | Message::Overflow(id)
+        | Message::Delegate(id)) = message;
         log.0.push(self.next_write(id));
         sleep(TURN_TIME).await;
         match message {
@@ -121,7 +128,9 @@ impl PersistentEntity for Ticket {
                 log.0.extend([self.next_write(id)].repeat(MAX_STATE_BYTES / 2));
             }
             // A delayed duplicate of the ask would otherwise bring a purged ticket back.
-            Message::Open(_) if self.0.ledger.entries().tickets.purging.contains(&*key) => {
+            Message::Open(_) | Message::Delegate(_)
+                if self.0.ledger.entries().tickets.purging.contains(&*key) =>
+            {
                 return Err(PLANNED_ERROR.into());
             }
             Message::Open(_) => {
@@ -129,8 +138,30 @@ impl PersistentEntity for Ticket {
                 cx.post_at(&cx.entity_of::<Self>(&key), cx.now() + POST_DELAY, &later)?;
                 cx.set_reminder("expiry", Schedule::after(REMINDER_DELAY), &later)?;
             }
+            Message::Delegate(id) => {
+                let write = |number| Message::Write(id + number * DELEGATED_IDS);
+                cx.start_task::<Review>(&key.to_string(), &write(1))?;
+                cx.request(&cx.entity_of::<Self>(&format!("helper-{id}")), &write(2), &write(3))?;
+            }
         }
         Ok(log.clone())
+    }
+}
+
+impl Task for Review {
+    const KIND: &'static str = "review";
+    type Input = String;
+    type Output = ();
+    type Error = BoxError;
+
+    async fn run(&self, key: String, _: u128, _: &mut Context) -> Result<(), BoxError> {
+        sleep(POST_DELAY).await;
+        // An erasure that meets the commit of the output logs a warning. Only faults may cause that.
+        let is_purging = self.0.ledger.entries().tickets.purging.contains(&key);
+        if is_purging {
+            sleep(POST_DELAY).await;
+        }
+        Ok(())
     }
 }
 
@@ -177,3 +208,5 @@ pub(super) const POST_DELAY: Duration = Duration::from_secs(3);
 /// Far more than the successful writes of a run need.
 const MAX_STATE_BYTES: usize = 8 << 10;
 const REMINDER_DELAY: Duration = Duration::from_secs(86_400);
+/// The distance between the IDs of the operations that one `Delegate` causes.
+const DELEGATED_IDS: u64 = 1_000_000;

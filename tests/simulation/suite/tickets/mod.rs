@@ -73,6 +73,7 @@ enum Case {
     RepeatedUpdate,
     Replace,
     Purge,
+    Erase,
     Reindex,
     /// A host has declared an index that no other host has, while states were stored.
     IndexAdded,

@@ -28,6 +28,7 @@ pub(super) enum HostCall {
     /// Creates a ticket that never changes, so that only a build can add it to a new index.
     Replace(u64),
     Purge(String),
+    Erase(String),
     Reindex,
 }
 
@@ -46,6 +47,7 @@ enum Event {
     Update,
     Replace,
     OpenAndPurge,
+    DelegateAndErase,
     Reindex,
 }
 
@@ -138,6 +140,14 @@ impl Caller {
                 sleep(rng.choice([POST_DELAY / 2, POST_DELAY, 2 * POST_DELAY]).unwrap()).await;
                 HostCall::Purge(key)
             }
+            Event::DelegateAndErase => {
+                let key = format!("delegating-{id}");
+                let ticket = self.node.entity_of::<Ticket>(&key);
+                let state = ticket.ask_once(OPEN_ID, &Message::Delegate(id), WAIT).await?;
+                self.add_commit(&key, &state);
+                sleep(POST_DELAY / 2).await;
+                HostCall::Erase(key)
+            }
             Event::Reindex => HostCall::Reindex,
         };
         self.send_to_host(call, &mut rng);
@@ -165,7 +175,12 @@ impl Caller {
                 self.add_commit(&key, &state);
                 self.count(Case::Replace);
             }
-            HostCall::Purge(key) => self.purge(tickets, key).await?,
+            HostCall::Purge(key) => {
+                self.delete(tickets, key, Case::Purge, tickets.purge(key, WAIT)).await?;
+            }
+            HostCall::Erase(key) => {
+                self.delete(tickets, key, Case::Erase, tickets.erase(key, WAIT)).await?;
+            }
             HostCall::Reindex => {
                 tickets.reindex().await?;
                 self.count(Case::Reindex);
@@ -196,11 +211,17 @@ impl Caller {
         Ok(())
     }
 
-    async fn purge(&self, tickets: &Entities, key: &str) -> Result<(), BoxError> {
+    async fn delete(
+        &self,
+        tickets: &Entities,
+        key: &str,
+        case: Case,
+        deletion: impl Future<Output = Result<(), EditError>>,
+    ) -> Result<(), BoxError> {
         self.ledger.entries().tickets.purging.insert(key.to_owned());
-        tickets.purge(key, WAIT).await?;
+        deletion.await?;
         self.ledger.entries().tickets.known.purged.insert(key.to_owned());
-        self.count(Case::Purge);
+        self.count(case);
         let pending = tickets.pending(key).await?;
         if !pending.is_empty() {
             self.ledger.violate(Property::Erasure, format!("the purge of {key} left {pending:?}"));
@@ -225,7 +246,7 @@ const EVENTS: [Event; 9] = [
     Event::Update,
     Event::Replace,
     Event::OpenAndPurge,
-    Event::OpenAndPurge,
+    Event::DelegateAndErase,
     Event::Reindex,
 ];
 /// With `INTERVAL` and the last purge, the events last a minute, like the rest of the workload.
