@@ -43,8 +43,8 @@ impl Expiry<'_> {
     async fn wait_for_round(&mut self) {
         let interval = self.retention.clamp(MIN_INTERVAL, MAX_INTERVAL);
         let due = deadline_after(interval);
-        let known = self.guard.step();
         self.sample();
+        let known = self.guard.step();
         while now() < due && self.guard.step() == known {
             sleep(interval.min(SAMPLE_INTERVAL)).await;
             self.sample();
