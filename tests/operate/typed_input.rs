@@ -193,7 +193,9 @@ async fn replace_stops_reading_at_its_limit() {
 #[tokio::test(flavor = "multi_thread")]
 async fn delete_reports_that_no_state_was_stored() {
     let orders = Orders::start(|builder| builder).await;
-    let output = orders.text("state order missing --if-version 0 --delete").await;
-    assert!(output.contains("no stored state") && !output.contains("was deleted"), "{output}");
+    for option in ["--delete", "--erase"] {
+        let output = orders.text(&format!("state order missing --if-version 0 {option}")).await;
+        assert!(output.contains("has no stored state"), "{output}");
+    }
     assert_eq!(orders.json("state order missing --if-version 0 --delete").await, true);
 }

@@ -66,7 +66,7 @@ pub(crate) struct StateArgs {
     #[arg(long, requires = "replace", conflicts_with_all = ["delete", "erase"])]
     hex: bool,
     /// With --replace, drop the keys that the state's Rust type does not have, instead of refusing
-    #[arg(long, requires = "replace", conflicts_with_all = ["delete", "hex"])]
+    #[arg(long, requires = "replace", conflicts_with_all = ["delete", "erase", "hex"])]
     ignore_unknown_fields: bool,
     /// Permanently delete the state, its stored replies, and all messages that wait for the entity
     #[arg(long, group = "edit")]
@@ -173,9 +173,9 @@ async fn edit(
         )))
     } else if as_json {
         json(&true)
-    } else if args.delete && version == 0 {
+    } else if args.replace.is_none() && version == 0 {
         line(&format!(
-            "`{entity}` has no stored state; its stored messages and replies, if any, were deleted"
+            "`{entity}` has no stored state; its stored messages and replies, if any, were {verb}"
         ))
     } else {
         line(&format!("the state of `{entity}` was {verb}"))
