@@ -123,6 +123,12 @@ impl Schedule {
         let schedule = time::Schedule::cron(expression, zone);
         schedule.map(Self).map_err(|error| PyValueError::new_err(error.to_string()))
     }
+
+    /// Returns the occurrence after `time`. Both times count from the Unix epoch.
+    fn following(&self, time: Duration) -> Option<Duration> {
+        let next = self.0.occurrences(SystemTime::UNIX_EPOCH + time, 1).nth(1)?;
+        next.duration_since(SystemTime::UNIX_EPOCH).ok()
+    }
 }
 
 fn request(message: Message, then: Message) -> EncodedRequest {

@@ -41,15 +41,22 @@ receiver_methods! {
         &self,
         py: Python<'_>,
         port: Option<&Port>,
-        id: String,
+        id_and_fingerprint: (String, Option<Vec<u8>>),
         forms: Vec<Message>,
         accepted: Vec<String>,
         wait: Duration,
     ) -> PyResult<Py<PyAny>> {
         let entity = self.0.get()?.clone();
+        let (id, fingerprint) = id_and_fingerprint;
         let forms = forms.into_iter().map(Encoded::from).collect();
         run(py, port, async move {
-            Ok(Success::Reply(entity.ask_once_encoded(&id, forms, accepted, wait).await?))
+            let reply = match &fingerprint {
+                Some(bytes) => {
+                    entity.ask_once_encoded_with_fingerprint(&id, bytes, forms, accepted, wait).await
+                }
+                None => entity.ask_once_encoded(&id, forms, accepted, wait).await,
+            };
+            Ok(Success::Reply(reply?))
         })
     }
 

@@ -128,6 +128,7 @@ impl From<AskOnceError> for Failure {
             AskOnceError::Failed(message) => return AskError::ActorFailed(message).into(),
             AskOnceError::NotHandled(error) => return error.into(),
             AskOnceError::Unsupported | AskOnceError::InvalidId => ("AskError", false),
+            AskOnceError::FingerprintMismatch => ("FingerprintMismatch", false),
             AskOnceError::Reply(_) => ("UnexpectedReply", true),
             _ => ("OutcomeUnknown", true),
         };

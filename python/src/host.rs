@@ -34,6 +34,7 @@ pub(crate) struct KindOptions {
     max_in_flight: Option<usize>,
     retry_delay: Option<(Duration, Duration)>,
     keep_replies: Option<Duration>,
+    max_state_bytes: Option<usize>,
 }
 
 /// A kind that has been started on a node. The handle keeps the kind's store open.
@@ -99,6 +100,7 @@ fn start(
         };
     }
     set!(role, idle_after, turn_timeout, max_attempts, max_in_flight, keep_replies);
+    set!(max_state_bytes);
     if let Some(store) = options.store {
         builder = builder.persist_in(store.get().get()?);
     }
@@ -147,7 +149,7 @@ impl Hosting {
         })
     }
 
-    /// Erases an entity.
+    /// Deletes the stored data of an entity.
     fn purge(
         &self,
         py: Python<'_>,
@@ -158,6 +160,21 @@ impl Hosting {
         let entities = self.0.get()?.clone();
         run(py, port, async move {
             entities.purge(&key, wait).await?;
+            Ok(Success::Nothing)
+        })
+    }
+
+    /// Purges an entity, cancels its tasks, and drops the outcomes of its requests.
+    fn erase(
+        &self,
+        py: Python<'_>,
+        port: Option<&Port>,
+        key: String,
+        wait: Duration,
+    ) -> PyResult<Py<PyAny>> {
+        let entities = self.0.get()?.clone();
+        run(py, port, async move {
+            entities.erase(&key, wait).await?;
             Ok(Success::Nothing)
         })
     }

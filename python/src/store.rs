@@ -5,7 +5,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 
 use pyo3::prelude::*;
 use tellwire::codec::CodecRegistry;
-use tellwire::entity::{StoredRole, VerifyError, VerifyFault, VerifyReport};
+use tellwire::entity::{StoredRole, Verdict, VerifyError, VerifyFault, VerifyReport};
 use tellwire::journal;
 use tellwire::node::Encoded;
 
@@ -36,9 +36,34 @@ pub(crate) fn open_store(
     })
 }
 
+/// Opens the existing store at `url`, or else in the file at `path`, without changing it.
+#[pyfunction]
+pub(crate) fn open_store_read_only(
+    py: Python<'_>,
+    port: Option<&Port>,
+    url: Option<String>,
+    path: Option<PathBuf>,
+) -> PyResult<Py<PyAny>> {
+    run(py, port, async move {
+        let store = match (url, path) {
+            (Some(url), _) => journal::Store::connect_read_only(&url).await,
+            (None, Some(path)) => {
+                tokio::task::block_in_place(|| journal::Store::open_read_only(path))
+            }
+            (None, None) => Ok(journal::Store::in_memory()),
+        };
+        let store = store.map_err(|error| Failure::new("StartError", error))?;
+        Ok(Success::value(Store(ProcessLocal::new(store))))
+    })
+}
+
+/// The result for a stored value: its class, the cause of a failure, and the values of each index.
+#[derive(FromPyObject)]
+struct Checked(String, Option<String>, Vec<(String, Option<Vec<String>>)>);
+
 /// What the thread that scans the store passes to the Python thread that has called `verify`.
 enum Scanned {
-    Value(StoredRole, Encoded, SyncSender<Option<Result<(), VerifyFault>>>),
+    Value(StoredRole, Encoded, SyncSender<Verdict>),
     End(Result<VerifyReport, VerifyError>),
 }
 
@@ -50,6 +75,7 @@ struct ReportFields {
     failed: u64,
     failed_keys: Vec<String>,
     text: String,
+    other_kinds: Option<Vec<String>>,
 }
 
 impl Store {
@@ -61,7 +87,7 @@ impl Store {
 #[pymethods]
 impl Store {
     /// Calls `check` on this thread with the role and the content of each stored value of a kind.
-    /// The function returns `ok`, `unchecked`, `unknown_type` or `undecodable`.
+    /// The function returns the fields of [`Checked`].
     fn verify(
         &self,
         kind: &str,
@@ -72,11 +98,12 @@ impl Store {
         let registry = registry.map_err(|error| Failure::new("MessageError", error))?;
         let (sender, mut scanned) = sync_channel(1);
         let values = sender.clone();
-        let scan = self.get()?.verify_encoded(kind, move |role, wire_name, payload| {
+        let scan = self.get()?.verify_with(kind, move |role, wire_name, payload| {
             let value = Encoded { wire_name: wire_name.to_owned(), payload: payload.to_vec() };
             let (answer, verdict) = sync_channel(1);
-            values.send(Scanned::Value(role, value, answer)).ok()?;
-            verdict.recv().ok()?
+            // Both channels close if the caller has stopped waiting.
+            drop(values.send(Scanned::Value(role, value, answer)));
+            verdict.recv().unwrap_or(Verdict::Unchecked)
         });
         // Dropping the set cancels the scan.
         let mut running = tokio::task::JoinSet::new();
@@ -88,8 +115,9 @@ impl Store {
                 Scanned::End(report) => return Ok(report.map_err(Failure::from)?.into()),
                 Scanned::Value(role, value, answer) => {
                     let value = (value.wire_name, value.payload);
-                    let word: String = check.call1((snake_case_name(&role), value))?.extract()?;
-                    answer.send(verdict_of(&word)).map_err(|error| Failure::new("Error", error))?;
+                    let checked: Checked =
+                        check.call1((snake_case_name(&role), value))?.extract()?;
+                    answer.send(checked.into()).map_err(|error| Failure::new("Error", error))?;
                 }
             }
         }
@@ -104,15 +132,20 @@ impl From<VerifyReport> for ReportFields {
             text: report.to_string(),
             failed_keys: report.failures.into_iter().map(|failure| failure.key).collect(),
             kind: report.kind,
+            other_kinds: report.other_kinds,
         }
     }
 }
 
-fn verdict_of(word: &str) -> Option<Result<(), VerifyFault>> {
-    match word {
-        "ok" => Some(Ok(())),
-        "unchecked" => None,
-        "unknown_type" => Some(Err(VerifyFault::UnknownType)),
-        _ => Some(Err(VerifyFault::Undecodable)),
+impl From<Checked> for Verdict {
+    fn from(Checked(word, cause, indexes): Checked) -> Self {
+        match &*word {
+            "ok" if indexes.is_empty() => Self::Decoded,
+            "ok" => Self::Indexed(indexes),
+            "unchecked" => Self::Unchecked,
+            "unknown_type" => Self::Failed(VerifyFault::UnknownType, cause),
+            "unindexable" => Self::Failed(VerifyFault::Unindexable, cause),
+            _ => Self::Failed(VerifyFault::Undecodable, cause),
+        }
     }
 }

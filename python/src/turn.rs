@@ -128,6 +128,12 @@ impl Turn {
         ))
     }
 
+    /// Returns the time for which the stored message was scheduled, since the Unix epoch.
+    #[getter]
+    fn scheduled(&self) -> Option<Duration> {
+        self.stored.as_ref()?.scheduled.duration_since(SystemTime::UNIX_EPOCH).ok()
+    }
+
     #[getter]
     fn is_continuation(&self) -> bool {
         !matches!(self.outcome, Err(EffectError::NoOutcome))

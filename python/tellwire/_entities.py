@@ -56,6 +56,7 @@ class KindOptions:
     idle_after: Seconds | None = None
     keep_replies: Seconds | None = None
     readable: bool = False
+    max_state_bytes: int | None = None
 
     def __post_init__(self) -> None:
         if not isinstance(self.name, str):

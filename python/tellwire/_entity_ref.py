@@ -81,14 +81,32 @@ class Entity(SingleTarget):
 
     @overload
     async def ask_once(
-        self, id: str, message: object, reply: TypeForm[R], *, timeout: float | None = 5.0
+        self,
+        id: str,
+        message: object,
+        reply: TypeForm[R],
+        *,
+        timeout: float | None = 5.0,
+        fingerprint: bytes | str | None = None,
     ) -> R: ...
     @overload
     async def ask_once(
-        self, id: str, message: object, reply: Any = None, *, timeout: float | None = 5.0
+        self,
+        id: str,
+        message: object,
+        reply: Any = None,
+        *,
+        timeout: float | None = 5.0,
+        fingerprint: bytes | str | None = None,
     ) -> Any: ...
     async def ask_once(
-        self, id: str, message: object, reply: Any = None, *, timeout: float | None = 5.0
+        self,
+        id: str,
+        message: object,
+        reply: Any = None,
+        *,
+        timeout: float | None = 5.0,
+        fingerprint: bytes | str | None = None,
     ) -> Any:
         """Ask a persistent entity with an idempotency key, so that retries take effect only once.
 
@@ -96,29 +114,54 @@ class Entity(SingleTarget):
         `id` receives that reply without running the handler. The call retries lost asks and failed
         commits until its timeout, and can be repeated after any error.
 
+        A `fingerprint`, such as the body of an HTTP request, detects an `id` that is reused for
+        another request. It must be the same for each retry, and is compared only if both calls
+        have one.
+
         Raises:
+            FingerprintMismatch: `id` has a stored reply with another fingerprint.
             ActorFailed: The handler has raised an exception, and nothing is stored.
             OutcomeUnknown: The turn may have been committed.
             UnexpectedReply: The turn is committed, but its reply does not match `reply`.
             AskError: No attempt has reached the handler, or `id` is not 1 to 255 bytes long.
         """
-        arguments = (id, _forms(message), accepted_names(reply), self._ask_limit(timeout))
+        request = (id, fingerprint.encode() if isinstance(fingerprint, str) else fingerprint)
+        arguments = (request, _forms(message), accepted_names(reply), self._ask_limit(timeout))
         return read_reply(await wait(self._actor.ask_once, *arguments), reply)
 
     @overload
     def ask_once_blocking(
-        self, id: str, message: object, reply: TypeForm[R], *, timeout: float | None = 5.0
+        self,
+        id: str,
+        message: object,
+        reply: TypeForm[R],
+        *,
+        timeout: float | None = 5.0,
+        fingerprint: bytes | str | None = None,
     ) -> R: ...
     @overload
     def ask_once_blocking(
-        self, id: str, message: object, reply: Any = None, *, timeout: float | None = 5.0
+        self,
+        id: str,
+        message: object,
+        reply: Any = None,
+        *,
+        timeout: float | None = 5.0,
+        fingerprint: bytes | str | None = None,
     ) -> Any: ...
     def ask_once_blocking(
-        self, id: str, message: object, reply: Any = None, *, timeout: float | None = 5.0
+        self,
+        id: str,
+        message: object,
+        reply: Any = None,
+        *,
+        timeout: float | None = 5.0,
+        fingerprint: bytes | str | None = None,
     ) -> Any:
         """Ask like `ask_once`, but block the calling thread."""
         self._node._check_may_block()
-        arguments = (id, _forms(message), accepted_names(reply), self._ask_limit(timeout))
+        request = (id, fingerprint.encode() if isinstance(fingerprint, str) else fingerprint)
+        arguments = (request, _forms(message), accepted_names(reply), self._ask_limit(timeout))
         return read_reply(wait_blocking(self._actor.ask_once, *arguments), reply)
 
     async def read(self, state: type[R], *, timeout: float | None = 5.0) -> R | None:
@@ -175,12 +218,24 @@ class Entity(SingleTarget):
         return [PendingMessage(**row) for row in rows]
 
     async def purge(self, *, timeout: float | None = 30.0) -> None:
-        """Erase the entity's state, reminders and stored replies, and all posts to the entity.
+        """Delete the entity's state, reminders and stored replies, and all posts to the entity.
+
+        The outcome of a task or a request starts the entity again, which `erase` prevents.
 
         Raises:
             Error: This node does not host the kind, or the purge is not known to be complete.
         """
         await wait(self._node._hosting(self.kind).purge, self.key, self._ask_limit(timeout))
+
+    async def erase(self, *, timeout: float | None = 60.0) -> None:
+        """Purge the entity, cancel its tasks, and drop the outcomes of its requests.
+
+        Posts and requests that the entity has sent are still delivered.
+
+        Raises:
+            Error: This node does not host the kind, or the erasure is not known to be complete.
+        """
+        await wait(self._node._hosting(self.kind).erase, self.key, self._ask_limit(timeout))
 
     def _is_caller(self) -> bool:
         return is_handler_of((self._node, self.kind, self.key))

@@ -97,6 +97,12 @@ class OutcomeUnknown(AskError):
     may_have_run = True
 
 
+class FingerprintMismatch(AskError):
+    """The ID of `ask_once` was already used with another fingerprint, and nothing has run."""
+
+    reason = "fingerprint_mismatch"
+
+
 class ReadError(AskError):
     """A host has refused or failed to read states, or a state cannot be decoded; see `reason`."""
 
@@ -183,6 +189,7 @@ _CLASSES: Final[dict[str, type[Error]]] = {
         UnexpectedReply,
         EmptyGroup,
         OutcomeUnknown,
+        FingerprintMismatch,
         ReadError,
         IndexBuilding,
         NoContact,

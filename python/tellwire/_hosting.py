@@ -53,6 +53,7 @@ class HostingMethods(ABC):
         max_attempts: int | None = None,
         retry_delay: tuple[Seconds, Seconds] | None = None,
         keep_replies: Seconds | None = None,
+        max_state_bytes: int | None = None,
     ) -> Callable[[H], H]:
         """Return a decorator that makes this node a host of an entity kind.
 
@@ -85,6 +86,8 @@ class HostingMethods(ABC):
             retry_delay: The first and the longest delay between two attempts, in seconds. The
                 default is `(0.1, 10)`.
             keep_replies: How long the replies to `ask_once` are stored. The default is 24 hours.
+            max_state_bytes: The encoded size beyond which a turn that grows the state fails. By
+                default, there is no limit.
 
         Raises:
             MessageError: The handler's signature or its state class is invalid.
@@ -102,6 +105,7 @@ class HostingMethods(ABC):
             idle_after,
             keep_replies,
             readable,
+            max_state_bytes,
         )
         names = caller_locals()
         return self._host(
@@ -136,11 +140,11 @@ class HostingMethods(ABC):
     def verify(self) -> list[VerifyReport]:
         """Load all stored states and messages of this node's kinds, and return a report per kind.
 
-        The node need not be running. The call blocks, and writes nothing apart from the migrations
-        that opening a store applies.
+        The node need not be running. The call blocks, and neither creates nor changes a store. A
+        state also fails if it cannot be indexed.
 
         Raises:
-            StartError: A store cannot be opened.
+            StartError: A store does not exist, or cannot be opened.
             Error: A store cannot be read.
         """
         stores, reports = dict(self._stores), []
@@ -149,7 +153,7 @@ class HostingMethods(ABC):
                 if arguments not in stores:
                     if arguments[1] is not None and not Path(arguments[1]).exists():
                         raise StartError(f"the store {arguments[1]} does not exist")
-                    stores[arguments] = wait_blocking(_native.open_store, *arguments)
+                    stores[arguments] = wait_blocking(_native.open_store_read_only, *arguments)
                 reports.append(verify(kind, stores[arguments]))
         return reports
 

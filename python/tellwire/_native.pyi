@@ -4,7 +4,7 @@ An asynchronous operation takes a `port`. With a `Port`, the call starts the ope
 `Running` handle. With `None`, the call blocks and returns the result.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from datetime import timedelta
 from typing import Any, TypeAlias, final
 
@@ -36,6 +36,7 @@ __all__ = [
     "forked",
     "log_to",
     "open_store",
+    "open_store_read_only",
     "shutdown_all",
     "start",
     "take_log",
@@ -43,10 +44,12 @@ __all__ = [
 
 _Message: TypeAlias = tuple[int | None, bytes, Letter]
 _Encoded: TypeAlias = tuple[str, bytes]
+_Checked: TypeAlias = tuple[str, str | None, Sequence[tuple[str, list[str]]]]
 _Member: TypeAlias = tuple[str, str, list[str], str, str]
 
 def start(port: Port | None, options: dict[str, Any]) -> Any: ...
 def open_store(port: Port | None, url: str | None, path: str | None) -> Any: ...
+def open_store_read_only(port: Port | None, url: str | None, path: str | None) -> Any: ...
 def composite_hash(expression: str) -> str | None: ...
 def shutdown_all() -> None: ...
 def forked() -> None: ...
@@ -158,7 +161,7 @@ class Entity:
     def ask_once(
         self,
         port: Port | None,
-        id: str,
+        id_and_fingerprint: tuple[str, bytes | None],
         forms: list[_Encoded],
         accepted: list[str],
         wait: timedelta,
@@ -215,12 +218,16 @@ class States:
 @final
 class Store:
     def verify(
-        self, kind: str, names: list[tuple[str, int | None]], check: Callable[[str, _Encoded], str]
+        self,
+        kind: str,
+        names: list[tuple[str, int | None]],
+        check: Callable[[str, _Encoded], _Checked],
     ) -> dict[str, Any]: ...
 
 @final
 class Hosting:
     def pending(self, port: Port | None, key: str) -> Any: ...
+    def erase(self, port: Port | None, key: str, wait: timedelta) -> Any: ...
     def purge(self, port: Port | None, key: str, wait: timedelta) -> Any: ...
 
 @final
@@ -274,6 +281,7 @@ class Schedule:
     def every(period: timedelta) -> Schedule: ...
     @staticmethod
     def cron(expression: str, zone: str) -> Schedule: ...
+    def following(self, time: timedelta) -> timedelta | None: ...
 
 @final
 class Turn:
@@ -281,6 +289,8 @@ class Turn:
     def key(self) -> str: ...
     @property
     def state(self) -> tuple[str, bytes]: ...
+    @property
+    def scheduled(self) -> timedelta | None: ...
     @property
     def stored(self) -> tuple[str | None, int, int, int] | None: ...
     @property

@@ -98,6 +98,10 @@ class StateClass:
 
         `before` and `after` are the encodings of the state around its turn.
         """
+        loaded = self._reload(state, before, after)
+        return [self.index_values(name, loaded) for name in self.indexes]
+
+    def _reload(self, state: object, before: Encoded, after: Encoded) -> Any:
         loaded = decode_again(self.formats[after[0]], after[1], state)
         # For the other classes, the field types or the encoder guarantee an equal state.
         if has_load_hook(type(state)) and (
@@ -105,18 +109,19 @@ class StateClass:
         ):
             text = "would not load as the handler has left it, because a `__post_init__` "
             raise MessageError(f"{lost} {text}changes it at each load")
-        return [self._values(name, loaded) for name in self.indexes]
+        return loaded
 
-    def verify(self, stored: Encoded) -> None:
-        """Raise if a stored state cannot be loaded, or would be misread."""
+    def verify(self, stored: Encoded) -> Any:
+        """Return a stored state, or raise if it cannot be loaded or would be misread."""
         fmt, state = self.formats[stored[0]], self.decode(stored)
-        self.check(state, encoded := encode(state), encoded)
+        self._reload(state, encoded := encode(state), encoded)
         if type(state) is not self._class_of[stored[0]]:
-            return
+            return state
         unknown = UnknownFields(state, stored, (stored[0], fmt.encode(state)))
         if (trimmed := unknown.without_overriding_keys()) and not self._decodes_to(state, trimmed):
             text = "stores a value under two names or spellings, and the outdated one is read"
             raise MessageError(f"this {type(state).__name__} {text}")
+        return state
 
     def restore(self, unknown: UnknownFields, state: object, encoded: Encoded) -> Encoded:
         """Add the unknown fields to the encoding of a state, unless they would change the state."""
@@ -171,14 +176,15 @@ class StateClass:
 
     def _try_values(self, name: str, state: object, failed: set[str]) -> list[str] | None:
         try:
-            return self._values(name, state)
+            return self.index_values(name, state)
         except Exception:
             if name not in failed:
                 failed.add(name)
                 _logger.exception("function of the index %r failed on a stored state", name)
             return None
 
-    def _values(self, name: str, state: object) -> list[str]:
+    def index_values(self, name: str, state: object) -> list[str]:
+        """Return the values of a state in an index."""
         result = self.indexes[name](state)
         is_single = isinstance(result, str) or not isinstance(result, Iterable)
         items: Any = [result] if is_single else result

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, TypeVar, overload
@@ -173,6 +174,24 @@ class EntityContext(TurnContext):
         own, schedule = self._own(message), _schedule(after, at, every, cron, zone)
         self._durable("reminders").append(Effect.set_reminder(name, schedule, own))
 
+    def occurrences(
+        self, *, every: float | timedelta | None = None, cron: str | None = None, zone: str = "UTC"
+    ) -> Iterator[datetime]:
+        """Iterate over the times that the current reminder stands for, including missed times.
+
+        Pass the schedule as it was passed to `set_reminder`. The times are in UTC.
+
+        Raises:
+            Error: The current message is not a reminder.
+            ValueError: The schedule is invalid.
+        """
+        reminder, first = self.reminder, self._turn.scheduled
+        if reminder is None or reminder.name is None:
+            raise Error("only a reminder has occurrences")
+        if (every is None) == (cron is None):
+            raise ValueError("occurrences require exactly one of `every` and `cron`")
+        return _occurrences(_schedule(None, None, every, cron, zone), first, reminder.missed)
+
     def cancel_reminder(self, name: str) -> None:
         """Cancel a reminder, even if it is already due. An unknown name is ignored."""
         self._durable("reminders").append(Effect.cancel_reminder(name))
@@ -265,6 +284,16 @@ def _names(to: Entity) -> tuple[str, str]:
     if not isinstance(to, Entity):
         raise TypeError('the receiver must be an entity, such as `cx.node.entity("cart", "ada")`')
     return to.kind, to.key
+
+
+def _occurrences(
+    schedule: _native.Schedule, time: timedelta | None, missed: int
+) -> Iterator[datetime]:
+    for _ in range(1 + missed):
+        if time is None:
+            return
+        yield EPOCH + time
+        time = schedule.following(time)
 
 
 def _schedule(

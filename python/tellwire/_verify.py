@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
+from typing import Literal, NamedTuple
+
+import msgspec
 
 from tellwire import _native
 from tellwire._entities import HostedKind
+from tellwire._errors import MessageError, safe_str
+from tellwire._formats import without_values
 from tellwire._messages import declared, format_named
 from tellwire._trees import Encoded
 
@@ -21,6 +28,8 @@ class VerifyReport:
     failed_keys: list[str]
     """The first ten keys that have failed for each stored type."""
     text: str
+    other_kinds: list[str] | None = None
+    """If nothing is stored for the kind, up to 100 kinds that have data, as after a renaming."""
 
     def __str__(self) -> str:
         return self.text
@@ -32,27 +41,50 @@ def verify(kind: HostedKind, store: _native.Store) -> VerifyReport:
     return VerifyReport(**store.verify(kind.kind.name, names, partial(_check, kind)))
 
 
-def _check(kind: HostedKind, role: str, value: Encoded) -> str:
+class _Checked(NamedTuple):
+    verdict: Literal["ok", "unchecked", "unknown_type", "undecodable", "unindexable"]
+    cause: str | None = None
+    index_values: Sequence[tuple[str, list[str]]] = ()
+
+
+def _check(kind: HostedKind, role: str, value: Encoded) -> _Checked:
     try:
         return _check_state(kind, value) if role == "state" else _check_message(kind, role, value)
-    except Exception:
-        return "undecodable"
+    except Exception as error:
+        return _Checked("undecodable", _cause(error))
 
 
-def _check_state(kind: HostedKind, value: Encoded) -> str:
+def _check_state(kind: HostedKind, value: Encoded) -> _Checked:
     if kind.states is None or value[0] not in kind.states.formats:
-        return "unknown_type"
-    kind.states.verify(value)
-    return "ok"
+        return _Checked("unknown_type")
+    state, values = kind.states.verify(value), []
+    for name in kind.states.indexes:
+        try:
+            values.append((name, kind.states.index_values(name, state)))
+        except Exception as error:
+            return _Checked("unindexable", f"the index `{name}` has raised {type(error).__name__}")
+    return _Checked("ok", index_values=values)
 
 
-def _check_message(kind: HostedKind, role: str, value: Encoded) -> str:
+def _check_message(kind: HostedKind, role: str, value: Encoded) -> _Checked:
     wire_name, payload = value
     # Only the handler knows the type of a primitive or composite outcome.
     if role == "outcome" and wire_name.partition(":")[2].startswith("tellwire."):
-        return "unchecked"
+        return _Checked("unchecked")
     known = format_named(wire_name)
     if known is None or (role != "outcome" and known[0].name not in kind.names):
-        return "unknown_type"
+        return _Checked("unknown_type")
     known[1].decode(payload)
-    return "ok"
+    return _Checked("ok")
+
+
+def _cause(error: Exception) -> str:
+    """Describe an error. The text of an application's exception may quote the stored value."""
+    is_known = isinstance(error, (MessageError, msgspec.DecodeError)) or hasattr(error, "errors")
+    if not is_known or error.__cause__ is not None:
+        return type(error.__cause__ or error).__name__
+    # msgspec quotes an invalid member of an enum or a `Literal`.
+    return _INVALID_MEMBER.sub(r"\1\2", safe_str(without_values(error)))
+
+
+_INVALID_MEMBER = re.compile(r"^(Invalid (?:enum )?value) .*?( - at `\$[^`]*`)?$", re.DOTALL)

@@ -287,3 +287,60 @@ async def test_unknown_outcome_is_resolved_by_a_repeat():
             await log.ask_once("a", Do("add"), timeout=2)
         may_finish.set()
         assert await log.ask_once("a", Do("add"), timeout=30) == 1
+
+
+async def test_ask_once_refuses_an_id_with_another_fingerprint():
+    async with testing.isolated(host()) as node:
+        log = node.entity("log", "main")
+        for fingerprint in ("body", b"body", None):
+            reply = await log.ask_once("a", Do("add"), fingerprint=fingerprint, timeout=30)
+            assert reply == tellwire.Ok(1)
+        with pytest.raises(tellwire.FingerprintMismatch) as raised:
+            await asyncio.to_thread(
+                log.ask_once_blocking, "a", Do("add"), fingerprint=b"", timeout=30
+            )
+        assert (raised.value.reason, raised.value.may_have_run) == ("fingerprint_mismatch", False)
+        assert await lines(node) == ["add"]
+
+
+async def test_outcome_of_a_task_does_not_recreate_an_erased_entity():
+    has_started, may_finish, clock = asyncio.Event(), asyncio.Event(), testing.Clock()
+
+    async def work(_: Do) -> str:
+        has_started.set()
+        await may_finish.wait()
+        return "personal data"
+
+    async with testing.isolated(host(work), clock=clock) as node:
+        await do(node, "start 1")
+        await has_started.wait()
+        await node.entity("log", "main").erase()
+        may_finish.set()
+        await clock.advance(minutes=1)
+        assert await node.entity("log", "main").read(Log, timeout=30) is None
+
+
+@pytest.mark.parametrize("schedule", [{"cron": "0 0 * * *"}, {"every": timedelta(days=1)}])
+async def test_reminder_lists_the_times_that_were_missed(schedule, tmp_path):
+    def bill(state: Log, do: Do, cx: EntityContext) -> None:
+        if do.action == "bill":
+            state.lines += [repr(time.timestamp()) for time in cx.occurrences(**schedule)]
+            state.task = str(cx.reminder.missed)
+            return
+        with pytest.raises(tellwire.Error, match="only a reminder"):
+            cx.occurrences(**schedule)
+        cx.set_reminder("daily", Do("bill"), **schedule)
+
+    clock = testing.Clock()
+    async with testing.cluster(1, clock=clock) as (node,):
+        node.entities("log", store=tmp_path / "log.db")(bill)
+        await do(node, "subscribe")
+        (reminder,) = await node.entity("log", "main").pending()
+    await clock.advance(days=3)
+    async with testing.cluster(1, clock=clock) as (node,):
+        node.entities("log", store=tmp_path / "log.db", readable=True)(bill)
+        async for state in node.entity("log", "main").observe(Log):
+            if state and state.lines:
+                break
+    days = [reminder.due + timedelta(days=count) for count in range(3)]
+    assert state == Log([repr(day.timestamp()) for day in days], "2")

@@ -2,6 +2,7 @@
 
 import asyncio
 import dataclasses
+import typing
 
 import msgspec
 import pydantic
@@ -145,6 +146,59 @@ async def test_verify_finds_unknown_states_and_messages(tmp_path, programs):
     (tmp_path / "app.py").write_text(f"from test_states import *\nnode = host(new, {str(store)!r})")
     command = programs.tellwire("verify", "app:node", PYTHONPATH=str(tmp_path))
     assert (command.wait(), command.seen) == (1, str(reports[2]).splitlines())
+
+
+async def test_verify_reports_states_that_cannot_be_indexed(tmp_path):
+    store = tmp_path / "chats.db"
+    async with host(new, store) as node:
+        for key, text in {"good": "7", "raises": "secret", "long": "0" * 600}.items():
+            await rename(node, key, text)
+    indexes = {"number": lambda state: state.subject if int(state.subject) >= 0 else None}
+    (report,) = host(new, store, indexes=indexes).verify()
+    assert (report.decoded, sorted(report.failed_keys)) == (1, ["long", "raises"])
+    assert "`number` has raised ValueError" in str(report) and "secret" not in str(report)
+
+
+async def test_verify_names_the_cause_without_the_value(tmp_path):
+    def run(annotation) -> tellwire.Node:
+        cls = tellwire.message("states.v1.Mode")(
+            msgspec.defstruct("Mode", [("name", annotation, "on")])
+        )
+
+        def handle(state: cls, message: Rename) -> None:
+            state.name = message.text
+
+        return host(handle, tmp_path / "chats.db")
+
+    async with run(str) as node:
+        await rename(node, "ada", "secret")
+    (report,) = run(typing.Literal["on"]).verify()
+    assert str(report).endswith("Invalid enum value - at `$.name`")
+
+
+async def test_verify_changes_no_file_and_names_the_other_kinds(tmp_path):
+    store, renamed = tmp_path / "chats.db", tellwire.Node("States")
+    async with host(new, store) as node:
+        await rename(node, "ada", "tea")
+    renamed.entities("conversation", store=store)(new)
+    before = store.read_bytes()
+    assert renamed.verify()[0].other_kinds == ["chat"]
+    assert host(new, store).verify()[0].other_kinds is None
+    assert store.read_bytes() == before
+
+
+def test_verify_creates_no_store_in_a_wrong_database(postgres):
+    for _ in range(2):
+        with pytest.raises(tellwire.StartError):
+            host(new, postgres.url).verify()
+
+
+async def test_turn_that_grows_a_state_beyond_its_limit_fails():
+    async with testing.isolated(host(new, "unused.db", max_state_bytes=100)) as node:
+        await rename(node, "ada", "tea")
+        with pytest.raises(tellwire.ActorFailed, match="max_state_bytes"):
+            await rename(node, "ada", "x" * 100)
+        assert await rename(node, "ada", "") == "tea"
 
 
 async def test_states_are_private_by_default():
