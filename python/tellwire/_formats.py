@@ -163,8 +163,7 @@ def _schemas_with(schema: Any, key: str, value: object) -> Iterator[dict[str, An
             yield from _schemas_with(part, key, value)
 
 
-@functools.cache
-def _pydantic_typed_dict_keys(cls: Any) -> list[frozenset[str]]:
+def _find_pydantic_typed_dict_keys(cls: Any) -> list[frozenset[str]]:
     schemas = _schemas_with(cls.__pydantic_core_schema__, "type", "typed-dict")
     return [
         frozenset(field.get("serialization_alias", name) for name, field in each["fields"].items())
@@ -172,8 +171,7 @@ def _pydantic_typed_dict_keys(cls: Any) -> list[frozenset[str]]:
     ]
 
 
-@functools.cache
-def _records_in(cls: Any) -> set[Any]:
+def _find_records(cls: Any) -> set[Any]:
     """Return a class, and the classes with fields that occur inside it."""
     records = {cls}
     _needs_of(shapes.type_info(cls), type_name(cls), (), records)
@@ -351,6 +349,10 @@ def _field_names(value: Any) -> Iterable[str] | None:
     return getattr(cls, "__struct_fields__", None)
 
 
+_records_in: Callable[[Any], set[Any]] = functools.cache(_find_records)
+_pydantic_typed_dict_keys: Callable[[Any], list[frozenset[str]]] = functools.cache(
+    _find_pydantic_typed_dict_keys
+)
 MODULES: dict[str, Any] = {"messagepack": msgspec.msgpack, "json": msgspec.json}
 """The codecs by name, in order of preference."""
 _BUFFERS = (bytes, bytearray, memoryview)
