@@ -15,7 +15,8 @@ use crate::node::Node;
 
 impl Admin {
     /// Returns the paths of up to 20 keys in a JSON message that the node's type for `wire_name`
-    /// ignores. The result is empty if the node has no such Rust type, or cannot decode the message.
+    /// ignores. The result is empty if the node has no such Rust type, or cannot decode the
+    /// message.
     ///
     /// # Errors
     /// Returns an [`AdminError`] if the query fails or exceeds 64 KiB.
@@ -35,8 +36,8 @@ pub(super) fn in_message(node: &Node, wire_name: &str, message: &str) -> Vec<Str
     find(message, &|json| entry?.reencode_json(json))
 }
 
-/// Returns the paths of the ignored keys, outermost first. `reencode` decodes a document and encodes
-/// it again. The result is empty if that fails for `document`.
+/// Returns the paths of the ignored keys, outermost first. `reencode` decodes a document and
+/// encodes it again. The result is empty if that fails for `document`.
 pub(super) fn find(document: &str, reencode: Reencode<'_>) -> Vec<String> {
     let Some(reencoded) = reencode(document.as_bytes()) else { return Vec::new() };
     let Ok(input) = serde_json::from_str(document) else { return Vec::new() };

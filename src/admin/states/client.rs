@@ -95,8 +95,8 @@ impl Admin {
         Ok(self.ask_host::<u64>(kind, operation).await? > 0)
     }
 
-    /// Like [`delete_state`](Self::delete_state), but also cancels the entity's tasks, and drops the
-    /// outcomes of its requests.
+    /// Like [`delete_state`](Self::delete_state), but also cancels the entity's tasks, and drops
+    /// the outcomes of its requests.
     ///
     /// # Errors
     /// Returns an [`AdminError`] if the command fails, or if the host runs an earlier release.

@@ -127,7 +127,8 @@ impl Context {
     }
 
     /// Fails the current message after a panic. The text of the panic may quote the state, so a
-    /// sender never receives it. Only a stored message keeps the text, like an error of the handler.
+    /// sender never receives it. Only a stored message keeps the text, like an error of the
+    /// handler.
     #[cold]
     fn fail_panicked(&mut self, panic: &(dyn Any + Send)) {
         if let Some(held_back) = self.core().log.admit() {

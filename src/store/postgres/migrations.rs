@@ -202,7 +202,8 @@ impl Migration {
     }
 }
 
-/// Returns PL/pgSQL statements that end any autovacuum of the tables, and then set [`LOCK_TIMEOUT`].
+/// Returns PL/pgSQL statements that end any autovacuum of the tables, and then set
+/// [`LOCK_TIMEOUT`].
 ///
 /// PostgreSQL cancels an autovacuum only for a session that has waited for `deadlock_timeout`. Such
 /// a long wait is harmless for the lock that the vacuum itself holds, because that lock delays no

@@ -7,7 +7,6 @@ use std::sync::{Arc, OnceLock};
 use super::ReplyTo;
 use crate::codec::{CodecError, RemoteMessage, encode_stored};
 use crate::format;
-use crate::node::core::Core;
 use crate::node::error::TellError;
 use crate::node::observers::Observers;
 use crate::node::peer::Peer;
@@ -44,13 +43,12 @@ pub(crate) struct Idempotency {
 }
 
 impl Recorder {
-    pub(crate) fn new(core: &Core, accepted: Vec<String>) -> Arc<Self> {
-        Arc::new(Self {
-            may_frame: !core.has_earlier_members(),
-            accepted,
-            observers: Arc::clone(&core.observers),
-            result: OnceLock::new(),
-        })
+    pub(crate) fn new(
+        may_frame: bool,
+        accepted: Vec<String>,
+        observers: Arc<Observers>,
+    ) -> Arc<Self> {
+        Arc::new(Self { may_frame, accepted, observers, result: OnceLock::new() })
     }
 
     /// Returns the handle through which the handler replies.

@@ -38,8 +38,8 @@ pub enum EditError {
     /// The owner of the entity runs an earlier release.
     #[error("editing a state requires an owner whose release supports it")]
     Unsupported,
-    /// The new state is invalid, the entity has stayed in a turn until the timeout, or the store has
-    /// failed. The message names the cause.
+    /// The new state is invalid, the entity has stayed in a turn until the timeout, or the store
+    /// has failed. The message names the cause.
     #[error("{}", OneLine(.0))]
     Failed(String),
     /// The key is invalid, or no owner was reached in time.

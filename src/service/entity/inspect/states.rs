@@ -89,7 +89,8 @@ impl Inspector {
     /// Reads a page of states in their stored form, and the cursor of the next page.
     pub(crate) async fn page(&self, query: Query) -> Result<(Vec<Row>, Option<Cursor>), ReadError> {
         let fingerprint = query.fingerprint(&self.kind);
-        let page = self.states.page(query.into_selection(&self.kind)?, &[], usize::MAX).await?;
+        let selection = query.into_selection(&self.kind).ok_or(ReadError::CursorMismatch)?;
+        let page = self.states.page(selection, &[], usize::MAX).await?;
         let next = page.next(fingerprint);
         Ok((page.rows, next))
     }

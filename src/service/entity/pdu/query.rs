@@ -6,7 +6,6 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::service::entity::error::ReadError;
 use crate::{hash, hex};
 
 /// Selects a page of stored states for [`Node::find`](crate::Node::find).
@@ -132,7 +131,8 @@ impl Query {
     /// Continues after an earlier page of the same query. `None` selects the first page.
     ///
     /// The [`limit`](Self::limit) and the [`range`](Self::range) may change between pages. After
-    /// any other change, the query fails with [`ReadError::CursorMismatch`].
+    /// any other change, the query fails with
+    /// [`ReadError::CursorMismatch`](crate::entity::ReadError::CursorMismatch).
     pub fn after(mut self, cursor: impl Into<Option<Cursor>>) -> Self {
         let cursor: Option<Cursor> = cursor.into();
         self.cursor_origin = cursor.as_ref().and_then(|cursor| cursor.origin);
@@ -158,10 +158,10 @@ impl Query {
         index.as_ref().map_or(0, String::len) + start.len() + end.len() + cursor
     }
 
-    /// Checks the cursor, and returns the content for a host.
-    pub(crate) fn into_selection(self, kind: &str) -> Result<Selection, ReadError> {
+    /// Returns the content for a host, or `None` if the cursor belongs to another query.
+    pub(crate) fn into_selection(self, kind: &str) -> Option<Selection> {
         if self.cursor_origin.is_some_and(|origin| origin != self.fingerprint(kind)) {
-            return Err(ReadError::CursorMismatch);
+            return None;
         }
         let mut selection = self.selection;
         // No value is long enough for the rest of a bound to affect a comparison.
@@ -170,7 +170,7 @@ impl Query {
         if let Some((value, _)) = &mut selection.after {
             value.truncate(MAX_VALUE_BYTES + 1);
         }
-        Ok(selection)
+        Some(selection)
     }
 
     fn with_condition(mut self, name: &[u8], value: &str) -> Self {

@@ -37,7 +37,8 @@ impl EntityRef {
             let error = TellError::TooLarge { size: query.size(), limit: max_bytes };
             return Err(ReadError::Route(AskError::Tell(error).into()));
         }
-        let subject = Subject::Page { selection: query.into_selection(self.kind())?, max_bytes };
+        let selection = query.into_selection(self.kind()).ok_or(ReadError::CursorMismatch)?;
+        let subject = Subject::Page { selection, max_bytes };
         match self.read_anywhere(&Read { accepted, subject }, wait).await? {
             ReadAnswer::Page(rows) => Ok(rows),
             _ => Err(malformed()),

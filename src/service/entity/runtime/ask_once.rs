@@ -18,7 +18,6 @@ use super::task::Task;
 use super::turn::{Input, TurnEnd};
 use crate::deterministic::HashMap;
 use crate::event::Reason;
-use crate::node::peer::reply_to::recorded::Recorder;
 use crate::node::{Context, Envelope, ReplyTo};
 use crate::service::entity::pdu::{Answer, Fingerprint, Payload};
 use crate::service::entity::storage::persistence::{PersistError, Writes};
@@ -133,7 +132,7 @@ impl Task {
         };
         let accepted = asker.idempotency().map(|ask| ask.accepted.clone());
         let core = &self.access.core;
-        let recorder = Recorder::new(core, accepted.unwrap_or_default());
+        let recorder = self.access.recorder(accepted.unwrap_or_default());
         envelope.reply = Some(recorder.reply_to(core.peers.local()));
         let mut writes = Writes::default();
         writes

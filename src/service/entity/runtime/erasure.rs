@@ -94,7 +94,8 @@ impl Access {
         }
         let Request { requester, message } = request;
         let request = Request { requester: Requester::erased(requester.accepted), message };
-        // The copy has a new ID, so only its due time can keep its place among the receiver's posts.
+        // The copy has a new ID, so only its due time can keep its place among the receiver's
+        // posts.
         let status = RowStatus { scheduled: row.status.scheduled, ..timed(due_since(&row.status)) };
         let default_token = || self.default_token(kind, &row.key, row.id, &row.status);
         let token = Some(row.attributes.token.unwrap_or_else(default_token));

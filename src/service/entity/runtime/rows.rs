@@ -121,6 +121,11 @@ impl Access {
         }
     }
 
+    /// Returns a recorder for a reply whose reader accepts these wire names.
+    pub(super) fn recorder(&self, accepted: Vec<String>) -> Arc<Recorder> {
+        Recorder::new(!self.core.has_earlier_members(), accepted, Arc::clone(&self.core.observers))
+    }
+
     /// Returns the recorder for the reply to a request, which `consume` posts as the outcome.
     pub(super) fn expect_reply(
         &self,
@@ -129,7 +134,7 @@ impl Access {
         requester: Requester,
         consume: &mut Writes,
     ) -> Arc<Recorder> {
-        let recorder = Recorder::new(&self.core, requester.accepted.clone());
+        let recorder = self.recorder(requester.accepted.clone());
         let attributes = outcome_attributes(self.token(row), row.attributes.trace.clone());
         let dispatcher = Arc::clone(dispatcher);
         let post = move |reply| requester.post(Ok(reply), dispatcher.clock.now(), attributes);
@@ -229,7 +234,8 @@ impl Access {
     }
 
     /// Returns the token of a row that has none among its attributes. A database can reuse an ID
-    /// after a restore or a failover, so the token also depends on the entity and the scheduled time.
+    /// after a restore or a failover, so the token also depends on the entity and the scheduled
+    /// time.
     pub(super) fn default_token(&self, kind: &str, key: &str, id: u64, status: &RowStatus) -> u128 {
         let store = self.runtime.store.as_ref().map_or(0, |store| store.id());
         let digest = Sha256::new()

@@ -156,7 +156,8 @@ impl Task for Review {
 
     async fn run(&self, key: String, _: u128, _: &mut Context) -> Result<(), BoxError> {
         sleep(POST_DELAY).await;
-        // An erasure that meets the commit of the output logs a warning. Only faults may cause that.
+        // An erasure that meets the commit of the output logs a warning. Only faults may cause
+        // that.
         let is_purging = self.0.ledger.entries().tickets.purging.contains(&key);
         if is_purging {
             sleep(POST_DELAY).await;
