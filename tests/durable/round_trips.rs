@@ -1,6 +1,5 @@
 //! Values that serde can encode but not decode. Such a value is refused if only its writer reads
 //! it, and is reported if another program may read it.
-#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use serde::{Deserialize, Serialize};
 use tellwire::diagnostic::Code;

@@ -1,7 +1,6 @@
 //! `turn_timeout` and cancellation end all application code that yields, including code that uses
 //! up tokio's cooperative budget. Such code keeps a paused clock from advancing, so its tests run
 //! in real time.
-#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 use std::future::pending;
 use std::time::Duration;

@@ -26,12 +26,21 @@ impl RemoteMessage for NewSteps {
     type Codec = tellwire_json::Json;
 }
 
-/// Has a variant that only a newer build can read.
 #[derive(Serialize, Deserialize)]
 enum Meter {
     Calls,
-    #[serde(skip_deserializing)]
+}
+
+/// `Meter` in a newer build, which has another variant.
+#[derive(Serialize, Deserialize)]
+enum NewMeter {
+    Calls,
     Gpu,
+}
+
+impl RemoteMessage for NewMeter {
+    const MANIFEST: &'static str = Meter::MANIFEST;
+    type Codec = tellwire_json::Json;
 }
 
 tellwire::remote_messages! {
@@ -143,7 +152,7 @@ async fn report_names_the_parts_of_a_composite_and_the_cause() {
     let store = Store::in_memory();
     run(&store, vec![Add(1)], 0).await;
     let state = store.entity_state(Account::KIND, "ada").await.unwrap().unwrap();
-    assert!(state.replace_type(&vec![Meter::Calls, Meter::Gpu]).await.unwrap());
+    assert!(state.replace_type(&vec![NewMeter::Calls, NewMeter::Gpu]).await.unwrap());
     let report = store.verify_kind::<Vec<Meter>>(Account::KIND).await.unwrap();
     for line in [report.types[0].to_string(), report.failures[0].to_string()] {
         assert!(line.contains("Vec<verify.v1.Meter>"), "{line}");
