@@ -33,6 +33,8 @@ pub(super) enum Step {
     Sleep(Duration),
     /// Runs forever without waiting.
     Spin,
+    /// Fails unless the ledger has this balance.
+    Expect(i64),
     Fail,
     Panic,
     Refuse,
@@ -162,7 +164,8 @@ impl Probe {
             Step::Add(amount) => ledger.balance += amount,
             Step::Note => self.note(cx),
             Step::Gate | Step::Sleep(_) | Step::Spin | Step::Padding(_) => {}
-            Step::Fail => return Err(ERROR.into()),
+            Step::Expect(balance) if balance == ledger.balance => {}
+            Step::Expect(_) | Step::Fail => return Err(ERROR.into()),
             Step::Panic => panic!("intentional panic"),
             Step::Refuse => return Err(Refusal::Requested.into()),
             Step::Forget => cx.forget(),

@@ -105,3 +105,19 @@ async fn erasure_that_races_with_outcomes_leaves_nothing() {
         assert_eq!(bank.settled("bob").await.balance, i64::from(delay) + 1);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn erasure_keeps_the_order_of_requests_and_posts() {
+    let bank = Bank::single(Site::simulated(), Options::default()).await;
+    bank.run("sender", &[Post("bob".into(), vec![Gate])]).await;
+    eventually(async || (bank.probe.waiting() == 1).then_some(())).await;
+    // Each message doubles as a check, because it fails unless it follows its predecessor.
+    let after = |balance| vec![Step::Expect(balance), Note, Add(1)];
+    let post = |balance| Post("bob".into(), after(balance));
+    let request = |balance| Request("bob".into(), after(balance), Vec::new());
+    bank.run(KEY, &[post(0), request(1), post(2), request(3), request(4), post(5)]).await;
+    bank.kinds[0].erase(KEY, WAIT).await.unwrap();
+    bank.probe.open_gate();
+    assert_eq!(bank.settled("bob").await.balance, 6);
+    assert!(bank.probe.runs().iter().all(|run| run.attempt == 1), "{:?}", bank.probe.runs());
+}

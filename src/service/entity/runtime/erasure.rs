@@ -13,7 +13,7 @@ use super::access::Access;
 use crate::service::entity::storage::lifecycle::{due_since, timed};
 use crate::service::entity::storage::persistence::{Commit, PersistError, Writes};
 use crate::service::entity::storage::request::{CANCEL, Request, Requester, TASK, is_request};
-use crate::store::pending::{Attributes, PendingChange, PendingRow, RowStatus};
+use crate::store::pending::{Attributes, IMMEDIATE, PendingChange, PendingRow, RowStatus};
 use crate::store::pending_listing::{ListedRow, Selection};
 use crate::store::{Store, WriteOp};
 
@@ -93,9 +93,10 @@ impl Access {
             );
         }
         let Request { requester, message } = request;
-        let request = Request { requester: Requester::erased(requester.accepted), message };
-        // The copy has a new ID, so only its due time can keep its place among the receiver's
-        // posts.
+        let post_id = (row.status.due == IMMEDIATE).then_some(row.id);
+        let request =
+            Request { requester: Requester::erased(requester.accepted, post_id), message };
+        // As a post, the copy would go to the end of the line, because it has a new ID.
         let status = RowStatus { scheduled: row.status.scheduled, ..timed(due_since(&row.status)) };
         let default_token = || self.default_token(kind, &row.key, row.id, &row.status);
         let token = Some(row.attributes.token.unwrap_or_else(default_token));

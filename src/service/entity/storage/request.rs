@@ -97,10 +97,12 @@ impl Request {
 }
 
 impl Requester {
-    /// Returns the sender that stands in for an erased entity, and receives no outcome.
-    pub(crate) fn erased(accepted: Vec<String>) -> Self {
+    /// Returns the sender that stands in for an erased entity, and receives no outcome. Its key
+    /// records the request's [place among the posts](former_post_id), if it had such a place.
+    pub(crate) fn erased(accepted: Vec<String>, post_id: Option<u64>) -> Self {
         let then = (String::new(), Vec::new()).into();
-        Self { kind: ERASED.to_owned(), key: ERASED.to_owned(), then, accepted }
+        let key = post_id.map_or_else(|| ERASED.to_owned(), |id| id.to_string());
+        Self { kind: ERASED.to_owned(), key, then, accepted }
     }
 
     /// Returns the bytes with which all requests and tasks of an entity begin.
@@ -170,6 +172,16 @@ pub(crate) fn traced() -> Attributes {
     Attributes { trace: trace.unwrap_or_default(), ..Attributes::default() }
 }
 
+/// If a row is the copy of an erased entity's request, and has not been attempted, returns the ID
+/// that the request had among the receiver's posts.
+pub(crate) fn former_post_id(row: &PendingRow) -> Option<u64> {
+    if row.format != REQUEST || row.status.attempts > 0 {
+        return None;
+    }
+    let ((kind, key), _) = decode_prefix::<(String, String)>(&row.message).ok()?;
+    key.parse().ok().filter(|_| kind == ERASED)
+}
+
 pub(crate) fn is_request(format: &str) -> bool {
     matches!(format, REQUEST | TASK)
 }
@@ -195,7 +207,7 @@ pub(crate) const TASK: &str = "bincode:tellwire.v1.Task";
 pub(crate) const OUTCOME: &str = "bincode:tellwire.v1.Outcome";
 /// The format of an empty post to a task's key, which cancels the task.
 pub(crate) const CANCEL: &str = "bincode:tellwire.v1.CancelTask";
-/// The kind and the key of an erased sender. An earlier release posts the outcome to this entity.
+/// The kind of an erased sender. An earlier release posts the outcome to this kind.
 const ERASED: &str = "tellwire.erased";
 /// Bounds the allocations for a damaged row. An outcome holds at most two messages of 1 MiB.
 const MAX_ROW_BYTES: usize = 8 << 20;

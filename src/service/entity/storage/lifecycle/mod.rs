@@ -27,6 +27,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::request::former_post_id;
 use crate::backoff::Backoff;
 use crate::store::pending::{DueRows, IMMEDIATE, PARKED, PendingRow, RowStatus, TRIAL_TAKEOVERS};
 use crate::time::{CLOCK_TOLERANCE_MS, Recurrence};
@@ -259,11 +260,14 @@ impl Transition {
 ///
 /// The message with the earliest time comes first: the time of its creation for a post, and the due
 /// time for any other message. A retry thus goes to the end of the line. Posts keep the order of
-/// their commits among themselves, even if the clocks of their senders differ.
+/// their commits among themselves, even if the clocks of their senders differ. The request of an
+/// erased entity is a timed row, but keeps its place in that order.
 #[derive(Debug, Default)]
 pub(crate) struct Lineup {
     posts: List,
     timed: List,
+    /// The [former ID](former_post_id) of each row in `timed`.
+    former_ids: VecDeque<Option<u64>>,
     /// The earliest due time among the rows that have not been read.
     later: Option<u64>,
 }
@@ -277,9 +281,11 @@ struct List {
 
 impl Lineup {
     pub(crate) fn new(due: DueRows) -> Self {
-        let (posts, timed) = due.rows.into_iter().partition(|row| row.status.due == IMMEDIATE);
+        let (posts, timed): (_, Vec<_>) =
+            due.rows.into_iter().partition(|row| row.status.due == IMMEDIATE);
         let list = |rows: Vec<_>| List { is_truncated: DueRows::is_full(&rows), rows: rows.into() };
-        Self { posts: list(posts), timed: list(timed), later: due.next_due }
+        let former_ids = timed.iter().map(former_post_id).collect();
+        Self { posts: list(posts), timed: list(timed), former_ids, later: due.next_due }
     }
 
     /// Takes the next message. Returns `None` if no message is left, or if a message that has not
@@ -288,13 +294,24 @@ impl Lineup {
         let is_post_first = match (self.posts.rows.front(), self.timed.rows.front()) {
             (None, _) if self.posts.is_truncated => return None,
             (_, None) if self.timed.is_truncated => return None,
-            // A sender whose clock is far ahead must not make its posts wait.
-            (Some(PendingRow { status: post, .. }), Some(PendingRow { status: timed, .. })) => {
-                post.scheduled <= timed.due || post.scheduled > now + CLOCK_TOLERANCE_MS
-            }
+            (Some(post), Some(timed)) => self.is_post_first(post, timed, now),
             (post, _) => post.is_some(),
         };
-        if is_post_first { &mut self.posts } else { &mut self.timed }.rows.pop_front()
+        if is_post_first {
+            return self.posts.rows.pop_front();
+        }
+        self.former_ids.pop_front();
+        self.timed.rows.pop_front()
+    }
+
+    fn is_post_first(&self, post: &PendingRow, timed: &PendingRow, now: u64) -> bool {
+        if self.former_ids.iter().flatten().any(|id| *id < post.id) {
+            return false;
+        }
+        let is_later_post = self.former_ids.front().is_some_and(Option::is_some);
+        // A sender whose clock is far ahead must not make its posts wait.
+        let time = post.status.scheduled;
+        is_later_post || time <= timed.status.due || time > now + CLOCK_TOLERANCE_MS
     }
 
     pub(crate) fn is_empty(&self) -> bool {
