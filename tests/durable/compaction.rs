@@ -17,6 +17,7 @@ const COUNT: usize = 24;
 
 struct Site {
     node: Node,
+    store: Store,
     events: Journal<String>,
     path: PathBuf,
     _folder: TempDir,
@@ -42,7 +43,7 @@ impl Site {
         let store = Store::open(&path).unwrap();
         let node = single_node().await;
         node.entities_with("notes", String::new(), handle).persist_in(&store).start().unwrap();
-        Self { events: node.journal("events", &store).unwrap(), node, path, _folder: folder }
+        Self { events: node.journal("events", &store).unwrap(), node, store, path, _folder: folder }
     }
 
     async fn ask_all(&self, command: &str) {
@@ -85,4 +86,26 @@ async fn file_shrinks_without_a_journal_after_its_data_is_removed() {
         eventually(async || (site.inode() != full.ino()).then_some(())).await;
         assert!(fs::metadata(&site.path).unwrap().len() < full.len(), "{empty}");
     }
+}
+
+#[tokio::test]
+async fn updates_of_one_large_state_do_not_rewrite_the_file_repeatedly() {
+    let site = Site::start().await;
+    let rewrite = async |state: &mut String, turn: u64, cx: &mut Context| {
+        *state = format!("{turn:08}{}", "x".repeat(1_100_000));
+        cx.reply(&())
+    };
+    site.node
+        .entities_with("page", String::new(), rewrite)
+        .persist_in(&site.store)
+        .start()
+        .unwrap();
+    let mut files = vec![File::open(&site.path).unwrap()];
+    for turn in 0..100_u64 {
+        site.node.entity("page", "home").ask::<_, ()>(&turn, WAIT).await.unwrap();
+        if files.last().unwrap().metadata().unwrap().ino() != site.inode() {
+            files.push(File::open(&site.path).unwrap());
+        }
+    }
+    assert!(files.len() <= 3, "the file was rewritten {} times", files.len() - 1);
 }

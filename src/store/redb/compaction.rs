@@ -28,18 +28,20 @@ pub(super) struct CompactionState {
     /// The number of commits since the last check that may have removed other data.
     unchecked_commits: u64,
     size: DataSize,
-    /// The last measurement, which is repeated only when the file has grown, records were deleted,
-    /// or the data has shrunk by a quarter.
+    /// The last measurement, which is repeated only when records were deleted, the file has more
+    /// than doubled, or the data has shrunk by a quarter. Ordinary updates soon grow a compacted
+    /// file back to its former length, and another compaction would gain nothing.
     last_attempt: Option<Attempt>,
     /// Whether a compaction has failed for a reason that may be permanent, such as a bind-mounted
     /// file.
     is_disabled: bool,
 }
 
-/// The length of the file and the size of its data, in bytes.
 #[derive(Clone, Copy)]
 struct Attempt {
+    /// The length of the file before any compaction, in bytes.
     length: u64,
+    /// The largest size of the data since the measurement, in bytes.
     bytes: u64,
 }
 
@@ -59,9 +61,6 @@ impl Writer {
                 // The step may switch to the new file, whose last commit then needs sealing.
                 let result = compaction.copy_batch(backend);
                 self.schedule_seal(backend);
-                if let (Ok(None), Some(attempt)) = (&result, &mut self.compaction.last_attempt) {
-                    attempt.length = backend.length().unwrap_or(attempt.length);
-                }
                 result
             }
             None if self.compaction.is_disabled => return false,
@@ -127,7 +126,11 @@ impl CompactionState {
     fn is_mostly_free(&mut self, backend: &RedbBackend, length: u64) -> Result<bool, StoreError> {
         let fits = |bytes: u64| bytes.saturating_mul(COMPACTION_RATIO) <= length;
         let estimate = self.size.estimate(backend)?;
-        let has_changed = |last: Attempt| length > last.length || estimate <= last.bytes / 4 * 3;
+        if let Some(last) = &mut self.last_attempt {
+            last.bytes = last.bytes.max(estimate);
+        }
+        let has_changed =
+            |last: Attempt| length / 2 > last.length || estimate <= last.bytes / 4 * 3;
         if !fits(estimate) || !self.last_attempt.is_none_or(has_changed) {
             return Ok(false);
         }
