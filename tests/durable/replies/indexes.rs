@@ -81,12 +81,11 @@ async fn cursor_of_another_query_is_refused() {
     let node = bank.node();
     let query = || Query::index("balance").prefix("00");
     let next = node.find::<Account>(query().limit(1), WAIT).await.unwrap().next.unwrap();
-    assert_eq!(next.to_string(), "61.30303131.e80ef887");
+    assert_eq!(next.to_string(), "61.30303131.c401fa33");
     let others = [
         Query::all(),
         Query::index("balance"),
         Query::index("digit").prefix("00"),
-        query().reverse(),
         query().prefix("001"),
         query().equals("0012"),
     ];
@@ -96,6 +95,9 @@ async fn cursor_of_another_query_is_refused() {
     let other_kind = node.find_in::<()>("job", query().after(next.clone()), WAIT).await;
     assert_eq!(other_kind.unwrap_err(), ReadError::CursorMismatch);
     assert_eq!(keys(&node, query().range(.."0013").after(next)).await, ["b"]);
+    let last = node.find::<Account>(query().reverse().limit(1), WAIT).await.unwrap().next;
+    let second = node.find::<Account>(query().reverse().limit(1).after(last), WAIT).await.unwrap();
+    assert_eq!(keys(&node, query().after(second.next)).await, ["c"]);
     let released: Cursor = "61.30303131".parse().unwrap();
     assert_eq!(keys(&node, query().after(released)).await, ["b", "c"]);
 }

@@ -31,7 +31,7 @@ pub struct Query {
 }
 
 /// A hash of the parts of a query that must be the same for all its pages. It leaves out `range`,
-/// whose bounds often follow the clock.
+/// whose bounds often follow the clock, and the direction, which changes for a previous page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Fingerprint([u8; 4]);
 
@@ -130,8 +130,8 @@ impl Query {
 
     /// Continues after an earlier page of the same query. `None` selects the first page.
     ///
-    /// The [`limit`](Self::limit) and the [`range`](Self::range) may change between pages. After
-    /// any other change, the query fails with
+    /// The [`limit`](Self::limit), the [`range`](Self::range) and the direction may change between
+    /// pages. After any other change, the query fails with
     /// [`ReadError::CursorMismatch`](crate::entity::ReadError::CursorMismatch).
     pub fn after(mut self, cursor: impl Into<Option<Cursor>>) -> Self {
         let cursor: Option<Cursor> = cursor.into();
@@ -142,10 +142,9 @@ impl Query {
 
     /// Returns the fingerprint for the query's cursors. It must be the same in every release.
     pub(crate) fn fingerprint(&self, kind: &str) -> Fingerprint {
-        let Selection { index, is_reversed, .. } = &self.selection;
-        let index = index.as_deref().unwrap_or_default();
+        let index = self.selection.index.as_deref().unwrap_or_default();
         let sum = hash_text(b"kind", kind)
-            .wrapping_add(hash_text(if *is_reversed { b"reverse" } else { b"forward" }, index))
+            .wrapping_add(hash_text(b"index", index))
             .wrapping_add(self.conditions);
         let [a, b, c, d, ..] = sum.to_be_bytes();
         Fingerprint([a, b, c, d])
