@@ -121,3 +121,16 @@ async fn upgrade_replaces_installed_functions_that_use_row_locations() {
         assert!(server.run(&url, functions).unwrap().trim() == current, "{golden}");
     }
 }
+
+#[tokio::test]
+async fn replaced_table_of_states_gets_its_triggers_back() {
+    let Some(backend) = Backend::database() else { return };
+    drop(backend.open().await);
+    backend.sql(
+        "ALTER TABLE tellwire.entities RENAME TO former;
+        CREATE TABLE tellwire.entities (LIKE tellwire.former INCLUDING ALL) PARTITION BY LIST (kind)",
+    );
+    drop(backend.open().await);
+    let triggers = "SELECT count(*) FROM pg_trigger WHERE tgrelid = 'tellwire.entities'::regclass";
+    assert_eq!(backend.sql(triggers).unwrap(), "2");
+}

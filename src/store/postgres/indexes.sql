@@ -101,7 +101,8 @@ BEGIN
     RETURN NULL;
 END $$;
 
-IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgfoid = 'tellwire.unindex_6'::regproc) THEN
+IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgfoid = 'tellwire.unindex_6'::regproc
+        AND tgrelid = 'tellwire.entities'::regclass) THEN
     CREATE TRIGGER unindex AFTER INSERT OR UPDATE OR DELETE ON tellwire.entities FOR EACH ROW
         WHEN (current_setting('tellwire.writes_entries', true) IS DISTINCT FROM 'on')
         EXECUTE FUNCTION tellwire.unindex_6();

@@ -78,7 +78,8 @@ const MIGRATIONS: &[Migration] = &[
         tables: &["entities", "indexes", "index_entries"],
         sql: include_str!("indexes.sql"),
         is_present: "to_regclass('tellwire.index_entries') IS NOT NULL \
-            AND EXISTS (SELECT FROM pg_trigger WHERE tgfoid = to_regproc('tellwire.unindex_6'))",
+            AND EXISTS (SELECT FROM pg_trigger WHERE tgfoid = to_regproc('tellwire.unindex_6') \
+                AND tgrelid = to_regclass('tellwire.entities'))",
     },
     Migration {
         marker: "terms",
