@@ -76,6 +76,12 @@ pub enum EntitiesError {
         /// What is wrong with the index.
         reason: String,
     },
+    /// The store that was passed to `persist_in` was opened read-only.
+    #[error("entity kind `{kind}` cannot use a read-only store; open the store for writing")]
+    ReadOnlyStore {
+        /// The name of the kind.
+        kind: String,
+    },
 }
 
 /// The error returned by `read`, `observe` and `find`.

@@ -207,3 +207,15 @@ async fn databases_of_earlier_releases_are_verified_and_copied_without_a_migrati
         assert_eq!(dump(&server, &old), dump(&server, &new), "{name}");
     }
 }
+
+#[tokio::test]
+async fn kind_refuses_a_read_only_store() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("store");
+    drop(Store::open(&path).unwrap());
+    let store = Store::open_read_only(&path).unwrap();
+    let node = crate::fixtures::single_node().await;
+    let ignore = async |_: &mut u64, (): (), _: &mut tellwire::node::Context| {};
+    let started = node.entities_with("counter", 0, ignore).persist_in(&store).start();
+    assert!(matches!(started, Err(tellwire::entity::EntitiesError::ReadOnlyStore { .. })));
+}

@@ -122,6 +122,10 @@ impl KindOptions {
             return Err(EntitiesError::NotKept { kind: self.kind });
         }
         #[cfg(feature = "store")]
+        if self.store.as_ref().is_some_and(|store| store.backend().check_not_read_only().is_err()) {
+            return Err(EntitiesError::ReadOnlyStore { kind: self.kind });
+        }
+        #[cfg(feature = "store")]
         self.durable.check(&self.kind, self.store.as_ref(), |message_type| {
             self.accepted.iter().any(|(accepted, _)| *accepted == message_type)
         })?;
