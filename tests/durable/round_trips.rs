@@ -126,13 +126,18 @@ async fn undecodable_state_fails_its_turn_and_keeps_the_last_state() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn undecodable_initial_state_is_not_stored_for_a_remembered_entity() {
+async fn remembered_entity_is_stored_with_its_first_decodable_state() {
     let (node, store) = (single_node().await, Store::in_memory());
-    let touch = async |_: &mut Cart, (): (), cx: &mut Context| cx.reply(&());
+    let redeem = async |cart: &mut Cart, coupon: Option<String>, cx: &mut Context| {
+        cart.coupon = coupon;
+        cx.reply(&())
+    };
     let initial = Cart { coupon: None, cents: 250 };
-    node.entities_with("cart", initial, touch).persist_in(&store).remembered().start().unwrap();
-    node.entity("cart", "ada").ask::<(), ()>(&(), WAIT).await.unwrap_err();
-    assert!(store.entity_state("cart", "ada").await.unwrap().is_none());
+    node.entities_with("cart", initial, redeem).persist_in(&store).remembered().start().unwrap();
+    for coupon in [None, Some("spring".to_owned())] {
+        node.entity("cart", "ada").ask::<_, ()>(&coupon, WAIT).await.unwrap();
+        assert_eq!(store.entity_state("cart", "ada").await.unwrap().is_some(), coupon.is_some());
+    }
     assert!(problem(&node, Code::EntityStateFailed).await.is_some());
 }
 

@@ -15,7 +15,9 @@ use crate::node::core::Core;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::{Context, Encoded, EntityId, Envelope};
 use crate::service::entity::error::report;
-use crate::service::entity::storage::persistence::{Commit, PersistError, Stored, version_of};
+use crate::service::entity::storage::persistence::{
+    Commit, PersistError, Stored, Version, version_of,
+};
 
 /// The reason why an entity could not be activated.
 #[derive(Debug, thiserror::Error)]
@@ -101,23 +103,11 @@ impl Task {
         }
         access.core.gate.opened(self.pass).await;
         let actor = runtime.build_actor(&access.core, &access.entity, stored.state.as_ref())?;
-        let mut version = stored.version;
-        // Store the key before the first turn, so that the entity is remembered even after a crash
-        // during that turn.
-        if stored.state.is_none() && runtime.stores_keys() {
-            let state = runtime.encode_state(&access.core, &actor)?;
-            let checked = state.as_ref().map_or(Ok(()), |state| access.check_decodes(state));
-            checked.inspect_err(|error| access.report_unstorable(error))?;
-            let entries = runtime.entries_of(&actor, None)?;
-            let commit = Commit {
-                base: Some(version),
-                state: Some(state.as_ref()),
-                entries: entries.as_ref(),
-                ops: &[],
-            };
-            access.commit(&commit).await?;
-            version = version_of(state.as_ref());
-        }
+        let version = if stored.state.is_none() && runtime.stores_keys() {
+            access.store_initial_state(&actor, stored.version).await?
+        } else {
+            stored.version
+        };
         self.snapshot = None;
         self.absence = Absence::Unloaded;
         self.cached = Some(Cached::new(actor, version));
@@ -126,6 +116,37 @@ impl Task {
 }
 
 impl Access {
+    /// Stores the key before the first turn, so that the entity is remembered even after a crash
+    /// during that turn. Returns the new version.
+    ///
+    /// An initial state that cannot be decoded is only reported, because the first turn may change
+    /// it into a state that can.
+    fn store_initial_state<'a>(
+        &'a self,
+        actor: &AnyActor,
+        base: Version,
+    ) -> impl Future<Output = Result<Version, PersistError>> + use<'a> {
+        let state = self.runtime.encode_state(&self.core, actor);
+        let entries = self.runtime.entries_of(actor, None);
+        async move {
+            let state = state?;
+            if let Some(Err(error)) = state.as_ref().map(|state| self.check_decodes(state)) {
+                self.report_unstorable(&error);
+                return Ok(base);
+            }
+            let entries = entries?;
+            let state = state.as_ref();
+            let commit = Commit {
+                base: Some(base),
+                state: Some(state),
+                entries: entries.as_ref(),
+                ops: &[],
+            };
+            self.commit(&commit).await?;
+            Ok(version_of(state))
+        }
+    }
+
     /// Fails if a state that is about to be stored could not be loaded again.
     pub(super) fn check_decodes(&self, state: &Encoded) -> Result<(), PersistError> {
         let runtime = &self.runtime;
