@@ -17,10 +17,7 @@ use std::collections::BTreeMap;
 
 use parking_lot::RwLock;
 
-use crate::codec::{
-    Codec, CodecError, CodecRegistry, DecodeError, Encoding, RemoteMessage, decode_reply,
-    decode_stored,
-};
+use crate::codec::{Codec, CodecRegistry, DecodeError, Encoding, RemoteMessage, decode_reply};
 
 /// Returns the format of an `M` that is encoded with the type's own codec.
 pub(crate) fn of<M: RemoteMessage>() -> String {
@@ -116,24 +113,6 @@ pub(crate) fn decode<M: RemoteMessage>(
         check(registry, &of::<M>(), format)?;
     }
     decode_reply(registry.find(wire_name), wire_name, bytes)
-}
-
-/// Fails if this build cannot decode bytes that it has just encoded. serde can encode more than it
-/// can decode, for example a NaN in JSON, or a skipped field in bincode.
-///
-/// Bytes in another version or codec than the type's own are meant for another build, and pass.
-pub(crate) fn check_round_trip<M: RemoteMessage>(
-    codec: &str,
-    manifest: &str,
-    bytes: &[u8],
-) -> Result<(), CodecError> {
-    if manifest == M::MANIFEST && decode_stored::<M>(codec, bytes).is_some() {
-        return Ok(());
-    }
-    match decode_reply::<M>(None, &format!("{codec}:{manifest}"), bytes) {
-        Err(DecodeError::Codec(error)) => Err(error),
-        _ => Ok(()),
-    }
 }
 
 /// Fails if this program has a different hash for a type named in `stored`. The program's hashes

@@ -1,11 +1,10 @@
-//! Reports of stored values that their own writer cannot decode.
+//! Detects and reports stored values that their own writer cannot decode.
 //!
 //! Such a value is stored anyway if another program may be able to read it.
 
 use super::Registry;
-use crate::codec::{CodecError, RemoteMessage};
+use crate::codec::{CodecError, DecodeError, RemoteMessage, decode_reply, decode_stored};
 use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind};
-use crate::format;
 
 impl Registry {
     /// Reports a value that is about to be stored, if this build cannot decode it.
@@ -15,7 +14,7 @@ impl Registry {
         manifest: &str,
         bytes: &[u8],
     ) {
-        if let Err(error) = format::check_round_trip::<M>(codec, manifest, bytes) {
+        if let Err(error) = check_round_trip::<M>(codec, manifest, bytes) {
             self.report_unreadable("a value was stored that this build cannot decode", &error);
         }
     }
@@ -25,5 +24,23 @@ impl Registry {
         let wire_name = format!("{}:{}", error.codec(), error.manifest());
         let subject = Subject::new(SubjectKind::Message, wire_name);
         self.report(Diagnostic::new(Code::MessageUnreadable, subject, message).with_detail(error));
+    }
+}
+
+/// Fails if this build cannot decode bytes that it has just encoded. serde can encode more than it
+/// can decode, for example a NaN in JSON, or a skipped field in bincode.
+///
+/// Bytes in another version or codec than the type's own are meant for another build, and pass.
+pub(crate) fn check_round_trip<M: RemoteMessage>(
+    codec: &str,
+    manifest: &str,
+    bytes: &[u8],
+) -> Result<(), CodecError> {
+    if manifest == M::MANIFEST && decode_stored::<M>(codec, bytes).is_some() {
+        return Ok(());
+    }
+    match decode_reply::<M>(None, &format!("{codec}:{manifest}"), bytes) {
+        Err(DecodeError::Codec(error)) => Err(error),
+        _ => Ok(()),
     }
 }

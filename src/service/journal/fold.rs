@@ -8,6 +8,7 @@ use super::records::{Record, Records};
 use super::{Journal, JournalError};
 use crate::codec::{Codec, CodecEntry, DecodeError, RemoteMessage, encode};
 use crate::format;
+use crate::node::diagnostics::check_round_trip;
 use crate::store::{RetentionHold, Snapshot, StoreError, WriteOp, snapshot_follower};
 
 /// A state that is built from the records of a journal. The store keeps a snapshot of the state, so
@@ -252,7 +253,7 @@ where
         };
         let progress = (self.records.as_ref().map_or(0, Records::bytes), state.len() as u64);
         // The previous snapshot stays, and with it the records that the state is rebuilt from.
-        if let Err(error) = format::check_round_trip::<S>(codec, S::MANIFEST, &state) {
+        if let Err(error) = check_round_trip::<S>(codec, S::MANIFEST, &state) {
             let message = "a snapshot was not stored, because this build cannot decode it";
             core.diagnostics().report_unreadable(message, &error);
             self.last_snapshot = Some(progress);

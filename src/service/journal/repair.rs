@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::JournalError;
 use crate::codec::{RemoteMessage, encode_stored};
 use crate::format;
+use crate::node::diagnostics::check_round_trip;
 use crate::store::{EncodedState, Store, StoreError, Version};
 
 /// The stored state of one entity, as read by [`Store::entity_state`].
@@ -120,7 +121,7 @@ impl StoredState {
     pub async fn replace_type<S: RemoteMessage>(self, state: &S) -> Result<bool, JournalError> {
         let mut bytes = Vec::new();
         let codec = encode_stored(state, &mut bytes, || true)?;
-        format::check_round_trip::<S>(codec, S::MANIFEST, &bytes)?;
+        check_round_trip::<S>(codec, S::MANIFEST, &bytes)?;
         Ok(self.write(Some((format::with_codec::<S>(codec), bytes))).await?)
     }
 

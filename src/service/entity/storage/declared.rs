@@ -6,6 +6,7 @@ use crate::format;
 use crate::node::EffectError;
 use crate::node::actor::effect_error::encode_payload;
 use crate::node::core::Core;
+use crate::node::diagnostics::check_round_trip;
 use crate::service::journal::check_stored_format;
 use crate::store::pending::{Attributes, PendingRow};
 use crate::time::Schedule;
@@ -66,6 +67,6 @@ pub(crate) fn encode_own_message<M: RemoteMessage>(
 ) -> Result<(String, Vec<u8>), EffectError> {
     check_stored_format::<M>(core);
     let (codec, bytes) = encode_payload(core, message)?;
-    format::check_round_trip::<M>(codec, M::MANIFEST, &bytes).map_err(EffectError::Undecodable)?;
+    check_round_trip::<M>(codec, M::MANIFEST, &bytes).map_err(EffectError::Undecodable)?;
     Ok((format::with_codec::<M>(codec), bytes))
 }
