@@ -40,7 +40,7 @@
 //! [`RemoteRef::tell`] never waits, [`RemoteRef::send`] waits for capacity, and [`RemoteRef::ask`]
 //! waits for a reply. Delivery is at most once; use a journal for at-least-once delivery.
 //!
-//! The manual is in the `docs` directory of this package. Start with `docs/tutorial.md`.
+//! The manual is in the `docs` directory of this package. Start with `docs/quickstart.md`.
 //!
 //! # Finding your way
 //!
@@ -195,6 +195,9 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 mod manual {
     #[doc = include_str!("../README.md")]
     struct Readme;
+    #[cfg(feature = "kameo")]
+    #[doc = include_str!("../docs/quickstart.md")]
+    struct Quickstart;
     #[doc = include_str!("../docs/tutorial.md")]
     struct Tutorial;
     #[doc = include_str!("../docs/concepts.md")]
