@@ -34,10 +34,10 @@ async fn main() -> Result<(), BoxError> {
 /// Listens at the seed address, and runs an actor until Ctrl-C.
 async fn run_greeter(seed: &str) -> Result<(), BoxError> {
     let node = Node::builder("Hello").listen(seed).start().await?;
-    let path = node.spawn("/user/greeter", async |greet: Greet, _: &mut Context| {
+    let greeter = node.spawn("/user/greeter", async |greet: Greet, _: &mut Context| {
         println!("Hello, {}!", greet.name);
     })?;
-    println!("Waiting at {path}");
+    println!("Waiting at {}", greeter.path());
     node.run_until_signal(Duration::from_secs(5)).await;
     Ok(())
 }

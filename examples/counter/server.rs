@@ -32,9 +32,9 @@ async fn main() -> Result<(), BoxError> {
             None => Ok(()), // The message is a tell, so nobody waits for a reply.
         }
     };
-    let path = node.spawn_with("/user/counter", 0, count)?; // 0 is the initial state.
+    let counter = node.spawn_with("/user/counter", 0, count)?; // 0 is the initial state.
 
-    println!("Waiting at {path}");
+    println!("Waiting at {}", counter.path());
     node.run_until_signal(Duration::from_secs(5)).await;
     Ok(())
 }
