@@ -7,6 +7,8 @@
 //! proves that all workers have exited.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+#[path = "examples/first_programs.rs"]
+mod first_programs;
 // These tests reserve ports in a way that relies on Linux's rules for `SO_REUSEADDR`.
 #[cfg(all(feature = "tutorial", feature = "testkit", feature = "store", target_os = "linux"))]
 #[path = "examples/orders.rs"]

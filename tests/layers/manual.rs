@@ -69,10 +69,30 @@ fn tutorial_listings_equal_the_example() {
     let files = ["auction.rs", "http.rs", "main.rs"];
     assert_eq!(listings.len(), files.len());
     for (listing, file) in listings.iter().zip(files) {
-        let source = read(&root().join("examples/auction").join(file));
-        let code = source.lines().skip_while(|line| line.is_empty() || line.starts_with("//!"));
-        assert_eq!(listing.lines().collect::<Vec<_>>(), code.collect::<Vec<_>>(), "{file}");
+        assert_listing_equals_example(listing, &format!("auction/{file}"));
     }
+}
+
+/// The tests of the examples run these programs as processes.
+#[test]
+fn first_programs_equal_their_examples() {
+    let counter = ["counter/server.rs", "counter/client.rs", "counter/kameo.rs", "counter/sink.rs"];
+    for (page, files) in [("README.md", &["greeter.rs"][..]), ("docs/quickstart.md", &counter)] {
+        let listings = Page::read(&root().join(page)).compiled_examples;
+        assert_eq!(listings.len(), files.len(), "{page}");
+        for (listing, file) in listings.iter().zip(files) {
+            assert_listing_equals_example(listing, file);
+        }
+    }
+}
+
+/// Compares a listing with a file in `examples`, apart from the file's header.
+fn assert_listing_equals_example(listing: &str, file: &str) {
+    let source = read(&root().join("examples").join(file));
+    let is_header =
+        |line: &&str| line.is_empty() || line.starts_with("//!") || line.starts_with("#![expect");
+    let code = source.lines().skip_while(is_header);
+    assert_eq!(listing.lines().collect::<Vec<_>>(), code.collect::<Vec<_>>(), "{file}");
 }
 
 #[test]
@@ -88,6 +108,8 @@ struct Page {
     anchors: BTreeSet<String>,
     /// The code blocks that rustdoc skips.
     ignored_examples: Vec<String>,
+    /// The Rust code blocks that rustdoc compiles.
+    compiled_examples: Vec<String>,
 }
 
 impl Page {
@@ -96,7 +118,8 @@ impl Page {
         let mut page = Self::default();
         // The text since the start of the latest heading or code block.
         let mut text = String::new();
-        let mut is_ignored = false;
+        // The info string of the latest code block, such as `rust,ignore`.
+        let mut info = String::new();
         for event in Parser::new_ext(&markdown, Options::ENABLE_TABLES) {
             match event {
                 Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) => {
@@ -105,13 +128,18 @@ impl Page {
                 Event::Start(Tag::Heading { .. }) => text.clear(),
                 Event::Start(Tag::CodeBlock(kind)) => {
                     text.clear();
-                    is_ignored =
-                        matches!(kind, CodeBlockKind::Fenced(info) if info.contains("ignore"));
+                    info = match kind {
+                        CodeBlockKind::Fenced(info) => info.into_string(),
+                        CodeBlockKind::Indented => String::new(),
+                    };
                 }
                 Event::Text(part) | Event::Code(part) => text += &part,
                 Event::End(TagEnd::Heading(_)) => page.add_anchor(&text),
-                Event::End(TagEnd::CodeBlock) if is_ignored => {
+                Event::End(TagEnd::CodeBlock) if info.contains("ignore") => {
                     page.ignored_examples.push(text.clone());
+                }
+                Event::End(TagEnd::CodeBlock) if info.starts_with("rust") => {
+                    page.compiled_examples.push(text.clone());
                 }
                 _ => {}
             }
