@@ -40,6 +40,10 @@
 //! [`RemoteRef::tell`] never waits, [`RemoteRef::send`] waits for capacity, and [`RemoteRef::ask`]
 //! waits for a reply. Delivery is at most once; use a journal for at-least-once delivery.
 //!
+//! Two nodes share one connection, on which each tell, reply and gossip message is a
+//! `ClusterFrame`. The receiving node passes each tell to a [`node::RemoteMessageSink`], which by
+//! default decodes the message and queues it for the actor at its path.
+//!
 //! The manual is in the `docs` directory of this package. Start with `docs/quickstart.md`.
 //!
 //! # Finding your way

@@ -139,6 +139,25 @@ impl Reason {
         }
     }
 
+    /// Returns the remedy, if this reason usually indicates a mistake in a program. The result is
+    /// `None` for other reasons, such as overload or a network fault.
+    #[must_use]
+    pub const fn remedy(self) -> Option<&'static str> {
+        match self {
+            Self::UnknownPath => Some("check the spelling, and that the actor has started"),
+            Self::UnknownManifest => Some("register the message type in the receiving program"),
+            Self::NotAccepted => Some(
+                "add the message type with `accept` where the actor is registered, or allow the \
+                 sender in `only_from`",
+            ),
+            Self::Undecodable | Self::SchemaMismatch => Some(
+                "define the message type identically in both programs, or give the changed type a \
+                 new manifest",
+            ),
+            _ => None,
+        }
+    }
+
     /// Returns whether an ask that failed for this reason may have been processed by the actor.
     #[must_use]
     pub const fn may_have_run(self) -> bool {

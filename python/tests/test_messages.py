@@ -133,7 +133,7 @@ def test_rust_caller_gets_errors_for_messages_python_rejects(programs: Programs)
     assert wrong.line("right") == "right: true"
     expected = "the peer accepts `embed.v1.Secret` as json, messagepack, not as bincode: "
     assert expected in wrong.line("format")
-    assert wrong.line("fields") == "fields: the ask failed: undecodable payload"
+    assert wrong.line("fields").startswith("fields: the ask failed: undecodable payload")
 
 
 @pytest.mark.parametrize("kind", [object, complex, list[pathlib.Path]])

@@ -172,6 +172,9 @@ pub enum AskError {
     /// [`Reason::Panicked`], the actor may have processed the ask. The same applies to
     /// [`Reason::TooLarge`] and [`Reason::OutboxFull`], which may refer to the reply. With any
     /// other reason, the ask was not processed.
+    ///
+    /// If the reason has a [remedy](Reason::remedy), the caller's node also logs a warning with the
+    /// actor's path and the message type.
     #[error("the ask failed: {}{}", .0, hint(*.0))]
     Failed(Reason),
     /// The peer could not be reached in time. A queued message may still be delivered if the peer
@@ -225,15 +228,16 @@ impl AskError {
     }
 }
 
-/// Returns a hint on where to find the underlying cause, for reasons that cannot carry the details.
-fn hint(reason: Reason) -> &'static str {
-    match reason {
+/// Returns the remedy for `reason` in parentheses, or a hint on where to find the underlying cause.
+fn hint(reason: Reason) -> String {
+    let hint = match reason {
         Reason::HandshakeRefused => {
-            " (for the cause, see the log or `NodeEvent::HandshakeRefused`)"
+            Some("for the cause, see the log or `NodeEvent::HandshakeRefused`")
         }
-        Reason::Unreachable => " (for the cause, see the log or `explain`)",
-        _ => "",
-    }
+        Reason::Unreachable => Some("for the cause, see the log or `explain`"),
+        _ => reason.remedy(),
+    };
+    hint.map(|hint| format!(" ({hint})")).unwrap_or_default()
 }
 
 debug_in_words!(ResolveError, TellError, AskError);

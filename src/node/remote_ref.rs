@@ -21,6 +21,7 @@ use crate::node::ask::{Completion, watch};
 use crate::node::clock::deadline_after;
 use crate::node::core::Core;
 use crate::node::error::{AskError, TellError};
+use crate::node::mailbox::services::is_built_in;
 use crate::node::outbox::acks::Position;
 use crate::node::outbox::{AskHeader, Form, OfferError, Outgoing, WireName, send_budget};
 use crate::node::peer::Peer;
@@ -249,7 +250,9 @@ impl RemoteRef {
                 let offered = Box::pin(self.offer_again(message, ask, unsent));
                 // Biased, so that an ask that has timed out is not sent.
                 tokio::select! { biased;
-                    reply = slot.recv() => return reply.map_err(|error| self.examine_error(error)),
+                    reply = slot.recv() => {
+                        return reply.map_err(|error| self.examine_error(error, M::MANIFEST));
+                    }
                     offered = offered => offered,
                 }
             }
@@ -262,7 +265,7 @@ impl RemoteRef {
         // The completed ask has already been removed from the table, so the guard has nothing to
         // do.
         std::mem::forget(open);
-        reply.map_err(|error| self.examine_error(error))
+        reply.map_err(|error| self.examine_error(error, M::MANIFEST))
     }
 
     /// Like [`ask`](Self::ask), but fails as soon as the peer is known to be unreachable, instead
@@ -303,9 +306,10 @@ impl RemoteRef {
     }
 
     /// Converts a timeout into `Unreached` if there was no link for the whole wait, because the
-    /// peer cannot have received the ask. Reports a reply that cannot be decoded.
+    /// peer cannot have received the ask. Reports a reply that cannot be decoded, and a refusal of
+    /// the message named `manifest`.
     #[cold]
-    pub(super) fn examine_error(&self, error: AskError) -> AskError {
+    pub(super) fn examine_error(&self, error: AskError, manifest: &str) -> AskError {
         match error {
             AskError::Timeout(wait) if self.peer.has_been_disconnected_for(wait) => {
                 self.unreached_error()
@@ -317,6 +321,11 @@ impl RemoteRef {
                 let detail = format!("from {}: {cause}", self.path().local());
                 self.core().diagnostics().report(problem.with_detail(OneLine(&detail)));
                 AskError::Reply(cause)
+            }
+            // Services and entity routing expect refusals, and retry or report them.
+            AskError::Failed(reason) if !is_built_in(self.path.local()) => {
+                self.core.observers.ask_refused(reason, &self.path, manifest);
+                AskError::Failed(reason)
             }
             error => error,
         }

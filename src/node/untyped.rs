@@ -119,7 +119,7 @@ impl RemoteRef {
         };
         std::mem::forget(open);
         let stopped = Err(AskError::Failed(Reason::NodeStopped));
-        result.unwrap_or(stopped).map_err(|error| self.examine_error(error))
+        result.unwrap_or(stopped).map_err(|error| self.examine_error(error, wire_name))
     }
 
     /// Forwards an incoming ask in encoded form, like [`relay`](Self::relay).

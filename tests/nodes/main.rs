@@ -33,6 +33,7 @@ mod large_messages;
 mod lifecycle;
 mod link_errors;
 mod link_failures;
+mod mistakes;
 mod order;
 mod refusals;
 mod seeds;

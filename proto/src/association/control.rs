@@ -322,7 +322,9 @@ impl Refusal {
             Self::System { system } => {
                 format!("system name mismatch: the peer belongs to `{system}`")
             }
-            Self::WrongTarget { address } => format!("wrong target: the peer is {address}"),
+            Self::WrongTarget { address } => format!(
+                "wrong target: the peer advertises {address}, and actor paths must use that address"
+            ),
             _ => self.to_string(),
         }
     }

@@ -41,6 +41,8 @@ use self::replay::ReplayOptions;
 
 #[tokio::main]
 async fn main() -> ExitCode {
+    // Each command reports its own failures. Without a subscriber, the node would print them too.
+    drop(tracing::subscriber::set_global_default(tracing::subscriber::NoSubscriber::new()));
     match run(Arguments::parse_or_exit()).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => error.report(),

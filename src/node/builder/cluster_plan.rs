@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::address::{Address, UniqueAddress};
 use crate::lease::Lease;
+use crate::logging::print_without_subscriber;
 use crate::membership::downing::{ByLease, DowningStrategy, KeepMajority};
 use crate::membership::gossip::RemovalTime;
 use crate::membership::machine::{MAX_SEEDS, Membership, Setup};
@@ -33,6 +34,8 @@ pub(crate) struct ClusterPlan {
     pub(crate) seeds_from: Option<Arc<dyn Seeds>>,
     pub(crate) members_file: Option<PathBuf>,
     pub(crate) without_seeds: WithoutSeeds,
+    /// The warning about builder calls that contradict each other, which is logged at startup.
+    pub(crate) seed_conflict: Option<&'static str>,
     pub(crate) profile: Profile,
     pub(crate) roles: Option<Vec<String>>,
     pub(crate) app_version: Option<String>,
@@ -86,10 +89,35 @@ struct KnownNodes {
 impl ClusterPlan {
     /// Removes all sources of seeds.
     pub(crate) fn clear_seeds(&mut self, without_seeds: WithoutSeeds) {
+        if self.lists_seeds() || self.seeds_file.is_some() || self.seeds_from.is_some() {
+            self.seed_conflict = Some(
+                "the seeds are ignored, because `single_node()` or `standalone()` is called after \
+                 they are set",
+            );
+        }
         self.seeds.clear();
         self.seeds_file = None;
         self.seeds_from = None;
         self.without_seeds = without_seeds;
+    }
+
+    /// Makes the node use the source of seeds that has just been set.
+    pub(crate) fn use_seeds(&mut self) {
+        let conflict = match std::mem::take(&mut self.without_seeds) {
+            WithoutSeeds::ActsAsSeed => return,
+            WithoutSeeds::StandsAlone => {
+                "`standalone()` is ignored, because seeds are set after it"
+            }
+            WithoutSeeds::FormsCluster => {
+                "`single_node()` is ignored, because seeds are set after it"
+            }
+        };
+        self.seed_conflict = Some(conflict);
+    }
+
+    /// Returns whether the list of seeds has an entry that is not blank.
+    pub(crate) fn lists_seeds(&self) -> bool {
+        self.seeds.iter().any(|seed| !seed.trim().is_empty())
     }
 
     /// Creates the membership state machine, its inbox and the `Cluster` handle. The machine starts
@@ -105,6 +133,10 @@ impl ClusterPlan {
         started_at: Moment,
         seed: u64,
     ) -> Result<Prepared, StartError> {
+        if let Some(conflict) = self.seed_conflict {
+            tracing::warn!("{conflict}");
+            print_without_subscriber(conflict);
+        }
         let known = self.known_nodes(&rules)?;
         let source =
             self.seeds_from.clone().map(|seeds| SeedsSource { seeds, rules: rules.clone() });

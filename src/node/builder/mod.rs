@@ -414,8 +414,8 @@ impl NodeBuilder {
     /// resulting addresses are contacted.
     pub fn seeds<S: ToString>(mut self, seeds: impl IntoIterator<Item = S>) -> Self {
         self.cluster.seeds = seeds.into_iter().map(|seed| seed.to_string()).collect();
-        if self.cluster.seeds.iter().any(|seed| !seed.trim().is_empty()) {
-            self.cluster.without_seeds = WithoutSeeds::default();
+        if self.cluster.lists_seeds() {
+            self.cluster.use_seeds();
         }
         self
     }
@@ -428,7 +428,7 @@ impl NodeBuilder {
     /// If there are no seeds at first, the node joins as soon as seeds appear.
     pub fn seeds_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.cluster.seeds_file = Some(path.into());
-        self.cluster.without_seeds = WithoutSeeds::default();
+        self.cluster.use_seeds();
         self
     }
 
@@ -441,7 +441,7 @@ impl NodeBuilder {
     /// are no seeds.
     pub fn seeds_from(mut self, seeds: impl Seeds) -> Self {
         self.cluster.seeds_from = Some(Arc::new(seeds));
-        self.cluster.without_seeds = WithoutSeeds::default();
+        self.cluster.use_seeds();
         self
     }
 
@@ -462,8 +462,11 @@ impl NodeBuilder {
     /// Makes the node form a cluster by itself, as if its own address were its only seed.
     ///
     /// Entities and singletons run only in a cluster, so a single process or a test needs this
-    /// method. Other nodes can still join through this node. Seeds that are set later, for example
-    /// by [`from_env`](Self::from_env), take precedence.
+    /// method. Other nodes can still join through this node.
+    ///
+    /// If seeds are set too, the later call takes precedence, and the node logs a warning. Seeds
+    /// from a later [`from_env`](Self::from_env) take precedence without a warning, so that one
+    /// program can run alone in development and as a cluster in production.
     pub fn single_node(mut self) -> Self {
         self.cluster.clear_seeds(WithoutSeeds::FormsCluster);
         self

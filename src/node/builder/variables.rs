@@ -168,6 +168,13 @@ impl NodeBuilder {
         Ok(builder)
     }
 
+    /// Suppresses the warning about seeds that replace `single_node()`, because variables are meant
+    /// to override the program's defaults.
+    fn overriding(mut self) -> Self {
+        self.cluster.seed_conflict = None;
+        self
+    }
+
     #[inline]
     fn apply_variable(mut self, variable: Variable<'_>) -> Result<Self, String> {
         let Variable { name, value, .. } = variable;
@@ -175,8 +182,8 @@ impl NodeBuilder {
         Ok(match name {
             "LISTEN" => self.listen(variable.addresses()?),
             "ADVERTISE" => self.advertise(variable.addresses()?),
-            "SEEDS" => self.seeds([variable.literal().and(variable.addresses())?]),
-            "SEEDS_FILE" => self.seeds_file(variable.path()?),
+            "SEEDS" => self.seeds([variable.literal().and(variable.addresses())?]).overriding(),
+            "SEEDS_FILE" => self.seeds_file(variable.path()?).overriding(),
             "MEMBERS_FILE" => self.members_file(variable.path()?),
             "ROLES" => self.roles(words()).check_profile()?,
             "DATA_CENTRE" => self.data_centre(value).check_profile()?,
@@ -521,6 +528,15 @@ mod tests {
         NodeBuilder::new("Shop".to_owned())
             .apply_variables("SHOP", all)
             .map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn seeds_variable_replaces_single_node_without_warning() {
+        let variable = Variable { prefix: "SHOP_", name: "SEEDS", value: "shop-0:2551" };
+        let node =
+            NodeBuilder::new("Shop".to_owned()).single_node().apply_variable(variable).unwrap();
+        assert!(node.cluster.lists_seeds());
+        assert_eq!(node.cluster.seed_conflict, None);
     }
 
     #[test]

@@ -21,6 +21,8 @@ use crate::transport::{LinkError, LinkErrorKind};
 pub(crate) struct ReportSchedule {
     /// When the next report is due, and the intervals of the following reports.
     next: Option<(Instant, Backoff)>,
+    /// When to check whether any seed can be reached, until the first report about the search.
+    seed_check_at: Option<Instant>,
 }
 
 impl ReportSchedule {
@@ -28,16 +30,34 @@ impl ReportSchedule {
     /// report is due.
     pub(crate) fn is_due(&mut self, now: Instant, is_searching: bool) -> bool {
         if !is_searching {
-            self.next = None;
+            *self = Self::default();
             return false;
+        }
+        if self.next.is_none() {
+            self.seed_check_at = Some(now + SEED_CHECK_INTERVAL);
         }
         let intervals = Backoff::new(2 * FIRST_REPORT_DELAY, MAX_REPORT_INTERVAL);
         let (due, intervals) = self.next.get_or_insert((now + FIRST_REPORT_DELAY, intervals));
         let is_due = now >= *due;
         if is_due {
             *due = now + intervals.next_delay();
+            self.stop_seed_checks();
         }
         is_due
+    }
+
+    /// Returns whether it is time to check that a seed can be reached.
+    pub(crate) fn is_seed_check_due(&mut self, now: Instant) -> bool {
+        let is_due = self.seed_check_at.is_some_and(|due| now >= due);
+        if is_due {
+            self.seed_check_at = Some(now + SEED_CHECK_INTERVAL);
+        }
+        is_due
+    }
+
+    /// Ends the checks of the seeds for the current search.
+    pub(crate) fn stop_seed_checks(&mut self) {
+        self.seed_check_at = None;
     }
 }
 
@@ -217,6 +237,9 @@ const NO_ANSWER_MESSAGE: &str = "connected, but no answer; the peer may have bee
      or may treat this node as a client";
 /// How long a link must have been up before a missing answer is reported.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The interval between checks that a seed can be reached. The value is just below the default
+/// interval between queries to the seeds, which wake the membership task.
+const SEED_CHECK_INTERVAL: Duration = Duration::from_millis(900);
 /// The delay before the first report of a stalled search.
 const FIRST_REPORT_DELAY: Duration = Duration::from_secs(10);
 /// The maximum interval between two reports.

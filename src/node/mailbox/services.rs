@@ -186,6 +186,11 @@ impl Services {
 
 debug_by!(Services, |services| services: services.all().count());
 
+/// Returns whether `local` is the path of a service or of an entity kind.
+pub(crate) fn is_built_in(local: &str) -> bool {
+    local.starts_with(SYSTEM) || local.starts_with(ENTITIES)
+}
+
 /// The path prefix of services.
 pub(crate) const SYSTEM: &str = "/system/";
 /// The path prefix of entity kinds.

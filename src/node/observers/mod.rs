@@ -20,9 +20,10 @@ pub(crate) use self::streams::{Publisher, Subscription};
 use crate::address::{Address, Uid};
 use crate::diagnostic::Code;
 use crate::event::{DeadLetter, NodeEvent, Reason};
-use crate::logging::Throttle;
+use crate::logging::{Throttle, print_without_subscriber};
 use crate::node::clock::now;
 use crate::node::diagnostics::{HandshakeFailure, Registry};
+use crate::path::ActorPath;
 use crate::settings::ObserveSettings;
 use crate::transport::LinkError;
 
@@ -61,6 +62,7 @@ pub(crate) struct Observers {
     dead_letter_throttle: Throttle,
     /// Suppresses log lines about duplicates of a recent dead letter.
     duplicate_throttle: Throttle,
+    refused_ask_throttle: Throttle,
     last_dead_letter_logged_at: Mutex<Option<Instant>>,
     dead_letter_suppressed: Notify,
 }
@@ -82,6 +84,7 @@ impl Observers {
             event_throttle: Throttle::new(settings.log_lines_per_second),
             dead_letter_throttle: Throttle::new(settings.log_lines_per_second),
             duplicate_throttle: Throttle::repeats_only(DUPLICATE_SUPPRESSION_PERIOD),
+            refused_ask_throttle: Throttle::new(settings.log_lines_per_second),
             last_dead_letter_logged_at: Mutex::default(),
             dead_letter_suppressed: Notify::new(),
         }
@@ -148,8 +151,26 @@ impl Observers {
             manifest = manifest.as_deref(),
             peer = peer.as_ref().map(tracing::field::display),
             detail = detail.as_deref(),
+            remedy = reason.remedy(),
             "dead letter"
         );
+        if let Some(remedy) = reason.remedy() {
+            print_without_subscriber(format_args!("dead letter: {letter} ({remedy})"));
+        } else if *reason == Reason::HandshakeRefused {
+            print_without_subscriber(format_args!("dead letter: {letter}"));
+        }
+    }
+
+    /// Logs that an ask of this node was refused, if the reason indicates a mistake. The caller's
+    /// error holds only the reason, so this line supplies the path and the type.
+    pub(crate) fn ask_refused(&self, reason: Reason, target: &ActorPath, manifest: &str) {
+        let Some(remedy) = reason.remedy() else { return };
+        let Some(held_back) = self.refused_ask_throttle.admit_once((reason, target, manifest))
+        else {
+            return;
+        };
+        tracing::warn!(%reason, target_path = %target, manifest, remedy, held_back, "ask refused");
+        print_without_subscriber(format_args!("ask refused: {manifest} for {target}: {reason}"));
     }
 
     /// Logs the number of dead letters whose log lines were suppressed and have not been counted in

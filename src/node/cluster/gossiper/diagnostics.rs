@@ -7,6 +7,8 @@ use super::Gossiper;
 use crate::address::Address;
 use crate::compat::phrase;
 use crate::diagnostic::{Code, Diagnostic, deduplicate};
+use crate::event::OneLine;
+use crate::logging::print_without_subscriber;
 use crate::membership::explain::{Explanation, JoinProgress, SilentSeed};
 use crate::membership::machine::Phase;
 use crate::node::clock::now;
@@ -49,6 +51,29 @@ impl Gossiper {
         }
         self.add_refusals(&mut explanation, refusals);
         explanation
+    }
+
+    /// Logs why this node has not found its cluster. A node that reaches no seed logs the cause
+    /// after about a second, and the full explanation follows later.
+    pub(super) fn log_stalled_search(&mut self, now: Instant) {
+        if self.report_schedule.is_due(now, self.machine.phase() == Phase::Joining) {
+            let explanation = self.explain();
+            let cause = first_seed_error(&explanation);
+            let explanation = explanation.to_string().replace('\n', "; ");
+            let code = Code::NodeNotJoined;
+            tracing::warn!(%code, cause, %explanation, "this node has not found its cluster yet");
+            let cause = cause.as_ref().unwrap_or(&explanation);
+            print_without_subscriber(format_args!("this node has not joined a cluster: {cause}"));
+        } else if self.report_schedule.is_seed_check_due(now) {
+            let mut explanation = self.machine.explain(now);
+            self.add_link_errors(&mut explanation);
+            let Some(cause) = first_seed_error(&explanation) else { return };
+            if reaches_no_seed(&explanation) {
+                self.report_schedule.stop_seed_checks();
+                tracing::warn!(cause, "no seed can be reached; retrying");
+                print_without_subscriber(format_args!("no seed can be reached: {cause}; retrying"));
+            }
+        }
     }
 
     /// Adds the link error, if any, for each node that the explanation mentions.
@@ -128,6 +153,20 @@ impl Gossiper {
     pub(super) fn clear_resolved_handshakes(&self) {
         unresolved(&self.core, &self.machine.state());
     }
+}
+
+/// Returns the error of the first seed that does not answer, followed by the seed's address.
+fn first_seed_error(explanation: &Explanation) -> Option<String> {
+    let SilentSeed { address, why, .. } = explanation.silent.first()?;
+    Some(format!("{} at {address}", OneLine(why)))
+}
+
+/// Returns whether the node depends on its seeds to join, and none of them answers.
+fn reaches_no_seed(explanation: &Explanation) -> bool {
+    let Some(JoinProgress::Asking { seeds, forms_in: None, .. }) = &explanation.joining else {
+        return false;
+    };
+    seeds.iter().all(|seed| explanation.silent.iter().any(|silent| silent.address == *seed))
 }
 
 /// The message for a first seed that forms no cluster because authentication with the other seeds

@@ -16,7 +16,6 @@ use std::time::Instant;
 
 use crate::address::{Address, UniqueAddress};
 use crate::deterministic::HashMap;
-use crate::diagnostic::Code;
 use crate::membership::event::StopCause;
 use crate::membership::machine::{Membership, Phase};
 use crate::membership::member::{Member, MemberStatus};
@@ -322,11 +321,7 @@ impl Gossiper {
         let now = self.wake();
         // The warning comes first, because a join attempt that is about to time out is more
         // informative than the next attempt.
-        if self.report_schedule.is_due(now, self.machine.phase() == Phase::Joining) {
-            let explanation = self.explain().to_string().replace('\n', "; ");
-            let code = Code::NodeNotJoined;
-            tracing::warn!(%code, %explanation, "this node has not found its cluster yet");
-        }
+        self.log_stalled_search(now);
         if self.machine.poll_timeout().is_some_and(|due| due <= now) {
             self.report_traffic();
             if self.machine.phase() == Phase::Joining {
