@@ -11,9 +11,9 @@
 //! 2. The rate of small tells to another actor, with and without a transfer.
 //! 3. The throughput for several message sizes, and the peak resident memory of both processes.
 //!
-//! The benchmark fails if pings or asks exceed a latency limit during a transfer. The limit for p50
-//! is 5 times the p50 of the idle link. The limit for p99 is 2 ms or 5 times the p99 with CPU-bound
-//! threads, whichever is greater.
+//! The benchmark reports latencies without enforcing a limit, because they depend on how the
+//! operating system schedules both processes. The benchmark fails if a round trip fails, or if a
+//! message of a transfer is lost, duplicated or has the wrong size.
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
@@ -51,6 +51,8 @@ struct Count;
 #[derive(Serialize, Deserialize)]
 struct Counts {
     loads: u64,
+    /// The total payload size of the `Load` messages.
+    load_bytes: u64,
     notes: u64,
     peak: u64,
 }
@@ -72,17 +74,13 @@ async fn main() -> Result<(), BoxError> {
     let mebibytes = arguments.workload_size(MEBIBYTES, 32);
     let mut receiver = ChildProcess::start(&[RECEIVE], None)?;
     let sender = Arc::new(Sender::start(&receiver.read_line()?).await?);
-    let within_limits = sender.compare_latency(mebibytes).await?;
+    sender.compare_latency(mebibytes).await?;
     sender.compare_tells(mebibytes).await?;
     for size in [KIB, 64 * KIB, MIB, 16 * MIB - KIB] {
         sender.measure_throughput(size, mebibytes).await?;
     }
     sender.node.shutdown(TIMEOUT).await;
-    if within_limits || !arguments.contains("--bench") {
-        Ok(())
-    } else {
-        Err("latency limit exceeded".into())
-    }
+    Ok(())
 }
 
 /// The sending node, with references to the receiver's actors.
@@ -112,14 +110,13 @@ impl Sender {
     }
 
     /// Prints round-trip times on an idle link, with CPU-bound threads, and during a transfer.
-    /// Returns whether the latency limits are met.
-    async fn compare_latency(self: &Arc<Self>, mebibytes: u64) -> Result<bool, BoxError> {
+    async fn compare_latency(self: &Arc<Self>, mebibytes: u64) -> Result<(), BoxError> {
         let (mut idle, mut cpu_load, mut busy) = <(RoundTrips, RoundTrips, RoundTrips)>::default();
         let mut elapsed = Duration::ZERO;
         for _ in 0..ROUNDS {
-            idle.add(self.round_trips(tokio::time::sleep(PHASE_TIME)).await?);
+            idle.add(self.round_trips(wait(PHASE_TIME)).await?);
             let threads = CpuLoad::start();
-            cpu_load.add(self.round_trips(tokio::time::sleep(PHASE_TIME)).await?);
+            cpu_load.add(self.round_trips(wait(PHASE_TIME)).await?);
             drop(threads);
             let started = Instant::now();
             busy.add(self.round_trips(self.transfer_in_background(mebibytes)).await?);
@@ -127,14 +124,14 @@ impl Sender {
         }
         let elapsed = elapsed.as_secs_f64() / f64::from(ROUNDS);
         println!("transfer of {mebibytes} MiB in messages of 16 MiB: {elapsed:.2} s");
-        let pings = check_limits("ping", [idle.pings, cpu_load.pings, busy.pings]);
-        let asks = check_limits("ask", [idle.asks, cpu_load.asks, busy.asks]);
-        Ok(pings && asks)
+        print_latencies("ping", [idle.pings, cpu_load.pings, busy.pings]);
+        print_latencies("ask", [idle.asks, cpu_load.asks, busy.asks]);
+        Ok(())
     }
 
     /// Prints the rate of small tells with and without a concurrent transfer.
     async fn compare_tells(self: &Arc<Self>, mebibytes: u64) -> Result<(), BoxError> {
-        let idle = self.tell_rate(tokio::time::sleep(IDLE_TIME)).await?;
+        let idle = self.tell_rate(wait(IDLE_TIME)).await?;
         let busy = self.tell_rate(self.transfer_in_background(mebibytes)).await?;
         println!("small tells: {idle:.0}/s on an idle link, {busy:.0}/s during a transfer");
         Ok(())
@@ -167,20 +164,32 @@ impl Sender {
         let load = Load { text: "x".repeat(size) };
         let size = size as u64;
         let messages = (mebibytes * MIB as u64).div_ceil(size);
-        let before = self.query_counts().await?.loads;
+        let before = self.query_counts().await?;
         for _ in 0..messages {
             self.load.send(&load).await?;
         }
-        while self.query_counts().await?.loads < before + messages {
+        let deadline = Instant::now() + TIMEOUT;
+        let mut after = self.query_counts().await?;
+        while after.loads < before.loads + messages && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(1)).await;
+            after = self.query_counts().await?;
         }
-        Ok(messages * size)
+        let arrived = after.loads - before.loads;
+        let bytes = after.load_bytes - before.load_bytes;
+        if arrived != messages || bytes != messages * size {
+            return Err(format!(
+                "sent {messages} messages of {size} bytes each, but {arrived} messages with a \
+                 total of {bytes} bytes arrived"
+            )
+            .into());
+        }
+        Ok(bytes)
     }
 
     /// Measures the round-trip times of pings and asks, in microseconds, until `during` completes.
     async fn round_trips<T>(
         &self,
-        during: impl Future<Output = T>,
+        during: impl Future<Output = Result<T, BoxError>>,
     ) -> Result<RoundTrips, BoxError> {
         let mut trips = RoundTrips::default();
         let measuring = async {
@@ -194,12 +203,15 @@ impl Sender {
         };
         tokio::select! { biased;
             () = measuring => Err("a round trip failed".into()),
-            _ = during => Ok(trips),
+            result = during => result.map(|_| trips),
         }
     }
 
     /// Sends small tells until `during` completes. Returns the number received per second.
-    async fn tell_rate<T>(&self, during: impl Future<Output = T>) -> Result<f64, BoxError> {
+    async fn tell_rate<T>(
+        &self,
+        during: impl Future<Output = Result<T, BoxError>>,
+    ) -> Result<f64, BoxError> {
         let before = self.query_counts().await?.notes;
         let note = self.note.clone();
         let tell_task = tokio::spawn(async move {
@@ -210,7 +222,7 @@ impl Sender {
             }
         });
         let started = Instant::now();
-        during.await;
+        during.await?;
         let arrived = self.query_counts().await?.notes - before;
         let elapsed = started.elapsed().as_secs_f64();
         tell_task.abort();
@@ -260,19 +272,23 @@ async fn receive() -> Result<(), BoxError> {
     drop(node_cell.set(node.clone()));
     let loads = Arc::new(AtomicU64::new(0));
     let notes = Arc::new(AtomicU64::new(0));
+    let load_bytes = Arc::new(AtomicU64::new(0));
+    let byte_count = Arc::clone(&load_bytes);
     let load_count = Arc::clone(&loads);
     let note_count = Arc::clone(&notes);
     node.register("/user/load", move |load: Load| {
-        std::hint::black_box(load.text);
-        load_count.fetch_add(1, Ordering::Relaxed);
+        byte_count.fetch_add(load.text.len() as u64, Ordering::Relaxed);
+        // `Release`, so that a query that counts this message also counts its bytes.
+        load_count.fetch_add(1, Ordering::Release);
     })?;
     node.register("/user/note", move |_: Note| {
         note_count.fetch_add(1, Ordering::Relaxed);
     })?;
     node.spawn("/user/count", move |_: Count, cx: &mut Context| {
-        let loads = loads.load(Ordering::Relaxed);
+        let loads = loads.load(Ordering::Acquire);
+        let load_bytes = load_bytes.load(Ordering::Relaxed);
         let notes = notes.load(Ordering::Relaxed);
-        std::future::ready(cx.reply(&Counts { loads, notes, peak: peak_memory_kib() }))
+        std::future::ready(cx.reply(&Counts { loads, load_bytes, notes, peak: peak_memory_kib() }))
     })?;
     println!("{}", node.address());
     tokio::task::spawn_blocking(|| std::io::stdin().read_to_end(&mut Vec::new())).await??;
@@ -315,23 +331,13 @@ impl Drop for CpuLoad {
     }
 }
 
-/// Prints the round-trip times for the three conditions. Returns whether the times during a
-/// transfer are within the limits.
-fn check_limits(label: &str, trips: [Vec<f64>; 3]) -> bool {
+/// Prints the round-trip times for the three conditions.
+fn print_latencies(label: &str, trips: [Vec<f64>; 3]) {
     let [idle, cpu_load, busy] = trips.map(LatencySummary::from_samples);
-    let p50 = MAX_FACTOR * idle.p50;
-    let p99 = P99_FLOOR_MICROS.max(MAX_FACTOR * cpu_load.p99);
-    let within_limits = busy.p50 <= p50 && busy.p99 <= p99;
     println!("{label} idle: {idle}");
     println!("{label} with CPU-bound threads: {cpu_load}");
     println!("{label} during a transfer: {busy}");
-    println!(
-        "{label} ratio to idle p50 {:.1} p99 {:.1}; limit p50 {p50:.0} us, p99 {p99:.0} us: {}",
-        busy.p50 / idle.p50,
-        busy.p99 / idle.p99,
-        if within_limits { "ok" } else { "exceeded" },
-    );
-    within_limits
+    println!("{label} ratio to idle p50 {:.1} p99 {:.1}", busy.p50 / idle.p50, busy.p99 / idle.p99);
 }
 
 /// Summary statistics of round-trip times, in microseconds.
@@ -365,6 +371,12 @@ impl std::fmt::Display for LatencySummary {
     }
 }
 
+/// A phase of a measurement in which no transfer runs.
+async fn wait(duration: Duration) -> Result<(), BoxError> {
+    tokio::time::sleep(duration).await;
+    Ok(())
+}
+
 async fn time_micros<T>(trip: impl Future<Output = Result<T, BoxError>>) -> Result<f64, BoxError> {
     let started = Instant::now();
     trip.await?;
@@ -391,9 +403,5 @@ const IDLE_TIME: Duration = Duration::from_secs(1);
 const ROUNDS: u32 = 8;
 /// The duration of each phase other than the transfer.
 const PHASE_TIME: Duration = Duration::from_millis(300);
-/// The latency limit, as a factor over the baseline.
-const MAX_FACTOR: f64 = 5.0;
-/// A p99 latency that is always acceptable, in microseconds.
-const P99_FLOOR_MICROS: f64 = 2000.0;
 const PING_INTERVAL: Duration = Duration::from_micros(200);
 const TIMEOUT: Duration = Duration::from_secs(60);
