@@ -8,7 +8,8 @@ use crate::failure::Failure;
 use crate::fleet::Fleet;
 use crate::network_faults::NetworkFaults;
 use crate::plan::{AfterEpisode, Episode, Fault, FaultKind, Plan};
-use crate::view;
+use crate::survivors;
+use crate::view::{self, View};
 
 /// Executes a fault plan against the node processes.
 pub(crate) struct Conductor {
@@ -174,13 +175,15 @@ impl Conductor {
     /// `is_clean`, a side must survive, and not the smaller side.
     async fn check_survivors(&mut self, group: &BTreeSet<usize>, is_clean: bool) {
         let views = self.fleet.views().await;
-        let sides = view::surviving_sides(&views, group);
+        let sides = survivors::surviving_sides(&views, group);
+        let views = format_views(&views);
         match sides {
-            [true, true] => self
-                .record_violation(format!("both sides of partition {group:?} survived: {views:?}")),
+            [true, true] => {
+                self.record_violation(format!("both sides of partition {group:?} survived:{views}"))
+            }
             [false, false] if is_clean => {
                 self.record_violation(format!(
-                    "neither side of partition {group:?} survived: {views:?}"
+                    "neither side of partition {group:?} survived:{views}"
                 ));
             }
             [false, false] => self.observations.no_side += 1,
@@ -191,7 +194,7 @@ impl Conductor {
                     if sides[0] { (group.len(), others) } else { (others, group.len()) };
                 if is_clean && survivors < downed {
                     self.record_violation(format!(
-                        "the smaller side of partition {group:?} survived: {views:?}"
+                        "the smaller side of partition {group:?} survived:{views}"
                     ));
                 }
             }
@@ -223,11 +226,11 @@ impl Conductor {
         loop {
             self.idle(POLL_INTERVAL).await?;
             let views = self.fleet.views().await;
-            if self.fleet.all_running() && view::is_one_cluster(&views, &self.fleet.uids()) {
+            if self.fleet.all_running() && view::is_one_cluster(&views) {
                 self.observations.recovery_times.push(since.elapsed());
                 return Ok(());
             }
-            let has_no_members = self.fleet.all_running() && view::has_no_members(&views);
+            let has_no_members = self.fleet.all_running() && survivors::has_no_members(&views);
             no_members_since =
                 has_no_members.then(|| no_members_since.unwrap_or_else(Instant::now));
             if no_members_since.is_some_and(|start: Instant| start.elapsed() >= NEW_CLUSTER_DELAY) {
@@ -236,8 +239,9 @@ impl Conductor {
                 no_members_since = None;
             }
             if since.elapsed() > RECOVERY_TIMEOUT {
+                let views = format_views(&views);
                 self.record_violation(format!(
-                    "the cluster did not recover within {RECOVERY_TIMEOUT:?}: {views:?}"
+                    "the cluster did not recover within {RECOVERY_TIMEOUT:?}:{views}"
                 ));
                 return Ok(());
             }
@@ -275,6 +279,15 @@ impl Conductor {
         self.fleet.controller().put("stage", "finish")?;
         self.fleet.wait_for_exit().await
     }
+}
+
+/// Formats each node's view on a line of its own.
+fn format_views(views: &[Option<View>]) -> String {
+    let line = |view: &Option<View>| match view {
+        Some(view) => format!("\n    {view}"),
+        None => "\n    no view".to_owned(),
+    };
+    views.iter().map(line).collect()
 }
 
 const TICK: Duration = Duration::from_millis(100);

@@ -3,6 +3,7 @@
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
+use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use tellwire::testkit::processes::ProcessError;
@@ -13,7 +14,7 @@ use crate::failure::Failure;
 use crate::leaks::{MonitoredProcess, ResourceMonitor};
 use crate::member::{DOWNED_EXIT_CODE, MemberConfig};
 use crate::network_faults::NetworkFaults;
-use crate::view::View;
+use crate::view::{NodeProcess, View};
 
 /// The node processes of the cluster, with a slot per node.
 pub(crate) struct Fleet {
@@ -39,7 +40,7 @@ struct Slot {
 }
 
 struct Running {
-    process: Process,
+    node: NodeProcess,
     uid: u64,
     monitored: MonitoredProcess,
     started: Instant,
@@ -98,7 +99,8 @@ impl Fleet {
         };
         network.mesh().set_target(index, (Ipv4Addr::LOCALHOST, u16::try_from(port)?).into());
         let monitored = self.monitor.register(format!("{index}.{}", slot.generation), pid);
-        slot.process = Some(Running { process, uid, monitored, started: Instant::now() });
+        let node = NodeProcess::new(process);
+        slot.process = Some(Running { node, uid, monitored, started: Instant::now() });
         slot.generation += 1;
         slot.start_at = None;
         Ok(())
@@ -109,7 +111,7 @@ impl Fleet {
         let slot = &mut self.slots[index];
         slot.kills += 1;
         let Some(mut running) = slot.process.take() else { return Ok(()) };
-        Ok(running.process.kill().await?)
+        Ok(running.node.process.kill().await?)
     }
 
     /// Ends a kill fault, and schedules the node's restart.
@@ -128,14 +130,14 @@ impl Fleet {
         let slot = &mut self.slots[index];
         slot.pauses += 1;
         let Some(running) = slot.process.as_mut() else { return Ok(()) };
-        ignore_exited(running.process.pause().await)
+        ignore_exited(running.node.process.pause().await)
     }
 
     pub(crate) async fn resume(&mut self, index: usize) -> Result<(), Failure> {
         let slot = &mut self.slots[index];
         slot.pauses -= 1;
         match slot.process.as_mut() {
-            Some(running) if slot.pauses == 0 => ignore_exited(running.process.resume().await),
+            Some(running) if slot.pauses == 0 => ignore_exited(running.node.process.resume().await),
             _ => Ok(()),
         }
     }
@@ -163,16 +165,10 @@ impl Fleet {
 
     async fn has_exited(&mut self, index: usize) -> Result<bool, Failure> {
         let Some(running) = self.slots[index].process.as_mut() else { return Ok(false) };
-        match running.process.ended(EXIT_POLL_TIMEOUT).await {
+        match running.node.process.ended(EXIT_POLL_TIMEOUT).await {
             Err(ProcessError::Late { .. }) => Ok(false),
             Ok(status) if status.code() == Some(DOWNED_EXIT_CODE.into()) => Ok(true),
-            Ok(status) => {
-                let output = running.process.output();
-                Err(Failure::run(format!(
-                    "{} exited with {status}; output:\n{output}",
-                    name(index)
-                )))
-            }
+            Ok(status) => Err(running.exit_failure(status)),
             Err(error) => Err(error.into()),
         }
     }
@@ -189,20 +185,12 @@ impl Fleet {
         self.slots.iter().all(|slot| slot.process.is_some() && slot.pauses == 0)
     }
 
-    /// Returns each node's incarnation UID, or `None` for a node without a process.
-    pub(crate) fn uids(&self) -> Vec<Option<u64>> {
-        self.slots.iter().map(|slot| slot.process.as_ref().map(|running| running.uid)).collect()
-    }
-
     /// Returns each node's membership view, or `None` if the node is paused or has no process with
     /// a reported view.
-    pub(crate) async fn views(&self) -> Vec<Option<View>> {
+    pub(crate) async fn views(&mut self) -> Vec<Option<View>> {
         let mut views = Vec::new();
-        for (index, uid) in self.uids().into_iter().enumerate() {
-            let text = self.controller.get(&format!("view.{index}"), Duration::ZERO).await;
-            let view = text.and_then(|text| text.parse().ok());
-            let is_paused = self.slots[index].pauses > 0;
-            views.push(view.filter(|view: &View| Some(view.uid) == uid && !is_paused));
+        for slot in &mut self.slots {
+            views.push(slot.view().await);
         }
         views
     }
@@ -220,16 +208,30 @@ impl Fleet {
 
     /// Waits for every process to exit, and fails unless each exits successfully.
     pub(crate) async fn wait_for_exit(&mut self) -> Result<(), Failure> {
-        for (index, slot) in self.slots.iter_mut().enumerate() {
+        for slot in &mut self.slots {
             let Some(mut running) = slot.process.take() else { continue };
-            let status = running.process.ended(EXIT_TIMEOUT).await?;
+            let status = running.node.process.ended(EXIT_TIMEOUT).await?;
             if !status.success() {
-                let output = running.process.output();
-                let text = format!("{} exited with {status}; output:\n{output}", name(index));
-                return Err(Failure::run(text));
+                return Err(running.exit_failure(status));
             }
         }
         Ok(())
+    }
+}
+
+impl Slot {
+    async fn view(&mut self) -> Option<View> {
+        let running = self.process.as_mut()?;
+        let view = running.node.view().await?;
+        (self.pauses == 0 && view.own.uid == running.uid).then_some(view)
+    }
+}
+
+impl Running {
+    fn exit_failure(&self, status: ExitStatus) -> Failure {
+        let process = &self.node.process;
+        let output = process.output();
+        Failure::run(format!("{} exited with {status}; output:\n{output}", process.name()))
     }
 }
 

@@ -32,6 +32,8 @@ mod member;
 mod network_faults;
 mod plan;
 mod report;
+mod survivors;
+#[path = "../common/view.rs"]
 mod view;
 mod workload;
 

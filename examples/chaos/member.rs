@@ -1,7 +1,5 @@
-//! A node process of the chaos test: runs the workload, and reports its membership view to the
-//! controller.
+//! A node process of the chaos test: runs the workload, and prints its membership view.
 
-use std::fmt::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -10,7 +8,7 @@ use std::time::Duration;
 
 use tellwire::event::DeadLetter;
 use tellwire::membership::downing::StableAfter;
-use tellwire::membership::{ClusterSettings, Phase, StopCause};
+use tellwire::membership::{ClusterSettings, StopCause};
 use tellwire::node::cluster::ClusterUpdate;
 use tellwire::node::{DeadLetterStream, Observed};
 use tellwire::testkit::barrier::{BarrierError, Participant};
@@ -22,6 +20,7 @@ use tellwire::{Address, Endpoint, Node, Settings};
 use crate::event_log::{Direction, Entry, EventLog, MessageKind};
 use crate::failure::Failure;
 use crate::identity;
+use crate::view::{self, View};
 use crate::workload::{self, Workload, WorkloadHandle};
 
 /// The configuration of a node process, passed as command-line arguments.
@@ -71,8 +70,16 @@ pub(crate) async fn run(config: MemberConfig) -> Result<ExitCode, Failure> {
     let generator = Workload::new(&node, config.index, &addresses, Arc::clone(&log), config.seed)?;
     let handle = generator.handle();
     tokio::spawn(generator.run());
-    let mut reporter = Reporter { index: config.index, addresses, node: node.clone(), handle };
-    let exit_reason = reporter.run(&log).await?;
+    let mut reporter = Reporter { index: config.index, node: node.clone(), handle };
+    let print_view = |view: &View| {
+        println!("{}{view}", view::MARKER);
+        log.comment(view);
+    };
+    let views = view::report_changes(&node, |address| index_of(&addresses, address), print_view);
+    let exit_reason = tokio::select! { biased;
+        reason = reporter.run(&log) => reason?,
+        never = views => match never {},
+    };
     log.comment(format_args!("exiting: {exit_reason:?}"));
     if exit_reason == ExitReason::Finished {
         // Close the log first. All nodes are shutting down, so later dead letters do not count as
@@ -153,10 +160,9 @@ enum ExitReason {
     Stopped(Option<StopCause>),
 }
 
-/// Reports the state of the node to the controller, and follows the stages of the run.
+/// Follows the stages of the run, and reports the work in flight to the controller.
 struct Reporter {
     index: usize,
-    addresses: Vec<Address>,
     node: Node,
     handle: WorkloadHandle,
 }
@@ -167,7 +173,6 @@ impl Reporter {
         let cluster = self.node.cluster();
         let mut updates = cluster.subscribe();
         let mut ticks = tokio::time::interval(TICK);
-        let mut last_view = String::new();
         loop {
             // Biased, so that a stopped cluster takes priority over the other branches.
             tokio::select! { biased;
@@ -176,20 +181,13 @@ impl Reporter {
                     log.comment(format_args!("{event:?}"));
                 },
                 _ = ticks.tick() => {
-                    let view = self.view();
-                    if view != last_view {
-                        let result = controller.put(&self.key("view"), &view).await;
-                        if ignore_timeout(result)?.is_some() {
-                            log.comment(&view);
-                            last_view = view;
-                        }
-                    }
                     let stage = ignore_timeout(controller.get("stage", Duration::ZERO).await)?;
                     match stage.flatten().as_deref() {
                         Some("drain") => {
                             self.handle.stop();
                             let count = self.in_flight().to_string();
-                            ignore_timeout(controller.put(&self.key("in-flight"), &count).await)?;
+                            let key = format!("in-flight.{}", self.index);
+                            ignore_timeout(controller.put(&key, &count).await)?;
                         }
                         Some("finish") => return Ok(ExitReason::Finished),
                         _ => {}
@@ -212,31 +210,6 @@ impl Reporter {
                 Err(error) => return Err(error.into()),
             }
         }
-    }
-
-    fn key(&self, prefix: &str) -> String {
-        format!("{prefix}.{}", self.index)
-    }
-
-    /// Formats this node's membership view, for the conductor to parse as a `View`.
-    fn view(&self) -> String {
-        let cluster = self.node.cluster();
-        let state = self.node.cluster().state();
-        let phase = match cluster.phase() {
-            Phase::Member => "member",
-            Phase::Idle | Phase::Joining => "joining",
-            _ => "ended",
-        };
-        let name = state.cluster().map_or_else(|| "-".to_owned(), |cluster| cluster.to_string());
-        let mut view = format!("{} {phase} {name}", self.node.unique_address().uid().get());
-        for member in state.members() {
-            let node = member.node();
-            let index = index_of(&self.addresses, node.address());
-            let mark = if state.unreachable().contains(node) { "?" } else { "" };
-            let uid = node.uid().get();
-            write!(view, " {index}:{uid}:{}{mark}", member.status()).ok();
-        }
-        view
     }
 
     /// Waits up to `SHUTDOWN_TIMEOUT` for the pending asks of a stopped node to complete and be

@@ -23,7 +23,7 @@ mod node;
 mod rounds;
 #[path = "hosts/scenarios.rs"]
 mod scenarios;
-#[path = "hosts/view.rs"]
+#[path = "../../examples/common/view.rs"]
 mod view;
 #[path = "hosts/workload.rs"]
 mod workload;

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::namespaces::this_test;
 use crate::network::{Cable, Network, address};
 use crate::node::{self, timestamp};
-use crate::view::View;
+use crate::view::{self, Incarnation, NodeProcess, View};
 
 /// A set of hosts on a shared network, with the node processes that run on them.
 #[derive(Debug)]
@@ -22,24 +22,7 @@ pub(crate) struct Hosts {
     centres: BTreeMap<usize, &'static str>,
     /// Whether the nodes run singletons and entities.
     has_workload: bool,
-    running: BTreeMap<usize, RunningNode>,
-}
-
-#[derive(Debug)]
-struct RunningNode {
-    process: Process,
-    /// The node's last reported view of the cluster.
-    view: Option<View>,
-}
-
-impl RunningNode {
-    /// Reads the node's pending output, and records the latest view.
-    async fn catch_up(&mut self) {
-        let is_view = |line: &str| line.contains(VIEW_MARKER);
-        while let Ok(line) = self.process.line(is_view, Duration::ZERO).await {
-            self.view = line.split_once(VIEW_MARKER).and_then(|(_, view)| View::parse(view));
-        }
-    }
+    running: BTreeMap<usize, NodeProcess>,
 }
 
 impl Hosts {
@@ -99,7 +82,7 @@ impl Hosts {
         if self.has_workload {
             builder = builder.env(node::WORKLOAD, "1");
         }
-        let running = RunningNode { process: builder.start().unwrap(), view: None };
+        let running = NodeProcess::new(builder.start().unwrap());
         assert!(self.running.insert(host, running).is_none(), "host {host} already runs a node");
     }
 
@@ -209,7 +192,7 @@ impl Hosts {
         let started = Instant::now();
         let mut since = None;
         loop {
-            let is_one = self.are_one_cluster(hosts).await;
+            let is_one = view::is_one_cluster(&self.views(hosts).await);
             let now = started.elapsed();
             since = is_one.then(|| since.unwrap_or(now));
             match since {
@@ -235,16 +218,9 @@ impl Hosts {
     ) {
         let started = Instant::now();
         for (observers, targets) in [(left, right), (right, left)] {
-            for host in observers {
-                while !targets.iter().all(|target| self.sees_unreachable(*host, *target)) {
-                    assert!(
-                        started.elapsed() < timeout,
-                        "host {host} can still reach some of {targets:?}"
-                    );
-                    tokio::time::sleep(POLL_INTERVAL).await;
-                    self.catch_up().await;
-                }
-            }
+            let sees_all = |view: &View| targets.iter().all(|host| sees_unreachable(view, *host));
+            let is_seen = self.wait_for_views(observers, started + timeout, sees_all).await;
+            assert!(is_seen, "some of {observers:?} can still reach some of {targets:?}");
         }
         log_action(&format!(
             "{left:?} and {right:?} mutually unreachable after {:.1?}",
@@ -260,17 +236,9 @@ impl Hosts {
         timeout: Duration,
     ) {
         let started = Instant::now();
-        let sees_unreachable = |hosts: &Self, host| {
-            hosts.view(host).is_some_and(|view| view.sees_centre_unreachable(name))
-        };
-        while !observers.iter().all(|host| sees_unreachable(self, *host)) {
-            assert!(
-                started.elapsed() < timeout,
-                "some of {observers:?} do not see {name} as unreachable"
-            );
-            tokio::time::sleep(POLL_INTERVAL).await;
-            self.catch_up().await;
-        }
+        let sees_centre = |view: &View| view.unreachable_centres.contains(name);
+        let is_seen = self.wait_for_views(observers, started + timeout, sees_centre).await;
+        assert!(is_seen, "some of {observers:?} do not see {name} as unreachable");
         log_action(&format!(
             "{observers:?} see {name} as unreachable after {:.1?}",
             started.elapsed()
@@ -279,10 +247,9 @@ impl Hosts {
 
     /// Returns the incarnations of the nodes on `hosts` that are members. A node keeps its
     /// incarnation until it restarts or rejoins.
-    pub(crate) async fn incarnations(&mut self, hosts: &[usize]) -> Vec<String> {
-        self.catch_up().await;
-        let members = hosts.iter().filter_map(|host| self.view(*host)?.incarnation());
-        members.map(str::to_owned).collect()
+    pub(crate) async fn incarnations(&mut self, hosts: &[usize]) -> Vec<Incarnation> {
+        let views = self.views(hosts).await;
+        views.iter().flatten().filter(|view| view.is_member()).map(|view| view.own).collect()
     }
 
     /// Returns the numbers of all hosts.
@@ -290,25 +257,38 @@ impl Hosts {
         self.network.hosts().collect()
     }
 
-    async fn are_one_cluster(&mut self, hosts: &[usize]) -> bool {
-        self.catch_up().await;
-        let views: Option<Vec<&View>> = hosts.iter().map(|host| self.view(*host)).collect();
-        views.is_some_and(|views| View::are_one_cluster(&views))
-    }
-
-    async fn catch_up(&mut self) {
-        for running in self.running.values_mut() {
-            running.catch_up().await;
+    /// Waits until the views of all `hosts` satisfy `predicate`. Returns `false` at the deadline.
+    async fn wait_for_views(
+        &mut self,
+        hosts: &[usize],
+        deadline: Instant,
+        predicate: impl Fn(&View) -> bool,
+    ) -> bool {
+        while Instant::now() < deadline {
+            if self.views(hosts).await.iter().all(|view| view.as_ref().is_some_and(&predicate)) {
+                return true;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
+        false
     }
 
-    fn sees_unreachable(&self, observer: usize, host: usize) -> bool {
-        self.view(observer).is_some_and(|view| view.sees_unreachable(host))
+    /// Returns the latest view of each host, or `None` for a host without a node or a view.
+    async fn views(&mut self, hosts: &[usize]) -> Vec<Option<View>> {
+        let mut views = Vec::new();
+        for host in hosts {
+            views.push(match self.running.get_mut(host) {
+                Some(running) => running.view().await,
+                None => None,
+            });
+        }
+        views
     }
+}
 
-    fn view(&self, host: usize) -> Option<&View> {
-        self.running.get(&host)?.view.as_ref()
-    }
+/// Returns whether the view has an unreachable member on `host`.
+fn sees_unreachable(view: &View, host: usize) -> bool {
+    view.members.iter().any(|(member, state)| member.node == host && !state.is_reachable)
 }
 
 /// Prints a timestamped test action, to be read alongside the output of the nodes.
@@ -321,8 +301,6 @@ fn endpoint(host: usize) -> String {
     format!("tcp://{}:2551", address(host))
 }
 
-/// The marker that precedes a view in a node's output.
-const VIEW_MARKER: &str = " sees ";
 /// The interval at which the nodes' views are polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a cluster must remain intact, so that delayed effects are detected.
@@ -330,7 +308,7 @@ const STABLE_PERIOD: Duration = Duration::from_secs(2);
 /// The timeout for the hosts to form a single cluster after all faults have ended.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of bytes shown from a node's output.
-const MAX_OUTPUT_BYTES: usize = 4_000;
+const MAX_OUTPUT_BYTES: usize = 8_000;
 
 /// Returns `hosts` new hosts if the named test is running in its own namespaces; see
 /// [`isolate`](crate::namespaces::isolate).

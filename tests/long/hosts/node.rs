@@ -8,13 +8,13 @@
 use std::env;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use tellwire::Node;
 use tellwire::admin::{Admin, AdminError};
 use tellwire::membership::ClusterEvent;
 use tellwire::node::Peers;
 use tellwire::node::cluster::ClusterUpdate;
+use tellwire::{Address, Node, UniqueAddress};
 
-use crate::view::{self, View};
+use crate::view::{self, Incarnation, View};
 use crate::workload;
 
 /// Runs a node configured by environment variables. Returns immediately if the process was not
@@ -36,7 +36,8 @@ pub(crate) async fn run() {
     if env::var_os(WORKLOAD).is_some() {
         workload::start(&node);
     }
-    tokio::join!(print_views(&node), print_events(&node));
+    let print_view = |view: &View| println!("{} {}{view}", timestamp(), view::MARKER);
+    tokio::join!(view::report_changes(&node, host_of, print_view), print_events(&node));
 }
 
 /// Pings a node through the admin API, and prints whether the node accepts queries from this host.
@@ -53,20 +54,6 @@ pub(crate) async fn run_operator() {
         }
     };
     println!("{ALLOWED_PREFIX}{is_allowed}");
-}
-
-/// Prints the node's view whenever the view changes. Polls the state, because a node may rejoin
-/// after the event stream of its previous membership has ended.
-async fn print_views(node: &Node) {
-    let mut last_view = None;
-    loop {
-        let view = View::of(node);
-        if last_view.as_ref() != Some(&view) {
-            println!("{} sees {view}", timestamp());
-            last_view = Some(view);
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 }
 
 async fn print_events(node: &Node) {
@@ -93,15 +80,24 @@ fn format_event(event: &ClusterEvent) -> String {
         ClusterEvent::LeaderChanged(leader) => {
             return format!(
                 "LeaderChanged {}",
-                leader.as_ref().map_or("-".to_owned(), view::format_node)
+                leader.as_ref().map_or("-".to_owned(), format_node)
             );
         }
         ClusterEvent::Island { cluster, member } => {
-            return format!("Island {cluster} of {}", view::format_node(member));
+            return format!("Island {cluster} of {}", format_node(member));
         }
         other => return format!("{other:?}"),
     };
-    format!("{event_name} {}", view::format_node(member.node()))
+    format!("{event_name} {}", format_node(member.node()))
+}
+
+fn format_node(node: &UniqueAddress) -> String {
+    Incarnation::of(node, host_of).to_string()
+}
+
+/// Returns the number of a node's host, which is the last byte of its IP address.
+fn host_of(address: &Address) -> usize {
+    address.to_string().rsplit(['.', ':']).nth(1).unwrap().parse().unwrap()
 }
 
 /// Formats a timestamp in seconds from the wall clock, which all processes share.
