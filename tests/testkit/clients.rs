@@ -276,14 +276,15 @@ async fn vanished_client_does_not_make_a_shutdown_unclean() {
 async fn client_loses_no_tell_to_a_group_when_a_member_leaves() {
     // The time until a member exits depends on when its leave begins.
     for delay in (0..1_000).step_by(20) {
-        assert_eq!(tells_handled_during_a_leave(Duration::from_millis(delay)).await, 3_000);
+        assert_no_tell_is_lost_during_leave(Duration::from_millis(delay)).await;
     }
 }
 
-/// Sends 3,000 tells from a client to a group, one of whose members leaves after `delay`.
-async fn tells_handled_during_a_leave(delay: Duration) -> usize {
+/// Sends a tell every millisecond from a client to a group, one of whose members leaves after
+/// `delay`, and checks that every tell is handled.
+async fn assert_no_tell_is_lost_during_leave(delay: Duration) {
     let cluster = Cluster::start(3).await;
-    let (sender, mut received) = tokio::sync::mpsc::unbounded_channel();
+    let (sender, received) = tokio::sync::mpsc::unbounded_channel();
     for member in cluster.members.iter().flatten() {
         let count = async |sender: &mut UnboundedSender<u64>, number: u64, _: &mut Context| {
             sender.send(number).unwrap();
@@ -298,13 +299,23 @@ async fn tells_handled_during_a_leave(delay: Duration) -> usize {
     // After this change, the member collects further changes before it notifies the client.
     cluster.member(0).group("others").join("/user/worker").unwrap();
     sleep(Duration::from_millis(1)).await;
+    let leave = async {
+        cluster.member(0).shutdown(WAIT).await;
+        // Keep sending for longer than the 50 ms for which a member collects changes.
+        sleep(Duration::from_millis(200)).await;
+    };
+    let mut sent = 0_u64;
     let tells = async {
-        for number in 0..3_000_u64 {
-            counters.tell_any(&number).unwrap();
+        loop {
+            counters.tell_any(&sent).unwrap();
+            sent += 1;
             sleep(Duration::from_millis(1)).await;
         }
     };
-    tokio::join!(cluster.member(0).shutdown(WAIT), tells);
+    tokio::select! { biased;
+        () = leave => {}
+        () = tells => {}
+    }
     sleep(SECOND).await;
-    std::iter::from_fn(|| received.try_recv().ok()).count()
+    assert_eq!(received.len() as u64, sent, "with a delay of {delay:?}");
 }

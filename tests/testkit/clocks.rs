@@ -24,29 +24,43 @@ struct Fault {
 
 #[tokio::test(start_paused = true)]
 async fn removals_reach_all_nodes_despite_clock_skew() {
-    let ahead = |clock: &TestClock| clock.step_ahead(3_650 * DAY);
-    let behind = |clock: &TestClock| clock.step_back(3 * DAY);
-    let faults = [
-        Fault { step: ahead, skewed: &[0], is_corrected: true },
-        Fault { step: ahead, skewed: &[0], is_corrected: false },
-        Fault { step: behind, skewed: &[0], is_corrected: false },
-        Fault { step: ahead, skewed: &[0, 1, 2], is_corrected: true },
-    ];
-    for Fault { step, skewed, is_corrected } in faults {
-        let network = Network::builder(3).seed(7).seeds([0, 1]).start().await.unwrap();
-        network.members().all_up(3).await;
-        let clocks: Vec<_> = (0..3).map(|node| network.clock(node).unwrap()).collect();
-        let correct_time = clocks[0].time();
-        skewed.iter().for_each(|node| step(clocks[*node]));
+    run_with_fault(Fault { step: step_ahead, skewed: &[0], is_corrected: false }).await;
+    run_with_fault(Fault { step: step_back, skewed: &[0], is_corrected: false }).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn removals_reach_all_nodes_after_one_clock_is_corrected() {
+    run_with_fault(Fault { step: step_ahead, skewed: &[0], is_corrected: true }).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn removals_reach_all_nodes_after_all_clocks_are_corrected() {
+    run_with_fault(Fault { step: step_ahead, skewed: &[0, 1, 2], is_corrected: true }).await;
+}
+
+fn step_ahead(clock: &TestClock) {
+    clock.step_ahead(3_650 * DAY);
+}
+
+fn step_back(clock: &TestClock) {
+    clock.step_back(3 * DAY);
+}
+
+/// Applies the fault to a cluster of three nodes, and then checks that removals reach all nodes.
+async fn run_with_fault(Fault { step, skewed, is_corrected }: Fault) {
+    let network = Network::builder(3).seed(7).seeds([0, 1]).start().await.unwrap();
+    network.members().all_up(3).await;
+    let clocks: Vec<_> = (0..3).map(|node| network.clock(node).unwrap()).collect();
+    let correct_time = clocks[0].time();
+    skewed.iter().for_each(|node| step(clocks[*node]));
+    sleep(SETTLE_TIME).await;
+    if is_corrected {
+        clocks.iter().for_each(|clock| clock.set(correct_time + SETTLE_TIME));
         sleep(SETTLE_TIME).await;
-        if is_corrected {
-            clocks.iter().for_each(|clock| clock.set(correct_time + SETTLE_TIME));
-            sleep(SETTLE_TIME).await;
-        }
-        let nodes = network.nodes();
-        for (index, node) in nodes.iter().enumerate().take(2) {
-            assert_removals_propagate(&nodes, index, node).await;
-        }
+    }
+    let nodes = network.nodes();
+    for (index, node) in nodes.iter().enumerate().take(2) {
+        assert_removals_propagate(&nodes, index, node).await;
     }
 }
 

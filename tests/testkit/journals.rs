@@ -54,48 +54,60 @@ async fn follower_reports_silent_node_before_link_times_out() {
 
 #[tokio::test(start_paused = true)]
 async fn only_record_that_crashes_its_consumer_is_parked() {
-    for is_shared in [false, true] {
-        // Use three nodes, so that the cluster survives the crash of a single node.
-        let network = Network::builder(3).seed(1).seeds([0]).start().await.unwrap();
-        network.members().all_up(3).await;
-        let local = network.node(0).unwrap();
-        let (fatal, mut crashes) = mpsc::unbounded_channel();
-        let spawn_printers = |node: &Node| {
-            let work =
-                async |fatal: &mut mpsc::UnboundedSender<()>, order: u64, _: &mut Context| {
-                    if order == 50 {
-                        fatal.send(()).unwrap();
-                        std::future::pending::<()>().await;
-                    }
-                    sleep(Duration::from_millis(100)).await;
-                };
-            for path in ["/user/printer", "/user/second", "/user/third", "/user/fourth"] {
-                let printer = node.spawn_with(path, fatal.clone(), work).unwrap();
-                node.group("printers").join(printer.path().clone()).unwrap();
+    assert_only_fatal_record_is_parked(Consumer::Actor).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_record_that_crashes_a_group_member_is_parked() {
+    assert_only_fatal_record_is_parked(Consumer::Group).await;
+}
+
+/// The recipient of a journal's records.
+enum Consumer {
+    Actor,
+    Group,
+}
+
+/// Delivers 100 records, one of which crashes the consumer's node on every attempt.
+async fn assert_only_fatal_record_is_parked(consumer: Consumer) {
+    // Use three nodes, so that the cluster survives the crash of a single node.
+    let network = Network::builder(3).seed(1).seeds([0]).start().await.unwrap();
+    network.members().all_up(3).await;
+    let local = network.node(0).unwrap();
+    let (fatal, mut crashes) = mpsc::unbounded_channel();
+    let spawn_printers = |node: &Node| {
+        let work = async |fatal: &mut mpsc::UnboundedSender<()>, order: u64, _: &mut Context| {
+            if order == 50 {
+                fatal.send(()).unwrap();
+                std::future::pending::<()>().await;
             }
+            sleep(Duration::from_millis(100)).await;
         };
-        spawn_printers(&network.node(2).unwrap());
-        let orders = local.journal::<u64>("orders", &Store::in_memory()).unwrap();
-        orders.append_all(&(1..=100).collect::<Vec<_>>()).await.unwrap();
-        let printer = format!("{}/user/printer", network.address(2).unwrap());
-        let follow = if is_shared {
-            orders.share(&local.group("printers"))
-        } else {
-            orders.follow(&local.resolve(printer).unwrap())
-        };
-        let follower = follow.max_attempts(2).start().unwrap();
-        // The last crash is caused by retrying the parked record.
-        for crash in 1..=5 {
-            timeout(Duration::from_secs(600), crashes.recv()).await.unwrap();
-            network.crash(2).await.unwrap();
-            spawn_printers(&network.restart(2).await.unwrap());
-            if crash >= 4 {
-                sleep(Duration::from_secs(120)).await;
-                let parked = orders.parked().await.unwrap();
-                let parked: Vec<_> = parked.iter().map(|record| record.number).collect();
-                assert_eq!((follower.confirmed(), parked, crashes.len()), (100, vec![50], 0));
-                orders.retry(follower.name(), ..).await.unwrap();
-            }
+        for path in ["/user/printer", "/user/second", "/user/third", "/user/fourth"] {
+            let printer = node.spawn_with(path, fatal.clone(), work).unwrap();
+            node.group("printers").join(printer.path().clone()).unwrap();
+        }
+    };
+    spawn_printers(&network.node(2).unwrap());
+    let orders = local.journal::<u64>("orders", &Store::in_memory()).unwrap();
+    orders.append_all(&(1..=100).collect::<Vec<_>>()).await.unwrap();
+    let printer = format!("{}/user/printer", network.address(2).unwrap());
+    let follow = match consumer {
+        Consumer::Actor => orders.follow(&local.resolve(printer).unwrap()),
+        Consumer::Group => orders.share(&local.group("printers")),
+    };
+    let follower = follow.max_attempts(2).start().unwrap();
+    // The last crash is caused by retrying the parked record.
+    for crash in 1..=5 {
+        timeout(Duration::from_secs(600), crashes.recv()).await.unwrap();
+        network.crash(2).await.unwrap();
+        spawn_printers(&network.restart(2).await.unwrap());
+        if crash >= 4 {
+            sleep(Duration::from_secs(120)).await;
+            let parked = orders.parked().await.unwrap();
+            let parked: Vec<_> = parked.iter().map(|record| record.number).collect();
+            assert_eq!((follower.confirmed(), parked, crashes.len()), (100, vec![50], 0));
+            orders.retry(follower.name(), ..).await.unwrap();
         }
     }
 }
