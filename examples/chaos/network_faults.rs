@@ -46,7 +46,9 @@ impl NetworkFaults {
     /// Activates a fault under the ID `id`.
     pub(crate) fn activate(&mut self, id: u64, kind: &FaultKind) {
         if let FaultKind::Reset(node) | FaultKind::Refuse(node) = kind {
-            self.node_proxies(*node).for_each(ProxyHandle::reset);
+            for proxy in self.node_proxies(*node) {
+                proxy.reset();
+            }
         }
         self.active.insert(id, kind.clone());
         self.apply();

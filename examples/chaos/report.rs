@@ -89,9 +89,13 @@ impl Run<'_> {
     /// Prints the fault schedule, the violations and the location of the logs.
     pub(crate) fn print_violations(&self, violations: &[String], directory: &Path) {
         println!("\nfault schedule for seed {}, {} nodes:", self.seed, self.nodes);
-        self.observations.schedule.iter().for_each(|line| println!("{line}"));
+        for line in &self.observations.schedule {
+            println!("{line}");
+        }
         println!("\nguarantee violations ({}):", violations.len());
-        violations.iter().take(MAX_VIOLATIONS_SHOWN).for_each(|text| println!("  {text}"));
+        for text in violations.iter().take(MAX_VIOLATIONS_SHOWN) {
+            println!("  {text}");
+        }
         println!("\nthe logs of all processes are in {}", directory.display());
     }
 }

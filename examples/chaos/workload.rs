@@ -172,7 +172,9 @@ impl Workload {
             }
             if tick % BURST_EVERY == 0 {
                 let to = self.random_peer();
-                (0..BURST_SIZE).for_each(|_| self.tell(to));
+                for _ in 0..BURST_SIZE {
+                    self.tell(to);
+                }
             }
             if tick % ASK_EVERY == 0 {
                 let to = self.random_peer();

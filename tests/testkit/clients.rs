@@ -153,8 +153,9 @@ async fn client_receives_a_catalog_of_many_pages() {
     let cluster = Cluster::start(2).await;
     let early = cluster.client().await;
     early.group("workers").when_members(2).await.unwrap();
-    let join = |number| drop(cluster.member(0).group(&format!("g{number}")).join("/user/worker"));
-    (0..3_000).for_each(join);
+    for number in 0..3_000 {
+        drop(cluster.member(0).group(&format!("g{number}")).join("/user/worker"));
+    }
     let late = cluster.client().await;
     sleep(SECOND).await;
     assert_eq!([&early, &late].map(|client| client.groups().len()), [3_001; 2]);

@@ -52,10 +52,14 @@ async fn run_with_fault(Fault { step, skewed, is_corrected }: Fault) {
     network.members().all_up(3).await;
     let clocks: Vec<_> = (0..3).map(|node| network.clock(node).unwrap()).collect();
     let correct_time = clocks[0].time();
-    skewed.iter().for_each(|node| step(clocks[*node]));
+    for node in skewed {
+        step(clocks[*node]);
+    }
     sleep(SETTLE_TIME).await;
     if is_corrected {
-        clocks.iter().for_each(|clock| clock.set(correct_time + SETTLE_TIME));
+        for clock in &clocks {
+            clock.set(correct_time + SETTLE_TIME);
+        }
         sleep(SETTLE_TIME).await;
     }
     let nodes = network.nodes();

@@ -80,7 +80,9 @@ async fn closure_invariant_sees_every_step_and_fails_with_seed_and_trace() {
         .start()
         .await
         .unwrap();
-    network.nodes().iter().for_each(|node| listen(node, &InOrder::new()));
+    for node in &network.nodes() {
+        listen(node, &InOrder::new());
+    }
     network.cut(0, 1).unwrap();
     network.recover();
     assert!(steps[1].load(Ordering::Relaxed) >= 4, "two starts, a cut and a recovery");
@@ -126,8 +128,12 @@ async fn swapped_and_duplicated_messages_violate_order() {
     for numbers in [[1, 3, 2], [1, 2, 2]] {
         let order = InOrder::new();
         let network = Network::builder(2).invariant(order.clone()).start().await.unwrap();
-        network.nodes().iter().for_each(|node| listen(node, &order));
-        numbers.iter().for_each(|number| tell(&network, 0, 1, *number));
+        for node in &network.nodes() {
+            listen(node, &order);
+        }
+        for number in &numbers {
+            tell(&network, 0, 1, *number);
+        }
         let node = network.node(1).unwrap();
         eventually("all messages have arrived", Duration::from_secs(5), || {
             node.stats().delivered == 3
@@ -141,7 +147,9 @@ async fn swapped_and_duplicated_messages_violate_order() {
 #[tokio::test(start_paused = true)]
 async fn in_flight_tell_prevents_settling() {
     let network = Network::builder(2).invariant(Accounted).start().await.unwrap();
-    network.nodes().iter().for_each(|node| listen(node, &InOrder::new()));
+    for node in &network.nodes() {
+        listen(node, &InOrder::new());
+    }
     network.cut(0, 1).unwrap();
     tell(&network, 0, 1, 1);
     let violation = network.settle(Duration::from_secs(1)).await.unwrap_err();
@@ -184,7 +192,9 @@ async fn duplicate_links_are_detected_during_simultaneous_dial() {
         .start()
         .await
         .unwrap();
-    network.nodes().iter().for_each(|node| listen(node, &InOrder::new()));
+    for node in &network.nodes() {
+        listen(node, &InOrder::new());
+    }
     tell(&network, 0, 1, 1);
     tell(&network, 1, 0, 1);
     eventually("both dials are seen", Duration::from_secs(5), || network.verify().is_err()).await;
@@ -219,7 +229,9 @@ async fn run_with_faults(inject_fault: impl AsyncFn(&Network, &InOrder, u64, u64
             .start()
             .await
             .unwrap();
-        network.nodes().iter().for_each(|node| listen(node, &order));
+        for node in &network.nodes() {
+            listen(node, &order);
+        }
         for number in 0..60 {
             tell_all(&network, number);
             inject_fault(&network, &order, seed, number).await;

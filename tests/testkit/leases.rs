@@ -92,11 +92,15 @@ async fn exactly_one_half_survives_even_split() {
 async fn half_is_downed_when_lease_is_eventually_refused() {
     let cluster = LeasedCluster::start(4, 1).await;
     cluster.network.split(&[&[0, 1], &[2, 3]]).unwrap();
-    cluster.connections[..2].iter().for_each(|connection| connection.set_away(true));
+    for connection in &cluster.connections[..2] {
+        connection.set_away(true);
+    }
     until("the other half to survive", || cluster.survives(2, 2) && cluster.survives(3, 2)).await;
     sleep(Duration::from_secs(120)).await;
     assert!(cluster.survives(0, 4), "the half must wait for the lease backend");
-    cluster.connections[..2].iter().for_each(|connection| connection.set_away(false));
+    for connection in &cluster.connections[..2] {
+        connection.set_away(false);
+    }
     until("the waiting half to be downed", || cluster.was_downed(0) && cluster.was_downed(1)).await;
 }
 
@@ -104,7 +108,9 @@ async fn half_is_downed_when_lease_is_eventually_refused() {
 async fn majority_survives_without_lease() {
     let cluster = LeasedCluster::start(5, 1).await;
     cluster.network.split(&[&[0, 1], &[2, 3, 4]]).unwrap();
-    cluster.connections[2..].iter().for_each(|connection| connection.set_away(true));
+    for connection in &cluster.connections[2..] {
+        connection.set_away(true);
+    }
     let is_decided = || {
         (2..5).all(|node| cluster.survives(node, 3)) && (0..2).all(|node| cluster.was_downed(node))
     };
@@ -233,7 +239,9 @@ async fn form_second_cluster(cluster: &LeasedCluster) {
     cluster.network.isolate(0).unwrap();
     let first = cluster.network.restart(0).await.unwrap();
     sleep(long).await;
-    cluster.connections[1..3].iter().for_each(|connection| connection.set_away(true));
+    for connection in &cluster.connections[1..3] {
+        connection.set_away(true);
+    }
     sleep(long).await;
     assert_eq!(first.cluster().members(), []);
     for node in 1..4 {
@@ -244,7 +252,9 @@ async fn form_second_cluster(cluster: &LeasedCluster) {
     // stopped.
     cluster.connections[3].set_away(true);
     sleep(long).await;
-    cluster.connections.iter().for_each(|connection| connection.set_away(false));
+    for connection in &cluster.connections {
+        connection.set_away(false);
+    }
     sleep(long).await;
 }
 
@@ -313,7 +323,9 @@ async fn leased_singleton_reports_the_latest_lease_error() {
 async fn lease_error_is_cleared_on_node_that_yields_the_singleton() {
     let cluster = LeasedCluster::start(2, 1).await;
     let _singletons = Vec::from_iter(cluster.network.nodes().iter().map(start_leased));
-    cluster.connections.iter().for_each(|connection| connection.set_away(true));
+    for connection in &cluster.connections {
+        connection.set_away(true);
+    }
     let long = Duration::from_secs(60);
     sleep(long).await;
     expect_one(&problems(&cluster, 1).await, Code::SingletonLeaseFailed, "only");

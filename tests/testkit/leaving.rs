@@ -148,7 +148,9 @@ async fn shutdown_drains_actors_despite_unreachable_member() {
         let slow = ada.resolve(slow.path().clone()).unwrap();
         isolate_last_node(&network).await;
         // Keep a constant backlog of twenty messages.
-        (0..20_u32).for_each(|number| slow.tell(&number).unwrap());
+        for number in 0..20_u32 {
+            slow.tell(&number).unwrap();
+        }
         let sender = tokio::spawn({
             let ada = ada.clone();
             let bob = bob.unique_address();
@@ -277,7 +279,9 @@ async fn downed_members_that_then_leave_share_one_line() {
     let downed = [3, 4].map(|node| network.address(node).unwrap());
     assert_eq!(summary(&all), downed.each_ref().map(|node| (Code::MemberDowned, node.as_str())));
     assert_eq!(tellwire::diagnostic::lines(&all).len(), 1, "{all:#?}");
-    all.iter().for_each(|problem| assert_mentions(problem, "(the process is running"));
+    for problem in &all {
+        assert_mentions(problem, "(the process is running");
+    }
 }
 
 #[cfg(feature = "admin")]
@@ -418,7 +422,9 @@ async fn newcomer_that_leaves_before_all_know_it_blocks_no_member() {
     let network = cluster(5, WhenDowned::Rejoin).await;
     assert!(network.node(4).unwrap().shutdown(Duration::from_secs(30)).await.has_left);
     sleep(Duration::from_secs(10)).await;
-    (1..4).for_each(|other| network.cut(0, other).unwrap());
+    for other in 1..4 {
+        network.cut(0, other).unwrap();
+    }
     sleep(Duration::from_secs(1)).await;
     let newcomer = network.restart(4).await.unwrap();
     sleep(Duration::from_secs(3)).await;
@@ -517,7 +523,9 @@ async fn shutdown_meets_deadline_when_every_phase_times_out() {
     let node = network.node(0).unwrap();
     let slow = async |_: u32, _: &mut Context| sleep(Duration::from_secs(60)).await;
     node.spawn("/user/slow", slow).unwrap();
-    (0..3_u32).for_each(|n| node.resolve("/user/slow").unwrap().tell(&n).unwrap());
+    for n in 0..3_u32 {
+        node.resolve("/user/slow").unwrap().tell(&n).unwrap();
+    }
     network.isolate(0).unwrap();
     node.state::<u32>("stock").set("apples", &1).unwrap();
     // The clock is paused, so the elapsed time measures only the waits.
@@ -542,9 +550,9 @@ async fn shutdown_replicates_state_to_live_member_despite_stalled_ones() {
         let network = Network::builder(4).seeds([0]).each(without_replication);
         let network = network.start().await.unwrap();
         network.members().all_up(4).await;
-        (1..4)
-            .filter(|index| *index != recipient)
-            .for_each(|stalled| network.isolate(stalled).unwrap());
+        for stalled in (1..4).filter(|index| *index != recipient) {
+            network.isolate(stalled).unwrap();
+        }
         let [node, recipient] = [0, recipient].map(|index| network.node(index).unwrap());
         node.state::<u32>("stock").set("apples", &1).unwrap();
         node.shutdown(Duration::from_secs(1)).await;

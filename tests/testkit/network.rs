@@ -311,7 +311,9 @@ async fn nodes_reconnect_once_corruption_stops() {
                 target.tell(&Count(count)).ok();
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
-            inboxes.iter_mut().for_each(|inbox| while inbox.try_recv().is_ok() {});
+            for inbox in &mut inboxes {
+                while inbox.try_recv().is_ok() {}
+            }
         }
         // A corrupted actor path or manifest persists for the lifetime of the link, so break the
         // links once.
@@ -321,7 +323,9 @@ async fn nodes_reconnect_once_corruption_stops() {
             for (from, to) in [(0, 1), (1, 0)] {
                 network.set_conditions(from, to, conditions.clone()).unwrap();
             }
-            targets.iter().for_each(|target| drop(target.tell(&Count(0))));
+            for target in &targets {
+                drop(target.tell(&Count(0)));
+            }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
         for (target, inbox) in targets.iter().zip(&mut inboxes) {

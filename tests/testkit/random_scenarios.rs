@@ -451,7 +451,9 @@ impl Scenario {
             max_delays_ms: &[500, 3_000, 10_000, 30_000],
             history: vec![header],
         };
-        (0..size).for_each(|node| scenario.register_singleton(node));
+        for node in 0..size {
+            scenario.register_singleton(node);
+        }
         sleep(Duration::from_secs(5)).await;
         scenario
     }
@@ -508,7 +510,9 @@ impl Scenario {
     /// Makes every node host entities, join a group, and write to a shared state.
     async fn add_services(&mut self) {
         self.kinds = if self.centres > 1 { &["anywhere", "c0"] } else { &["anywhere"] };
-        (0..self.size).for_each(|node| self.register_services(node));
+        for node in 0..self.size {
+            self.register_services(node);
+        }
         sleep(Duration::from_secs(5)).await;
     }
 
@@ -665,7 +669,9 @@ impl Scenario {
     fn keep_busy(&mut self) {
         let Some((number, node)) = self.staying().pop_first() else { return };
         self.history.push(format!("{number} keeps the singleton busy"));
-        (0..6).for_each(|_| drop(node.group("only").tell_any(&SLOW)));
+        for _ in 0..6 {
+            drop(node.group("only").tell_any(&SLOW));
+        }
     }
 
     async fn restart(&mut self, node: usize) {

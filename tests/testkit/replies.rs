@@ -88,7 +88,9 @@ async fn every_reply_of_a_burst_arrives() {
     let all_at_once = async |askers: &mut Vec<ReplyTo>, size: u64, cx: &mut Context| {
         askers.extend(cx.take_reply());
         if askers.len() == 100 {
-            askers.drain(..).for_each(|asker| drop(asker.reply(&document(size))));
+            for asker in askers.drain(..) {
+                drop(asker.reply(&document(size)));
+            }
         }
     };
     server.spawn_with("/user/take_reply", Vec::new(), all_at_once).unwrap();
@@ -110,7 +112,9 @@ async fn stalled_peer_delays_only_its_own_messages_and_they_stay_in_order() {
     network.cut_one_way(0, 1).unwrap();
     let asks = ask_many(&stalled, 200, SMALL);
     sleep(SECOND / 10).await;
-    (1..=20_u64).for_each(|number| stalled.tell(&number).unwrap());
+    for number in 1..=20_u64 {
+        stalled.tell(&number).unwrap();
+    }
     sleep(SECOND).await;
 
     let started_at = Instant::now();
@@ -224,7 +228,9 @@ async fn replies_of_started_asks_are_bounded_for_each_peer_and_for_the_node() {
             askers.extend(inbox.recv().await.unwrap().envelope.reply);
         }
         network.cut_one_way(0, peer).unwrap();
-        askers.into_iter().for_each(|asker| drop(asker.reply(&document(SMALL))));
+        for asker in askers {
+            drop(asker.reply(&document(SMALL)));
+        }
         let added = queued_bytes(&server).saturating_sub(before);
         assert!(added < LIMIT + 150_000, "{added} bytes are queued for node {peer}");
     }

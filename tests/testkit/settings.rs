@@ -180,14 +180,18 @@ async fn strategy_that_can_keep_no_side_is_reported_before_any_failure() {
             start(nodes, |_, node| node.downing(StaticQuorum::new(2.try_into().unwrap()))).await;
         let all = problems(&network, 0).await;
         assert_eq!(summary(&all), vec![(Code::ClusterFragile, ""); count]);
-        all.iter().for_each(|problem| assert_mentions(problem, "maximum size of 3"));
+        for problem in &all {
+            assert_mentions(problem, "maximum size of 3");
+        }
     }
     for (nodes, count) in [(4, 0), (3, 1), (2, 1)] {
         let network =
             start(nodes, |_, node| node.downing(StaticQuorum::new(3.try_into().unwrap()))).await;
         let all = problems(&network, 0).await;
         assert_eq!(summary(&all), vec![(Code::ClusterFragile, ""); count]);
-        all.iter().for_each(|problem| assert_mentions(problem, "needs 3 or more"));
+        for problem in &all {
+            assert_mentions(problem, "needs 3 or more");
+        }
     }
 }
 

@@ -116,7 +116,9 @@ async fn node_that_can_receive_but_not_send_stops_singleton_in_time() {
         let first = wait_for_host(&singletons, 0..size).await;
         sleep(Duration::from_millis(5_000 + 130 * seed)).await;
         let others = (0..size).filter(|node| *node != first);
-        others.clone().for_each(|other| network.cut_one_way(first, other).unwrap());
+        for other in others.clone() {
+            network.cut_one_way(first, other).unwrap();
+        }
         wait_for_host(&singletons, others).await;
         assert_eq!(*checker.violations.lock().unwrap(), [""; 0], "seed {seed}");
     }
@@ -300,7 +302,9 @@ async fn stopping_singleton_handles_tells_buffered_by_stalled_sender() {
     let singleton = nodes[0].singleton_with("slow", start).start().unwrap();
     let group = nodes[1].group("slow");
     group.when_members(1).await.unwrap();
-    (0..TELLS).for_each(|number| group.tell_any(&number).unwrap());
+    for number in 0..TELLS {
+        group.tell_any(&number).unwrap();
+    }
     while done.load(Ordering::SeqCst) == 0 {
         sleep(Duration::from_millis(1)).await;
     }
@@ -353,7 +357,9 @@ async fn tells_are_buffered_for_whole_handoff() {
         let next = start(&nodes[1]);
         let next = if mode == StopMode::NodeLost { next.role("of nobody") } else { next };
         next.start().unwrap();
-        (0..12).for_each(|_| group.tell_any(&10_u64).unwrap());
+        for _ in 0..12 {
+            group.tell_any(&10_u64).unwrap();
+        }
         sleep(Duration::from_secs(2)).await;
         if mode == StopMode::Stopped {
             first.stop();
@@ -362,7 +368,9 @@ async fn tells_are_buffered_for_whole_handoff() {
             tokio::spawn(async move { node.shutdown(Duration::from_secs(300)).await });
         }
         sleep(Duration::from_secs(5)).await;
-        (0..5).for_each(|_| group.tell_any(&0_u64).unwrap());
+        for _ in 0..5 {
+            group.tell_any(&0_u64).unwrap();
+        }
         sleep(Duration::from_secs(60)).await;
         assert_eq!(nodes[2].stats().dead_letters_total(), 0, "{mode:?}");
         assert_eq!(nodes[2].groups(), [""; 0]);
@@ -498,7 +506,9 @@ async fn draining_singleton_without_a_roster_stops_immediately_after_long_proces
         let checker = Arc::default();
         let done = Arc::default();
         wait_for_host(&[register_slow_singleton(&node, &checker, &done)], 0..1).await;
-        (0..500).for_each(|_| node.group("only").tell_any(&1_u64).unwrap());
+        for _ in 0..500 {
+            node.group("only").tell_any(&1_u64).unwrap();
+        }
         let leaver = node.clone();
         tokio::spawn(async move {
             if shuts_down {
@@ -580,7 +590,9 @@ async fn busy_singleton_stops_before_successor_starts() {
         }
         let group = nodes[(first + 1) % 3].group("only");
         group.when_members(1).await.unwrap();
-        jobs.iter().for_each(|seconds: &u64| group.tell_any(seconds).unwrap());
+        for seconds in jobs {
+            group.tell_any(seconds).unwrap();
+        }
         sleep(Duration::from_secs(1)).await;
         if leaves {
             let cluster = nodes[first].cluster();
@@ -620,7 +632,9 @@ async fn draining_singleton_continues_if_lost_member_is_not_its_successor() {
         wait_for_host(&singletons, 0..1).await;
         let age = |node: usize| nodes[node].cluster().self_member().unwrap().up_number();
         let is_youngest = age(lost) > age(3 - lost);
-        (0..18).for_each(|_| nodes[0].group("only").tell_any(&1_u64).unwrap());
+        for _ in 0..18 {
+            nodes[0].group("only").tell_any(&1_u64).unwrap();
+        }
         let cluster = nodes[0].cluster();
         tokio::spawn(async move { cluster.leave().await });
         sleep(Duration::from_secs(seconds)).await;
@@ -783,7 +797,9 @@ async fn leaving_sender_waits_for_long_handoff_if_successor_remains() {
         wait_for_host(&all, 0..1).await;
         let group = nodes[2].group("only");
         group.when_members(1).await.unwrap();
-        (0..14).for_each(|_| group.tell_any(&SLOW).unwrap());
+        for _ in 0..14 {
+            group.tell_any(&SLOW).unwrap();
+        }
         for number in 0..if has_successor { 1 } else { 2 } {
             let node = network.node(number).unwrap();
             tokio::spawn(async move { node.shutdown(Duration::from_secs(30)).await });
@@ -815,7 +831,9 @@ async fn all_nodes_report_the_host_that_is_handing_over() {
     let _all = [0, 1, 2].map(|node| register_singleton(&nodes[node], &checker));
     let group = nodes[1].group("only");
     sleep(Duration::from_secs(10)).await;
-    (0..10).for_each(|_| group.tell_any(&SLOW).unwrap());
+    for _ in 0..10 {
+        group.tell_any(&SLOW).unwrap();
+    }
     let leaving = nodes[0].cluster();
     let host = nodes[0].clone();
     tokio::spawn(async move { leaving.leave().await });

@@ -32,7 +32,11 @@ fn members_converge_after_random_writes_and_partitions() {
                     members.cut(member, true);
                     cut.push(member);
                 }
-                1 => cut.drain(..).for_each(|member| members.cut(member, false)),
+                1 => {
+                    for member in cut.drain(..) {
+                        members.cut(member, false);
+                    }
+                }
                 2 => members.remove(member, "s", &key).unwrap(),
                 _ => {
                     members.write(member, "s", &key, &value.to_le_bytes()).unwrap();
@@ -248,7 +252,9 @@ async fn writes_made_before_members_know_each_other_replicate_promptly() {
     sleep(Duration::from_secs(20)).await;
     let mut slow = Conditions::default();
     slow.latency = Duration::from_millis(500);
-    [0, 2].into_iter().for_each(|from| network.set_conditions(from, 1, slow.clone()).unwrap());
+    for from in [0, 2] {
+        network.set_conditions(from, 1, slow.clone()).unwrap();
+    }
     let node = network.restart(2).await.unwrap();
     let new = node.state::<u64>("stock");
     while node.cluster().self_member().is_none() {

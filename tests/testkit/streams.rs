@@ -340,7 +340,9 @@ async fn persistent_entity_streams_to_a_caller_behind_another_host() {
     let store = tellwire::journal::Store::in_memory();
     let hosts = [0, 1].map(|host| network.node(host).unwrap());
     hosts[0].entities_with("stored", 0_u64, count).persist_in(&store).start().unwrap();
-    hosts.iter().for_each(|host| drop(host.entities_with("moving", 0_u64, count).start().unwrap()));
+    for host in &hosts {
+        drop(host.entities_with("moving", 0_u64, count).start().unwrap());
+    }
     let caller = network.node(2).unwrap();
     let forwarded = hosts.iter().map(|host| caller.entity("moving", "ada").via(&host.address()));
     let stored = caller.entity("stored", "ada");

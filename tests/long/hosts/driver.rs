@@ -158,8 +158,10 @@ impl Hosts {
     /// Drops all packets from the hosts in `from` to the hosts in `to`.
     pub(crate) fn partition_one_way(&self, from: &[usize], to: &[usize]) {
         log_action(&format!("drop packets from {from:?} to {to:?}"));
-        for from in from {
-            to.iter().for_each(|to| self.network.drop_packets(*from, *to));
+        for sender in from {
+            for receiver in to {
+                self.network.drop_packets(*sender, *receiver);
+            }
         }
     }
 

@@ -18,7 +18,9 @@ pub(crate) async fn start(test: &str, size: usize) -> Option<(Hosts, Records)> {
     let mut records = Records::open();
     // The observer joins last, so that it never has the singleton.
     let others = Vec::from_iter(hosts.all().into_iter().filter(|host| *host != OBSERVER));
-    others.iter().for_each(|host| hosts.start(*host));
+    for host in &others {
+        hosts.start(*host);
+    }
     assert!(hosts.wait_single_cluster(&others, secs(120)).await.is_some());
     recover(&mut hosts, &mut records).await;
     Some((hosts, records))
@@ -57,7 +59,9 @@ async fn node_behind_a_rejecting_firewall_is_evicted_and_never_polled_again() {
     for (rules, evictions) in rules.into_iter().zip(1..) {
         let before = records.activations();
         let host = before[SINGLETON].host;
-        rules.iter().for_each(|(hook, rule)| hosts.filter(host, hook, rule));
+        for (hook, rule) in rules {
+            hosts.filter(host, hook, rule);
+        }
         records.wait_until_moved(&before, host).await;
         recover(&mut hosts, &mut records).await;
         assert_eq!(records.status("evictions", OBSERVER), evictions);

@@ -102,7 +102,9 @@ async fn evictions_under_loss_and_pauses() {
     let total =
         |records: &Records, name| all.iter().map(|host| records.status(name, *host)).sum::<u64>();
     let suspended_before = total(&records, "suspended");
-    all.iter().for_each(|host| hosts.filter(*host, "input", "numgen random mod 100 < 5 drop"));
+    for host in &all {
+        hosts.filter(*host, "input", "numgen random mod 100 < 5 drop");
+    }
     let duration = secs(60 * setting("TELLWIRE_MINUTES", 60));
     let began = Instant::now();
     let mut pauses = 0;

@@ -125,7 +125,11 @@ impl Fault {
             Self::Pause(host) => hosts.pause(*host).await,
             Self::Partition(left, right) => hosts.partition(left, right),
             Self::OneWayPartition(from, to) => hosts.partition_one_way(from, to),
-            Self::Cut(pairs) => pairs.iter().for_each(|(a, b)| hosts.partition(&[*a], &[*b])),
+            Self::Cut(pairs) => {
+                for (left, right) in pairs {
+                    hosts.partition(&[*left], &[*right]);
+                }
+            }
         }
     }
 }

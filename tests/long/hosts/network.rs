@@ -77,7 +77,9 @@ impl Network {
 
     /// Restores connectivity between all hosts.
     pub(crate) fn heal(&self) {
-        self.filtered.take().into_iter().for_each(|host| nft(host, "flush ruleset"));
+        for host in self.filtered.take() {
+            nft(host, "flush ruleset");
+        }
         for from in self.hosts() {
             self.set_cable(from, Cable::Plugged);
             for to in self.hosts().filter(|to| *to != from) {

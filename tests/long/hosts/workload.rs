@@ -29,8 +29,9 @@ pub(crate) fn start(node: &Node) {
     tokio::spawn(overload_on_request());
     if host == OBSERVER {
         tokio::spawn(keep_asking(node.clone(), SINGLETON.to_owned()));
-        (0..ENTITIES)
-            .for_each(|key| drop(tokio::spawn(keep_asking(node.clone(), key.to_string()))));
+        for key in 0..ENTITIES {
+            tokio::spawn(keep_asking(node.clone(), key.to_string()));
+        }
     }
 }
 

@@ -97,9 +97,13 @@ async fn ask_during_a_crash_is_handled_at_most_once_despite_a_restart() {
 #[tokio::test(start_paused = true)]
 async fn tokens_grow_when_the_successor_is_an_hour_behind() {
     let cluster = Cluster::start_idle(5, |_, node| node).await;
-    (1..5).for_each(|node| cluster.network.clock(node).unwrap().step_back(3_600 * SECOND));
+    for node in 1..5 {
+        cluster.network.clock(node).unwrap().step_back(3_600 * SECOND);
+    }
     sleep(70 * SECOND).await;
-    (0..5).for_each(|node| cluster.polls.run_on(node, &cluster.node(node)));
+    for node in 0..5 {
+        cluster.polls.run_on(node, &cluster.node(node));
+    }
     cluster.wait_until_active(0..5).await;
     sleep(3 * SECOND).await;
     let crash = async { cluster.network.crash(0).await.unwrap() };

@@ -98,7 +98,11 @@ async fn members_that_leave_together_release_the_lease_of_the_cluster() {
 async fn majority_without_the_backend_yields_to_a_minority_with_the_backend() {
     for regains_backend_first in [true, false] {
         let (cluster, connections) = start_with_backend(3).await;
-        let set_away = |is_away| connections[..2].iter().for_each(|each| each.set_away(is_away));
+        let set_away = |is_away| {
+            for connection in &connections[..2] {
+                connection.set_away(is_away);
+            }
+        };
         cluster.network.isolate(2).unwrap();
         set_away(true);
         sleep(40 * SECOND).await;
@@ -128,7 +132,9 @@ async fn minority_does_not_take_the_lease_right_after_an_outage_of_the_backend()
     let (cluster, connections) = start_with_backend(3).await;
     let before = Target::Singleton.ask(&cluster.node(0)).await;
     cluster.network.isolate(2).unwrap();
-    connections.iter().for_each(|connection| connection.set_away(true));
+    for connection in &connections {
+        connection.set_away(true);
+    }
     sleep(60 * SECOND).await;
     for connection in connections.iter().rev() {
         connection.set_away(false);
@@ -147,7 +153,9 @@ async fn cluster_whose_lost_member_has_returned_does_not_need_the_backend() {
     cluster.restart(2).await;
     cluster.wait_until_active(0..3).await;
     let before = Target::Singleton.ask(&cluster.node(0)).await;
-    connections.iter().for_each(|connection| connection.set_away(true));
+    for connection in &connections {
+        connection.set_away(true);
+    }
     sleep(60 * SECOND).await;
     assert_eq!(Target::Singleton.try_ask(&cluster.node(2), SECOND).await, Some(before));
 }
@@ -161,7 +169,9 @@ async fn host_in_a_crash_loop_does_not_block_slow_takeovers() {
         #[cfg(feature = "entities")]
         cluster.polls.entities(host, &node).takes_over_slowly().start().unwrap();
     };
-    (0..3).for_each(run_on);
+    for host in 0..3 {
+        run_on(host);
+    }
     cluster.wait_until_active(0..3).await;
     sleep(10 * SECOND).await;
     cluster.ask_all(2).await;

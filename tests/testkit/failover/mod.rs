@@ -44,7 +44,9 @@ impl Cluster {
         configure: impl Fn(usize, NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
     ) -> Self {
         let cluster = Self::start_idle(size, configure).await;
-        (0..size).for_each(|node| cluster.polls.run_on(node, &cluster.node(node)));
+        for node in 0..size {
+            cluster.polls.run_on(node, &cluster.node(node));
+        }
         cluster.wait_until_active(0..size).await;
         // Allow for rebalancing.
         sleep(3 * SECOND).await;

@@ -100,7 +100,9 @@ async fn partition_during_the_opening_runs_nothing_twice() {
     for milliseconds in [0, 1, 2, 3, 4, 6, 10] {
         let cluster = Cluster::start_idle(3, |_, node| node).await;
         sleep(3 * SECOND).await;
-        (0..3).for_each(|node| cluster.polls.run_on(node, &cluster.node(node)));
+        for node in 0..3 {
+            cluster.polls.run_on(node, &cluster.node(node));
+        }
         sleep(Duration::from_millis(milliseconds)).await;
         cluster.network.isolate(0).unwrap();
         Target::Singleton.wait_until_moved(&cluster.node(2), 0).await;

@@ -18,7 +18,9 @@ async fn work_of_a_minority_is_suspended_first_and_resumes_within_five_seconds()
         let majority = Vec::from_iter(minority.len()..5);
         let targets = cluster.work_on(0, 4).await;
         // These handlers never finish, so only the gate can keep them from being polled.
-        targets.iter().for_each(|target| target.hang(&cluster.node(4)));
+        for target in &targets {
+            target.hang(&cluster.node(4));
+        }
         sleep(SECOND).await;
         let began = Instant::now();
         cluster.network.split(&[minority, &majority]).unwrap();
@@ -96,7 +98,9 @@ async fn broken_links_are_left_to_downing() {
     // In the second case, the node reaches no relay, but is still part of a majority.
     for (size, relays) in [(5, 0..1), (7, 0..3)] {
         let cluster = Cluster::start(size).await;
-        relays.for_each(|relay| cluster.network.cut(relay, size - 1).unwrap());
+        for relay in relays {
+            cluster.network.cut(relay, size - 1).unwrap();
+        }
         sleep(10 * SECOND).await;
         let evicted_relays = (0..3).filter(|relay| {
             let relay = cluster.node(*relay);

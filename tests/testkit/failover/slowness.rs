@@ -14,14 +14,18 @@ async fn lease_grows_in_one_step_on_a_slow_network_and_shrinks_afterwards() {
     for latency in [SECOND * 2 / 5, SECOND] {
         let cluster = Cluster::start(3).await;
         let before = cluster.ask_all(2).await;
-        (0..3).for_each(|node| cluster.set_latency(node, latency));
+        for node in 0..3 {
+            cluster.set_latency(node, latency);
+        }
         sleep(30 * SECOND).await;
         assert!((10 * latency..11 * latency).contains(&cluster.lease().await));
         let suspended = cluster.node(2).stats().suspended;
         assert!(suspended < 6 * latency, "{suspended:?}");
         sleep(30 * SECOND).await;
         assert_eq!(cluster.node(2).stats().suspended, suspended);
-        (0..3).for_each(|node| cluster.set_latency(node, SECOND / 1_000));
+        for node in 0..3 {
+            cluster.set_latency(node, SECOND / 1_000);
+        }
         sleep(70 * SECOND).await;
         assert_eq!(cluster.lease().await, Duration::from_millis(700));
         assert_eq!((cluster.ask_all(2).await, cluster.evictions()), (before, 0));
