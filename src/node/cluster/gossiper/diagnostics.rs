@@ -7,7 +7,6 @@ use super::Gossiper;
 use crate::address::Address;
 use crate::compat::phrase;
 use crate::diagnostic::{Code, Diagnostic, deduplicate};
-use crate::event::OneLine;
 use crate::logging::print_without_subscriber;
 use crate::membership::explain::{Explanation, JoinProgress, SilentSeed};
 use crate::membership::machine::Phase;
@@ -58,20 +57,19 @@ impl Gossiper {
     pub(super) fn log_stalled_search(&mut self, now: Instant) {
         if self.report_schedule.is_due(now, self.machine.phase() == Phase::Joining) {
             let explanation = self.explain();
-            let cause = first_seed_error(&explanation);
+            let cause = first_of_unreachable_seeds(&explanation).map(|seed| seed.why.as_str());
             let explanation = explanation.to_string().replace('\n', "; ");
             let code = Code::NodeNotJoined;
             tracing::warn!(%code, cause, %explanation, "this node has not found its cluster yet");
-            let cause = cause.as_ref().unwrap_or(&explanation);
-            print_without_subscriber(format_args!("this node has not joined a cluster: {cause}"));
+            print_waiting_to_join(cause.unwrap_or(&explanation));
         } else if self.report_schedule.is_seed_check_due(now) {
             let mut explanation = self.machine.explain(now);
             self.add_link_errors(&mut explanation);
-            let Some(cause) = first_seed_error(&explanation) else { return };
-            if reaches_no_seed(&explanation) {
+            if let Some(seed) = first_of_unreachable_seeds(&explanation) {
                 self.report_schedule.stop_seed_checks();
-                tracing::warn!(cause, "no seed can be reached; retrying");
-                print_without_subscriber(format_args!("no seed can be reached: {cause}; retrying"));
+                let cause = seed.why.as_str();
+                tracing::warn!(cause, seed = %seed.address, "no seed can be reached; retrying");
+                print_waiting_to_join(cause);
             }
         }
     }
@@ -155,18 +153,19 @@ impl Gossiper {
     }
 }
 
-/// Returns the error of the first seed that does not answer, followed by the seed's address.
-fn first_seed_error(explanation: &Explanation) -> Option<String> {
-    let SilentSeed { address, why, .. } = explanation.silent.first()?;
-    Some(format!("{} at {address}", OneLine(why)))
+/// Returns the first seed with its error, if the node depends on its seeds to join and none of them
+/// answers.
+fn first_of_unreachable_seeds(explanation: &Explanation) -> Option<&SilentSeed> {
+    let Some(JoinProgress::Asking { seeds, forms_in: None, .. }) = &explanation.joining else {
+        return None;
+    };
+    let is_silent =
+        |seed: &Address| explanation.silent.iter().any(|silent| silent.address == *seed);
+    explanation.silent.first().filter(|_| seeds.iter().all(is_silent))
 }
 
-/// Returns whether the node depends on its seeds to join, and none of them answers.
-fn reaches_no_seed(explanation: &Explanation) -> bool {
-    let Some(JoinProgress::Asking { seeds, forms_in: None, .. }) = &explanation.joining else {
-        return false;
-    };
-    seeds.iter().all(|seed| explanation.silent.iter().any(|silent| silent.address == *seed))
+fn print_waiting_to_join(cause: &str) {
+    print_without_subscriber(format_args!("waiting to join a cluster: {cause}"));
 }
 
 /// The message for a first seed that forms no cluster because authentication with the other seeds
