@@ -1,0 +1,151 @@
+//! The rules that decide when a node that finds no cluster may form one.
+
+use std::time::Instant;
+
+use super::{JoinStep, Joiner, Stage};
+use crate::address::Address;
+use crate::membership::discovery_responses::Answer;
+
+/// How long a member's reply prevents formation, as a multiple of `seed_timeout`. The result is 2
+/// minutes by default.
+const CLUSTER_SEEN_TIMEOUT_FACTOR: u32 = 24;
+
+impl Joiner {
+    /// Applies a join command that arrives during the search.
+    ///
+    /// A formation command overrides all waiting, because its issuer has decided that no other node
+    /// needs to be awaited.
+    pub(in crate::membership) fn handle_join_command(&mut self, now: Instant, seeds: Vec<Address>) {
+        self.add_seeds(seeds);
+        if self.seed_list.is_formation_requested(&self.self_address) {
+            (self.has_formation_command, self.had_formation_command) = (true, true);
+            (self.cluster_seen_at, self.invited_at) = (None, None);
+            self.suspended_rejoin = self.rejoin.take().or(self.suspended_rejoin.take());
+            (self.is_blocked_by_rejoiner, self.is_refused_for_settings) = (false, false);
+        } else {
+            self.consume_formation_command();
+        }
+        // Do not abandon a pending `Join`, because the member may already have added this node.
+        if let Stage::Asking { .. } = self.stage {
+            self.attempts = 0;
+            self.restart_search(now);
+        }
+    }
+
+    /// Consumes the formation command, if any, and resumes waiting for the former members.
+    pub(in crate::membership) fn consume_formation_command(&mut self) {
+        if !std::mem::take(&mut self.has_formation_command) {
+            return;
+        }
+        self.is_command_consumed = true;
+        self.rejoin = self.suspended_rejoin.take();
+        if let Some(rejoin) = &mut self.rejoin {
+            rejoin.answers.replace_with(&mut self.answers);
+        }
+    }
+
+    /// Returns `true` once after a formation command has been consumed.
+    pub(in crate::membership) fn poll_command_consumed(&mut self) -> bool {
+        std::mem::take(&mut self.is_command_consumed)
+    }
+
+    /// Records whether authentication fails with all running seeds. No seed can then answer,
+    /// whether member or not, so silence proves nothing.
+    ///
+    /// The seed timeout restarts when the failure is resolved.
+    pub(in crate::membership) fn handle_auth_failure(
+        &mut self,
+        now: Instant,
+        has_auth_failure: bool,
+    ) {
+        let had_auth_failure = std::mem::replace(&mut self.has_auth_failure, has_auth_failure);
+        if let (Stage::Asking { since, .. }, true) =
+            (&mut self.stage, had_auth_failure && !has_auth_failure)
+        {
+            *since = now;
+        }
+    }
+
+    /// Returns whether an authentication failure prevents this node from forming a cluster.
+    pub(in crate::membership) fn is_blocked_by_auth_failure(&self) -> bool {
+        self.has_auth_failure
+            && (self.is_first_seed() || self.uses_members_file())
+            && !self.has_formation_command
+    }
+
+    /// Returns whether this node is a seed or a former member, and its search has found no sign of
+    /// a running cluster. Other nodes would never look for a cluster at any other node.
+    pub(in crate::membership) fn finds_no_cluster(&self, now: Instant) -> bool {
+        let Stage::Asking { since, .. } = self.stage else { return false };
+        let window = self.settings.ask_interval * 3;
+        let is_of_member = |(at, _, answer): (Instant, _, &Answer)| {
+            matches!(answer, Answer::Member(..) | Answer::Refusing) && now < at + window
+        };
+        (self.rejoin.is_some() || self.seeds.contains(&self.self_address))
+            && now >= since + self.settings.ask_interval
+            && !self.has_auth_failure
+            && !self.is_refused_for_settings
+            && !self.answers().has_heard_of_cluster(now, window)
+            && !self.answers().unexpired(now).any(is_of_member)
+    }
+
+    /// Returns whether this node is waiting for its own former members or for a seed's former
+    /// members.
+    pub(in crate::membership) fn waits_for_former_members(&self) -> bool {
+        self.rejoin.is_some()
+            || self.is_blocked_by_rejoiner && matches!(self.stage, Stage::Asking { .. })
+    }
+
+    pub(super) fn form_if_alone(&mut self, now: Instant) {
+        let Stage::Asking { since, non_members, .. } = &self.stage else { return };
+        let waited = now.saturating_duration_since(*since);
+        let is_silent = self.forms_at(*since).is_some_and(|at| now >= at);
+        let is_complete = self.is_listed || waited >= self.settings.seed_timeout;
+        let is_non_member = |seed: &Address| {
+            non_members.contains(seed)
+                && !(self.is_refused_for_settings && self.incompatible.contains(seed))
+        };
+        // A seed that is not a member may still reach a member and forward the cluster's summary.
+        let has_seen_cluster =
+            self.answers.has_heard_of_cluster(now, self.settings.ask_interval * 3);
+        let is_unanimous = self.is_first_seed()
+            && is_complete
+            && !has_seen_cluster
+            && self.other_seeds().all(is_non_member);
+        if is_silent || is_unanimous {
+            self.handle_end();
+            self.steps.push_back(JoinStep::Form);
+        }
+    }
+
+    /// Returns the time at which silence is sufficient evidence that no cluster exists, or `None`
+    /// if this node may not rely on silence.
+    pub(super) fn forms_at(&self, since: Instant) -> Option<Instant> {
+        // An offer of admission restarts the timeout, so that no second cluster forms next to a
+        // partially reachable cluster.
+        let since = self.invited_at.map_or(since, |at| at.max(since));
+        let silence_deadline = since + self.settings.seed_timeout;
+        let cluster_expiry = self
+            .cluster_seen_at
+            .map(|at| at + self.settings.seed_timeout * CLUSTER_SEEN_TIMEOUT_FACTOR);
+        let may_form = self.is_first_seed()
+            && !self.is_refused_for_settings
+            && !self.is_blocked_by_auth_failure();
+        may_form.then(|| cluster_expiry.map_or(silence_deadline, |at| at.max(silence_deadline)))
+    }
+
+    /// Returns whether a cluster at `seed` prevents this node from forming a cluster. Under a
+    /// formation command, only the seeds listed in the command do.
+    pub(super) fn may_block_formation(&self, seed: &Address) -> bool {
+        !self.has_formation_command || self.seed_list.told.contains(seed)
+    }
+
+    pub(super) fn uses_members_file(&self) -> bool {
+        matches!(&self.rejoin, Some(rejoin) if rejoin.is_remembered)
+    }
+
+    pub(super) fn is_first_seed(&self) -> bool {
+        self.has_formation_command
+            || self.rejoin.is_none() && self.seeds.first() == Some(&self.self_address)
+    }
+}
