@@ -96,7 +96,9 @@ fn measure_fairness(
     peers: u64,
     counts: &[AtomicU64],
 ) -> Result<(), BoxError> {
-    counts.iter().for_each(|count| count.store(0, Ordering::Relaxed));
+    for count in counts.iter() {
+        count.store(0, Ordering::Relaxed);
+    }
     let started = Instant::now();
     child.request(&format!("tell {peers} {}", node.address()))?;
     let elapsed = started.elapsed();

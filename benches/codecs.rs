@@ -88,11 +88,15 @@ fn print_table() {
         FormatBench::new::<Json>("json", &messages),
     ];
     for _ in 0..ROUNDS {
-        benches.iter_mut().for_each(FormatBench::run_batch);
+        for bench in benches.iter_mut() {
+            bench.run_batch();
+        }
     }
     let mut comparisons = FORMATS.map(GuardComparison::new);
     for _ in 0..COMPARISON_ROUNDS {
-        comparisons.iter_mut().for_each(GuardComparison::run_batch);
+        for comparison in comparisons.iter_mut() {
+            comparison.run_batch();
+        }
     }
     println!(
         "| format | small message | encode | decode | large message | encode | decode | flat \
@@ -249,7 +253,9 @@ fn decode_only(format: &str, mode: &str, times: u32) {
         .expect("the format should be one that uses the guard");
     let mut decode =
         format.decode_operation(if mode == "bare" { format.bare } else { format.guarded });
-    (0..times).for_each(|_| decode());
+    for _ in 0..times {
+        decode();
+    }
 }
 
 fn order(lines: u32) -> Order {

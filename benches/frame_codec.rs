@@ -143,7 +143,9 @@ fn write_tell(header: TellHeader<'_>, payload: &[u8], out: &mut Vec<u8>) {
 /// Runs the tasks interleaved, and returns the minimum time of each in nanoseconds.
 fn min_times<const N: usize>(mut tasks: [TimedOperation<'_>; N]) -> [f64; N] {
     for _ in 0..ROUNDS {
-        tasks.iter_mut().for_each(TimedOperation::run_batch);
+        for task in tasks.iter_mut() {
+            task.run_batch();
+        }
     }
     tasks.map(|task| task.min())
 }

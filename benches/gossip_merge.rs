@@ -63,7 +63,9 @@ fn state(members: u16, changed_by: u16) -> Gossip {
     }
     state.advance(&node(members - changed_by), MemberStatus::Leaving).unwrap();
     state.stamp(&node(changed_by), OwnMark::Give);
-    (1..=members).for_each(|n| state.mark_seen(&node(n), OwnMark::Give));
+    for n in 1..=members {
+        state.mark_seen(&node(n), OwnMark::Give);
+    }
     state
 }
 

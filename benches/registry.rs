@@ -40,7 +40,9 @@ fn main() {
     let mut benches = [FEW, MANY].map(RegistryBench::new);
     for _ in 0..ROUNDS {
         let jobs = benches.iter_mut().flat_map(|bench| &mut bench.jobs);
-        jobs.for_each(|job| job.task.run_batch());
+        for job in jobs {
+            job.task.run_batch();
+        }
     }
     println!("{:<28} {:>10} {:>10} {:>6}", "nanoseconds", FEW, MANY, "ratio");
     let [few, many] = benches;

@@ -209,7 +209,9 @@ async fn receive(directory: &Path) -> Result<(), BoxError> {
         });
     }
     let answers = tokio::task::spawn_blocking(|| {
-        std::io::stdin().lock().lines().for_each(|_| println!("{}", resident_bytes()));
+        for _ in std::io::stdin().lock().lines() {
+            println!("{}", resident_bytes());
+        }
     });
     Ok(answers.await?)
 }

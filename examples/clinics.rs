@@ -89,7 +89,9 @@ async fn hub() -> Result<(), Failure> {
     }
     let expected = digest(&visits).await?;
     println!("the hub has {expected}");
-    summaries.iter().zip(NAMES).for_each(|(summary, name)| println!("{name} has {summary}"));
+    for (summary, name) in summaries.iter().zip(NAMES) {
+        println!("{name} has {summary}");
+    }
     if summaries.iter().any(|summary| !summary.starts_with(&expected)) {
         return Err(Failure::run("the clinics have different records"));
     }

@@ -48,7 +48,9 @@ struct Replica {
 impl Replica {
     fn share(&self) {
         let share = Message::Share(self.counts.clone());
-        self.peers.iter().for_each(|peer| drop(peer.tell(&share)));
+        for peer in self.peers.iter() {
+            drop(peer.tell(&share));
+        }
     }
 }
 
@@ -61,8 +63,9 @@ impl Actor<Message> for Replica {
             }
             Message::Sync => self.share(),
             Message::Share(theirs) => {
-                let pairs = self.counts.iter_mut().zip(theirs);
-                pairs.for_each(|(mine, theirs)| *mine = theirs.max(*mine));
+                for (mine, theirs) in self.counts.iter_mut().zip(theirs) {
+                    *mine = theirs.max(*mine);
+                }
             }
             Message::Read => drop(cx.reply(&Total(self.counts.iter().sum()))),
         }
@@ -144,7 +147,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     };
     println!("seed {seed}: {}", failing.verdict.as_ref().err().map_or("", String::as_str));
     let is_fault = |line: &&str| line.contains("cut") || line.contains("recover");
-    failing.trace.lines().filter(is_fault).for_each(|line| println!("  {line}"));
+    for line in failing.trace.lines().filter(is_fault) {
+        println!("  {line}");
+    }
     let replay = run(seed, SHARED_SLOT, Faults::Random)?;
     assert!(replay == failing, "a replay should be identical to the original run");
     println!("replayed: the same {} trace lines and the same result", replay.trace.lines().count());

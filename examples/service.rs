@@ -63,8 +63,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     bob.cluster().when_up().await?;
     ada.uptimes().announce(&ada).await?;
     bob.uptimes().announce(&bob).await?;
-    ada.uptimes()
-        .all()
-        .for_each(|(node, seconds)| println!("{node} has been running for {seconds} s"));
+    for (node, seconds) in ada.uptimes().all() {
+        println!("{node} has been running for {seconds} s");
+    }
     Ok(())
 }

@@ -160,7 +160,9 @@ impl<'a> TimedOperation<'a> {
 
     fn time_batch(&mut self) -> Duration {
         let started = Instant::now();
-        (0..self.iterations).for_each(|_| (self.operation)());
+        for _ in 0..self.iterations {
+            (self.operation)();
+        }
         started.elapsed()
     }
 }

@@ -89,7 +89,9 @@ async fn decode(stream: &mut TcpStream, pairs: u16) -> Result<u64, BoxError> {
             }
         }
     }
-    mailboxes.iter().for_each(|mailbox| mailbox.close());
+    for mailbox in mailboxes.iter() {
+        mailbox.close();
+    }
     while let Some(actor) = actors.join_next().await {
         actor?;
     }

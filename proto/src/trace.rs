@@ -145,7 +145,9 @@ mod parent {
             let mut bytes = [0; size_of::<TraceBytes>()];
             let ids = context.trace_id().to_bytes().into_iter().chain(context.span_id().to_bytes());
             let source = ids.chain([context.trace_flags().to_u8()]);
-            bytes.iter_mut().zip(source).for_each(|(byte, value)| *byte = value);
+            for (byte, value) in bytes.iter_mut().zip(source) {
+                *byte = value;
+            }
             let state = || TraceState::new(&context.trace_state().header());
             context.is_valid().then(|| Self(bytes, state()))
         }
@@ -167,7 +169,9 @@ mod parent {
             let ends = text.match_indices(',').map(|(end, _)| end).chain([text.len()]);
             let length = ends.take_while(fits).last().unwrap_or_default();
             let mut state = Self { text: [0; MAX_TRACESTATE_BYTES], length };
-            state.text.iter_mut().zip(text.bytes().take(length)).for_each(|(to, byte)| *to = byte);
+            for (slot, byte) in state.text.iter_mut().zip(text.bytes().take(length)) {
+                *slot = byte;
+            }
             state
         }
 

@@ -43,6 +43,8 @@ impl Kubernetes {
     }
 
     pub(crate) fn on_started(&self, node: &tellwire::Node) {
-        self.options.protect_oldest.iter().for_each(|pod| self.api.protect_oldest(node, pod));
+        if let Some(pod) = &self.options.protect_oldest {
+            self.api.protect_oldest(node, pod);
+        }
     }
 }

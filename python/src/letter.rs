@@ -78,16 +78,22 @@ impl Letter {
         if let Some(turn) = state.turn.take() {
             // The entity service has no route for the message any more, and only logs a failed
             // tell.
-            state.take_reply().into_iter().for_each(|reply| reply.fail(reason));
+            if let Some(reply) = state.take_reply() {
+                reply.fail(reason);
+            }
             drop(turn.fail(detail.to_owned()));
         }
-        state.delivery.take().into_iter().for_each(|delivery| delivery.reject(reason, detail));
+        if let Some(delivery) = state.delivery.take() {
+            delivery.reject(reason, detail);
+        }
     }
 }
 
 impl WeakLetter {
     pub(crate) fn fail(&self, message: &str) {
-        self.0.upgrade().into_iter().for_each(|state| state.lock().fail(message));
+        if let Some(state) = self.0.upgrade() {
+            state.lock().fail(message);
+        }
     }
 }
 
@@ -101,8 +107,12 @@ impl State {
     }
 
     fn fail(&mut self, message: &str) {
-        self.take_reply().into_iter().for_each(|reply| reply.fail_with(message));
-        self.stream.take().into_iter().for_each(|stream| stream.fail(message));
+        if let Some(reply) = self.take_reply() {
+            reply.fail_with(message);
+        }
+        if let Some(stream) = self.stream.take() {
+            stream.fail(message);
+        }
     }
 
     /// Sends the reply, or the next item of the stream.
@@ -187,7 +197,9 @@ impl Letter {
     fn reply_plain(&self, value: &Bound<'_, PyAny>) -> PyResult<bool> {
         let mut state = self.lock()?;
         if state.stream.is_none() && state.reply().is_none_or(ReplyTo::is_journal_delivery) {
-            state.take_reply().into_iter().for_each(ReplyTo::confirm);
+            if let Some(reply) = state.take_reply() {
+                reply.confirm();
+            }
             return Ok(true);
         }
         let Some((wire_name, payload)) = plain::encode(value) else { return Ok(false) };
@@ -230,7 +242,9 @@ impl Letter {
 
     /// Ends the stream successfully.
     fn finish(&self) -> PyResult<()> {
-        self.lock()?.stream.take().into_iter().for_each(EncodedStreamSender::finish);
+        if let Some(stream) = self.lock()?.stream.take() {
+            stream.finish();
+        }
         Ok(())
     }
 

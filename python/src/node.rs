@@ -81,7 +81,9 @@ pub(crate) fn start(
     }
     run(py, port, async move {
         let node = builder.closed().start().await?;
-        kubernetes.iter().for_each(|kubernetes| kubernetes.on_started(&node));
+        if let Some(kubernetes) = &kubernetes {
+            kubernetes.on_started(&node);
+        }
         shutdown_at_exit(&node);
         Ok(Success::Value(Box::new(move |py| {
             Ok(Py::new(py, Node(ProcessLocal::new(node)))?.into_any())

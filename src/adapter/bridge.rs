@@ -200,7 +200,9 @@ impl<T: FrameworkActor> Actor<BoxedMessage<T>> for Bridge<T> {
         }
         let asker = cx.take_reply();
         if is_first && self.target.is_terminated() {
-            asker.into_iter().for_each(|asker| asker.fail(Reason::ActorStopped));
+            if let Some(asker) = asker {
+                asker.fail(Reason::ActorStopped);
+            }
             return cx.stop_unhandled();
         }
         let is_accepted = match message.forward(&self.target, asker, cx) {

@@ -130,7 +130,9 @@ mod tests {
     #[tokio::test]
     async fn responses_are_bounded_and_omit_no_entries() {
         let buffer = EntryBuffer::new(100);
-        (0..5).for_each(|_| buffer.add(MAX_RESPONSE_BYTES / 2, |number| number));
+        for _ in 0..5 {
+            buffer.add(MAX_RESPONSE_BYTES / 2, |number| number);
+        }
         let mut seen = Vec::new();
         let mut next = ALL;
         while seen.len() < 5 {
@@ -146,7 +148,9 @@ mod tests {
     #[tokio::test]
     async fn evicted_entries_are_counted_as_missed() {
         let buffer = EntryBuffer::new(3);
-        (0..5).for_each(|_| buffer.add(0, |number| number));
+        for _ in 0..5 {
+            buffer.add(0, |number| number);
+        }
         let batch = buffer.after(Cursor { after: Some(1), ..ALL }).await;
         assert_eq!((batch.entries, batch.missed, batch.last), (vec![3, 4, 5], 1, 5));
         buffer.add(MAX_BYTES + 1, |number| number);

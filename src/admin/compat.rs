@@ -130,7 +130,9 @@ pub fn say_once(said: &mut [&mut Vec<String>], new: &mut Vec<String>) {
 #[deprecated(note = "use `diagnostic::group`")]
 pub fn merge_alike(all: &mut [&mut Vec<String>]) {
     let mut seen = std::collections::HashSet::new();
-    all.iter_mut().for_each(|lines| lines.retain(|line| seen.insert(line.clone())));
+    for lines in all.iter_mut() {
+        lines.retain(|line| seen.insert(line.clone()));
+    }
 }
 
 /// Returns a line without the details in parentheses.
@@ -166,7 +168,9 @@ mod tests {
             (phrase::ABOUT_TO_MERGE, "the two are about to become one"),
             (phrase::KEPT_APART, "`Islands::KeepApart`"),
         ];
-        pinned.into_iter().for_each(|(phrase, released)| assert_eq!(phrase, released));
+        for (phrase, released) in pinned {
+            assert_eq!(phrase, released);
+        }
     }
 
     #[test]

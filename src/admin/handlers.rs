@@ -157,7 +157,9 @@ async fn read_recording(recorder: &Recorder, payloads: bool, since: Cursor) -> R
     let mut recording = Recording::from(recorder.messages.after(since).await);
     if !payloads {
         // The recorder may be capturing payloads for another caller.
-        recording.messages.iter_mut().for_each(RecordedMessage::strip_payload);
+        for message in recording.messages.iter_mut() {
+            message.strip_payload();
+        }
     }
     recording
 }

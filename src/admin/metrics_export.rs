@@ -48,9 +48,13 @@ impl NodeBuilder {
                     ticks.tick().await;
                     let Some(snapshot) = collect_metrics(&weak).await else { return };
                     if std::mem::take(&mut is_first) {
-                        snapshot.iter().for_each(describe);
+                        for metric in snapshot.iter() {
+                            describe(metric);
+                        }
                     }
-                    snapshot.into_iter().for_each(|metric| contribution.record(metric));
+                    for metric in snapshot {
+                        contribution.record(metric);
+                    }
                 }
             });
             Ok(())
@@ -81,15 +85,15 @@ impl NodeContribution {
         match value {
             Value::Counter(value) => self.count((name, Vec::new()), value),
             Value::Counters(label, rows) => {
-                rows.into_iter().for_each(|(label_value, value)| {
-                    self.count((name, vec![(label, label_value)]), value)
-                });
+                for (label_value, value) in rows {
+                    self.count((name, vec![(label, label_value)]), value);
+                }
             }
             Value::Gauge(value) => self.gauge((name, Vec::new()), value),
             Value::Gauges(label, rows) => {
-                rows.into_iter().for_each(|(label_value, value)| {
-                    self.gauge((name, vec![(label, label_value)]), value)
-                });
+                for (label_value, value) in rows {
+                    self.gauge((name, vec![(label, label_value)]), value);
+                }
             }
             // Only the count is exported, because a recorder would retain each name forever.
             Value::Names(_, names) => self.gauge((name, Vec::new()), names.len() as u64),
@@ -117,7 +121,9 @@ impl Drop for NodeContribution {
     fn drop(&mut self) {
         // The counters of a stopped node stay in the sums. Its gauges drop to zero, because the
         // node has nothing queued any more.
-        self.gauges.iter().for_each(|(key, value)| set(key, *value, 0));
+        for (key, value) in self.gauges.iter() {
+            set(key, *value, 0);
+        }
     }
 }
 

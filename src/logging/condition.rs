@@ -48,7 +48,11 @@ impl Condition {
         match (diagnostic, &mut *slot) {
             (Some(diagnostic), Some(active)) => _ = active.repeat(diagnostic, throttle),
             (Some(diagnostic), None) => *slot = Some(Self::start(diagnostic, throttle)),
-            (None, _) => slot.take().iter().for_each(Self::log_end),
+            (None, _) => {
+                if let Some(condition) = slot.take() {
+                    condition.log_end();
+                }
+            }
         }
     }
 

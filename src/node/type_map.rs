@@ -37,6 +37,8 @@ impl TypeMap {
     /// owns the slots.
     pub(crate) fn clear(&self) {
         let slots: Vec<_> = self.0.iter().map(|slot| *slot.key()).collect();
-        slots.iter().for_each(|slot| drop(self.0.remove(slot)));
+        for slot in slots.iter() {
+            drop(self.0.remove(slot));
+        }
     }
 }

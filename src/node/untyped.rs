@@ -103,7 +103,9 @@ impl RemoteRef {
         let completion = move |answer: Answer<'_>| {
             let done = done.lock().take();
             // Sending fails only if the caller has stopped waiting.
-            done.into_iter().for_each(|done| drop(done.send(into_result(answer, wait))));
+            if let Some(done) = done {
+                drop(done.send(into_result(answer, wait)));
+            }
         };
         let open = self.open_ask(Arc::new(completion), wait)?;
         let ask = Some(open.header(wait));

@@ -30,7 +30,9 @@ impl Attributes {
         text.extend(self.is_own.then_some(" @own"));
         text.extend(self.token.map(|token| format!(" @token={token:032x}")));
         text.extend((!self.trace.is_empty()).then_some(" @trace="));
-        self.trace.iter().for_each(|byte| _ = write!(text, "{byte:02x}"));
+        for byte in self.trace.iter() {
+            _ = write!(text, "{byte:02x}");
+        }
         text
     }
 

@@ -160,7 +160,9 @@ impl Journals {
     /// Wakes the tails of a journal if its last record has changed.
     pub(super) fn announce(&self, journal: &str, last: u64) {
         #[cfg(feature = "testkit")]
-        self.connections().iter().for_each(|connection| connection.announce(journal, last));
+        for connection in self.connections().iter() {
+            connection.announce(journal, last);
+        }
         let tailed = self.registry.lock().tailed.get(journal).and_then(Weak::upgrade);
         if let Some(tailed) = tailed {
             tailed.last.send_if_modified(|known| std::mem::replace(known, last) != last);

@@ -144,7 +144,9 @@ mod tests {
 
     fn position_with(numbers: &[u64]) -> Position {
         let mut position = Position::default();
-        numbers.iter().for_each(|number| position.mark_handled(stamp(10 * number, *number)));
+        for &number in numbers {
+            position.mark_handled(stamp(10 * number, number));
+        }
         position
     }
 

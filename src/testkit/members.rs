@@ -65,7 +65,9 @@ impl Members {
     pub fn of<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Self {
         let mut members =
             Self { watches: Vec::new(), known: BTreeSet::new(), limit: DEFAULT_TIMEOUT };
-        nodes.into_iter().for_each(|node| members.watch(node));
+        for node in nodes {
+            members.watch(node);
+        }
         members
     }
 

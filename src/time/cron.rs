@@ -85,7 +85,11 @@ impl Cron {
             |reason: String| ScheduleError::Syntax { expression: expression.to_owned(), reason };
         let mut fields = Vec::from_iter(expression.split_whitespace());
         // If both day fields restrict the day, either may match. `*/1` restricts nothing.
-        fields.iter_mut().rev().take(3).filter(|field| **field == "*/1").for_each(|f| *f = "*");
+        for field in fields.iter_mut().rev().take(3) {
+            if *field == "*/1" {
+                *field = "*";
+            }
+        }
         let normal = fields.join(" ").to_uppercase();
         if normal.len() > MAX_EXPRESSION_BYTES || !normal.is_ascii() {
             let reason = format!("expected at most {MAX_EXPRESSION_BYTES} ASCII characters");

@@ -118,7 +118,9 @@ async fn failed_start_dead_letters_messages_without_using_retry_attempt() {
     for is_kameo in [true, false] {
         let before = node.stats().dead_letters_total();
         let actor = register(is_kameo, &format!("/user/told-{is_kameo}"));
-        (0..5).for_each(|number| actor.tell(&Add(number)).unwrap());
+        for number in 0..5 {
+            actor.tell(&Add(number)).unwrap();
+        }
         wait_until(|| node.stats().dead_letters_total() == before + 5).await;
     }
     for is_kameo in [true, false] {
@@ -168,7 +170,9 @@ async fn failing_singleton_buffers_tells_and_stays_reported_across_retries() {
     });
     singleton.start().unwrap();
     wait_for_problem(&node, Code::SingletonStartFailed).await;
-    (0..5).for_each(|_| node.group("till").tell_any(&Sleep(1)).unwrap());
+    for _ in 0..5 {
+        node.group("till").tell_any(&Sleep(1)).unwrap();
+    }
     // Keep checking for long enough to span several start attempts.
     for _ in 0..75 {
         let problem = find_problem(&node, Code::SingletonStartFailed).await.unwrap();

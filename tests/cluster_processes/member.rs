@@ -140,7 +140,9 @@ async fn run_command(command: &str, cluster: &Cluster) {
         }
         Some("explain") => match cluster.explain().await {
             Ok(explanation) => {
-                explanation.to_string().lines().for_each(|line| println!("why {line}"));
+                for line in explanation.to_string().lines() {
+                    println!("why {line}");
+                }
             }
             Err(error) => println!("refused {error}"),
         },

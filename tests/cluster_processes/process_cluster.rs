@@ -260,7 +260,9 @@ impl ProcessCluster {
         for event in output.lines().filter_map(|line| line.strip_prefix(&prefix)) {
             if event == "Reachable" {
                 let position = events.iter().rposition(|event| event == "Unreachable");
-                position.into_iter().for_each(|position| drop(events.remove(position)));
+                if let Some(position) = position {
+                    events.remove(position);
+                }
             } else {
                 events.push(event.to_owned());
             }

@@ -38,7 +38,9 @@ async fn reminder_that_each_activation_sets_again_keeps_its_attempts_and_token()
         let kind = rig.persist(rig.typed(), &backend.open().await).max_attempts(3).start().unwrap();
         let (record, attempts) = record_attempts(&rig);
         let set = rig.reminder("r", Schedule::at(SystemTime::now()), &[record, Panic]);
-        (0..10).for_each(|_| rig.trace.on_next_activation(std::slice::from_ref(&set)));
+        for _ in 0..10 {
+            rig.trace.on_next_activation(std::slice::from_ref(&set));
+        }
         rig.ask(&[]).await.unwrap();
         eventually(async || kind.parked().await.unwrap().pop()).await;
         let attempts = attempts.lock().unwrap().clone();
@@ -202,7 +204,9 @@ async fn occurrence_waits_while_its_entity_cannot_start() {
         if fault == "state" {
             assert!(stored().await.replace_type(&true).await.unwrap());
         } else {
-            (0..20).for_each(|_| rig.trace.on_next_activation(&[Error]));
+            for _ in 0..20 {
+                rig.trace.on_next_activation(&[Error]);
+            }
         }
 
         sleep(330 * SECOND).await;

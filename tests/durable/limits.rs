@@ -210,7 +210,9 @@ async fn values_at_the_limits_are_delivered_and_failed_replacements_change_nothi
 async fn effects_beyond_the_count_limit_are_refused_and_the_others_committed() {
     let (_network, rig, _connection) = start().await;
     let results = rig.call(|cx| {
-        (0..MAX_COUNT).for_each(|_| cx.emit(&1_u64).unwrap());
+        for _ in 0..MAX_COUNT {
+            cx.emit(&1_u64).unwrap();
+        }
         [
             cx.emit(&2_u64),
             cx.post(&cx.entity_of::<Scripted>(SINK), &tick()),
@@ -231,7 +233,9 @@ async fn effect_beyond_the_size_limit_is_refused_and_takes_no_space() {
     let fill = rig.step(|cx| {
         let sink = cx.entity_of::<Scripted>(SINK);
         let message = message_of(MIB - 10_000);
-        (0..16).for_each(|_| cx.post(&sink, &message).unwrap());
+        for _ in 0..16 {
+            cx.post(&sink, &message).unwrap();
+        }
         let error = cx.post(&sink, &message).unwrap_err();
         assert!(matches!(error, EffectError::TooLarge { limit, .. } if limit == 16 * MIB));
         cx.post(&sink, &tick()).unwrap();
@@ -253,7 +257,12 @@ async fn timer_limit_spans_turns_and_allows_replacement() {
         let start_idle = |cx: &mut Context, name: usize| {
             cx.start_timer(&name.to_string(), Schedule::after(Duration::MAX), &tick())
         };
-        rig.call(move |cx| (1..MAX_COUNT).for_each(|name| start_idle(cx, name).unwrap())).await;
+        rig.call(move |cx| {
+            for name in 1..MAX_COUNT {
+                start_idle(cx, name).unwrap();
+            }
+        })
+        .await;
         let results = rig.call(move |cx| {
             let last = start_idle(cx, 0);
             let excess = cx.start_timer("excess", soon(), &tick());

@@ -124,7 +124,9 @@ async fn message_that_crashes_cluster_members_is_parked_alone() {
         });
         host(&network.node(index).unwrap(), &store, &observer, Options::default());
     };
-    (0..3).for_each(boot);
+    for index in 0..3 {
+        boot(index);
+    }
     let time = unix_ms(network.clock(0).unwrap().time()) + 20_000;
     store_poison(&network.node(0).unwrap(), time).await;
 

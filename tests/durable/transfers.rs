@@ -184,7 +184,9 @@ impl Simulation {
             takeover: (seed % 2 != 1).then_some(Duration::from_secs(2)),
             clients,
         };
-        (0..HOSTS).for_each(|index| simulation.boot(index));
+        for index in 0..HOSTS {
+            simulation.boot(index);
+        }
         let mut faults = [Fault::Crash, Fault::Partition, Fault::Outage, Fault::Shutdown];
         simulation.clients.random.shuffle(&mut faults);
         for fault in faults {
@@ -206,7 +208,9 @@ impl Simulation {
             let account = account(&node, index).repeat_lost_asks();
             account.ask(&Operation::Balance, WAIT).await.unwrap();
         }
-        self.network.nodes().iter().for_each(|node| self.clients.send(node, 20));
+        for node in self.network.nodes().iter() {
+            self.clients.send(node, 20);
+        }
         sleep(Duration::from_millis(self.clients.random.u64(..200))).await;
         let victim = self.clients.random.usize(..HOSTS);
         let duration = Duration::from_millis(self.clients.random.u64(4_000..35_000));
@@ -225,7 +229,9 @@ impl Simulation {
         }
         // An isolated node keeps sending, so both the old and the new owner have work.
         for _ in 0..5 {
-            self.network.nodes().iter().for_each(|node| self.clients.send(node, 2));
+            for node in self.network.nodes().iter() {
+                self.clients.send(node, 2);
+            }
             sleep(duration / 5).await;
         }
         self.network.recover();

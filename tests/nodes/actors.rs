@@ -56,7 +56,9 @@ async fn stateful_actor_accepts_two_message_types() {
         let (ada, bob) = net.pair().await;
         let tally = ada.actor("/user/tally", Tally::default()).accept::<Double>().accept::<Text>();
         let target = bob.resolve(tally.spawn().unwrap().path()).unwrap();
-        (1..=10).for_each(|number| target.tell(&Double(number)).unwrap());
+        for number in 1..=10 {
+            target.tell(&Double(number)).unwrap();
+        }
         let report: Result<Doubled, _> = target.ask(&Text("?".into()), LONG).await;
         assert_eq!(report, Ok(Doubled(55)));
     })
@@ -105,7 +107,9 @@ async fn stopped_actor_finishes_current_message_and_dead_letters_rest() {
         };
         let actor = ada.spawn("/user/slow", handler).unwrap();
         let target = bob.resolve(actor.path()).unwrap();
-        (0..3).for_each(|seq| target.tell(&note(seq)).unwrap());
+        for seq in 0..3 {
+            target.tell(&note(seq)).unwrap();
+        }
         let held = within("the first message", gate.recv()).await.unwrap();
         until("the other messages to be queued", || ada.stats().delivered == 4).await;
         let mut letters = ada.dead_letters();
@@ -185,7 +189,9 @@ async fn panic_stops_only_panicking_actor() {
         let target = bob.resolve(panicking.path()).unwrap();
         // The runtime is single-threaded, so all three messages are in the mailbox before the actor
         // runs.
-        (0..3).for_each(|seq| target.tell(&note(seq)).unwrap());
+        for seq in 0..3 {
+            target.tell(&note(seq)).unwrap();
+        }
         within("the actor to stop", panicking.stopped()).await;
         for reason in [Reason::Panicked, Reason::ActorStopped, Reason::ActorStopped] {
             assert_eq!(next_dead_letter(&mut letters).await.reason, reason);
@@ -298,7 +304,9 @@ async fn unregistered_actor_drains_mailbox_and_stops() {
         };
         let actor = ada.spawn("/user/relay", relay).unwrap();
         let target = bob.resolve(actor.path()).unwrap();
-        (0..5).for_each(|seq| target.tell(&note(seq)).unwrap());
+        for seq in 0..5 {
+            target.tell(&note(seq)).unwrap();
+        }
         // Do not use `delivered`, which also counts the messages that the actor relays.
         let arrived =
             || ada.associations().iter().map(|association| association.received).sum::<u64>();
@@ -319,7 +327,9 @@ async fn bounded_mailbox_preserves_order_and_capacity() {
         let registration = ada.registration("/user/slow").accept::<Note, _>(mailbox);
         let path = registration.when_full(WhenFull::Refuse).register().unwrap();
         let target = bob.resolve(path).unwrap();
-        (0..25).for_each(|seq| target.tell(&note(seq)).unwrap());
+        for seq in 0..25 {
+            target.tell(&note(seq)).unwrap();
+        }
         until_accounted(&bob, &ada).await;
         assert_eq!(ada.stats().dead_letters, [(Reason::MailboxFull, 15)]);
         ada.unregister("/user/slow").unwrap();
@@ -342,7 +352,9 @@ async fn actor_mailbox_is_bounded_by_mailbox_capacity() {
         let target = bob.resolve(actor.path()).unwrap();
         target.tell(&note(0)).unwrap();
         until("the actor to be stuck", || ada.stats().delivered == 1).await;
-        (1..10).for_each(|seq| target.tell(&note(seq)).unwrap());
+        for seq in 1..10 {
+            target.tell(&note(seq)).unwrap();
+        }
         until_accounted(&bob, &ada).await;
         assert!(ada.stats().dead_letters_for(Reason::MailboxFull) >= 5);
         // A handler that never returns is aborted when its node shuts down.

@@ -128,7 +128,9 @@ async fn tell_refused_by_full_mailbox_yields_one_dead_letter() {
         let (mailbox, mut inbox) = bounded::<Note>(2);
         let registration = fixture.ada.registration("/user/slow").accept::<Note, _>(mailbox);
         registration.when_full(WhenFull::Refuse).register().unwrap();
-        (0..3).for_each(|seq| fixture.tell("/user/slow", &note(seq)));
+        for seq in 0..3 {
+            fixture.tell("/user/slow", &note(seq));
+        }
         fixture.assert_one_dead_letter(Reason::MailboxFull, "/user/slow", NOTE).await;
         assert_eq!(inbox.recv().await.unwrap().message, note(0));
         assert_eq!(inbox.recv().await.unwrap().message, note(1));
@@ -176,7 +178,9 @@ async fn mailbox_panic_loses_only_that_tell() {
             record(note.seq);
         };
         fixture.ada.register("/user/clumsy", panicking).unwrap();
-        (0..4).for_each(|seq| fixture.tell("/user/clumsy", &note(seq)));
+        for seq in 0..4 {
+            fixture.tell("/user/clumsy", &note(seq));
+        }
         fixture.assert_one_dead_letter(Reason::Panicked, "/user/clumsy", NOTE).await;
         assert_eq!(seen.take(3).await, [0, 2, 3]);
     })
@@ -201,7 +205,9 @@ async fn batch_panic_in_mailbox_yields_one_dead_letter_per_tell() {
     on_each_transport(async |net| {
         let fixture = Fixture::new(&net).await;
         fixture.ada.register("/user/broken", PanickingMailbox).unwrap();
-        (0..4).for_each(|seq| fixture.tell("/user/broken", &note(seq)));
+        for seq in 0..4 {
+            fixture.tell("/user/broken", &note(seq));
+        }
         until_accounted(&fixture.bob, &fixture.ada).await;
         assert_eq!(fixture.ada.stats().dead_letters, [(Reason::Panicked, 4)]);
     })
@@ -276,7 +282,9 @@ async fn tells_to_unreachable_peer_become_dead_letters_when_node_gives_up() {
         let mut events = bob.events();
         let unused = net.unused_address();
         let target = bob.resolve(unused.path("/user/notes")).unwrap();
-        (0..3).for_each(|seq| target.tell(&note(seq)).unwrap());
+        for seq in 0..3 {
+            target.tell(&note(seq)).unwrap();
+        }
         for _ in 0..3 {
             let letter = next_dead_letter(&mut letters).await;
             assert_eq!(letter.reason, Reason::Unreachable);

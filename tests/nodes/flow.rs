@@ -247,7 +247,9 @@ async fn backpressure_applies_to_messages_queued_during_peer_restart() {
         let address = ada.address();
         drop(ada);
         until("the link to be gone", || association(&bob, &address).up_since.is_none()).await;
-        (1_000..2_000).for_each(|seq| slow.tell(&note(seq)).unwrap());
+        for seq in 1_000..2_000 {
+            slow.tell(&note(seq)).unwrap();
+        }
 
         let ada = net.restart(&address).await;
         let (mailbox, mut inbox) = bounded::<Note>(10);
@@ -338,7 +340,9 @@ async fn messages_waiting_for_credit_fail_when_peer_stops() {
         let bob = net.builder().settings(small_limits(4, 500)).start().await.unwrap();
         let (mailbox, _inbox) = bounded::<Note>(1);
         let target = bob.resolve(ada.register("/user/slow", mailbox).unwrap()).unwrap();
-        (0..600).for_each(|seq| target.tell(&note(seq)).unwrap());
+        for seq in 0..600 {
+            target.tell(&note(seq)).unwrap();
+        }
         let asking = tokio::spawn(async move { target.ask::<_, Note>(&note(600), LONG).await });
         until("all messages with credit to arrive", || {
             let held = association(&bob, &ada.address()).queued_frames as u64;
@@ -371,7 +375,9 @@ async fn shutdown_flushes_messages_waiting_for_credit() {
         let bob = net.builder().settings(small_limits(4, 5000)).start().await.unwrap();
         let (mailbox, mut inbox) = bounded::<Note>(10);
         let target = bob.resolve(ada.register("/user/slow", mailbox).unwrap()).unwrap();
-        (0..3000).for_each(|seq| target.tell(&note(seq)).unwrap());
+        for seq in 0..3000 {
+            target.tell(&note(seq)).unwrap();
+        }
         let shutdown = bob.shutdown(Duration::from_secs(20));
         let (report, ()) = tokio::join!(shutdown, expect_notes(&mut inbox, 0..3000));
         assert_eq!((report.unflushed, report.in_time), (0, true));
@@ -403,8 +409,12 @@ async fn custom_mailbox_that_returns_full_applies_backpressure() {
         let other = ada.register::<Note, _>("/user/channel", channel).unwrap();
         let slot_ref = bob.resolve(path).unwrap();
         let channel_ref = bob.resolve(other).unwrap();
-        (0..200).for_each(|seq| slot_ref.tell(&note(seq)).unwrap());
-        (0..2000).for_each(|seq| channel_ref.tell(&note(seq)).unwrap());
+        for seq in 0..200 {
+            slot_ref.tell(&note(seq)).unwrap();
+        }
+        for seq in 0..2000 {
+            channel_ref.tell(&note(seq)).unwrap();
+        }
         for seq in 0..2000 {
             assert_eq!(within("the next message", notes.recv()).await, Some(note(seq)));
         }

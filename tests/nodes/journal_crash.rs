@@ -64,7 +64,9 @@ impl KillableNode {
 
 /// Kills the node by shutting down its runtime.
 fn kill(killable: KillableNode) {
-    killable.runtime.into_iter().for_each(Runtime::shutdown_background);
+    if let Some(runtime) = killable.runtime {
+        runtime.shutdown_background();
+    }
 }
 
 #[tokio::test]

@@ -119,7 +119,9 @@ async fn shutdown_flushes_100_000_queued_tells() {
         let received = Arc::new(AtomicU64::new(0));
         let path = ada.register("/user/counter", counter(&received)).unwrap();
         let target = bob.resolve(path).unwrap();
-        (0..100_000).for_each(|seq| target.tell(&note(seq)).unwrap());
+        for seq in 0..100_000 {
+            target.tell(&note(seq)).unwrap();
+        }
         let mut events = ada.events();
         let report = bob.shutdown(LONG).await;
         assert_eq!((report.unflushed, report.in_time), (0, true));
@@ -160,7 +162,9 @@ async fn shutdown_flushes_local_tells() {
         let ada = net.node().await;
         let (mailbox, mut notes) = collector::<Note>();
         let target = ada.resolve(ada.register("/user/notes", mailbox).unwrap()).unwrap();
-        (0..1000).for_each(|seq| target.tell(&note(seq)).unwrap());
+        for seq in 0..1000 {
+            target.tell(&note(seq)).unwrap();
+        }
         let report = ada.shutdown(LONG).await;
         assert_eq!((report.unflushed, report.in_time), (0, true));
         assert_eq!(notes.drain().len(), 1000);
@@ -175,7 +179,9 @@ async fn shutdown_reports_unflushed_tells_to_unreachable_peer() {
         let bob = net.node().await;
         let absent = net.unused_address();
         let target = bob.resolve(absent.path("/user/notes")).unwrap();
-        (0..5).for_each(|seq| target.tell(&note(seq)).unwrap());
+        for seq in 0..5 {
+            target.tell(&note(seq)).unwrap();
+        }
         let report = within("the deadline", bob.shutdown(Duration::from_millis(300))).await;
         assert_eq!(report.unflushed, 5);
         assert_eq!(bob.stats().dead_letters, [(Reason::NodeStopped, 5)]);

@@ -199,7 +199,11 @@ async fn ask_reports_a_listener_that_accepts_and_never_answers() {
     let hung_address = address(&hung);
     let proxy_address = address(&proxy);
     // Simulate a proxy whose backend node is gone: the proxy closes every connection.
-    std::thread::spawn(move || proxy.incoming().take(100).for_each(drop));
+    std::thread::spawn(move || {
+        for connection in proxy.incoming().take(100) {
+            drop(connection);
+        }
+    });
     let node = Net::Tcp.builder().seeds([hung_address.clone()]).start().await.unwrap();
     for (address, expected) in [(&hung_address, "its process is paused"), (&proxy_address, "")] {
         let target = node.resolve(format!("{address}/user/x")).unwrap();

@@ -85,7 +85,9 @@ async fn first_seed_with_members_file_forms_no_cluster_alone() {
     drop(reserved);
     let bob = start(1).await;
     wait_for_cluster(&[&ada, &bob]).await;
-    (0..3).for_each(|n| std::fs::remove_file(path(n)).unwrap());
+    for n in 0..3 {
+        std::fs::remove_file(path(n)).unwrap();
+    }
 }
 
 /// This happens if the network fails just after the node's cluster has dissolved to merge into the

@@ -59,7 +59,9 @@ async fn shutdown_drains_mailboxes_and_refuses_new_messages() {
         let mut seen = spawn_worker(&ada, &permits);
         let notes = bob.resolve(ada.path("/user/notes").unwrap()).unwrap();
         let double = bob.resolve(ada.path("/user/double").unwrap()).unwrap();
-        (0..50).for_each(|seq| notes.tell(&Note { from: 0, seq }).unwrap());
+        for seq in 0..50 {
+            notes.tell(&Note { from: 0, seq }).unwrap();
+        }
         let pending_ask = {
             let double = double.clone();
             tokio::spawn(async move { double.ask::<_, Doubled>(&Double(4), LONG).await })
@@ -110,7 +112,9 @@ async fn check_unhandled_reports(net: &Net, deadline: Duration) -> bool {
     let _seen = spawn_worker(&ada, &permits);
     let notes = bob.resolve(ada.path("/user/notes").unwrap()).unwrap();
     let double = bob.resolve(ada.path("/user/double").unwrap()).unwrap();
-    (0..50).for_each(|seq| notes.tell(&Note { from: 0, seq }).unwrap());
+    for seq in 0..50 {
+        notes.tell(&Note { from: 0, seq }).unwrap();
+    }
     let ask = || {
         let double = double.clone();
         tokio::spawn(async move { double.ask::<_, Doubled>(&Double(4), LONG).await })
@@ -170,7 +174,9 @@ async fn actor_can_forward_to_local_actors_during_shutdown() {
         )
         .unwrap();
         let first = bob.resolve(ada.path("/user/first").unwrap()).unwrap();
-        (0..20).for_each(|seq| first.tell(&Note { from: 0, seq }).unwrap());
+        for seq in 0..20 {
+            first.tell(&Note { from: 0, seq }).unwrap();
+        }
         until("all messages to arrive", || ada.stats().delivered == 20).await;
         permits.add_permits(20);
         let report = within("the shutdown", ada.shutdown(LONG)).await;

@@ -231,7 +231,9 @@ mod recording {
             let bob = net.node().await;
             let target = bob.resolve(ada.path("/user/any")).unwrap();
             let sender = bob.path("/user/me").unwrap();
-            (0..3).for_each(|seq| target.tell_from(&sender, &note(seq)).unwrap());
+            for seq in 0..3 {
+                target.tell_from(&sender, &note(seq)).unwrap();
+            }
             let tells = sink.wait_for(3, LONG).await.unwrap();
             for (seq, tell) in (0..3).zip(&tells) {
                 assert_eq!((&*tell.target, &tell.sender), ("/user/any", &Some(sender.clone())));
@@ -251,7 +253,9 @@ mod recording {
             let ada = net.builder().sink(sink.clone()).start().await.unwrap();
             let bob = net.node().await;
             let target = bob.resolve(ada.path("/user/any")).unwrap();
-            (0..5).for_each(|seq| target.tell(&note(seq)).unwrap());
+            for seq in 0..5 {
+                target.tell(&note(seq)).unwrap();
+            }
             until_accounted(&bob, &ada).await;
             assert_eq!(sink.len(), 2);
             assert_eq!(ada.stats().dead_letters, [(Reason::SinkRefused, 3)]);

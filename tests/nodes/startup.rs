@@ -18,7 +18,9 @@ async fn messages_sent_during_restart_reach_actors_from_builder() {
         let notes = bob.resolve(ada.path("/user/notes").unwrap()).unwrap();
         within("the shutdown", ada.shutdown(LONG)).await;
         drop(ada);
-        (0..100).for_each(|seq| notes.tell(&Note { from: 0, seq }).unwrap());
+        for seq in 0..100 {
+            notes.tell(&Note { from: 0, seq }).unwrap();
+        }
         let arrived = Arc::<AtomicU64>::default();
         let ada = net
             .restart_with(&address, |builder| {

@@ -195,7 +195,9 @@ async fn change_stream_ends_on_shutdown_despite_pending_items() {
     let node = Net::Tcp.node().await;
     let stock = node.state::<u64>("stock");
     let mut changes = stock.changes();
-    (0..100).for_each(|number| drop(stock.set(&format!("tea {number}"), &number).unwrap()));
+    for number in 0..100 {
+        drop(stock.set(&format!("tea {number}"), &number).unwrap());
+    }
     assert!(matches!(within("a change", changes.next()).await, Some(Observed::Item(_))));
     within("the shutdown", node.shutdown(LONG)).await;
     assert_eq!(within("the end of the stream", changes.next()).await, None);

@@ -303,7 +303,9 @@ async fn ten_thousand_watches_end_without_leaks() {
     // Cancelled watches are removed on both nodes.
     let (cancelled, waiting) = terminations.split_at(5_000);
     let before = ada.stats().tells_received;
-    cancelled.iter().for_each(tokio::task::JoinHandle::abort);
+    for task in cancelled.iter() {
+        task.abort();
+    }
     until("the cancelled watches to be removed", || ada.stats().tells_received >= before + 5_000)
         .await;
     let before = ada.stats().tells_sent;

@@ -118,7 +118,9 @@ async fn repeated_dead_letters_are_throttled_and_counted_in_next_line() {
     // No later line carries the count of suppressed dead letters at the end of a burst or at
     // shutdown, so the count gets a separate line.
     tokio::time::sleep(Duration::from_secs(25)).await;
-    (0..6).for_each(|_| node.resolve("/user/till").unwrap().tell(&1_u32).unwrap());
+    for _ in 0..6 {
+        node.resolve("/user/till").unwrap().tell(&1_u32).unwrap();
+    }
     node.shutdown(Duration::from_secs(5)).await;
     let summaries =
         ["2 more dead letters", "5 more dead letters"].map(|needle| count(&log, needle));

@@ -1306,7 +1306,9 @@ async fn repeated_entity_panics_are_throttled_and_one_line() {
     let _host = node.entities::<u32, _>("k", move |_| fail).start().unwrap();
     let ada = node.entity("k", "ada");
     within("a shard owner", ada.wait_for_location()).await.unwrap();
-    (0..500).for_each(|number: u32| ada.tell(&number).unwrap());
+    for number in 0..500_u32 {
+        ada.tell(&number).unwrap();
+    }
     ada.ask::<u32, u32>(&0, LONG).await.unwrap_err();
     let lines = log.lines().iter().filter(|line| line.contains("message=entity panicked")).count();
     assert!((1..250).contains(&lines), "{lines}");

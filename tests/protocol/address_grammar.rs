@@ -240,7 +240,9 @@ proptest! {
             Endpoint::new("tcp", &text, 1).err(),
             Address::new("tcp", &text, "a", 1).err(),
         ] {
-            refused.into_iter().for_each(assert_loggable);
+            if let Some(error) = refused {
+                assert_loggable(error);
+            }
         }
     }
 }

@@ -43,7 +43,11 @@ fn one_seed_gives_the_same_trace_states_and_tokens_on_busy_threads() {
     let repetitions: Vec<_> = Seeds::from_environment(3).range().collect();
     std::thread::scope(|scope| {
         for chunk in repetitions.chunks(repetitions.len().div_ceil(8)) {
-            scope.spawn(|| chunk.iter().for_each(|_| assert!(observe(3) == first)));
+            scope.spawn(|| {
+                for _ in chunk.iter() {
+                    assert!(observe(3) == first);
+                }
+            });
         }
     });
     let other = observe(4);
@@ -58,7 +62,9 @@ fn plain_network_with_an_in_memory_store_is_deterministic() {
     };
     let first = run();
     assert_eq!(first.len(), 24);
-    (0..3).for_each(|_| assert_eq!(run(), first));
+    for _ in 0..3 {
+        assert_eq!(run(), first);
+    }
 }
 
 type Attempts = Mutex<Vec<(Duration, u128)>>;

@@ -98,7 +98,9 @@ fn deadline_of_30_days_passes_without_simulating_the_idle_time() {
         assert!(began.elapsed() < Duration::from_secs(1));
         Ok(())
     };
-    [1, 3].into_iter().for_each(|hosts| passes(&calm(hosts), test));
+    for hosts in [1, 3] {
+        passes(&calm(hosts), test);
+    }
 }
 
 /// Starts a daily job whose state is the number of occurrences that were on time.

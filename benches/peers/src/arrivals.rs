@@ -80,11 +80,15 @@ impl Arrivals {
 
     /// Resets the counters for a run of `expected` notes.
     pub(crate) fn begin(&self, expected: u64) {
-        self.seen.iter().for_each(|word| word.store(0, Relaxed));
+        for word in &self.seen {
+            word.store(0, Relaxed);
+        }
         let counts = [&self.arrived, &self.duplicates, &self.reordered, &self.steps_back];
         let positions =
             [&self.next, &self.previous, &self.first, &self.last, &self.arrived_by_last];
-        counts.into_iter().chain(positions).for_each(|count| count.store(0, Relaxed));
+        for count in counts.into_iter().chain(positions) {
+            count.store(0, Relaxed);
+        }
         self.expected.store(expected, Relaxed);
         self.cpu.store(measure::cpu(), Relaxed);
     }
@@ -189,7 +193,9 @@ mod tests {
     fn report_for(sequences: &[u64], expected: u64) -> Report {
         let arrivals = Arrivals::new(100);
         arrivals.begin(expected);
-        sequences.iter().for_each(|sequence| arrivals.count(*sequence));
+        for &sequence in sequences {
+            arrivals.count(sequence);
+        }
         arrivals.snapshot(expected)
     }
 
@@ -235,9 +241,13 @@ mod tests {
     fn new_run_resets_counters() {
         let arrivals = Arrivals::new(100);
         arrivals.begin(2);
-        [1, 0].iter().for_each(|sequence| arrivals.count(*sequence));
+        for sequence in [1, 0] {
+            arrivals.count(sequence);
+        }
         arrivals.begin(2);
-        [0, 1].iter().for_each(|sequence| arrivals.count(*sequence));
+        for sequence in [0, 1] {
+            arrivals.count(sequence);
+        }
         let report = arrivals.snapshot(2);
         assert_eq!(
             (report.arrived, report.lost, report.reordered, report.duplicates),

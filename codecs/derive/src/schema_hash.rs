@@ -36,7 +36,9 @@ fn canonical_text(input: &DeriveInput) -> String {
             }
         }
         Data::Union(data) => {
-            data.fields.named.iter().for_each(|field| self::write_field(field, &mut text));
+            for field in data.fields.named.iter() {
+                self::write_field(field, &mut text);
+            }
         }
     }
     text
@@ -49,7 +51,9 @@ fn write_fields(fields: &Fields, text: &mut String) {
         Fields::Unit => ("", "; "),
     };
     text.push_str(open);
-    fields.iter().for_each(|field| self::write_field(field, text));
+    for field in fields.iter() {
+        self::write_field(field, text);
+    }
     text.push_str(close);
 }
 

@@ -77,7 +77,9 @@ impl Excerpt {
         let max_len = Self::before_secrets(text).len().min(MAX_EXCERPT_BYTES);
         let len = (0..=max_len).rev().find(|&end| text.is_char_boundary(end)).unwrap_or(0);
         let mut bytes = [0; MAX_EXCERPT_BYTES];
-        bytes.iter_mut().zip(text.bytes().take(len)).for_each(|(slot, byte)| *slot = byte);
+        for (slot, byte) in bytes.iter_mut().zip(text.bytes().take(len)) {
+            *slot = byte;
+        }
         Self { bytes, len, input_len: text.len() }
     }
 

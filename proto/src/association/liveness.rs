@@ -138,7 +138,9 @@ mod tests {
             for side in 0..2 {
                 if let LivenessAction::Ping(_) = sides[side].check(now, INTERVAL, TIMEOUT) {
                     pinging_sides.push(side);
-                    sides.iter_mut().for_each(|side| side.record_frame(now));
+                    for side in sides.iter_mut() {
+                        side.record_frame(now);
+                    }
                 }
             }
         }

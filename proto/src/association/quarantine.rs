@@ -72,7 +72,9 @@ mod tests {
     fn final_quarantine_is_not_lifted() {
         let mut quarantine = Quarantine::default();
         let entries = [(1, FenceCause::Removed), (2, FenceCause::Final), (1, FenceCause::Removed)];
-        entries.into_iter().for_each(|(uid, cause)| quarantine.fence(Uid::new(uid), cause));
+        for (uid, cause) in entries {
+            quarantine.fence(Uid::new(uid), cause);
+        }
         quarantine.fence(Uid::new(3), FenceCause::Removed);
         quarantine.fence(Uid::new(3), FenceCause::Final);
         quarantine.keep_final();

@@ -403,7 +403,9 @@ fn version_cache<M: Composite>() -> Option<&'static VersionCache<M>> {
             versions: M::decodable_versions(),
             entries: OnceLock::new(),
         });
-        cache.versions.iter().for_each(|version| version.shape.publish(&version.name));
+        for version in cache.versions.iter() {
+            version.shape.publish(&version.name);
+        }
         // The leak is bounded, because there is a single value per composite type in the program.
         let mut caches = CACHES.write().unwrap_or_else(PoisonError::into_inner);
         *caches.entry(type_id).or_insert_with(|| Box::leak(cache))

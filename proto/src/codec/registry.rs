@@ -511,7 +511,9 @@ mod tests {
     fn oversized_accepted_list_is_truncated_at_peer_limit() {
         let (parts, is_complete) = registry(MAX_NAMES).parts(4096);
         let mut accepted = Accepted::default();
-        parts.iter().for_each(|part| accepted.add(part).unwrap());
+        for part in parts.iter() {
+            accepted.add(part).unwrap();
+        }
         assert!(!is_complete);
         assert!(parts.iter().map(String::len).sum::<usize>() > MAX_LIST_BYTES - 4096);
     }

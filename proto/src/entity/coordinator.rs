@@ -331,10 +331,10 @@ impl Coordinator {
                 self.schedule_query(now + RETRY_INTERVAL);
             }
             EntityAnswer::Has(_) => {
-                index
-                    .and_then(|index| self.pending_commands.get_mut(index))
-                    .into_iter()
-                    .for_each(|pending| pending.is_stalled = true);
+                let pending = index.and_then(|index| self.pending_commands.get_mut(index));
+                if let Some(pending) = pending {
+                    pending.is_stalled = true;
+                }
             }
             EntityAnswer::Refused { .. } => {}
         }

@@ -190,7 +190,9 @@ mod tests {
         let mut state = Gossip::default();
         for (centre, nodes) in [("default", 1..=3), ("moon", 11..=12), ("mars", 21..=21)] {
             let profile = Profile::default().with_data_centre(label(centre)).with_capabilities();
-            nodes.for_each(|n| join(&mut state, n, profile.clone(), Up));
+            for n in nodes {
+                join(&mut state, n, profile.clone(), Up);
+            }
         }
         state
     }
@@ -237,7 +239,9 @@ mod tests {
     fn unmonitored_member_does_not_count_as_reachable() {
         let mut state = three_centres();
         let moon = Profile::default().with_data_centre(label("moon"));
-        (13..=16).for_each(|n| join(&mut state, n, moon.clone(), Up));
+        for n in 13..=16 {
+            join(&mut state, n, moon.clone(), Up);
+        }
         for observer in [1, 2] {
             report(&mut state, observer, &[11, 12, 13, 14, 15], Unreachable);
             report(&mut state, observer, &[16], Reachable);
@@ -248,7 +252,9 @@ mod tests {
     #[test]
     fn new_member_without_reports_does_not_make_centre_reachable() {
         let mut state = three_centres();
-        [1, 2, 3].iter().for_each(|n| report(&mut state, *n, &[11, 12], Unreachable));
+        for n in [1, 2, 3] {
+            report(&mut state, n, &[11, 12], Unreachable);
+        }
         let profile = Profile::default().with_data_centre(label("moon"));
         join(&mut state, 13, profile, Joining);
         assert_eq!(lost(&state).len(), 1);
@@ -283,20 +289,28 @@ mod tests {
     fn exiting_down_and_restarted_members_do_not_make_centre_unreachable() {
         for (status, is_lost) in [(Leaving, true), (Exiting, false), (Down, false)] {
             let mut state = three_centres();
-            [1, 2, 3].iter().for_each(|n| report(&mut state, *n, &[21], Unreachable));
+            for n in [1, 2, 3] {
+                report(&mut state, n, &[21], Unreachable);
+            }
             advance_to(&mut state, 21, status);
             assert_eq!(!lost(&state).is_empty(), is_lost, "{status}");
         }
         let mut state = three_centres();
-        [1, 2, 3].iter().for_each(|n| report(&mut state, *n, &[21], Terminated));
+        for n in [1, 2, 3] {
+            report(&mut state, n, &[21], Terminated);
+        }
         assert_eq!(lost(&state), []);
     }
 
     #[test]
     fn threshold_excludes_nodes_of_first_release() {
         let mut state = three_centres();
-        (4..=5).for_each(|n| join(&mut state, n, Profile::default(), Up));
-        [1, 2].iter().for_each(|n| report(&mut state, *n, &[21], Unreachable));
+        for n in 4..=5 {
+            join(&mut state, n, Profile::default(), Up);
+        }
+        for n in [1, 2] {
+            report(&mut state, n, &[21], Unreachable);
+        }
         assert_eq!(lost(&state), [("mars".to_owned(), vec![1, 2])]);
     }
 
@@ -304,18 +318,26 @@ mod tests {
     fn threshold_excludes_joining_members() {
         let mut state = three_centres();
         let profile = Profile::default().with_capabilities();
-        (4..=5).for_each(|n| join(&mut state, n, profile.clone(), Joining));
-        [1, 2].iter().for_each(|n| report(&mut state, *n, &[21], Unreachable));
+        for n in 4..=5 {
+            join(&mut state, n, profile.clone(), Joining);
+        }
+        for n in [1, 2] {
+            report(&mut state, n, &[21], Unreachable);
+        }
         assert_eq!(lost(&state), [("mars".to_owned(), vec![1, 2])]);
     }
 
     #[test]
     fn centre_stays_unreachable_when_new_monitors_join() {
         let mut state = three_centres();
-        [1, 2].iter().for_each(|n| report(&mut state, *n, &[11, 12], Unreachable));
+        for n in [1, 2] {
+            report(&mut state, n, &[11, 12], Unreachable);
+        }
         let previous = lost_after(&state, &LostCentres::new());
         let profile = Profile::default().with_capabilities();
-        (4..=5).for_each(|n| join(&mut state, n, profile.clone(), Up));
+        for n in 4..=5 {
+            join(&mut state, n, profile.clone(), Up);
+        }
         assert_eq!(lost(&state), [], "two of five");
         assert_eq!(lost_after(&state, &previous), previous);
         report(&mut state, 2, &[11], Reachable);
@@ -325,7 +347,9 @@ mod tests {
     #[test]
     fn five_oldest_members_are_monitors() {
         let mut state = Gossip::default();
-        (1..=7).rev().for_each(|n| join(&mut state, n, Profile::default(), Up));
+        for n in (1..=7).rev() {
+            join(&mut state, n, Profile::default(), Up);
+        }
         let monitors = monitors(&state, Profile::default().data_centre());
         let ports: Vec<_> = monitors.map(Member::node).map(|node| node.address().port()).collect();
         assert_eq!(ports, [7, 6, 5, 4, 3]);

@@ -163,7 +163,9 @@ mod tests {
     }
 
     fn mark_seen(state: &mut Gossip, members: &[u16]) {
-        members.iter().for_each(|n| state.mark_seen(&unique(*n), OwnMark::Give));
+        for &n in members.iter() {
+            state.mark_seen(&unique(n), OwnMark::Give);
+        }
     }
 
     fn report_unreachable(state: &mut Gossip, observer: u16, subject: u16) {

@@ -488,7 +488,9 @@ mod tests {
     fn newer_version_that_reverts_status_is_corrected() {
         let local = changed(1, |state| advance_to(state, 3, MemberStatus::Leaving));
         let mut remote = gossip(&[1, 2, 3]);
-        (0..2).for_each(|_| remote.stamp(&unique(1), OwnMark::Give));
+        for _ in 0..2 {
+            remote.stamp(&unique(1), OwnMark::Give);
+        }
         remote.stamp(&unique(2), OwnMark::Give);
         let received = receive(&local, &remote).unwrap();
         assert_eq!((received.outcome, received.reply), (Outcome::Corrected, Exchange::SendState));
@@ -501,7 +503,9 @@ mod tests {
     fn newer_version_that_restores_removed_member_is_corrected() {
         let local = changed(1, |state| state.remove(&unique(3), NOW).unwrap());
         let mut remote = gossip(&[1, 2, 3]);
-        (0..2).for_each(|_| remote.stamp(&unique(1), OwnMark::Give));
+        for _ in 0..2 {
+            remote.stamp(&unique(1), OwnMark::Give);
+        }
         remote.stamp(&unique(2), OwnMark::Give);
         let received = receive(&local, &remote).unwrap();
         assert_eq!(received.outcome, Outcome::Corrected);
@@ -553,7 +557,9 @@ mod tests {
             state.observe(&unique(1), &unique(3), ReachabilityStatus::Unreachable).unwrap();
         });
         let mut remote = gossip(&[1, 2, 3]);
-        (0..2).for_each(|_| remote.stamp(&unique(1), OwnMark::Give));
+        for _ in 0..2 {
+            remote.stamp(&unique(1), OwnMark::Give);
+        }
         remote.stamp(&unique(2), OwnMark::Give);
         let received = receive(&local, &remote).unwrap();
         assert_eq!(received.outcome, Outcome::Corrected);

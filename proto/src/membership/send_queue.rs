@@ -75,7 +75,9 @@ impl SendQueue {
         }
         if self.urgent.len() + self.gossip.len() >= self.limit {
             let oldest = self.gossip.pop_front().or_else(|| self.urgent.pop_front());
-            oldest.into_iter().for_each(|entry| self.remove_key(&entry));
+            if let Some(entry) = oldest {
+                self.remove_key(&entry);
+            }
             self.dropped = self.dropped.saturating_add(1);
         }
         match entry {

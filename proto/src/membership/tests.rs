@@ -35,7 +35,9 @@ pub(crate) fn label(text: &str) -> Label {
 pub(crate) fn clock(counts: &[(u16, u64)]) -> VectorClock {
     let mut clock = VectorClock::default();
     for (node, count) in counts {
-        (0..*count).for_each(|_| clock.increment(NodeKey::of(&unique(*node))));
+        for _ in 0..*count {
+            clock.increment(NodeKey::of(&unique(*node)));
+        }
     }
     clock
 }
@@ -105,7 +107,9 @@ pub(crate) fn any_gossip() -> impl Strategy<Value = Gossip> {
             // Reports by or about non-members are rejected, which is the same as making no report.
             state.observe(&unique(observer), &unique(subject), status).unwrap_or_default();
         }
-        stamps.into_iter().for_each(|(n, mark)| state.stamp(&unique(n), mark));
+        for (n, mark) in stamps {
+            state.stamp(&unique(n), mark);
+        }
         state
     })
 }
@@ -317,8 +321,10 @@ impl Cluster {
             }
         }
         for _ in 0..3 {
-            for from in &alive {
-                alive.iter().for_each(|to| self.exchange_gossip(*from, *to));
+            for &from in &alive {
+                for &to in &alive {
+                    self.exchange_gossip(from, to);
+                }
             }
         }
         alive
@@ -375,7 +381,9 @@ proptest! {
         events in vec(any_event(), 0..60),
     ) {
         let mut cluster = Cluster::new();
-        events.iter().for_each(|event| cluster.apply(event));
+        for event in &events {
+            cluster.apply(event);
+        }
         let alive = cluster.heal();
         let states: Vec<_> = alive.iter().map(|n| &cluster.states[n]).collect();
         for pair in states.windows(2) {

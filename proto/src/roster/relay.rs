@@ -76,7 +76,9 @@ impl Relay {
         self.confirmed_until = self.confirmed_until.max(grown_until);
         self.tuner.begin_epoch(now, previous, roster);
         self.rounds.clear();
-        self.contacts.values_mut().for_each(|contact| contact.status = None);
+        for contact in self.contacts.values_mut() {
+            contact.status = None;
+        }
     }
 
     pub(super) fn begin_round(&mut self, now: Instant, number: u64) {

@@ -134,7 +134,9 @@ mod tests {
     #[test]
     fn batch_ends_at_limits_and_at_other_frames() {
         let mut bytes = Vec::new();
-        (0..3).for_each(|_| tell(7, b"four", &mut bytes));
+        for _ in 0..3 {
+            tell(7, b"four", &mut bytes);
+        }
         let tells_len = bytes.len();
         let mark = begin(&mut bytes, FrameKind::GOSSIP);
         bytes.extend_from_slice(b"something else");

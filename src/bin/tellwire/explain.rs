@@ -107,9 +107,9 @@ pub(crate) async fn explain(
         for Finding { reporter, diagnostic } in &findings {
             answers[*reporter].diagnostics.push(diagnostic.clone());
         }
-        answers
-            .iter_mut()
-            .for_each(|answer| answer.problems = diagnostic::lines(&answer.diagnostics));
+        for answer in answers.iter_mut() {
+            answer.problems = diagnostic::lines(&answer.diagnostics);
+        }
         json(&answers)?;
     } else {
         print_headline(&latest)?;

@@ -222,7 +222,9 @@ impl Context {
     /// Fails the current message as a panic would, after its handler has been dropped.
     #[cold]
     pub(crate) fn fail_aborted(&mut self, detail: &str) {
-        self.reply.take().into_iter().for_each(|reply_to| reply_to.fail_now(detail));
+        if let Some(reply_to) = self.reply.take() {
+            reply_to.fail_now(detail);
+        }
         self.fail_current(Reason::Panicked, detail);
     }
 

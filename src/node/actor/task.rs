@@ -290,7 +290,9 @@ impl<T: Send + 'static, A: Actor<T>> Task<T, A> {
             self.reject_current(Reason::ActorStopped, detail);
         }
         let mut remaining = self.inbox.close();
-        self.paused.drain().for_each(|paused| paused.envelope.reject(Reason::ActorStopped));
+        for paused in self.paused.drain() {
+            paused.envelope.reject(Reason::ActorStopped);
+        }
         while let Some(envelope) = remaining.pop_undecoded() {
             envelope.reject(Reason::ActorStopped);
         }

@@ -154,7 +154,9 @@ impl Asks {
         inner.next_check = inner.deadlines.peek().map(|Reverse((deadline, _))| *deadline);
         let next = inner.next_check;
         drop(inner);
-        expired.into_iter().for_each(|ask| ask.complete(Answer::TimedOut));
+        for ask in expired {
+            ask.complete(Answer::TimedOut);
+        }
         next
     }
 
@@ -165,9 +167,13 @@ impl Asks {
         inner.deadlines.clear();
         let failed = Answer::Failed(Reason::NodeStopped);
         let pending = std::mem::take(&mut inner.pending);
-        pending.values().for_each(|ask| inner.unanswered.record(&ask.target, failed));
+        for ask in pending.values() {
+            inner.unanswered.record(&ask.target, failed);
+        }
         drop(inner);
-        pending.into_values().for_each(|ask| ask.complete(failed));
+        for ask in pending.into_values() {
+            ask.complete(failed);
+        }
     }
 
     /// Records the position of an ask among the frames to the peer. Fails the ask if its frame has
@@ -206,7 +212,9 @@ impl Asks {
         let mut inner = self.inner.lock();
         let cancelled = inner.pending.remove(&correlation);
         let sent = cancelled.as_ref().filter(|ask| ask.position.is_some());
-        sent.into_iter().for_each(|ask| inner.unanswered.record_cancelled(&ask.target));
+        if let Some(ask) = sent {
+            inner.unanswered.record_cancelled(&ask.target);
+        }
         drop(inner);
         let has_left = |ask: &PendingAsk| ask.position.is_some() || ask.has_reply;
         cancelled.is_none_or(|ask| has_left(&ask) && !is_service(&ask.target))
@@ -216,7 +224,9 @@ impl Asks {
     /// correlation number is ignored, because the caller has stopped waiting.
     pub(crate) fn complete(&self, correlation: u64, answer: Answer<'_>) -> Option<Position> {
         let (position, waker) = self.complete_without_wake(correlation, answer)?;
-        waker.into_iter().for_each(Waker::wake);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
         position
     }
 
@@ -291,7 +301,9 @@ impl<F: Fn(Answer<'_>) + Send + Sync> Completion for F {
 
 impl PendingAsk {
     fn complete(self, answer: Answer<'_>) {
-        self.completion.complete(answer).into_iter().for_each(Waker::wake);
+        if let Some(waker) = self.completion.complete(answer) {
+            waker.wake();
+        }
     }
 }
 
@@ -368,7 +380,9 @@ struct CorrelationHasher(u64);
 
 impl Hasher for CorrelationHasher {
     fn write(&mut self, bytes: &[u8]) {
-        bytes.iter().for_each(|byte| self.write_u64(u64::from(*byte)));
+        for &byte in bytes.iter() {
+            self.write_u64(u64::from(byte));
+        }
     }
 
     fn write_u64(&mut self, number: u64) {

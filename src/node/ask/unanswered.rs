@@ -62,7 +62,9 @@ impl Unanswered {
                 Some(&mut self.timed_out)
             }
         };
-        count.into_iter().for_each(|count| *count += 1);
+        if let Some(count) = count {
+            *count += 1;
+        }
     }
 
     /// Records an ask that was sent, but whose caller stopped waiting.
@@ -100,7 +102,9 @@ impl Unanswered {
         self.timed_out += other.timed_out;
         self.cancelled += other.cancelled;
         self.actor_failed += other.actor_failed;
-        self.failed.iter_mut().zip(other.failed).for_each(|(count, more)| *count += more);
+        for (count, more) in self.failed.iter_mut().zip(other.failed) {
+            *count += more;
+        }
     }
 
     pub(crate) fn counts(&self) -> UnansweredAsks {

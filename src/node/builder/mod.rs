@@ -582,7 +582,9 @@ impl NodeBuilder {
         self.cluster.lease.clone_from(&lease);
         self.cluster.advertises = self.listen_plan.advertise.is_some();
         let node = self.bind(services).await?;
-        lease.into_iter().for_each(|lease| node.core().slots.insert(Arc::new(NodeLease(lease))));
+        if let Some(lease) = lease {
+            node.core().slots.insert(Arc::new(NodeLease(lease)));
+        }
         for hook in startup_hooks {
             hook(&node)?;
         }
@@ -644,7 +646,9 @@ impl NodeBuilder {
         #[cfg(feature = "simulation")]
         let tasks = tasks.in_process(self.process);
         let core = Core::new(parts, tasks);
-        client_seeds.into_iter().for_each(|seeds| core.slots.insert(Arc::new(seeds)));
+        if let Some(seeds) = client_seeds {
+            core.slots.insert(Arc::new(seeds));
+        }
         hooks::start_services(&core, &cluster, services);
         core.tasks.spawn_driver(loopback::run(Arc::clone(&core)));
         Ok(Node::new(core, cluster, PendingStartup { listeners, membership, members_file }))

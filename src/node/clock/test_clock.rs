@@ -131,7 +131,9 @@ impl TestClock {
             let due = due.filter(|due| *due <= horizon);
             let gap = due.unwrap_or(target).saturating_sub(time);
             if !gap.is_zero() {
-                others.iter().chain([self]).for_each(|clock| clock.skip(gap));
+                for clock in others.iter().chain([self]) {
+                    clock.skip(gap);
+                }
                 #[cfg(feature = "store")]
                 crate::deterministic::run::current().inspect(|run| run.skip(gap));
             }
@@ -161,7 +163,9 @@ impl TestClock {
     fn skip(&self, time: Duration) {
         self.step_ahead(time);
         self.update(|state| state.skipped = state.skipped.saturating_add(time).min(MAX_TIME));
-        self.timetables().iter().for_each(|timetable| timetable.wake());
+        for timetable in self.timetables().iter() {
+            timetable.wake();
+        }
     }
 
     /// Reads the timetables in turn. A delivery may meanwhile replace its message by a post to a

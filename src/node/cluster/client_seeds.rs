@@ -29,7 +29,9 @@ impl ClientSeeds {
             }
         };
         if let Some(file) = self.file.clone() {
-            core.tasks.run_blocking(move || file.read()).await.into_iter().for_each(&mut add);
+            if let Some(found) = core.tasks.run_blocking(move || file.read()).await {
+                add(found);
+            }
         }
         if let Some(source) = self.source.clone() {
             add(source.look_up().await);

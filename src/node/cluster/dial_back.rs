@@ -124,7 +124,9 @@ impl DialBackCheck {
         if let Some(previous) = previous.filter(|old| Some(old) != self.reported.as_ref()) {
             core.diagnostics().clear(Code::MemberNotDialable, previous);
         }
-        problem.into_iter().for_each(|problem| core.diagnostics().raise(problem));
+        if let Some(problem) = problem {
+            core.diagnostics().raise(problem);
+        }
     }
 
     /// Returns a diagnostic about the member that cannot be dialled, or about this node if it

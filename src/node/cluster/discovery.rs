@@ -165,7 +165,9 @@ impl SeedDiscovery {
     fn begin_round(&mut self) {
         self.round_started = now();
         let names: Vec<_> = self.resolver.aliases().cloned().collect();
-        names.into_iter().for_each(|name| self.look_up(name));
+        for name in names {
+            self.look_up(name);
+        }
         if let Some(file) = self.parts.file.clone().filter(|_| !self.is_reading_file) {
             self.is_reading_file = true;
             self.lookups.spawn_blocking_on(

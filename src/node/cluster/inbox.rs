@@ -131,7 +131,9 @@ mod tests {
     #[test]
     fn single_peer_cannot_fill_inbox() {
         let inbox = inbox(|settings| settings.max_pdus_of_peer = 2);
-        (0..5).for_each(|_| _ = inbox.receive(&peer(1), b"flood"));
+        for _ in 0..5 {
+            _ = inbox.receive(&peer(1), b"flood");
+        }
         inbox.receive(&peer(2), b"honest");
         assert_eq!(inbox.dropped(), 3);
         let taken: Vec<_> = std::iter::from_fn(|| inbox.pop()).map(|(from, _)| from).collect();
@@ -147,14 +149,18 @@ mod tests {
         bytes.receive(&peer(2), &[0; 1]);
         assert_eq!(bytes.dropped(), 1);
         let pdus = inbox(|settings| settings.max_pdus = 3);
-        (1..=5).for_each(|uid| _ = pdus.receive(&peer(uid), b"x"));
+        for uid in 1..=5 {
+            _ = pdus.receive(&peer(uid), b"x");
+        }
         assert_eq!(pdus.dropped(), 2);
     }
 
     #[test]
     fn limits_below_two_pdus_are_raised_to_two() {
         let inbox = inbox(|settings| (settings.max_pdus, settings.max_pdus_of_peer) = (1, 1));
-        (0..4).for_each(|_| _ = inbox.receive(&peer(1), b"x"));
+        for _ in 0..4 {
+            _ = inbox.receive(&peer(1), b"x");
+        }
         assert_eq!(inbox.dropped(), 2);
     }
 }

@@ -160,7 +160,9 @@ impl MembersFile {
     /// Writes the file. Symbolic links are followed and left in place.
     fn write(&self, record: &MembersRecord) -> io::Result<()> {
         let mut text = format!("{HEADER_PREFIX}{}\n", record.cluster);
-        record.members.iter().for_each(|member| text += &format!("{member}\n"));
+        for member in record.members.iter() {
+            text += &format!("{member}\n");
+        }
         for (member, centre) in record.members.iter().zip(&record.centres) {
             text += &format!("{DATA_CENTRE_PREFIX}{centre}: {member}\n");
         }

@@ -630,10 +630,11 @@ impl Cluster {
         // Outside a cluster, stalled services are only a consequence, so omit their diagnostics.
         if !explanation.is_outside() {
             let sources = self.shared.sources.read();
-            sources
-                .iter()
-                .flat_map(|source| source())
-                .for_each(|diagnostic| explanation.report(diagnostic));
+            for source in sources.iter() {
+                for diagnostic in source() {
+                    explanation.report(diagnostic);
+                }
+            }
         }
         Ok(explanation)
     }

@@ -83,7 +83,9 @@ impl Redial {
         let round = usize::try_from(self.round).unwrap_or_default();
         let first = round.saturating_mul(count).checked_rem(in_backoff.len()).unwrap_or_default();
         let others = in_backoff.iter().cycle().skip(first);
-        others.take(count.min(in_backoff.len())).for_each(|peer| peer.redial_now());
+        for peer in others.take(count.min(in_backoff.len())) {
+            peer.redial_now();
+        }
     }
 }
 

@@ -186,7 +186,9 @@ mod tests {
         drop(updates.next().await);
         let last = 3 * Settings::default().observe.stream_capacity as u64;
         channels.view.send_modify(|view| view.last_sequence = last);
-        (1..=last).for_each(|number| publish(&channels, number));
+        for number in 1..=last {
+            publish(&channels, number);
+        }
         let again = updates.next().await;
         let Some(ClusterUpdate::Snapshot { missed, .. }) = again else { panic!("{again:?}") };
         assert_eq!(missed, last);

@@ -193,8 +193,9 @@ fn reserve_capacity(entries: &mut Vec<Entry>, code: Code, origin: Option<&str>) 
     }
     if competitors().count() >= MAX_PER_CODE {
         let mut counts = HashMap::<&str, usize>::default();
-        competitors()
-            .for_each(|(_, entry)| *counts.entry(&entry.diagnostic().message).or_default() += 1);
+        for (_, entry) in competitors() {
+            *counts.entry(&entry.diagnostic().message).or_default() += 1;
+        }
         let evicted = competitors().max_by_key(|(_, entry)| {
             (counts[&*entry.diagnostic().message], Reverse(entry.last_raised()))
         });

@@ -45,7 +45,9 @@ impl CompletedAsks {
     /// raises ask throughput by up to 20 %, but lets a CPU-bound caller delay the others. Yielding
     /// between replies costs a quarter of the throughput.
     pub(super) fn wake(&mut self) {
-        self.wakers.drain(..).for_each(Waker::wake);
+        for waker in self.wakers.drain(..) {
+            waker.wake();
+        }
     }
 
     /// Records that all frames up to an ask have arrived at the peer.

@@ -228,7 +228,9 @@ impl Dispatcher {
             ClusterFrame::Unknown if roster_pdu(raw).is_some() => self.handle_roster(raw.body),
             ClusterFrame::Unknown if cancelled_ask(raw).is_some() => {
                 let cancelled = cancelled_ask(raw).filter(|_| self.is_active);
-                cancelled.into_iter().for_each(|ask| self.from.peer.handle_cancel(ask));
+                if let Some(ask) = cancelled {
+                    self.from.peer.handle_cancel(ask);
+                }
             }
             ClusterFrame::Control(pdu) => return self.handle_control(pdu),
             ClusterFrame::Proof(pdu) => return Ok(Some(Pause::Proof(pdu))),

@@ -100,7 +100,9 @@ impl Routes {
     /// Evicts the restricted routes, so that each is resolved again on its next message. All
     /// batches must be empty.
     pub(crate) fn evict_restricted(&mut self) {
-        self.by_target.iter_mut().for_each(|routes| routes.retain(|route| !route.is_restricted));
+        for routes in self.by_target.iter_mut() {
+            routes.retain(|route| !route.is_restricted);
+        }
         self.len = self.by_target.iter().map(Vec::len).sum();
         self.has_restricted = false;
     }

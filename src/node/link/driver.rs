@@ -468,9 +468,13 @@ impl Driver {
         self.reporter().activated(&peer, handle);
         let (received, credit_state) = self.peer.open_gate(link, peer.clone(), is_first);
         let owed = self.peer.take_carried_refusals();
-        owed.iter().for_each(|pdu| self.push_control(link, pdu));
+        for pdu in owed.iter() {
+            self.push_control(link, pdu);
+        }
         self.push_control(link, &ControlPdu::Activate { generation, received });
-        credit_state.iter().for_each(|pdu| self.push_control(link, pdu));
+        for pdu in credit_state.iter() {
+            self.push_control(link, pdu);
+        }
         self.announce_capabilities(link, terms);
         self.peer.decide_forms();
         if let Some(handle) = handle {

@@ -151,7 +151,9 @@ impl<'a> Writer<'a> {
         #[cfg(feature = "admin")]
         if context.peer.tap.is_attached() {
             let text = |id| context.peer.outbox.text(id);
-            batch.pieces().iter().for_each(|bytes| context.peer.tap.capture_written(bytes, &text));
+            for bytes in batch.pieces().iter() {
+                context.peer.tap.capture_written(bytes, &text);
+            }
         }
         match bulk {
             Some(bulk) if context.shared.peer_reads_bulk.load(Ordering::Acquire) => {

@@ -308,8 +308,11 @@ impl Directory {
     /// open](Self::keep_open).
     pub(crate) fn close_to_peers(&self) {
         self.is_closed_to_peers.store(true, Ordering::Release);
-        let closed = self.entries.iter().filter(|entry| !entry.registered.stays_open());
-        closed.for_each(|entry| entry.registered.restrict_to(MessageOrigin::ThisNode));
+        for entry in self.entries.iter() {
+            if !entry.registered.stays_open() {
+                entry.registered.restrict_to(MessageOrigin::ThisNode);
+            }
+        }
     }
 
     /// Allows peers to send to an actor until the actor stops, even during node shutdown.
@@ -317,10 +320,9 @@ impl Directory {
     /// The shutdown waits for the actor to stop, so the caller is responsible for stopping the
     /// actor.
     pub(crate) fn keep_open(&self, local: &str) {
-        let keep = |registered: Arc<RegistrationState>| {
-            registered.stays_open.store(true, Ordering::Release)
-        };
-        self.registered(local).into_iter().for_each(keep);
+        if let Some(registered) = self.registered(local) {
+            registered.stays_open.store(true, Ordering::Release);
+        }
     }
 
     /// Returns whether messages from `peer` are refused because the node is shutting down.

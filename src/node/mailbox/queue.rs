@@ -471,7 +471,9 @@ mod tests {
         let mut queue = MessageQueue::new();
         let decoder = decoder(&node, "/user/a");
         let capacity_after = |messages: usize, queue: &mut MessageQueue<Number>| {
-            (0..messages).for_each(|_| queue.push_encoded(&decoder, &[0; 1_000]));
+            for _ in 0..messages {
+                queue.push_encoded(&decoder, &[0; 1_000]);
+            }
             assert_eq!(std::iter::from_fn(|| queue.pop_undecoded()).count(), messages);
             queue.encoded.capacity()
         };

@@ -78,7 +78,9 @@ impl Services {
     /// Notifies all `on_end` callbacks that a registration has ended.
     pub(crate) fn notify_ended(&self, registered: &RegistrationState, has_panicked: bool) {
         let callbacks = Arc::clone(&self.on_end.read());
-        callbacks.iter().for_each(|callback| callback(registered, has_panicked));
+        for callback in callbacks.iter() {
+            callback(registered, has_panicked);
+        }
     }
 
     /// Runs the hooks through which custom services hand off data that only this node holds.

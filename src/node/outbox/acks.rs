@@ -327,7 +327,9 @@ mod tests {
     fn lane_counts_advance_to_highest_position() {
         let mut dequeued = LaneCounts::default();
         let added = [Position::Bulk(2), Position::Ordinary(7), Position::Ordinary(3)];
-        added.into_iter().for_each(|position| dequeued.advance_to(Some(position)));
+        for position in added {
+            dequeued.advance_to(Some(position));
+        }
         dequeued.advance_to(None);
         assert_eq!(dequeued, LaneCounts { ordinary: 7, bulk: 2 });
     }
@@ -420,9 +422,9 @@ mod tests {
     fn handled_losses_are_counted_separately() {
         let mut acks = written(10);
         let dequeued = LaneCounts { ordinary: 15, bulk: 0 };
-        [7, 12, 14, 14].into_iter().for_each(|number| {
-            acks.mark_loss_handled(Position::Ordinary(number), dequeued, LossAccounting::Counted)
-        });
+        for number in [7, 12, 14, 14] {
+            acks.mark_loss_handled(Position::Ordinary(number), dequeued, LossAccounting::Counted);
+        }
         acks.acknowledge(5);
         assert_eq!(
             (acks.mark_unacked_lost(), acks.take_handled_losses(), acks.take_handled_losses()),

@@ -207,7 +207,9 @@ impl Lanes {
 
     /// Applies the receiver's account totals at the beginning of a link.
     pub(super) fn reconcile_credit(&mut self, accounts: &[Standing], is_last: bool) {
-        accounts.iter().for_each(|totals| self.flow.credit.reconcile(totals));
+        for totals in accounts.iter() {
+            self.flow.credit.reconcile(totals);
+        }
         if is_last {
             self.flow.credit.reconcile_unreported();
             self.flow.mark_all_ready();
@@ -370,9 +372,9 @@ impl Lanes {
             offset += frame.len();
             frames += 1;
         }
-        service_positions
-            .into_iter()
-            .for_each(|position| self.mark_loss_handled(position, LossAccounting::Ignored));
+        for position in service_positions {
+            self.mark_loss_handled(position, LossAccounting::Ignored);
+        }
         (Released { frames, bytes: offset - start }, HeldItem::remainder(bytes, offset))
     }
 

@@ -294,7 +294,9 @@ mod tests {
     #[test]
     fn drain_excludes_released_frames() {
         let mut held = HeldTells::default();
-        (0..3).for_each(|body| push(&mut held, 4, body));
+        for body in 0..3 {
+            push(&mut held, 4, body);
+        }
         let Some(HeldItem::Frames { bytes, .. }) = held.take_first(id(4)) else {
             panic!("expected a run of three frames")
         };

@@ -129,7 +129,9 @@ impl Outbox {
         // Record the manifest first, because the message may be held and then released immediately.
         self.inner.lock().names.mark_service_manifest(tell.manifest);
         self.offer(tell).inspect(|position| {
-            position.iter().for_each(|position| self.mark_service_frame(*position))
+            if let Some(position) = *position {
+                self.mark_service_frame(position);
+            }
         })
     }
 
@@ -340,16 +342,18 @@ impl Outbox {
         let mut inner = self.inner.lock();
         let dequeued = inner.dequeued();
         let last = [Position::Ordinary(received.ordinary), Position::Bulk(received.bulk)];
-        last.into_iter().for_each(|position| inner.acks.record_answer(position, dequeued));
+        for position in last {
+            inner.acks.record_answer(position, dequeued);
+        }
     }
 
     /// Marks the loss of frames as handled, because their senders have already been notified of a
     /// failure.
     pub(crate) fn mark_loss_handled(&self, positions: &[Position]) {
         let mut inner = self.inner.lock();
-        positions
-            .iter()
-            .for_each(|position| inner.mark_loss_handled(*position, LossAccounting::Counted));
+        for &position in positions.iter() {
+            inner.mark_loss_handled(position, LossAccounting::Counted);
+        }
     }
 
     /// Marks a frame as internal to tellwire, so that its loss is not reported.
@@ -607,7 +611,9 @@ fn visit_frames<'a>(
     for bytes in unwritten {
         let mut rest = bytes.as_slice();
         while let Some((raw, remaining)) = wire::split_frame(rest) {
-            Undelivered::parse(raw, texts).into_iter().for_each(&mut on_undelivered);
+            if let Some(undelivered) = Undelivered::parse(raw, texts) {
+                on_undelivered(undelivered);
+            }
             rest = remaining;
         }
     }

@@ -284,9 +284,13 @@ mod tests {
     #[test]
     fn credit_spent_before_receiver_totals_is_counted_once() {
         let mut credit = SendWindow::default();
-        (0..100).for_each(|_| assert!(credit.spend(id(0), 1)));
+        for _ in 0..100 {
+            assert!(credit.spend(id(0), 1));
+        }
         credit.begin_link(std::iter::empty());
-        (0..10).for_each(|_| assert!(credit.spend(id(0), 1)));
+        for _ in 0..10 {
+            assert!(credit.spend(id(0), 1));
+        }
         credit.reconcile(&totals(0, 90, 256));
         credit.reconcile(&totals(0, 256, 256));
         credit.reconcile_unreported();
@@ -297,7 +301,9 @@ mod tests {
     fn new_incarnation_starts_with_initial_window() {
         let mut credit = SendWindow::default();
         credit.grant(id(0), Amount { messages: 10_000, bytes: 1 << 30 });
-        (0..300).for_each(|_| assert!(credit.spend(id(0), 1)));
+        for _ in 0..300 {
+            assert!(credit.spend(id(0), 1));
+        }
         credit.reset((0..6).map(|_| (id(0), 1)));
         assert_eq!(spend_all(&mut credit, id(0), 1), 250);
     }

@@ -11,7 +11,9 @@ use crate::trace::Trace;
 /// Returns an outbox with practically unlimited credit.
 fn outbox() -> Outbox {
     let outbox = Outbox::new(Settings::default().outbox);
-    (0..8).for_each(|account| grant(&outbox, account, u64::from(u32::MAX)));
+    for account in 0..8 {
+        grant(&outbox, account, u64::from(u32::MAX));
+    }
     outbox
 }
 
@@ -139,7 +141,9 @@ fn only_user_messages_are_reported_as_lost() {
             interrupt(&outbox);
             offer_tell(&outbox, "/user/till", size).unwrap();
             offer_service_message(&outbox, size);
-            (0..8).for_each(|account| grant(&outbox, account, u64::from(u32::MAX)));
+            for account in 0..8 {
+                grant(&outbox, account, u64::from(u32::MAX));
+            }
             write(&outbox);
             assert_eq!(
                 (outbox.mark_unacked_lost(), outbox.take_handled_losses()),

@@ -105,9 +105,13 @@ impl Peer {
         }
         let limit = self.unanswered.load(Ordering::Relaxed) + SPARE_RECORDS;
         let Some(listener) = self.cancellations.insert(correlation, limit) else { return };
-        listener.token.iter().for_each(CancellationToken::cancel);
+        if let Some(token) = &listener.token {
+            token.cancel();
+        }
         if let Some((to, forwarded)) = listener.forwarded {
-            to.upgrade().into_iter().for_each(|to| to.cancel_ask(forwarded));
+            if let Some(to) = to.upgrade() {
+                to.cancel_ask(forwarded);
+            }
         }
     }
 

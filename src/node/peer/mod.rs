@@ -300,7 +300,9 @@ impl Peer {
         self.recv_window().restart();
         let mut unreported = std::mem::take(&mut *self.refusals.lock());
         let mut carried = self.carried_refusals.lock();
-        unreported.take().into_iter().for_each(|pdu| carried.requeue(pdu));
+        for pdu in unreported.take() {
+            carried.requeue(pdu);
+        }
     }
 
     /// Saves the refusal reports from the control lane, before the outbox clears the lane for a new

@@ -195,7 +195,9 @@ impl RecvWindow {
         }
         let accounts = self.accounts.iter().zip(0..).filter(|(account, _)| account.is_for(target));
         let ids: Vec<_> = accounts.filter_map(|(_, number)| AccountId::new(number)).collect();
-        ids.into_iter().for_each(|id| self.maybe_grant(id));
+        for id in ids {
+            self.maybe_grant(id);
+        }
     }
 
     /// Returns true if there are grants to send.

@@ -206,9 +206,13 @@ mod tests {
     async fn tell([ada, bob]: &[Node; 2], count: u64) {
         let before = ada.stats().dead_letters_total();
         let missing = bob.resolve(ada.path("/user/nobody").unwrap()).unwrap();
-        (0..count).for_each(|_| missing.tell(&7_u32).unwrap());
+        for _ in 0..count {
+            missing.tell(&7_u32).unwrap();
+        }
         until(|| ada.stats().dead_letters_total() == before + count).await;
-        bob.core().peers.remote().iter().for_each(|peer| peer.request_ack_exchange());
+        for peer in bob.core().peers.remote().iter() {
+            peer.request_ack_exchange();
+        }
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 

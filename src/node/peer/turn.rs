@@ -62,14 +62,18 @@ impl Turn {
             TurnState::Open(effects) => std::mem::take(effects),
             TurnState::Ended(_) => return,
         };
-        effects.into_iter().for_each(|effect| effect(Err(error.clone())));
+        for effect in effects {
+            effect(Err(error.clone()));
+        }
     }
 
     /// Ends the turn and runs its effects.
     pub(crate) fn end(&self, outcome: &Result<(), TurnError>) {
         let state = std::mem::replace(&mut *self.0.lock(), TurnState::Ended(outcome.clone()));
         if let TurnState::Open(effects) = state {
-            effects.into_iter().for_each(|effect| effect(outcome.clone()));
+            for effect in effects {
+                effect(outcome.clone());
+            }
         }
     }
 }

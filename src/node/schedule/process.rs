@@ -65,7 +65,9 @@ impl Process {
         let mut state = self.state.lock();
         state.pauses = state.pauses.saturating_sub(1);
         if state.pauses == 0 {
-            state.waiting.drain(..).for_each(Waker::wake);
+            for waker in state.waiting.drain(..) {
+                waker.wake();
+            }
         }
     }
 

@@ -131,8 +131,11 @@ fn redial_members(core: &Core, replica: &Replica) {
     let nodes = replica.nodes();
     let available = nodes.iter().filter(|member| member.is_available);
     let peers = available.filter_map(|member| core.peers.get(member.node.address()));
-    let broken = peers.filter(|peer| peer.is_disconnected.load(Ordering::Relaxed));
-    broken.for_each(|peer| peer.request_dial());
+    for peer in peers {
+        if peer.is_disconnected.load(Ordering::Relaxed) {
+            peer.request_dial();
+        }
+    }
 }
 
 impl<'a> Session<'a> {
@@ -219,7 +222,9 @@ impl<'a> Session<'a> {
                 return Err(FollowError::TooLarge);
             }
             if is_last {
-                replacement.into_iter().for_each(|tables| self.replica.replace(tables));
+                if let Some(tables) = replacement {
+                    self.replica.replace(tables);
+                }
                 self.cursor = cursor;
                 return Ok(());
             }

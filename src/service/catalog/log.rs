@@ -108,7 +108,9 @@ mod tests {
     #[test]
     fn pages_contain_only_the_latest_changes() {
         let mut log = ChangeLog::new(7);
-        (0..3).for_each(|key| log.record(id(key), value(0)));
+        for key in 0..3 {
+            log.record(id(key), value(0));
+        }
         let first = log.page(Cursor::default(), 1);
         assert_eq!((keys(&first), first.is_last), (vec!["0"], false));
         let rest = log.page(first.next, usize::MAX);

@@ -96,7 +96,9 @@ impl Replica {
             *self.nodes.write() = nodes;
         }
         if !changed.is_empty() {
-            self.listeners.read().iter().for_each(|listener| listener(changed));
+            for listener in self.listeners.read().iter() {
+                listener(changed);
+            }
         }
     }
 }

@@ -65,7 +65,9 @@ impl Server {
         });
         let listener = Arc::downgrade(&server);
         states.listen(move |entry| {
-            listener.upgrade().iter().for_each(|server| server.on_entry(entry))
+            if let Some(server) = listener.upgrade() {
+                server.on_entry(entry);
+            }
         });
         server
     }
@@ -121,7 +123,9 @@ impl Server {
             if is_starting {
                 self.states.wait_for_sync(&core).await;
             }
-            self.update(&core).iter().for_each(|client| send_hint(&core, client));
+            for client in self.update(&core).iter() {
+                send_hint(&core, client);
+            }
             sleep(MIN_UPDATE_INTERVAL).await;
             tokio::select! { biased;
                 Ok(()) = view.changed() => {}
@@ -155,7 +159,9 @@ impl Server {
         });
         let before = served.log.head();
         served.set_nodes(nodes);
-        changes.into_iter().for_each(|(value, id)| served.log.record(id, value));
+        for (value, id) in changes {
+            served.log.record(id, value);
+        }
         if served.log.head() == before {
             HashSet::default()
         } else {

@@ -62,7 +62,9 @@ mod tests {
         }
         assert_eq!(shards_for(64), [55, 21, 62, 35, 35]);
         let mut counts = [0_u32; 64];
-        (0..64_000).for_each(|n| counts[usize::from(shard_of(&format!("key-{n}"), 64))] += 1);
+        for n in 0..64_000 {
+            counts[usize::from(shard_of(&format!("key-{n}"), 64))] += 1;
+        }
         assert!(counts.iter().all(|count| (800..1_200).contains(count)), "{counts:?}");
     }
 }

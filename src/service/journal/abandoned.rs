@@ -94,8 +94,11 @@ impl AbandonedFollowers {
             }
         }
         let previous = std::mem::replace(&mut *self.0.lock(), tracked.clone());
-        let resolved = previous.iter().filter(|(key, _)| !tracked.contains_key(key));
-        resolved.for_each(|(_, (status, _))| status.clear_stall(|_| true));
+        for (key, (status, _)) in &previous {
+            if !tracked.contains_key(key) {
+                status.clear_stall(|_| true);
+            }
+        }
     }
 }
 

@@ -293,7 +293,9 @@ impl NodeBuilder {
         self.before_opening(move |node| {
             DeliveryRegistry::of(node.core()).add_store(&store);
             let receiver: Option<Arc<JournalReceiver>> = node.core().slots.get();
-            receiver.into_iter().for_each(|receiver| receiver.persist_in(&store));
+            if let Some(receiver) = receiver {
+                receiver.persist_in(&store);
+            }
             Ok(())
         })
     }

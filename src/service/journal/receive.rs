@@ -129,9 +129,9 @@ impl JournalReceiver {
                 None => return reply_to.fail(Reason::NodeStopped),
             };
             let exact = exact.and_then(|number| Some((key_without_term(&key)?, number)));
-            exact.into_iter().for_each(|(any_term_key, number)| {
+            if let Some((any_term_key, number)) = exact {
                 receiver.stored_positions.lock().insert(any_term_key, number);
-            });
+            }
             receiver.subscriptions.lock().cache_position(&key, last);
             receiver.dispatch_batch(batch, &from, reply_to);
         });
@@ -524,7 +524,9 @@ mod tests {
         let last = RecordStamp { time: 1, number: 1 };
         receiver.subscriptions.lock().cache_position(&"gone".into(), last);
         let cached = || receiver.subscriptions.lock().cached_position("gone").last;
-        (1..POSITIONS_PER_TRIM).for_each(|_| receiver.count_position());
+        for _ in 1..POSITIONS_PER_TRIM {
+            receiver.count_position();
+        }
         assert_eq!(cached(), last);
         receiver.count_position();
         assert_eq!(cached(), RecordStamp::NONE);

@@ -185,7 +185,9 @@ impl DeliveryRegistry {
                 >= MAX_SYNC_STATUSES
         {
             let oldest = deliveries.iter().position(|status| status.mode == DeliveryMode::Sync);
-            oldest.into_iter().for_each(|oldest| drop(deliveries.remove(oldest)));
+            if let Some(oldest) = oldest {
+                deliveries.remove(oldest);
+            }
         }
         drop(deliveries);
         known.unwrap_or_else(|| self.add(DeliveryMode::Sync, store, journal, receiver))
@@ -378,7 +380,9 @@ impl DeliveryStatus {
 
     fn end_stall_if(&self, predicate: impl FnOnce(&mut Stall) -> bool) {
         let ended = self.stall.lock().take_if(predicate);
-        ended.and_then(|stall| stall.condition).iter().for_each(Condition::log_end);
+        if let Some(condition) = ended.and_then(|stall| stall.condition) {
+            condition.log_end();
+        }
     }
 }
 

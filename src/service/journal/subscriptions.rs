@@ -195,7 +195,9 @@ impl Subscriptions {
         let gone: Vec<_> = self.by_peer.keys().filter(|peer| is_gone(peer)).cloned().collect();
         for peer in gone {
             let usage = self.by_peer.remove(&peer).unwrap_or_default();
-            usage.entries.iter().for_each(|id| self.evict(&peer, id));
+            for id in usage.entries.iter() {
+                self.evict(&peer, id);
+            }
         }
     }
 
@@ -300,7 +302,9 @@ impl Subscriptions {
         if actor_entries.is_empty() {
             self.by_actor.remove(actor);
         }
-        entry.into_iter().for_each(|entry| self.cache_entry_position(key, &entry.subscription));
+        if let Some(entry) = entry {
+            self.cache_entry_position(key, &entry.subscription);
+        }
     }
 
     fn cache_entry_position(&mut self, key: &Arc<str>, subscription: &Subscription) {

@@ -170,8 +170,11 @@ impl Transaction {
     /// must return an error from its handler. Otherwise, the record counts as handled even if
     /// nothing was written.
     pub async fn commit(self) -> Result<Committed, StoreError> {
-        let set_status =
-            |status| self.in_flight.iter().for_each(|record| record.set_commit_status(status));
+        let set_status = |status| {
+            if let Some(record) = &self.in_flight {
+                record.set_commit_status(status);
+            }
+        };
         for check in self.checks {
             check().await.map_err(|error| {
                 if let JournalError::Store(_) = error {
@@ -186,7 +189,9 @@ impl Transaction {
         let writes_position = self.ops.iter().any(|op| matches!(op, WriteOp::SetPosition { .. }));
         let outcome =
             self.store.write(self.ops).await.inspect_err(|_| set_status(CommitStatus::Unknown))?;
-        self.after_commit.into_iter().for_each(|action| action());
+        for action in self.after_commit {
+            action();
+        }
         if let Some(in_flight) = self.in_flight.as_ref().filter(|_| writes_position) {
             let is_refused = matches!(outcome, Outcome::AlreadyHandled);
             in_flight

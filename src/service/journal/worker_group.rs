@@ -185,7 +185,9 @@ impl GroupScheduler {
                     record.number > *last_handled || unhandled.binary_search(&record.number).is_ok()
                 };
                 let records = records.into_iter().filter(is_unhandled);
-                records.for_each(|record| self.queue.add(record, Attempts::default()));
+                for record in records {
+                    self.queue.add(record, Attempts::default());
+                }
             }
             Err(error) => source.record_stall(self.last_read + 1, error.to_string()),
         }
@@ -380,9 +382,9 @@ impl GroupScheduler {
         let BatchResult { through, failure, .. } = result;
         let bit = member.bit;
         let handled = assigned.partition_point(|(record, _)| record.number <= through);
-        assigned
-            .drain(..handled)
-            .for_each(|(record, _)| drop(self.failures.remove(&record.number)));
+        for (record, _) in assigned.drain(..handled) {
+            drop(self.failures.remove(&record.number));
+        }
         let failure = failure.map(|failure| self.count_crashes(&mut assigned, failure));
         let mut unhandled = assigned.into_iter();
         // The failure applies to the first unhandled record.
@@ -391,7 +393,9 @@ impl GroupScheduler {
         {
             self.on_failure(source, path, bit, record, attempts, &failure).await;
         }
-        unhandled.for_each(|(record, attempts)| self.queue.add(record, attempts));
+        for (record, attempts) in unhandled {
+            self.queue.add(record, attempts);
+        }
         let mut unhandled = self.unhandled_numbers();
         source.confirm(unhandled.iter().min().map_or(self.last_read, |first| first - 1));
         // Some records that were left unhandled before this delivery started may not have been read
@@ -416,7 +420,9 @@ impl GroupScheduler {
         if !failure.is_link_lost() {
             return failure;
         }
-        assigned.iter_mut().for_each(|(_, attempts)| attempts.crashes.increment());
+        for (_, attempts) in assigned.iter_mut() {
+            attempts.crashes.increment();
+        }
         if !matches!(assigned, [(_, attempts)] if attempts.crashes.is_culprit()) {
             return failure;
         }

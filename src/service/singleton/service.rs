@@ -353,7 +353,9 @@ impl Task {
             }
         }
         self.stop_run(false, "`stop` was called on this node").await;
-        self.lease.iter_mut().for_each(SingletonLease::end_run);
+        if let Some(lease) = &mut self.lease {
+            lease.end_run();
+        }
         self.groups.withdraw_standby(&self.core, &self.config.name);
         let entry =
             SingletonEntry { numbers: self.candidate.into_numbers(), ..SingletonEntry::default() };

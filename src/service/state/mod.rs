@@ -216,7 +216,9 @@ impl Node {
     pub fn state<V: RemoteMessage>(&self, name: &str) -> State<V> {
         let state = State { core: Arc::clone(self.core()), name: name.into(), value: PhantomData };
         // Start the gossip task, so that this node begins to receive the other members' entries.
-        state.states().into_iter().for_each(|states| states.ensure_started(self.core()));
+        if let Some(states) = state.states() {
+            states.ensure_started(self.core());
+        }
         state
     }
 }

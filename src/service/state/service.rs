@@ -116,7 +116,9 @@ impl StateService {
     /// Notifies local listeners and subscribers of a new entry. The caller must hold the table's
     /// lock, so that notifications arrive in the order of the changes.
     fn notify_local(&self, entry: &Arc<Entry>) {
-        self.listeners.read().iter().for_each(|listener| listener(entry));
+        for listener in self.listeners.read().iter() {
+            listener(entry);
+        }
         self.changes.publish(Arc::clone(entry));
     }
 
@@ -339,10 +341,9 @@ impl StateService {
                 Step::Tell(pdu) => tell(&core, from, &pdu),
                 Step::SendPending => self.send_pending(&core, from.clone()),
                 Step::Reply(status) => {
-                    reply_to
-                        .take()
-                        .into_iter()
-                        .for_each(|reply_to| reply_to.reply_from_service(&status));
+                    if let Some(reply_to) = reply_to.take() {
+                        reply_to.reply_from_service(&status);
+                    }
                 }
             }
         }
@@ -418,16 +419,17 @@ impl StateService {
                 let mut targets = self.choose_targets(&core, self.settings.push_to);
                 targets.extend(self.linked_leavers(&core));
                 for pdu in &pushes {
-                    targets.iter().for_each(|member| tell(&core, member.address(), pdu));
+                    for member in targets.iter() {
+                        tell(&core, member.address(), pdu);
+                    }
                 }
             }
             if is_round {
                 let target = self.choose_targets(&core, PushTo::Members(1));
                 let checksum = self.replicator.lock().start_comparison(self.clock.moment());
-                target
-                    .iter()
-                    .zip(checksum)
-                    .for_each(|(member, checksum)| tell(&core, member.address(), &checksum));
+                if let (Some(member), Some(checksum)) = (target.first(), checksum) {
+                    tell(&core, member.address(), &checksum);
+                }
             }
         }
     }
@@ -444,7 +446,9 @@ impl StateService {
         let Some(pdu) = recent.resend_message(self.replicator.lock().table()) else { return };
         let targets =
             self.choose_targets_where(core, self.settings.push_to, |node| missed.contains(node));
-        targets.iter().for_each(|member| tell(core, member.address(), &pdu));
+        for member in targets.iter() {
+            tell(core, member.address(), &pdu);
+        }
     }
 
     /// Returns the leaving members that are still connected. They keep no entries for the cluster,

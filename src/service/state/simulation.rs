@@ -242,8 +242,9 @@ impl Spread {
         self.schedule_event(self.now + self.settings.gossip_interval, Event::Round(member));
         let now = self.moment(member);
         if let Some(pdu) = self.members[member].replicator.start_comparison(now) {
-            let to = self.choose(member, PushTo::Members(1));
-            to.into_iter().for_each(|to| self.send(member, to, pdu.clone()));
+            for to in self.choose(member, PushTo::Members(1)) {
+                self.send(member, to, pdu.clone());
+            }
         }
     }
 

@@ -126,10 +126,9 @@ impl Table {
             let is_matching_tombstone = |existing: &Arc<Entry>| {
                 existing.is_tombstone() && existing.version == entry.version
             };
-            existing
-                .filter(is_matching_tombstone)
-                .into_iter()
-                .for_each(|tombstone| self.evict(now, &tombstone));
+            if let Some(tombstone) = existing.filter(is_matching_tombstone) {
+                self.evict(now, &tombstone);
+            }
             return Ok(Merged::Known);
         }
         if existing.is_some_and(|existing| existing.rank() >= entry.rank()) {
@@ -219,7 +218,9 @@ impl Table {
             |received_at: Instant| now.instant.saturating_duration_since(received_at) >= max_age;
         while self.tombstones.front().is_some_and(|(received_at, _)| is_old(*received_at)) {
             let first = self.tombstones.pop_front().and_then(|(_, hash)| self.by_hash.get(&hash));
-            first.cloned().into_iter().for_each(|tombstone| self.evict(now, &tombstone));
+            if let Some(tombstone) = first.cloned() {
+                self.evict(now, &tombstone);
+            }
         }
         self.expired.prune(now.instant);
     }

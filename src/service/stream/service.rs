@@ -73,7 +73,11 @@ pub(super) fn open(core: &Core, asker: ReplyTo) -> Result<Arc<Producer>, ReplyEr
     #[cfg(feature = "entities")]
     if let Some(turn) = turn {
         turn.stage(move |outcome| match outcome {
-            Ok(()) => streams.get(id).iter().for_each(|producer| producer.expect_pull(expires_at)),
+            Ok(()) => {
+                if let Some(producer) = streams.get(id) {
+                    producer.expect_pull(expires_at);
+                }
+            }
             Err(_) => streams.close(id),
         });
         return Ok(producer);
@@ -91,7 +95,9 @@ impl Streams {
             },
             (StreamPdu::Pull { .. }, None) => {}
             (StreamPdu::KeepAlive { id }, _) => {
-                self.get(*id).iter().for_each(|producer| producer.keep_alive());
+                if let Some(producer) = self.get(*id) {
+                    producer.keep_alive();
+                }
             }
             (StreamPdu::Close { id }, _) => self.close(*id),
         }
@@ -120,8 +126,11 @@ impl Streams {
         let producers = table.by_id.iter().map(|(id, (producer, _))| (*id, Arc::clone(producer)));
         let producers: Vec<_> = producers.collect();
         drop(table);
-        let closed = producers.iter().filter(|(_, producer)| !is_open(producer));
-        closed.for_each(|(id, _)| self.close(*id));
+        for (id, producer) in &producers {
+            if !is_open(producer) {
+                self.close(*id);
+            }
+        }
         !producers.is_empty()
     }
 }

@@ -184,7 +184,9 @@ mod tests {
         assert!(incoming.begin_pending_reply(&node(2), 3));
         incoming.end_pending_reply(&node(1));
         assert!(incoming.begin_pending_reply(&node(1), 3));
-        (0..3).for_each(|_| incoming.end_pending_reply(&node(1)));
+        for _ in 0..3 {
+            incoming.end_pending_reply(&node(1));
+        }
         incoming.end_pending_reply(&node(2));
         assert!(incoming.pending_replies.is_empty());
     }

@@ -145,7 +145,9 @@ impl OutgoingWatches {
     /// Cancels all watches held by a local actor that has terminated.
     pub(super) fn close_all_for(&mut self, registration: u64, steps: &mut Vec<Step>) {
         let Some(watches) = self.by_actor.remove(&registration) else { return };
-        watches.into_values().for_each(|number| self.close(number, steps));
+        for number in watches.into_values() {
+            self.close(number, steps);
+        }
     }
 
     /// Records the watched node's confirmation, which names the registration being watched.
@@ -182,7 +184,9 @@ impl OutgoingWatches {
     /// Updates all watches on a node according to the current state of that node.
     pub(super) fn reconcile(&mut self, now: Instant, peer: &PeerView, steps: &mut Vec<Step>) {
         let numbers = self.by_node.get(&peer.address).cloned().unwrap_or_default();
-        numbers.into_iter().for_each(|number| self.reconcile_one(now, number, peer, steps));
+        for number in numbers {
+            self.reconcile_one(now, number, peer, steps);
+        }
     }
 
     /// Updates a single watch according to the current state of its node.
@@ -206,7 +210,9 @@ impl OutgoingWatches {
 
     /// Restarts all unreachability timeouts after a local process pause.
     pub(super) fn reset_timeouts(&mut self) {
-        self.open.values_mut().for_each(|watch| watch.unreachable_since = None);
+        for watch in self.open.values_mut() {
+            watch.unreachable_since = None;
+        }
     }
 
     /// Returns the nodes whose actors are watched.

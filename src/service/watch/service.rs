@@ -134,7 +134,9 @@ impl WatchService {
     /// Cancels a watch held by a local actor.
     pub(super) fn unwatch_for(&self, watcher: &Context, actor: &RemoteRef) {
         let number = self.tables.lock().outgoing.find(watcher.registration(), actor.path());
-        number.into_iter().for_each(|number| self.close(number));
+        if let Some(number) = number {
+            self.close(number);
+        }
     }
 
     /// Starts a watch that lasts until the returned guard is dropped.
@@ -201,7 +203,9 @@ impl WatchService {
                         let service =
                             SERVICE_PATH.parse().and_then(|path: ActorPath| path.at(node));
                         let pdu = WatchPdu::Watching { number, registration };
-                        service.into_iter().for_each(|path| self.reply(&core, path, pdu.clone()));
+                        if let Ok(path) = service {
+                            self.reply(&core, path, pdu);
+                        }
                     }
                     Err(cause) => {
                         self.reply(&core, from.clone(), WatchPdu::Ended { number, cause });
@@ -324,7 +328,9 @@ impl WatchService {
                         let tables = self.tables.lock();
                         [tables.outgoing.nodes(), tables.incoming.nodes()].concat()
                     };
-                    nodes.iter().for_each(|node| self.reconcile(&core, node));
+                    for node in nodes.iter() {
+                        self.reconcile(&core, node);
+                    }
                     self.poll_closed_mailboxes(&core);
                 }
             }
@@ -422,10 +428,14 @@ impl WatchService {
             match step {
                 Step::Tell { node, from, pdu } => {
                     let service = SERVICE_PATH.parse().and_then(|path: ActorPath| path.at(&node));
-                    service.into_iter().for_each(|to| tell(core, to, &from, pdu.clone()));
+                    if let Ok(to) = service {
+                        tell(core, to, &from, pdu);
+                    }
                 }
                 Step::Dial(node) => {
-                    core.peer(&node).into_iter().for_each(|peer| peer.request_dial());
+                    if let Ok(peer) = core.peer(&node) {
+                        peer.request_dial();
+                    }
                 }
                 // Sending fails only if the task has stopped waiting, in which case the task
                 // cancels its watch.
@@ -501,7 +511,9 @@ pub(in crate::service) fn deliver_terminated(
     let is_registered = current.is_some_and(|current| current.number == registration);
     let to = path.parse().ok().filter(|_| is_registered);
     let from = terminated.path.to_string();
-    to.into_iter().for_each(|to| tell(core, to, &from, terminated.clone()));
+    if let Some(to) = to {
+        tell(core, to, &from, terminated.clone());
+    }
 }
 
 /// Sends a message on behalf of the path `from`. If the queue is full, a task waits for capacity.

@@ -105,7 +105,9 @@ impl Request for ReadDue {
         let entities = rows.chunk_by(|row, next| row.get::<_, i32>(0) == next.get::<_, i32>(0));
         let parse = |(first, others): (&Row, &[Row])| {
             let mut due = Self::parse_row(first);
-            others.iter().for_each(|row| add_row(&mut due.value, row));
+            for row in others.iter() {
+                add_row(&mut due.value, row);
+            }
             due
         };
         entities.filter_map(<[Row]>::split_first).map(parse).collect()

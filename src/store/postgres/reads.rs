@@ -395,7 +395,9 @@ impl SharedBackend for Arc<PostgresBackend> {
     fn read_first_format(&self, journal: &str) -> Result<Option<Arc<str>>, StoreError> {
         let rows = self.query(FIRST_FORMAT, vec![Arg::text(escape(journal))])?;
         let format = rows.first().and_then(|row| row.get::<_, Option<&str>>(0));
-        format.into_iter().for_each(|format| self.cache.set_first_format(journal, format));
+        if let Some(format) = format {
+            self.cache.set_first_format(journal, format);
+        }
         Ok(format.map(Into::into))
     }
 

@@ -88,9 +88,9 @@ pub(super) async fn run<R: Request>(backend: Arc<PostgresBackend>) {
         match query(&backend, &mut batch).await {
             Ok(responses) => {
                 let answered = batch.drain(..responses.len().min(batch.len()));
-                answered
-                    .zip(responses)
-                    .for_each(|(pending, response)| pending.answer(Ok(response)));
+                for (pending, response) in answered.zip(responses) {
+                    pending.answer(Ok(response));
+                }
                 limit = (2 * limit).min(R::MAX_BATCH);
             }
             // Retry the batch. Each caller has its own timeout.
@@ -185,6 +185,8 @@ impl<R: Request> Queue<R> {
 
     fn put_back(&self, unanswered: Vec<Pending<R>>) {
         let mut waiting = self.waiting.lock();
-        unanswered.into_iter().rev().for_each(|pending| waiting.push_front(pending));
+        for pending in unanswered.into_iter().rev() {
+            waiting.push_front(pending);
+        }
     }
 }

@@ -89,7 +89,9 @@ impl WriteQueue {
     /// Records that the callers of the previous batch have been answered.
     pub(super) fn finished(&mut self) {
         let unblocked = self.retried.as_ref().and_then(|lane| self.blocked.remove(lane));
-        unblocked.into_iter().for_each(|blocked| self.put_back(blocked.writes));
+        if let Some(blocked) = unblocked {
+            self.put_back(blocked.writes);
+        }
         if self.waiting.is_empty() {
             self.limit = usize::MAX;
         }
@@ -138,7 +140,9 @@ impl WriteQueue {
     }
 
     fn put_back(&mut self, writes: VecDeque<QueuedWrite>) {
-        writes.into_iter().rev().for_each(|write| self.waiting.push_front(write));
+        for write in writes.into_iter().rev() {
+            self.waiting.push_front(write);
+        }
     }
 }
 

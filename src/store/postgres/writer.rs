@@ -172,10 +172,10 @@ impl Writer {
             _ => true,
         });
         if write.ops.is_empty() {
-            return write
-                .done
-                .into_iter()
-                .for_each(|done| drop(done.send(Ok(Outcome::Written(0)))));
+            if let Some(done) = write.done {
+                drop(done.send(Ok(Outcome::Written(0))));
+            }
+            return;
         }
         self.queue.waiting.push_back((write, Instant::now()));
     }

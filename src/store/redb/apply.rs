@@ -176,7 +176,9 @@ impl Writer {
         journal: &Arc<str>,
     ) -> Result<(), DbError> {
         self.tail(tables, journal)?;
-        self.journals.get_mut(journal).into_iter().for_each(|tail| tail.retention_checked = None);
+        if let Some(tail) = self.journals.get_mut(journal) {
+            tail.retention_checked = None;
+        }
         Ok(())
     }
 

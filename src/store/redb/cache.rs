@@ -57,9 +57,9 @@ impl RedbBackend {
         for op in ops {
             match op {
                 WriteOp::Append { journal, .. } | WriteOp::Merge { journal, .. } => {
-                    last(journal)
-                        .into_iter()
-                        .for_each(|last| self.cache_last_record(journal, last));
+                    if let Some(last) = last(journal) {
+                        self.cache_last_record(journal, last);
+                    }
                 }
                 WriteOp::Confirm { journal, follower, number, .. } => {
                     self.cache_confirmed(journal, follower, Some(*number));
@@ -108,7 +108,9 @@ impl RedbBackend {
     pub(super) fn cache_first_records(&self, journals: impl IntoIterator<Item = (Arc<str>, u64)>) {
         let mut metadata = self.cache.write();
         for (name, first) in journals {
-            metadata.journals.get_mut(&name).into_iter().for_each(|journal| journal.first = first);
+            if let Some(journal) = metadata.journals.get_mut(&name) {
+                journal.first = first;
+            }
         }
     }
 
@@ -201,7 +203,9 @@ impl Metadata {
             for entry in table.iter()? {
                 let (key, gaps) = entry?;
                 let position = metadata.positions.get_mut(key.value());
-                position.into_iter().for_each(|position| position.gaps = gaps.value());
+                if let Some(position) = position {
+                    position.gaps = gaps.value();
+                }
             }
         }
         if let Some(exact) = open_optional(read, EXACT)? {

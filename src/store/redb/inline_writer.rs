@@ -50,7 +50,9 @@ impl InlineWriter {
         if timer.as_ref().is_some_and(|(task, at)| Some(*at) == deadline && !task.is_finished()) {
             return;
         }
-        timer.take().iter().for_each(|(task, _)| task.abort());
+        if let Some((task, _)) = timer.take() {
+            task.abort();
+        }
         if let Some(deadline) = deadline.filter(|_| Handle::try_current().is_ok()) {
             let task = tokio::spawn(check_retention(Arc::downgrade(self), deadline));
             *timer = Some((task.abort_handle(), deadline));

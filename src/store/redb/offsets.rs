@@ -77,7 +77,9 @@ impl OffsetStorage for RedbBackend {
             Ok(parked)
         })?;
         // Fill the cache, because the caller looks up formats in a context that must not block.
-        parked.iter().for_each(|entry| drop(self.format(entry.record.format)));
+        for entry in parked.iter() {
+            drop(self.format(entry.record.format));
+        }
         Ok(parked)
     }
 
@@ -118,7 +120,9 @@ impl OffsetStorage for RedbBackend {
             }))
         })?;
         // Fill the cache, because the caller looks up formats in a context that must not block.
-        record.iter().for_each(|record| drop(self.format(record.format)));
+        if let Some(record) = &record {
+            drop(self.format(record.format));
+        }
         Ok(record)
     }
 

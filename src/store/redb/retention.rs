@@ -42,7 +42,9 @@ impl Writer {
                 policy,
                 2 * records + THRESHOLD_RECORDS,
             )?;
-            delay.into_iter().for_each(|delay| self.schedule_retention_check(now, delay));
+            if let Some(delay) = delay {
+                self.schedule_retention_check(now, delay);
+            }
             let tail = Tail { retention_checked: Some(current), ..tail };
             self.journals.insert(journal, tail);
         }

@@ -238,7 +238,9 @@ impl Writer {
         let (growing, small): (Vec<_>, Vec<_>) = writes.drain(..).partition(Write::adds_data);
         let (parking, mut growing): (Vec<_>, Vec<_>) =
             growing.into_iter().partition(Write::is_park_only);
-        self.journals.values_mut().for_each(|tail| tail.retention_checked = None);
+        for tail in self.journals.values_mut() {
+            tail.retention_checked = None;
+        }
         self.applies_all_policies = true;
         let small_result = self.try_commit(backend, &small);
         self.send_results(small, &small_result);
@@ -373,14 +375,18 @@ impl Writer {
                 .get(journal)
                 .map(|tail| RecordStamp { time: tail.header.time, number: tail.last })
         };
-        deferred.values().for_each(|op| backend.update_cache(slice::from_ref(op), last));
+        for op in deferred.values() {
+            backend.update_cache(slice::from_ref(op), last);
+        }
         for (write, outcome) in writes {
             if !matches!(
                 outcome,
                 Outcome::AlreadyHandled | Outcome::Refused { .. } | Outcome::Stale
             ) {
                 backend.update_cache(&write.ops, last);
-                write.ops.iter().for_each(|op| self.wake_tails(op));
+                for op in write.ops.iter() {
+                    self.wake_tails(op);
+                }
             }
         }
         backend.evict_cached_positions(self.evicted_positions.drain());

@@ -99,7 +99,9 @@ impl Reader<'_> {
         let mut flush = |batch: &mut Vec<Row>| {
             consume(batch)?;
             self.advance(batch.len() as u64)?;
-            batch.drain(..).for_each(|row| digest.add(&row));
+            for row in batch.drain(..) {
+                digest.add(&row);
+            }
             Ok(())
         };
         let mut batch = Vec::new();

@@ -232,6 +232,8 @@ impl SimCluster {
         let delays = mem::take(&mut self.network.settings);
         self.network.settings = delays.with_loss(0.0).with_duplication(0.0);
         let paused: Vec<_> = self.running().filter(|node| self.is_paused(*node)).collect();
-        paused.into_iter().for_each(|node| self.resume(node));
+        for node in paused {
+            self.resume(node);
+        }
     }
 }

@@ -188,7 +188,9 @@ mod tests {
         let now = Instant::now();
         let arrived = (0..10_000).map(|_| network.send(&mut rng, now, 1, 2).count());
         let mut counts = [0; 3];
-        arrived.for_each(|count| counts[count] += 1);
+        for count in arrived {
+            counts[count] += 1;
+        }
         assert!((2_300..2_700).contains(&counts[0]), "{counts:?}");
         assert!((3_500..4_000).contains(&counts[2]), "{counts:?}");
     }

@@ -54,7 +54,9 @@ mod tests {
     fn digest_covers_evicted_lines() {
         let digests = [["a", "c"], ["b", "c"]].map(|lines| {
             let mut trace = Trace::new(1);
-            lines.iter().for_each(|line| trace.record(Duration::ZERO, format_args!("{line}")));
+            for line in lines.iter() {
+                trace.record(Duration::ZERO, format_args!("{line}"));
+            }
             assert_eq!(trace.lines().collect::<Vec<_>>(), ["    0.000000 c"]);
             trace.digest()
         });

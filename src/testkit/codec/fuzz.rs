@@ -63,7 +63,9 @@ pub(super) fn check_corrupt_input(samples: Vec<Sample>, meter: Meter) {
             for other in &samples {
                 watchdog.decode(other, &sample.bytes);
             }
-            foreign_inputs().for_each(|bytes| watchdog.decode(sample, &bytes));
+            for bytes in foreign_inputs() {
+                watchdog.decode(sample, &bytes);
+            }
         }
     });
 }
@@ -71,7 +73,9 @@ pub(super) fn check_corrupt_input(samples: Vec<Sample>, meter: Meter) {
 /// Decodes each unmodified sample, checking the time and memory limits.
 pub(super) fn check_resource_limits(samples: Vec<Sample>, meter: Meter) {
     run_with_watchdog(meter, move |watchdog| {
-        samples.iter().for_each(|sample| watchdog.decode(sample, &sample.bytes));
+        for sample in samples.iter() {
+            watchdog.decode(sample, &sample.bytes);
+        }
     });
 }
 

@@ -156,7 +156,9 @@ pub fn message_conforms_within<C: Codec<M>, M: PartialEq + Debug>(
             Gap::Framing
         );
     } else {
-        samples.iter().for_each(assert_framed);
+        for sample in samples.iter() {
+            assert_framed(sample);
+        }
     }
     check_corrupt_input(samples, meter);
 }

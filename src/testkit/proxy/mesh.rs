@@ -121,11 +121,17 @@ impl Mesh {
     /// Partitions the mesh by cutting every node in `side` off from all remaining nodes.
     pub fn split(&self, side: &[usize], cut: Cut) {
         let others = || (0..self.proxies.len()).filter(|node| !side.contains(node));
-        side.iter().for_each(|one| others().for_each(|other| self.cut(*one, other, cut)));
+        for &one in side {
+            for other in others() {
+                self.cut(one, other, cut);
+            }
+        }
     }
 
     /// Heals all cuts.
     pub fn heal(&self) {
-        self.proxies.iter().flatten().for_each(|proxy| proxy.handle().pass());
+        for proxy in self.proxies.iter().flatten() {
+            proxy.handle().pass();
+        }
     }
 }

@@ -75,7 +75,9 @@ impl State {
         let state = Arc::clone(self);
         async move {
             state.hold(crash.downtime).await;
-            hosts.into_iter().for_each(|host| state.bring_back(host, crash));
+            for host in hosts {
+                state.bring_back(host, crash);
+            }
         }
     }
 
@@ -180,7 +182,9 @@ impl State {
         self.report("all idle persistent entities are passivated");
         let running = self.hosts().into_iter().filter_map(|host| self.running(host));
         let awake = running.filter(|running| !running.process.is_paused());
-        awake.filter_map(|running| running.node).for_each(|node| passivate_early(&node));
+        for node in awake.filter_map(|running| running.node) {
+            passivate_early(&node);
+        }
     }
 
     async fn step_clock(&self, host: usize, by: Duration, is_ahead: bool, duration: Duration) {

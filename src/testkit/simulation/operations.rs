@@ -115,7 +115,9 @@ impl State {
         if !hosts.is_empty() {
             self.report(format_args!("a scale-out adds {}", Hosts(&hosts)));
         }
-        hosts.iter().for_each(|host| self.start(*host));
+        for &host in hosts.iter() {
+            self.start(host);
+        }
         for host in hosts {
             self.wait_until_ready(host).await;
         }

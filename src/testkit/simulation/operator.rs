@@ -34,8 +34,12 @@ impl State {
                 self.report(format_args!(
                     "an operator restarts {hosts}, after {time} without a cluster"
                 ));
-                outside.iter().for_each(|host| self.kill(*host));
-                outside.iter().for_each(|host| self.start(*host));
+                for &host in outside.iter() {
+                    self.kill(host);
+                }
+                for &host in outside.iter() {
+                    self.start(host);
+                }
                 outside_since.clear();
             }
         }

@@ -146,7 +146,9 @@ async fn drive(state: &Arc<State>, test: &Test<'_>, panics: &Capture) {
 
 async fn start_and_test(state: &Arc<State>, test: &Test<'_>) -> Result<(), Cause> {
     state.clock.follow(&(Arc::clone(state) as Arc<dyn Timetable>));
-    (0..state.scenario.hosts).for_each(|_| _ = state.add_host());
+    for _ in 0..state.scenario.hosts {
+        _ = state.add_host();
+    }
     state.start_client().await.map_err(|error| Cause::Client(error.to_string()))?;
     state.form_cluster().await;
     state.record.lock().began = Some(Instant::now());
@@ -183,7 +185,9 @@ fn finish(state: &State, panic: Option<Cause>) -> Outcome {
     let record = std::mem::take(&mut *state.record.lock());
     // A panic comes first, because other failures are likely to be its consequences.
     let failure = panic.map(|panic| (time, panic)).or(record.failure);
-    state.hosts().into_iter().for_each(|host| state.remove_host(host));
+    for host in state.hosts() {
+        state.remove_host(host);
+    }
     let client = state.deployment.lock().client.take();
     let shared = std::mem::take(&mut *state.shared.lock());
     drop((client, shared));

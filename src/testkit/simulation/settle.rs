@@ -18,7 +18,9 @@ use crate::time::unix_ms;
 impl State {
     /// Starts the hosts, and waits until they have formed a cluster.
     pub(super) async fn form_cluster(self: &Arc<Self>) {
-        self.hosts().into_iter().for_each(|host| self.start(host));
+        for host in self.hosts() {
+            self.start(host);
+        }
         if timeout(self.simulation.settle_timeout, poll_until(|| self.is_healthy())).await.is_err()
         {
             self.abort(Cause::NotFormed { problems: self.problems().await }).await;
@@ -32,7 +34,9 @@ impl State {
         self.events.close();
         // The crashes end first, because some of their hosts return at a new address.
         sleep(PROBE_INTERVAL).await;
-        self.hosts().into_iter().for_each(|host| self.start(host));
+        for host in self.hosts() {
+            self.start(host);
+        }
         self.events.wait().await;
         let timeout = self.simulation.settle_timeout;
         let deadline = deadline_after(timeout);

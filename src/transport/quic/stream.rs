@@ -136,7 +136,9 @@ impl Stream {
                 return Poll::Pending;
             };
             self.state = State::Failed;
-            self.wakers.drain(..).for_each(Waker::wake);
+            for waker in self.wakers.drain(..) {
+                waker.wake();
+            }
             let open = opened.map_err(|error| explain(error, &self.identity))?;
             self.identity.record_peer(&open.peer_chain(), &self.names);
             self.state = State::Open(Box::new(open));

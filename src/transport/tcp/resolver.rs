@@ -65,7 +65,9 @@ impl Resolver {
         if addresses.is_empty() {
             return Err(no_addresses());
         }
-        addresses.iter_mut().for_each(|address| address.set_port(port));
+        for address in addresses.iter_mut() {
+            address.set_port(port);
+        }
         Ok(addresses)
     }
 

@@ -60,7 +60,9 @@ impl Stream {
             };
             let is_client = matches!(**handshake, Handshake::Dialling(_));
             self.state = State::Failed;
-            self.wakers.drain(..).for_each(Waker::wake);
+            for waker in self.wakers.drain(..) {
+                waker.wake();
+            }
             let stream = opened.map_err(|error| match error.kind() {
                 io::ErrorKind::UnexpectedEof if is_client => {
                     closed_by_server(self.started_at.elapsed())

@@ -85,7 +85,9 @@ async fn host_main() {
         while STARTED.load(Ordering::Relaxed) == 0 {
             sleep(Duration::from_millis(1)).await;
         }
-        (0..100).for_each(|_| entity.tell(&1_u64).unwrap());
+        for _ in 0..100 {
+            entity.tell(&1_u64).unwrap();
+        }
         println!("\nbegun");
         let answer = asking.await.unwrap();
         while epochs.iter().any(|epoch| entities.shards().contains(epoch)) {

@@ -285,7 +285,9 @@ async fn full_queue_refuses_at_once() {
     stalled.persist_in(&Store::in_memory()).start().unwrap();
     let entity = node.entity("stalled", "ada");
     entity.wait_for_location().await;
-    (0..2).for_each(|_| entity.tell(&()).unwrap());
+    for _ in 0..2 {
+        entity.tell(&()).unwrap();
+    }
     let began = Instant::now();
     let result = entity.ask_once::<_, ()>("id", &(), WAIT).await;
     assert_eq!(result, Err(AskOnceError::NotHandled(AskError::Failed(Reason::MailboxFull).into())));

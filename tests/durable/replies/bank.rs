@@ -65,7 +65,11 @@ impl Site {
 
     pub(super) fn begin_outage(&self) {
         match self {
-            Self::Simulated(_, connections) => connections.iter().for_each(DatabaseConnection::cut),
+            Self::Simulated(_, connections) => {
+                for connection in connections.iter() {
+                    connection.cut();
+                }
+            }
             Self::Real(Backend::Database { server, .. }) => server.crash().unwrap(),
             Self::Real(Backend::File(_)) => unreachable!(),
         }
@@ -74,7 +78,9 @@ impl Site {
     pub(super) fn end_outage(&self) {
         match self {
             Self::Simulated(_, connections) => {
-                connections.iter().for_each(DatabaseConnection::restore)
+                for connection in connections.iter() {
+                    connection.restore();
+                }
             }
             Self::Real(Backend::Database { server, .. }) => server.start_again().unwrap(),
             Self::Real(Backend::File(_)) => unreachable!(),

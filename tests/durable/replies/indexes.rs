@@ -154,7 +154,9 @@ async fn shared_commit_stores_the_last_values(site: Site) {
     let counter = bank.node().entity("counter", "ada");
     counter.wait_for_location().await.unwrap();
     for _ in 0..10 {
-        (0..6).for_each(|_| counter.tell(&()).unwrap());
+        for _ in 0..6 {
+            counter.tell(&()).unwrap();
+        }
         let count: u64 = counter.ask(&(), WAIT).await.unwrap();
         let query = Query::index("tens").equals(&(count / 10).to_string());
         let page = eventually(async || {

@@ -164,7 +164,9 @@ async fn tells_in_an_unconfirmed_transfer_are_reported_and_not_repeated() {
     // The confirmation is still in flight when the new owner crashes.
     let mut slow = Conditions::default();
     slow.latency = Duration::from_millis(300);
-    (0..2).for_each(|other| network.set_conditions(2, other, slow.clone()).unwrap());
+    for other in 0..2 {
+        network.set_conditions(2, other, slow.clone()).unwrap();
+    }
     let new = Storage::Memory.host(&nodes[2]);
     sleep(Duration::from_secs(1)).await;
     let leaving = nodes[1].clone();

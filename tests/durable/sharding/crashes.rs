@@ -92,7 +92,9 @@ async fn tells_are_buffered_while_only_sender_cannot_reach_owner() {
     assert_eq!(nodes[1].entity("k", &key).ask::<u64, u64>(&1, WAIT).await, Ok(1));
     network.cut(1, 4).unwrap();
     sleep(Duration::from_secs(3)).await;
-    (0..100).for_each(|_| nodes[1].entity("k", &key).tell(&1_u64).unwrap());
+    for _ in 0..100 {
+        nodes[1].entity("k", &key).tell(&1_u64).unwrap();
+    }
     assert_eq!(nodes[2].entity("k", &key).ask::<u64, u64>(&1, WAIT).await, Ok(2));
     sleep(Duration::from_secs(2)).await;
     network.recover();

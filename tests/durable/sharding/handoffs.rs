@@ -32,7 +32,9 @@ async fn start_unconfirmed_handoff() -> (Network, Vec<Entities>, BTreeMap<u16, u
     let before = hosts.iter().flat_map(|host| host.shards()).collect();
     let mut slow = Conditions::default();
     slow.latency = Duration::from_millis(500);
-    (0..2).for_each(|old| network.set_conditions(2, old, slow.clone()).unwrap());
+    for old in 0..2 {
+        network.set_conditions(2, old, slow.clone()).unwrap();
+    }
     hosts.push(host(&nodes[2]));
     while hosts[2].shards().is_empty() {
         sleep(Duration::from_millis(1)).await;
@@ -64,7 +66,9 @@ async fn unconfirmed_handoff_is_restored_when_new_owner_crashes() {
 #[tokio::test(start_paused = true)]
 async fn link_reset_before_transfer_confirmation_loses_no_state() {
     let (network, hosts, before) = start_unconfirmed_handoff().await;
-    (0..2).for_each(|old| network.reset(2, old).unwrap());
+    for old in 0..2 {
+        network.reset(2, old).unwrap();
+    }
     settle(&hosts, &[21, 21, 22]).await;
     let after = hosts.iter().flat_map(|host| host.shards());
     let moved = after.filter(|(shard, epoch)| before[shard] != *epoch).count();

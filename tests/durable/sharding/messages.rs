@@ -253,7 +253,9 @@ async fn leaving_host_waits_for_tells_from_briefly_unreachable_sender() {
     let entity = nodes[2].entity("o", &key_at(&nodes[1], "o"));
     assert_eq!(entity.ask::<u64, u64>(&0, WAIT).await, Ok(0));
     network.cut(2, 1).unwrap();
-    (0..10).for_each(|_| entity.tell(&1_u64).unwrap());
+    for _ in 0..10 {
+        entity.tell(&1_u64).unwrap();
+    }
     let heal = async {
         // Long enough for the node to be marked unreachable, but too short for the link to time
         // out.

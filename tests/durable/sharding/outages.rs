@@ -79,7 +79,9 @@ async fn general_outage_moves_no_shard_and_loses_no_tell() {
     let node = network.node(0).unwrap();
     let shards = || hosts.iter().map(Entities::shards).collect::<Vec<_>>();
     let before = shards();
-    connections.iter().for_each(DatabaseConnection::cut);
+    for connection in connections.iter() {
+        connection.cut();
+    }
     tell_all(&node, 3);
     sleep(Duration::from_secs(24)).await;
     // Nodes never reconnect at the same instant.
@@ -97,7 +99,9 @@ async fn repeated_general_outages_move_no_shard() {
     let shards = || hosts.iter().map(Entities::shards).collect::<Vec<_>>();
     let before = shards();
     for _ in 0..8 {
-        connections.iter().for_each(DatabaseConnection::cut);
+        for connection in connections.iter() {
+            connection.cut();
+        }
         sleep(Duration::from_secs(6)).await;
         // One host reconnects first, so the other host cannot hand off in return.
         connections[0].restore();

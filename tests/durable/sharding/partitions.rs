@@ -67,7 +67,9 @@ async fn entities_stopped_before_expected_downing_resume_if_member_survives() {
         sleep(Duration::from_millis(10)).await;
     }
     network.recover();
-    network.nodes().iter().enumerate().for_each(|(node, _)| drop(network.reconnect(node)));
+    for node in 0..network.nodes().len() {
+        drop(network.reconnect(node));
+    }
     sleep(Duration::from_secs(30)).await;
     assert_eq!(
         network.node(6).unwrap().unique_address(),

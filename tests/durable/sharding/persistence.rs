@@ -480,7 +480,9 @@ async fn owner_that_reclaims_shard_keeps_writes_of_other_host() {
     // The new owner is cut off before its confirmation reaches the old owners.
     let mut slow = tellwire::testkit::network::Conditions::default();
     slow.latency = Duration::from_millis(500);
-    (0..2).for_each(|old| network.set_conditions(2, old, slow.clone()).unwrap());
+    for old in 0..2 {
+        network.set_conditions(2, old, slow.clone()).unwrap();
+    }
     let new = host(&nodes[2], &store);
     let is_moved =
         |key: &usize| nodes[2].entity("s", &key.to_string()).location() == Some(nodes[2].address());

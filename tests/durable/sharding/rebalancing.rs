@@ -303,7 +303,9 @@ async fn stateless_entity_is_dropped_before_its_successor_starts() {
     };
     let hosts = [host(&nodes[0])];
     settle(&hosts, &[16]).await;
-    (0..100).for_each(|key| nodes[0].entity("k", &key.to_string()).tell(&1_u32).unwrap());
+    for key in 0..100 {
+        nodes[0].entity("k", &key.to_string()).tell(&1_u32).unwrap();
+    }
     sleep(WAIT).await;
     assert_eq!(Arc::strong_count(&alive), 101);
     let next = host(&nodes[1]);

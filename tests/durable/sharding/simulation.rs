@@ -88,7 +88,9 @@ impl Simulation {
         let mut simulation =
             Self { groups_commits: seed % 2 == 1, random, faults, network, latency, hosts, ledger };
         simulation.ledger.count_dead_letters(&simulation.node(SENDER), Losses::AtSender);
-        HOSTS.into_iter().for_each(|host| simulation.boot(host));
+        for host in HOSTS {
+            simulation.boot(host);
+        }
         simulation.wait_for_all_shards().await;
         simulation
     }
@@ -133,7 +135,9 @@ impl Simulation {
         sleep(duration).await;
         self.network.recover();
         self.set_latency(moving, self.latency);
-        self.hosts.iter().for_each(|host| host.connection.restore());
+        for host in self.hosts.iter() {
+            host.connection.restore();
+        }
         if let Some(leaving) = leaving {
             drop(leaving.await);
         }
@@ -225,7 +229,11 @@ impl Simulation {
         };
         let choice = self.random.u8(choices);
         eprintln!("  fault {choice}");
-        let cut_all = || self.hosts.iter().for_each(|host| host.connection.cut());
+        let cut_all = || {
+            for host in self.hosts.iter() {
+                host.connection.cut();
+            }
+        };
         let max_seconds = match choice {
             0 => 1,
             1 => {

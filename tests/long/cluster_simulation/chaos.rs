@@ -53,7 +53,11 @@ pub(crate) fn random_action(cluster: &mut SimCluster, nodes: u16, seeds: fn(u16,
         0 => cluster.crash(node),
         1..=3 => cluster.restart(node, Start::default(), &seeds(node, nodes)),
         4 => cluster.pause(node),
-        5 => (1..=nodes).for_each(|node| cluster.resume(node)),
+        5 => {
+            for node in 1..=nodes {
+                cluster.resume(node);
+            }
+        }
         6 => {
             let mut all: Vec<u16> = (1..=nodes).collect();
             cluster.rng().shuffle(&mut all);

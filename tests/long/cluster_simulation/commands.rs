@@ -84,7 +84,9 @@ fn rejoining_nodes_report_no_stale_leader_or_missing_leaver() {
         };
         cluster.run_until("three members see node 1 as Leaving", secs(20), is_known)?;
         cluster.crash(1);
-        (2..=5).for_each(|node| cluster.isolate(node));
+        for node in 2..=5 {
+            cluster.isolate(node);
+        }
         cluster.resume(5);
         cluster.run_for(secs(40))?;
         let is_before = |event: &&ClusterEvent| !matches!(event, ClusterEvent::Downed(_));
@@ -108,8 +110,12 @@ fn mutual_manual_downing_affects_only_smaller_side() {
         let before = incarnations(cluster);
         let [left, right] = random_partition(cluster, nodes);
         run_for_random(cluster, 0..=5_000)?;
-        right.iter().for_each(|node| cluster.down(left[0], *node));
-        left.iter().for_each(|node| cluster.down(right[0], *node));
+        for &node in right.iter() {
+            cluster.down(left[0], node);
+        }
+        for &node in left.iter() {
+            cluster.down(right[0], node);
+        }
         // Once the partition heals, any node that is not yet removed learns that it was downed, so
         // wait for the removals.
         run_for_random(cluster, 20_000..=60_000)?;
@@ -126,7 +132,9 @@ fn manually_downed_majority_rejoins_remaining_members() {
         form_cluster(cluster, 5)?;
         let before = incarnations(cluster);
         let operator_node = random(cluster, 1..=2);
-        (3..=5).for_each(|node| cluster.down(operator_node, node));
+        for node in 3..=5 {
+            cluster.down(operator_node, node);
+        }
         heal_and_converge(cluster)?;
         cluster.require(
             "the remaining members survive",
@@ -149,7 +157,9 @@ fn majority_stays_cluster_despite_restart_or_downing_of_member() {
         if is_cut {
             cluster.split(&[&majority, &minority]);
         } else {
-            minority.iter().for_each(|node| cluster.crash(*node));
+            for &node in minority.iter() {
+                cluster.crash(node);
+            }
         }
         // Until the missing nodes are found unreachable, they may have learned of any restart or
         // downing on this side.
@@ -179,7 +189,9 @@ fn majority_stays_cluster_despite_restart_or_downing_of_member() {
 fn node_can_be_commanded_to_form_cluster_after_majority_loss() {
     check("node_can_be_commanded_to_form_cluster_after_majority_loss", |cluster| {
         form_cluster(cluster, 5)?;
-        (1..=3).for_each(|node| cluster.crash(node));
+        for node in 1..=3 {
+            cluster.crash(node);
+        }
         cluster.run_for(secs(60))?;
         let is_accepted = cluster.name_seeds(4, &[4, 5]).is_ok();
         cluster.require("the node accepts the command", is_accepted)?;
@@ -247,7 +259,9 @@ fn commanded_joiner_waits_until_it_reaches_all_members() {
         let mut members: Vec<u16> = (1..=nodes).collect();
         cluster.rng().shuffle(&mut members);
         let unreachable = usize::from(random(cluster, 1..=nodes - 1));
-        members[..unreachable].iter().for_each(|node| cluster.cut(*node, newcomer));
+        for &node in members[..unreachable].iter() {
+            cluster.cut(node, newcomer);
+        }
         cluster.boot([newcomer], &[ABSENT_NODE]);
         run_for_random(cluster, 0..=5_000)?;
         let seeds = [newcomer, members[unreachable]];

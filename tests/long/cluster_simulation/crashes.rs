@@ -56,7 +56,11 @@ fn strategy_decides_whether_last_of_six_members_survives() {
         }
         wait_agreed(cluster, secs(60))?;
         let survivor = if keeps_oldest { oldest(cluster) } else { random(cluster, 1..=6) };
-        (1..=6).filter(|node| *node != survivor).for_each(|node| cluster.crash(node));
+        for node in 1..=6 {
+            if node != survivor {
+                cluster.crash(node);
+            }
+        }
         cluster.run_for(secs(120))?;
         if keeps_oldest {
             cluster.require("the oldest member survives", running(cluster) == [survivor])?;
@@ -88,9 +92,13 @@ fn short_pauses_down_no_member() {
 fn pause_of_all_nodes_downs_no_member() {
     check("pause_of_all_nodes_downs_no_member", |cluster| {
         form_cluster(cluster, 5)?;
-        (1..=5).for_each(|node| cluster.pause(node));
+        for node in 1..=5 {
+            cluster.pause(node);
+        }
         run_for_random(cluster, 1_000..=600_000)?;
-        (1..=5).for_each(|node| cluster.resume(node));
+        for node in 1..=5 {
+            cluster.resume(node);
+        }
         wait_agreed(cluster, secs(60))?;
         cluster.require("all nodes are running", running(cluster).len() == 5)?;
         cluster.require("no member was downed", none_downed(cluster))

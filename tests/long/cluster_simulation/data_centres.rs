@@ -59,13 +59,17 @@ fn crashed_data_centre_is_removed_by_manual_downing() {
     check("crashed_data_centre_is_removed_by_manual_downing", |cluster| {
         let centres = form_data_centres(cluster, 3, 1..=4)?;
         let [lost, survivors @ ..] = centres.as_slice() else { return Ok(()) };
-        lost.nodes.iter().for_each(|node| cluster.crash(*node));
+        for &node in lost.nodes.iter() {
+            cluster.crash(node);
+        }
         for centre in survivors {
             wait_reported_unreachable(cluster, centre, lost)?;
         }
         cluster.run_for(secs(60))?;
         cluster.require("no member was downed", none_downed(cluster))?;
-        lost.nodes.iter().for_each(|node| cluster.down(survivors[0].nodes[0], *node));
+        for &node in lost.nodes.iter() {
+            cluster.down(survivors[0].nodes[0], node);
+        }
         wait_agreed(cluster, secs(60))?;
         for node in running(cluster) {
             require_centre_events(cluster, node, &[("lost", lost.name)])?;
@@ -80,12 +84,16 @@ fn partition_between_two_data_centres_does_not_affect_third() {
         let centres = form_data_centres(cluster, 3, 1..=4)?;
         let [left, right, third] = centres.as_slice() else { return Ok(()) };
         let pairs = left.nodes.iter().flat_map(|a| right.nodes.iter().map(move |b| (*a, *b)));
-        pairs.for_each(|(a, b)| cluster.cut(a, b));
+        for (a, b) in pairs {
+            cluster.cut(a, b);
+        }
         wait_reported_unreachable(cluster, left, right)?;
         wait_reported_unreachable(cluster, right, left)?;
         cluster.start(NEWCOMER, start_options(right.name));
         cluster.join(NEWCOMER, &right.nodes);
-        left.nodes.iter().for_each(|node| cluster.cut(*node, NEWCOMER));
+        for &node in left.nodes.iter() {
+            cluster.cut(node, NEWCOMER);
+        }
         cluster.run_for(secs(60))?;
         require_no_centre_events(cluster, &third.nodes)?;
         for node in third.nodes.iter().chain(&right.nodes) {
@@ -166,7 +174,9 @@ fn survivors_in_several_data_centres_agree_after_random_faults() {
             centres.iter().filter(|centre| !centre.nodes.iter().any(|node| running.contains(node)));
         let gone: Vec<u16> = gone.flat_map(|centre| centre.nodes.clone()).collect();
         let Some(operator_node) = running.first() else { return Ok(()) };
-        gone.iter().for_each(|node| cluster.down(*operator_node, *node));
+        for &node in gone.iter() {
+            cluster.down(*operator_node, node);
+        }
         cluster.run_for(secs(60))
     });
 }
@@ -267,7 +277,11 @@ fn random_action(cluster: &mut SimCluster, centres: &[DataCentre]) {
         0 => cluster.crash(node),
         1 | 2 => cluster.restart(node, start_options(centre.name), &others),
         3 => cluster.pause(node),
-        4 => all.iter().for_each(|node| cluster.resume(*node)),
+        4 => {
+            for &node in all.iter() {
+                cluster.resume(node);
+            }
+        }
         5 | 6 => {
             let outside: Vec<u16> =
                 all.iter().copied().filter(|node| !centre.nodes.contains(node)).collect();

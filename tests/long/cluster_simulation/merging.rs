@@ -118,7 +118,9 @@ fn any_number_of_islands_merge_into_one_cluster() {
 fn cluster_reforms_after_majority_crash_once_node_returns() {
     check("cluster_reforms_after_majority_crash_once_node_returns", |cluster| {
         form_cluster(cluster, 5)?;
-        (1..=3).for_each(|node| cluster.crash(node));
+        for node in 1..=3 {
+            cluster.crash(node);
+        }
         cluster.run_for(secs(60))?;
         let is_member = |cluster: &SimCluster, node| {
             cluster
@@ -159,8 +161,12 @@ fn sides_that_removed_each_other_merge_again() {
         form_cluster(cluster, 5)?;
         cluster.split(&[&[1, 2], &[3, 4, 5]]);
         // Each side manually downs the other side.
-        (3..=5).for_each(|node| cluster.down(1, node));
-        (1..=2).for_each(|node| cluster.down(3, node));
+        for node in 3..=5 {
+            cluster.down(1, node);
+        }
+        for node in 1..=2 {
+            cluster.down(3, node);
+        }
         cluster.run_for(secs(60))?;
         let are_running = |nodes: &[u16]| nodes.iter().all(|node| running(cluster).contains(node));
         cluster.require("both sides keep running", are_running(&[1, 2, 3, 4, 5]))?;

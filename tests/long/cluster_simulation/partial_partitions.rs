@@ -23,11 +23,15 @@ fn downed_nodes_form_no_cluster_beside_surviving_one() {
 fn downed_nodes_form_cluster_after_surviving_one_crashes() {
     check("downed_nodes_form_cluster_after_surviving_one_crashes", |cluster| {
         form_cluster(cluster, 5)?;
-        RING.iter().for_each(|(left, right)| cluster.cut(*left, *right));
+        for &(left, right) in RING.iter() {
+            cluster.cut(left, right);
+        }
         cluster.run_for(secs(60))?;
         let members = members(cluster);
         cluster.require("two members survive", members.len() == 2)?;
-        members.iter().for_each(|node| cluster.crash(*node));
+        for &node in members.iter() {
+            cluster.crash(node);
+        }
         let has_members = |cluster: &SimCluster| !self::members(cluster).is_empty();
         cluster.run_until("the downed nodes form a cluster", secs(60), has_members)?;
         heal_and_converge(cluster)
@@ -73,7 +77,9 @@ fn restart_during_partial_partition_forms_no_second_cluster() {
     check("restart_during_partial_partition_forms_no_second_cluster", |cluster| {
         let cuts = random_cuts(cluster);
         form_cluster(cluster, 5)?;
-        cuts.iter().for_each(|(left, right)| cluster.cut(*left, *right));
+        for &(left, right) in cuts.iter() {
+            cluster.cut(left, right);
+        }
         run_for_random(cluster, 0..=60_000)?;
         let node = random(cluster, 1..=5);
         let reaches = |one: u16, other: u16| !cuts.contains(&(one.min(other), one.max(other)));
@@ -102,7 +108,9 @@ fn random_cuts(cluster: &mut SimCluster) -> Vec<(u16, u16)> {
 fn check_single_survivor(cluster: &mut SimCluster, cuts: &[(u16, u16)]) -> TestResult {
     form_cluster(cluster, 5)?;
     run_for_random(cluster, 0..=10_000)?;
-    cuts.iter().for_each(|(left, right)| cluster.cut(*left, *right));
+    for &(left, right) in cuts.iter() {
+        cluster.cut(left, right);
+    }
     let split_brain = max_split_brain(cluster, secs(120))?;
     cluster
         .require(&format!("one cluster survives cuts {cuts:?}"), split_brain <= MAX_SPLIT_BRAIN)?;

@@ -183,7 +183,9 @@ fn only_node_with_inbound_link_failures_is_downed() {
         let deaf = random(cluster, 1..=nodes);
         let unheard: Vec<_> = (1..=nodes).filter(|node| *node != deaf).collect();
         let unheard = &unheard[..usize::from(random(cluster, 1..=nodes - 1))];
-        unheard.iter().for_each(|node| cluster.cut_one_way(*node, deaf));
+        for &node in unheard.iter() {
+            cluster.cut_one_way(node, deaf);
+        }
         let rest: Vec<_> = (1..=nodes).filter(|node| *node != deaf).collect();
         cluster.run_until("all other members are running", secs(120), |cluster| {
             running(cluster) == rest
@@ -198,7 +200,11 @@ fn only_node_with_outbound_link_failures_is_downed() {
         let nodes = random(cluster, 3..=8);
         form_cluster(cluster, nodes)?;
         let mute = random(cluster, 1..=nodes);
-        (1..=nodes).filter(|node| *node != mute).for_each(|node| cluster.cut_one_way(mute, node));
+        for node in 1..=nodes {
+            if node != mute {
+                cluster.cut_one_way(mute, node);
+            }
+        }
         let rest: Vec<_> = (1..=nodes).filter(|node| *node != mute).collect();
         cluster.run_until("all other members are running", secs(120), |cluster| {
             running(cluster) == rest

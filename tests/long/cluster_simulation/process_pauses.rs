@@ -27,10 +27,14 @@ fn members_removed_during_pause_never_act_as_cluster() {
         let pairs =
             paused.iter().flat_map(|paused_node| active.iter().map(|other| (*paused_node, *other)));
         let pairs = Vec::from_iter(pairs);
-        pairs.iter().for_each(|(paused_node, other)| cluster.cut(*paused_node, *other));
+        for &(paused_node, other) in pairs.iter() {
+            cluster.cut(paused_node, other);
+        }
         cluster.run_for(secs(50))?;
         replace(cluster, &mut active)?;
-        pairs.iter().for_each(|(paused_node, other)| cluster.mend(*paused_node, *other));
+        for &(paused_node, other) in pairs.iter() {
+            cluster.mend(paused_node, other);
+        }
 
         let before = incarnations(cluster, &active);
         cluster.rng().shuffle(&mut paused);
@@ -63,9 +67,15 @@ fn resumed_members_down_no_member_of_cluster_formed_meanwhile() {
         cluster.rng().shuffle(&mut active);
         let count = random(cluster, 1..=(nodes - 1) / 2);
         let paused = active.split_off(usize::from(nodes - count));
-        paused.iter().for_each(|paused_node| cluster.pause(*paused_node));
-        active.iter().for_each(|node| cluster.crash(*node));
-        active.iter().for_each(|node| cluster.restart(*node, Start::default(), &active));
+        for &paused_node in paused.iter() {
+            cluster.pause(paused_node);
+        }
+        for &node in active.iter() {
+            cluster.crash(node);
+        }
+        for &node in active.iter() {
+            cluster.restart(node, Start::default(), &active);
+        }
         cluster.run_for(secs(60))?;
         let before = incarnations(cluster, &active);
         for paused_node in paused {

@@ -457,15 +457,21 @@ fn hash<H: Hasher>(gossip: &Gossip, state: &mut H) {
         (member.node(), member.status(), member.up_number()).hash(state);
     }
     "seen".hash(state);
-    gossip.seen().for_each(|node| node.hash(state));
+    for node in gossip.seen() {
+        node.hash(state);
+    }
     for row in gossip.reachability().records() {
         (row.observer, row.subject, row.status, row.version).hash(state);
     }
-    gossip.reachability().versions().for_each(|version| version.hash(state));
+    for version in gossip.reachability().versions() {
+        version.hash(state);
+    }
     for node in gossip.clock().nodes() {
         (node, gossip.clock().count(node)).hash(state);
     }
-    gossip.tombstones().for_each(|tombstone| tombstone.hash(state));
+    for tombstone in gossip.tombstones() {
+        tombstone.hash(state);
+    }
 }
 
 fn node(index: usize, incarnation: u8) -> UniqueAddress {

@@ -86,7 +86,9 @@ impl Ledger {
 
     /// Checks a poll. The guarantee holds within a cluster.
     pub(super) fn add_poll(&self, name: String, cluster: Option<ClusterId>, instance: Instance) {
-        cluster.into_iter().for_each(|cluster| self.check_cluster(&name, cluster));
+        if let Some(cluster) = cluster {
+            self.check_cluster(&name, cluster);
+        }
         let last = self.entries().polled.insert((name.clone(), cluster), instance);
         if let Some(last) = last.filter(|last| *last != instance && last.token >= instance.token) {
             let text = format!("`{name}` was polled as {instance:?} after {last:?}");

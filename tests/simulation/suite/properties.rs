@@ -166,7 +166,9 @@ pub(super) async fn check_end(world: &World) {
     }
     if is_graceful(world) {
         let costs = ledger.entries().costs.clone();
-        costs.into_iter().for_each(|(property, text)| ledger.violate(property, text));
+        for (property, text) in costs {
+            ledger.violate(property, text);
+        }
     }
 }
 

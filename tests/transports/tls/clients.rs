@@ -481,7 +481,9 @@ fn send_forged_gossip(laptop: &Node, to: &Node, members: &[UniqueAddress]) {
     for member in members.iter().chain([&from]) {
         state.add(Member::joining(member.clone(), Profile::default())).unwrap();
     }
-    members.iter().for_each(|node| state.advance(node, MemberStatus::Down).unwrap());
+    for node in members.iter() {
+        state.advance(node, MemberStatus::Down).unwrap();
+    }
     state.stamp(&from, OwnMark::Give);
     let cluster = to.cluster().state().cluster().unwrap();
     let forged = SamplePdus { from, to: to.unique_address(), cluster, summary, state, number: 1 };

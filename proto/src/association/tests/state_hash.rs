@@ -36,7 +36,9 @@ impl Hash for World {
             (id, wire.uids, wire.links, wire.is_open).hash(hasher);
             for queue in &wire.queues {
                 queue.len().hash(hasher);
-                queue.iter().for_each(|packet| hash_packet(packet, hasher));
+                for packet in queue.iter() {
+                    hash_packet(packet, hasher);
+                }
             }
         }
         (&self.dials, &self.flushes, self.budget, &self.terminated, &self.violation).hash(hasher);

@@ -49,7 +49,9 @@ impl Cluster {
             broadcasts: 0,
             started_at: now,
         };
-        (0..hosts).for_each(|host| cluster.join(host, "1", Some(shard_count)));
+        for host in 0..hosts {
+            cluster.join(host, "1", Some(shard_count));
+        }
         cluster
     }
 
@@ -82,7 +84,9 @@ impl Cluster {
             self.now += Duration::from_millis(100);
             let mut asks = Vec::new();
             self.coordinator.look(self.now, 0, self.view.clone(), &mut asks);
-            asks.into_iter().for_each(|ask| self.send_command(ask));
+            for ask in asks {
+                self.send_command(ask);
+            }
             for host in self.hosts.keys().cloned().collect::<Vec<_>>() {
                 let view = self.view.clone();
                 self.act(&host, |host, now, steps| host.look(now, view, steps));
@@ -111,7 +115,9 @@ impl Cluster {
         let mut steps = Vec::new();
         let host = self.hosts.get_mut(name).filter(|_| !self.unresponsive.contains(name))?;
         let result = act(host, now, &mut steps);
-        steps.into_iter().for_each(|step| self.perform(name, step));
+        for step in steps {
+            self.perform(name, step);
+        }
         Some(result)
     }
 
@@ -173,7 +179,9 @@ fn rebalancing_moves_one_tenth_of_active_shards_per_round() {
     cluster.join(3, "1", Some(64));
     cluster.run_for(10_000);
     let mut rounds = BTreeMap::<Duration, usize>::new();
-    cluster.moved.iter().for_each(|(time, _)| *rounds.entry(*time).or_default() += 1);
+    for &(time, _) in cluster.moved.iter() {
+        *rounds.entry(time).or_default() += 1;
+    }
     assert!(rounds.into_values().eq([6, 6, 4]));
     assert_eq!((cluster.counts(), cluster.moved_once()), (vec![16; 4], 16));
 }
@@ -406,7 +414,9 @@ fn take_command_waits_for_cargo_answer_until_timeout() {
     let (mut host, now) = pausing_host();
     let steps = &mut Vec::new();
     host.paused(now, &[1], steps);
-    (0..2).for_each(|member| host.last(now, &name(member), &[(1, 7)], steps));
+    for member in 0..2 {
+        host.last(now, &name(member), &[(1, 7)], steps);
+    }
     host.finished(now, &[1], steps);
     steps.clear();
     let take = Order::Take { shards: vec![(1, 9)] };

@@ -49,7 +49,9 @@ impl Simulation {
             0..=2 if healthy.len() < 6 => self.join(),
             3..=5 => {
                 let idle = healthy.iter().find(|member| self.duty(**member) == Duty::None);
-                idle.copied().into_iter().for_each(|member| self.start_hosting(member));
+                if let Some(&member) = idle {
+                    self.start_hosting(member);
+                }
             }
             6 if healthy.len() > 1 && self.duty(member) == Duty::Host => self.start_leaving(member),
             7 if healthy.len() > 1 => {

@@ -98,7 +98,9 @@ impl Simulation {
             last_change: now,
             trace: VecDeque::new(),
         };
-        (0..simulation.rng.usize(1..5)).for_each(|_| simulation.join());
+        for _ in 0..simulation.rng.usize(1..5) {
+            simulation.join();
+        }
         simulation
     }
 
@@ -362,9 +364,9 @@ impl Simulation {
         } else if self.rng.u8(..20) == 0 {
             let epochs = &self.members[member].host.stays();
             let entry: Shards = epochs.iter().map(|(shard, epoch)| (*shard, *epoch)).collect();
-            (0..self.members.len()).for_each(|to| {
+            for to in 0..self.members.len() {
                 self.send(member, to, Message::Entry(entry.clone()));
-            });
+            }
         }
     }
 
@@ -407,7 +409,9 @@ impl Drop for Simulation {
     /// Prints the command that reproduces a failure.
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.trace.iter().for_each(|line| eprintln!("{line}"));
+            for line in self.trace.iter() {
+                eprintln!("{line}");
+            }
             let test = "no_shard_is_open_twice";
             eprintln!("TELLWIRE_SEED={} cargo test --workspace --all-features {test}", self.seed);
         }

@@ -42,7 +42,9 @@ fn lone_observers(rows: &Rows) -> MemberSet {
     let last = rows.iter().map(|(observer, subject)| *observer.max(subject)).max();
     let mut mentions = vec![0_usize; last.map_or(0, |last| last + 1)];
     for member in rows.iter().flat_map(|(observer, subject)| [*observer, *subject]) {
-        mentions.get_mut(member).into_iter().for_each(|count| *count += 1);
+        if let Some(count) = mentions.get_mut(member) {
+            *count += 1;
+        }
     }
     let is_mentioned_once = |(_, subject): &&(usize, usize)| mentions.get(*subject) == Some(&1);
     let mut observers = MemberSet::new();
@@ -115,7 +117,9 @@ impl Search {
     ) -> Option<MemberSet> {
         let budget = max_size.checked_sub(included.len())?;
         let mut rest = component.clone();
-        included.keys().for_each(|member| remove(&mut rest, *member));
+        for member in included.keys() {
+            remove(&mut rest, *member);
+        }
         insert_all(&mut included, &self.cover(rest, budget)?);
         Some(included)
     }

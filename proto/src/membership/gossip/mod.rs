@@ -606,7 +606,9 @@ mod tests {
     fn digest_distinguishes_seen_sets() {
         let marked = |by: &[u16]| {
             let mut state = gossip(&[1, 2, 3]);
-            by.iter().for_each(|n| state.mark_seen(&unique(*n), OwnMark::Give));
+            for &n in by.iter() {
+                state.mark_seen(&unique(n), OwnMark::Give);
+            }
             state.seen_digest()
         };
         assert_eq!(marked(&[1, 2]), marked(&[2, 1]));

@@ -198,7 +198,9 @@ impl Joiner {
             let mut group = rejoin.formation_group(now, &self.seeds).unwrap_or_default();
             group.excluded.retain(|node| !self.incompatible.contains(node));
             if self.uses_members_file() {
-                self.incompatible.iter().for_each(|node| _ = group.nodes.remove(node));
+                for node in self.incompatible.iter() {
+                    group.nodes.remove(node);
+                }
             }
             // A members file may be outdated, so the file cannot override a refusal. A seed with
             // different settings does not count toward formation, but its reply still shows that

@@ -214,7 +214,9 @@ impl Membership {
             vec![speaker.clone()]
         };
         if self.non_members.handle_cluster_report(now, summary) {
-            targets.into_iter().for_each(|address| self.probe(address));
+            for address in targets {
+                self.probe(address);
+            }
         }
     }
 }

@@ -119,7 +119,9 @@ impl Membership {
         members: Vec<Address>,
     ) -> Result<(), JoinError> {
         self.check_seeds(&seeds)?;
-        members.iter().for_each(|member| self.record_lost_address(member));
+        for member in members.iter() {
+            self.record_lost_address(member);
+        }
         self.phase = Phase::Joining;
         self.joiner.handle_moved(now, seeds, members);
         self.settle(now);

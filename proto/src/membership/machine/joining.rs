@@ -423,7 +423,9 @@ impl Membership {
         let contacts: Vec<_> = contacts.cloned().collect();
         let mut targets = self.rng.choose_multiple(candidates, MAX_PROBES_PER_LIST);
         targets.extend(self.rng.choose_multiple(contacts, MAX_PROBES_PER_LIST));
-        targets.into_iter().for_each(|address| self.probe(address));
+        for address in targets {
+            self.probe(address);
+        }
     }
 
     /// Returns the delay until the next probe round. The delay grows with the cluster size, so that

@@ -137,7 +137,9 @@ impl Membership {
         if plan.is_empty() && !has_pruned {
             return;
         }
-        plan.remove.iter().for_each(|(node, _)| self.track_unreachable_leaver(now, node));
+        for (node, _) in plan.remove.iter() {
+            self.track_unreachable_leaver(now, node);
+        }
         if plan.apply(&mut self.gossip, removal_time).is_err() {
             debug_assert!(false, "a plan must apply to the state that it was computed from");
         }

@@ -327,9 +327,9 @@ impl Membership {
             let self_address = self.own.address().clone();
             let mut rejoin = RejoinState::new(self_address, cluster, addresses, reply_ttl);
             rejoin.is_remembered = self.is_former_from_file;
-            merge_target
-                .into_iter()
-                .for_each(|summary| rejoin.answers.handle_summary(now, summary));
+            if let Some(summary) = merge_target {
+                rejoin.answers.handle_summary(now, summary);
+            }
             rejoin
         });
         self.joiner.handle_rejoin(now, rejoin);
@@ -366,7 +366,9 @@ impl Membership {
     /// that does not join may have formed another cluster at the same time.
     pub(super) fn probe_counted_nodes(&mut self, now: Instant) {
         let Some(basis) = self.formation_basis.take() else { return };
-        basis.group.iter().for_each(|node| self.probe_and_await(now, node));
+        for node in basis.group.iter() {
+            self.probe_and_await(now, node);
+        }
         self.decision_log = self.describe_replacement(&basis.group);
         self.formation_basis = Some(basis);
     }

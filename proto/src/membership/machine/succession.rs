@@ -100,7 +100,9 @@ impl Membership {
             self.pending_formation.take_if(|pending| pending.is_succession);
         } else if self.pending_formation.is_none() {
             self.form(now);
-            self.pending_formation.iter_mut().for_each(|pending| pending.is_succession = true);
+            if let Some(pending) = &mut self.pending_formation {
+                pending.is_succession = true;
+            }
         }
     }
 

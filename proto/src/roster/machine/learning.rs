@@ -138,7 +138,9 @@ impl Failover {
         let is_gone = |seat: &Seat| !roster.contains(&seat.node);
         if previous.iter().flat_map(|previous| previous.seats()).any(is_gone) {
             // The driver's next update tells whether the member is missed, or has left.
-            self.cluster_lease.iter_mut().for_each(|lease| lease.is_needed = true);
+            if let Some(lease) = &mut self.cluster_lease {
+                lease.is_needed = true;
+            }
         }
         if let Some((previous, change)) = step {
             self.report_evictions(previous, change);

@@ -201,7 +201,9 @@ impl Failover {
     pub fn handle_suspend(&mut self, now: Instant) {
         self.lease_until = self.lease_until.min(now);
         self.readings_valid_from = now;
-        self.relay.iter_mut().for_each(|relay| relay.forget_leases(now));
+        if let Some(relay) = &mut self.relay {
+            relay.forget_leases(now);
+        }
         self.outputs.retain(|output| {
             !matches!(output, Output::Send(_, Pdu { body: Body::Pulse(_) | Body::Grant(_), .. }))
         });

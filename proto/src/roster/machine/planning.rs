@@ -98,7 +98,9 @@ impl Failover {
             suspects.retain(|uid, _| other.missed.contains(uid));
         }
         for status in responsive.iter().filter_map(|uid| status(relay, *uid)) {
-            status.hears.iter().for_each(|uid| _ = suspects.remove(uid));
+            for uid in status.hears.iter() {
+                suspects.remove(uid);
+            }
         }
         if suspects.is_empty() || survives(&responsive) { suspects } else { BTreeMap::new() }
     }

@@ -138,7 +138,9 @@ impl Failover {
         if round.is_some_and(|round| relay.confirm((from, round), terms.lease, is_quorum)) {
             let members: Vec<_> = relay.contacts.keys().copied().collect();
             self.use_relay_lease(roster);
-            members.into_iter().for_each(|uid| self.grant_if_needed(now, uid, roster));
+            for uid in members {
+                self.grant_if_needed(now, uid, roster);
+            }
         } else {
             self.grant_if_needed(now, from, roster);
         }
@@ -161,7 +163,9 @@ impl Failover {
     /// Extends this node's lease to the lease that it holds as a relay.
     pub(super) fn use_relay_lease(&mut self, roster: &Roster) {
         let until = self.relay.as_ref().and_then(|relay| self.relay_lease(relay, roster));
-        until.into_iter().for_each(|until| self.extend_lease(until));
+        if let Some(until) = until {
+            self.extend_lease(until);
+        }
     }
 
     /// Sends a lease to a seat that cannot wait for the next pulse.

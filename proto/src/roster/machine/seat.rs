@@ -30,7 +30,9 @@ impl Failover {
     }
 
     pub(super) fn record_pulse(&mut self, now: Instant, from: Uid, pulse: &Pulse) {
-        pulse.grant.into_iter().for_each(|grant| self.take_grant(now, grant));
+        if let Some(grant) = pulse.grant {
+            self.take_grant(now, grant);
+        }
         let is_seat = self.roster.as_ref().is_some_and(|roster| roster.seat(from).is_some());
         if is_seat && from != self.own.uid() {
             let missed: BTreeSet<_> = pulse.missed.iter().copied().collect();

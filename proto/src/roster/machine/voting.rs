@@ -153,7 +153,9 @@ impl Failover {
             (Body::Prepare(ballot), Proposal::new(ballot, change))
         };
         self.vote.proposal = Some(proposal);
-        roster.voters().iter().for_each(|seat| self.send(&seat.node, body.clone()));
+        for seat in roster.voters().iter() {
+            self.send(&seat.node, body.clone());
+        }
     }
 
     /// Processes a Paxos message of the current epoch.

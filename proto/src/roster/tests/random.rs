@@ -61,9 +61,9 @@ fn inject_fault(world: &mut World) {
             let side: Vec<_> =
                 (0..size).map(|other| other == node || world.rng.u8(..5) == 0).collect();
             for one in (0..size).filter(|one| side[*one]) {
-                (0..size)
-                    .filter(|other| !side[*other])
-                    .for_each(|other| world.cut(one, other, dial_result));
+                for other in (0..size).filter(|other| !side[*other]) {
+                    world.cut(one, other, dial_result);
+                }
             }
         }
         4 => drop(world.cuts.insert((node, world.rng.usize(..size)), dial_result)),
@@ -79,7 +79,11 @@ fn inject_fault(world: &mut World) {
             world.mark_down(observer, node);
         }
         14 => world.nodes[node].machine.handle_token(now, world.rng.u64(..1_000_000)),
-        15 => (0..size).for_each(|observer| world.mark_exiting(observer, node)),
+        15 => {
+            for observer in 0..size {
+                world.mark_exiting(observer, node);
+            }
+        }
         _ if size < 9 => {
             let votes = world.rng.u8(..4) > 0;
             world.add_node(votes);

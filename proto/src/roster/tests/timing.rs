@@ -23,7 +23,9 @@ fn time_to_replace(world: &mut World, lost: Range<usize>) -> Duration {
 
 fn time_after_crash(size: usize, lost: Range<usize>, dial_result: ProbeResult) -> Duration {
     let mut world = World::new(size as u64, size, CONFIG, 0.01);
-    lost.clone().for_each(|node| world.crash(node, dial_result));
+    for node in lost.clone() {
+        world.crash(node, dial_result);
+    }
     time_to_replace(&mut world, lost)
 }
 
@@ -60,7 +62,9 @@ fn crashed_process_among_a_thousand_is_replaced_within_a_second() {
 #[test]
 fn idle_seat_sends_twenty_frames_per_second() {
     let mut world = World::new(1, 20, CONFIG, 0.0);
-    world.nodes.iter_mut().for_each(|node| node.frames_sent = 0);
+    for node in world.nodes.iter_mut() {
+        node.frames_sent = 0;
+    }
     world.run(15 * SECOND);
     let per_second = |node: usize| (world.nodes[node].frames_sent + 7) / 15;
     assert_eq!((per_second(19), per_second(0)), (20, 140));
@@ -99,9 +103,9 @@ fn paused_seats_are_not_evicted() {
     for paused in [0..1, 4..5, 0..3, 0..5] {
         let mut world = World::new(1, 5, CONFIG, 0.01);
         for seconds in [1, 3, 8] {
-            paused
-                .clone()
-                .for_each(|node| world.nodes[node].paused_until = world.now + seconds * SECOND);
+            for node in paused.clone() {
+                world.nodes[node].paused_until = world.now + seconds * SECOND;
+            }
             world.run((seconds + 1) * SECOND);
             assert!((0..5).all(|node| world.has_lease(node)), "{paused:?} for {seconds} s");
         }
@@ -155,7 +159,9 @@ fn paused_majority_gets_no_lease_after_the_lease_of_its_cluster_has_expired() {
         }
         world.run(30 * SECOND);
         assert!((0..3).all(|node| world.has_lease(node)), "a complete cluster needs no backend");
-        (0..2).for_each(|node| world.nodes[node].paused_until = world.now + 20 * SECOND);
+        for node in 0..2 {
+            world.nodes[node].paused_until = world.now + 20 * SECOND;
+        }
         world.run(15 * SECOND);
         // The third node gives up its seat, to form the next cluster.
         world.crash(2, dial_result);
@@ -170,7 +176,9 @@ fn paused_majority_gets_no_lease_after_the_lease_of_its_cluster_has_expired() {
 fn suspended_node_ignores_grants_from_before_the_suspend() {
     let mut world = World::new(1, 5, CONFIG, 0.0);
     // The grants that the relays keep sending refer to earlier clock readings.
-    (0..4).for_each(|relay| _ = world.cuts.insert((4, relay), Unreachable));
+    for relay in 0..4 {
+        world.cuts.insert((4, relay), Unreachable);
+    }
     let now = world.clock(4);
     world.nodes[4].machine.handle_suspend(now);
     world.run(SECOND / 4);

@@ -109,7 +109,9 @@ impl World {
             last_arrival: BTreeMap::new(),
             ties: BTreeMap::new(),
         };
-        (0..size).for_each(|_| world.add_node(true));
+        for _ in 0..size {
+            world.add_node(true);
+        }
         world.run(Duration::from_secs(2));
         assert!(world.nodes.iter().all(|node| node.machine.standing(world.origin).is_active()));
         world
@@ -136,14 +138,18 @@ impl World {
             epoch: None,
             seated_since: None,
         });
-        (0..=index).for_each(|node| self.schedule(Duration::ZERO, node, Event::MembersChanged));
+        for node in 0..=index {
+            self.schedule(Duration::ZERO, node, Event::MembersChanged);
+        }
     }
 
     /// Crashes a node. If its address then refuses connections, the others see their links end.
     pub(super) fn crash(&mut self, node: usize, dial_result: ProbeResult) {
         self.nodes[node].crashed = Some(dial_result);
         if dial_result == ProbeResult::Refused {
-            (0..self.nodes.len()).for_each(|other| self.end_link(other, node));
+            for other in 0..self.nodes.len() {
+                self.end_link(other, node);
+            }
         }
     }
 
@@ -231,7 +237,9 @@ impl World {
                 machine.handle_tie(request, is_won);
             }
         }
-        members.into_iter().for_each(|members| machine.handle_members(now, members));
+        if let Some(members) = members {
+            machine.handle_members(now, members);
+        }
         machine.advance(now, &|_| true);
         while let Some(output) = self.nodes[node].machine.poll_output() {
             if self.nodes[node].crashed.is_none() {
@@ -296,7 +304,9 @@ impl World {
                 self.schedule(delay + self.tie_delay, node, Event::Tie(request));
             }
             Output::Evicted(nodes) => {
-                nodes.iter().for_each(|(evicted, _)| self.mark_down(node, index(evicted.uid())));
+                for (evicted, _) in nodes.iter() {
+                    self.mark_down(node, index(evicted.uid()));
+                }
             }
             Output::RenewAnchor(_) | Output::Ended(_) => {}
         }

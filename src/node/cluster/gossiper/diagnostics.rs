@@ -31,7 +31,9 @@ impl Gossiper {
         self.add_link_errors(&mut explanation);
 
         core.check_certificates();
-        core.diagnostics().active().into_iter().for_each(|problem| explanation.report(problem));
+        for problem in core.diagnostics().active() {
+            explanation.report(problem);
+        }
         let blocked = self.formation_guard.blocked_reason(&self.machine);
         if let Some(JoinProgress::Asking { forms_in, .. }) = &mut explanation.joining {
             forms_in.take_if(|_| blocked.is_some());

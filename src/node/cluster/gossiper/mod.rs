@@ -151,17 +151,19 @@ impl Gossiper {
                 () = self.pending_work.done() => {}
                 (node, pdus) = self.pending_joiners.next_verified(&core) => {
                     let now = self.wake();
-                    pdus.into_iter().for_each(|pdu| self.machine.handle_pdu(now, &node, pdu));
+                    for pdu in pdus {
+                        self.machine.handle_pdu(now, &node, pdu);
+                    }
                 }
                 answer = self.tie_breaker.next_result(&core) => {
-                    answer.into_iter().for_each(|(halves, is_won)| {
+                    if let Some((halves, is_won)) = answer {
                         self.machine.handle_halves(now(), halves, is_won);
-                    });
+                    }
                 }
                 may_form = self.formation_guard.next_result(&core) => {
-                    may_form.into_iter().for_each(|id| {
+                    if let Some(id) = may_form {
                         self.machine.handle_may_form(now(), id);
-                    });
+                    }
                 }
                 () = self.dial_back.finish_dial(&core) => {}
                 () = inbox.arrived() => self.read_inbox(),

@@ -165,7 +165,9 @@ impl Gossiper {
         if self.rejoin_at().is_some() {
             // Unacknowledged messages would count as lost once the links are closed, even if they
             // were received.
-            self.core.peers.remote().iter().for_each(|peer| peer.request_ack_exchange());
+            for peer in self.core.peers.remote().iter() {
+                peer.request_ack_exchange();
+            }
         }
         let is_evicted = matches!(cause, StopCause::Downed | StopCause::Removed);
         if is_evicted && self.core.settings.cluster.when_downed == WhenDowned::ShutDown {

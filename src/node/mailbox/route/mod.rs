@@ -263,7 +263,9 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> Route for TypedRoute<M, T,
         }
         let Some(mailbox) = self.mailbox.upgrade() else {
             let gone = self.batch.drain(..).map(|delivery| reject_undelivered(&Ok(()), delivery));
-            gone.for_each(|rejected| on_leftover(Leftover::Rejected(rejected)));
+            for rejected in gone {
+                on_leftover(Leftover::Rejected(rejected));
+            }
             return 0;
         };
         let offered = self.batch.len();
@@ -345,7 +347,9 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> TypedRoute<M, T, F> {
                 lost += before;
                 let rejections =
                     self.batch.drain(..).map(|delivery| reject_undelivered(&outcome, delivery));
-                rejections.for_each(|rejected| on_leftover(Leftover::Rejected(rejected)));
+                for rejected in rejections {
+                    on_leftover(Leftover::Rejected(rejected));
+                }
             } else if outcome.is_err() {
                 lost += 1;
                 on_leftover(Leftover::Rejected(Rejected::panicked(

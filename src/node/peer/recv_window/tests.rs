@@ -74,10 +74,16 @@ impl Model {
                 let count = count.min(self.lane.len());
                 self.link.extend(self.lane.drain(..count));
             }
-            Step::Read(count) => (0..count).for_each(|_| self.read()),
+            Step::Read(count) => {
+                for _ in 0..count {
+                    self.read();
+                }
+            }
             Step::Take(count) => {
                 let count = count.min(self.backlog.len());
-                self.backlog.drain(..count).for_each(|ticket| self.receiver.leave_backlog(&ticket));
+                for ticket in self.backlog.drain(..count) {
+                    self.receiver.leave_backlog(&ticket);
+                }
             }
             Step::Grant => {
                 for Grant { account, granted } in self.receiver.take_due() {
@@ -108,7 +114,9 @@ impl Model {
         self.link.clear();
         let queued = self.lane.iter().map(|(account, bytes)| (id(*account), *bytes));
         self.credit.begin_link(queued);
-        self.receiver.account_totals().iter().for_each(|totals| self.credit.reconcile(totals));
+        for totals in self.receiver.account_totals().iter() {
+            self.credit.reconcile(totals);
+        }
         self.credit.reconcile_unreported();
     }
 

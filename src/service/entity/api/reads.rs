@@ -53,7 +53,9 @@ impl Node {
     /// let mut query = Query::index("status").equals("unpaid");
     /// loop {
     ///     let page = node.find::<Order>(query.clone(), wait).await?;
-    ///     page.entries.iter().for_each(|order| println!("{}", order.key));
+    ///     for order in &page.entries {
+    ///         println!("{}", order.key);
+    ///     }
     ///     let Some(next) = page.next else { break };
     ///     query = query.after(next);
     /// }

@@ -195,7 +195,9 @@ impl KindOptions {
             Some(store) => {
                 // Register the store, so that its errors are reported as problems of this node.
                 DeliveryRegistry::of(&core).add_store(&store);
-                self.factory.codec.iter().for_each(|codec| (codec.check_format)(&core));
+                if let Some(codec) = &self.factory.codec {
+                    (codec.check_format)(&core);
+                }
                 let persists_state = self.factory.codec.is_some();
                 if !persists_state && !self.is_remembered {
                     tracing::warn!(

@@ -181,7 +181,9 @@ impl Kind {
             let is_needed = total > 0 || self.router.is_wanted.load(Ordering::Relaxed);
             let fallback = (!is_store_missing && is_needed)
                 .then(|| self.problem(Code::EntityShardsUnassigned, UNASSIGNED));
-            blocker.or(fallback).into_iter().for_each(|problem| add(problem, unassigned));
+            if let Some(problem) = blocker.or(fallback) {
+                add(problem, unassigned);
+            }
         }
         problems
     }

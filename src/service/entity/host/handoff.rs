@@ -46,10 +46,9 @@ pub(crate) async fn wait_for_handoffs(
     let started_at = now();
     let urgent_after = limit - (limit / 4).min(URGENT_PERIOD);
     let set_urgent = |is_urgent| {
-        kinds
-            .iter()
-            .filter_map(|kind| kind.runtime())
-            .for_each(|runtime| runtime.set_urgent(is_urgent));
+        for runtime in kinds.iter().filter_map(|kind| kind.runtime()) {
+            runtime.set_urgent(is_urgent);
+        }
     };
     let handoffs = async {
         while kinds.iter().any(|kind| kind.has_shards_to_hand_off(core, discovery_deadline)) {
@@ -142,7 +141,9 @@ impl Kind {
             let task_core = Arc::clone(core);
             core.tasks.spawn(async move {
                 kind.act(&task_core, |host, now, steps| {
-                    unsupported.iter().for_each(|member| host.last(now, member, &shards, steps));
+                    for member in unsupported.iter() {
+                        host.last(now, member, &shards, steps);
+                    }
                 });
             });
         }
@@ -213,7 +214,9 @@ impl Kind {
     pub(crate) fn drain(&self) -> impl Future<Output = ()> + use<> {
         let mut shards: Vec<u16> = self.shards().into_iter().map(|(shard, _)| shard).collect();
         let runtime = self.runtime().inspect(|runtime| {
-            shards.iter().for_each(|shard| runtime.close(*shard, Queues::Drain));
+            for &shard in shards.iter() {
+                runtime.close(shard, Queues::Drain);
+            }
         });
         async move {
             let Some(runtime) = runtime else { return };

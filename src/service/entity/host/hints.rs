@@ -89,7 +89,9 @@ pub(crate) fn start(core: &Arc<Core>, _: &Cluster) -> Option<Box<dyn Acceptor>> 
     let kinds: Arc<KindRegistry> = core.slots.get()?;
     hooks::service_acceptor(&kinds, |kinds, hint: Due, _, _| {
         if let Some(runtime) = kinds.known_kind(&hint.kind).and_then(|kind| kind.runtime()) {
-            hint.slots.iter().for_each(|(slot, due)| runtime.hint(*slot, *due));
+            for &(slot, due) in hint.slots.iter() {
+                runtime.hint(slot, due);
+            }
         }
     })
 }
@@ -101,7 +103,10 @@ pub(crate) fn notify_owner(core: &Arc<Core>, kind: &str, key: &str, due: u64) {
     let Some(kind) = kind else { return };
     let slot = crate::store::slot_of(key);
     let Some(owner) = remote_owner(core, &kind, key) else {
-        return kind.runtime().into_iter().for_each(|runtime| runtime.hint(slot, due));
+        if let Some(runtime) = kind.runtime() {
+            runtime.hint(slot, due);
+        }
+        return;
     };
     let kind = kind.name.to_string();
     if core.address().is_nowhere() {
@@ -138,7 +143,9 @@ fn send<M: RemoteMessage>(core: &Arc<Core>, path: &str, to: &crate::address::Add
     // Anything else would turn the hint into a dead letter.
     let service = crate::node::RemoteRef::to_service(core, path, to)
         .filter(|service| is_listed == Some(Some(true)) && !service.is_unreachable());
-    service.into_iter().for_each(|service| drop(service.tell(hint)));
+    if let Some(service) = service {
+        drop(service.tell(hint));
+    }
 }
 
 /// The path of the service that passes on the hints of clients.

@@ -29,7 +29,9 @@ impl Mailbox<Read> for ReadInbox {
             }
             Self::Private => {
                 let answer = ReadAnswer::Refused(Refusal::NotReadable);
-                envelope.reply.into_iter().for_each(|asker| asker.reply_from_service(&answer));
+                if let Some(asker) = envelope.reply {
+                    asker.reply_from_service(&answer);
+                }
             }
             #[cfg(feature = "store")]
             Self::Readable(reader) => reader.accept(read, envelope),

@@ -111,14 +111,21 @@ pub(crate) fn start(core: &Arc<Core>, cluster: &Cluster) -> Option<Box<dyn Accep
     let listener = Arc::downgrade(&kinds);
     states.listen(move |entry| {
         if entry.state.starts_with(PREFIX) {
-            listener.upgrade().into_iter().for_each(|kinds| kinds.host_changed.notify_one());
+            if let Some(kinds) = listener.upgrade() {
+                kinds.host_changed.notify_one();
+            }
         }
     });
-    core.slots.get::<Server>().iter().for_each(|server| server.publish(PREFIX, gateway::summarize));
+    if let Some(server) = core.slots.get::<Server>() {
+        server.publish(PREFIX, gateway::summarize);
+    }
     if let Some(catalog) = &kinds.catalog {
         let listener = Arc::downgrade(&kinds);
-        catalog
-            .listen(move |_| listener.upgrade().iter().for_each(|kinds| kinds.choose_gateways()));
+        catalog.listen(move |_| {
+            if let Some(kinds) = listener.upgrade() {
+                kinds.choose_gateways();
+            }
+        });
     }
     let weak = Arc::downgrade(&kinds);
     cluster.add_diagnostics(move || {
@@ -176,7 +183,9 @@ impl KindRegistry {
     /// Updates all kinds of a client.
     fn choose_gateways(&self) {
         let Some(core) = self.core.upgrade() else { return };
-        self.all().iter().for_each(|kind| self.poll_kind(&core, kind));
+        for kind in self.all().iter() {
+            self.poll_kind(&core, kind);
+        }
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Kind>> {
@@ -214,7 +223,10 @@ impl KindRegistry {
             let is_confirmed =
                 !self.is_polling.load(Ordering::Acquire) || self.membership.is_confirmed();
             let answer = if is_confirmed { EntityAnswer::Done } else { UNCONFIRMED };
-            return asker.into_iter().for_each(|asker| asker.reply_from_service(&answer));
+            if let Some(asker) = asker {
+                asker.reply_from_service(&answer);
+            }
+            return;
         }
         let node = if from == core.address() {
             Some(core.local())
@@ -355,7 +367,9 @@ impl KindRegistry {
         let known = Arc::clone(&self.members.borrow());
         let gone =
             known.view.members.keys().filter(|node| !members.view.members.contains_key(node));
-        gone.for_each(|node| lost.record(node));
+        for node in gone {
+            lost.record(node);
+        }
         let latest = lost.latest_within(core, &cluster.state, self.cluster.detection_time());
         // The hold of an active roster replaces the margin.
         members.view.removed_at =
@@ -384,7 +398,9 @@ impl KindRegistry {
         hosted.retain(|kind| kind.runtime().is_some());
         let had_shards: Vec<_> =
             hosted.iter().filter(|kind| !kind.shards().is_empty()).cloned().collect();
-        hosted.iter().for_each(|kind| kind.leave(&core));
+        for kind in hosted.iter() {
+            kind.leave(&core);
+        }
         let is_in_time =
             wait_for_handoffs(&core, &hosted, self.discovery_deadline(&core), limit * 4 / 5).await;
         let deadline = (started_at + limit * 4 / 5).into();
@@ -410,7 +426,9 @@ impl KindRegistry {
             }
         };
         drop(timeout_at((started_at + limit * 9 / 10).into(), draining).await);
-        hosted.iter().for_each(|kind| kind.report_remaining_states(&core, is_in_time));
+        for kind in hosted.iter() {
+            kind.report_remaining_states(&core, is_in_time);
+        }
     }
 }
 

@@ -51,7 +51,9 @@ impl PendingMessages {
         if let Some(WriteOp::Pending { kind, key, .. }) = outcome {
             hints::notify_owner(&self.core, &kind, &key, IMMEDIATE);
         }
-        due.into_iter().for_each(|due| hints::notify_owner(&self.core, &self.kind, &row.key, due));
+        if let Some(due) = due {
+            hints::notify_owner(&self.core, &self.kind, &row.key, due);
+        }
         Ok(true)
     }
 

@@ -63,6 +63,8 @@ impl Timetable for KindTimetable {
 
     fn wake(&self) {
         let runtime = self.kind.runtime();
-        runtime.iter().flat_map(|runtime| runtime.dispatcher()).for_each(|due| due.refresh());
+        if let Some(dispatcher) = runtime.as_ref().and_then(|runtime| runtime.dispatcher()) {
+            dispatcher.refresh();
+        }
     }
 }

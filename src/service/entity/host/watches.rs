@@ -51,7 +51,9 @@ impl EntityWatches for Arc<KindRegistry> {
 /// Cancels the watch that an actor or entity holds on an entity.
 pub(crate) fn unwatch(watcher: &Context, entity: &EntityRef) {
     let kinds: Option<Arc<KindRegistry>> = watcher.core().slots.get();
-    kinds.into_iter().for_each(|kinds| kinds.unwatch_for(watcher, entity.into()));
+    if let Some(kinds) = kinds {
+        kinds.unwatch_for(watcher, entity.into());
+    }
 }
 
 impl KindRegistry {
@@ -76,7 +78,9 @@ impl KindRegistry {
             };
             if let Some(kinds) = kinds.upgrade() {
                 let mut lists = kinds.actor_watches.lock();
-                lists.get_mut(&actor).into_iter().for_each(|list| list.remove(&watched));
+                if let Some(list) = lists.get_mut(&actor) {
+                    list.remove(&watched);
+                }
             }
             deliver_terminated(&core, path.local(), actor, &terminated);
         });

@@ -106,7 +106,9 @@ impl Monitor {
         self.overdue_since = overdue_since;
         problems.extend(parked.iter().map(|(kind, count)| parked_problem(kind, *count)));
         let mut counts = self.shared.parked.lock();
-        counts.values_mut().for_each(|count| *count = 0);
+        for count in counts.values_mut() {
+            *count = 0;
+        }
         counts.extend(parked);
         problems
     }
@@ -118,7 +120,9 @@ impl Monitor {
         for (code, kind) in previous.difference(&self.raised) {
             core.diagnostics().clear(*code, Subject::entities(kind));
         }
-        problems.into_iter().for_each(|(_, problem)| core.diagnostics().raise(problem));
+        for (_, problem) in problems {
+            core.diagnostics().raise(problem);
+        }
     }
 }
 

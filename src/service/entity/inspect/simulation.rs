@@ -10,7 +10,9 @@ use crate::service::entity::storage::request;
 /// Passivates the idle persistent entities of a node, as if their idle timeout had expired.
 pub(crate) fn passivate_early(node: &Node) {
     let kinds = kinds(node).into_iter().flat_map(|kinds| kinds.all());
-    kinds.filter_map(|kind| kind.runtime()).for_each(|runtime| runtime.passivate_early());
+    for runtime in kinds.filter_map(|kind| kind.runtime()) {
+        runtime.passivate_early();
+    }
 }
 
 /// Returns whether all kinds that a node hosts are ready for messages.

@@ -569,7 +569,9 @@ impl EntityRef {
     }
 
     fn mark_wanted(&self) {
-        self.router.iter().for_each(|router| router.is_wanted.store(true, Ordering::Relaxed));
+        if let Some(router) = &self.router {
+            router.is_wanted.store(true, Ordering::Relaxed);
+        }
     }
 
     fn awaits_first_host(&self) -> bool {

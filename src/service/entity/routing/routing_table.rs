@@ -184,7 +184,9 @@ impl RoutingTable {
     /// Records which hosts are unreachable from this node.
     pub(crate) fn mark_lost_hosts(&self, is_lost: impl Fn(&UniqueAddress) -> bool) {
         let routes = self.hosts.values().map(|host| &host.route);
-        routes.for_each(|route| route.is_lost.store(is_lost(&route.node), Ordering::Relaxed));
+        for route in routes {
+            route.is_lost.store(is_lost(&route.node), Ordering::Relaxed);
+        }
     }
 
     /// Returns the shards whose owner is unreachable, each with its owner.
@@ -318,8 +320,11 @@ impl RoutingTable {
                 }
             }
         }
-        let gone = self.rows.iter_mut().zip(listed).filter(|(_, listed)| !listed);
-        gone.for_each(|(row, _)| row.clear_owner(route.node.address()));
+        for (row, is_listed) in self.rows.iter_mut().zip(listed) {
+            if !is_listed {
+                row.clear_owner(route.node.address());
+            }
+        }
     }
 
     /// Clears the owner of shards that are about to leave a host, so that their messages are
@@ -339,7 +344,9 @@ impl RoutingTable {
         let gone: Vec<_> =
             self.hosts.values().filter(|host| !is_member(&host.route.node)).collect();
         let gone: Vec<_> = gone.iter().map(|host| host.route.node.address().clone()).collect();
-        gone.iter().for_each(|node| self.forget(node));
+        for node in gone.iter() {
+            self.forget(node);
+        }
         !gone.is_empty()
     }
 
@@ -367,7 +374,9 @@ impl RoutingTable {
 
     fn forget(&mut self, host: &Address) {
         self.hosts.remove(host);
-        self.rows.iter_mut().for_each(|row| row.clear_owner(host));
+        for row in self.rows.iter_mut() {
+            row.clear_owner(host);
+        }
     }
 }
 
@@ -392,7 +401,9 @@ impl HostStatus {
 
     pub(crate) fn with_shards(mut self, shards: impl Iterator<Item = (u16, u64)>) -> Self {
         let mut by_epoch = HashMap::<u64, Vec<u16>>::default();
-        shards.for_each(|(shard, epoch)| by_epoch.entry(epoch).or_default().push(shard));
+        for (shard, epoch) in shards {
+            by_epoch.entry(epoch).or_default().push(shard);
+        }
         self.shards = by_epoch.into_iter().collect();
         self.shards.sort_unstable();
         self

@@ -42,7 +42,9 @@ pub(super) struct RunningTask {
 impl RunningTasks {
     /// Makes the tasks in a slot look for a cancellation.
     pub(super) fn hint(&self, slot: u16) {
-        self.0.lock().get(&slot).into_iter().for_each(|tasks| tasks.hints.send_replace(()));
+        if let Some(tasks) = self.0.lock().get(&slot) {
+            tasks.hints.send_replace(());
+        }
     }
 
     #[cfg(feature = "admin")]

@@ -102,7 +102,10 @@ impl Pipeline {
     /// Adds a turn. `version` is that of the state which the entity had when it was last idle.
     pub(super) fn push(&mut self, version: Option<Version>, change: Change) {
         if let Some(error) = &self.error {
-            return change.held.into_iter().for_each(|held| held.release(Err(error)));
+            if let Some(held) = change.held {
+                held.release(Err(error));
+            }
+            return;
         }
         self.version = self.version.or(version);
         let batch = self.open.get_or_insert_with(Batch::new);
@@ -112,7 +115,9 @@ impl Pipeline {
             let was_unchanged = batch.entries.as_ref().is_none_or(|entries| entries.is_unchanged);
             batch.state = change.state;
             batch.entries = change.entries;
-            batch.entries.iter_mut().for_each(|entries| entries.is_unchanged &= was_unchanged);
+            if let Some(entries) = &mut batch.entries {
+                entries.is_unchanged &= was_unchanged;
+            }
         }
         batch.writes.append(change.writes);
         batch.timers.extend(change.timers);
@@ -225,8 +230,12 @@ impl Batch {
 
 /// Ends turns with the result of their commit.
 fn release(turns: Vec<HeldTurn>, waiters: Vec<Waiter>, result: Result<(), &PersistError>) {
-    turns.into_iter().for_each(|held| held.release(result));
-    waiters.into_iter().for_each(|waiter| waiter(result));
+    for held in turns {
+        held.release(result);
+    }
+    for waiter in waiters {
+        waiter(result);
+    }
 }
 
 impl Access {

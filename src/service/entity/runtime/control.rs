@@ -59,7 +59,9 @@ impl EntityRuntime {
         #[cfg(feature = "store")]
         self.activate_remembered(&core, shards);
         #[cfg(feature = "store")]
-        self.dispatcher.iter().for_each(|dispatcher| dispatcher.open(shards));
+        if let Some(dispatcher) = &self.dispatcher {
+            dispatcher.open(shards);
+        }
         watches
     }
 
@@ -86,10 +88,14 @@ impl EntityRuntime {
         let Some(local) = guard.as_mut().filter(|local| !local.gate.is_closed()) else { return };
         local.gate.close(queues, now());
         #[cfg(feature = "store")]
-        self.dispatcher.iter().for_each(|dispatcher| dispatcher.release_marks(shard));
+        if let Some(dispatcher) = &self.dispatcher {
+            dispatcher.release_marks(shard);
+        }
         local.wake_tasks(&core.tasks.interrupted);
         for key in local.idle_keys(|actor| self.factory.stops_before_move(actor)) {
-            Task::new(self, local, shard, &key, Some(Step::Stop)).into_iter().for_each(Task::spawn);
+            if let Some(task) = Task::new(self, local, shard, &key, Some(Step::Stop)) {
+                task.spawn();
+            }
         }
     }
 
@@ -178,7 +184,9 @@ impl EntityRuntime {
         for (shard, last_epoch) in shards {
             let Some(mut ended) = self.lock_shard(*shard).take() else { continue };
             #[cfg(feature = "store")]
-            self.dispatcher.iter().for_each(|dispatcher| dispatcher.end(*shard));
+            if let Some(dispatcher) = &self.dispatcher {
+                dispatcher.end(*shard);
+            }
             ended.cancel.cancel();
             ended.wake.cancel();
             // Active entities are subtracted from the count by their own tasks.
@@ -277,7 +285,9 @@ impl EntityRuntime {
             active.ticket = Some(ticket);
         }
         drop(guard);
-        task.into_iter().for_each(Task::spawn);
+        if let Some(task) = task {
+            task.spawn();
+        }
         self.passivate_surplus();
     }
 
@@ -285,7 +295,9 @@ impl EntityRuntime {
     #[cfg_attr(not(feature = "store"), expect(unused_variables, reason = "nothing is stored"))]
     pub(crate) fn hint(&self, slot: u16, due: u64) {
         #[cfg(feature = "store")]
-        self.dispatcher.iter().for_each(|dispatcher| dispatcher.hint(slot, due));
+        if let Some(dispatcher) = &self.dispatcher {
+            dispatcher.hint(slot, due);
+        }
     }
 
     /// Returns whether a commit has succeeded since the last call.
@@ -334,7 +346,9 @@ impl EntityRuntime {
         let Some(local) = guard.as_mut().filter(|local| !local.gate.is_closed()) else {
             return false;
         };
-        local.watches.get_mut(key).into_iter().for_each(|list| list.remove(watched));
+        if let Some(list) = local.watches.get_mut(key) {
+            list.remove(watched);
+        }
         let sender = Some(Arc::new(terminated.path.clone()));
         let mut message = wrap(terminated.clone());
         message.set_envelope(Envelope { sender, ..Envelope::default() });
@@ -380,8 +394,11 @@ impl EntityRuntime {
         }
         for (key, moved) in timers.into_iter().flatten() {
             let starts = moved.into_iter().map(TimerChange::Start);
-            let due =
-                local.timers.change(&key, |timers| starts.for_each(|start| timers.apply(start)));
+            let due = local.timers.change(&key, |timers| {
+                for start in starts {
+                    timers.apply(start);
+                }
+            });
             self.set_alarm(shard, due);
         }
         for (key, actor) in actors {
@@ -445,7 +462,9 @@ impl EntityRuntime {
                 });
                 drop(guard);
                 let askers = asks.into_iter().filter_map(|mut ask| ask.take_envelope().reply);
-                askers.for_each(|asker| asker.fail(Reason::MailboxGone));
+                for asker in askers {
+                    asker.fail(Reason::MailboxGone);
+                }
             }
             Poll::Reached | Poll::Wait(_) | Poll::Abandoned => {}
         }
@@ -458,7 +477,9 @@ impl EntityRuntime {
         let Some(core) = self.core.upgrade() else { return };
         record_lost_messages(&core, &lost);
         core.tasks.spawn_actor(async move {
-            lost.into_iter().for_each(|mut message| message.reject(error.clone()));
+            for mut message in lost {
+                message.reject(error.clone());
+            }
             drop(values);
         });
     }

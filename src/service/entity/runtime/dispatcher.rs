@@ -145,7 +145,9 @@ impl Dispatcher {
         }
         let mut agenda = self.agenda.lock();
         agenda.delay_first_isolation(self.clock.now());
-        shards.iter().for_each(|(shard, _)| agenda.set_hosted(*shard, true));
+        for &(shard, _) in shards.iter() {
+            agenda.set_hosted(shard, true);
+        }
         self.changed.notify_one();
     }
 
@@ -162,7 +164,9 @@ impl Dispatcher {
 
     /// Records that a committed row in `slot` is due at the given time.
     pub(crate) fn hint(&self, slot: u16, due: u64) {
-        self.tasks.iter().for_each(|tasks| tasks.hint(slot));
+        if let Some(tasks) = &self.tasks {
+            tasks.hint(slot);
+        }
         if self.agenda.lock().hint(slot, due) {
             self.changed.notify_one();
         }

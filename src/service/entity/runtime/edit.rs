@@ -107,7 +107,9 @@ impl Task {
             has_more = part.map_err(|error| PersistError::InDoubt(error.to_string()))?;
         }
         let Access { runtime, entity, .. } = &self.access;
-        runtime.dispatcher.iter().for_each(|due| due.marks.retain(&entity.key, |_| false));
+        if let Some(dispatcher) = &runtime.dispatcher {
+            dispatcher.marks.retain(&entity.key, |_| false);
+        }
         tracing::info!(kind = %entity.kind, key = %OneLine(&entity.key), "entity purged");
         Ok(())
     }

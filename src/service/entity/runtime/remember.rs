@@ -92,8 +92,9 @@ impl EntityRuntime {
             let mut checked_at = remembered.checked_at.lock();
             if checked_at.is_none_or(|checked_at| checked_at + CHECK_INTERVAL <= now) {
                 *checked_at = Some(now);
-                (0..self.shard_count())
-                    .for_each(|shard| self.stop_ended_actors(shard, has_stopped));
+                for shard in 0..self.shard_count() {
+                    self.stop_ended_actors(shard, has_stopped);
+                }
             }
         }
     }
@@ -103,7 +104,9 @@ impl EntityRuntime {
         let mut guard = self.lock_shard(shard);
         let Some(local) = guard.as_mut().filter(|local| local.gate.is_open()) else { return };
         for key in local.idle_keys(has_stopped) {
-            Task::new(self, local, shard, &key, Some(Step::Stop)).into_iter().for_each(Task::spawn);
+            if let Some(task) = Task::new(self, local, shard, &key, Some(Step::Stop)) {
+                task.spawn();
+            }
         }
     }
 
@@ -166,7 +169,9 @@ impl EntityRuntime {
             guard.as_mut().filter(|local| local.gate.is_open() && !local.rows.contains_key(key));
         let task = local.and_then(|local| Task::new(self, local, shard, key, Some(Step::Activate)));
         drop(guard);
-        task.into_iter().for_each(Task::spawn);
+        if let Some(task) = task {
+            task.spawn();
+        }
     }
 }
 

@@ -241,7 +241,9 @@ impl Task {
         }
         if let Some((queue, error)) = lost {
             record_lost_messages(core, &queue);
-            queue.into_iter().for_each(|mut message| message.reject(error.clone()));
+            for mut message in queue {
+                message.reject(error.clone());
+            }
         }
         step
     }

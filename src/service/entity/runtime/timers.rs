@@ -179,7 +179,9 @@ impl EntityRuntime {
         }
         self.set_alarm(shard, local.timers.next_due());
         drop(guard);
-        tasks.into_iter().for_each(Task::spawn);
+        for task in tasks {
+            task.spawn();
+        }
         self.passivate_surplus();
     }
 
@@ -263,7 +265,11 @@ impl Alarm {
 impl Access {
     pub(super) fn change_timers(&self, changes: Vec<TimerChange>) {
         if !changes.is_empty() {
-            self.with_timers(|timers| changes.into_iter().for_each(|change| timers.apply(change)));
+            self.with_timers(|timers| {
+                for change in changes {
+                    timers.apply(change);
+                }
+            });
         }
     }
 

@@ -258,7 +258,9 @@ impl Task {
 
     fn report_unstorable(&self, finished: &mut FinishedTurn, error: &PersistError) -> Failure {
         self.access.report_unstorable(error);
-        finished.held.take().into_iter().for_each(|held| held.release(Err(error)));
+        if let Some(held) = finished.held.take() {
+            held.release(Err(error));
+        }
         Failure { reason: Reason::NoReply, text: error.to_string() }
     }
 
@@ -271,7 +273,9 @@ impl Task {
         failure: Failure,
     ) -> Result<TurnEnd, Failure> {
         let mut held = finished.held;
-        held.iter_mut().for_each(|held| held.roll_back(&failure.text));
+        if let Some(held) = &mut held {
+            held.roll_back(&failure.text);
+        }
         // The error may depend on earlier turns, so it waits for their commit like a reply.
         self.stage(Some(cached), Change { held, ..Change::default() });
         if self.restore(cached) { Ok(TurnEnd::Failed(failure)) } else { Err(failure) }
@@ -289,10 +293,10 @@ impl Task {
         let access = &self.access;
         if self.pipeline.is_none() && (access.runtime.store.is_none() || change.is_read_only()) {
             access.change_timers(change.timers);
-            return change
-                .held
-                .into_iter()
-                .for_each(|held| held.release(Ok::<_, PersistError>(())));
+            if let Some(held) = change.held {
+                held.release(Ok::<_, PersistError>(()));
+            }
+            return;
         }
         let new = || Box::new(Pipeline::new(access.clone(), self.cancel.clone()));
         self.pipeline.get_or_insert_with(new).push(cached.map(|cached| cached.version), change);
@@ -354,8 +358,9 @@ impl Task {
         let Some(pipeline) = self.pipeline.take() else { return Ok(()) };
         match pipeline.finish().await {
             Ok(version) => {
-                let update = self.cached.as_mut().zip(version);
-                update.into_iter().for_each(|(cached, version)| cached.version = version);
+                if let (Some(cached), Some(version)) = (&mut self.cached, version) {
+                    cached.version = version;
+                }
                 Ok(())
             }
             Err(error) => {

@@ -54,10 +54,9 @@ impl Watchers {
             let selected = select(&mut by_key);
             self.has_watchers.store(!by_key.is_empty(), Ordering::Release);
             drop(by_key);
-            selected
-                .into_iter()
-                .flatten()
-                .for_each(|(_, watcher)| watcher.reply_from_service(&EntityAnswer::Done));
+            for (_, watcher) in selected.into_iter().flatten() {
+                watcher.reply_from_service(&EntityAnswer::Done);
+            }
         }
     }
 }

@@ -19,7 +19,9 @@ pub(crate) struct ParkedCounts {
 
 /// Makes the monitor poll soon, because the number of parked messages has changed.
 pub(crate) fn request_poll(core: &Core) {
-    core.slots.get::<ParkedCounts>().into_iter().for_each(|shared| shared.requested.notify_one());
+    if let Some(shared) = core.slots.get::<ParkedCounts>() {
+        shared.requested.notify_one();
+    }
 }
 
 /// Returns the number of parked messages at the latest poll, or `None` if the kind never had any.

@@ -23,7 +23,9 @@ impl Groups {
                 groups.refresh_members(&core);
             }
             let names = changed.iter().filter_map(|state| state.strip_prefix(PREFIX));
-            names.for_each(|name| groups.invalidate(name));
+            for name in names {
+                groups.invalidate(name);
+            }
         });
     }
 

@@ -126,7 +126,9 @@ impl Groups {
             *cached = live_nodes;
             drop(cached);
             let topics: Vec<_> = self.topics.lock().values().filter_map(Weak::upgrade).collect();
-            topics.iter().for_each(|topic| topic.invalidate());
+            for topic in topics.iter() {
+                topic.invalidate();
+            }
         }
     }
 
@@ -146,7 +148,9 @@ impl Groups {
         let mut entry_ids: Vec<_> = dirty.into_iter().collect();
         if local.uid.is_some_and(|previous| previous != uid) {
             local.uid = Some(uid);
-            local.joined.values_mut().for_each(|value| value.uid = uid.get());
+            for value in local.joined.values_mut() {
+                value.uid = uid.get();
+            }
             entry_ids = local.joined.keys().cloned().collect();
         }
         for entry_id in entry_ids {

@@ -330,7 +330,9 @@ impl Groups {
 
     fn invalidate(&self, name: &str) {
         let topic = self.topics.lock().get(name).and_then(Weak::upgrade);
-        topic.into_iter().for_each(|topic| topic.invalidate());
+        if let Some(topic) = topic {
+            topic.invalidate();
+        }
     }
 
     /// Handles a new entry in the shared state table. Called under the table's lock.

@@ -96,9 +96,9 @@ impl Source {
             return None;
         };
         self.parked_retries.counted_at_request = Some(requests);
-        count
-            .into_iter()
-            .for_each(|count| self.status.pending_retries.store(count, Ordering::Relaxed));
+        if let Some(count) = count {
+            self.status.pending_retries.store(count, Ordering::Relaxed);
+        }
         match &next {
             Some(record) => self.parked_retries.in_flight.push(record.number),
             None => {
@@ -138,9 +138,9 @@ impl Source {
                 self.write_parked(record, &failure).await
             }
             failure => {
-                failure
-                    .into_iter()
-                    .for_each(|failure| self.record_stall(number, failure.to_string()));
+                if let Some(failure) = failure {
+                    self.record_stall(number, failure.to_string());
+                }
                 return self.back_off_retries();
             }
         };

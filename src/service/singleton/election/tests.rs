@@ -438,7 +438,9 @@ fn runs_never_overlap_and_oldest_node_eventually_runs() {
     for seed in 0..seeds.unwrap_or(6) {
         eprintln!("seed {seed}");
         let mut world = World::new(seed);
-        (0..4).for_each(|_| world.add());
+        for _ in 0..4 {
+            world.add();
+        }
         for step in 0..1_500 {
             // In the first phase, nodes register and remove their factories at random.
             if step < 800 && step % 10 == 0 {
@@ -452,7 +454,9 @@ fn runs_never_overlap_and_oldest_node_eventually_runs() {
             }
             world.step();
         }
-        (0..world.nodes.len()).for_each(|node| world.enter_standby(node));
+        for node in 0..world.nodes.len() {
+            world.enter_standby(node);
+        }
         let mut steps_left = 3_000;
         while !world.healthy_nodes().first().is_some_and(|oldest| world.nodes[*oldest].is_running) {
             world.step();
@@ -482,7 +486,9 @@ fn claim_restarts_when_member_is_removed_without_answering() {
     candidate.update(now, 1, facts(&[0, 1]), &mut actions);
     candidate.on_answer(now, &node_address(1), 1, Answer::Free { number: 0 }, &mut actions);
     actions.clear();
-    (0..2).for_each(|_| candidate.update(now, 1, facts(&[1]), &mut actions));
+    for _ in 0..2 {
+        candidate.update(now, 1, facts(&[1]), &mut actions);
+    }
     assert_eq!(
         actions,
         [Action::SendClaims { members: vec![node_address(1)], round: 2, number: 1 }]

@@ -261,9 +261,13 @@ impl Task {
         self.config.current_run.send_replace(None);
         (self.pending_run, self.run) = (None, None);
         self.guarded = None;
-        self.lease.iter_mut().for_each(SingletonLease::end_run);
+        if let Some(lease) = &mut self.lease {
+            lease.end_run();
+        }
         let answer = self.candidate.on_stopped(now());
-        self.waiting_claimants.drain().for_each(|(_, asker)| asker.reply_from_service(&answer));
+        for (_, asker) in self.waiting_claimants.drain() {
+            asker.reply_from_service(&answer);
+        }
     }
 }
 

@@ -244,7 +244,9 @@ impl Batch {
                 number => Ok(Outcome::Written(number.unsigned_abs())),
             };
             // The caller may have stopped waiting.
-            caller.into_iter().for_each(|caller| drop(caller.send(outcome.clone())));
+            if let Some(caller) = caller {
+                drop(caller.send(outcome.clone()));
+            }
         }
     }
 
@@ -253,7 +255,9 @@ impl Batch {
     pub(super) fn fail_expired(&mut self, cutoff: Instant, error: &WriteError) -> bool {
         for (caller, queued_at) in &mut self.callers {
             if caller.as_ref().is_some_and(|caller| *queued_at <= cutoff || caller.is_closed()) {
-                caller.take().into_iter().for_each(|caller| drop(caller.send(Err(error.clone()))));
+                if let Some(caller) = caller.take() {
+                    drop(caller.send(Err(error.clone())));
+                }
             }
         }
         self.is_awaited()

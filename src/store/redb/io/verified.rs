@@ -56,7 +56,9 @@ impl StorageBackend for VerifiedFile {
     fn set_len(&self, length: u64) -> io::Result<()> {
         let mut checksums = self.checksums.lock();
         self.file.set_len(length)?;
-        checksums.iter_mut().skip(page_of(length)).for_each(|checksum| *checksum = NO_CHECKSUM);
+        for checksum in checksums.iter_mut().skip(page_of(length)) {
+            *checksum = NO_CHECKSUM;
+        }
         Ok(())
     }
 

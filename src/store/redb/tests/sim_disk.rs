@@ -208,7 +208,9 @@ impl DiskState {
         (self.process, self.kill_after) = (self.process + 1, None);
         let linked = [Some(self.store_file), self.sibling, self.replaced];
         self.files.retain(|file, _| linked.contains(&Some(*file)));
-        self.files.values_mut().for_each(|file| file.is_open = false);
+        for file in self.files.values_mut() {
+            file.is_open = false;
+        }
     }
 
     /// Simulates a power failure: each sector that was not fsynced is randomly kept or lost.

@@ -58,7 +58,9 @@ impl Totals {
         for (_, node) in view.nodes() {
             totals.add(&node.stats(), has_crashed);
         }
-        view.crashed.stats.iter().for_each(|stats| totals.add(stats, true));
+        for stats in view.crashed.stats.iter() {
+            totals.add(stats, true);
+        }
         totals
     }
 

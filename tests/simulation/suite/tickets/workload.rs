@@ -54,7 +54,9 @@ enum Event {
 /// Runs the [`EVENTS`] several times, in random order.
 pub(in crate::suite) async fn run(world: World, mut rng: Rng) {
     let client = Caller::new(&world, world.client());
-    BUSY_KEYS.into_iter().for_each(|key| client.start_observer(key));
+    for key in BUSY_KEYS {
+        client.start_observer(key);
+    }
     let mut plan = EVENTS.repeat(ROUNDS);
     rng.shuffle(&mut plan);
     let mut steps = JoinSet::new();

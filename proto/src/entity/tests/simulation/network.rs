@@ -155,7 +155,9 @@ impl Simulation {
             self.record_trace(|| format!("{member}: {step:?}"));
             match step {
                 HostStep::Open(shards) => {
-                    shards.into_iter().for_each(|(shard, epoch)| self.open(member, shard, epoch));
+                    for (shard, epoch) in shards {
+                        self.open(member, shard, epoch);
+                    }
                 }
                 HostStep::End(shards) => {
                     let state = &mut self.members[member];

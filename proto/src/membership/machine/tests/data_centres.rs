@@ -11,8 +11,12 @@ use crate::link_error::{LinkError, LinkErrorKind};
 /// Forms a cluster with nodes in the default data centre and in the data centre `moon`.
 fn formed(local: &[u16], moon: &[u16]) -> Simulation {
     let mut sim = Simulation::new();
-    local.iter().for_each(|n| sim.start(*n, local));
-    moon.iter().for_each(|n| start_on_moon(&mut sim, *n, local));
+    for &n in local.iter() {
+        sim.start(n, local);
+    }
+    for &n in moon.iter() {
+        start_on_moon(&mut sim, n, local);
+    }
     sim.run(40);
     for n in local.iter().chain(moon) {
         assert!(sim.members(*n).iter().all(|(_, status)| *status == MemberStatus::Up), "{n}");
@@ -357,8 +361,12 @@ fn broken_link_between_centres_is_reported_identically_by_all() {
 #[test]
 fn crashed_member_that_blocks_newcomers_is_reported_once_with_remedy() {
     let mut sim = formed(&[1, 2], &[11, 12, 13]);
-    [11, 12, 13].into_iter().for_each(|n| sim.crash(n));
-    [11, 12].into_iter().for_each(|n| start_on_moon(&mut sim, n, &[1, 2]));
+    for n in [11, 12, 13] {
+        sim.crash(n);
+    }
+    for n in [11, 12] {
+        start_on_moon(&mut sim, n, &[1, 2]);
+    }
     sim.run(60);
     for n in [1, 11] {
         let problem = sim.only_problem(n, Code::MemberRemoteUnreachable);
@@ -385,7 +393,9 @@ fn partition_bridged_by_other_centre_downs_fewest_members() {
 #[test]
 fn leaving_newcomer_in_crashed_centre_is_not_downed() {
     let mut sim = formed(&[1, 2], &[11, 12]);
-    [11, 12].into_iter().for_each(|n| sim.crash(n));
+    for n in [11, 12] {
+        sim.crash(n);
+    }
     start_on_moon(&mut sim, 11, &[1, 2]);
     sim.run(40);
     sim.with(11, |node, now| node.handle_leave(now, &address(11))).unwrap();
@@ -435,7 +445,9 @@ fn partition_between_two_centres_is_reported_only_by_them() {
 #[test]
 fn member_that_needs_manual_downing_does_not_suppress_its_singleton() {
     let mut sim = formed(&[1, 2], &[11, 12]);
-    [11, 12].into_iter().for_each(|n| sim.crash(n));
+    for n in [11, 12] {
+        sim.crash(n);
+    }
     start_on_moon(&mut sim, 11, &[1, 2]);
     sim.run(60);
     let mut explanation = sim.nodes[&1].explain(sim.now);
@@ -447,8 +459,12 @@ fn member_that_needs_manual_downing_does_not_suppress_its_singleton() {
 #[test]
 fn broken_link_between_newcomers_is_one_diagnostic() {
     let mut sim = formed(&[1, 2], &[11, 12, 13]);
-    [11, 12, 13].into_iter().for_each(|n| sim.crash(n));
-    [11, 12].into_iter().for_each(|n| start_on_moon(&mut sim, n, &[1, 2]));
+    for n in [11, 12, 13] {
+        sim.crash(n);
+    }
+    for n in [11, 12] {
+        start_on_moon(&mut sim, n, &[1, 2]);
+    }
     sim.run(60);
     sim.partition(&[11], &[12]);
     sim.run(30);

@@ -42,7 +42,9 @@ fn sole_observer_of_failures_is_reported_as_isolated() {
 fn members_that_crash_together_share_one_line() {
     for crashed in [vec![4], vec![3, 4], vec![3, 4, 5], vec![2, 3, 4, 5]] {
         let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
-        crashed.iter().for_each(|n| sim.crash(*n));
+        for &n in crashed.iter() {
+            sim.crash(n);
+        }
         assert_one_line(&mut sim, &[1], Code::MemberUnreachable, &crashed);
     }
 }
@@ -158,7 +160,9 @@ fn member_moved_before_outage_is_not_missing_at_old_port() {
         sim.run(downtime);
         sim.start(6, &[1, 2]);
         sim.run(uptime);
-        [1, 2, 3].iter().for_each(|n| sim.crash(*n));
+        for n in [1, 2, 3] {
+            sim.crash(n);
+        }
         for n in [1, 2, 3] {
             sim.launch(n, settings(), Profile::default(), Box::new(KeepMajority::default()));
             let seed = seeds(&[1, 2]);
@@ -195,7 +199,9 @@ fn unreachable_seed_is_reported_unless_it_was_a_member() {
         sim.start_with(n, &[1, 2, 4], settings, Profile::default());
     };
     let mut sim = Simulation::new();
-    [1, 2, 3].iter().for_each(|n| start(&mut sim, *n));
+    for n in [1, 2, 3] {
+        start(&mut sim, n);
+    }
     sim.run(30);
     sim.assert_converged(&[1, 2, 3]);
     for n in [1, 2, 3] {
@@ -351,7 +357,9 @@ fn refusal_expires_when_no_member_repeats_it() {
     sim.start_with(3, &[1, 2], other, Profile::default());
     sim.run(60);
     assert!(sim.nodes[&3].explain(sim.now).refused.is_some());
-    (1..=2).for_each(|n| sim.crash(n));
+    for n in 1..=2 {
+        sim.crash(n);
+    }
     sim.run(15);
     assert_eq!(sim.nodes[&3].explain(sim.now).refused, None);
 }
@@ -556,7 +564,9 @@ fn waiting_node_reports_that_it_does_not_count_itself() {
         }
         sim.run(1);
     }
-    [1, 3].into_iter().for_each(|n| sim.crash(n));
+    for n in [1, 3] {
+        sim.crash(n);
+    }
     sim.heal();
     for _ in 0..40 {
         sim.run(1);

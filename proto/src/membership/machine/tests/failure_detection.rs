@@ -8,7 +8,9 @@ use super::{
 #[test]
 fn crashed_member_is_detected_downed_and_removed() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
-    sim.events.values_mut().for_each(Vec::clear);
+    for events in sim.events.values_mut() {
+        events.clear();
+    }
     sim.crash(3);
     let detection = sim.nodes[&1].detection_time();
     sim.run_for(detection + SECOND);
@@ -57,7 +59,9 @@ fn node_joins_while_member_is_unreachable() {
 #[test]
 fn fenced_incarnation_is_permanently_unreachable() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
-    sim.events.values_mut().for_each(Vec::clear);
+    for events in sim.events.values_mut() {
+        events.clear();
+    }
     let fenced = sim.nodes[&3].own().clone();
     sim.crash(3);
     sim.with(1, |node, now| node.handle_fenced(now, &fenced));
@@ -81,7 +85,9 @@ fn member_survives_short_one_way_link_failure() {
 #[test]
 fn resumed_node_reports_no_unreachable_members() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
-    sim.events.values_mut().for_each(Vec::clear);
+    for events in sim.events.values_mut() {
+        events.clear();
+    }
     sim.paused.insert(1);
     sim.run_for(Duration::from_millis(3_500));
     sim.resume(1);

@@ -37,7 +37,9 @@ fn nodes_join_in_any_order() {
 fn many_nodes_join_concurrently() {
     let mut sim = Simulation::new();
     let all: Vec<u16> = (1..=20).collect();
-    all.iter().for_each(|n| sim.start(*n, &[1, 2, 3]));
+    for &n in all.iter() {
+        sim.start(n, &[1, 2, 3]);
+    }
     sim.run(15);
     sim.assert_converged(&all);
     assert_eq!(sim.nodes[&1].refusals().iter().count(), 0);
@@ -72,7 +74,9 @@ fn restarted_first_seed_joins_existing_cluster() {
 #[test]
 fn restarted_node_replaces_previous_incarnation() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
-    sim.events.values_mut().for_each(Vec::clear);
+    for events in sim.events.values_mut() {
+        events.clear();
+    }
     sim.crash(3);
     sim.start(3, &[1, 2]);
     sim.run(20);
@@ -270,7 +274,9 @@ fn node_removed_before_welcome_rejoins() {
 #[test]
 fn formation_command_overrides_wait_for_former_cluster() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
-    [3, 4, 5].iter().for_each(|n| sim.crash(*n));
+    for n in [3, 4, 5] {
+        sim.crash(n);
+    }
     sim.run(60);
     for n in [1, 2] {
         assert!(matches!(sim.phase(n), Phase::Stopped(_)), "the node is in the minority");
@@ -289,7 +295,9 @@ fn formation_command_overrides_wait_for_former_cluster() {
 #[test]
 fn formation_command_unblocks_new_first_seed_among_rejoining_nodes() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
-    [1, 3, 4, 5].iter().for_each(|n| sim.crash(*n));
+    for n in [1, 3, 4, 5] {
+        sim.crash(n);
+    }
     sim.run(60);
     let own = UniqueAddress::new(address(2), Uid::new(102));
     sim.with(2, |node, now| node.handle_renewal(now, own));
@@ -305,7 +313,9 @@ fn formation_command_unblocks_new_first_seed_among_rejoining_nodes() {
 pub(super) fn restarted_after_outage(members: &[u16], restarted: &[u16]) -> Simulation {
     let mut sim = Simulation::formed(members);
     let cluster = sim.nodes[&members[0]].cluster().unwrap();
-    members.iter().for_each(|n| sim.crash(*n));
+    for &n in members.iter() {
+        sim.crash(n);
+    }
     for n in restarted {
         sim.launch(*n, settings(), Profile::default(), Box::new(KeepMajority::default()));
         let seed_list = seeds(&members[..2]);
@@ -414,7 +424,9 @@ fn formation_command_succeeds_once_partly_reachable_cluster_is_gone() {
     sim.join(4, &[4, 1]).unwrap();
     sim.run(20);
     assert_eq!(sim.phase(4), Phase::Joining);
-    (1..=3).for_each(|n| sim.crash(n));
+    for n in 1..=3 {
+        sim.crash(n);
+    }
     sim.join(4, &[4]).unwrap();
     sim.run(10);
     sim.assert_converged(&[4]);
@@ -424,7 +436,9 @@ fn formation_command_succeeds_once_partly_reachable_cluster_is_gone() {
 /// without members files.
 fn without_first_seed() -> Simulation {
     let mut sim = Simulation::new();
-    [2, 3, 4].iter().for_each(|n| sim.start(*n, &[1, 2]));
+    for n in [2, 3, 4] {
+        sim.start(n, &[1, 2]);
+    }
     sim.run(60);
     assert_eq!([2, 3, 4].map(|n| sim.phase(n)), [Phase::Joining; 3]);
     sim
@@ -505,7 +519,9 @@ fn mistyped_seed_is_harmless_and_replaced_by_next_command() {
 fn former_members_reform_cluster_despite_wrong_seed_command() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
     let cluster = sim.nodes[&1].cluster().unwrap();
-    (1..=5).for_each(|n| sim.crash(n));
+    for n in 1..=5 {
+        sim.crash(n);
+    }
     for n in [3, 4, 5] {
         sim.launch(n, settings(), Profile::default(), Box::new(KeepMajority::default()));
         let seed_list = seeds(&[1, 2]);
@@ -584,7 +600,9 @@ fn stale_members_file_does_not_count_losers_of_later_partition() {
     for (crashed, losers) in [(&[5][..], &[3, 4][..]), (&[4, 5], &[3])] {
         let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
         let cluster = sim.nodes[&1].cluster().unwrap();
-        crashed.iter().for_each(|n| sim.crash(*n));
+        for &n in crashed.iter() {
+            sim.crash(n);
+        }
         sim.run(60);
         sim.partition(&[1, 2], &[3, 4, 5]);
         sim.run(60);
@@ -721,7 +739,9 @@ fn unfinished_leavers_count_toward_replacement_cluster() {
 fn former_members_briefly_wait_for_seed_outside_former_cluster() {
     let mut sim = Simulation::formed(&[1, 2]);
     let cluster = sim.nodes[&1].cluster().unwrap();
-    (1..=2).for_each(|n| sim.crash(n));
+    for n in 1..=2 {
+        sim.crash(n);
+    }
     sim.start(3, &[3]);
     sim.partition(&[1, 2], &[3]);
     for n in [1, 2] {
@@ -741,7 +761,9 @@ fn former_members_briefly_wait_for_seed_outside_former_cluster() {
 fn sequentially_stopped_nodes_form_one_cluster_in_any_reply_order() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     let cluster = sim.nodes[&1].cluster().unwrap();
-    (1..=3).for_each(|n| sim.crash(n));
+    for n in 1..=3 {
+        sim.crash(n);
+    }
     sim.partition(&[1], &[2, 3]);
     for (n, former) in [(3, &[2, 3][..]), (2, &[2, 3]), (1, &[1, 2, 3])] {
         sim.launch(n, settings(), Profile::default(), Box::new(KeepMajority::default()));

@@ -96,7 +96,9 @@ impl Simulation {
     /// Starts nodes with the same seeds, and waits until all are `Up`.
     fn formed(nodes: &[u16]) -> Self {
         let mut sim = Self::new();
-        nodes.iter().for_each(|n| sim.start(*n, &nodes[..nodes.len().min(2)]));
+        for &n in nodes.iter() {
+            sim.start(n, &nodes[..nodes.len().min(2)]);
+        }
         sim.run(20);
         sim.assert_converged(nodes);
         sim
@@ -214,7 +216,9 @@ impl Simulation {
     /// Completes the handoff of all `Exiting` nodes.
     fn finish_handoffs(&mut self) {
         let now = self.now;
-        self.nodes.values_mut().for_each(|node| node.handle_exit_done(now));
+        for node in self.nodes.values_mut() {
+            node.handle_exit_done(now);
+        }
         self.deliver_all();
     }
 

@@ -199,7 +199,9 @@ fn nodes_with_different_strategies_form_only_one_cluster() {
         })
         .unwrap();
     }
-    (3..=5).for_each(|node| start_with_members_file(&mut sim, node, all, all, settings()));
+    for node in 3..=5 {
+        start_with_members_file(&mut sim, node, all, all, settings());
+    }
     sim.run(30);
     assert_eq!([sim.phase(1), sim.phase(2)], [Phase::Joining; 2]);
     sim.assert_converged(&[3, 4, 5]);
@@ -210,9 +212,9 @@ fn refused_nodes_form_one_cluster_after_refusing_cluster_ends() {
     let mut sim = Simulation::formed(&[1]);
     let all = &[1, 2, 3, 4, 5][..];
     sim.partition(&[1], &all[1..]);
-    (2..=5).for_each(|node| {
-        start_with_members_file(&mut sim, node, &[2], all, incompatible_settings())
-    });
+    for node in 2..=5 {
+        start_with_members_file(&mut sim, node, &[2], all, incompatible_settings());
+    }
     sim.run(2);
     sim.heal();
     sim.run(60);
@@ -301,9 +303,9 @@ fn singletons_wait_until_counted_nodes_join_replacement_cluster() {
     let mut sim = Simulation::new();
     let all = &[1, 2][..];
     sim.drop_next = Some(|pdu| matches!(pdu, MembershipPdu::Join { .. }));
-    [2, 1]
-        .into_iter()
-        .for_each(|node| start_with_members_file(&mut sim, node, all, all, settings()));
+    for node in [2, 1] {
+        start_with_members_file(&mut sim, node, all, all, settings());
+    }
     assert_eq!((sim.phase(1), awaited(&sim, 1)), (Phase::Member, Some(address(2))));
     sim.run(3);
     assert_eq!(awaited(&sim, 1), None);
@@ -333,7 +335,9 @@ fn resumed_node_logs_self_down_when_peer_was_replaced() {
     sim.crash(2);
     sim.run(40);
     sim.resume(1);
-    late.into_iter().for_each(|(to, from, pdu)| sim.deliver(to, &from, pdu));
+    for (to, from, pdu) in late {
+        sim.deliver(to, &from, pdu);
+    }
     sim.run(3);
     let decision = sim.with(1, |node, now| {
         node.handle_replaced(now, &other);
@@ -402,9 +406,13 @@ fn nodes_paused_together_do_not_confirm_each_others_membership() {
     let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
     let other = sim.nodes[&3].own().clone();
     sim.paused.extend([1, 2]);
-    (3..=5).for_each(|n| sim.crash(n));
+    for n in 3..=5 {
+        sim.crash(n);
+    }
     sim.run(40);
-    (1..=2).for_each(|n| sim.resume(n));
+    for n in 1..=2 {
+        sim.resume(n);
+    }
     sim.with(1, |node, now| node.handle_replaced(now, &other));
     sim.run(3);
     assert!(sim.node(1).poll_decided().is_some_and(|text| text.contains("process was paused")));
@@ -420,7 +428,9 @@ fn pause_then_crash_others(
     let former = others.iter().map(|n| sim.nodes[n].own().clone()).collect();
     sim.paused.extend(paused);
     sim.run(40);
-    others.iter().for_each(|n| sim.crash(*n));
+    for &n in others.iter() {
+        sim.crash(n);
+    }
     sim.queued.clear();
     former
 }
@@ -438,11 +448,13 @@ fn resumed_node_distrusts_replacements_seen_by_other_paused_node() {
         }
         let former = pause_then_crash_others(&mut sim, &[1, 2, first], &[3, 4, 5]);
         sim.resume(first);
-        former
-            .iter()
-            .for_each(|replaced| sim.with(first, |node, now| node.handle_replaced(now, replaced)));
+        for replaced in former.iter() {
+            sim.with(first, |node, now| node.handle_replaced(now, replaced));
+        }
         sim.run(gap);
-        [2, 1].into_iter().for_each(|n| sim.resume(n));
+        for n in [2, 1] {
+            sim.resume(n);
+        }
         for _ in 0..600 {
             sim.run_for(SECOND / 10);
             let has_removed =
@@ -470,7 +482,9 @@ fn paused_majority_survives_restart_seen_before_heartbeat_replies() {
     sim.crash(5);
     sim.run(40);
     sim.queued.clear();
-    (1..=3).for_each(|n| sim.resume(n));
+    for n in 1..=3 {
+        sim.resume(n);
+    }
     sim.with(1, |node, now| node.handle_replaced(now, &other));
     sim.run(2);
     sim.resume(4);
@@ -481,11 +495,17 @@ fn paused_majority_survives_restart_seen_before_heartbeat_replies() {
 #[test]
 fn paused_newcomers_do_not_confirm_membership_of_paused_member() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
-    (4..=5).for_each(|n| sim.start(n, &[1]));
+    for n in 4..=5 {
+        sim.start(n, &[1]);
+    }
     assert_eq!(sim.status(5, 1), Some(MemberStatus::Joining));
     let former = pause_then_crash_others(&mut sim, &[1, 4, 5], &[2, 3]);
-    [4, 5, 1].into_iter().for_each(|n| sim.resume(n));
-    former.iter().for_each(|replaced| sim.with(1, |node, now| node.handle_replaced(now, replaced)));
+    for n in [4, 5, 1] {
+        sim.resume(n);
+    }
+    for replaced in former.iter() {
+        sim.with(1, |node, now| node.handle_replaced(now, replaced));
+    }
     sim.run(3);
     assert!(sim.node(1).poll_decided().is_some_and(|text| text.contains("process was paused")));
 }
@@ -494,8 +514,12 @@ fn paused_newcomers_do_not_confirm_membership_of_paused_member() {
 fn cluster_does_not_merge_into_stale_cluster_of_resumed_node() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
     sim.paused.insert(1);
-    (2..=3).for_each(|n| sim.crash(n));
-    (4..=5).for_each(|n| sim.start(n, &[4, 1]));
+    for n in 2..=3 {
+        sim.crash(n);
+    }
+    for n in 4..=5 {
+        sim.start(n, &[4, 1]);
+    }
     sim.run(60);
     sim.assert_converged(&[4, 5]);
     sim.resume(1);
@@ -508,11 +532,15 @@ fn paused_majority_of_centre_survives_in_any_detection_order() {
     for remote in [&[][..], &[4, 5, 6]] {
         let mut sim = Simulation::formed(&[1, 2, 3]);
         let moon = Profile::default().with_data_centre("moon".parse().unwrap());
-        remote.iter().for_each(|n| sim.start_with(*n, &[1], settings(), moon.clone()));
+        for &n in remote.iter() {
+            sim.start_with(n, &[1], settings(), moon.clone());
+        }
         sim.run(20);
         let other = sim.nodes[&3].own().clone();
         sim.paused.extend([1, 2]);
-        [3].iter().chain(remote).for_each(|n| sim.crash(*n));
+        for n in [3].iter().chain(remote) {
+            sim.crash(*n);
+        }
         sim.run(40);
         sim.resume(1);
         sim.with(1, |node, now| node.handle_replaced(now, &other));
@@ -533,7 +561,11 @@ fn quorum_of_self_downed_members_forms_replacement_cluster() {
         }
         sim.run(20);
         let other = sim.nodes[&4].own().clone();
-        (1..=5).filter(|n| !survivors.contains(n)).for_each(|n| sim.crash(n));
+        for n in 1..=5 {
+            if !survivors.contains(&n) {
+                sim.crash(n);
+            }
+        }
         sim.paused.extend(survivors);
         sim.partition(&[1, 2], &[2, 3]);
         sim.run(40);
@@ -564,7 +596,9 @@ fn late_restart_in_partial_partition_only_delays_decision() {
         sim.run(after);
         let former = sim.nodes[&5].own().clone();
         sim.start(5, &[1, 2]);
-        (1..=4).for_each(|n| sim.with(n, |node, now| node.handle_replaced(now, &former)));
+        for n in 1..=4 {
+            sim.with(n, |node, now| node.handle_replaced(now, &former));
+        }
         sim.run(60);
         let survived = [1, 2, 3, 4].map(|n| sim.phase(n) == Phase::Member);
         assert_eq!(survived, [true, true, false, false], "after {after} s");

@@ -94,7 +94,9 @@ fn late_init_join_with_incompatible_settings_causes_no_merge() {
     sim.start(1, &[1, 2]);
     sim.start(2, &[1, 2]);
     sim.partition(&[1, 2], &[3, 4, 5]);
-    [3, 4, 5].iter().for_each(|n| sim.start_with(*n, &[3, 1], other.clone(), Profile::default()));
+    for n in [3, 4, 5] {
+        sim.start_with(n, &[3, 1], other.clone(), Profile::default());
+    }
     sim.run(20);
     sim.heal();
     let from = sim.nodes[&4].own().clone();

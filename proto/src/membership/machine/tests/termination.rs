@@ -10,7 +10,9 @@ use crate::membership::member::Member;
 #[test]
 fn member_leaves_without_being_downed() {
     let mut sim = Simulation::formed(&[1, 2, 3]);
-    sim.events.values_mut().for_each(Vec::clear);
+    for events in sim.events.values_mut() {
+        events.clear();
+    }
     sim.with(2, |node, now| node.handle_leave(now, &address(3))).unwrap();
     sim.run(4);
     assert_eq!(sim.phase(3), Phase::Exiting);

@@ -189,7 +189,9 @@ impl Kind {
     pub(crate) fn leave(self: &Arc<Self>, core: &Arc<Core>) {
         let mut hosting = self.hosting.lock();
         hosting.machine.leave();
-        hosting.hosted.iter_mut().for_each(|hosted| hosted.set_leaving(true));
+        if let Some(hosted) = &mut hosting.hosted {
+            hosted.set_leaving(true);
+        }
         self.publish(core, &mut hosting);
     }
 
@@ -286,7 +288,9 @@ impl Hosted {
         #[cfg(feature = "store")]
         self.runtime.observers.is_leaving.send_replace(is_leaving);
         #[cfg(feature = "store")]
-        self.runtime.dispatcher().iter().for_each(|due| due.marks.set_leaving(is_leaving));
+        if let Some(dispatcher) = self.runtime.dispatcher() {
+            dispatcher.marks.set_leaving(is_leaving);
+        }
     }
 }
 

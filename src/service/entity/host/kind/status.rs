@@ -66,7 +66,9 @@ impl Kind {
         self.publish(core, &mut hosting);
         let runtime = hosting.hosted.as_ref().map(|hosted| Arc::clone(&hosted.runtime));
         drop(hosting);
-        runtime.into_iter().for_each(|runtime| runtime.maintain());
+        if let Some(runtime) = runtime {
+            runtime.maintain();
+        }
     }
 
     /// Applies the statuses that hosts have published to the routing table.
@@ -122,7 +124,9 @@ impl Kind {
             view.members.remove(local);
         }
         let routes = self.router.routes.read();
-        view.members.iter_mut().for_each(|(node, standing)| standing.duty = routes.duty(node));
+        for (node, standing) in view.members.iter_mut() {
+            standing.duty = routes.duty(node);
+        }
         view.overtaken = routes.overtaken();
         view
     }

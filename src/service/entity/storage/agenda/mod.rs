@@ -157,15 +157,21 @@ impl Agenda {
 
     /// Makes the next scans cover every hosted range, in case hints were lost.
     pub(crate) fn refresh(&mut self) {
-        self.ranges.iter_mut().for_each(|range| range.is_stale = range.is_hosted);
+        for range in self.ranges.iter_mut() {
+            range.is_stale = range.is_hosted;
+        }
     }
 
     /// Like [`refresh`](Self::refresh), and also forgets all IDs, because the database may have
     /// been restored.
     pub(crate) fn reset(&mut self) {
         self.refresh();
-        self.ranges.iter_mut().for_each(|range| range.cursor = 0);
-        self.busy.values_mut().for_each(|busy| (busy.floor, busy.visible) = (0, 0));
+        for range in self.ranges.iter_mut() {
+            range.cursor = 0;
+        }
+        for busy in self.busy.values_mut() {
+            (busy.floor, busy.visible) = (0, 0);
+        }
     }
 
     /// Records the due time of a row in `slot`. Returns whether the range is now due earlier.
@@ -327,7 +333,9 @@ impl Agenda {
             Rest::Suspect => self.enqueue(key),
             Rest::Due(next_due) => {
                 let Some(busy) = self.remove(key) else { return };
-                next_due.into_iter().for_each(|due| _ = self.lower(busy.range, due));
+                if let Some(due) = next_due {
+                    _ = self.lower(busy.range, due);
+                }
                 if busy.was_skipped {
                     self.rescan(busy.range, busy.visible);
                 }
@@ -416,10 +424,9 @@ impl Agenda {
     }
 
     fn rewind(&mut self, range: usize, id: u64) {
-        self.ranges
-            .get_mut(range)
-            .into_iter()
-            .for_each(|range| range.cursor = range.cursor.min(id));
+        if let Some(range) = self.ranges.get_mut(range) {
+            range.cursor = range.cursor.min(id);
+        }
     }
 
     /// Records that a hosted range has a row with this due time. Returns whether that is news.

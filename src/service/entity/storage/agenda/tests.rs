@@ -6,7 +6,9 @@ use crate::service::entity::ids::shard_of;
 /// Returns an agenda that hosts all shards, and has scanned them once.
 fn agenda(max_placed: usize) -> Agenda {
     let mut agenda = Agenda::new("kind".into(), 16, max_placed);
-    (0..16).for_each(|shard| agenda.set_hosted(shard, true));
+    for shard in 0..16 {
+        agenda.set_hosted(shard, true);
+    }
     assert!(step(&mut agenda, &[], 0).is_empty());
     assert!(agenda.plan(0).is_none());
     agenda
@@ -177,7 +179,9 @@ impl Model {
             }
             (Some(3), _, Some(index)) => self.deliver(agenda, index),
             (Some(4), ..) => {
-                self.finished.drain(..).for_each(|(key, id, rest)| agenda.finish(&key, id, rest));
+                for (key, id, rest) in self.finished.drain(..) {
+                    agenda.finish(&key, id, rest);
+                }
             }
             _ => self.dispatch(agenda, now),
         }

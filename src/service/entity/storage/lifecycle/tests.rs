@@ -132,7 +132,9 @@ fn explore(check: impl Fn(&World, Option<&Recurrence>)) {
             let next =
                 waiting.flat_map(|world| ENDS.map(|end| world.clone().deliver(recurrence, end)));
             worlds = next.collect();
-            worlds.iter().for_each(|world| check(world, recurrence));
+            for world in worlds.iter() {
+                check(world, recurrence);
+            }
         }
         assert!(worlds.len() > 20);
     }

@@ -137,7 +137,9 @@ impl Writes {
     }
 
     pub(crate) fn committed(self) {
-        self.after_commit.into_iter().for_each(|action| action());
+        for action in self.after_commit {
+            action();
+        }
     }
 
     pub(crate) fn ops(&self) -> &[WriteOp] {
