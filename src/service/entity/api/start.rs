@@ -1,12 +1,17 @@
 //! Starts a kind: validates its options, and connects its runtime to the node.
 
 use std::any::TypeId;
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
 #[cfg(feature = "store")]
+use tokio_util::sync::CancellationToken;
+
+#[cfg(feature = "store")]
 use super::durable_options::DurableOptions;
 use super::entities::Entities;
+use crate::node::core::Core;
 use crate::node::mailbox::WhenFull;
 use crate::node::mailbox::route::{Acceptor, rejecting_acceptor};
 use crate::node::{Mailbox, Node, Peers, RegisterError};
@@ -68,6 +73,9 @@ type AcceptorFactory = Box<dyn FnOnce(&InboxTarget) -> Box<dyn Acceptor> + Send>
 /// Where a host keeps the entities of a kind: in memory, and optionally in a store.
 struct Storage {
     store: Option<EntityStore>,
+    /// The dispatcher of stored messages, if there is a store.
+    #[cfg(feature = "store")]
+    dispatcher: Option<Arc<Dispatcher>>,
     /// The ID of the store, or 0 without a store.
     store_id: u128,
     /// Whether the store is a file that only this node has.
@@ -78,7 +86,14 @@ struct Storage {
 
 impl Storage {
     fn in_memory(idle: IdleTracker) -> Self {
-        Self { store: None, store_id: 0, has_file: false, idle }
+        Self {
+            store: None,
+            #[cfg(feature = "store")]
+            dispatcher: None,
+            store_id: 0,
+            has_file: false,
+            idle,
+        }
     }
 }
 
@@ -165,115 +180,27 @@ impl KindOptions {
 
     /// Makes this node a host of the kind.
     fn host(
-        self,
+        mut self,
         kind: &Arc<Kind>,
         kinds: &KindRegistry,
         path: ActorPath,
     ) -> Result<Arc<EntityRuntime>, EntitiesError> {
         let core = Arc::clone(self.node.core());
         let full_path = path.at(core.address())?;
-        let name = Arc::clone(&kind.name);
-        let total_bytes = core.settings.entity.max_waiting;
-        let limits = QueueLimits { messages: self.max_queued, bytes: MAX_QUEUE_BYTES, total_bytes };
         #[cfg(feature = "store")]
         let lease = self.store.as_ref().filter(|store| store.is_shared()).map(Store::leases);
-        #[cfg(feature = "store")]
-        let dispatcher = self.store.clone().map(|store| {
-            let options = self.durable.delivery;
-            Arc::new(Dispatcher::new(
-                &core,
-                store,
-                Arc::clone(&name),
-                self.shards,
-                options,
-                self.turns,
-                &KnownHosts,
-            ))
-        });
-        #[cfg(feature = "store")]
-        let storage = match self.store {
-            Some(store) => {
-                // Register the store, so that its errors are reported as problems of this node.
-                DeliveryRegistry::of(&core).add_store(&store);
-                if let Some(codec) = &self.factory.codec {
-                    (codec.check_format)(&core);
-                }
-                let persists_state = self.factory.codec.is_some();
-                if !persists_state && !self.is_remembered {
-                    tracing::warn!(
-                        kind = %name,
-                        "only the keys of these entities are stored, not their fields; implement \
-                         `PersistentEntity` to store a state"
-                    );
-                }
-                let has_default_timeout = persists_state && !self.is_remembered;
-                let idle = if has_default_timeout {
-                    self.idle.or_timeout(DEFAULT_IDLE_TIMEOUT)
-                } else {
-                    self.idle
-                };
-                let store_id = store.id();
-                let has_file = !store.is_shared();
-                let has_states = has_file && store.has_local_states(&name);
-                kind.has_used_file.store(has_states, std::sync::atomic::Ordering::Relaxed);
-                let store = Some(EntityStore::new(Arc::clone(&name), store, self.durable.journals));
-                Storage { store, store_id, has_file, idle }
-            }
-            None => Storage::in_memory(self.idle),
-        };
-        #[cfg(not(feature = "store"))]
-        let storage = Storage::in_memory(self.idle);
-        let Storage { store, store_id, has_file, idle } = storage;
-        let config = RuntimeConfig {
-            kind: name,
-            path: full_path,
-            factory: self.factory,
-            store,
-            #[cfg(feature = "store")]
-            dispatcher,
-            turns: self.turns,
-            shard_count: self.shards,
-            limits,
-            idle,
-        };
-        let membership = Arc::clone(&kinds.membership);
-        let runtime =
-            EntityRuntime::new(&core, membership, Arc::clone(&kinds.queued_bytes), config);
-        #[cfg(feature = "store")]
-        if self.is_remembered {
-            runtime.remember();
-        }
-        let target = InboxTarget {
-            core: Arc::downgrade(&core),
-            kind: Arc::clone(kind),
-            runtime: Arc::clone(&runtime),
-        };
-        #[cfg(feature = "store")]
-        let reads = self
-            .durable
-            .is_readable
-            .then(|| Reader::new(target.clone()))
-            .map_or(ReadInbox::Private, ReadInbox::Readable);
-        #[cfg(not(feature = "store"))]
-        let reads = ReadInbox::Private;
-        let acceptors = acceptors(self.accepted, target, reads);
-        let registered = core.register(&path, acceptors, WhenFull::HoldBack, self.from);
-        let (registration, _) = registered.map_err(|error| match error {
-            RegisterError::Taken { .. } => EntitiesError::Taken { kind: kind.name.to_string() },
-            RegisterError::Stopped => EntitiesError::Stopped,
-            other => EntitiesError::Register(other),
-        })?;
-        runtime.registered.get_or_init(|| registration);
+        let inbox = self.take_inbox_options();
+        let storage = self.take_storage(&core, kind);
+        let offer = Offer { of: self.shards, store: storage.store_id };
+        let has_file = storage.has_file;
+        let runtime = self.into_runtime(&core, kind, kinds, full_path, storage);
+        inbox.register(&core, &path, kind, &runtime)?;
+
         let stopped = core.tasks.interrupted.child_token();
-        let offer = Offer { of: self.shards, store: store_id };
         kind.host(&core, offer, has_file, Arc::clone(&runtime), stopped.clone().drop_guard());
         #[cfg(feature = "store")]
         if runtime.dispatcher().is_some() {
-            let delivery = delivery::run(Arc::clone(&core), Arc::clone(kind), Arc::clone(&runtime));
-            #[cfg(feature = "testkit")]
-            let delivery = timetable::register_during(&core, kind, delivery);
-            let stopped = stopped.clone();
-            core.tasks.spawn(async move { _ = stopped.run_until_cancelled(delivery).await });
+            spawn_delivery(&core, kind, &runtime, stopped.clone());
         }
         #[cfg(feature = "store")]
         if let Some(lease) = lease {
@@ -288,6 +215,150 @@ impl KindOptions {
         }
         Ok(runtime)
     }
+
+    fn take_inbox_options(&mut self) -> InboxOptions {
+        InboxOptions {
+            accepted: mem::take(&mut self.accepted),
+            from: self.from.take(),
+            #[cfg(feature = "store")]
+            is_readable: self.durable.is_readable,
+        }
+    }
+
+    /// Prepares the storage of the entities from the options that concern it.
+    #[cfg(feature = "store")]
+    fn take_storage(&mut self, core: &Arc<Core>, kind: &Kind) -> Storage {
+        let mut idle = mem::take(&mut self.idle);
+        let Some(store) = self.store.take() else { return Storage::in_memory(idle) };
+        let dispatcher = Arc::new(Dispatcher::new(
+            core,
+            store.clone(),
+            Arc::clone(&kind.name),
+            self.shards,
+            mem::take(&mut self.durable.delivery),
+            self.turns,
+            &KnownHosts,
+        ));
+        // Register the store, so that its errors are reported as problems of this node.
+        DeliveryRegistry::of(core).add_store(&store);
+        self.check_state_codec(core, kind);
+        if self.factory.codec.is_some() && !self.is_remembered {
+            idle = idle.or_timeout(DEFAULT_IDLE_TIMEOUT);
+        }
+        let store_id = store.id();
+        let has_file = !store.is_shared();
+        let has_states = has_file && store.has_local_states(&kind.name);
+        kind.has_used_file.store(has_states, std::sync::atomic::Ordering::Relaxed);
+        let journals = mem::take(&mut self.durable.journals);
+        let store = EntityStore::new(Arc::clone(&kind.name), store, journals);
+        Storage { store: Some(store), dispatcher: Some(dispatcher), store_id, has_file, idle }
+    }
+
+    #[cfg(not(feature = "store"))]
+    fn take_storage(&mut self, _core: &Arc<Core>, _kind: &Kind) -> Storage {
+        Storage::in_memory(mem::take(&mut self.idle))
+    }
+
+    /// Checks the format of the stored state, or warns if the store would receive no state.
+    #[cfg(feature = "store")]
+    fn check_state_codec(&self, core: &Arc<Core>, kind: &Kind) {
+        if let Some(codec) = &self.factory.codec {
+            (codec.check_format)(core);
+        } else if !self.is_remembered {
+            tracing::warn!(
+                kind = %kind.name,
+                "only the keys of these entities are stored, not their fields; implement \
+                 `PersistentEntity` to store a state"
+            );
+        }
+    }
+
+    /// Creates the runtime, which runs this node's entities of the kind.
+    fn into_runtime(
+        self,
+        core: &Arc<Core>,
+        kind: &Kind,
+        kinds: &KindRegistry,
+        path: ActorPath,
+        storage: Storage,
+    ) -> Arc<EntityRuntime> {
+        let total_bytes = core.settings.entity.max_waiting;
+        let config = RuntimeConfig {
+            kind: Arc::clone(&kind.name),
+            path,
+            factory: self.factory,
+            store: storage.store,
+            #[cfg(feature = "store")]
+            dispatcher: storage.dispatcher,
+            turns: self.turns,
+            shard_count: self.shards,
+            limits: QueueLimits { messages: self.max_queued, bytes: MAX_QUEUE_BYTES, total_bytes },
+            idle: storage.idle,
+        };
+        let membership = Arc::clone(&kinds.membership);
+        let runtime = EntityRuntime::new(core, membership, Arc::clone(&kinds.queued_bytes), config);
+        #[cfg(feature = "store")]
+        if self.is_remembered {
+            runtime.remember();
+        }
+        runtime
+    }
+}
+
+/// The options that determine which messages a host accepts, and from whom.
+struct InboxOptions {
+    accepted: Vec<(TypeId, AcceptorFactory)>,
+    from: Option<Peers>,
+    #[cfg(feature = "store")]
+    is_readable: bool,
+}
+
+impl InboxOptions {
+    /// Registers the mailboxes of the kind at `path`. The runtime keeps the registration.
+    fn register(
+        self,
+        core: &Arc<Core>,
+        path: &ActorPath,
+        kind: &Arc<Kind>,
+        runtime: &Arc<EntityRuntime>,
+    ) -> Result<(), EntitiesError> {
+        let target = InboxTarget {
+            core: Arc::downgrade(core),
+            kind: Arc::clone(kind),
+            runtime: Arc::clone(runtime),
+        };
+        #[cfg(feature = "store")]
+        let reads = if self.is_readable {
+            ReadInbox::Readable(Reader::new(target.clone()))
+        } else {
+            ReadInbox::Private
+        };
+        #[cfg(not(feature = "store"))]
+        let reads = ReadInbox::Private;
+        let acceptors = acceptors(self.accepted, target, reads);
+        let registered = core.register(path, acceptors, WhenFull::HoldBack, self.from);
+        let (registration, _) = registered.map_err(|error| match error {
+            RegisterError::Taken { .. } => EntitiesError::Taken { kind: kind.name.to_string() },
+            RegisterError::Stopped => EntitiesError::Stopped,
+            other => EntitiesError::Register(other),
+        })?;
+        runtime.registered.get_or_init(|| registration);
+        Ok(())
+    }
+}
+
+/// Spawns the task that delivers the kind's stored messages until `stopped` is cancelled.
+#[cfg(feature = "store")]
+fn spawn_delivery(
+    core: &Arc<Core>,
+    kind: &Arc<Kind>,
+    runtime: &Arc<EntityRuntime>,
+    stopped: CancellationToken,
+) {
+    let delivery = delivery::run(Arc::clone(core), Arc::clone(kind), Arc::clone(runtime));
+    #[cfg(feature = "testkit")]
+    let delivery = timetable::register_during(core, kind, delivery);
+    core.tasks.spawn(async move { _ = stopped.run_until_cancelled(delivery).await });
 }
 
 fn acceptors(
