@@ -1,5 +1,6 @@
 //! Tests of entity passivation, stops and panics.
 
+use std::cell::RefCell;
 use std::time::Duration;
 
 use tellwire::Node;
@@ -52,24 +53,51 @@ async fn idle_entity_is_passivated_but_busy_entity_is_not() {
     assert_eq!(ask(&entity, 1).await, Ok(1));
 }
 
+thread_local! {
+    /// The IDs that `record` has handled. Unlike an entity's state, the list outlives passivation.
+    static HANDLED: RefCell<Vec<u64>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Records the message `id`, and replies with the number of turns since the entity's activation.
+async fn record(turns: &mut u64, id: u64, cx: &mut Context) -> Result<(), String> {
+    HANDLED.with_borrow_mut(|handled| handled.push(id));
+    add(turns, 1, cx).await
+}
+
 #[tokio::test(start_paused = true)]
 async fn message_racing_with_passivation_is_handled_once() {
+    const KEYS: u64 = 100;
+    const ROUNDS: u64 = 40;
     let (_network, node) = start_single_node().await;
-    let builder = node.entities_with("i", 0_u64, add).shards(16);
+    let builder = node.entities_with("i", 0_u64, record).shards(16);
     let _host = builder.idle_after(Duration::from_secs(10)).start().unwrap();
-    let tasks = (0..100_u64).map(|key| {
+    let tasks = (0..KEYS).map(|key| {
         let entity = node.entity("i", &key.to_string());
         let mut random = fastrand::Rng::with_seed(key);
         tokio::spawn(async move {
-            for _ in 0..40 {
-                assert!(entity.ask::<u64, u64>(&1, WAIT).await.unwrap() > 0);
+            let mut activations = 0;
+            for round in 0..ROUNDS {
+                let turns: u64 = entity.ask(&(key * ROUNDS + round), WAIT).await.unwrap();
+                activations += u64::from(turns == 1);
                 sleep(Duration::from_millis(random.u64(9_700..10_300))).await;
             }
+            activations
         })
     });
+    let mut activations = 0;
     for task in tasks.collect::<Vec<_>>() {
-        task.await.unwrap();
+        activations += task.await.unwrap();
     }
+
+    let mut handled = HANDLED.take();
+    handled.sort_unstable();
+    let duplicate = handled.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0]);
+    assert_eq!(duplicate, None, "a message was handled twice");
+    assert!(handled.into_iter().eq(0..KEYS * ROUNDS), "a message was not handled");
+    assert!(
+        KEYS < activations && activations < KEYS * ROUNDS,
+        "messages must arrive both before and after passivation: {activations} activations"
+    );
     assert_eq!(node.stats().dead_letters_total(), 0);
 }
 
