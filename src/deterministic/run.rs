@@ -47,8 +47,13 @@ pub(crate) fn current() -> Option<Arc<Run>> {
 /// Joins the run of this thread, and begins a run if necessary. Returns `None` unless tokio's clock
 /// is paused.
 pub(crate) fn enter() -> Option<Participant> {
-    let join = || Some(Participant { _alive: current()?.participants.upgrade()? });
     is_clock_paused().then(|| join().unwrap_or_else(begin))
+}
+
+/// Joins the run of this thread, unless there is no run or all of its participants have left.
+fn join() -> Option<Participant> {
+    let alive = current()?.participants.upgrade()?;
+    Some(Participant { _alive: alive })
 }
 
 /// Begins a new run on this thread. Must be called inside the run's runtime.

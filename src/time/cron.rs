@@ -125,14 +125,15 @@ impl Cron {
 
     /// Returns the first occurrence after `time`, or [`MAX_MS`] if there is none.
     fn next_after(&self, time: u64) -> u64 {
-        let next = || {
-            let start = Timestamp::from_second(i64::try_from(time / 1_000).ok()?).ok()?;
-            let next = self
-                .pattern
-                .find_next_occurrence(&start.to_zoned_datetime(self.zone.clone()), false);
-            u64::try_from(next.ok()?.timestamp().as_millisecond()).ok()
-        };
-        next().filter(|next| *next > time).unwrap_or(MAX_MS)
+        self.find_next(time).filter(|next| *next > time).unwrap_or(MAX_MS)
+    }
+
+    /// Searches the pattern for the first occurrence after the second that contains `time`.
+    fn find_next(&self, time: u64) -> Option<u64> {
+        let seconds = i64::try_from(time / 1_000).ok()?;
+        let start = Timestamp::from_second(seconds).ok()?.to_zoned_datetime(self.zone.clone());
+        let next = self.pattern.find_next_occurrence(&start, false).ok()?;
+        u64::try_from(next.timestamp().as_millisecond()).ok()
     }
 }
 

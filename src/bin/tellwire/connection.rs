@@ -59,9 +59,9 @@ impl Connection {
             _ => builder.replies_in_json(),
         };
         let node = builder.start().await.map_err(CliError::usage)?;
-        let link = || Admin::new(&node, &dial_address).ok()?.link_error();
         let discovered = credentials.transports.discover(&node, dial_address.clone()).await;
-        let address = discovered.map_err(|error| add_hint(error, link()))?;
+        let address =
+            discovered.map_err(|error| add_hint(error, link_error(&node, &dial_address)))?;
         let admin = Admin::new(&node, &address).map_err(CliError::usage)?;
         Ok(Self {
             node,
@@ -237,6 +237,11 @@ async fn resolve_address(
 
 fn with_scheme(name: &str, scheme: &str) -> String {
     if name.contains("://") { name.to_owned() } else { format!("{scheme}://{name}") }
+}
+
+/// Returns why `node` has no link to `address`, if the cause is known.
+fn link_error(node: &Node, address: &Address) -> Option<LinkError> {
+    Admin::new(node, address).ok()?.link_error()
 }
 
 /// Strips the characters that tend to be copied along with an address, and the incarnation.

@@ -135,7 +135,9 @@ impl TestClock {
                     clock.skip(gap);
                 }
                 #[cfg(feature = "store")]
-                crate::deterministic::run::current().inspect(|run| run.skip(gap));
+                if let Some(run) = crate::deterministic::run::current() {
+                    run.skip(gap);
+                }
             }
             let Some(due) = due else { return Ok(()) };
             let handled = waiting.take_if(|(awaited, _)| *awaited != due);

@@ -222,14 +222,16 @@ pub(crate) fn all_seeds_incompatible(
     progress: Option<&JoinProgress>,
 ) -> Option<(Address, String)> {
     let Some(JoinProgress::Asking { seeds, .. }) = progress else { return None };
-    let incompatibility = |seed: &Address| {
-        let recorded =
-            || core.peers.view(seed, |peer| peer.view().failure.incompatibility.clone())?;
-        missing_transport(core, seed).map(|error| error.to_string()).or_else(recorded)
-    };
-    let reasons: Option<Vec<_>> =
-        seeds.iter().map(|seed| Some((seed.clone(), incompatibility(seed)?))).collect();
-    reasons?.into_iter().next()
+    let reasons: Option<Vec<_>> = seeds.iter().map(|seed| incompatibility(core, seed)).collect();
+    seeds.first().cloned().zip(reasons?.into_iter().next())
+}
+
+/// Returns the reason why `seed` will never admit this node, if there is one.
+fn incompatibility(core: &Core, seed: &Address) -> Option<String> {
+    if let Some(error) = missing_transport(core, seed) {
+        return Some(error.to_string());
+    }
+    core.peers.view(seed, |peer| peer.view().failure.incompatibility.clone()).flatten()
 }
 
 /// The error message for a node that has a link but does not answer queries about its cluster.

@@ -13,7 +13,8 @@ use crate::frame::{self, ClusterFrame};
 use crate::node::outbox::send_window::AccountId;
 use crate::trace::Trace;
 use crate::wire::{
-    self, ChunkHeader, Define, Definitions, Extensions, FrameKind, RawFrame, TextId, TextRef,
+    self, ChunkHeader, Define, Definitions, Extensions, FrameError, FrameKind, RawFrame, TextId,
+    TextRef,
 };
 
 /// An outbound tell or ask with an encoded payload.
@@ -176,18 +177,9 @@ impl Message for Outgoing<'_> {
         let extensions = match (self.trace.bytes(), self.key, &deadline) {
             (None, None, None) => Extensions::NONE,
             (None, None, Some(deadline)) if formats.is_none() => Extensions::spelt(deadline),
-            (trace, key, deadline) => {
+            (_, _, deadline) => {
                 records.extend(deadline.iter().flatten());
-                let mut append = || {
-                    if let Some(trace) = trace {
-                        frame::append_trace(trace, self.trace.state(), &mut records)?;
-                    }
-                    if let Some(formats) = formats {
-                        frame::append_reply_formats(formats, &mut records)?;
-                    }
-                    key.map_or(Ok(()), |key| frame::append_key(key, &mut records))
-                };
-                append().map_err(|_| OfferError::Unframeable)?;
+                self.append_extensions(&mut records).map_err(|_| OfferError::Unframeable)?;
                 Extensions::parse(&records).map_err(|_| OfferError::Unframeable)?
             }
         };
@@ -199,6 +191,22 @@ impl Message for Outgoing<'_> {
             extensions,
         };
         header.encode(out).map_err(|_| OfferError::Unframeable)
+    }
+}
+
+impl Outgoing<'_> {
+    /// Appends the extension records for the trace, the reply formats and the entity key.
+    fn append_extensions(&self, records: &mut Vec<u8>) -> Result<(), FrameError> {
+        if let Some(trace) = self.trace.bytes() {
+            frame::append_trace(trace, self.trace.state(), records)?;
+        }
+        if let Some(formats) = self.ask.and_then(|ask| ask.formats) {
+            frame::append_reply_formats(formats, records)?;
+        }
+        if let Some(key) = self.key {
+            frame::append_key(key, records)?;
+        }
+        Ok(())
     }
 }
 

@@ -350,8 +350,7 @@ impl KnownRegistry {
     /// merely does not list a part may still have its type.
     fn choose_for_unlisted_parts<M: RemoteMessage>(&self) -> Choice {
         let mismatch = Cell::new(None);
-        let visit_parts = encodings::<M>().next().and_then(Encoding::are_taken);
-        visit_parts.map(|visit_parts| {
+        if let Some(visit_parts) = encodings::<M>().next().and_then(Encoding::are_taken) {
             visit_parts(&|codec, name, schema| {
                 if let Err(Rejection::SchemaMismatch { here, there }) =
                     self.check_listed(codec, name, schema)
@@ -359,8 +358,8 @@ impl KnownRegistry {
                     mismatch.set(Some((here, there)));
                 }
                 true
-            })
-        });
+            });
+        }
         match mismatch.get() {
             Some((here, there)) => Choice::SchemaMismatch { manifest: M::MANIFEST, here, there },
             None if self.supports_framing() => Choice::Send(0),

@@ -103,8 +103,8 @@ impl Table {
         let latest =
             Some(self.latest_version).filter(|latest| *latest <= version_at(now, MAX_CLOCK_LEAD));
         let clock_version = version_at(now, Duration::ZERO).max(latest.unwrap_or(0) + 1);
-        let next = || Some(clock_version.max(current_version.checked_add(1)?));
-        let version = version.or_else(next).filter(|version| *version > current_version);
+        let next_version = current_version.checked_add(1).map(|next| next.max(clock_version));
+        let version = version.or(next_version).filter(|version| *version > current_version);
         let version = version.ok_or(StateError::Outdated { version: current_version })?;
         let content = match content {
             Content::Removed { .. } => Content::removed(version),

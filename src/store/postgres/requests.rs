@@ -133,7 +133,9 @@ impl<R: Request> Pending<R> {
     }
 
     fn answer(self, result: Result<R::Response, StoreError>) {
-        drop(self.reply.map(|reply| reply.send(result)));
+        if let Some(reply) = self.reply {
+            drop(reply.send(result));
+        }
     }
 }
 

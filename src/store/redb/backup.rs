@@ -44,26 +44,33 @@ impl RedbBackend {
 
     fn copy_to(&self, copy: &Self, is_wanted: &dyn Fn() -> bool) -> Result<(), StoreError> {
         let mut last_copied = HashMap::default();
-        let mut copy_all = || {
-            // Read from a snapshot, so that concurrent appends cannot prolong the backup forever.
-            let source = self.begin_verified_read()?;
-            while is_wanted() {
-                if self.copy_batch(&source, copy, &mut last_copied)? {
-                    return Ok(());
-                }
-            }
-            Err(copy.file_error("the backup was cancelled because the caller is no longer waiting"))
-        };
         let current_file = || self.with_file(|_, guard| Ok(Arc::downgrade(guard)));
         for _ in 0..MAX_RETRIES {
             let before = current_file()?;
-            match copy_all() {
+            match self.copy_all(copy, is_wanted, &mut last_copied) {
                 // The store has moved to another file or reopened its file, so retry.
                 Err(_) if current_file().is_ok_and(|now| !now.ptr_eq(&before)) => {}
                 copied => return copied,
             }
         }
-        copy_all()
+        self.copy_all(copy, is_wanted, &mut last_copied)
+    }
+
+    /// Copies the records after `last_copied`, and all other tables.
+    fn copy_all(
+        &self,
+        copy: &Self,
+        is_wanted: &dyn Fn() -> bool,
+        last_copied: &mut HashMap<u32, u64>,
+    ) -> Result<(), StoreError> {
+        // Read from a snapshot, so that concurrent appends cannot prolong the backup forever.
+        let source = self.begin_verified_read()?;
+        while is_wanted() {
+            if self.copy_batch(&source, copy, last_copied)? {
+                return Ok(());
+            }
+        }
+        Err(copy.file_error("the backup was cancelled because the caller is no longer waiting"))
     }
 
     /// Copies the next batch of records, and all other tables along with the last batch. Returns

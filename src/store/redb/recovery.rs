@@ -160,15 +160,11 @@ impl RedbBackend {
         }
         // The suffix is unlikely to collide with a user's file.
         let temporary = with_suffix(path, ".unfinished");
-        let create = || {
-            let file = private_options().create(true).truncate(false).open(&temporary);
-            file.map_err(|error| self.io_error(&error))?;
-            Self::unopened(self.path.clone(), Box::new(temporary.clone())).start()
-        };
-        let created = create().or_else(|error| match error {
+        let created = self.create_temporary(&temporary).or_else(|error| match error {
             StoreError::InUse { .. } => Err(error),
             // The temporary file is left over from an interrupted attempt.
-            _ => fs::remove_file(&temporary).map_or(Err(error), |()| create()),
+            _ => fs::remove_file(&temporary)
+                .map_or(Err(error), |()| self.create_temporary(&temporary)),
         })?;
         // While the temporary file is open here, no other process can create the store.
         let exists = self.file_exists(path)?;
@@ -179,6 +175,13 @@ impl RedbBackend {
         renamed.and_then(|()| fsync_parent(path)).map_err(|error| self.io_error(&error))?;
         drop(created);
         Ok(())
+    }
+
+    /// Opens a store in the file `temporary`, and creates the file if necessary.
+    fn create_temporary(&self, temporary: &Path) -> Result<Self, StoreError> {
+        let file = private_options().create(true).truncate(false).open(temporary);
+        file.map_err(|error| self.io_error(&error))?;
+        Self::unopened(self.path.clone(), Box::new(temporary.to_owned())).start()
     }
 
     /// Opens the file, and returns the database and the store ID. If the page cache may hold data

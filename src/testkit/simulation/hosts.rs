@@ -126,7 +126,9 @@ impl State {
         if !self.is_powered_off(host) {
             self.network.take_down(host);
         }
-        node.inspect(Node::close_after_kill);
+        if let Some(node) = node {
+            node.close_after_kill();
+        }
     }
 
     /// Shuts a host down gracefully, and kills it if the grace period ends first.
@@ -219,7 +221,9 @@ impl State {
     fn update(&self, host: usize, process: &Process, change: impl FnOnce(&mut Running)) {
         let mut deployment = self.deployment.lock();
         let running = deployment.hosts.get_mut(&host).and_then(|host| host.running.as_mut());
-        running.filter(|_| !process.is_killed()).map(change);
+        if let Some(running) = running.filter(|_| !process.is_killed()) {
+            change(running);
+        }
     }
 }
 

@@ -124,7 +124,9 @@ impl UnresponsiveAddresses {
         if unresponsive.len() >= MAX_UNRESPONSIVE {
             let oldest =
                 unresponsive.iter().min_by_key(|(_, time)| **time).map(|(address, _)| *address);
-            oldest.and_then(|oldest| unresponsive.remove(&oldest));
+            if let Some(oldest) = oldest {
+                unresponsive.remove(&oldest);
+            }
         }
         unresponsive.insert(address, Instant::now());
     }

@@ -177,8 +177,10 @@ impl Identity {
             self.0.reselect_by_date(&mut state);
             let contents =
                 self.0.files.as_ref().and_then(|files| self.0.background_read.lock().poll(files));
-            // A failure is reported through `diagnostics`.
-            drop(contents.map(|contents| self.0.reload(&mut state, contents)));
+            if let Some(contents) = contents {
+                // A failure is reported through `diagnostics`.
+                drop(self.0.reload(&mut state, contents));
+            }
         }
         Arc::clone(&state.keys)
     }

@@ -217,7 +217,9 @@ impl Membership {
         for (node, _) in
             rows.iter().filter(|(_, status)| *status == ReachabilityStatus::Unreachable)
         {
-            remote_centre_of(node).map(|centre| centres.insert(centre, ()));
+            if let Some(centre) = remote_centre_of(node) {
+                centres.insert(centre, ());
+            }
         }
         if centres.is_empty() {
             return false;

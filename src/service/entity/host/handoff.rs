@@ -213,11 +213,12 @@ impl Kind {
     /// The drain begins with the call, and the future completes it.
     pub(crate) fn drain(&self) -> impl Future<Output = ()> + use<> {
         let mut shards: Vec<u16> = self.shards().into_iter().map(|(shard, _)| shard).collect();
-        let runtime = self.runtime().inspect(|runtime| {
-            for &shard in shards.iter() {
+        let runtime = self.runtime();
+        if let Some(runtime) = &runtime {
+            for &shard in &shards {
                 runtime.close(shard, Queues::Drain);
             }
-        });
+        }
         async move {
             let Some(runtime) = runtime else { return };
             loop {

@@ -25,7 +25,9 @@ pub(crate) fn register_during<F: Future>(
 ) -> impl Future<Output = F::Output> + use<F> {
     let timetable: Arc<dyn Timetable> =
         Arc::new(KindTimetable { core: Arc::clone(core), kind: Arc::clone(kind) });
-    core.clock.test_clock().inspect(|clock| clock.follow(&timetable));
+    if let Some(clock) = core.clock.test_clock() {
+        clock.follow(&timetable);
+    }
     async move {
         let _timetable = timetable;
         delivery.await

@@ -212,21 +212,22 @@ impl EntityRuntime {
     }
 
     fn envelope_of(&self, core: &Core, from: &Address, tell: &QueuedTell) -> Envelope {
-        let source = || {
-            let origin = tell.origin.as_ref().and_then(|origin| core.peers.get(origin));
-            let peer = origin.or_else(|| core.peers.get(from))?;
-            Some(Arc::new(TellSource {
-                codec: core.codec(self.path.local(), &tell.wire_name)?,
-                registered: Arc::clone(self.registered.get()?),
-                origin: TellOrigin::new(&core.observers, &peer),
-            }))
-        };
         Envelope {
             sender: tell.sender.as_ref().and_then(|sender| sender.parse().ok()).map(Arc::new),
             bytes: tell.payload.0.len(),
-            source: source(),
+            source: self.source_of(core, from, tell),
             ..Envelope::default()
         }
+    }
+
+    fn source_of(&self, core: &Core, from: &Address, tell: &QueuedTell) -> Option<Arc<TellSource>> {
+        let origin = tell.origin.as_ref().and_then(|origin| core.peers.get(origin));
+        let peer = origin.or_else(|| core.peers.get(from))?;
+        Some(Arc::new(TellSource {
+            codec: core.codec(self.path.local(), &tell.wire_name)?,
+            registered: Arc::clone(self.registered.get()?),
+            origin: TellOrigin::new(&core.observers, &peer),
+        }))
     }
 
     /// Returns whether `only_from` lets a node send to these entities.

@@ -23,7 +23,7 @@ use crate::node::actor::entity::Handled;
 use crate::node::actor::staged::{Failure, FinishedTurn};
 use crate::node::{Context, Envelope};
 use crate::service::entity::error::report;
-use crate::service::entity::storage::persistence::{PersistError, Writes};
+use crate::service::entity::storage::persistence::{IndexValues, PersistError, Writes};
 
 /// What a turn handles, if that is not a queued message.
 pub(super) struct Input {
@@ -114,11 +114,19 @@ impl Task {
         if self.snapshot.is_none() {
             let state = runtime.encode_state(&self.access.core, &cached.actor);
             self.snapshot = state.unwrap_or_default().map(Arc::new);
-            let values = || Some(runtime.entries_of(&cached.actor, None).ok()??.values);
-            self.indexed = cached.has_current_entries.then(values).flatten();
+            self.indexed = self.stored_index_values(&cached);
         }
         let must_succeed = runtime.turns.rolls_back || consume.is_some();
         Some(OpenTurn { cached, consume, must_succeed, call: Call::Handler })
+    }
+
+    /// Returns the index values of the cached state, if the stored entries are known to match them.
+    fn stored_index_values(&self, cached: &Cached) -> Option<Arc<IndexValues>> {
+        if !cached.has_current_entries {
+            return None;
+        }
+        let entries = self.access.runtime.entries_of(&cached.actor, None).ok().flatten()?;
+        Some(entries.values)
     }
 
     /// Polls a handler while the node has a lease, until the handler ends or is cancelled.

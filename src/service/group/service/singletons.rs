@@ -138,8 +138,10 @@ impl Groups {
             return None;
         }
         let turn = self.round_robin(&topic.name, selector).fetch_add(1, Ordering::Relaxed);
-        let any = || view.members.get(view.next(turn)?);
-        let member = key.as_ref().map_or_else(any, |key| view.by_key(key));
+        let member = match &key {
+            Some(key) => view.by_key(key),
+            None => view.next(turn).and_then(|index| view.members.get(index)),
+        };
         let actor = member.and_then(|member| member.actor(core).ok()).cloned();
         Some(actor.ok_or_else(|| format!("the group `{}` has no members", topic.name)))
     }

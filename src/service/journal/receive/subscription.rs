@@ -282,9 +282,15 @@ impl Subscription {
         let cached_route = cached_route.filter(|cached_route| {
             cached_route.format == record.format && cached_route.is_valid(core)
         });
-        // A schema mismatch counts as undecodable, so that the record is parked in the end.
-        let find = || CachedRoute::find(core, &self.follower, record.format, codec?, peer);
-        let mut cached_route = match cached_route.map_or_else(find, Ok) {
+        let found = match (cached_route, codec) {
+            (Some(cached_route), _) => Ok(cached_route),
+            (None, Ok(codec)) => {
+                CachedRoute::find(core, &self.follower, record.format, codec, peer)
+            }
+            // A schema mismatch counts as undecodable, so that the record is parked in the end.
+            (None, Err(error)) => Err(error.into()),
+        };
+        let mut cached_route = match found {
             Ok(cached_route) => cached_route,
             Err(error) => {
                 in_flight.complete(Err(Unhandled { reason: error.reason, detail: error.detail }));

@@ -33,9 +33,8 @@ impl Options {
         let mut options = Self { values: BTreeMap::new(), home };
         options.add_defaults(syntax::parse(string)?)?;
         let is_empty = options.values.is_empty();
-        let variable =
-            || environment("PGSERVICE")?.into_string().ok().filter(|service| !service.is_empty());
-        if let Some(service) = options.text("service").map(str::to_owned).or_else(variable) {
+        let service = options.text("service").map(str::to_owned);
+        if let Some(service) = service.or_else(|| default_service(environment)) {
             check_value("service", service.as_bytes())?;
             options.add_defaults(options.read_service(&service, environment)?)?;
         }
@@ -170,6 +169,12 @@ impl Options {
         }
         Ok(())
     }
+}
+
+/// Returns the service that `PGSERVICE` names, if any.
+fn default_service(environment: Environment<'_>) -> Option<String> {
+    let service = environment("PGSERVICE")?.into_string().ok()?;
+    (!service.is_empty()).then_some(service)
 }
 
 /// A file that libpq reads from the user's home directory.

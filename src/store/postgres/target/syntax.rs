@@ -92,11 +92,12 @@ fn split_port(server: &str) -> Result<(&str, &str), &'static str> {
     let Some(bracketed) = server.strip_prefix('[') else {
         return Ok(server.split_once(':').unwrap_or((server, "")));
     };
-    let without_port = || Some((bracketed.strip_suffix(']')?, ""));
-    bracketed
-        .split_once("]:")
-        .or_else(without_port)
-        .ok_or("an IPv6 address is missing its closing `]`")
+    if let Some(address_and_port) = bracketed.split_once("]:") {
+        return Ok(address_and_port);
+    }
+    let address =
+        bracketed.strip_suffix(']').ok_or("an IPv6 address is missing its closing `]`")?;
+    Ok((address, ""))
 }
 
 fn parse_query(query: &str) -> Result<Vec<Pair>, &'static str> {
