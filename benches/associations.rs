@@ -96,7 +96,7 @@ fn measure_fairness(
     peers: u64,
     counts: &[AtomicU64],
 ) -> Result<(), BoxError> {
-    for count in counts.iter() {
+    for count in counts {
         count.store(0, Ordering::Relaxed);
     }
     let started = Instant::now();

@@ -88,13 +88,13 @@ fn print_table() {
         FormatBench::new::<Json>("json", &messages),
     ];
     for _ in 0..ROUNDS {
-        for bench in benches.iter_mut() {
+        for bench in &mut benches {
             bench.run_batch();
         }
     }
     let mut comparisons = FORMATS.map(GuardComparison::new);
     for _ in 0..COMPARISON_ROUNDS {
-        for comparison in comparisons.iter_mut() {
+        for comparison in &mut comparisons {
             comparison.run_batch();
         }
     }

@@ -143,7 +143,7 @@ fn write_tell(header: TellHeader<'_>, payload: &[u8], out: &mut Vec<u8>) {
 /// Runs the tasks interleaved, and returns the minimum time of each in nanoseconds.
 fn min_times<const N: usize>(mut tasks: [TimedOperation<'_>; N]) -> [f64; N] {
     for _ in 0..ROUNDS {
-        for task in tasks.iter_mut() {
+        for task in &mut tasks {
             task.run_batch();
         }
     }

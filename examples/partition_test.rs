@@ -48,7 +48,7 @@ struct Replica {
 impl Replica {
     fn share(&self) {
         let share = Message::Share(self.counts.clone());
-        for peer in self.peers.iter() {
+        for peer in &self.peers {
             drop(peer.tell(&share));
         }
     }

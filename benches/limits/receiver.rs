@@ -89,7 +89,7 @@ async fn decode(stream: &mut TcpStream, pairs: u16) -> Result<u64, BoxError> {
             }
         }
     }
-    for mailbox in mailboxes.iter() {
+    for mailbox in &mailboxes {
         mailbox.close();
     }
     while let Some(actor) = actors.join_next().await {

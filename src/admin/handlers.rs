@@ -9,7 +9,7 @@ use super::capture::Recorder;
 use super::diagnostics::{self, diagnostics};
 use super::history::History;
 use super::query::{Cursor, Query, VERSION};
-use super::recording::{RecordedMessage, Recording};
+use super::recording::Recording;
 use super::report::{
     Counts, DowningReport, GroupReport, LinkReport, MemberReport, NodeReport, Recent, label,
 };
@@ -157,7 +157,7 @@ async fn read_recording(recorder: &Recorder, payloads: bool, since: Cursor) -> R
     let mut recording = Recording::from(recorder.messages.after(since).await);
     if !payloads {
         // The recorder may be capturing payloads for another caller.
-        for message in recording.messages.iter_mut() {
+        for message in &mut recording.messages {
             message.strip_payload();
         }
     }

@@ -48,7 +48,7 @@ impl NodeBuilder {
                     ticks.tick().await;
                     let Some(snapshot) = collect_metrics(&weak).await else { return };
                     if std::mem::take(&mut is_first) {
-                        for metric in snapshot.iter() {
+                        for metric in &snapshot {
                             describe(metric);
                         }
                     }
@@ -121,7 +121,7 @@ impl Drop for NodeContribution {
     fn drop(&mut self) {
         // The counters of a stopped node stay in the sums. Its gauges drop to zero, because the
         // node has nothing queued any more.
-        for (key, value) in self.gauges.iter() {
+        for (key, value) in &self.gauges {
             set(key, *value, 0);
         }
     }

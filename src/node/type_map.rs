@@ -37,7 +37,7 @@ impl TypeMap {
     /// owns the slots.
     pub(crate) fn clear(&self) {
         let slots: Vec<_> = self.0.iter().map(|slot| *slot.key()).collect();
-        for slot in slots.iter() {
+        for slot in &slots {
             drop(self.0.remove(slot));
         }
     }

@@ -30,7 +30,7 @@ impl Attributes {
         text.extend(self.is_own.then_some(" @own"));
         text.extend(self.token.map(|token| format!(" @token={token:032x}")));
         text.extend((!self.trace.is_empty()).then_some(" @trace="));
-        for byte in self.trace.iter() {
+        for byte in &self.trace {
             _ = write!(text, "{byte:02x}");
         }
         text

@@ -160,7 +160,7 @@ impl Journals {
     /// Wakes the tails of a journal if its last record has changed.
     pub(super) fn announce(&self, journal: &str, last: u64) {
         #[cfg(feature = "testkit")]
-        for connection in self.connections().iter() {
+        for connection in &self.connections() {
             connection.announce(journal, last);
         }
         let tailed = self.registry.lock().tailed.get(journal).and_then(Weak::upgrade);

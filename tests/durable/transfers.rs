@@ -208,7 +208,7 @@ impl Simulation {
             let account = account(&node, index).repeat_lost_asks();
             account.ask(&Operation::Balance, WAIT).await.unwrap();
         }
-        for node in self.network.nodes().iter() {
+        for node in &self.network.nodes() {
             self.clients.send(node, 20);
         }
         sleep(Duration::from_millis(self.clients.random.u64(..200))).await;
@@ -229,7 +229,7 @@ impl Simulation {
         }
         // An isolated node keeps sending, so both the old and the new owner have work.
         for _ in 0..5 {
-            for node in self.network.nodes().iter() {
+            for node in &self.network.nodes() {
                 self.clients.send(node, 2);
             }
             sleep(duration / 5).await;

@@ -303,7 +303,7 @@ async fn ten_thousand_watches_end_without_leaks() {
     // Cancelled watches are removed on both nodes.
     let (cancelled, waiting) = terminations.split_at(5_000);
     let before = ada.stats().tells_received;
-    for task in cancelled.iter() {
+    for task in cancelled {
         task.abort();
     }
     until("the cancelled watches to be removed", || ada.stats().tells_received >= before + 5_000)

@@ -235,14 +235,13 @@ proptest! {
         never_panics::<Uid>(&text);
         never_panics::<UniqueAddress>(&text);
         never_panics::<ActorPath>(&text);
-        for refused in [
+        let errors = [
             Endpoint::new(&text, "a", 1).err(),
             Endpoint::new("tcp", &text, 1).err(),
             Address::new("tcp", &text, "a", 1).err(),
-        ] {
-            if let Some(error) = refused {
-                assert_loggable(error);
-            }
+        ];
+        for error in errors.into_iter().flatten() {
+            assert_loggable(error);
         }
     }
 }

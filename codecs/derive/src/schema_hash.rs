@@ -36,7 +36,7 @@ fn canonical_text(input: &DeriveInput) -> String {
             }
         }
         Data::Union(data) => {
-            for field in data.fields.named.iter() {
+            for field in &data.fields.named {
                 self::write_field(field, &mut text);
             }
         }
@@ -51,7 +51,7 @@ fn write_fields(fields: &Fields, text: &mut String) {
         Fields::Unit => ("", "; "),
     };
     text.push_str(open);
-    for field in fields.iter() {
+    for field in fields {
         self::write_field(field, text);
     }
     text.push_str(close);

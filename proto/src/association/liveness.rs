@@ -138,7 +138,7 @@ mod tests {
             for side in 0..2 {
                 if let LivenessAction::Ping(_) = sides[side].check(now, INTERVAL, TIMEOUT) {
                     pinging_sides.push(side);
-                    for side in sides.iter_mut() {
+                    for side in &mut sides {
                         side.record_frame(now);
                     }
                 }

@@ -403,7 +403,7 @@ fn version_cache<M: Composite>() -> Option<&'static VersionCache<M>> {
             versions: M::decodable_versions(),
             entries: OnceLock::new(),
         });
-        for version in cache.versions.iter() {
+        for version in &cache.versions {
             version.shape.publish(&version.name);
         }
         // The leak is bounded, because there is a single value per composite type in the program.

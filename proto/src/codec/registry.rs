@@ -511,7 +511,7 @@ mod tests {
     fn oversized_accepted_list_is_truncated_at_peer_limit() {
         let (parts, is_complete) = registry(MAX_NAMES).parts(4096);
         let mut accepted = Accepted::default();
-        for part in parts.iter() {
+        for part in &parts {
             accepted.add(part).unwrap();
         }
         assert!(!is_complete);

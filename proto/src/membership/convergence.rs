@@ -163,7 +163,7 @@ mod tests {
     }
 
     fn mark_seen(state: &mut Gossip, members: &[u16]) {
-        for &n in members.iter() {
+        for &n in members {
             state.mark_seen(&unique(n), OwnMark::Give);
         }
     }

@@ -107,7 +107,7 @@ pub(crate) async fn explain(
         for Finding { reporter, diagnostic } in &findings {
             answers[*reporter].diagnostics.push(diagnostic.clone());
         }
-        for answer in answers.iter_mut() {
+        for answer in &mut answers {
             answer.problems = diagnostic::lines(&answer.diagnostics);
         }
         json(&answers)?;

@@ -380,7 +380,7 @@ struct CorrelationHasher(u64);
 
 impl Hasher for CorrelationHasher {
     fn write(&mut self, bytes: &[u8]) {
-        for &byte in bytes.iter() {
+        for &byte in bytes {
             self.write_u64(u64::from(byte));
         }
     }

@@ -165,7 +165,7 @@ impl TestClock {
     fn skip(&self, time: Duration) {
         self.step_ahead(time);
         self.update(|state| state.skipped = state.skipped.saturating_add(time).min(MAX_TIME));
-        for timetable in self.timetables().iter() {
+        for timetable in &self.timetables() {
             timetable.wake();
         }
     }

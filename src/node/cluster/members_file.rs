@@ -160,7 +160,7 @@ impl MembersFile {
     /// Writes the file. Symbolic links are followed and left in place.
     fn write(&self, record: &MembersRecord) -> io::Result<()> {
         let mut text = format!("{HEADER_PREFIX}{}\n", record.cluster);
-        for member in record.members.iter() {
+        for member in &record.members {
             text += &format!("{member}\n");
         }
         for (member, centre) in record.members.iter().zip(&record.centres) {

@@ -100,7 +100,7 @@ impl Routes {
     /// Evicts the restricted routes, so that each is resolved again on its next message. All
     /// batches must be empty.
     pub(crate) fn evict_restricted(&mut self) {
-        for routes in self.by_target.iter_mut() {
+        for routes in &mut self.by_target {
             routes.retain(|route| !route.is_restricted);
         }
         self.len = self.by_target.iter().map(Vec::len).sum();

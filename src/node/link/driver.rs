@@ -468,11 +468,11 @@ impl Driver {
         self.reporter().activated(&peer, handle);
         let (received, credit_state) = self.peer.open_gate(link, peer.clone(), is_first);
         let owed = self.peer.take_carried_refusals();
-        for pdu in owed.iter() {
+        for pdu in &owed {
             self.push_control(link, pdu);
         }
         self.push_control(link, &ControlPdu::Activate { generation, received });
-        for pdu in credit_state.iter() {
+        for pdu in &credit_state {
             self.push_control(link, pdu);
         }
         self.announce_capabilities(link, terms);

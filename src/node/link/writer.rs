@@ -151,7 +151,7 @@ impl<'a> Writer<'a> {
         #[cfg(feature = "admin")]
         if context.peer.tap.is_attached() {
             let text = |id| context.peer.outbox.text(id);
-            for bytes in batch.pieces().iter() {
+            for bytes in &batch.pieces() {
                 context.peer.tap.capture_written(bytes, &text);
             }
         }

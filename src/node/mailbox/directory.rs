@@ -308,7 +308,7 @@ impl Directory {
     /// open](Self::keep_open).
     pub(crate) fn close_to_peers(&self) {
         self.is_closed_to_peers.store(true, Ordering::Release);
-        for entry in self.entries.iter() {
+        for entry in &self.entries {
             if !entry.registered.stays_open() {
                 entry.registered.restrict_to(MessageOrigin::ThisNode);
             }

@@ -207,7 +207,7 @@ impl Lanes {
 
     /// Applies the receiver's account totals at the beginning of a link.
     pub(super) fn reconcile_credit(&mut self, accounts: &[Standing], is_last: bool) {
-        for totals in accounts.iter() {
+        for totals in accounts {
             self.flow.credit.reconcile(totals);
         }
         if is_last {

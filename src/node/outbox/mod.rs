@@ -351,7 +351,7 @@ impl Outbox {
     /// failure.
     pub(crate) fn mark_loss_handled(&self, positions: &[Position]) {
         let mut inner = self.inner.lock();
-        for &position in positions.iter() {
+        for &position in positions {
             inner.mark_loss_handled(position, LossAccounting::Counted);
         }
     }

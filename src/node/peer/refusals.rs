@@ -210,7 +210,7 @@ mod tests {
             missing.tell(&7_u32).unwrap();
         }
         until(|| ada.stats().dead_letters_total() == before + count).await;
-        for peer in bob.core().peers.remote().iter() {
+        for peer in &bob.core().peers.remote() {
             peer.request_ack_exchange();
         }
         tokio::time::sleep(Duration::from_millis(1)).await;

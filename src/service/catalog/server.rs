@@ -123,7 +123,7 @@ impl Server {
             if is_starting {
                 self.states.wait_for_sync(&core).await;
             }
-            for client in self.update(&core).iter() {
+            for client in &self.update(&core) {
                 send_hint(&core, client);
             }
             sleep(MIN_UPDATE_INTERVAL).await;

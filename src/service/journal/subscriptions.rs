@@ -195,7 +195,7 @@ impl Subscriptions {
         let gone: Vec<_> = self.by_peer.keys().filter(|peer| is_gone(peer)).cloned().collect();
         for peer in gone {
             let usage = self.by_peer.remove(&peer).unwrap_or_default();
-            for id in usage.entries.iter() {
+            for id in &usage.entries {
                 self.evict(&peer, id);
             }
         }

@@ -419,7 +419,7 @@ impl StateService {
                 let mut targets = self.choose_targets(&core, self.settings.push_to);
                 targets.extend(self.linked_leavers(&core));
                 for pdu in &pushes {
-                    for member in targets.iter() {
+                    for member in &targets {
                         tell(&core, member.address(), pdu);
                     }
                 }
@@ -446,7 +446,7 @@ impl StateService {
         let Some(pdu) = recent.resend_message(self.replicator.lock().table()) else { return };
         let targets =
             self.choose_targets_where(core, self.settings.push_to, |node| missed.contains(node));
-        for member in targets.iter() {
+        for member in &targets {
             tell(core, member.address(), &pdu);
         }
     }

@@ -328,7 +328,7 @@ impl WatchService {
                         let tables = self.tables.lock();
                         [tables.outgoing.nodes(), tables.incoming.nodes()].concat()
                     };
-                    for node in nodes.iter() {
+                    for node in &nodes {
                         self.reconcile(&core, node);
                     }
                     self.poll_closed_mailboxes(&core);

@@ -105,7 +105,7 @@ impl Request for ReadDue {
         let entities = rows.chunk_by(|row, next| row.get::<_, i32>(0) == next.get::<_, i32>(0));
         let parse = |(first, others): (&Row, &[Row])| {
             let mut due = Self::parse_row(first);
-            for row in others.iter() {
+            for row in others {
                 add_row(&mut due.value, row);
             }
             due

@@ -77,7 +77,7 @@ impl OffsetStorage for RedbBackend {
             Ok(parked)
         })?;
         // Fill the cache, because the caller looks up formats in a context that must not block.
-        for entry in parked.iter() {
+        for entry in &parked {
             drop(self.format(entry.record.format));
         }
         Ok(parked)

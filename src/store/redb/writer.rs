@@ -384,7 +384,7 @@ impl Writer {
                 Outcome::AlreadyHandled | Outcome::Refused { .. } | Outcome::Stale
             ) {
                 backend.update_cache(&write.ops, last);
-                for op in write.ops.iter() {
+                for op in &write.ops {
                     self.wake_tails(op);
                 }
             }

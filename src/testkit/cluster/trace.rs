@@ -54,7 +54,7 @@ mod tests {
     fn digest_covers_evicted_lines() {
         let digests = [["a", "c"], ["b", "c"]].map(|lines| {
             let mut trace = Trace::new(1);
-            for line in lines.iter() {
+            for line in &lines {
                 trace.record(Duration::ZERO, format_args!("{line}"));
             }
             assert_eq!(trace.lines().collect::<Vec<_>>(), ["    0.000000 c"]);

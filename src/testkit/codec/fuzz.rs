@@ -73,7 +73,7 @@ pub(super) fn check_corrupt_input(samples: Vec<Sample>, meter: Meter) {
 /// Decodes each unmodified sample, checking the time and memory limits.
 pub(super) fn check_resource_limits(samples: Vec<Sample>, meter: Meter) {
     run_with_watchdog(meter, move |watchdog| {
-        for sample in samples.iter() {
+        for sample in &samples {
             watchdog.decode(sample, &sample.bytes);
         }
     });

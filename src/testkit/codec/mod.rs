@@ -156,7 +156,7 @@ pub fn message_conforms_within<C: Codec<M>, M: PartialEq + Debug>(
             Gap::Framing
         );
     } else {
-        for sample in samples.iter() {
+        for sample in &samples {
             assert_framed(sample);
         }
     }

@@ -115,7 +115,7 @@ impl State {
         if !hosts.is_empty() {
             self.report(format_args!("a scale-out adds {}", Hosts(&hosts)));
         }
-        for &host in hosts.iter() {
+        for &host in &hosts {
             self.start(host);
         }
         for host in hosts {

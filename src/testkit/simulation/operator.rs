@@ -34,10 +34,10 @@ impl State {
                 self.report(format_args!(
                     "an operator restarts {hosts}, after {time} without a cluster"
                 ));
-                for &host in outside.iter() {
+                for &host in &outside {
                     self.kill(host);
                 }
-                for &host in outside.iter() {
+                for &host in &outside {
                     self.start(host);
                 }
                 outside_since.clear();

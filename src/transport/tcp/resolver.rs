@@ -65,7 +65,7 @@ impl Resolver {
         if addresses.is_empty() {
             return Err(no_addresses());
         }
-        for address in addresses.iter_mut() {
+        for address in &mut addresses {
             address.set_port(port);
         }
         Ok(addresses)

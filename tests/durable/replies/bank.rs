@@ -66,7 +66,7 @@ impl Site {
     pub(super) fn begin_outage(&self) {
         match self {
             Self::Simulated(_, connections) => {
-                for connection in connections.iter() {
+                for connection in connections {
                     connection.cut();
                 }
             }
@@ -78,7 +78,7 @@ impl Site {
     pub(super) fn end_outage(&self) {
         match self {
             Self::Simulated(_, connections) => {
-                for connection in connections.iter() {
+                for connection in connections {
                     connection.restore();
                 }
             }

@@ -79,7 +79,7 @@ async fn general_outage_moves_no_shard_and_loses_no_tell() {
     let node = network.node(0).unwrap();
     let shards = || hosts.iter().map(Entities::shards).collect::<Vec<_>>();
     let before = shards();
-    for connection in connections.iter() {
+    for connection in &connections {
         connection.cut();
     }
     tell_all(&node, 3);
@@ -99,7 +99,7 @@ async fn repeated_general_outages_move_no_shard() {
     let shards = || hosts.iter().map(Entities::shards).collect::<Vec<_>>();
     let before = shards();
     for _ in 0..8 {
-        for connection in connections.iter() {
+        for connection in &connections {
             connection.cut();
         }
         sleep(Duration::from_secs(6)).await;

@@ -135,7 +135,7 @@ impl Simulation {
         sleep(duration).await;
         self.network.recover();
         self.set_latency(moving, self.latency);
-        for host in self.hosts.iter() {
+        for host in &self.hosts {
             host.connection.restore();
         }
         if let Some(leaving) = leaving {
@@ -230,7 +230,7 @@ impl Simulation {
         let choice = self.random.u8(choices);
         eprintln!("  fault {choice}");
         let cut_all = || {
-            for host in self.hosts.iter() {
+            for host in &self.hosts {
                 host.connection.cut();
             }
         };

@@ -110,10 +110,10 @@ fn mutual_manual_downing_affects_only_smaller_side() {
         let before = incarnations(cluster);
         let [left, right] = random_partition(cluster, nodes);
         run_for_random(cluster, 0..=5_000)?;
-        for &node in right.iter() {
+        for &node in &right {
             cluster.down(left[0], node);
         }
-        for &node in left.iter() {
+        for &node in &left {
             cluster.down(right[0], node);
         }
         // Once the partition heals, any node that is not yet removed learns that it was downed, so
@@ -157,7 +157,7 @@ fn majority_stays_cluster_despite_restart_or_downing_of_member() {
         if is_cut {
             cluster.split(&[&majority, &minority]);
         } else {
-            for &node in minority.iter() {
+            for &node in &minority {
                 cluster.crash(node);
             }
         }
@@ -259,7 +259,7 @@ fn commanded_joiner_waits_until_it_reaches_all_members() {
         let mut members: Vec<u16> = (1..=nodes).collect();
         cluster.rng().shuffle(&mut members);
         let unreachable = usize::from(random(cluster, 1..=nodes - 1));
-        for &node in members[..unreachable].iter() {
+        for &node in &members[..unreachable] {
             cluster.cut(node, newcomer);
         }
         cluster.boot([newcomer], &[ABSENT_NODE]);

@@ -59,7 +59,7 @@ fn crashed_data_centre_is_removed_by_manual_downing() {
     check("crashed_data_centre_is_removed_by_manual_downing", |cluster| {
         let centres = form_data_centres(cluster, 3, 1..=4)?;
         let [lost, survivors @ ..] = centres.as_slice() else { return Ok(()) };
-        for &node in lost.nodes.iter() {
+        for &node in &lost.nodes {
             cluster.crash(node);
         }
         for centre in survivors {
@@ -67,7 +67,7 @@ fn crashed_data_centre_is_removed_by_manual_downing() {
         }
         cluster.run_for(secs(60))?;
         cluster.require("no member was downed", none_downed(cluster))?;
-        for &node in lost.nodes.iter() {
+        for &node in &lost.nodes {
             cluster.down(survivors[0].nodes[0], node);
         }
         wait_agreed(cluster, secs(60))?;
@@ -91,7 +91,7 @@ fn partition_between_two_data_centres_does_not_affect_third() {
         wait_reported_unreachable(cluster, right, left)?;
         cluster.start(NEWCOMER, start_options(right.name));
         cluster.join(NEWCOMER, &right.nodes);
-        for &node in left.nodes.iter() {
+        for &node in &left.nodes {
             cluster.cut(node, NEWCOMER);
         }
         cluster.run_for(secs(60))?;
@@ -174,7 +174,7 @@ fn survivors_in_several_data_centres_agree_after_random_faults() {
             centres.iter().filter(|centre| !centre.nodes.iter().any(|node| running.contains(node)));
         let gone: Vec<u16> = gone.flat_map(|centre| centre.nodes.clone()).collect();
         let Some(operator_node) = running.first() else { return Ok(()) };
-        for &node in gone.iter() {
+        for &node in &gone {
             cluster.down(*operator_node, node);
         }
         cluster.run_for(secs(60))
@@ -278,7 +278,7 @@ fn random_action(cluster: &mut SimCluster, centres: &[DataCentre]) {
         1 | 2 => cluster.restart(node, start_options(centre.name), &others),
         3 => cluster.pause(node),
         4 => {
-            for &node in all.iter() {
+            for &node in &all {
                 cluster.resume(node);
             }
         }

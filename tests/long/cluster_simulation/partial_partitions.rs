@@ -23,13 +23,13 @@ fn downed_nodes_form_no_cluster_beside_surviving_one() {
 fn downed_nodes_form_cluster_after_surviving_one_crashes() {
     check("downed_nodes_form_cluster_after_surviving_one_crashes", |cluster| {
         form_cluster(cluster, 5)?;
-        for &(left, right) in RING.iter() {
+        for (left, right) in RING {
             cluster.cut(left, right);
         }
         cluster.run_for(secs(60))?;
         let members = members(cluster);
         cluster.require("two members survive", members.len() == 2)?;
-        for &node in members.iter() {
+        for &node in &members {
             cluster.crash(node);
         }
         let has_members = |cluster: &SimCluster| !self::members(cluster).is_empty();
@@ -77,7 +77,7 @@ fn restart_during_partial_partition_forms_no_second_cluster() {
     check("restart_during_partial_partition_forms_no_second_cluster", |cluster| {
         let cuts = random_cuts(cluster);
         form_cluster(cluster, 5)?;
-        for &(left, right) in cuts.iter() {
+        for &(left, right) in &cuts {
             cluster.cut(left, right);
         }
         run_for_random(cluster, 0..=60_000)?;
@@ -108,7 +108,7 @@ fn random_cuts(cluster: &mut SimCluster) -> Vec<(u16, u16)> {
 fn check_single_survivor(cluster: &mut SimCluster, cuts: &[(u16, u16)]) -> TestResult {
     form_cluster(cluster, 5)?;
     run_for_random(cluster, 0..=10_000)?;
-    for &(left, right) in cuts.iter() {
+    for &(left, right) in cuts {
         cluster.cut(left, right);
     }
     let split_brain = max_split_brain(cluster, secs(120))?;

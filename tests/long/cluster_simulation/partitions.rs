@@ -183,7 +183,7 @@ fn only_node_with_inbound_link_failures_is_downed() {
         let deaf = random(cluster, 1..=nodes);
         let unheard: Vec<_> = (1..=nodes).filter(|node| *node != deaf).collect();
         let unheard = &unheard[..usize::from(random(cluster, 1..=nodes - 1))];
-        for &node in unheard.iter() {
+        for &node in unheard {
             cluster.cut_one_way(node, deaf);
         }
         let rest: Vec<_> = (1..=nodes).filter(|node| *node != deaf).collect();

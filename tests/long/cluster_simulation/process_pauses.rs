@@ -27,12 +27,12 @@ fn members_removed_during_pause_never_act_as_cluster() {
         let pairs =
             paused.iter().flat_map(|paused_node| active.iter().map(|other| (*paused_node, *other)));
         let pairs = Vec::from_iter(pairs);
-        for &(paused_node, other) in pairs.iter() {
+        for &(paused_node, other) in &pairs {
             cluster.cut(paused_node, other);
         }
         cluster.run_for(secs(50))?;
         replace(cluster, &mut active)?;
-        for &(paused_node, other) in pairs.iter() {
+        for &(paused_node, other) in &pairs {
             cluster.mend(paused_node, other);
         }
 
@@ -67,13 +67,13 @@ fn resumed_members_down_no_member_of_cluster_formed_meanwhile() {
         cluster.rng().shuffle(&mut active);
         let count = random(cluster, 1..=(nodes - 1) / 2);
         let paused = active.split_off(usize::from(nodes - count));
-        for &paused_node in paused.iter() {
+        for &paused_node in &paused {
             cluster.pause(paused_node);
         }
-        for &node in active.iter() {
+        for &node in &active {
             cluster.crash(node);
         }
-        for &node in active.iter() {
+        for &node in &active {
             cluster.restart(node, Start::default(), &active);
         }
         cluster.run_for(secs(60))?;

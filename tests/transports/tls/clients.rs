@@ -481,7 +481,7 @@ fn send_forged_gossip(laptop: &Node, to: &Node, members: &[UniqueAddress]) {
     for member in members.iter().chain([&from]) {
         state.add(Member::joining(member.clone(), Profile::default())).unwrap();
     }
-    for node in members.iter() {
+    for node in members {
         state.advance(node, MemberStatus::Down).unwrap();
     }
     state.stamp(&from, OwnMark::Give);

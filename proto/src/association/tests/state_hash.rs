@@ -36,7 +36,7 @@ impl Hash for World {
             (id, wire.uids, wire.links, wire.is_open).hash(hasher);
             for queue in &wire.queues {
                 queue.len().hash(hasher);
-                for packet in queue.iter() {
+                for packet in queue {
                     hash_packet(packet, hasher);
                 }
             }

@@ -179,7 +179,7 @@ fn rebalancing_moves_one_tenth_of_active_shards_per_round() {
     cluster.join(3, "1", Some(64));
     cluster.run_for(10_000);
     let mut rounds = BTreeMap::<Duration, usize>::new();
-    for &(time, _) in cluster.moved.iter() {
+    for &(time, _) in &cluster.moved {
         *rounds.entry(time).or_default() += 1;
     }
     assert!(rounds.into_values().eq([6, 6, 4]));

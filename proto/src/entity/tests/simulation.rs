@@ -409,7 +409,7 @@ impl Drop for Simulation {
     /// Prints the command that reproduces a failure.
     fn drop(&mut self) {
         if std::thread::panicking() {
-            for line in self.trace.iter() {
+            for line in &self.trace {
                 eprintln!("{line}");
             }
             let test = "no_shard_is_open_twice";

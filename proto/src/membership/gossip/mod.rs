@@ -606,7 +606,7 @@ mod tests {
     fn digest_distinguishes_seen_sets() {
         let marked = |by: &[u16]| {
             let mut state = gossip(&[1, 2, 3]);
-            for &n in by.iter() {
+            for &n in by {
                 state.mark_seen(&unique(n), OwnMark::Give);
             }
             state.seen_digest()

@@ -198,7 +198,7 @@ impl Joiner {
             let mut group = rejoin.formation_group(now, &self.seeds).unwrap_or_default();
             group.excluded.retain(|node| !self.incompatible.contains(node));
             if self.uses_members_file() {
-                for node in self.incompatible.iter() {
+                for node in &self.incompatible {
                     group.nodes.remove(node);
                 }
             }

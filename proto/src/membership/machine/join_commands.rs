@@ -119,7 +119,7 @@ impl Membership {
         members: Vec<Address>,
     ) -> Result<(), JoinError> {
         self.check_seeds(&seeds)?;
-        for member in members.iter() {
+        for member in &members {
             self.record_lost_address(member);
         }
         self.phase = Phase::Joining;

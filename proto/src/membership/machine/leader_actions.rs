@@ -137,7 +137,7 @@ impl Membership {
         if plan.is_empty() && !has_pruned {
             return;
         }
-        for (node, _) in plan.remove.iter() {
+        for (node, _) in &plan.remove {
             self.track_unreachable_leaver(now, node);
         }
         if plan.apply(&mut self.gossip, removal_time).is_err() {

@@ -366,7 +366,7 @@ impl Membership {
     /// that does not join may have formed another cluster at the same time.
     pub(super) fn probe_counted_nodes(&mut self, now: Instant) {
         let Some(basis) = self.formation_basis.take() else { return };
-        for node in basis.group.iter() {
+        for node in &basis.group {
             self.probe_and_await(now, node);
         }
         self.decision_log = self.describe_replacement(&basis.group);

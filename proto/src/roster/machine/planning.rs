@@ -98,7 +98,7 @@ impl Failover {
             suspects.retain(|uid, _| other.missed.contains(uid));
         }
         for status in responsive.iter().filter_map(|uid| status(relay, *uid)) {
-            for uid in status.hears.iter() {
+            for uid in &status.hears {
                 suspects.remove(uid);
             }
         }

@@ -153,7 +153,7 @@ impl Failover {
             (Body::Prepare(ballot), Proposal::new(ballot, change))
         };
         self.vote.proposal = Some(proposal);
-        for seat in roster.voters().iter() {
+        for seat in roster.voters() {
             self.send(&seat.node, body.clone());
         }
     }

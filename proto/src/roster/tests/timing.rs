@@ -62,7 +62,7 @@ fn crashed_process_among_a_thousand_is_replaced_within_a_second() {
 #[test]
 fn idle_seat_sends_twenty_frames_per_second() {
     let mut world = World::new(1, 20, CONFIG, 0.0);
-    for node in world.nodes.iter_mut() {
+    for node in &mut world.nodes {
         node.frames_sent = 0;
     }
     world.run(15 * SECOND);

@@ -304,7 +304,7 @@ impl World {
                 self.schedule(delay + self.tie_delay, node, Event::Tie(request));
             }
             Output::Evicted(nodes) => {
-                for (evicted, _) in nodes.iter() {
+                for (evicted, _) in &nodes {
                     self.mark_down(node, index(evicted.uid()));
                 }
             }

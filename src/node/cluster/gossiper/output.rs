@@ -165,7 +165,7 @@ impl Gossiper {
         if self.rejoin_at().is_some() {
             // Unacknowledged messages would count as lost once the links are closed, even if they
             // were received.
-            for peer in self.core.peers.remote().iter() {
+            for peer in &self.core.peers.remote() {
                 peer.request_ack_exchange();
             }
         }

@@ -114,7 +114,7 @@ impl Model {
         self.link.clear();
         let queued = self.lane.iter().map(|(account, bytes)| (id(*account), *bytes));
         self.credit.begin_link(queued);
-        for totals in self.receiver.account_totals().iter() {
+        for totals in &self.receiver.account_totals() {
             self.credit.reconcile(totals);
         }
         self.credit.reconcile_unreported();

@@ -141,7 +141,7 @@ impl Kind {
             let task_core = Arc::clone(core);
             core.tasks.spawn(async move {
                 kind.act(&task_core, |host, now, steps| {
-                    for member in unsupported.iter() {
+                    for member in &unsupported {
                         host.last(now, member, &shards, steps);
                     }
                 });

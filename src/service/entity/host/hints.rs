@@ -89,7 +89,7 @@ pub(crate) fn start(core: &Arc<Core>, _: &Cluster) -> Option<Box<dyn Acceptor>> 
     let kinds: Arc<KindRegistry> = core.slots.get()?;
     hooks::service_acceptor(&kinds, |kinds, hint: Due, _, _| {
         if let Some(runtime) = kinds.known_kind(&hint.kind).and_then(|kind| kind.runtime()) {
-            for &(slot, due) in hint.slots.iter() {
+            for &(slot, due) in &hint.slots {
                 runtime.hint(slot, due);
             }
         }

@@ -183,7 +183,7 @@ impl KindRegistry {
     /// Updates all kinds of a client.
     fn choose_gateways(&self) {
         let Some(core) = self.core.upgrade() else { return };
-        for kind in self.all().iter() {
+        for kind in &self.all() {
             self.poll_kind(&core, kind);
         }
     }
@@ -398,7 +398,7 @@ impl KindRegistry {
         hosted.retain(|kind| kind.runtime().is_some());
         let had_shards: Vec<_> =
             hosted.iter().filter(|kind| !kind.shards().is_empty()).cloned().collect();
-        for kind in hosted.iter() {
+        for kind in &hosted {
             kind.leave(&core);
         }
         let is_in_time =
@@ -426,7 +426,7 @@ impl KindRegistry {
             }
         };
         drop(timeout_at((started_at + limit * 9 / 10).into(), draining).await);
-        for kind in hosted.iter() {
+        for kind in &hosted {
             kind.report_remaining_states(&core, is_in_time);
         }
     }

@@ -344,7 +344,7 @@ impl RoutingTable {
         let gone: Vec<_> =
             self.hosts.values().filter(|host| !is_member(&host.route.node)).collect();
         let gone: Vec<_> = gone.iter().map(|host| host.route.node.address().clone()).collect();
-        for node in gone.iter() {
+        for node in &gone {
             self.forget(node);
         }
         !gone.is_empty()
@@ -374,7 +374,7 @@ impl RoutingTable {
 
     fn forget(&mut self, host: &Address) {
         self.hosts.remove(host);
-        for row in self.rows.iter_mut() {
+        for row in &mut self.rows {
             row.clear_owner(host);
         }
     }

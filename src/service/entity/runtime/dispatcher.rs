@@ -145,7 +145,7 @@ impl Dispatcher {
         }
         let mut agenda = self.agenda.lock();
         agenda.delay_first_isolation(self.clock.now());
-        for &(shard, _) in shards.iter() {
+        for &(shard, _) in shards {
             agenda.set_hosted(shard, true);
         }
         self.changed.notify_one();

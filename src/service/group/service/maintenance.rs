@@ -126,7 +126,7 @@ impl Groups {
             *cached = live_nodes;
             drop(cached);
             let topics: Vec<_> = self.topics.lock().values().filter_map(Weak::upgrade).collect();
-            for topic in topics.iter() {
+            for topic in &topics {
                 topic.invalidate();
             }
         }

@@ -58,7 +58,7 @@ impl Totals {
         for (_, node) in view.nodes() {
             totals.add(&node.stats(), has_crashed);
         }
-        for stats in view.crashed.stats.iter() {
+        for stats in &view.crashed.stats {
             totals.add(stats, true);
         }
         totals

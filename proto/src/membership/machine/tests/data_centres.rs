@@ -11,10 +11,10 @@ use crate::link_error::{LinkError, LinkErrorKind};
 /// Forms a cluster with nodes in the default data centre and in the data centre `moon`.
 fn formed(local: &[u16], moon: &[u16]) -> Simulation {
     let mut sim = Simulation::new();
-    for &n in local.iter() {
+    for &n in local {
         sim.start(n, local);
     }
-    for &n in moon.iter() {
+    for &n in moon {
         start_on_moon(&mut sim, n, local);
     }
     sim.run(40);

@@ -42,7 +42,7 @@ fn sole_observer_of_failures_is_reported_as_isolated() {
 fn members_that_crash_together_share_one_line() {
     for crashed in [vec![4], vec![3, 4], vec![3, 4, 5], vec![2, 3, 4, 5]] {
         let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
-        for &n in crashed.iter() {
+        for &n in &crashed {
             sim.crash(n);
         }
         assert_one_line(&mut sim, &[1], Code::MemberUnreachable, &crashed);

@@ -37,7 +37,7 @@ fn nodes_join_in_any_order() {
 fn many_nodes_join_concurrently() {
     let mut sim = Simulation::new();
     let all: Vec<u16> = (1..=20).collect();
-    for &n in all.iter() {
+    for &n in &all {
         sim.start(n, &[1, 2, 3]);
     }
     sim.run(15);
@@ -313,7 +313,7 @@ fn formation_command_unblocks_new_first_seed_among_rejoining_nodes() {
 pub(super) fn restarted_after_outage(members: &[u16], restarted: &[u16]) -> Simulation {
     let mut sim = Simulation::formed(members);
     let cluster = sim.nodes[&members[0]].cluster().unwrap();
-    for &n in members.iter() {
+    for &n in members {
         sim.crash(n);
     }
     for n in restarted {
@@ -600,7 +600,7 @@ fn stale_members_file_does_not_count_losers_of_later_partition() {
     for (crashed, losers) in [(&[5][..], &[3, 4][..]), (&[4, 5], &[3])] {
         let mut sim = Simulation::formed(&[1, 2, 3, 4, 5]);
         let cluster = sim.nodes[&1].cluster().unwrap();
-        for &n in crashed.iter() {
+        for &n in crashed {
             sim.crash(n);
         }
         sim.run(60);

@@ -96,7 +96,7 @@ impl Simulation {
     /// Starts nodes with the same seeds, and waits until all are `Up`.
     fn formed(nodes: &[u16]) -> Self {
         let mut sim = Self::new();
-        for &n in nodes.iter() {
+        for &n in nodes {
             sim.start(n, &nodes[..nodes.len().min(2)]);
         }
         sim.run(20);
@@ -234,7 +234,7 @@ impl Simulation {
                     sent.push((*n, node.own().clone(), transmit));
                 }
             }
-            for (from, sender, transmit) in sent.iter() {
+            for (from, sender, transmit) in &sent {
                 let to = transmit.to.port();
                 if !self.cut_links.contains(&(*from, to)) {
                     self.deliver(to, sender, transmit.pdu.clone());

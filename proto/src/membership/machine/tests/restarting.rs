@@ -428,7 +428,7 @@ fn pause_then_crash_others(
     let former = others.iter().map(|n| sim.nodes[n].own().clone()).collect();
     sim.paused.extend(paused);
     sim.run(40);
-    for &n in others.iter() {
+    for &n in others {
         sim.crash(n);
     }
     sim.queued.clear();
@@ -448,7 +448,7 @@ fn resumed_node_distrusts_replacements_seen_by_other_paused_node() {
         }
         let former = pause_then_crash_others(&mut sim, &[1, 2, first], &[3, 4, 5]);
         sim.resume(first);
-        for replaced in former.iter() {
+        for replaced in &former {
             sim.with(first, |node, now| node.handle_replaced(now, replaced));
         }
         sim.run(gap);
@@ -503,7 +503,7 @@ fn paused_newcomers_do_not_confirm_membership_of_paused_member() {
     for n in [4, 5, 1] {
         sim.resume(n);
     }
-    for replaced in former.iter() {
+    for replaced in &former {
         sim.with(1, |node, now| node.handle_replaced(now, replaced));
     }
     sim.run(3);
@@ -532,7 +532,7 @@ fn paused_majority_of_centre_survives_in_any_detection_order() {
     for remote in [&[][..], &[4, 5, 6]] {
         let mut sim = Simulation::formed(&[1, 2, 3]);
         let moon = Profile::default().with_data_centre("moon".parse().unwrap());
-        for &n in remote.iter() {
+        for &n in remote {
             sim.start_with(n, &[1], settings(), moon.clone());
         }
         sim.run(20);

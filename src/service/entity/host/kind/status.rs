@@ -124,7 +124,7 @@ impl Kind {
             view.members.remove(local);
         }
         let routes = self.router.routes.read();
-        for (node, standing) in view.members.iter_mut() {
+        for (node, standing) in &mut view.members {
             standing.duty = routes.duty(node);
         }
         view.overtaken = routes.overtaken();

@@ -157,7 +157,7 @@ impl Agenda {
 
     /// Makes the next scans cover every hosted range, in case hints were lost.
     pub(crate) fn refresh(&mut self) {
-        for range in self.ranges.iter_mut() {
+        for range in &mut self.ranges {
             range.is_stale = range.is_hosted;
         }
     }
@@ -166,7 +166,7 @@ impl Agenda {
     /// been restored.
     pub(crate) fn reset(&mut self) {
         self.refresh();
-        for range in self.ranges.iter_mut() {
+        for range in &mut self.ranges {
             range.cursor = 0;
         }
         for busy in self.busy.values_mut() {

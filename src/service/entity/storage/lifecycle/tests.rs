@@ -132,7 +132,7 @@ fn explore(check: impl Fn(&World, Option<&Recurrence>)) {
             let next =
                 waiting.flat_map(|world| ENDS.map(|end| world.clone().deliver(recurrence, end)));
             worlds = next.collect();
-            for world in worlds.iter() {
+            for world in &worlds {
                 check(world, recurrence);
             }
         }
