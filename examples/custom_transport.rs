@@ -27,10 +27,9 @@ mod unix {
     use std::path::PathBuf;
     use std::time::Duration;
 
-    use async_trait::async_trait;
     use tellwire::node::{Context, Node};
     use tellwire::transport::{Link, Listener, Privacy, Transport, TransportError};
-    use tellwire::{Address, Endpoint};
+    use tellwire::{Address, Endpoint, async_trait};
     use tokio::net::{UnixListener, UnixStream};
 
     /// A transport for processes that share a socket directory.

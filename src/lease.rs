@@ -32,6 +32,8 @@ use crate::deterministic::random_u64;
 /// An implementation must check and grant a lease atomically, and must keep the fencing token
 /// unchanged when a holder renews its lease.
 ///
+/// An implementation needs the attribute [`#[tellwire::async_trait]`](macro@crate::async_trait).
+///
 /// # Examples
 ///
 /// ```

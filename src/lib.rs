@@ -97,6 +97,7 @@
 //! | `testkit` | Simulated networks, fault injection and conformance tests |
 //! | `simulation` | Deterministic simulation of whole applications; enables `testkit`, `entities` and `store` |
 #![forbid(unsafe_code)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 #[macro_use(debug_in_words)]
 extern crate tellwire_proto;
@@ -187,6 +188,36 @@ pub use settings::Settings;
 pub use store::{Store, StoreError};
 #[cfg(feature = "derive")]
 pub use tellwire_derive::RemoteMessage;
+
+/// The attribute for implementations of [`Transport`](transport::Transport),
+/// [`Listener`](transport::Listener), [`Seeds`](seeds::Seeds) and [`Lease`](lease::Lease).
+///
+/// A node stores these traits as trait objects, so their async methods return boxed futures. With
+/// this attribute, an implementation defines those methods with `async fn`. The attribute is
+/// re-exported from the `async-trait` crate, which an application does not need to depend on.
+///
+/// # Examples
+///
+/// ```
+/// use tellwire::seeds::{Seeds, SeedsError};
+/// use tellwire::{Node, async_trait};
+///
+/// /// Reads a comma-separated list of seeds from an environment variable.
+/// #[derive(Debug)]
+/// struct Variable(&'static str);
+///
+/// #[async_trait]
+/// impl Seeds for Variable {
+///     async fn find(&self) -> Result<Vec<String>, SeedsError> {
+///         let list = std::env::var(self.0)
+///             .map_err(|error| SeedsError::new(format!("cannot read {}: {error}", self.0)))?;
+///         Ok(list.split(',').map(str::to_owned).collect())
+///     }
+/// }
+///
+/// let builder = Node::builder("Shop").seeds_from(Variable("SHOP_SEEDS"));
+/// ```
+pub use async_trait::async_trait;
 
 #[doc(hidden)]
 pub use tellwire_proto::__private;

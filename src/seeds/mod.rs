@@ -31,6 +31,8 @@ pub use self::srv::Srv;
 
 /// A source of seed addresses. A node queries the source in each round of the search for its
 /// cluster.
+///
+/// An implementation needs the attribute [`#[tellwire::async_trait]`](macro@crate::async_trait).
 #[async_trait]
 pub trait Seeds: fmt::Debug + Send + Sync + 'static {
     /// Returns the seed addresses, in the syntax that

@@ -72,6 +72,8 @@ pub use unix::UnixSockets;
 /// the methods. A custom transport must provide the guarantees in the [module
 /// documentation](crate::transport).
 ///
+/// An implementation needs the attribute [`#[tellwire::async_trait]`](macro@crate::async_trait).
+///
 /// # Examples
 ///
 /// ```
@@ -176,6 +178,8 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
 }
 
 /// A bound endpoint that accepts incoming links. Dropping the listener releases the address.
+///
+/// An implementation needs the attribute [`#[tellwire::async_trait]`](macro@crate::async_trait).
 #[async_trait]
 pub trait Listener: fmt::Debug + Send {
     /// Returns the bound endpoint, with the actual port if port 0 was requested.
