@@ -13,6 +13,7 @@
 //!
 //! A module imports only from lower layers, which come first in the table.
 #![forbid(unsafe_code)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 /// Implements `Debug` for error types by delegating to `Display`, so that an error returned from
 /// `main` prints a readable message.
