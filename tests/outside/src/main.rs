@@ -1,5 +1,5 @@
-//! Downstream smoke test: runs the first example of the README, plus a message declared with the
-//! derive macro, in a separate package.
+//! Downstream smoke test: uses the macros that tellwire exports from a separate package, which
+//! depends on none of the crates behind those macros.
 
 #![forbid(unsafe_code)]
 
@@ -8,7 +8,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tellwire::codec::Bincode;
 use tellwire::node::Context;
-use tellwire::{Node, RemoteMessage};
+use tellwire::seeds::{Seeds, SeedsError};
+use tellwire::{Address, Node, RemoteMessage, async_trait};
 
 #[derive(Serialize, Deserialize)]
 struct Greet {
@@ -32,6 +33,16 @@ tellwire::remote_messages! {
     "hello.v1.Greeting" => Greeting,
 }
 
+#[derive(Debug)]
+struct OneSeed(Address);
+
+#[async_trait]
+impl Seeds for OneSeed {
+    async fn find(&self) -> Result<Vec<String>, SeedsError> {
+        Ok(vec![self.0.to_string()])
+    }
+}
+
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let ada = Node::builder("Hello").listen("tcp://127.0.0.1:0").start().await?;
@@ -42,8 +53,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         cx.reply(&Greeting { text: format!("goodbye {}", farewell.name) })
     })?;
 
-    let bob =
-        Node::builder("Hello").listen("tcp://127.0.0.1:0").seeds([ada.address()]).start().await?;
+    let seeds = OneSeed(ada.address());
+    let bob = Node::builder("Hello").listen("tcp://127.0.0.1:0").seeds_from(seeds).start().await?;
     let greeter = bob.resolve(ada.path("/user/greeter"))?;
     greeter.tell(&Greet { name: "Bob".into() })?;
     let timeout = Duration::from_secs(5);
