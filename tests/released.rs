@@ -9,7 +9,7 @@
 //! macros take names; a generic function is called with the argument types of its release. A list
 //! that ends in `..` may grow, and any other list is exhaustive.
 //!
-//! `released/all_features/` covers the API of commit 61f13a2, and is compiled only with all
+//! `released/all_features/` covers the API of commit fb821a0, and is compiled only with all
 //! features.
 
 #![allow(
@@ -83,8 +83,10 @@ macro_rules! implements {
     unix,
     feature = "actix",
     feature = "cli",
+    feature = "cron",
     feature = "dns",
     feature = "kameo",
+    feature = "kubernetes",
     feature = "lz4",
     feature = "metrics",
     feature = "otel",
@@ -92,6 +94,7 @@ macro_rules! implements {
     feature = "postgres",
     feature = "quic",
     feature = "ractor",
+    feature = "simulation",
     feature = "tower",
     feature = "unix",
 ))]

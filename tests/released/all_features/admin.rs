@@ -3,39 +3,56 @@
 /// `tellwire::admin`.
 mod itself {
     use tellwire::admin::{
-        Admin, AdminError, AsideReport, Counts, EntitiesReport, FindError, GroupReport, LinkReport,
-        MemberReport, MessageKind, NodeReport, Recent, RecentEntry, RecordedMessage, Recording,
-        RecordingHead, Way, cause_of, entity_at, find_system, merge_alike, say_once,
+        Admin, AdminError, AdminErrorKind, AsideReport, Counts, Direction, DowningReport,
+        EntitiesReport, FindError, GroupReport, LinkReport, ListedState, MemberReport, MessageKind,
+        NodeReport, ParkedReport, PendingReport, Recent, RecentEntry, RecordedMessage, Recording,
+        RecordingHead, StateFilter, StateListing, StateReport, StateText, StoredCounts, Way,
+        cause_of, entity_at, find_system, lacks_entity_key, merge_alike, probe_system, say_once,
     };
 
     associated! { Admin:
-        address, associations, counts, dead_letters, down, down_with_warnings, entities, events,
-        explain, forget, groups, home, leave, messages, new, node, of, of_no_service, ping,
-        problems, set_aside, try_again,
+        address, associations, counts, dead_letters, delete_state, diagnostics, discard_message,
+        down, down_with_warnings, entities, events, explain, forget, groups, home, leave,
+        link_error, location, messages, new, next_state, node, of, of_no_service, oldest_messages,
+        other_clusters, parked, parked_messages, pending_messages, ping, problems, reindex,
+        replace_state, retry, retry_message, set_aside, state, states, try_again,
     }
     importable! { AdminError: Off, NotAllowed, Refused, Ask, Unknown, Unreadable }
+    associated! { AdminError: kind, reason }
+    importable! { AdminErrorKind:
+        NotAllowed, Unreached, Stopping, UnknownQuery, Repeated, Indeterminate, Other,
+    }
     fields! { AsideReport: journal, follower, number, time_ms, why, .. }
     fields! { Counts:
         running_for, tells_sent, tells_received, delivered, replies_sent, replies_received,
         bytes_sent, bytes_received, queued, waiting_asks, slowest_round_trip_ms, dead_letters,
         unanswered_asks, handshakes_refused, ..,
     }
-    fields! { EntitiesReport: kind, here, shards, all_shards, moving, waiting, .. }
+    fields! { DowningReport: due_in_ms, nodes, .. }
+    fields! { EntitiesReport:
+        kind, here, shards, all_shards, moving, waiting, unknown_outcomes, observed_keys, stored,
+        ..,
+    }
     importable! { FindError: Start, Address, Resolve, Ask }
     fields! { GroupReport: name, size, members, .. }
     fields! { LinkReport:
         peer, state, round_trip_ms, sent, received, refused, lost, queued, queued_bytes,
         waiting_asks, last_failure, ..,
     }
+    fields! { ListedState: key, value, wire_name, bytes, .. }
     fields! { MemberReport:
         node, status, is_reachable, unreachable_by, is_oldest, roles, app_version, data_centre, ..,
     }
     associated! { MemberReport: address, takes_questions }
     importable! { MessageKind: Tell, Ask, Reply, Failure, Gap }
-    fields! { NodeReport: node, tellwire, phase, is_ready, cluster, leader, members, problems, .. }
+    fields! { NodeReport:
+        node, tellwire, phase, is_ready, cluster, leader, members, problems, diagnostics, downing,
+        ..,
+    }
     associated! { NodeReport: address, members_up }
+    fields! { PendingReport: id, key, origin, name, due_ms, attempts, error, wire_name, sender, .. }
     fields! { Recent: entries, missed, last, .. }
-    fields! { RecentEntry: number, time_ms, kind, text, count, target, manifest, peer, .. }
+    fields! { RecentEntry: number, time_ms, kind, text, count, target, manifest, peer, cause, .. }
     fields! { RecordedMessage:
         time_ms, way, kind, ask, target, entity, sender, wire_name, size, missed, text, hex, ..,
     }
@@ -43,5 +60,12 @@ mod itself {
     fields! { Recording: messages, missed, last, .. }
     fields! { RecordingHead: recording, node, with, .. }
     associated! { RecordingHead: address }
+    fields! { StateFilter: index, equals, prefix, from, before, is_reversed, limit, cursor, .. }
+    fields! { StateListing: states, next, indexes, .. }
+    fields! { StateReport: version, wire_name, bytes, state, error, .. }
+    importable! { StateText: Json, Hex }
+    fields! { StoredCounts:
+        delivered, lateness_ms, retried, exhausted, parked, given_up, repeated, running_tasks, ..,
+    }
     importable! { Way: Received, Sent }
 }

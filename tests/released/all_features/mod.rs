@@ -1,8 +1,8 @@
-//! The public API of `tellwire` and `tellwire-proto` at commit 61f13a2, including hidden items.
+//! The public API of `tellwire` and `tellwire-proto` at commit fb821a0, including hidden items.
 //!
 //! Every public path is imported. The variants, fields, constants and methods of a type are listed
-//! at one of its paths. Generic methods cannot be named without their type arguments, so only
-//! those in `generic` are covered.
+//! at one of its paths, and the methods of traits in `traits`. Generic methods cannot be named
+//! without their type arguments, so only those in `generic` are covered.
 
 mod admin;
 mod generic;
@@ -11,3 +11,4 @@ mod proto;
 mod reexports;
 mod services;
 mod testkit;
+mod traits;

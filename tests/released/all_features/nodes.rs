@@ -3,8 +3,9 @@
 /// `tellwire`.
 mod root {
     use tellwire::{
-        ActorPath, Address, AssociationState, Endpoint, Node, NodeBuilder, RemoteMessage,
-        RemoteRef, Settings, SharedSecret, Terminated, Uid, UniqueAddress, remote_messages,
+        ActorPath, Address, AssociationState, BoxError, Endpoint, Node, NodeBuilder, RemoteMessage,
+        RemoteRef, Settings, SharedSecret, Store, StoreError, Terminated, Uid, UniqueAddress,
+        remote_messages,
     };
 
     importable! { AssociationState: Idle, Dialing, Handshaking, Up, Draining, Backoff, Quarantined }
@@ -14,7 +15,7 @@ mod root {
 
 /// `tellwire::adapter`.
 mod adapter {
-    use tellwire::adapter::{EntitiesOf, Passed, Resident, entities};
+    use tellwire::adapter::{EntitiesOf, Passed, Resident, actix, entities, kameo, ractor, tower};
 }
 
 /// `tellwire::adapter::actix`.
@@ -39,6 +40,15 @@ mod adapter_tower {
     use tellwire::adapter::tower::{TowerActor, tower};
 }
 
+/// `tellwire::kubernetes`.
+mod kubernetes {
+    use tellwire::kubernetes::{Api, ConfigError, Pods};
+
+    associated! { Api: in_cluster, leases, pods, protect_oldest }
+    importable! { ConfigError: NotInPod, NoServiceAccount, Url, Namespace, File }
+    associated! { Pods: scheme }
+}
+
 /// `tellwire::lease`.
 mod lease {
     use tellwire::lease::{Lease, LeaseError, Taken};
@@ -50,21 +60,24 @@ mod lease {
 mod node {
     use tellwire::node::{
         Actor, ActorBuilder, ActorEnd, ActorFn, AskError, AssociationSnapshot, Cluster, Context,
-        DeadLetterStream, DeliverError, Delivery, Directory, Encoded, Entity, Envelope,
-        EventStream, GossipError, GossipSink, InboundTell, Inbox, LocalActor, Mailbox,
-        MailboxSender, Node, NodeBuilder, Observed, Outcome, Peers, Queued, Received, Refused,
-        RegisterError, Registration, RemoteMessageSink, RemoteRef, ReplyError, ReplyTo,
-        ResolveError, Room, RoundTrips, SeedError, SettingError, ShutdownReport, StartError,
-        StatefulFn, Stats, Takes, TellError, TraceParent, TypedRef, UnansweredAsks, VariableError,
-        WeakNode, WhenFull, bounded,
+        DeadLetterStream, DeliverError, Delivery, Directory, EffectError, Encoded, Entity,
+        EntityId, Envelope, EventStream, Fallible, GossipError, GossipSink, Handles, InboundTell,
+        Inbox, LocalActor, Mailbox, MailboxSender, Node, NodeBuilder, Observed, Outcome, Peers,
+        Queued, Received, Refused, RegisterError, Registration, RemoteMessageSink, RemoteRef,
+        ReplyError, ReplyTo, ResolveError, Room, RoundTrips, SeedError, SettingError,
+        ShutdownReport, StartError, StatefulFn, Stats, Takes, TellError, TraceParent, TryActor,
+        TypedRef, UnansweredAsks, VariableError, WeakNode, WhenFull, bounded,
     };
 
     fields! { ActorEnd: path, has_panicked, .. }
-    importable! { AskError: Tell, TooManyAsks, Timeout, Failed, Unreached, ActorFailed, Reply }
-    associated! { AskError: may_have_run }
+    importable! { AskError:
+        Tell, TooManyAsks, Timeout, Failed, Unreached, ActorFailed, Reply, SelfAsk,
+    }
+    associated! { AskError: may_have_run, may_have_succeeded }
     fields! { AssociationSnapshot:
         address, peer, peer_names, state, up_since, activations, sent, received, refused, lost,
-        queued_frames, queued_bytes, held, waiting_asks, round_trip, last_failure, ..,
+        queued_frames, queued_bytes, held, waiting_asks, round_trip, last_failure, reply_overflow,
+        ..,
     }
     associated! { AssociationSnapshot: queued }
     associated! { Cluster:
@@ -72,8 +85,10 @@ mod node {
         subscribe, when_stopped, when_up,
     }
     associated! { Context:
-        entity, forget, is_ask, path, resolve_entity, sender, stop, take_reply, unwatch,
-        unwatch_entity,
+        cancel_reminder, cancel_task, cancel_timer, cancelled, entity, forget, group, is_ask,
+        is_cancelled, lease_gate, now, outcome_encoded, path, post_encoded, request_encoded,
+        resolve_entity, sender, set_index_values, set_reminder_encoded, start_task_encoded, stop,
+        stored, take_reply, task_ids, unwatch, unwatch_entity,
     }
     associated! { DeadLetterStream: next }
     fields! { DeliverError: reason, detail, .. }
@@ -81,6 +96,10 @@ mod node {
     fields! { Delivery<String>: message, envelope, .. }
     associated! { Delivery<String>: new }
     associated! { Directory: contains, is_empty, len }
+    importable! { EffectError:
+        NotPersistent, NoJournal, JournalDeleted, NotAccepted, OtherStore, Kind, Key, Name,
+        TooLarge, TooMany, Encode, NoOutcome, Decode,
+    }
     fields! { Encoded: wire_name, payload, .. }
     associated! { Encoded: to_json }
     fields! { Entity: kind, key, number, .. }
@@ -95,43 +114,50 @@ mod node {
     associated! { LocalActor: path, stop, stopped }
     associated! { Node:
         address, also_listens_on, associations, cluster, dead_letters, directory, downgrade, entity,
-        events, gossip, group, groups, listens_on, open, page_address, quarantine, registry,
-        run_until_signal, shutdown, stats, unique_address,
+        events, find_encoded, gossip, group, groups, listens_on, open, page_address, quarantine,
+        registry, reply_stream_encoded, run_until_signal, shutdown, stats, unique_address,
     }
     associated! { NodeBuilder:
-        admin, allow_plaintext, client, closed, cluster_settings, codecs, compress, encrypted_only,
-        from_env, metrics, positions, preset, profile, registry, replies_in_any_format,
-        replies_in_json, require, setting, settings, standalone, start, wall_clock,
+        admin, allow_plaintext, client, closed, cluster_settings, codecs, compress,
+        dashboard_states, encrypted_only, from_env, metrics, offset_store, positions, preset,
+        profile, registry, replies_in_any_format, replies_in_json, require, setting, settings,
+        single_node, standalone, start, wall_clock,
     }
     importable! { Observed: Item, Missed }
     importable! { Peers: Any, Members, Authenticated, Local, Trusted, Named, Nobody }
     fields! { Queued: bytes, frames, .. }
     fields! { Received: codec, manifest, payload, .. }
+    associated! { Received: wire_name }
     importable! { Refused: Full, Gone, Overflow }
     associated! { Refused<String>: into_parts }
     importable! { RegisterError:
         Path, NotLocal, Taken, Ended, AcceptsNothing, AcceptedTwice, Sink, Stopped,
     }
     associated! { Registration: only_from, register, when_full }
-    associated! { RemoteRef: ask_encoded, path, send_encoded, sent_by, tell_encoded, watch }
-    importable! { ReplyError: Nobody, Resolve, Tell }
-    associated! { ReplyTo: confirm, fail, is_of_record, reply_encoded, takes, wait }
+    associated! { RemoteRef:
+        ask_encoded, ask_stream_encoded, path, send_encoded, sent_by, tell_encoded, watch,
+    }
+    importable! { ReplyError: Nobody, Resolve, Tell, TooManyStreams }
+    associated! { ReplyTo:
+        accepts, cancelled, confirm, fail, is_cancelled, is_expired, is_journal_delivery,
+        is_of_record, reply_encoded, takes, wait,
+    }
     importable! { ResolveError: Path, UnknownScheme, OtherSystem, TooManyPeers, Own, Stopped }
     fields! { RoundTrips: within, count, total, .. }
     importable! { SeedError: Address, OtherSystem, UnknownScheme, TooMany, File, Source }
     fields! { SettingError: path, why, .. }
     fields! { ShutdownReport: unhandled, unflushed, in_time, has_left, .. }
-    associated! { ShutdownReport: is_whole }
+    associated! { ShutdownReport: is_clean, is_whole }
     importable! { StartError:
         NoEndpoint, ClientListens, Address, UnknownScheme, DuplicateScheme, NotDialable, Plaintext,
         Unencrypted, Settings, Secret, Lease, Cluster, Profile, Seed, Join, NoMembership, Registry,
-        Register, Transport, Page, NoRuntime,
+        Register, Transport, Page, NoRuntime, Exclusive,
     }
     fields! { Stats:
         tells_sent, replies_sent, tells_received, replies_received, delivered, gossip_received,
         gossip_dropped, possibly_lost, dead_letters, refused_by_peers, unanswered_asks,
         handshakes_refused, unknown_frames, fenced_links, bytes_received, bytes_sent, round_trips,
-        ..,
+        roster_refused, evictions, suspended, ..,
     }
     associated! { Stats: dead_letters_for, dead_letters_total }
     importable! { TellError:
@@ -162,8 +188,10 @@ mod node_cluster {
 /// `tellwire::prelude`.
 mod prelude {
     use tellwire::prelude::{
-        Actor, ActorPath, Address, AskError, Bincode, Cluster, ClusterEvent, ClusterUpdate,
-        Context, Mailbox, MemberStatus, Node, RemoteMessage, RemoteRef, TellError, remote_messages,
+        Actor, ActorPath, Address, AskError, Bincode, BoxError, Cluster, ClusterEvent,
+        ClusterUpdate, Context, Journal, Mailbox, MemberStatus, Node, PersistentEntity,
+        RemoteMessage, RemoteRef, RouteAskError, Schedule, ShutdownReport, Store, TellError,
+        remote_messages,
     };
 }
 
@@ -174,12 +202,20 @@ mod seeds {
     associated! { Srv: at }
 }
 
+/// `tellwire::time`.
+mod time {
+    use tellwire::time::{Schedule, ScheduleError};
+
+    associated! { Schedule: after, at, cron, every }
+    importable! { ScheduleError: Syntax, Zone, Never }
+}
+
 /// `tellwire::transport`.
 mod transport {
     use tellwire::transport::{
-        Identity, IdentityError, InProcessNetwork, InProcessSettings, Link, Listener, MayBe,
-        PeerNames, Privacy, Quic, TcpSettings, TcpTransport, Tls, Transport, TransportError,
-        UnixSockets,
+        Identity, IdentityError, InProcessNetwork, InProcessSettings, Link, LinkError,
+        LinkErrorKind, Listener, MayBe, PeerNames, Privacy, Quic, TcpSettings, TcpTransport, Tls,
+        Transport, TransportError, UnixSockets,
     };
 
     associated! { Identity: reload }

@@ -8,7 +8,8 @@ mod root {
 /// `tellwire_proto::__private`.
 mod private {
     use tellwire_proto::__private::{
-        Linked, Said, Upgrade, Wordless, assert_manifest, concat, count, inventory, ranked,
+        Linked, PartlyHashed, Said, Upgrade, Wordless, assert_manifest, concat, count, inventory,
+        ranked,
     };
 }
 
@@ -29,10 +30,11 @@ mod association {
         Close, Refused, Stopped,
     }
     associated! { Association:
-        handle_control, handle_demand, handle_dial_failed, handle_dialled, handle_flushed,
-        handle_heard, handle_hello, handle_link_lost, handle_quarantine, handle_renewal,
-        handle_settled, handle_settling, handle_stop, handle_timeout, handle_urge, has_drained,
-        last_why, linked, new, new_link, poll_action, poll_timeout, state,
+        handle_control, handle_demand, handle_dial_error, handle_dial_failed, handle_dialled,
+        handle_flushed, handle_heard, handle_hello, handle_link_error, handle_link_lost,
+        handle_quarantine, handle_renewal, handle_settled, handle_settling, handle_stop,
+        handle_timeout, handle_urge, has_drained, last_error, last_why, linked, new, new_link,
+        poll_action, poll_timeout, state,
     }
 }
 
@@ -61,7 +63,7 @@ mod association_control {
         Version, System, WrongTarget, OwnAddress, StaleIncarnation, Quarantined, Stopping,
         TooManyPeers, UidTaken, Certificate, NoSecret, OtherSecret,
     }
-    associated! { Refusal: as_answer, is_about_proof, of_peer }
+    associated! { Refusal: as_answer, error, error_kind, is_about_proof, of_peer, to_error }
     importable! { Rest: More, Nothing, Unlisted }
     fields! { SeenActivation: uid, generation, .. }
     fields! { Standing: received, grant, .. }
@@ -72,7 +74,9 @@ mod association_control {
 
 /// `tellwire_proto::association::handshake`.
 mod association_handshake {
-    use tellwire_proto::association::handshake::{PROOF_NONCE, QUARANTINED, STAYS_OUT};
+    use tellwire_proto::association::handshake::{
+        PROOF_NONCE, QUARANTINED, STAYS_OUT, quarantined_peer,
+    };
 }
 
 /// `tellwire_proto::association::quarantine`.
@@ -83,13 +87,21 @@ mod association_quarantine {
     associated! { Quarantine: contains, fence, keep_final }
 }
 
+/// `tellwire_proto::backoff`.
+mod backoff {
+    use tellwire_proto::backoff::Backoff;
+
+    associated! { Backoff: delay_after, has_failed, new, next_delay, next_jittered, reset }
+}
+
 /// `tellwire_proto::codec`.
 mod codec {
     use tellwire_proto::codec::{
-        ANY_FORMAT, ANY_JSON, ANY_REPLY, ANYTHING, Accepted, AreTaken, Bincode, Bytes, Codec,
-        CodecEntry, CodecError, CodecFault, CodecRegistry, Decode, DecodeError, Encoding,
-        ListFault, MADE, MADE_IN_JSON, MadeOf, Mismatch, Origin, PLAIN, Part, RegistryError,
-        RemoteMessage, RemoteReply, catch_panic, decode_reply, encode, is_wire_name, spelled,
+        ANY_FORMAT, ANY_FRAMED, ANY_JSON, ANY_REPLY, ANYTHING, Accepted, AreTaken, Bincode, Bytes,
+        Codec, CodecEntry, CodecError, CodecFault, CodecRegistry, Decode, DecodeError, Encoding,
+        FRAMED, FRAMED_PARTS, ListFault, MADE, MADE_IN_JSON, MadeOf, Mismatch, Origin, PLAIN, Part,
+        RegistryError, RemoteMessage, RemoteReply, catch_panic, decode_reply, decode_stored,
+        encode, encode_stored, is_wire_name, spelled,
     };
 }
 
@@ -106,7 +118,8 @@ mod codec_macros {
 /// `tellwire_proto::codec::macros::private`.
 mod codec_macros_private {
     use tellwire_proto::codec::macros::private::{
-        Linked, Said, Upgrade, Wordless, assert_manifest, concat, count, inventory, ranked,
+        Linked, PartlyHashed, Said, Upgrade, Wordless, assert_manifest, concat, count, inventory,
+        ranked,
     };
 }
 
@@ -115,16 +128,90 @@ mod codec_schema {
     use tellwire_proto::codec::schema::{Change, SchemaTable, TableError};
 }
 
+/// `tellwire_proto::compat`.
+mod compat {
+    use tellwire_proto::compat::{CALLED_FROM, CHECKED_AT, cause};
+}
+
+/// `tellwire_proto::compat::phrase`.
+mod compat_phrase {
+    use tellwire_proto::compat::phrase::{
+        ABOUT_TO_MERGE, CANNOT_UNPACK, FORMS_NO_CLUSTER, KEPT_APART, MAY_BE_COMMITTED,
+        MAY_BE_REMOVED, MAY_BE_STORED, MAY_BE_TAKEN, NO_ENTITY_KEY, NODE_STOPPED, NOT_REACHED,
+        OTHER_CLUSTER, RECORDS_ARE_COMPRESSED, REPEATED_JOIN, STAYS_OUT, TAKES_NO_QUESTIONS,
+        UNKNOWN_QUERY, says_outcome_is_unknown,
+    };
+}
+
+/// `tellwire_proto::config`.
+mod config {
+    use tellwire_proto::config::{
+        Nested, Plain, Read, SettingsGroup, Size, Time, TimeOrNever, ValueFormat, Written,
+        distance, unknown,
+    };
+}
+
+/// `tellwire_proto::config::time_within`.
+mod config_time_within {
+    use tellwire_proto::config::time_within::{deserialize, serialize};
+}
+
+/// `tellwire_proto::diagnostic`.
+mod diagnostic {
+    use tellwire_proto::diagnostic::{
+        Code, Diagnostic, Group, Subject, SubjectKind, deduplicate, group, lines,
+    };
+
+    importable! { Code:
+        Unknown, NodeNotJoined, NodeNotReady, NodeStaysOut, NodePaused, NodeExiting, NodeNoAnswer,
+        NodeQueryRefused, NodeAddressConflict, NodeAcceptFailed, NodeMembersFileFailed,
+        NodeCertificate, SeedUnreachable, SeedFileFailed, SeedLookupFailed, MemberUnreachable,
+        MemberRemoteUnreachable, MemberIsolated, MemberDowned, MemberMissing, MemberJoinRefused,
+        MemberNotUp, MemberNotDialable, MemberProbation, DataCentreUnreachable, ClusterSeparate,
+        ClusterKeptApart, ClusterFormationBlocked, ClusterBelowMinimum, ClusterUnexpectedSize,
+        ClusterFragile, ClusterLeaseUnavailable, ClusterLeaseConflict, ClusterTieUnresolved,
+        FailoverNoLease, HandshakeRefused, MessageSchemaMismatch, ActorPanicked, ActorUnresponsive,
+        ActorBusy, SingletonNotRunning, SingletonWaiting, SingletonNoHost, SingletonHostUnreachable,
+        SingletonSuspended, SingletonStartFailed, SingletonStoppedEarly, SingletonLeaseFailed,
+        EntityShardsUnassigned, EntityShardsWaiting, EntityShardsUnreachable, EntitySuspended,
+        EntityNoHost, EntityHostMismatch, EntityStoreConflict, EntityStoreUnreachable,
+        EntityStateFailed, EntityPanicked, EntityRestarting, EntityUnresponsive,
+        EntityMessagesParked, EntityMessagesOverdue, EntityClockSkew, StoreWriteFailed,
+        JournalFollowerStalled, JournalMemberFailing, JournalRecordsParked, JournalSyncFailed,
+        LinkDns, LinkConnect, LinkTimeout, LinkClosed, LinkRefused, LinkQuarantined,
+        LinkNoTransport, LinkFailed, TlsMismatch, TlsPeerCertificate, TlsOwnCertificate,
+        TlsCertificateExpired, TlsNameMismatch, AuthFailed, AuthSecretMismatch, Truncated,
+        MessageUndecodable, MessageUnguarded, EntityMessagesFailing, EntitySchedulesDiffer,
+        EntityOtherSystem, JournalSyncUnprotected, EntityTasksSaturated, EntityIndexIncomplete,
+        EntityStateLarge,
+    }
+    associated! { Code: ALL, as_str, is_absence, is_authentication, title }
+    fields! { Diagnostic: code, subject, node, cause, message, detail, .. }
+    associated! { Diagnostic: is_about, on_node, with_link_error }
+    fields! { Group: code, text, first, .. }
+    fields! { Subject: kind, name, .. }
+    associated! { Subject: cluster, entities, journal, singleton }
+    importable! { SubjectKind:
+        Cluster, DataCentre, Node, Host, Client, Actor, Singleton, Entities, Journal, Message,
+        Unknown,
+    }
+}
+
 /// `tellwire_proto::entity`.
 mod entity {
     use tellwire_proto::entity::{Ask, Coordinator, Duty, Host, HostStep, Offer, Standing, View};
 
     fields! { Ask: to, order, .. }
-    associated! { Coordinator: answered, look, new, note_homeless, taking_over_after, waits_for }
+    associated! { Coordinator:
+        answered, look, new, next_release, note_homeless, query_number, restrict, taking_over_after,
+        waits_for,
+    }
     importable! { Duty: None, Host, Leaving }
     associated! { Host:
-        cannot_go, carried, finished, give_unasked, gives_way, heard_from, is_host, last, leave,
-        look, new, offer, open_shards, ordered, overtaken, receive, refused, stays, withdraw,
+        cannot_go, carried, finished, give_unasked, gives_way, heard_from, is_host, last,
+        last_epoch, leave, look, new, next_owner, offer, open_shards, ordered, overtaken, paused,
+        pausing_first, receive, refused, release, served_shards, stays, take_pause_requests,
+        withdraw,
     }
     importable! { HostStep: Open, End, Finish, Carry, Hold }
     fields! { Offer: of, store, .. }
@@ -143,6 +230,7 @@ mod entity_pdu {
     importable! { EntityAnswer: Has, Done, Refused }
     fields! { EntityPdu: kind, body, .. }
     fields! { Holdings: shards, active, giving, staying, leaving, of, store, .. }
+    associated! { Holdings: BUSY }
     importable! { Order: Report, Take, Give }
 }
 
@@ -157,10 +245,11 @@ mod event {
 /// `tellwire_proto::frame`.
 mod frame {
     use tellwire_proto::frame::{
-        ChunkFault, ClusterFrame, FrameFault, LONGEST_REPLY_FORMATS, append_key,
-        append_reply_formats, append_trace, deadline, deadline_record, encode_bulk, encode_control,
-        encode_define, encode_failure, encode_gossip, encode_hello, encode_last, encode_packs,
-        encode_proof, key, may_overtake, reply_formats, trace, versions,
+        ChunkFault, ClusterFrame, FrameFault, LONGEST_REPLY_FORMATS, MAX_REPLY_FORMATS_BYTES,
+        append_key, append_reply_formats, append_trace, cancelled_ask, deadline, deadline_record,
+        encode_bulk, encode_cancel, encode_control, encode_define, encode_failure, encode_gossip,
+        encode_hello, encode_last, encode_packs, encode_proof, encode_roster, key, may_overtake,
+        reply_formats, roster_pdu, trace, versions,
     };
 
     importable! { ChunkFault: Nested, Unbegun, Kind, TooLarge, Empty, Total }
@@ -174,7 +263,7 @@ mod frame {
 
 /// `tellwire_proto::hash`.
 mod hash {
-    use tellwire_proto::hash::{EMPTY, add, fnv1a, fnv1a_32};
+    use tellwire_proto::hash::{EMPTY, add, fnv1a, fnv1a_32, spread};
 }
 
 /// `tellwire_proto::knob`.
@@ -184,6 +273,7 @@ mod knob {
     };
 
     associated! { Read<String, String>: new }
+    associated! { Written<String, String>: new }
 }
 
 /// `tellwire_proto::knob::time_within`.
@@ -194,6 +284,18 @@ mod knob_time_within {
 /// `tellwire_proto::lane`.
 mod lane {
     use tellwire_proto::lane::Lane;
+}
+
+/// `tellwire_proto::link_error`.
+mod link_error {
+    use tellwire_proto::link_error::{LinkError, LinkErrorKind};
+
+    associated! { LinkError: code, detail, kind, message, reason, summary, with_code }
+    importable! { LinkErrorKind:
+        Dns, Connect, Timeout, TlsMismatch, TlsInterrupted, PeerCertificate, OwnCertificate,
+        Authentication, Refused, Closed, Other,
+    }
+    associated! { LinkErrorKind: is_authentication }
 }
 
 /// `tellwire_proto::membership`.
@@ -261,6 +363,15 @@ mod membership_explain {
     };
 }
 
+/// `tellwire_proto::membership::failover`.
+mod membership_failover {
+    use tellwire_proto::membership::failover::{FailoverSettings, FailoverStatus};
+
+    fields! { FailoverSettings: enabled, lease, silence, exclusive, .. }
+    importable! { FailoverStatus: Unused, Unavailable, Opening, Active, Suspended }
+    associated! { FailoverStatus: active, is_active, unavailable }
+}
+
 /// `tellwire_proto::membership::gossip`.
 mod membership_gossip {
     use tellwire_proto::membership::gossip::{
@@ -326,14 +437,19 @@ mod membership_seed_list {
 /// `tellwire_proto::membership::settings`.
 mod membership_settings {
     use tellwire_proto::membership::settings::{
-        ClusterSettings, ClusterSettingsError, DetectorSettings, HeartbeatSettings, Islands,
-        JoinSettings, Minimum, PhiSettings,
+        ClusterSettings, ClusterSettingsError, DetectorSettings, FailoverSettings,
+        HeartbeatSettings, Islands, JoinSettings, Minimum, PhiSettings,
     };
 }
 
 /// `tellwire_proto::membership::state`.
 mod membership_state {
     use tellwire_proto::membership::state::{ClusterState, Convergence};
+}
+
+/// `tellwire_proto::membership::summary`.
+mod membership_summary {
+    use tellwire_proto::membership::summary::{ClusterSummary, Stance};
 }
 
 /// `tellwire_proto::membership::vector_clock`.
@@ -349,6 +465,55 @@ mod pack {
 /// `tellwire_proto::path`.
 mod path {
     use tellwire_proto::path::{ActorPath, IntoActorPath, PathError};
+}
+
+/// `tellwire_proto::roster`.
+mod roster {
+    use tellwire_proto::roster::{
+        ANCHOR_TTL, Cause, Change, ClusterLease, Config, End, Failover, Member, Members, Mode,
+        Output, ProbeResult, Refused, Roster, Seat, Standing, Terms, TieRequest,
+    };
+
+    importable! { Cause: Resigned, Down, Refusing, Silent, Superseded }
+    fields! { Change: terms, removed, seated, .. }
+    fields! { ClusterLease: until, is_needed, .. }
+    fields! { Config: lease, silence, has_tie_lease, is_exclusive, .. }
+    importable! { End: Evicted, NoQuorum }
+    associated! { Failover:
+        advance, handle_anchor, handle_cluster_lease, handle_demand, handle_link_loss,
+        handle_members, handle_membership_end, handle_pdu, handle_probe, handle_resign,
+        handle_suspend, handle_tie, handle_token, has_departed, is_barred, is_seated, lease_until,
+        new, poll_output, poll_timeout, roster, silent_seats, standing,
+    }
+    fields! { Member: node, vote, is_leaving, .. }
+    fields! { Members: alive, gone, is_eligible, is_converged, margin_until, .. }
+    importable! { Mode: Shadow, Active, Closed }
+    importable! { Output: Send, Probe, RequestTie, RenewAnchor, Evicted, Ended }
+    importable! { ProbeResult: Accepted, Refused, Unreachable }
+    importable! { Refused: Misaddressed }
+    associated! { Roster: apply, contains, epoch, id, is_quorum, seat, seats, terms, voters }
+    fields! { Seat: node, vote, .. }
+    fields! { Standing: roster, is_barred, is_overdue, hold_until, long_hold_until, .. }
+    associated! { Standing: is_active }
+    fields! { Terms: mode, lease, hold, long_hold, token_floor, token_limit, anchor, .. }
+    fields! { TieRequest: roster, epoch, half, .. }
+}
+
+/// `tellwire_proto::roster::pdu`.
+mod roster_pdu {
+    use tellwire_proto::roster::pdu::{
+        Ballot, Body, Echo, Grant, MAX_PDU_BYTES, Malformed, Pdu, Pulse,
+    };
+
+    fields! { Ballot: number, proposer, .. }
+    importable! { Body:
+        Pulse, Echo, Grant, Prepare, Promise, Accept, Accepted, Decided, Fetch, Snapshot, Open,
+    }
+    fields! { Echo: round, clock, confirms, needs_lease, is_ready, is_resigning, token, hears, .. }
+    fields! { Grant: since, duration, .. }
+    fields! { Pdu: from, to, roster, epoch, body, .. }
+    associated! { Pdu: decode, encode }
+    fields! { Pulse: round, grant, has_quorum, missed, .. }
 }
 
 /// `tellwire_proto::secret`.

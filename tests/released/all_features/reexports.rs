@@ -3,7 +3,8 @@
 /// `tellwire::__private`.
 mod private {
     use tellwire::__private::{
-        Linked, Said, Upgrade, Wordless, assert_manifest, concat, count, inventory, ranked,
+        Linked, PartlyHashed, Said, Upgrade, Wordless, assert_manifest, concat, count, inventory,
+        ranked,
     };
 
     associated! { Said<String>: words }
@@ -16,12 +17,12 @@ mod address {
         tidy, with_scheme,
     };
 
-    associated! { Address: endpoint, is_nowhere, new, system }
+    associated! { Address: as_str, endpoint, host, is_nowhere, new, port, scheme, system }
     importable! { AddressError:
         TooLong, SchemeMissing, SchemeInvalid, SystemMissing, SystemUnexpected, SystemInvalid,
         HostInvalid, PortMissing, PortInvalid, PortZero, UidMissing, UidInvalid,
     }
-    associated! { Endpoint: new, with_port, with_system }
+    associated! { Endpoint: as_str, host, new, port, scheme, with_port, with_system }
     associated! { Excerpt: as_str, before_secrets, of }
     associated! { Uid: get, new }
     associated! { UniqueAddress: address, new, uid }
@@ -30,10 +31,11 @@ mod address {
 /// `tellwire::codec`.
 mod codec {
     use tellwire::codec::{
-        ANY_FORMAT, ANY_JSON, ANY_REPLY, ANYTHING, Accepted, AreTaken, Bincode, Bytes, Codec,
-        CodecEntry, CodecError, CodecFault, CodecRegistry, Decode, DecodeError, Encoding,
-        ListFault, MADE, MADE_IN_JSON, MadeOf, Mismatch, Origin, PLAIN, Part, RegistryError,
-        RemoteMessage, RemoteReply, catch_panic, decode_reply, encode, is_wire_name, spelled,
+        ANY_FORMAT, ANY_FRAMED, ANY_JSON, ANY_REPLY, ANYTHING, Accepted, AreTaken, Bincode, Bytes,
+        Codec, CodecEntry, CodecError, CodecFault, CodecRegistry, Decode, DecodeError, Encoding,
+        FRAMED, FRAMED_PARTS, ListFault, MADE, MADE_IN_JSON, MadeOf, Mismatch, Origin, PLAIN, Part,
+        RegistryError, RemoteMessage, RemoteReply, catch_panic, decode_reply, decode_stored,
+        encode, encode_stored, is_wire_name, spelled,
     };
 
     associated! { Accepted: add, bytes, find, iter }
@@ -52,7 +54,7 @@ mod codec {
         find, find_parts, fingerprint, from_tables, is_empty, iter, len, linked, mismatches, parts,
         require, with_tables,
     }
-    importable! { DecodeError: Unknown, OtherReply, Codec }
+    importable! { DecodeError: Unknown, OtherReply, Codec, SchemaMismatch }
     associated! { Encoding<String>: are_taken, codec, encode, manifest, schema }
     importable! { ListFault: Malformed, OutOfOrder, TooLong }
     fields! { MadeOf<String>: in_json, .. }
@@ -79,7 +81,8 @@ mod codec_macros {
 /// `tellwire::codec::macros::private`.
 mod codec_macros_private {
     use tellwire::codec::macros::private::{
-        Linked, Said, Upgrade, Wordless, assert_manifest, concat, count, inventory, ranked,
+        Linked, PartlyHashed, Said, Upgrade, Wordless, assert_manifest, concat, count, inventory,
+        ranked,
     };
 }
 
@@ -91,6 +94,13 @@ mod codec_schema {
     associated! { Change: is_incompatible, manifest }
     associated! { SchemaTable: changes_to, of }
     fields! { TableError: line, text, .. }
+}
+
+/// `tellwire::diagnostic`.
+mod diagnostic {
+    use tellwire::diagnostic::{
+        Code, Diagnostic, Group, Subject, SubjectKind, deduplicate, group, lines,
+    };
 }
 
 /// `tellwire::event`.
@@ -111,8 +121,9 @@ mod event {
         UnknownPath, UnknownManifest, NotAccepted, Undecodable, MailboxFull, MailboxGone, Panicked,
         SinkRefused, NoReply, ActorStopped, Unreachable, HandshakeRefused, LinkLost, NewIncarnation,
         PeerStopped, NodeStopped, Malformed, OutboxFull, Quarantined, TooLarge, SchemaMismatch,
+        Expired, Cancelled,
     }
-    associated! { Reason: ALL, may_have_run, text }
+    associated! { Reason: ALL, for_peer, may_have_run, text }
     fields! { RegistryDifference: unknown_here, unknown_there, mismatches, more, .. }
     associated! { RegistryDifference: MAX_LISTED }
     fields! { SchemaMismatch: wire_name, here, there, .. }
@@ -143,9 +154,9 @@ mod membership {
     associated! { ClusterId: get, new }
     fields! { ClusterSettings:
         gossip_interval, leader_interval, heartbeat, detector, downing, minimum, weakly_up_after,
-        join, islands, tombstone_age, max_queued, ..,
+        join, islands, tombstone_age, max_queued, failover, ..,
     }
-    associated! { ClusterSettings: check, lan, local, shared, wan }
+    associated! { ClusterSettings: check, eviction_silence, lan, local, shared, wan }
     associated! { ClusterState:
         cluster, convergence, has_lost, leader, member, members, own, seen, self_member,
         unreachable, unreachable_data_centres,
@@ -161,16 +172,18 @@ mod membership {
     associated! { MemberStatus: ALL, is_ending, is_entering, may_become, successors, takes_part }
     associated! { Membership:
         ask_first, asks_first, cluster, detection_time, dropped, explain, gives_way_at, gossip,
-        handle_await_seeds, handle_down, handle_down_with_warnings, handle_exit_done, handle_fenced,
-        handle_goodbye, handle_halves, handle_join, handle_join_as_member, handle_join_by_order,
-        handle_leave, handle_may_form, handle_moved, handle_open, handle_order_lapsed, handle_pdu,
-        handle_quarantined_by, handle_remembered, handle_remembered_in, handle_renewal,
-        handle_replaced, handle_seeds, handle_shut_out, handle_timeout, handle_traffic,
-        handle_unproven, handle_wake, has_heard, is_order_held_up, known_elsewhere,
-        last_stray_formed, last_unwarned, may_be_removed, missed_since, new, own, phase,
-        poll_decided, poll_event, poll_forming, poll_futile_order, poll_halves, poll_renewal,
-        poll_timeout, poll_transmit, poll_whole, refusals, seeds_elsewhere, stable_after, state,
-        unwarned_until, waits_for_proof,
+        handle_await_seeds, handle_down, handle_down_with_warnings, handle_evicted,
+        handle_exit_done, handle_fenced, handle_goodbye, handle_halves, handle_join,
+        handle_join_as_member, handle_join_by_order, handle_leave, handle_may_form, handle_moved,
+        handle_open, handle_order_lapsed, handle_pdu, handle_quarantined_by, handle_remembered,
+        handle_remembered_in, handle_renewal, handle_replaced, handle_roster_end, handle_seats,
+        handle_seeds, handle_shut_out, handle_succeeded, handle_timeout, handle_traffic,
+        handle_unproven, handle_wake, has_heard, has_left_last, has_met_other_cluster, is_losing,
+        is_order_held_up, is_succeeding, joined_at, known_elsewhere, last_stray_formed,
+        last_unwarned, may_be_removed, may_be_succeeded, missed_since, new, offer_failover, own,
+        phase, poll_decided, poll_event, poll_forming, poll_futile_order, poll_halves, poll_renewal,
+        poll_timeout, poll_transmit, poll_whole, refusals, seeds_elsewhere, set_lease_instance,
+        stable_after, state, unwarned_until, vote_of, waits_for_proof, would_keep,
     }
     importable! { Phase: Idle, Joining, Member, Exiting, Stopped }
     importable! { RequestError: NoMember, NotAMember, HasLeft }
@@ -299,15 +312,17 @@ mod membership_explain {
     fields! { Explanation:
         own, phase, cluster, leader, members, joining, silent, unheard, unproven, refused, islands,
         not_seen, unreachable_data_centres, accusations, turned_away, missing, waiting, downing,
-        refusals, remarks, detection_time, ..,
+        refusals, remarks, detection_time, link_errors, failover, ..,
     }
     associated! { Explanation:
-        causes, has_left, is_elsewhere, is_outside, is_turned_away, problems, solitude, was_back,
+        causes, diagnostics, has_left, is_elsewhere, is_outside, is_turned_away, problems, report,
+        solitude, was_back,
     }
     fields! { Forecast: due_in, decision, cause, nodes, by, .. }
     fields! { Island:
         cluster, member, members, outlook, known_for, contacts, is_sought, speakers, ..,
     }
+    associated! { Island: diagnostic }
     importable! { IslandOutlook:
         Reuniting, Unsettled, OtherUnsettled, Settings, KeptApart, FirstVersion, Unsought,
     }
@@ -325,6 +340,11 @@ mod membership_explain {
     importable! { WaitReason: NotConverged, TooFewMembers, OtherDataCentre, Leader }
     fields! { Waiting: node, status, reason, .. }
     associated! { Wrong: is_about }
+}
+
+/// `tellwire::membership::failover`.
+mod membership_failover {
+    use tellwire::membership::failover::{FailoverSettings, FailoverStatus};
 }
 
 /// `tellwire::membership::gossip`.
@@ -421,7 +441,8 @@ mod membership_profile {
 
     associated! { Label: as_str }
     associated! { Profile:
-        app_version, data_centre, has_role, roles, with_app_version, with_data_centre,
+        app_version, data_centre, has_role, roles, supports_failover, with_app_version,
+        with_data_centre,
     }
     importable! { ProfileError: LabelInvalid, TooManyRoles }
 }
@@ -453,8 +474,8 @@ mod membership_seed_list {
 /// `tellwire::membership::settings`.
 mod membership_settings {
     use tellwire::membership::settings::{
-        ClusterSettings, ClusterSettingsError, DetectorSettings, HeartbeatSettings, Islands,
-        JoinSettings, Minimum, PhiSettings,
+        ClusterSettings, ClusterSettingsError, DetectorSettings, FailoverSettings,
+        HeartbeatSettings, Islands, JoinSettings, Minimum, PhiSettings,
     };
 
     importable! { ClusterSettingsError: OutOfRange, QueueTooShort }
@@ -469,6 +490,11 @@ mod membership_state {
     use tellwire::membership::state::{ClusterState, Convergence};
 
     importable! { Convergence: Reached, Pending }
+}
+
+/// `tellwire::membership::summary`.
+mod membership_summary {
+    use tellwire::membership::summary::{ClusterSummary, Stance};
 }
 
 /// `tellwire::membership::vector_clock`.
@@ -518,7 +544,7 @@ mod settings {
     fields! { ObserveSettings: stream_capacity, log_lines_per_second, .. }
     fields! { OutboxSettings:
         max_bytes, max_bulk_bytes, max_frames, max_control_bytes, max_asks, max_watches,
-        max_held_bytes, max_held_frames, ..,
+        max_held_bytes, max_held_frames, max_reply_bytes, ..,
     }
     importable! { Preset: Local, Lan, Wan }
     importable! { PushTo: Root, Members, All }
@@ -554,15 +580,15 @@ mod wire {
     associated! { Failure: encode, parse }
     associated! { FrameDecoder:
         buffered, capacity, filled, is_mid_frame, new, next_frame, next_plain_tells, of, push,
-        set_limit, shrink, space,
+        set_limit, shrink, space, unread,
     }
     importable! { FrameError:
         ZeroLength, TooLarge, Truncated, ReservedFlags, NotUtf8, TextLength, IdOutOfRange,
         UnknownId, Redefined, DictionaryFull, BadMagic, VersionRange, ExtensionsLength,
     }
     associated! { FrameKind:
-        BULK, CHUNK, CONTROL, DEFINE, FAILURE, GOSSIP, HELLO, LAST, PACKED, PACKS, PROOF, REPLY,
-        TELL,
+        BULK, CANCEL, CHUNK, CONTROL, DEFINE, FAILURE, GOSSIP, HELLO, LAST, PACKED, PACKS, PROOF,
+        REPLY, ROSTER, TELL,
     }
     fields! { HelloPrefix: min_version, max_version, .. }
     associated! { HelloPrefix: encode, parse }

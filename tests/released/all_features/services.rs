@@ -1,29 +1,113 @@
-//! The public names of `tellwire::service`.
+//! The public names of the services, under `tellwire::service` and at their short paths.
+
+/// `tellwire::entity`.
+mod entity {
+    use tellwire::entity::{
+        AskOnceError, Cursor, EditError, EncodedEntity, EncodedRequest, EncodedState, Entities,
+        EntitiesBuilder, EntitiesError, Entity, EntityId, EntityRef, Found, GaveUp, LeaseGate,
+        MessageOrigin, Page, ParseCursorError, PendingError, PendingMessage, PersistentEntity,
+        PostTarget, Query, ReadError, RouteAskError, RouteError, StateStream, StoredMessage,
+        StoredRole, Task, TaskId, TaskIds, TypeCount, TypedEntityRef, VerifyBuilder, VerifyError,
+        VerifyFailure, VerifyFault, VerifyReport,
+    };
+
+    importable! { AskOnceError: Failed, NotHandled, Unsupported, InvalidId, Reply, Unknown }
+    importable! { EditError:
+        NotHost, NotFound, Conflict, Decode, Unsupported, Failed, Route, Unknown,
+    }
+    fields! { EncodedRequest: message, then, accepted }
+    fields! { EncodedState: encoded, index_values }
+    fields! { Found<String>: key, state, .. }
+    fields! { GaveUp: attempts, error, is_cancelled, .. }
+    associated! { LeaseGate: is_open, opened }
+    importable! { MessageOrigin: Reminder, Post, Schedule, Request, Task, Cancellation, Outcome }
+    fields! { Page<String>: entries, next, .. }
+    importable! { PendingError: NotPersistent, OtherStore, NotParked, Store, Stopped }
+    fields! { PendingMessage: id, key, origin, due, attempts, error, wire_name, .. }
+    associated! { Query: all, equals, index, limit, prefix, reverse }
+    importable! { ReadError:
+        NotReadable, Unsupported, UnknownIndex, IndexBuilding, NeedsIndex, TooMany, Store, Decode,
+        Route,
+    }
+    associated! { StateStream<String>: next }
+    fields! { StoredMessage: name, scheduled, missed, attempt, token, .. }
+    importable! { StoredRole: State, Message, Continuation, Outcome }
+    associated! { TaskId: parse, token }
+    associated! { TaskIds: nth }
+    fields! { TypeCount: role, wire_name, decoded, failed, unchecked, .. }
+    associated! { TypedEntityRef<String>: location, repeat_lost_asks, untyped, via }
+    associated! { VerifyBuilder: registry }
+    importable! { VerifyError: Store, Registry }
+    fields! { VerifyFailure: key, message_id, role, wire_name, fault, .. }
+    importable! { VerifyFault: UnknownType, SchemaMismatch, Undecodable, Schedule }
+    fields! { VerifyReport: kind, types, failures, .. }
+    associated! { VerifyReport: decoded, failed, is_ok }
+}
+
+/// `tellwire::group`.
+mod group {
+    use tellwire::group::{
+        AnyError, AskAnyError, BroadcastError, Group, GroupChange, GroupChanges, GroupError,
+        NotAllTold, RouteAskError, RouteError, TypedGroup,
+    };
+}
+
+/// `tellwire::journal`.
+mod journal {
+    use tellwire::journal::{
+        Committed, CopyBuilder, CopyError, CopyPhase, CopyProgress, CopyReport, Fold, Follow,
+        FollowError, Follower, FollowerBuilder, Journal, JournalError, Keep, ParkedRecord, Record,
+        Records, Retention, SetAside, Store, StoreError, StoredState, SyncBuilder, SyncError,
+        SyncReport, Synced, Syncing, Tail, Transaction,
+    };
+
+    importable! { CopyError: NotEmpty, InUse, Mismatch, Store }
+    importable! { CopyPhase: Copying, Verifying }
+    fields! { CopyProgress: phase, rows, total, .. }
+    associated! { CopyReport: counts, rows }
+    associated! { Fold<String, String, String>: follower }
+    associated! { FollowerBuilder: max_attempts, named }
+    associated! { StoredState: bytes, delete, wire_name }
+    associated! { Tail<String>: next }
+}
 
 /// `tellwire::service::entity`.
 mod service_entity {
-    use tellwire::service::entity::{Entities, EntitiesBuilder, EntitiesError, Entity, EntityRef};
+    use tellwire::service::entity::{
+        AskOnceError, Cursor, EditError, EncodedEntity, EncodedRequest, EncodedState, Entities,
+        EntitiesBuilder, EntitiesError, Entity, EntityId, EntityRef, Found, GaveUp, LeaseGate,
+        MessageOrigin, Page, ParseCursorError, PendingError, PendingMessage, PersistentEntity,
+        PostTarget, Query, ReadError, RouteAskError, RouteError, StateStream, StoredMessage,
+        StoredRole, Task, TaskId, TaskIds, TypeCount, TypedEntityRef, VerifyBuilder, VerifyError,
+        VerifyFailure, VerifyFault, VerifyReport,
+    };
 
-    associated! { Entities: here, shards, stop }
-    importable! { EntitiesError: Taken, Name, Shards, NotKept, Register, Stopped }
+    associated! { Entities:
+        discard, here, local_count, parked, pending, purge, reindex, retry, shards, stop,
+    }
+    importable! { EntitiesError:
+        Taken, Name, Shards, NotKept, Register, Stopped, OtherStore, Schedule, Index,
+    }
     associated! { EntityRef:
-        ask_encoded, home, key, kind, repeat_lost_asks, send_encoded, sent_by, tell_encoded, via,
-        watch, when_home,
+        ask_encoded, ask_once_encoded, ask_stream_encoded, home, key, kind, location,
+        observe_encoded, read_encoded, repeat_lost_asks, send_encoded, sent_by, tell_encoded, via,
+        wait_for_location, watch, when_home,
     }
 }
 
 /// `tellwire::service::group`.
 mod service_group {
     use tellwire::service::group::{
-        AnyError, AskAnyError, Group, GroupChange, GroupChanges, GroupError, NotAllTold, TypedGroup,
+        AnyError, AskAnyError, BroadcastError, Group, GroupChange, GroupChanges, GroupError,
+        NotAllTold, RouteAskError, RouteError, TypedGroup,
     };
 
-    importable! { AnyError: Empty, NoHost, Key, Tell }
-    importable! { AskAnyError: Empty, RunsNowhere, NoHost, Key, NoHome, Ask }
-    associated! { AskAnyError: may_have_run }
+    importable! { AnyError: Empty, NoHost, Key, Tell, NoContact }
+    importable! { AskAnyError: Empty, RunsNowhere, NoHost, Key, NoHome, Ask, NoContact }
+    associated! { AskAnyError: may_have_run, may_have_succeeded }
     associated! { Group:
-        ask_any_encoded, changes, member_for, members, name, repeat_lost_asks, send_any_encoded,
-        sent_by, tell_all_encoded, tell_any_encoded, when_members,
+        ask_any_encoded, ask_stream_encoded, changes, member_for, members, name, repeat_lost_asks,
+        send_any_encoded, sent_by, tell_all_encoded, tell_any_encoded, when_members,
     }
     importable! { GroupChange: Joined, Left }
     associated! { GroupChanges: next }
@@ -35,27 +119,34 @@ mod service_group {
 /// `tellwire::service::journal`.
 mod service_journal {
     use tellwire::service::journal::{
-        Committed, Fold, Follow, FollowError, Follower, Journal, JournalError, Keep, Record,
-        Records, SetAside, Store, StoreError, SyncError, Synced, Syncing, Transaction,
+        Committed, CopyBuilder, CopyError, CopyPhase, CopyProgress, CopyReport, Fold, Follow,
+        FollowError, Follower, FollowerBuilder, Journal, JournalError, Keep, ParkedRecord, Record,
+        Records, Retention, SetAside, Store, StoreError, StoredState, SyncBuilder, SyncError,
+        SyncReport, Synced, Syncing, Tail, Transaction,
     };
 
     importable! { Committed: Now, Before }
     associated! { Follow: start, tries }
-    importable! { FollowError: Twice, Store, Stopped }
-    associated! { Follower: confirmed, name, stop, trouble, when_confirmed }
+    importable! { FollowError: Twice, Store, Stopped, Name }
+    associated! { Follower: confirmed, last_error, name, stop, trouble, when_confirmed }
     associated! { Journal<String>:
-        append, append_at, follow, forget, keep, last, newest, open_to, records, set_aside, share,
-        sync,
+        append, append_at, delete, follow, forget, keep, last, newest, open_to, parked, records,
+        remove_follower, set_aside, set_retention, share, sync, tail,
     }
     importable! { JournalError:
         Name, OtherType, OtherStore, Message, TooLarge, Unreadable, Gone, Snapshot, Store,
+        SnapshotSchema, Stopped, OtherState,
     }
     importable! { Keep: All, UntilConfirmed, For, Bytes }
     fields! { Record<String>: number, time, message, .. }
     associated! { Records<String>: next }
     fields! { SetAside<String>: follower, number, time, why, message, .. }
-    associated! { Store: connect, in_memory, leases, transaction }
-    importable! { StoreError: InUse, Newer, Damaged, Full, File, Away, Refused }
+    associated! { Store:
+        connect, connect_for_copy, copy_to, entity_state, in_memory, leases, transaction,
+    }
+    importable! { StoreError:
+        InUse, Newer, Damaged, Full, File, Away, Refused, Deleted, UnfinishedCopy,
+    }
     importable! { SyncError: Closed, OtherType, Budget, Failed, Store }
     fields! { Synced: sent, received, bytes_sent, bytes_received, took, is_exhausted, .. }
     associated! { Syncing: max_bytes }
@@ -69,8 +160,10 @@ mod service_singleton {
     };
 
     fields! { Run: number, path, .. }
-    associated! { Singleton: runs_here, stop }
-    associated! { SingletonBuilder: leased, only_from, start }
+    associated! { Singleton: local_run, runs_here, stop }
+    associated! { SingletonBuilder:
+        leased, only_from, start, takes_over_quickly, takes_over_slowly,
+    }
     importable! { SingletonError: Taken, Name, NoLease, Stopped }
 }
 
@@ -91,6 +184,13 @@ mod service_state {
     associated! { Write: reached, version }
 }
 
+/// `tellwire::service::stream`.
+mod service_stream {
+    use tellwire::service::stream::{
+        EncodedStreamSender, ReplyStream, StreamError, StreamSendError, StreamSender,
+    };
+}
+
 /// `tellwire::service::watch`.
 mod service_watch {
     use tellwire::service::watch::{Cause, Terminated, Watch, WatchError};
@@ -101,4 +201,34 @@ mod service_watch {
     fields! { Terminated: path, key, cause, .. }
     associated! { Watch: unreachable_after }
     importable! { WatchError: Unwatchable, TooMany, NotAccepted, Stopped, Via }
+}
+
+/// `tellwire::singleton`.
+mod singleton {
+    use tellwire::singleton::{Run, Singleton, SingletonActor, SingletonBuilder, SingletonError};
+}
+
+/// `tellwire::state`.
+mod state {
+    use tellwire::state::{
+        Change, Changes, Members, NotReached, Reached, State, StateError, Unreadable, Write,
+    };
+}
+
+/// `tellwire::stream`.
+mod stream {
+    use tellwire::stream::{
+        EncodedStreamSender, ReplyStream, StreamError, StreamSendError, StreamSender,
+    };
+
+    associated! { EncodedStreamSender: accepts, closed, finish, is_closed, ready, takes, try_send }
+    associated! { ReplyStream<String>: next }
+    importable! { StreamError: Failed, Aborted, Expired, Lost, Item }
+    importable! { StreamSendError: Closed, Full, Item }
+    associated! { StreamSender<String>: closed, finish, is_closed, send }
+}
+
+/// `tellwire::watch`.
+mod watch {
+    use tellwire::watch::{Cause, Terminated, Watch, WatchError};
 }

@@ -8,13 +8,22 @@ mod fuzzing {
 /// `tellwire::testkit`.
 mod itself {
     use tellwire::testkit::{
-        Controller, DeadLetters, FaultProxy, Leases, Members, Network, NetworkError, Postgres,
-        Probe, Process, RecordedTell, RecordingSink, Spread, TestClock, TooFew, eventually,
+        Controller, DatabaseConnection, DeadLetters, FaultProxy, Faults, Leases, Members, Network,
+        NetworkError, Overdue, Postgres, Probe, Process, RecordedTell, RecordingSink,
+        SimulatedDatabase, Simulation, Spread, TestClock, TooFew, World, eventually,
+        report_skipped,
     };
 
     associated! { Controller: address, command, get, joined, present, put, remove, shutdown, wait }
+    associated! { DatabaseConnection: cut, restore, store }
     associated! { DeadLetters: expect, expect_none, of }
     associated! { FaultProxy: address, bind, bind_udp, handle, to }
+    associated! { Faults:
+        ALL, CLOCK_SKEW, CRASHES, CRASH_LOOPS, DATABASE, DATABASE_OUTAGES, DEGRADATION, DEPLOYS,
+        EXPIRED_GRACE_PERIODS, FAILED_COMMITS, FAILURES, FULL_RESTARTS, NONE, ORDINARY, PARTITIONS,
+        PASSIVATION, PAUSES, RESTARTS, SCALING, SLOW_DATABASE, SLOW_HOSTS, SLOW_NETWORK, contains,
+        without,
+    }
     associated! { Leases: another_way, holder, names, new, set_away }
     associated! { Members: all_up, leader_is, reachable, removed, unreachable, watch, within }
     associated! { Network:
@@ -30,12 +39,21 @@ mod itself {
     associated! { Process: ended, kill, name, output, pause, resume, say }
     fields! { RecordedTell: target, wire_name, payload, sender, .. }
     associated! { RecordingSink: is_empty, len, new, take, wait_for }
+    associated! { SimulatedDatabase: connect, latency, new }
+    associated! { Simulation:
+        allow_panics, faults, hosts, settle_timeout, time_limit, without_lease_backend,
+        without_operator,
+    }
     associated! { Spread:
         agree, bytes, cut, elapsed, kept, new, reach, read, remove, run_for, skew, skew_back,
         version, with_settings, write,
     }
-    associated! { TestClock: drift, new, set, step_ahead, step_back, time }
+    associated! { TestClock: advance, drift, new, set, step_ahead, step_back, time }
     fields! { TooFew: wanted, recorded, deadline, .. }
+    associated! { World:
+        advance, client, crash, host, hosts, is_upgraded, node, now, restart, roll_back, scenario,
+        seed, settle, store, trace, upgrade,
+    }
 }
 
 /// `tellwire::testkit::barrier`.
@@ -71,7 +89,7 @@ mod testkit_cluster {
     importable! { Fault: Broken, Missed, Spinning }
     fields! { NetworkSettings: latency, jitter, loss, duplication, .. }
     associated! { NetworkSettings: with_delay, with_duplication, with_loss }
-    associated! { Seeds: from_environment }
+    associated! { Seeds: from_environment, range }
     associated! { SimCluster:
         agrees, carries, crash, cut, cut_one_way, data_centre, down, elapsed, end_faults, events,
         gossip, inject, inject_bytes, is_paused, isolate, join, leave, membership, mend, name_seeds,
@@ -221,6 +239,17 @@ mod testkit_raw {
         tell,
     }
     fields! { RawTell: target, wire_name, correlation, payload, .. }
+}
+
+/// `tellwire::testkit::simulation`.
+mod simulation {
+    use tellwire::testkit::simulation::{
+        BoxError, Failure, FailureKind, Faults, Scenario, Simulation, World,
+    };
+
+    associated! { Failure: is_reproducible, kind, scenario, seed }
+    importable! { FailureKind: Error, Panic, Start, NotHealed, Parked, Overdue, TimeLimit }
+    associated! { Scenario: faults, hosts, seed }
 }
 
 /// `tellwire::testkit::transport`.
