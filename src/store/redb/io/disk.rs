@@ -152,6 +152,7 @@ pub(crate) fn fsync_parent(path: &Path) -> io::Result<()> {
 
 /// Returns whether both metadata values describe the same file. Always true on platforms other than
 /// Unix.
+#[cfg_attr(not(unix), expect(unused_variables, reason = "only Unix exposes file identities"))]
 pub(crate) fn is_same_file(first: &Metadata, second: &Metadata) -> bool {
     #[cfg(unix)]
     {
