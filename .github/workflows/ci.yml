@@ -91,7 +91,8 @@ jobs:
           tool: cargo-deny
       - run: cargo deny --workspace check
       - name: Check the dependencies of the wheel
-        run: cargo deny --manifest-path python/Cargo.toml check --config deny.toml
+        working-directory: python
+        run: cp ../deny.toml . && cargo deny check
 
   semver:
     name: cargo semver-checks
