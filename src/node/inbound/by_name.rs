@@ -113,6 +113,7 @@ impl TellByName<'_> {
 
     fn deliver_to_sink(&self, mut envelope: Envelope) -> Result<(), Rejected> {
         let (Some(sink), Some(peer)) = (&self.core.sink, &self.from.node) else { return Ok(()) };
+        let is_ask = envelope.reply.is_some();
         let late_reason = envelope.reply.as_mut().map(ReplyTo::await_late_reason);
         let inbound = InboundTell {
             target: self.tell.target,
@@ -131,7 +132,11 @@ impl TellByName<'_> {
             late_reason
                 .give(result.as_ref().map_or_else(|error| error.reason, |()| Reason::NoReply));
         }
-        result.map_err(|error| Rejected::new(error, Envelope::default()))?;
+        result.map_err(|error| Rejected {
+            error,
+            envelope: Envelope::default(),
+            is_failed_ask: is_ask,
+        })?;
         Counters::add(&self.core.observers.counters.delivered, 1);
         Ok(())
     }

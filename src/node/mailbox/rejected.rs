@@ -20,6 +20,9 @@ pub(crate) struct Rejected {
     pub(crate) error: DeliverError,
     /// The envelope. For an ask, the envelope's reply handle reports the reason to the caller.
     pub(crate) envelope: Envelope,
+    /// Whether the message is an ask that has already been failed, because a custom sink took its
+    /// reply handle.
+    pub(crate) is_failed_ask: bool,
 }
 
 /// A rejected message, together with the target path and wire name.
@@ -51,7 +54,7 @@ pub(crate) struct TellOrigin {
 
 impl Rejected {
     pub(crate) fn new(error: impl Into<DeliverError>, envelope: Envelope) -> Self {
-        Self { error: error.into(), envelope }
+        Self { error: error.into(), envelope, is_failed_ask: false }
     }
 
     pub(crate) fn panicked(component: &str, envelope: Envelope) -> Self {
@@ -79,7 +82,7 @@ impl RejectedTell {
     pub(crate) fn fail_ask(&mut self) -> bool {
         let reason = self.reason();
         let reply = self.rejected.envelope.reply.take();
-        let is_ask = reply.is_some();
+        let is_ask = reply.is_some() || self.rejected.is_failed_ask;
         if let Some(reply) = reply {
             reply.refuse(reason, self.rejected.error.detail.as_deref());
         }
