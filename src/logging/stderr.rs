@@ -22,8 +22,17 @@ pub(crate) fn print_without_subscriber(mistake: impl Display) {
     }
     let text = PRINTED.lock().admit(mistake);
     if let Some(text) = text {
-        // Unlike `eprint!`, this does not panic if the stream is closed. A failure cannot be
-        // reported anywhere.
+        write_to_stderr(&text);
+    }
+}
+
+/// Writes to standard error. A failure is ignored, because it cannot be reported anywhere.
+fn write_to_stderr(text: &str) {
+    if cfg!(feature = "testkit") {
+        // Tests provoke faults on purpose, and the test harness captures only the macro's output.
+        // The macro panics if the stream is closed.
+        drop(std::panic::catch_unwind(|| eprint!("{text}")));
+    } else {
         drop(std::io::stderr().write_all(text.as_bytes()));
     }
 }

@@ -73,6 +73,21 @@ async fn dead_letter_of_mistaken_tell_is_logged_with_remedy() {
     assert_eq!(lines.len(), 2, "each node logs one line: {}", log.text());
 }
 
+#[tokio::test]
+async fn tell_that_is_unsent_at_shutdown_names_dial_error() {
+    let node = Net::Tcp.node().await;
+    let absent = Net::Tcp.unused_address();
+    let actor = node.resolve(absent.path("/user/double")).unwrap();
+    let Err(AskError::Unreached { why }) = actor.ask_if_up::<_, u64>(&Double(1), LONG).await else {
+        panic!("nothing listens at the address");
+    };
+    let mut letters = node.dead_letters();
+    actor.tell(&Double(1)).unwrap();
+    node.shutdown(Duration::from_millis(100)).await;
+    let letter = next_dead_letter(&mut letters).await;
+    assert_eq!((letter.reason, letter.detail), (Reason::NodeStopped, Some(why)));
+}
+
 fn in_process(network: &InProcessNetwork, host: &str) -> NodeBuilder {
     Node::builder("Test").transport(network.clone()).listen(format!("mem://{host}:1"))
 }

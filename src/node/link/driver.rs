@@ -561,7 +561,8 @@ impl Driver {
         for (_, handle) in std::mem::take(&mut self.links) {
             drop(handle.close());
         }
-        self.core.losses.discard(&self.peer, Reason::NodeStopped, "");
+        let dial_error = self.peer.view().current_dial_error();
+        self.core.losses.discard(&self.peer, Reason::NodeStopped, &dial_error.unwrap_or_default());
         self.settle(self.machine.has_drained());
         let mut view = self.peer.view();
         view.state = AssociationState::Idle;

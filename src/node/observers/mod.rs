@@ -154,10 +154,11 @@ impl Observers {
             remedy = reason.remedy(),
             "dead letter"
         );
-        if let Some(remedy) = reason.remedy() {
-            print_without_subscriber(format_args!("dead letter: {letter} ({remedy})"));
-        } else if *reason == Reason::HandshakeRefused {
-            print_without_subscriber(format_args!("dead letter: {letter}"));
+        match reason.remedy() {
+            Some(remedy) => {
+                print_without_subscriber(format_args!("dead letter: {letter} ({remedy})"));
+            }
+            None => print_without_subscriber(format_args!("dead letter: {letter}")),
         }
     }
 

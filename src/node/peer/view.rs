@@ -101,6 +101,11 @@ impl AssociationView {
         self.failure.last_error.as_ref().map(LinkError::to_string)
     }
 
+    /// Returns the message of the last error, if there is no link.
+    pub(crate) fn current_dial_error(&self) -> Option<String> {
+        self.last_error_message().filter(|_| self.link.up_since.is_none())
+    }
+
     /// Returns the kind of the last error.
     pub(crate) fn last_error_kind(&self) -> Option<LinkErrorKind> {
         self.failure.last_error.as_ref().map(LinkError::kind)

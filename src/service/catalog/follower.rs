@@ -13,6 +13,7 @@ use super::replica::{Replica, Tables};
 use crate::address::Address;
 use crate::backoff::Backoff;
 use crate::event::Reason;
+use crate::logging::print_without_subscriber;
 use crate::node::clock::now;
 use crate::node::cluster::client_seeds::ClientSeeds;
 use crate::node::core::Core;
@@ -122,6 +123,7 @@ async fn follow_any(
 fn warn(core: &Core, failures: &str) {
     if let Some(held_back) = core.log.admit_once("client without a member") {
         tracing::warn!(failures, held_back, "client cannot reach any cluster member");
+        print_without_subscriber(format_args!("waiting for a cluster member: {failures}"));
     }
 }
 
