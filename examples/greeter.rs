@@ -25,29 +25,30 @@ remote_messages! {
 async fn main() -> Result<(), BoxError> {
     let mut arguments = std::env::args().skip(1);
     let seed = arguments.next().ok_or("pass an address, such as 127.0.0.1:2552")?;
-    match arguments.next() {
-        None => run_greeter(&seed).await,
-        Some(name) => send_greeting(&seed, name).await,
-    }
+    let node = match arguments.next() {
+        None => start_greeter(&seed).await?,
+        Some(name) => send_greeting(&seed, name).await?,
+    };
+    // Runs until Ctrl-C, and then leaves the cluster.
+    node.run_until_signal(Duration::from_secs(30)).await;
+    Ok(())
 }
 
-/// Listens at the seed address, and runs an actor until Ctrl-C.
-async fn run_greeter(seed: &str) -> Result<(), BoxError> {
+/// Listens at the seed address, and starts an actor.
+async fn start_greeter(seed: &str) -> Result<Node, BoxError> {
     let node = Node::builder("Hello").listen(seed).start().await?;
     let greeter = node.spawn("/user/greeter", async |greet: Greet, _: &mut Context| {
         println!("Hello, {}!", greet.name);
     })?;
     println!("Waiting at {}", greeter.path());
-    node.run_until_signal(Duration::from_secs(5)).await;
-    Ok(())
+    Ok(node)
 }
 
 /// Joins the cluster through the seed address, and sends a tell to the actor's path.
-async fn send_greeting(seed: &str, name: String) -> Result<(), BoxError> {
+async fn send_greeting(seed: &str, name: String) -> Result<Node, BoxError> {
     let node = Node::builder("Hello").listen("127.0.0.1:0").seeds([seed]).start().await?;
-    node.cluster().when_up().await?;
     let greeter = node.resolve(format!("tcp://Hello@{seed}/user/greeter"))?;
     greeter.tell(&Greet { name })?;
-    node.shutdown(Duration::from_secs(5)).await; // Sends what is queued, and leaves the cluster.
-    Ok(())
+    println!("Greeting {}", greeter.path());
+    Ok(node)
 }

@@ -24,13 +24,14 @@ async fn main() -> Result<(), BoxError> {
     let path: ActorPath = std::env::args().nth(1).ok_or("pass the counter's path")?.parse()?;
     let seed = path.address().ok_or("the path must start with the server's address")?;
     let node = Node::builder("Counter").listen("127.0.0.1:0").seeds([seed]).start().await?;
-    node.cluster().when_up().await?;
 
     let counter = node.resolve(path)?;
     counter.tell(&Add { amount: 2 })?;
-    let total = counter.ask::<_, u64>(&Add { amount: 3 }, Duration::from_secs(5)).await;
+    match counter.ask::<_, u64>(&Add { amount: 3 }, Duration::from_secs(5)).await {
+        Ok(total) => println!("The counter replied {total}"),
+        Err(error) => eprintln!("Error: {error}"),
+    }
 
-    node.shutdown(Duration::from_secs(5)).await;
-    println!("The counter replied {}", total?);
+    node.run_until_signal(Duration::from_secs(30)).await;
     Ok(())
 }

@@ -54,6 +54,6 @@ async fn main() -> Result<(), BoxError> {
     let path = adapter.register(&node, "/user/counter")?;
 
     println!("Waiting at {path}");
-    node.run_until_signal(Duration::from_secs(5)).await;
+    node.run_until_signal(Duration::from_secs(30)).await;
     Ok(())
 }

@@ -35,6 +35,6 @@ async fn main() -> Result<(), BoxError> {
     let counter = node.spawn_with("/user/counter", 0, count)?; // 0 is the initial state.
 
     println!("Waiting at {}", counter.path());
-    node.run_until_signal(Duration::from_secs(5)).await;
+    node.run_until_signal(Duration::from_secs(30)).await;
     Ok(())
 }

@@ -50,6 +50,6 @@ async fn main() -> Result<(), BoxError> {
     let node = Node::builder("Counter").listen(address).sink(sink).start().await?;
 
     println!("Waiting at {}", node.path("/user/counter")?);
-    node.run_until_signal(Duration::from_secs(5)).await;
+    node.run_until_signal(Duration::from_secs(30)).await;
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Runs the listings of the README and of "Remote actors in five minutes" as real processes.
 //! `tests/layers` checks that the listings equal these examples.
 
-use crate::{Example, ExampleOutput, closed_endpoint};
+use crate::{Example, closed_endpoint};
 
 /// Starts a server on a free port, and returns the process and the path that it prints.
 fn start_server(name: &str) -> (Example, String) {
@@ -17,18 +17,15 @@ fn host_and_port(path: &str) -> &str {
     authority.rsplit('@').next().unwrap()
 }
 
-fn run_client(path: &str) -> ExampleOutput {
-    Example::start("counter_client", &[path]).finish()
-}
-
 #[test]
 fn readme_program_sends_tells_between_two_terminals() {
     let (mut greeter, path) = start_server("greeter");
+    let mut senders = Vec::new();
     for name in ["Ada", "Bob"] {
-        let output = Example::start("greeter", &[host_and_port(&path), name]).finish();
-        assert_eq!(output.code, Some(0), "{output:?}");
-        assert_eq!(output.stderr, [""; 0]);
+        let mut sender = Example::start("greeter", &[host_and_port(&path), name]);
+        sender.stdout.expect(&format!("Greeting {path}"));
         greeter.stdout.expect(&format!("Hello, {name}!"));
+        senders.push(sender);
     }
 }
 
@@ -37,10 +34,8 @@ fn counter_client_works_with_every_server() {
     let kameo = cfg!(feature = "kameo").then_some("counter_kameo");
     for name in ["counter_server", "counter_sink"].into_iter().chain(kameo) {
         let (mut server, path) = start_server(name);
-        let output = run_client(&path);
-        assert_eq!(output.code, Some(0), "{name}: {output:?}");
-        assert_eq!(output.stdout, ["The counter replied 5"], "{name}");
-        assert_eq!(output.stderr, [""; 0], "{name}");
+        let mut client = Example::start("counter_client", &[&path]);
+        client.stdout.expect("The counter replied 5");
         server.stdout.expect("The total is 2");
         server.stdout.expect("The total is 5");
     }
@@ -48,27 +43,29 @@ fn counter_client_works_with_every_server() {
 
 #[test]
 fn misspelled_path_prints_what_the_manual_shows() {
-    let (_server, path) = start_server("counter_server");
-    let mut output = run_client(&path.replace("counter", "conter"));
-    assert_eq!(output.code, Some(1), "{output:?}");
+    for name in ["counter_server", "counter_sink"] {
+        let (_server, path) = start_server(name);
+        let page = include_str!("../../../docs/quickstart.md");
+        let page = page.replace("127.0.0.1:2552", host_and_port(&path));
+        let shown = page.lines().skip_while(|line| !line.ends_with("/user/conter")).skip(1);
+        let mut shown: Vec<_> = shown.take_while(|line| *line != "```").collect();
+        assert_eq!(shown.len(), 3);
 
-    let page = include_str!("../../../docs/quickstart.md");
-    let page = page.replace("127.0.0.1:2552", host_and_port(&path));
-    let shown = page.lines().skip_while(|line| !line.ends_with("/user/conter")).skip(1);
-    let mut shown: Vec<_> = shown.take_while(|line| *line != "```").collect();
-    // The reports of the tell and of the ask can arrive in either order.
-    shown.sort_unstable();
-    output.stderr.sort_unstable();
-    assert_eq!(output.stderr, shown);
+        let mut client = Example::start("counter_client", &[&path.replace("counter", "conter")]);
+        let mut printed: Vec<_> = shown.iter().map(|_| client.stderr.find(|_| true)).collect();
+        // The reports of the tell and of the ask can arrive in either order.
+        shown.sort_unstable();
+        printed.sort_unstable();
+        assert_eq!(printed, shown, "{name}");
+    }
 }
 
 #[test]
 fn path_with_other_host_name_prints_advertised_address() {
     let (_server, path) = start_server("counter_server");
-    let output = run_client(&path.replace("127.0.0.1", "localhost"));
-    assert_eq!(output.code, Some(1), "{output:?}");
+    let mut client = Example::start("counter_client", &[&path.replace("127.0.0.1", "localhost")]);
     let advertised = path.trim_end_matches("/user/counter");
-    assert!(output.stderr.iter().any(|line| line.contains(advertised)), "{output:?}");
+    client.stderr.find(|line| line.contains("dead letter") && line.contains(advertised));
 }
 
 #[test]
