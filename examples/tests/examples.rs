@@ -263,8 +263,11 @@ fn chat_reports_errors_in_one_line() {
     for (arguments, code, text) in cases {
         let output = Example::start("chat", arguments).finish();
         assert_eq!(output.code, Some(code), "{arguments:?}: {output:?}");
-        assert_eq!(output.stderr.len(), 1, "{arguments:?}: {output:?}");
-        assert!(output.stderr[0].contains(text), "{arguments:?}: {output:?}");
+        // While the program waits for a seed, its node prints the cause.
+        let is_own = |line: &&String| !line.starts_with("tellwire: waiting to join");
+        let lines = Vec::from_iter(output.stderr.iter().filter(is_own));
+        assert_eq!(lines.len(), 1, "{arguments:?}: {output:?}");
+        assert!(lines[0].contains(text), "{arguments:?}: {output:?}");
     }
 }
 
