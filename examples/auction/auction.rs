@@ -66,7 +66,7 @@ enum Change {
 
 remote_messages! {
     table MESSAGES, codec = tellwire_json::Json;
-    "auction.v2.Lot" => Lot,
+    "auction.v2.Lot" => Lot { evolve },
     "auction.v2.Bid" => Bid,
     "auction.v2.Command" => Command,
     "auction.v2.Reply" => Reply,
