@@ -1,0 +1,14 @@
+//! Stored data that one build writes and another build reads.
+
+mod builds;
+mod data;
+#[path = "../../durable/fixtures.rs"]
+#[expect(dead_code, reason = "the fixtures belong to another test binary")]
+mod fixtures;
+mod folds;
+mod host;
+mod kept_fields;
+mod named_codecs;
+mod states;
+mod storage;
+mod without_layout;

@@ -1,0 +1,120 @@
+//! Each row of the table of changes, for entity states and in both directions.
+
+use serde_json::{Value, json};
+use tellwire::entity::VerifyFault;
+
+use super::builds::{
+    AddedField, AddedNestedField, Aliased, Base, Build, EvolvingVariant, InsertedVariant,
+    RemovedDiscount, RemovedNote, Renamed, Reordered, ReorderedWithoutEvolve, Signed, order,
+    order_with, with,
+};
+use super::host::{Command, Read, assert_refused, run, stored, verify};
+
+#[tokio::test(start_paused = true)]
+async fn reordered_fields_and_variants_are_read_by_name() {
+    assert_eq!(read::<Base, Reordered>(order()).await, Ok(order()));
+    assert_eq!(read::<Reordered, Base>(order()).await, Ok(order()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn other_schema_hash_is_refused_without_evolve() {
+    let store = stored::<Base>(&order()).await;
+    assert!(run::<ReorderedWithoutEvolve>(&store, Command::Get).await.is_err());
+    let report = verify::<ReorderedWithoutEvolve>(&store).await;
+    assert_eq!(report.failures[0].fault, VerifyFault::SchemaMismatch);
+}
+
+#[tokio::test(start_paused = true)]
+async fn added_or_removed_variant_is_the_only_one_that_is_refused() {
+    async fn check<New: Build>() {
+        assert_eq!(read::<Base, New>(order()).await, Ok(order()));
+        assert_eq!(read::<New, Base>(order()).await, Ok(order()));
+        assert_refused(read::<New, Base>(order_with("line.status", "Held")).await, "line.status");
+    }
+    check::<InsertedVariant>().await;
+    check::<EvolvingVariant>().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn added_field_takes_its_default_and_is_hidden_from_the_old_build() {
+    assert_eq!(read::<Base, AddedField>(order()).await, Ok(order_with("points", 0)));
+    assert_eq!(read::<AddedField, Base>(order_with("points", 70)).await, Ok(order()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn added_nested_field_takes_its_default_and_is_refused_by_the_old_build() {
+    assert_eq!(read::<Base, AddedNestedField>(order()).await, Ok(order_with("line.tax", 0)));
+    assert_refused(read::<AddedNestedField, Base>(order_with("line.tax", 9)).await, "line.tax");
+}
+
+#[tokio::test(start_paused = true)]
+async fn ignored_field_is_skipped_and_the_old_build_needs_its_default() {
+    let removed = order_with("line.discount", Value::Null);
+    assert_eq!(read::<Base, RemovedDiscount>(order()).await.as_ref(), Ok(&removed));
+    assert_eq!(read::<RemovedDiscount, Base>(removed).await, Ok(order_with("line.discount", 0)));
+
+    let removed = order_with("note", Value::Null);
+    assert_eq!(read::<Base, RemovedNote>(order()).await.as_ref(), Ok(&removed));
+    assert_refused(read::<RemovedNote, Base>(removed).await, "note");
+}
+
+#[tokio::test(start_paused = true)]
+async fn next_write_deletes_an_ignored_field() {
+    let store = stored::<Base>(&order()).await;
+    run::<RemovedDiscount>(&store, Command::Increment).await.unwrap();
+    let expected = with(order_with("id", 2), "line.discount", 0);
+    assert_eq!(run::<Base>(&store, Command::Get).await, Ok(expected));
+}
+
+#[tokio::test(start_paused = true)]
+async fn rename_with_an_alias_is_read() {
+    let renamed = with(with_remark(), "line.status", "Returned");
+    assert_eq!(read::<Base, Aliased>(order()).await.as_ref(), Ok(&renamed));
+    assert_eq!(read::<Aliased, Base>(renamed).await, Ok(order()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn rename_without_an_alias_is_refused() {
+    assert_refused(read::<Base, Renamed>(order()).await, "note");
+    assert_refused(read::<Renamed, Base>(with_remark()).await, "remark");
+}
+
+#[tokio::test(start_paused = true)]
+async fn number_of_another_type_is_read_only_if_it_fits() {
+    assert_eq!(read::<Base, Signed>(order()).await, Ok(order()));
+    assert_eq!(read::<Signed, Base>(order()).await, Ok(order()));
+    assert_refused(read::<Base, Signed>(order_with("line.count", 40_000)).await, "line.count");
+    assert_refused(read::<Signed, Base>(order_with("line.count", -1)).await, "line.count");
+}
+
+#[tokio::test(start_paused = true)]
+async fn elements_of_a_composite_state_are_read_by_name_or_refused() {
+    let orders = json!([order(), order_with("line.status", "Paid")]);
+    assert_eq!(read::<Vec<Base>, Vec<InsertedVariant>>(orders.clone()).await.as_ref(), Ok(&orders));
+    assert_eq!(read::<Vec<InsertedVariant>, Vec<Base>>(orders.clone()).await, Ok(orders));
+    let held = json!([order(), order_with("line.status", "Held")]);
+    assert_refused(read::<Vec<InsertedVariant>, Vec<Base>>(held).await, "line.status");
+
+    let added = read::<Vec<Base>, Vec<AddedField>>(json!([order()])).await;
+    assert_eq!(added, Ok(json!([order_with("points", 0)])));
+    // The fields of an element are not top-level fields, so they cannot be kept.
+    let unknown = read::<Vec<AddedField>, Vec<Base>>(json!([order_with("points", 70)])).await;
+    assert_refused(unknown, "points");
+}
+
+/// Stores a state with `W`, and loads it with `R`. Also checks that `verify` predicts the result,
+/// and that a refusal leaves the state intact.
+async fn read<W: Build, R: Build>(state: Value) -> Read {
+    let store = stored::<W>(&state).await;
+    let report = verify::<R>(&store).await;
+    let read = run::<R>(&store, Command::Get).await;
+    assert_eq!(report.is_ok(), read.is_ok(), "{report}: {read:?}");
+    if read.is_err() {
+        assert_eq!(run::<W>(&store, Command::Get).await, Ok(state));
+    }
+    read
+}
+
+fn with_remark() -> Value {
+    with(order_with("note", Value::Null), "remark", "gift")
+}
