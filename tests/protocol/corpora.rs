@@ -41,7 +41,8 @@ fn every_seed_is_in_its_corpus() {
 
 #[test]
 fn every_codec_seed_is_accepted() {
-    let codecs = ["bincode", "json", "postcard", "messagepack", "cbor", "protobuf", "gossip"];
+    let codecs =
+        ["bincode", "json", "postcard", "messagepack", "cbor", "protobuf", "gossip", "layouts"];
     for (name, target) in TARGETS.iter().filter(|(name, _)| codecs.contains(name)) {
         for (number, seed) in seeds(name).iter().enumerate() {
             assert_eq!(run(*target, seed), Verdict::Accepted, "seed {number} of {name}");

@@ -22,11 +22,20 @@ use super::Verdict;
 tellwire::remote_messages! {
     pub(super) table LETTERS, codec = Bincode;
     "fuzz.v1.Letter" => Letter,
+    "fuzz.v1.Form" => Form,
 }
 
 /// A short text message for an actor.
 #[derive(Debug, Serialize, serde::Deserialize)]
 pub(super) struct Letter(pub(super) String);
+
+/// A message with fields, which the node converts if the peer describes another layout.
+#[derive(Debug, Serialize, serde::Deserialize)]
+struct Form {
+    name: String,
+    #[serde(default)]
+    answers: Vec<u32>,
+}
 
 /// Sends the input to a node over a new link, then closes the link.
 ///
@@ -112,8 +121,8 @@ fn assert_tells_accounted(before: &Stats, after: &Stats) {
     assert_eq!(received, accounted(after) - accounted(before), "{before:?} {after:?}");
 }
 
-/// Starts a node with three mailboxes: `/a` accepts every message, `/f` is full after one message,
-/// and `/g` is closed.
+/// Starts a node with four mailboxes: `/a` accepts every letter, `/d` accepts every form, `/f` is
+/// full after one letter, and `/g` is closed.
 async fn node(network: &InProcessNetwork) -> Node {
     let mut settings = Settings::default();
     // Each input iterates over all known peers, so keep the limit low.
@@ -128,6 +137,7 @@ async fn node(network: &InProcessNetwork) -> Node {
     // The closure owns the receiver of `/f`, which must outlive this function.
     let any = move |_: Letter| assert!(!full_receiver.is_closed());
     node.register::<Letter, _>("/a", any).expect("a free path");
+    node.register::<Form, _>("/d", |_: Form| {}).expect("a free path");
     // With backpressure, messages for the full mailbox would be held indefinitely, and the metrics
     // for an input would not balance.
     let registration =

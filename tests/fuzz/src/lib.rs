@@ -14,6 +14,7 @@
 pub mod association;
 pub mod codecs;
 pub mod gossip;
+pub mod layouts;
 mod parcel;
 pub mod paths;
 mod seeds;
@@ -47,6 +48,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("messagepack", codecs::messagepack),
     ("cbor", codecs::cbor),
     ("protobuf", codecs::protobuf),
+    ("layouts", layouts::layouts),
     ("association", association::association),
 ];
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use tellwire::codec::format::layout_hash;
 use tellwire::codec::{Bincode, Codec, RemoteMessage, encode};
 use tellwire::membership::ClusterId;
 use tellwire::membership::exchange::{Envelope, Status, Version};
@@ -35,6 +36,7 @@ pub fn seeds(name: &str) -> Vec<Vec<u8>> {
         "messagepack" => parcels::<MessagePack>(),
         "cbor" => parcels::<Cbor>(),
         "protobuf" => proto_parcels(),
+        "layouts" => super::layouts::seeds(),
         "association" => links(),
         _ => Vec::new(),
     }
@@ -66,6 +68,7 @@ fn bodies() -> Vec<(FrameKind, Vec<u8>)> {
         bodies.push((FrameKind::CHUNK, [&body[..], b"piece"].concat()));
     }
     bodies.push((FrameKind(200), b"from the future".to_vec()));
+    bodies.push((FrameKind::DESCRIBE, describe(3)));
     bodies
 }
 
@@ -217,11 +220,36 @@ fn links() -> Vec<Vec<u8>> {
         [&[2 + 4 * 7], &all[..]].concat(),
     ];
     links.extend(CONTROL.iter().map(|pdu| [&[0], &control(pdu)[..], &all].concat()));
+    links.extend(described_links());
     links
 }
 
-/// The wire name of the only message type that the actors accept.
+/// Returns streams that describe a form, by its wire name or its id, and then send the form.
+fn described_links() -> [Vec<u8>; 2] {
+    let form = encode_bincode(&(vec![1_u8, 255], true, "name".to_owned()));
+    [(0, TextRef::Literal(FORM)), (3, TextRef::Id(id(3)))].map(|(number, manifest)| {
+        let mut tell = Vec::new();
+        TellHeader::new(TextRef::Literal("/d"), manifest).encode(&mut tell).expect("short texts");
+        tell.extend(&form);
+        let frames = [
+            frame(FrameKind::DEFINE, &define(3, FORM)),
+            frame(FrameKind::DESCRIBE, &describe(number)),
+            frame(FrameKind::TELL, &tell),
+        ];
+        [vec![0], frames.concat()].concat()
+    })
+}
+
+/// Encodes the description of a form whose layout differs from the node's.
+fn describe(number: u16) -> Vec<u8> {
+    let layout = "struct(answers:seq(u8),is_signed:bool,name:str)";
+    let format = format!("{FORM} ~{:016x}={layout} !evolve", layout_hash(layout));
+    [&number.to_be_bytes(), format.as_bytes()].concat()
+}
+
+/// The wire names of the message types that the actors accept.
 const LETTER: &str = "bincode:fuzz.v1.Letter";
+const FORM: &str = "bincode:fuzz.v1.Form";
 
 /// A control PDU of each kind, in the encoding pinned by the library's golden bytes.
 const CONTROL: &[&[u8]] = &[

@@ -7,6 +7,7 @@ use tellwire::wire::{
     ChunkHeader, Define, Dictionary, FrameDecoder, FrameError, FrameKind, HelloPrefix, RawFrame,
     ReplyHeader, TellHeader,
 };
+use tellwire_proto::frame::Describe;
 
 use super::{Verdict, check_display, verdict};
 
@@ -37,6 +38,9 @@ pub fn frames(bytes: &[u8]) -> Verdict {
             match (decoder.next_frame(), reference_next_frame(arrived, limit)) {
                 (Ok(Some(frame)), Ok(Some((kind, body)))) => {
                     assert_eq!(frame, RawFrame { kind, body });
+                    if kind == FrameKind::DESCRIBE {
+                        check_description(body);
+                    }
                     rest = &rest[PREFIX_BYTES + 1 + body.len()..];
                 }
                 (Ok(None), Ok(None)) => break,
@@ -95,6 +99,7 @@ pub fn headers(bytes: &[u8]) -> Verdict {
             check_round_trip(body, ChunkHeader::parse, write);
         }
         FrameKind::DEFINE => check_definitions(body),
+        FrameKind::DESCRIBE => return check_description(body),
         FrameKind(_) => {}
     }
     verdict(read)
@@ -133,6 +138,20 @@ fn check_definitions(body: &[u8]) {
             }
         }
     }
+}
+
+/// Parses the body of a `DESCRIBE` frame, and asserts that encoding reproduces the frame.
+fn check_description(body: &[u8]) -> Verdict {
+    let parsed = Describe::parse(body);
+    match &parsed {
+        Ok(describe) => {
+            let mut out = Vec::new();
+            describe.encode(&mut out).expect("a parsed description can be encoded");
+            assert_eq!(out[PREFIX_BYTES..], [&[FrameKind::DESCRIBE.0], body].concat());
+        }
+        Err(error) => check_display(error),
+    }
+    verdict(parsed)
 }
 
 /// Returns the first complete frame in `arrived`. This function is the reference implementation for
