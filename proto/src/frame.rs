@@ -20,6 +20,7 @@
 //! | 13 BULK | [`ClusterFrame::Bulk`] | The link, which reads its second stream |
 //! | 14 ROSTER | [`roster_pdu`] | The failover protocol |
 //! | 15 CANCEL | [`cancelled_ask`] | The receiver's record of cancelled asks |
+//! | 16 DESCRIBE | [`Describe`] | The link's table of formats |
 //! | Other | [`ClusterFrame::Unknown`] | None; the frame is counted and skipped |
 
 use std::time::Duration;
@@ -32,7 +33,7 @@ use crate::secret::{ProofPdu, VERSION_WITH_PROOFS};
 use crate::trace::{Trace, TraceBytes};
 use crate::wire::{
     self, ChunkHeader, Define, Extensions, Failure, FrameError, FrameKind, HelloPrefix, RawFrame,
-    ReplyHeader, TellHeader, is_tls_record,
+    ReplyHeader, TellHeader, TextId, is_tls_record,
 };
 
 /// A parsed frame. Payloads borrow from the link's buffer.
@@ -128,6 +129,53 @@ pub fn roster_pdu(raw: RawFrame<'_>) -> Option<&[u8]> {
 pub fn cancelled_ask(raw: RawFrame<'_>) -> Option<u64> {
     let correlation = raw.body.first_chunk().filter(|_| raw.kind == FrameKind::CANCEL)?;
     Some(u64::from_be_bytes(*correlation))
+}
+
+/// The body of a `DESCRIBE` frame, which tells the receiver how later messages were written.
+///
+/// [`ClusterFrame`] reports this kind as unknown, for the same reason as [`roster_pdu`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Describe<'a> {
+    /// The dictionary id of the messages' wire name, or `None` for the messages that spell it out.
+    pub id: Option<TextId>,
+    /// The wire name, followed by the sender's schema hashes and layouts.
+    pub format: &'a str,
+}
+
+impl<'a> Describe<'a> {
+    /// The maximum length of a format in bytes, which fits into a frame for every message limit.
+    pub const MAX_FORMAT_BYTES: usize = 60 * 1024;
+    /// The maximum total [`cost`](Self::cost) of the descriptions on a link.
+    pub const MAX_TOTAL_COST: usize = 2 << 20;
+
+    /// Parses the body of a frame.
+    pub fn parse(body: &'a [u8]) -> Result<Self, FrameFault> {
+        let (id, format) =
+            body.split_first_chunk().ok_or(FrameError::Truncated { what: "text id" })?;
+        let id = u16::from_be_bytes(*id);
+        let id = (id > 0).then(|| TextId::new(id).ok_or(FrameError::IdOutOfRange { id }));
+        let format =
+            std::str::from_utf8(format).ok().filter(|it| it.len() <= Self::MAX_FORMAT_BYTES);
+        Ok(Self {
+            id: id.transpose()?,
+            format: format.ok_or(FrameError::NotUtf8 { what: "format" })?,
+        })
+    }
+
+    /// Appends the whole frame.
+    pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), FrameFault> {
+        let mark = wire::begin(out, FrameKind::DESCRIBE);
+        out.extend(self.id.map_or(0, TextId::get).to_be_bytes());
+        out.extend_from_slice(self.format.as_bytes());
+        wire::finish(out, mark, wire::DEFAULT_LIMIT)?;
+        Ok(())
+    }
+
+    /// Returns the approximate memory that the receiver needs for the description, in bytes.
+    #[must_use]
+    pub fn cost(&self) -> usize {
+        self.format.len() + 256
+    }
 }
 
 /// Returns whether a frame may take effect before tells and replies that were sent earlier.

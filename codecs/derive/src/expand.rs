@@ -7,7 +7,7 @@ use syn::meta::ParseNestedMeta;
 use syn::parse::ParseStream;
 use syn::punctuated::Punctuated;
 use syn::spanned::Spanned;
-use syn::{DeriveInput, Error, Ident, LitInt, LitStr, Result, Token, Type, parenthesized};
+use syn::{DeriveInput, Error, Expr, Ident, LitInt, LitStr, Result, Token, Type, parenthesized};
 
 use crate::manifest::validation_error;
 use crate::nested::has_nested_types;
@@ -18,7 +18,8 @@ pub(crate) fn remote_message(input: &DeriveInput) -> Result<TokenStream> {
     if let Some(parameter) = input.generics.params.first() {
         return Err(Error::new(parameter.span(), GENERIC_TYPE));
     }
-    let Keys { manifest, codecs, into, schema, older } = Keys::parse(input)?;
+    let Keys { manifest, codecs, into, schema, evolve, ignored, earlier, older } =
+        Keys::parse(input)?;
     let manifest = manifest.ok_or_else(|| Error::new(input.ident.span(), NO_MANIFEST))?;
     let is_unguarded = codecs.is_none() && schema.is_none() && has_nested_types(input);
     let marker = is_unguarded.then_some(quote! {
@@ -29,6 +30,9 @@ pub(crate) fn remote_message(input: &DeriveInput) -> Result<TokenStream> {
         Schema::None => None,
         Schema::Hash(hash) => Some(quote!(schema = #hash,)),
     };
+    let evolve = evolve.map(|()| quote!(evolve,));
+    let ignore = (!ignored.is_empty()).then(|| quote!(ignore(#(#ignored),*),));
+    let earlier = earlier.map(|format| quote!(earlier = #format,));
     let into = into.into_iter();
     let message = &input.ident;
     let older = older.iter().map(|(manifest, old)| quote!(until understood #manifest => #old));
@@ -39,7 +43,7 @@ pub(crate) fn remote_message(input: &DeriveInput) -> Result<TokenStream> {
             #marker
             ::tellwire::remote_messages! {
                 table MESSAGE, codecs = [#codecs];
-                #manifest => #message #(as #into)* { #schema #(#older),* },
+                #manifest => #message #(as #into)* { #schema #evolve #ignore #earlier #(#older),* },
             }
         };
     })
@@ -52,6 +56,9 @@ struct Keys {
     codecs: Option<Punctuated<Type, Token![,]>>,
     into: Option<Type>,
     schema: Option<Schema>,
+    evolve: Option<()>,
+    ignored: Vec<LitStr>,
+    earlier: Option<Expr>,
     older: Vec<(LitStr, Type)>,
 }
 
@@ -82,6 +89,12 @@ impl Keys {
             "codecs" => set(&mut self.codecs, codecs(key)?, key),
             "into" => set(&mut self.into, key.value()?.parse()?, key),
             "schema" => set(&mut self.schema, schema(key.value()?)?, key),
+            "evolve" => set(&mut self.evolve, (), key),
+            "ignore" => {
+                self.ignored.extend(ignored(key)?);
+                Ok(())
+            }
+            "earlier" => set(&mut self.earlier, key.value()?.parse()?, key),
             "until_understood" => {
                 self.older.push(older_version(key)?);
                 Ok(())
@@ -104,6 +117,15 @@ fn codecs(key: &ParseNestedMeta<'_>) -> Result<Punctuated<Type, Token![,]>> {
     parenthesized!(list in key.input);
     let codecs = Punctuated::parse_terminated(&list)?;
     if codecs.is_empty() { Err(key.error(NO_CODEC)) } else { Ok(codecs) }
+}
+
+fn ignored(key: &ParseNestedMeta<'_>) -> Result<Punctuated<LitStr, Token![,]>> {
+    let parse = || {
+        let list;
+        parenthesized!(list in key.input);
+        Punctuated::parse_terminated(&list)
+    };
+    parse().map_err(|error| Error::new(error.span(), INVALID_IGNORE))
 }
 
 fn schema(input: ParseStream<'_>) -> Result<Schema> {
@@ -144,5 +166,7 @@ const NO_CODEC: &str = "expected at least one codec; without this key, the codec
 
 const INVALID_SCHEMA: &str = "expected a hash, as in `schema = 0x1f3a`, or `schema = none`";
 
+const INVALID_IGNORE: &str = "expected the paths of fields, as in `ignore(\"lines.discount\")`";
+
 const UNKNOWN_KEY: &str = "unknown key; expected `manifest`, `codec`, `codecs(…)`, `into`, \
-     `schema` or `until_understood(\"…\" => …)`";
+     `schema`, `evolve`, `ignore(…)`, `earlier` or `until_understood(\"…\" => …)`";

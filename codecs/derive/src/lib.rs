@@ -19,17 +19,17 @@
 //! |---|---|
 //! | `manifest = "shop.v1.AddItem"` | The name of the type on the wire. Required. |
 //! | `codec = Json` or `codecs(Json, Bincode)` | The formats. All are accepted, and the first is preferred for sending. The default is `Bincode`. |
+//! | `evolve` | Lets the type change in place: builds match fields and variants by name, and do not compare schema hashes. |
+//! | `ignore("coupon", "lines.discount")` | Discards these fields, which the type no longer has. Implies `evolve`. |
+//! | `earlier = "…"` | Gives the format of values that were stored without a layout. |
 //! | `into = AddItem` | Marks the type as an old version, which is decoded and then converted with `From`. |
 //! | `until_understood("shop.v1.AddItem" => AddItemV1)` | Sends the given older version to peers that are not known to accept this version. |
 //! | `schema = 0x1f3a` or `schema = none` | Overrides or disables the computed schema hash. |
 //!
 //! The schema hash covers the names and order of fields and variants, the field types as written in
-//! the source, and the serde and prost attributes. The hash does not cover the definitions of the
-//! field types. Two nodes with different hashes for a manifest reject each other's messages of that
-//! type. If the format allows a type to gain fields, as JSON does, set `schema = none`.
-//!
-//! A node reports `message.unguarded` if it stores a type that contains other types of the
-//! application, and that names neither a codec nor a hash.
+//! the source, and the serde and prost attributes. Without `evolve`, two builds with different
+//! hashes for a manifest reject each other's values of that type. A change within a field's type
+//! does not affect the hash, and is read by name or refused.
 #![forbid(unsafe_code)]
 
 use proc_macro::TokenStream;

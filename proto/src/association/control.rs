@@ -141,7 +141,7 @@ pub enum ControlPdu {
     /// knows which schemas differ.
     Codecs {
         /// Sorted wire names with optional schema hashes, each on its own line: `codec:manifest` or
-        /// `codec:manifest 0123456789abcdef`.
+        /// `codec:manifest 0123456789abcdef`. A line `evolve:manifest` marks an evolving type.
         lines: String,
         /// Whether more parts follow, and whether the list is exhaustive.
         rest: Rest,

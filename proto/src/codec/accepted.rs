@@ -5,11 +5,15 @@
 //! fingerprint is the hash of exactly this text. The list is untrusted input, so each line is
 //! validated and the size is bounded. Lookups do not allocate.
 //!
+//! A line `evolve:<manifest>` says that the peer declares `evolve` for the manifest.
+//!
 //! Schema hashes are exchanged once in this list, before any message, rather than at the first use
 //! of each name. A sender therefore knows in advance whether the peer would refuse a message.
 
 use thiserror::Error;
 
+use super::LAYOUTS;
+use super::format::Descriptor;
 use super::grammar::{is_codec_name, is_manifest};
 
 /// The wire names and schema hashes that a peer's registry accepts.
@@ -65,9 +69,22 @@ impl Accepted {
         self.line_at(*start).map(|line| line.schema)
     }
 
+    /// Returns whether the peer reads values through their layouts.
+    pub fn supports_layouts(&self) -> bool {
+        self.find(LAYOUTS.0, LAYOUTS.1).is_some()
+    }
+
+    /// Returns whether this node and the peer match the fields of a type by name, even if their
+    /// schema hashes differ.
+    pub fn may_evolve(&self, local: &Descriptor) -> bool {
+        let is_marked = local.evolution.is_marked || self.find(EVOLVE, local.manifest).is_some();
+        is_marked && self.supports_layouts() && local.marked_if(true).can_evolve()
+    }
+
     /// Returns the codec, manifest and schema hash of each name, in sorted order.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str, Option<u64>)> {
         let lines = self.starts.iter().filter_map(|start| self.line_at(*start));
+        let lines = lines.filter(|line| line.codec != EVOLVE);
         lines.map(|line| (line.codec, line.manifest, line.schema))
     }
 
@@ -128,6 +145,8 @@ pub(super) fn parse_schema(digits: &str) -> Option<u64> {
     is_valid.then(|| u64::from_str_radix(digits, 16).ok()).flatten()
 }
 
+/// The word that takes the place of the codec in the line for an `evolve` declaration.
+pub(super) const EVOLVE: &str = "evolve";
 /// The maximum number of names in a peer's list.
 pub(crate) const MAX_NAMES: usize = 65_536;
 /// The maximum size of a peer's list in bytes.

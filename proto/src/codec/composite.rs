@@ -30,6 +30,7 @@ pub use self::name::{MADE, spelled};
 use self::name::{NAME_BYTES, Name, composite_name, name_as_str};
 use super::bincode::{ReadError, Values};
 use super::encoding::Accepts;
+use super::format::{Descriptor, Parts};
 use super::framed::{FRAMED, Reader, Writer};
 #[cfg(feature = "json")]
 use super::json::{self, CompositeJson};
@@ -61,6 +62,9 @@ trait Composite: Part + Container {
 
     /// Returns whether a peer accepts the parts in their preferred formats.
     fn framed_parts_accepted(versions: [usize; 2], accepts: Accepts<'_>) -> bool;
+
+    /// Appends the descriptors of the parts in the given versions and their preferred formats.
+    fn list_parts(versions: [usize; 2], out: &mut Vec<Descriptor>);
 
     /// Returns the versions that can be decoded.
     fn decodable_versions() -> Vec<DecodableVersion<Self>>;
@@ -120,6 +124,12 @@ macro_rules! composite {
 
             fn framed_parts_accepted(versions: [usize; 2], accepts: Accepts<'_>) -> bool {
                 $(is_preferred_accepted::<$part>(versions[$index], accepts))&&*
+            }
+
+            fn list_parts(versions: [usize; 2], out: &mut Vec<Descriptor>) {
+                $(if let Some([preferred, ..]) = $part::ENCODINGS.get(versions[$index]) {
+                    preferred.descriptor().list_as_part(out);
+                })*
             }
 
             fn decodable_versions() -> Vec<DecodableVersion<Self>> {
@@ -276,25 +286,25 @@ impl<M: RemoteMessage> MadeOf<M> {
 /// `may_frame` is asked first.
 ///
 /// # Errors
-/// Returns the same errors as [`encode`](super::encode).
+/// Returns the same errors as [`encode_checked`](super::encode_checked).
 #[doc(hidden)]
 pub fn encode_stored<M: RemoteMessage>(
     message: &M,
     out: &mut Vec<u8>,
     may_frame: impl FnOnce() -> bool,
 ) -> Result<&'static str, CodecError> {
+    let own = const { Encoding::new::<M::Codec>(M::MANIFEST, M::SCHEMA) };
     let Some(composite) = M::MADE.filter(MadeOf::is_framed) else {
-        return super::encode(message, out).map(|()| M::Codec::NAME);
+        return super::encode_checked(&own, message, out).map(|()| M::Codec::NAME);
     };
     #[cfg(feature = "json")]
     let fits_json = || catch_panic(|| Ok((composite.fits_json)(message))) == Ok(true);
     #[cfg(not(feature = "json"))]
     let fits_json = || false;
     let in_json = composite.in_json.filter(|_| composite.formats == Formats::Json && fits_json());
-    match in_json.or_else(|| M::ENCODINGS.first()?.first().filter(|_| may_frame())) {
-        Some(encoding) => encoding.encode(message, out).map(|()| encoding.codec()),
-        None => super::encode(message, out).map(|()| M::Codec::NAME),
-    }
+    let encoding = in_json.or_else(|| M::ENCODINGS.first()?.first().filter(|_| may_frame()));
+    let encoding = encoding.unwrap_or(&own);
+    super::encode_checked(encoding, message, out).map(|()| encoding.codec())
 }
 
 /// Decodes a value that this build has encoded with [`encode_stored`], in the format `codec`.
@@ -515,15 +525,20 @@ impl<M: Composite, const AT: usize> SendableVersion<M, AT> {
         } else {
             Encoding::new::<Bincode>(Self::NAME, None)
         };
-        encoding.into_composite(|accepts| {
-            M::parts_accepted(part_versions(AT, M::PART_VERSIONS), accepts)
+        encoding.into_composite(Parts {
+            accepted: |accepts| M::parts_accepted(part_versions(AT, M::PART_VERSIONS), accepts),
+            list: Self::LIST_PARTS,
         })
     };
-    const FRAMED: Encoding<M> =
-        Encoding::new::<Framed<AT>>(Self::NAME, None).into_framed(|accepts| {
+    const LIST_PARTS: fn(&mut Vec<Descriptor>) =
+        |out| M::list_parts(part_versions(AT, M::PART_VERSIONS), out);
+    const FRAMED: Encoding<M> = Encoding::new::<Framed<AT>>(Self::NAME, None).into_framed(Parts {
+        accepted: |accepts| {
             accepts(FRAMED, FRAMED_PARTS, None)
                 && M::framed_parts_accepted(part_versions(AT, M::PART_VERSIONS), accepts)
-        });
+        },
+        list: Self::LIST_PARTS,
+    });
     /// The formats of the version in order of preference. Every release decodes the last format.
     const FORMATS: &'static [Encoding<M>] =
         if M::FORMATS.is_framed() { &[Self::FRAMED, Self::ENCODING] } else { &[Self::ENCODING] };
@@ -531,7 +546,7 @@ impl<M: Composite, const AT: usize> SendableVersion<M, AT> {
     const JSON_ENTRY: fn(&'static str) -> CodecEntry =
         |name| CodecEntry::reading::<M, JsonVersion<AT>, ()>(name, ORIGIN);
     const ENTRY: fn(&'static str) -> CodecEntry = |name| match AT {
-        0 => CodecEntry::reading::<M, Bincode, ()>(name, ORIGIN),
+        0 => const { CodecEntry::reading::<M, Bincode, ()>(MADE, ORIGIN) }.renamed(name),
         _ => CodecEntry::reading::<M, Version<AT>, ()>(name, ORIGIN),
     };
 }

@@ -5,6 +5,7 @@
 
 use std::fmt;
 
+use super::format::{Descriptor, Evolution, Parts};
 use super::part::Write;
 use super::{Codec, CodecError, CodecFault, catch_panic};
 
@@ -13,14 +14,10 @@ use super::{Codec, CodecError, CodecFault, catch_panic};
 /// [`remote_messages!`](crate::remote_messages) lists the encodings of a type in
 /// [`RemoteMessage::ENCODINGS`](super::RemoteMessage::ENCODINGS).
 pub struct Encoding<M> {
-    manifest: &'static str,
-    codec: &'static str,
-    schema: Option<u64>,
+    descriptor: Descriptor,
     encode: Write<M>,
     /// The encoder for this version of the message as a part of a composite.
     part: Option<Write<M>>,
-    /// For a composite, the check whether a peer accepts all parts.
-    parts_accepted: Option<AreTaken>,
 }
 
 /// A predicate that returns whether a peer accepts a given format, manifest and schema hash.
@@ -37,7 +34,8 @@ impl<M: 'static> Encoding<M> {
             Some(part) => Some(part.write),
             None => None,
         };
-        Self { manifest, codec: C::NAME, schema, encode: C::encode, part, parts_accepted: None }
+        let descriptor = Descriptor::new::<M, C>(manifest).with_schema(schema);
+        Self { descriptor, encode: C::encode, part }
     }
 
     /// Creates an encoding that converts the message to the older version `O` before encoding.
@@ -57,20 +55,28 @@ impl<M: 'static> Encoding<M> {
             }),
             None => None,
         };
-        Self { manifest, codec: C::NAME, schema: None, encode, part, parts_accepted: None }
+        let mut descriptor = Descriptor::new::<O, C>(manifest);
+        descriptor.is_older = true;
+        Self { descriptor, encode, part }
+    }
+
+    /// Sets the declarations about changes of the type.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn evolving(mut self, evolution: Evolution) -> Self {
+        self.descriptor.evolution = evolution;
+        self
     }
 
     /// Marks this encoding as the encoding of a composite.
-    pub(super) const fn into_composite(self, parts_accepted: AreTaken) -> Self {
-        let Self { manifest, codec, schema, encode, .. } = self;
-        let part = Some(encode);
-        let parts_accepted = Some(parts_accepted);
-        Self { manifest, codec, schema, encode, part, parts_accepted }
+    pub(super) const fn into_composite(mut self, parts: Parts) -> Self {
+        self.descriptor.parts = Some(parts);
+        Self { part: Some(self.encode), ..self }
     }
 
     /// Marks this encoding as the framed encoding of a composite, which cannot be a bincode part.
-    pub(super) const fn into_framed(self, parts_accepted: AreTaken) -> Self {
-        Self { part: None, ..self.into_composite(parts_accepted) }
+    pub(super) const fn into_framed(self, parts: Parts) -> Self {
+        Self { part: None, ..self.into_composite(parts) }
     }
 
     /// Returns the encoder for the message as a part of a composite.
@@ -82,35 +88,41 @@ impl<M: 'static> Encoding<M> {
     /// the names of composites, so the parts must be checked instead.
     #[doc(hidden)]
     pub fn are_taken(&self) -> Option<AreTaken> {
-        self.parts_accepted
+        self.descriptor.parts_accepted()
+    }
+
+    /// Returns the properties that two builds compare.
+    #[doc(hidden)]
+    pub const fn descriptor(&self) -> &Descriptor {
+        &self.descriptor
     }
 
     /// Returns whether a peer accepts this encoding. `accepts` reports whether the peer accepts a
     /// given name.
     pub(super) fn is_accepted(&self, accepts: Accepts<'_>) -> bool {
-        match self.parts_accepted {
+        match self.are_taken() {
             Some(parts_accepted) => parts_accepted(accepts),
-            None => accepts(self.codec, self.manifest, self.schema),
+            None => accepts(self.codec(), self.manifest(), self.schema()),
         }
     }
 
     /// Returns the manifest, by which peers look up the decoder.
     #[must_use]
     pub const fn manifest(&self) -> &'static str {
-        self.manifest
+        self.descriptor.manifest
     }
 
     /// Returns the name of the format.
     #[must_use]
     pub const fn codec(&self) -> &'static str {
-        self.codec
+        self.descriptor.codec
     }
 
     /// Returns the schema hash. If the hash is `None`, the registry's hash for the manifest
     /// applies, or no hash is compared.
     #[must_use]
     pub const fn schema(&self) -> Option<u64> {
-        self.schema
+        self.descriptor.schema
     }
 
     /// Encodes `message` and appends the bytes to `out`. Catches panics in the type's serialization
@@ -124,13 +136,13 @@ impl<M: 'static> Encoding<M> {
         let start = out.len();
         catch_panic(|| (self.encode)(message, out)).map_err(|fault| {
             out.truncate(start);
-            CodecError { manifest: self.manifest, codec: self.codec, fault }
+            CodecError { manifest: self.manifest(), codec: self.codec(), fault }
         })
     }
 }
 
 impl<M> fmt::Debug for Encoding<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Encoding({}:{})", self.codec, self.manifest)
+        write!(f, "Encoding({}:{})", self.descriptor.codec, self.descriptor.manifest)
     }
 }

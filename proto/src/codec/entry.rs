@@ -9,6 +9,7 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use super::bincode::ReadError;
+use super::format::{Descriptor, Evolution};
 use super::grammar::{assert_codec_name, assert_manifest};
 use super::macros::Upgrade;
 use super::part::Read;
@@ -64,9 +65,7 @@ impl fmt::Display for Origin {
 /// type.
 #[derive(Clone, Copy)]
 pub struct CodecEntry {
-    manifest: &'static str,
-    codec: &'static str,
-    schema: Option<u64>,
+    descriptor: Descriptor,
     /// The position of the format in the manifest's list of formats.
     rank: u8,
     origin: Origin,
@@ -89,7 +88,9 @@ impl CodecEntry {
     #[must_use]
     pub const fn new<M: RemoteMessage>(origin: Origin) -> Self {
         const { assert_manifest(M::MANIFEST) };
-        Self::reading::<M, M::Codec, ()>(M::MANIFEST, origin).with_schema(M::SCHEMA)
+        Self::reading::<M, M::Codec, ()>(M::MANIFEST, origin)
+            .with_schema(M::SCHEMA)
+            .evolving(M::EVOLUTION)
     }
 
     /// Creates an entry that decodes an `O` in the format `C`, and converts the value through the
@@ -104,9 +105,7 @@ impl CodecEntry {
     {
         const { assert_codec_name(C::NAME) };
         Self {
-            manifest,
-            codec: C::NAME,
-            schema: None,
+            descriptor: Descriptor::new::<O, C>(manifest),
             rank: 0,
             origin,
             type_id: TypeId::of::<V::Last>,
@@ -120,8 +119,28 @@ impl CodecEntry {
     /// Sets the schema hash. `None` disables the schema comparison.
     #[must_use]
     pub const fn with_schema(mut self, schema: Option<u64>) -> Self {
-        self.schema = schema;
+        self.descriptor.schema = schema;
         self
+    }
+
+    /// Sets the declarations about changes of the type.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn evolving(mut self, evolution: Evolution) -> Self {
+        self.descriptor.evolution = evolution;
+        self
+    }
+
+    /// Replaces the manifest.
+    pub(super) const fn renamed(mut self, manifest: &'static str) -> Self {
+        self.descriptor.manifest = manifest;
+        self
+    }
+
+    /// Returns the properties that two builds compare.
+    #[doc(hidden)]
+    pub const fn descriptor(&self) -> &Descriptor {
+        &self.descriptor
     }
 
     /// Sets the position of the format in the manifest's list of formats. Rank 0 is preferred for
@@ -135,9 +154,7 @@ impl CodecEntry {
     /// An empty entry without a decoder, which [`concat`](super::macros::concat) uses to initialize
     /// its array.
     pub(super) const PLACEHOLDER: Self = Self {
-        manifest: "",
-        codec: "",
-        schema: None,
+        descriptor: Descriptor::untyped("", ""),
         rank: 0,
         origin: Origin::new("", 0, ""),
         type_id: TypeId::of::<()>,
@@ -155,8 +172,7 @@ impl CodecEntry {
         origin: Origin,
     ) -> Self {
         Self {
-            codec,
-            manifest,
+            descriptor: Descriptor::untyped(codec, manifest),
             origin,
             type_id: TypeId::of::<Untyped>,
             type_name: type_name::<Untyped>,
@@ -167,25 +183,25 @@ impl CodecEntry {
     /// Returns the manifest.
     #[must_use]
     pub const fn manifest(&self) -> &'static str {
-        self.manifest
+        self.descriptor.manifest
     }
 
     /// Returns the name of the format.
     #[must_use]
     pub const fn codec(&self) -> &'static str {
-        self.codec
+        self.descriptor.codec
     }
 
     /// Returns the wire name, `codec:manifest`, by which peers refer to this entry.
     #[must_use]
     pub fn wire_name(&self) -> String {
-        format!("{}:{}", self.codec, self.manifest)
+        format!("{}:{}", self.codec(), self.manifest())
     }
 
     /// Returns the schema hash of the manifest, or `None` if schemas are not compared.
     #[must_use]
     pub const fn schema(&self) -> Option<u64> {
-        self.schema
+        self.descriptor.schema
     }
 
     /// Returns the position of the format in the manifest's list of formats. Rank 0 is preferred
@@ -268,13 +284,13 @@ impl CodecEntry {
     #[must_use]
     #[doc(hidden)]
     pub fn error(&self, fault: CodecFault) -> CodecError {
-        CodecError { manifest: self.manifest, codec: self.codec, fault }
+        CodecError { manifest: self.manifest(), codec: self.codec(), fault }
     }
 
     /// Returns the entry's line in the list of accepted names, which is also the input of the
     /// fingerprint. The `accepted` module documents the syntax.
     pub(super) fn line(&self) -> String {
-        match self.schema {
+        match self.schema() {
             Some(schema) => format!("{} {schema:016x}\n", self.wire_name()),
             None => format!("{}\n", self.wire_name()),
         }
@@ -282,7 +298,7 @@ impl CodecEntry {
 
     /// Returns the codec name and the manifest, which form the registry's sort and lookup key.
     pub(super) fn key(&self) -> (&'static str, &'static str) {
-        (self.codec, self.manifest)
+        (self.codec(), self.manifest())
     }
 
     /// Returns whether both entries come from the same registration, collected twice.

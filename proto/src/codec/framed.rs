@@ -20,6 +20,7 @@ use serde::de::DeserializeOwned;
 use super::composite::{self, MadeOf};
 use super::guard::{Budget, with_share};
 use super::macros::Linked;
+use super::shape::Shape;
 use super::{Bincode, Codec, CodecEntry, CodecFault, RemoteMessage};
 
 /// The name of the framed format on the wire.
@@ -139,22 +140,67 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn part<T: RemoteMessage + DeserializeOwned>(&mut self) -> Result<T, CodecFault> {
-        match (self.take(1)?, T::MADE) {
+        let (name, bytes) = match (self.take(1)?, T::MADE) {
             ([NESTED], Some(composite)) => return (composite.read_framed)(self),
-            ([SAME_NAME], _) => {}
-            (&[length], _) if length != NESTED => {
+            (first, _) => self.encoded_part(first)?,
+        };
+        let (codec, manifest) = name.split_once(':').unwrap_or_default();
+        let part = with_share(bytes.len(), self.input_len, || decode_part(name, bytes));
+        let unknown = || self.fault(&format!("expected a version of `{}`", T::MANIFEST));
+        part.ok_or_else(unknown)?.map_err(|fault| in_part(fault, codec, manifest))
+    }
+
+    /// Returns the wire name and the bytes of the part whose first byte is `first`.
+    fn encoded_part(&mut self, first: &[u8]) -> Result<(&'a str, &'a [u8]), CodecFault> {
+        match *first {
+            [SAME_NAME] => {}
+            [length] if length != NESTED => {
                 let name = std::str::from_utf8(self.take(length.into())?);
                 self.previous = name.map_err(|_| self.fault("expected a wire name"))?;
             }
             _ => return Err(self.fault("expected a part that is not a composite")),
         }
         let length = self.length()?;
-        let bytes = self.take(length)?;
-        let name = self.previous;
-        let (codec, manifest) = name.split_once(':').unwrap_or_default();
-        let part = with_share(length, self.input_len, || decode_part(name, bytes));
-        let unknown = || self.fault(&format!("expected a version of `{}`", T::MANIFEST));
-        part.ok_or_else(unknown)?.map_err(|fault| in_part(fault, codec, manifest))
+        Ok((self.previous, self.take(length)?))
+    }
+
+    /// Copies a composite of the given shape, and passes its bincode parts through `convert`.
+    fn copy(
+        &mut self,
+        shape: &Shape,
+        out: &mut Writer<'a>,
+        convert: &mut ConvertPart<'_>,
+    ) -> Result<(), CodecFault> {
+        let (count, part) = match shape {
+            Shape::Plain(_) => return Err(self.fault("expected a part that is not a composite")),
+            Shape::Vec(part) => {
+                let count = self.length()?;
+                out.count(count)?;
+                (count, part)
+            }
+            Shape::Option(part) => (self.flag().inspect(|flag| out.flag(*flag))?.into(), part),
+            Shape::Result(ok, err) => {
+                (1, if self.flag().inspect(|flag| out.flag(*flag))? { err } else { ok })
+            }
+        };
+        for _ in 0..count {
+            let first = self.take(1)?;
+            if first == [NESTED] {
+                out.begin_nested();
+                self.copy(part, out, convert)?;
+                continue;
+            }
+            let (name, bytes) = self.encoded_part(first)?;
+            let name = name.split_once(':').ok_or_else(|| self.fault("expected a wire name"))?;
+            out.encoded_part(name, |out| {
+                if name.0 == <Bincode as Codec<()>>::NAME {
+                    return convert(part, bytes, out);
+                }
+                out.extend_from_slice(bytes);
+                Ok(())
+            })?;
+        }
+        Ok(())
     }
 
     fn length(&mut self) -> Result<usize, CodecFault> {
@@ -172,6 +218,19 @@ impl<'a> Reader<'a> {
     fn fault(&self, reason: &str) -> CodecFault {
         CodecFault::Decode(reason.to_owned()).at_byte(self.input_len - self.rest.len())
     }
+}
+
+/// A function that appends a converted copy of a bincode part with the given shape.
+type ConvertPart<'a> = dyn FnMut(&Shape, &[u8], &mut Vec<u8>) -> Result<(), CodecFault> + 'a;
+
+/// Appends a copy of a framed composite to `out`, in which `convert` has replaced each bincode part.
+pub(super) fn map_bincode_parts(
+    shape: &Shape,
+    bytes: &[u8],
+    out: &mut Vec<u8>,
+    convert: &mut ConvertPart<'_>,
+) -> Result<(), CodecFault> {
+    Reader::decode(bytes, |reader| reader.copy(shape, &mut Writer::new(out), convert))
 }
 
 /// Decodes a part. Returns `None` if `wire_name` is not a version and format of `T`.
@@ -217,7 +276,7 @@ fn length_bytes(length: usize) -> Result<[u8; LENGTH_BYTES], CodecFault> {
 }
 
 /// The entries of all tables in the program, by manifest.
-static LINKED: LazyLock<BTreeMap<&str, Vec<&CodecEntry>>> = LazyLock::new(|| {
+pub(super) static LINKED: LazyLock<BTreeMap<&str, Vec<&CodecEntry>>> = LazyLock::new(|| {
     let mut linked = BTreeMap::<_, Vec<_>>::new();
     for entry in inventory::iter::<Linked>().flat_map(|table| (table.0)()) {
         linked.entry(entry.manifest()).or_default().push(entry);

@@ -24,6 +24,7 @@
 //! The error messages of formats and types may quote the payload, and errors are logged. The guard
 //! therefore reports the expected type and its location using only identifiers from the program.
 
+mod ignored;
 mod location;
 
 use std::cell::{Cell, OnceCell};
@@ -35,6 +36,8 @@ use serde::de::{
     VariantAccess, Visitor,
 };
 
+#[doc(hidden)]
+pub use self::ignored::watch_ignored;
 use self::location::ErrorLocation;
 use super::{CodecFault, shorten};
 
@@ -395,7 +398,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Guarded<'_, D> {
     type Error = D::Error;
 
     forward_deserialize! { OPEN:
-        deserialize_any() deserialize_ignored_any() deserialize_identifier()
+        deserialize_any()
         deserialize_bool() deserialize_char() deserialize_f32() deserialize_f64()
         deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
         deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128()
@@ -409,7 +412,16 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Guarded<'_, D> {
         deserialize_tuple_struct(name: &'static str, len: usize)
     }
 
+    forward_deserialize! { NAME: deserialize_identifier() }
+
     forward_named! { FIXED: deserialize_struct OPEN: deserialize_enum }
+
+    #[inline(always)]
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
+        let Self { inner, level } = self;
+        ignored::report_ignored(level.remaining);
+        inner.deserialize_ignored_any(GuardedVisitor::<V, OPEN> { visitor, level })
+    }
 
     // For an owned string, formats allocate the claimed length before checking the length against
     // the input. Request the borrowed form instead.
@@ -432,18 +444,34 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Guarded<'_, D> {
 /// Wraps a type's visitor, so that all nested values are guarded.
 ///
 /// The shape is a const parameter, so that the compiler omits element counting for fixed shapes.
-struct GuardedVisitor<'g, V, const SHAPE: bool> {
+struct GuardedVisitor<'g, V, const SHAPE: u8> {
     visitor: V,
     level: Level<'g>,
 }
 
 /// The shape of a value whose element count depends on the input. Every element is charged to the
 /// budget.
-const OPEN: bool = true;
+const OPEN: u8 = 0;
 
 /// The shape of a value whose element count is fixed by the Rust type. The elements are not charged
 /// to the budget.
-const FIXED: bool = false;
+const FIXED: u8 = 1;
+
+/// The shape of the name of a field or variant, which is otherwise open.
+const NAME: u8 = 2;
+
+/// Forwards the `Visitor` methods for strings and bytes, and reports names.
+macro_rules! forward_text {
+    ($($method:ident($type:ty))*) => {$(
+        #[inline(always)]
+        fn $method<E: Error>(self, value: $type) -> Result<V::Value, E> {
+            if SHAPE == NAME {
+                ignored::report_name(value.as_ref(), self.level.remaining);
+            }
+            self.visitor.$method(value)
+        }
+    )*};
+}
 
 /// Forwards the `Visitor` methods for scalar values.
 macro_rules! forward_visit {
@@ -455,13 +483,15 @@ macro_rules! forward_visit {
     )*};
 }
 
-impl<'de, V: Visitor<'de>, const SHAPE: bool> Visitor<'de> for GuardedVisitor<'_, V, SHAPE> {
+impl<'de, V: Visitor<'de>, const SHAPE: u8> Visitor<'de> for GuardedVisitor<'_, V, SHAPE> {
     type Value = V::Value;
 
     forward_visit! {
         visit_bool(bool) visit_char(char) visit_f32(f32) visit_f64(f64)
         visit_i8(i8) visit_i16(i16) visit_i32(i32) visit_i64(i64) visit_i128(i128)
         visit_u8(u8) visit_u16(u16) visit_u32(u32) visit_u64(u64) visit_u128(u128)
+    }
+    forward_text! {
         visit_str(&str) visit_borrowed_str(&'de str) visit_string(String)
         visit_bytes(&[u8]) visit_borrowed_bytes(&'de [u8]) visit_byte_buf(Vec<u8>)
     }
@@ -496,8 +526,8 @@ impl<'de, V: Visitor<'de>, const SHAPE: bool> Visitor<'de> for GuardedVisitor<'_
     fn visit_seq<A: SeqAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
         let level = self.level.descend()?;
         match SHAPE {
-            OPEN => self.visitor.visit_seq(Elements::new(access, level)),
             FIXED => self.visitor.visit_seq(Guarded { inner: access, level }),
+            _ => self.visitor.visit_seq(Elements::new(access, level)),
         }
     }
 
@@ -505,8 +535,8 @@ impl<'de, V: Visitor<'de>, const SHAPE: bool> Visitor<'de> for GuardedVisitor<'_
     fn visit_map<A: MapAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
         let level = self.level.descend()?;
         match SHAPE {
-            OPEN => self.visitor.visit_map(Elements::new(access, level)),
             FIXED => self.visitor.visit_map(Guarded { inner: access, level }),
+            _ => self.visitor.visit_map(Elements::new(access, level)),
         }
     }
 
@@ -526,7 +556,9 @@ impl<'de, 'g, A: EnumAccess<'de>> EnumAccess<'de> for Guarded<'g, A> {
         seed: S,
     ) -> Result<(S::Value, Self::Variant), A::Error> {
         let level = self.level;
-        let (name, inner) = self.inner.variant_seed(Guarded { inner: seed, level })?;
+        // The name lies below that of the field which holds the enum.
+        let below = Level { remaining: level.remaining.saturating_sub(1), ..level };
+        let (name, inner) = self.inner.variant_seed(Guarded { inner: seed, level: below })?;
         Ok((name, Guarded { inner, level }))
     }
 }

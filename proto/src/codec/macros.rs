@@ -67,7 +67,10 @@ use super::CodecEntry;
 /// | Option | Meaning |
 /// |---|---|
 /// | `codec = Json` or `codecs = [Json, Bincode]` | Overrides the table's formats. |
-/// | `schema = 0x1f3a` | Sets the schema hash. Two nodes with different hashes reject each other's messages of this type. |
+/// | `schema = 0x1f3a` | Sets the schema hash. Without `evolve`, two nodes with different hashes reject each other's messages of this type. |
+/// | `evolve` | Lets the type change in place: builds match fields and variants by name, and do not compare schema hashes. |
+/// | `ignore("coupon", "lines.discount")` | Discards these fields, which the type no longer has. Implies `evolve`. |
+/// | `earlier = "…"` | Gives the [format](crate::codec::stored_format) of values that were stored without a layout. |
 /// | `until understood "shop.v1.AddItem" => AddItemV1` | Sends the given older version to each peer that is not known to accept this version. |
 ///
 /// # Versions
@@ -140,7 +143,7 @@ macro_rules! remote_messages {
         $($manifest:literal => $message:ty $(as $newer:ty)* $({ $($options:tt)* })?),* $(,)?
     ) => {
         $($crate::__remote_message! {
-            items $codecs [::core::option::Option::None] [] { $($($options)*)? }
+            items $codecs [::core::option::Option::None; ] [] { $($($options)*)? }
             ($manifest, $message, [$($newer),*])
         })*
 
@@ -150,7 +153,7 @@ macro_rules! remote_messages {
         $(#[doc = ::core::concat!("`", $manifest, "`")])*
         $visibility static $table: &[$crate::codec::CodecEntry] = {
             const LINES: &[&[$crate::codec::CodecEntry]] = &[$($crate::__remote_message! {
-                entries $codecs [::core::option::Option::None] [] { $($($options)*)? }
+                entries $codecs [::core::option::Option::None; ] [] { $($($options)*)? }
                 ($manifest, $message, [$($newer),*])
             }),*];
             const ALL: [$crate::codec::CodecEntry; $crate::__private::count(LINES)] =
@@ -163,7 +166,8 @@ macro_rules! remote_messages {
 }
 
 /// Expands a single line of `remote_messages!`. The macro first sorts the options into their slots
-/// (codecs, schema and older versions), and then emits the output selected by the first token.
+/// (codecs, schema and evolution, and older versions), and then emits the output selected by the
+/// first token.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! __remote_message {
@@ -175,10 +179,29 @@ macro_rules! __remote_message {
         { codec = $value:ty $(, $($rest:tt)*)? } $line:tt) => {
         $crate::__remote_message! { $output [$value] $schema $older { $($($rest)*)? } $line }
     };
-    ($output:ident $codecs:tt $schema:tt $older:tt
+    ($output:ident $codecs:tt [$schema:expr; $($evolution:tt)*] $older:tt
         { schema = $value:expr $(, $($rest:tt)*)? } $line:tt) => {
         $crate::__remote_message! {
-            $output $codecs [::core::option::Option::Some($value)] $older { $($($rest)*)? } $line
+            $output $codecs [::core::option::Option::Some($value); $($evolution)*] $older
+            { $($($rest)*)? } $line
+        }
+    };
+    ($output:ident $codecs:tt [$($schema:tt)*] $older:tt
+        { evolve $(, $($rest:tt)*)? } $line:tt) => {
+        $crate::__remote_message! {
+            $output $codecs [$($schema)* .evolve()] $older { $($($rest)*)? } $line
+        }
+    };
+    ($output:ident $codecs:tt [$($schema:tt)*] $older:tt
+        { ignore($($path:expr),* $(,)?) $(, $($rest:tt)*)? } $line:tt) => {
+        $crate::__remote_message! {
+            $output $codecs [$($schema)* .ignore(&[$($path),*])] $older { $($($rest)*)? } $line
+        }
+    };
+    ($output:ident $codecs:tt [$($schema:tt)*] $older:tt
+        { earlier = $format:expr $(, $($rest:tt)*)? } $line:tt) => {
+        $crate::__remote_message! {
+            $output $codecs [$($schema)* .earlier($format)] $older { $($($rest)*)? } $line
         }
     };
     ($output:ident $codecs:tt $schema:tt [$($older:tt)*]
@@ -189,20 +212,23 @@ macro_rules! __remote_message {
     };
     (items $codecs:tt $schema:tt $older:tt { $($unknown:tt)+ } $line:tt) => {
         ::core::compile_error!(
-            "the options of a message are `codec = …`, `codecs = […]`, `schema = …` and \
-             `until understood \"…\" => …`"
+            "the options of a message are `codec = …`, `codecs = […]`, `schema = …`, `evolve`, \
+             `ignore(…)`, `earlier = …` and `until understood \"…\" => …`"
         );
     };
     (entries $codecs:tt $schema:tt $older:tt { $($unknown:tt)+ } $line:tt) => {
         &[]
     };
-    (items $codecs:tt [$schema:expr] [$($older:tt)*] {} ($manifest:literal, $message:ty, [])) => {
+    (items $codecs:tt [$schema:expr; $($evolution:tt)*] [$($older:tt)*] {}
+        ($manifest:literal, $message:ty, [])) => {
         const _: () = $crate::__private::assert_manifest($manifest);
 
         impl $crate::codec::RemoteMessage for $message {
             const MANIFEST: &'static str = $manifest;
             type Codec = $crate::__remote_message!(first $codecs);
             const SCHEMA: ::core::option::Option<u64> = $schema;
+            const EVOLUTION: $crate::__private::Evolution =
+                $crate::__private::Evolution::NONE $($evolution)*;
             const WORDS: fn(&Self) -> ::core::option::Option<::std::string::String> =
                 $crate::__words!();
             const ENCODINGS: &'static [&'static [$crate::codec::Encoding<Self>]] = &[
@@ -217,8 +243,10 @@ macro_rules! __remote_message {
     (items $codecs:tt $schema:tt $older:tt {} $line:tt) => {
         ::core::compile_error!("`until understood` belongs to the line of the newest version");
     };
-    (entries [$($codec:ty),+ $(,)?] [$schema:expr] $older:tt {}
-        ($manifest:literal, $message:ty, $newer:tt)) => {
+    (entries [$($codec:ty),+ $(,)?] [$schema:expr; $($evolution:tt)*] $older:tt {}
+        ($manifest:literal, $message:ty, $newer:tt)) => {{
+        const EVOLUTION: $crate::__private::Evolution =
+            $crate::__private::Evolution::NONE $($evolution)*;
         &$crate::__private::ranked([$(
             $crate::codec::CodecEntry::reading::<
                 $message,
@@ -233,13 +261,15 @@ macro_rules! __remote_message {
                 ),
             )
             .with_schema($schema)
+            .evolving(EVOLUTION)
         ),+])
-    };
+    }};
     (first [$first:ty $(, $other:ty)* $(,)?]) => {
         $first
     };
     (own [$($codec:ty),+ $(,)?] $manifest:literal) => {
-        &[$($crate::codec::Encoding::new::<$codec>($manifest, Self::SCHEMA)),+]
+        &[$($crate::codec::Encoding::new::<$codec>($manifest, Self::SCHEMA)
+            .evolving(Self::EVOLUTION)),+]
     };
     (older [$($codec:ty),+ $(,)?] ($manifest:literal, $old:ty)) => {{
         const _: () = $crate::__private::assert_manifest($manifest);
@@ -297,6 +327,7 @@ pub mod private {
     pub use inventory;
 
     pub use super::{Linked, Said, Upgrade, Wordless, concat, count, ranked};
+    pub use crate::codec::format::Evolution;
     pub use crate::codec::grammar::assert_manifest;
 
     /// The manifest of a derived type whose default hash does not cover its nested types.

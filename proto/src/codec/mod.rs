@@ -35,23 +35,28 @@ pub use self::encoding::Encoding;
 #[doc(hidden)]
 pub use self::entry::Decode;
 pub use self::entry::{CodecEntry, Origin};
+pub use self::format::stored_format;
+use self::format::{Descriptor, Evolution};
 #[doc(hidden)]
 pub use self::framed::FRAMED;
+use self::layout::{Traceable, Traced};
 pub use self::part::Part;
 pub use self::registry::{CodecRegistry, DecodeError, RegistryError};
 #[doc(hidden)]
-pub use self::registry::{Mismatch, decode_reply};
+pub use self::registry::{Mismatch, decode_reply, may_support_layouts};
 #[cfg(feature = "kameo")]
 #[doc(hidden)]
 pub use self::reply::RemoteReply;
 #[doc(hidden)]
 pub use self::wildcard::{
-    ANY_FORMAT, ANY_FRAMED, ANY_JSON, ANY_REPLY, ANYTHING, FRAMED_PARTS, MADE_IN_JSON,
+    ANY_FORMAT, ANY_FRAMED, ANY_JSON, ANY_REPLY, ANYTHING, FRAMED_PARTS, LAYOUTS, MADE_IN_JSON,
 };
 
 pub mod guard;
 pub mod schema;
 
+#[doc(hidden)]
+pub mod format;
 #[doc(hidden)]
 pub mod macros;
 
@@ -66,6 +71,7 @@ mod framed;
 mod grammar;
 #[cfg(feature = "json")]
 mod json;
+mod layout;
 mod part;
 mod registry;
 #[cfg(feature = "kameo")]
@@ -132,7 +138,7 @@ pub trait RemoteMessage: Sized + Send + 'static {
     /// of its parts in that part's own format.
     type Codec: Codec<Self>;
     /// The schema hash, which lets two nodes detect that they have different types under the same
-    /// manifest. `None` disables the comparison.
+    /// manifest. `None` disables the comparison, and so does `evolve` in the type's registration.
     const SCHEMA: Option<u64> = None;
     /// All encodings of the type: a list of versions, newest first, each with its formats in order
     /// of preference.
@@ -140,7 +146,10 @@ pub trait RemoteMessage: Sized + Send + 'static {
     /// A peer is sent the first encoding that the peer accepts. A peer that never announces its
     /// accepted names is sent the oldest version in its first format.
     const ENCODINGS: &'static [&'static [Encoding<Self>]] =
-        &[&[Encoding::new::<Self::Codec>(Self::MANIFEST, Self::SCHEMA)]];
+        &[&[Encoding::new::<Self::Codec>(Self::MANIFEST, Self::SCHEMA).evolving(Self::EVOLUTION)]];
+    /// The declarations about changes of the type.
+    #[doc(hidden)]
+    const EVOLUTION: Evolution = Evolution::NONE;
     /// Returns whether a reply indicates that the message was not processed, as an `Err` does. A
     /// journal record that is answered with such a reply is delivered again.
     const IS_FAILURE: fn(&Self) -> bool = |_| false;
@@ -206,6 +215,9 @@ pub trait Codec<M>: 'static {
     /// should set `Some(Part::of_serde())`. With the default of `None`, messages inside such
     /// composites are not converted between versions.
     const PART: Option<Part<M>> = None;
+    /// The access to the type's layout, which only bincode has.
+    #[doc(hidden)]
+    const LAYOUT: Option<Traceable> = None;
 
     /// Appends the encoded message to `out`.
     ///
@@ -220,6 +232,12 @@ pub trait Codec<M>: 'static {
     /// Returns `CodecFault` if the bytes are not exactly one message of this type, or if decoding
     /// would use resources out of proportion to the input length.
     fn decode(bytes: &[u8]) -> Result<M, CodecFault>;
+
+    /// Like `encode`, but refuses a value that its own layout would misread.
+    #[doc(hidden)]
+    fn encode_checked(message: &M, out: &mut Vec<u8>, _: &Traced) -> Result<(), CodecFault> {
+        Self::encode(message, out)
+    }
 }
 
 /// The reason why a message could not be encoded or decoded.
@@ -362,7 +380,36 @@ impl CodecError {
 /// Returns `CodecError` if the format cannot represent the message or the type's serialization code
 /// panics. `out` is then left unchanged.
 pub fn encode<M: RemoteMessage>(message: &M, out: &mut Vec<u8>) -> Result<(), CodecError> {
-    Encoding::new::<M::Codec>(M::MANIFEST, M::SCHEMA).encode(message, out)
+    const { Encoding::new::<M::Codec>(M::MANIFEST, M::SCHEMA) }.encode(message, out)
+}
+
+/// Like [`Encoding::encode`], but also refuses a value that this build would misread. The check
+/// costs a lookup for each variant, so it is meant for stored values.
+#[doc(hidden)]
+pub fn encode_checked<M: RemoteMessage>(
+    encoding: &Encoding<M>,
+    message: &M,
+    out: &mut Vec<u8>,
+) -> Result<(), CodecError> {
+    let Descriptor { codec, manifest, .. } = *encoding.descriptor();
+    if codec == M::Codec::NAME && const { Descriptor::of::<M>() }.is_marked_in_vain() {
+        return Err(encoding
+            .descriptor()
+            .error(CodecFault::Encode(format::UNTRACEABLE.to_owned())));
+    }
+    let traced = match M::MADE {
+        _ if (codec, manifest) != (M::Codec::NAME, M::MANIFEST) => None,
+        // A composite is traced as a whole, provided that its parts may be traced.
+        Some(_) if cfg!(panic = "unwind") => M::Codec::LAYOUT.and_then(Traceable::trace),
+        Some(_) => None,
+        None => const { Descriptor::of::<M>() }.traced(),
+    };
+    let Some(traced) = traced else { return encoding.encode(message, out) };
+    let start = out.len();
+    catch_panic(|| M::Codec::encode_checked(message, out, traced)).map_err(|fault| {
+        out.truncate(start);
+        CodecError { manifest, codec, fault }
+    })
 }
 
 /// Runs the serialization or conversion code of a user's type, and converts a panic into a fault.

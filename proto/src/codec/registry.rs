@@ -5,14 +5,17 @@
 //! messages that peers may send, and must never be extended from peer input.
 
 use std::any::type_name;
+use std::collections::BTreeSet;
 use std::fmt;
+use std::sync::Arc;
 
 use thiserror::Error;
 
-use super::accepted::{Accepted, MAX_LIST_BYTES, MAX_NAMES};
+use super::accepted::{Accepted, EVOLVE, MAX_LIST_BYTES, MAX_NAMES};
 use super::macros::Linked;
 use super::{
-    Codec, CodecEntry, CodecError, MADE, RemoteMessage, catch_panic, composite, shorten, untyped,
+    Codec, CodecEntry, CodecError, LAYOUTS, MADE, RemoteMessage, catch_panic, composite, shorten,
+    untyped,
 };
 use crate::hash;
 
@@ -53,7 +56,7 @@ use crate::hash;
 /// registered, the bytes are invalid, or the name is registered for a different Rust type.
 #[derive(Debug, Clone)]
 pub struct CodecRegistry {
-    entries: Vec<&'static CodecEntry>,
+    entries: Arc<[&'static CodecEntry]>,
     fingerprint: u64,
 }
 
@@ -88,7 +91,7 @@ impl CodecRegistry {
     /// Returns `RegistryError::Duplicate` if a wire name occurs twice with a different origin or
     /// type.
     pub fn with_tables(self, tables: &[&'static [CodecEntry]]) -> Result<Self, RegistryError> {
-        Self::collect(self.entries.into_iter().chain(tables.iter().copied().flatten()))
+        Self::collect(self.iter().chain(tables.iter().copied().flatten()))
     }
 
     /// Adds wire names that have no Rust type, each with an optional schema hash.
@@ -112,7 +115,7 @@ impl CodecRegistry {
         self,
         names: impl IntoIterator<Item = (N, Option<u64>)>,
     ) -> Result<Self, RegistryError> {
-        let mut entries = self.entries.clone();
+        let mut entries = self.entries.to_vec();
         for (name, schema) in names {
             if self.find(name.as_ref()).is_none() {
                 entries.push(untyped::entry(name.as_ref(), schema)?);
@@ -161,8 +164,8 @@ impl CodecRegistry {
         decode_with(self.find(wire_name), wire_name, bytes)
     }
 
-    /// Returns a hash of the registry's wire names and schema hashes. The fingerprint depends on no
-    /// other input, so it is stable across builds and machines.
+    /// Returns a hash of the registry's wire names, schema hashes and `evolve` declarations. The
+    /// fingerprint depends on no other input, so it is stable across builds and machines.
     #[must_use]
     pub fn fingerprint(&self) -> u64 {
         self.fingerprint
@@ -191,8 +194,7 @@ impl CodecRegistry {
     pub fn parts(&self, max_bytes: usize) -> (Vec<String>, bool) {
         let mut parts = vec![String::new()];
         let mut bytes = 0;
-        for (count, entry) in self.entries.iter().enumerate() {
-            let line = entry.line();
+        for (count, line) in lines(&self.entries).enumerate() {
             bytes += line.len();
             if count >= MAX_NAMES || bytes > MAX_LIST_BYTES {
                 return (parts, false);
@@ -237,7 +239,7 @@ impl CodecRegistry {
         }
         entries.dedup_by_key(|entry| entry.key());
         let fingerprint = fingerprint(&entries);
-        Ok(Self { entries, fingerprint })
+        Ok(Self { entries: entries.into(), fingerprint })
     }
 }
 
@@ -311,8 +313,9 @@ pub enum DecodeError {
     /// type. The data is neither decoded nor modified, so a program with the stored hash can still
     /// read the data.
     #[error(
-        "`{wire_name}` is stored with schema {stored:016x} but has {here:016x} here: restore its \
-         layout and give the changed type a new version, or replace an entity's state via `Store`"
+        "`{wire_name}` is stored with schema {stored:016x} but has {here:016x} here: declare \
+         `evolve` to change the type in place, give the changed type a new version, or replace an \
+         entity's state via `Store`"
     )]
     SchemaMismatch {
         /// The type, as `codec:manifest`.
@@ -402,10 +405,41 @@ fn check_duplicate(
     Ok(())
 }
 
-/// Hashes the lines of all entries in registry order.
-fn fingerprint(entries: &[&'static CodecEntry]) -> u64 {
-    entries.iter().fold(hash::EMPTY, |hash, entry| hash::add(hash, entry.line().as_bytes()))
+/// Returns the lines of the accepted list in order: one for each entry, and one for each manifest
+/// that declares `evolve`.
+fn lines(entries: &[&'static CodecEntry]) -> impl Iterator<Item = String> {
+    let (before, after) = entries.split_at(entries.partition_point(|entry| entry.codec() < EVOLVE));
+    let marked = entries.iter().filter(|entry| entry.descriptor().evolution.is_marked);
+    let marked: BTreeSet<&str> = marked.map(|entry| entry.manifest()).collect();
+    let marks = marked.into_iter().map(|manifest| format!("{EVOLVE}:{manifest}\n"));
+    let line = |entry: &&CodecEntry| entry.line();
+    before.iter().map(line).chain(marks).chain(after.iter().map(line))
 }
+
+/// Hashes the lines of the accepted list. A node's fingerprint starts with [`LAYOUTS_PREFIX`].
+fn fingerprint(entries: &[&'static CodecEntry]) -> u64 {
+    let hash = lines(entries).fold(hash::EMPTY, |hash, line| hash::add(hash, line.as_bytes()));
+    let has_layouts = entries.iter().any(|entry| entry.key() == LAYOUTS);
+    if has_layouts {
+        LAYOUTS_PREFIX << PREFIX_SHIFT | hash::spread(hash) >> (u64::BITS - PREFIX_SHIFT)
+    } else {
+        hash
+    }
+}
+
+/// Returns whether the node with this fingerprint probably reads values through their layouts.
+///
+/// The first messages on a link precede the peer's list, which gives the certain answer. An earlier
+/// release has the prefix only by chance, and then merely skips a few frames.
+#[doc(hidden)]
+#[must_use]
+pub fn may_support_layouts(fingerprint: u64) -> bool {
+    fingerprint >> PREFIX_SHIFT == LAYOUTS_PREFIX
+}
+
+/// The upper 16 bits of the fingerprint of a node that supports layouts.
+const LAYOUTS_PREFIX: u64 = 0x4c59;
+const PREFIX_SHIFT: u32 = 48;
 
 /// A manifest for which two nodes have different schema hashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -28,6 +28,7 @@
 //! This module depends only on the registry and reads no files, so the caller decides where to
 //! store the table.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
@@ -39,10 +40,20 @@ use super::grammar::{is_codec_name, is_manifest};
 use super::{CodecRegistry, shorten};
 
 /// A table of manifests with their formats and schema hashes.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default)]
 pub struct SchemaTable {
     rows: LiteMap<String, ManifestRow>,
+    /// The manifests that may change in place. The text form lacks them, so they are not compared.
+    evolving: BTreeSet<String>,
 }
+
+impl PartialEq for SchemaTable {
+    fn eq(&self, other: &Self) -> bool {
+        self.rows == other.rows
+    }
+}
+
+impl Eq for SchemaTable {}
 
 /// The formats and the schema hash of a manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,7 +78,7 @@ pub enum Change {
         manifest: String,
     },
     /// The schema hash has changed or was removed. Messages from peers with a different hash are
-    /// refused, so a changed type needs a new manifest.
+    /// refused, so a changed type needs `evolve` or a new manifest.
     Schema {
         /// The manifest.
         manifest: String,
@@ -105,6 +116,12 @@ pub enum Change {
         /// The removed format.
         codec: String,
     },
+    /// The schema hash of a type that declares `evolve` has changed. This change counts as
+    /// compatible, because builds match the type's fields by name.
+    Evolved {
+        /// The manifest.
+        manifest: String,
+    },
 }
 
 /// An error parsing a line of a schema table.
@@ -124,12 +141,17 @@ impl SchemaTable {
         let mut entries: Vec<_> = registry.iter().collect();
         entries.sort_by_key(|entry| (entry.manifest(), entry.rank(), entry.codec()));
         let mut rows = LiteMap::<String, ManifestRow>::new();
+        let mut evolving = BTreeSet::new();
         for entry in entries {
+            let descriptor = entry.descriptor();
+            if entry.rank() == 0 && descriptor.evolution.is_marked && descriptor.can_evolve() {
+                evolving.insert(entry.manifest().to_owned());
+            }
             let new = || ManifestRow { codecs: Vec::new(), schema: entry.schema() };
             let row = rows.entry(entry.manifest().to_owned()).or_insert_with(new);
             row.codecs.push(entry.codec().to_owned());
         }
-        Self { rows }
+        Self { rows, evolving }
     }
 
     /// Returns the changes from this table to `later`, ordered by manifest.
@@ -141,6 +163,12 @@ impl SchemaTable {
             match later.rows.get(manifest) {
                 None => changes.push(Change::Gone { manifest: manifest.clone() }),
                 Some(after) => before.changes_to(after, manifest, &mut changes),
+            }
+        }
+        for change in &mut changes {
+            if matches!(change, Change::Schema { .. }) && later.evolving.contains(change.manifest())
+            {
+                *change = Change::Evolved { manifest: change.manifest().to_owned() };
             }
         }
         let added = later.rows.keys().filter(|manifest| !self.rows.contains_key(*manifest));
@@ -202,7 +230,10 @@ impl Change {
             | Self::Schema { .. }
             | Self::FirstCodec { .. }
             | Self::CodecGone { .. } => true,
-            Self::Added { .. } | Self::SchemaAdded { .. } | Self::CodecAdded { .. } => false,
+            Self::Added { .. }
+            | Self::SchemaAdded { .. }
+            | Self::CodecAdded { .. }
+            | Self::Evolved { .. } => false,
         }
     }
 
@@ -212,6 +243,7 @@ impl Change {
         match self {
             Self::Added { manifest }
             | Self::Gone { manifest }
+            | Self::Evolved { manifest }
             | Self::Schema { manifest, .. }
             | Self::SchemaAdded { manifest }
             | Self::FirstCodec { manifest, .. }
@@ -233,6 +265,7 @@ impl fmt::Display for Change {
             Self::Schema { before, after: None, .. } => {
                 write!(f, "has lost its schema {before:016x}")
             }
+            Self::Evolved { .. } => f.write_str("has evolved"),
             Self::SchemaAdded { .. } => f.write_str("has gained a schema"),
             Self::FirstCodec { before, after, .. } => {
                 write!(f, "is sent as {after}, no longer as {before}")
@@ -270,7 +303,7 @@ impl FromStr for SchemaTable {
             let (manifest, row) = row.ok_or_else(error)?;
             rows.insert(manifest, row);
         }
-        Ok(Self { rows })
+        Ok(Self { rows, evolving: BTreeSet::new() })
     }
 }
 

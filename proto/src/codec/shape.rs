@@ -23,6 +23,15 @@ impl Shape {
         shapes.insert(Arc::clone(manifest), Arc::clone(self));
     }
 
+    /// Returns the manifests of the parts.
+    pub(super) fn manifests(&self) -> Vec<&'static str> {
+        match self {
+            Self::Plain(manifest) => vec![manifest],
+            Self::Result(ok, err) => [ok.manifests(), err.manifests()].concat(),
+            Self::Option(part) | Self::Vec(part) => part.manifests(),
+        }
+    }
+
     /// Returns the shape of the composite with this manifest, if the program has used its type.
     pub(super) fn find(manifest: &str) -> Option<Arc<Self>> {
         SHAPES.read().unwrap_or_else(PoisonError::into_inner).get(manifest).cloned()

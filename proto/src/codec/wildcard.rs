@@ -50,9 +50,11 @@ pub static ANY_FORMAT: &[CodecEntry] = &[
     wildcard_entry::<4>(),
     wildcard_entry::<5>(),
 ];
-/// The registry entry by which every node of this release announces that it decodes framed
-/// composites.
-pub static ANY_FRAMED: &[CodecEntry] = &[wildcard_entry::<7>()];
+/// The registry entries by which every node of this release announces that it decodes framed
+/// composites, and that it reads values through their layouts.
+pub static ANY_FRAMED: &[CodecEntry] = &[wildcard_entry::<7>(), wildcard_entry::<8>()];
+/// The name by which a node announces that it reads values through their layouts.
+pub const LAYOUTS: (&str, &str) = ("layout", "tellwire.v1.Layouts");
 /// The wildcard manifest that matches all framed composites.
 pub const FRAMED_PARTS: &str = "tellwire.v1.Parts";
 /// The wildcard manifest that matches every manifest in its format.
@@ -63,7 +65,7 @@ pub const ANY_REPLY: &str = "tellwire.v1.Reply";
 /// only from bincode, and do not list this manifest.
 pub const MADE_IN_JSON: &str = "tellwire.v1.made";
 /// The wildcard names, as pairs of a tellwire format and a wildcard manifest.
-const NAMES: [(&str, &str); 8] = [
+const NAMES: [(&str, &str); 9] = [
     ("json", ANYTHING),
     ("bincode", ANYTHING),
     ("cbor", ANYTHING),
@@ -72,4 +74,5 @@ const NAMES: [(&str, &str); 8] = [
     ("protobuf", ANYTHING),
     ("json", MADE_IN_JSON),
     (FRAMED, FRAMED_PARTS),
+    LAYOUTS,
 ];

@@ -127,7 +127,7 @@ codes! {
     AuthSecretMismatch "auth.secret_mismatch" "nodes have different optional shared secrets",
     Truncated "truncated" "further diagnostics were omitted",
     MessageUndecodable "message.undecodable" "replies cannot be decoded",
-    MessageUnguarded "message.unguarded" "type is stored in a positional format without a schema hash",
+    MessageUnguarded "message.unguarded" "type is stored in a positional format without a layout",
     EntityMessagesFailing "entity.messages_failing" "stored messages cannot be delivered",
     EntitySchedulesDiffer "entity.schedules_differ" "entity hosts declare different schedules",
     EntityOtherSystem "entity.other_system" "entity store belongs to another system",
@@ -138,6 +138,7 @@ codes! {
     MessageUnreadable "message.unreadable" "stored value cannot be decoded by the build that wrote it",
     EntityOutcomeDiscarded "entity.outcome_discarded" "outcome of a task's own request or task was discarded",
     EntityIndexStale "entity.index_stale" "entity index holds the values of another function",
+    MessageFieldsDropped "message.fields_dropped" "state has fields that this build does not know, and deletes",
 }
 
 impl Code {

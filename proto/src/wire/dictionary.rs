@@ -143,6 +143,17 @@ impl Definitions {
         self.find(text).or_else(|| self.define(text))
     }
 
+    /// Assigns another id to `text`, which neither `intern` nor `find` returns. Returns `None` in
+    /// the same cases as `intern`.
+    #[doc(hidden)]
+    pub fn define_separately(&mut self, text: &str) -> Option<TextId> {
+        checked_text(text.as_bytes()).ok()?;
+        let id = u16::try_from(self.texts.len() + 1).ok().and_then(TextId::new)?;
+        self.bytes = Some(self.bytes + text.len()).filter(|bytes| *bytes <= DICTIONARY_BYTES)?;
+        self.texts.push(text.into());
+        Some(id)
+    }
+
     /// Removes all strings, which invalidates all assigned ids.
     pub fn clear(&mut self) {
         self.ids.clear();
@@ -175,16 +186,8 @@ impl Definitions {
     }
 
     fn define(&mut self, text: &str) -> Option<TextId> {
-        checked_text(text.as_bytes()).ok()?;
-        let id = u16::try_from(self.texts.len() + 1).ok().and_then(TextId::new)?;
-        let bytes = self.bytes + text.len();
-        if bytes > DICTIONARY_BYTES {
-            return None;
-        }
-        let text: Arc<str> = text.into();
-        self.ids.insert(Arc::clone(&text), id);
-        self.texts.push(text);
-        self.bytes = bytes;
+        let id = self.define_separately(text)?;
+        self.ids.insert(Arc::clone(self.texts.last()?), id);
         Some(id)
     }
 }

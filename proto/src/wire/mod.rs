@@ -247,6 +247,8 @@ impl FrameKind {
     pub const ROSTER: Self = Self(14);
     /// The notice that the caller of an ask has stopped waiting.
     pub const CANCEL: Self = Self(15);
+    /// The format of the messages that use a wire name, including the sender's layout.
+    pub const DESCRIBE: Self = Self(16);
 }
 
 /// A violation of the wire format.

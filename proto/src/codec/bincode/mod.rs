@@ -10,13 +10,14 @@ mod read;
 mod tests;
 mod write;
 
-use serde::Serialize;
 use serde::de::{DeserializeOwned, DeserializeSeed};
+use serde::{Deserialize, Serialize};
 
-pub(super) use self::read::ReadError;
-use self::read::{FormatError, Reader};
+use self::read::FormatError;
+pub(super) use self::read::{ReadError, Reader};
 use self::write::Writer;
 use super::guard::{Budget, Guard};
+use super::layout::{Traceable, Traced};
 use super::{Codec, CodecFault, Part};
 
 /// The bincode 2 codec: little-endian, with variable-length integers and messages of up to 64 MiB.
@@ -24,10 +25,10 @@ use super::{Codec, CodecFault, Part};
 /// Bincode is the default format, intended for Rust programs that share their message types. Few
 /// libraries exist for other languages.
 ///
-/// The format is compact and fast, but not self-describing. The order and types of the fields
-/// define the schema, so a changed type needs a new manifest. The serde attributes `flatten`,
-/// `tag`, `untagged`, `skip` and `skip_serializing_if` require a self-describing format and are not
-/// supported.
+/// The format is compact and fast, because it contains no names. Links and stores describe each
+/// type's layout once instead, so a build with a changed type reads a value by name or refuses it.
+/// The serde attributes `flatten`, `tag`, `untagged` and `skip_serializing_if`, and `skip` on any
+/// but the last variants, require a self-describing format and are not supported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bincode;
 
@@ -39,6 +40,7 @@ impl Bincode {
 impl<M: Serialize + DeserializeOwned> Codec<M> for Bincode {
     const NAME: &'static str = "bincode";
     const PART: Option<Part<M>> = Some(Part::of_serde());
+    const LAYOUT: Option<Traceable> = Some(Traceable::of::<M>());
 
     #[inline]
     fn encode(message: &M, out: &mut Vec<u8>) -> Result<(), CodecFault> {
@@ -48,6 +50,10 @@ impl<M: Serialize + DeserializeOwned> Codec<M> for Bincode {
     #[inline]
     fn decode(bytes: &[u8]) -> Result<M, CodecFault> {
         Values::decode(bytes, |values| values.read())
+    }
+
+    fn encode_checked(message: &M, out: &mut Vec<u8>, traced: &Traced) -> Result<(), CodecFault> {
+        append_checked(message, out, traced)
     }
 }
 
@@ -127,9 +133,32 @@ impl FormatError {
 
 /// Encodes `message` directly onto the end of `out`. Fails if the encoding exceeds `limit` bytes.
 #[inline]
-fn append<M: Serialize>(message: &M, out: &mut Vec<u8>, limit: usize) -> Result<(), CodecFault> {
-    let result = message.serialize(&mut Writer { out, remaining: limit, limit });
+pub(super) fn append<M: Serialize>(
+    message: &M,
+    out: &mut Vec<u8>,
+    limit: usize,
+) -> Result<(), CodecFault> {
+    let result = message.serialize(&mut Writer { out, remaining: limit, limit, check: () });
     result.map_err(|error| *error.0)
+}
+
+/// Like `append`, but fails on a variant that the type would read as another variant.
+pub(super) fn append_checked<M: Serialize>(
+    message: &M,
+    out: &mut Vec<u8>,
+    traced: &Traced,
+) -> Result<(), CodecFault> {
+    let limit = Bincode::MAX_BYTES;
+    let result = message.serialize(&mut Writer { out, remaining: limit, limit, check: traced });
+    result.map_err(|error| *error.0)
+}
+
+/// Removes a number from the front of `input`.
+pub(super) fn take_number(input: &mut &[u8]) -> Result<u64, CodecFault> {
+    let mut reader = Reader::new(input);
+    let number = u64::deserialize(&mut reader).map_err(CodecFault::decode)?;
+    *input = reader.remaining;
+    Ok(number)
 }
 
 // Varint prefixes. A first byte below 251 is the value itself; otherwise, the byte gives the width

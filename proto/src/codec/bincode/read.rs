@@ -15,8 +15,8 @@ use serde::de::{
 use super::{U16, U32, U64, U128};
 
 /// A deserializer that consumes a byte slice from the front.
-pub(super) struct Reader<'de> {
-    pub(super) remaining: &'de [u8],
+pub(in crate::codec) struct Reader<'de> {
+    pub(in crate::codec) remaining: &'de [u8],
     /// The format-level cause of the decoding error, if known.
     pub(super) format_error: Option<FormatError>,
 }
@@ -36,7 +36,7 @@ pub(super) enum FormatError {
 pub(in crate::codec) struct ReadError;
 
 impl<'de> Reader<'de> {
-    pub(super) fn new(bytes: &'de [u8]) -> Self {
+    pub(in crate::codec) fn new(bytes: &'de [u8]) -> Self {
         Self { remaining: bytes, format_error: None }
     }
 

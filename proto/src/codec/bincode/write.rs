@@ -23,14 +23,35 @@ use serde::ser::{
 
 use super::{U16, U32, U64, U128};
 use crate::codec::CodecFault;
+use crate::codec::layout::Traced;
 
 /// A serializer that appends to a buffer, up to a size limit.
-pub(super) struct Writer<'a> {
+pub(super) struct Writer<'a, C> {
     pub(super) out: &'a mut Vec<u8>,
     /// The number of bytes that may still be written.
     pub(super) remaining: usize,
     /// The size limit in bytes, which is the initial value of `remaining`.
     pub(super) limit: usize,
+    pub(super) check: C,
+}
+
+/// The check of each variant that is written. Tells use `()`, which costs nothing.
+pub(super) trait VariantCheck {
+    /// Returns whether the variant would be read as another variant.
+    fn is_misread(&self, enum_name: &str, index: u32, variant: &str) -> bool;
+}
+
+impl VariantCheck for () {
+    #[inline(always)]
+    fn is_misread(&self, _: &str, _: u32, _: &str) -> bool {
+        false
+    }
+}
+
+impl VariantCheck for &Traced {
+    fn is_misread(&self, enum_name: &str, index: u32, variant: &str) -> bool {
+        self.misreads(enum_name, index, variant)
+    }
 }
 
 /// An encoding error. The error is boxed to fit a machine word, because the result of every field
@@ -38,7 +59,7 @@ pub(super) struct Writer<'a> {
 #[derive(Debug)]
 pub(super) struct WriteError(pub(super) Box<CodecFault>);
 
-impl Writer<'_> {
+impl<C: VariantCheck> Writer<'_, C> {
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> Result<(), WriteError> {
         match self.remaining.checked_sub(bytes.len()) {
@@ -63,6 +84,14 @@ impl Writer<'_> {
         }
     }
 
+    #[inline(always)]
+    fn write_variant(&mut self, name: &str, index: u32, variant: &str) -> Result<(), WriteError> {
+        if self.check.is_misread(name, index, variant) {
+            return Err(follows_skipped_variant(name, variant));
+        }
+        self.write_varint(index.into())
+    }
+
     /// Writes the length of a list or a map.
     #[inline]
     fn write_length(&mut self, length: Option<usize>) -> Result<(), WriteError> {
@@ -84,6 +113,14 @@ fn unknown_length() -> WriteError {
         "the length of a list or map must be known in advance, which the serde attribute \
          `flatten` prevents",
     )))
+}
+
+#[cold]
+fn follows_skipped_variant(name: &str, variant: &str) -> WriteError {
+    WriteError(Box::new(CodecFault::Encode(format!(
+        "`{name}::{variant}` would be read as another variant, because it follows a variant with \
+         `#[serde(skip)]`; move the skipped variant to the end"
+    ))))
 }
 
 /// Zigzag-encodes an integer: 0, -1, 1, -2, 2, … become 0, 1, 2, 3, 4, …
@@ -119,7 +156,7 @@ macro_rules! fixed_width {
     )*};
 }
 
-impl Serializer for &mut Writer<'_> {
+impl<C: VariantCheck> Serializer for &mut Writer<'_, C> {
     type Ok = ();
     type Error = WriteError;
     type SerializeSeq = Self;
@@ -193,11 +230,11 @@ impl Serializer for &mut Writer<'_> {
     #[inline]
     fn serialize_unit_variant(
         self,
-        _: &'static str,
+        name: &'static str,
         variant: u32,
-        _: &'static str,
+        variant_name: &'static str,
     ) -> Result<(), WriteError> {
-        self.write_varint(variant.into())
+        self.write_variant(name, variant, variant_name)
     }
 
     #[inline]
@@ -212,12 +249,12 @@ impl Serializer for &mut Writer<'_> {
     #[inline]
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
         self,
-        _: &'static str,
+        name: &'static str,
         variant: u32,
-        _: &'static str,
+        variant_name: &'static str,
         value: &T,
     ) -> Result<(), WriteError> {
-        self.write_varint(variant.into())?;
+        self.write_variant(name, variant, variant_name)?;
         value.serialize(self)
     }
 
@@ -240,12 +277,12 @@ impl Serializer for &mut Writer<'_> {
     #[inline]
     fn serialize_tuple_variant(
         self,
-        _: &'static str,
+        name: &'static str,
         variant: u32,
-        _: &'static str,
+        variant_name: &'static str,
         _: usize,
     ) -> Result<Self, WriteError> {
-        self.write_varint(variant.into())?;
+        self.write_variant(name, variant, variant_name)?;
         Ok(self)
     }
 
@@ -280,7 +317,7 @@ impl Serializer for &mut Writer<'_> {
 /// Implements serde's compound serializers, which write their elements consecutively.
 macro_rules! impl_compound {
     ($($compound:ident: $part:ident,)*) => {$(
-        impl $compound for &mut Writer<'_> {
+        impl<C: VariantCheck> $compound for &mut Writer<'_, C> {
             type Ok = ();
             type Error = WriteError;
 
@@ -306,7 +343,7 @@ impl_compound! {
 
 macro_rules! impl_named_compound {
     ($($compound:ident,)*) => {$(
-        impl $compound for &mut Writer<'_> {
+        impl<C: VariantCheck> $compound for &mut Writer<'_, C> {
             type Ok = ();
             type Error = WriteError;
 
@@ -329,7 +366,7 @@ macro_rules! impl_named_compound {
 
 impl_named_compound! { SerializeStruct, SerializeStructVariant, }
 
-impl SerializeMap for &mut Writer<'_> {
+impl<C: VariantCheck> SerializeMap for &mut Writer<'_, C> {
     type Ok = ();
     type Error = WriteError;
 

@@ -1,0 +1,234 @@
+//! Descriptors: what this program knows about one version and codec of a type, without the type.
+
+use super::words::Written;
+use crate::codec::framed::LINKED;
+use crate::codec::layout::{Traceable, Traced};
+use crate::codec::{AreTaken, Codec, CodecError, CodecFault, Encoding, RemoteMessage};
+
+/// A wire name, with the properties that two builds compare.
+#[derive(Debug, Clone, Copy)]
+pub struct Descriptor {
+    /// The name of the codec.
+    pub codec: &'static str,
+    /// The manifest of the version.
+    pub manifest: &'static str,
+    /// The schema hash, if one is compared.
+    pub schema: Option<u64>,
+    /// The declarations about changes of the type.
+    pub evolution: Evolution,
+    pub(in crate::codec) parts: Option<Parts>,
+    /// Whether this is a version to which values are converted before they are sent.
+    pub(in crate::codec) is_older: bool,
+    traceable: Option<Traceable>,
+}
+
+/// The parts of a composite.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::codec) struct Parts {
+    pub(in crate::codec) accepted: AreTaken,
+    pub(in crate::codec) list: fn(&mut Vec<Descriptor>),
+}
+
+/// The options `evolve`, `ignore` and `earlier` of a registration.
+#[derive(Debug, Clone, Copy)]
+pub struct Evolution {
+    /// Whether the type may change in place.
+    pub is_marked: bool,
+    /// The paths of the fields that this build discards.
+    pub ignored: &'static [&'static str],
+    /// The format of the values that were stored without a layout.
+    pub earlier: Option<&'static str>,
+}
+
+/// Returns the format in which this build stores a type, for the `earlier` option of a later build.
+///
+/// The format contains the type's layout, unless the type's codec is not bincode or the layout
+/// cannot be traced.
+///
+/// # Examples
+///
+/// ```
+/// use tellwire::codec::{Bincode, stored_format};
+///
+/// #[derive(serde::Serialize, serde::Deserialize)]
+/// struct Account {
+///     cents: u64,
+/// }
+///
+/// tellwire::remote_messages! {
+///     table BANK, codec = Bincode;
+///     "doc.format.v1.Account" => Account,
+/// }
+///
+/// assert!(stored_format::<Account>().ends_with("=struct(cents:u64)"));
+/// ```
+#[must_use]
+pub fn stored_format<M: RemoteMessage>() -> String {
+    const { Descriptor::of::<M>() }.format()
+}
+
+impl Descriptor {
+    /// Creates the descriptor of a wire name without a Rust type.
+    #[must_use]
+    pub const fn untyped(codec: &'static str, manifest: &'static str) -> Self {
+        let evolution = Evolution::NONE;
+        Self {
+            codec,
+            manifest,
+            schema: None,
+            evolution,
+            parts: None,
+            is_older: false,
+            traceable: None,
+        }
+    }
+
+    /// Returns the descriptor of a type's current version in its own codec.
+    ///
+    /// Call this function in a constant, so that no tracer is compiled for a type that needs none.
+    #[must_use]
+    pub const fn of<M: RemoteMessage>() -> Self {
+        let parts = match M::ENCODINGS {
+            [[newest, ..], ..] => Encoding::descriptor(newest).parts,
+            _ => None,
+        };
+        let descriptor = Self::new::<M, M::Codec>(M::MANIFEST);
+        Self { schema: M::SCHEMA, evolution: M::EVOLUTION, parts, ..descriptor }
+    }
+
+    pub(in crate::codec) const fn new<M, C: Codec<M>>(manifest: &'static str) -> Self {
+        // tellwire's own types never change, and a composite is described by its parts.
+        let traceable = match manifest.as_bytes() {
+            [b't', b'e', b'l', b'l', b'w', b'i', b'r', b'e', b'.', b'v', ..] => None,
+            _ => C::LAYOUT,
+        };
+        Self { traceable, ..Self::untyped(C::NAME, manifest) }
+    }
+
+    /// Replaces the schema hash.
+    #[must_use]
+    pub const fn with_schema(self, schema: Option<u64>) -> Self {
+        Self { schema, ..self }
+    }
+
+    /// Returns the type's layout, which is traced on first use.
+    #[must_use]
+    pub fn traced(&self) -> Option<&'static Traced> {
+        // The type's code may unwrap the tracer's error, which would end such a program.
+        let is_requested = self.evolution.is_marked || self.evolution.earlier.is_some();
+        self.traceable.filter(|_| cfg!(panic = "unwind") || is_requested)?.trace()
+    }
+
+    /// Returns this descriptor as if the type declared `evolve`, because another build does.
+    #[must_use]
+    pub fn marked_if(self, is_marked: bool) -> Self {
+        if is_marked { Self { evolution: self.evolution.evolve(), ..self } } else { self }
+    }
+
+    /// Returns whether a reader can match the fields of this type by name.
+    #[must_use]
+    pub fn can_evolve(&self) -> bool {
+        has_names(self.codec) || self.traced().is_some()
+    }
+
+    /// Returns the descriptors of a composite's parts, each in its preferred codec.
+    #[must_use]
+    pub fn part_descriptors(&self) -> Vec<Self> {
+        let mut descriptors = Vec::new();
+        if let Some(parts) = self.parts {
+            (parts.list)(&mut descriptors);
+        }
+        descriptors
+    }
+
+    /// Returns the check whether a peer accepts all parts, or `None` unless this is a composite.
+    #[must_use]
+    pub fn parts_accepted(&self) -> Option<AreTaken> {
+        self.parts.map(|parts| parts.accepted)
+    }
+
+    /// Creates an error for a value of this type.
+    #[must_use]
+    pub fn error(&self, fault: CodecFault) -> CodecError {
+        CodecError { manifest: self.manifest, codec: self.codec, fault }
+    }
+
+    /// Appends this descriptor, or those of its parts if it is a composite.
+    pub(in crate::codec) fn list_as_part(&self, out: &mut Vec<Self>) {
+        match self.parts {
+            Some(parts) => (parts.list)(out),
+            None => out.push(*self),
+        }
+    }
+
+    /// Returns the format of the values that this encoding writes.
+    #[must_use]
+    pub fn format(&self) -> String {
+        let mut format = self.written().to_string();
+        for part in self.part_descriptors().iter().map(Self::written).filter(Written::has_words) {
+            format = format!("{format} {part}");
+        }
+        format
+    }
+
+    /// Returns whether the type declares `evolve` in bincode, but has no layout. Its values are
+    /// refused, because a change of the type would go unnoticed.
+    pub(in crate::codec) fn is_marked_in_vain(&self) -> bool {
+        self.evolution.is_marked && self.traceable.is_some() && self.traced().is_none()
+    }
+
+    /// Returns the evolving registration of an older version, whose encoding knows only the type.
+    fn registered_older(&self) -> Option<Self> {
+        let layout = |descriptor: &Self| descriptor.marked_if(true).traced().map(Traced::hash);
+        let entries = LINKED.get(self.manifest).filter(|_| self.is_older)?;
+        let mut registered = entries.iter().map(|entry| *entry.descriptor());
+        registered.find(|it| {
+            it.evolution.is_marked && it.codec == self.codec && layout(it) == layout(self)
+        })
+    }
+
+    pub(super) fn written(&self) -> Written<'static> {
+        if let Some(registered) = self.registered_older() {
+            return registered.written();
+        }
+        let traced = self.traced();
+        Written {
+            codec: self.codec,
+            manifest: self.manifest,
+            schema: self.schema,
+            layout_hash: traced.map(Traced::hash),
+            layout_text: traced.map(Traced::text),
+            is_marked: self.evolution.is_marked
+                && (has_names(self.codec) || self.traceable.is_some()),
+        }
+    }
+}
+
+impl Evolution {
+    /// No declarations.
+    pub const NONE: Self = Self { is_marked: false, ignored: &[], earlier: None };
+
+    /// Adds `evolve`.
+    #[must_use]
+    pub const fn evolve(self) -> Self {
+        Self { is_marked: true, ..self }
+    }
+
+    /// Adds `ignore`, which implies `evolve`.
+    #[must_use]
+    pub const fn ignore(self, ignored: &'static [&'static str]) -> Self {
+        assert!(self.ignored.is_empty(), "list all ignored fields in a single `ignore(…)`");
+        Self { ignored, ..self.evolve() }
+    }
+
+    /// Adds `earlier`.
+    #[must_use]
+    pub const fn earlier(self, format: &'static str) -> Self {
+        Self { earlier: Some(format), ..self }
+    }
+}
+
+/// Returns whether a codec writes the names of fields and variants.
+pub(super) fn has_names(codec: &str) -> bool {
+    matches!(codec, "json" | "messagepack" | "cbor")
+}

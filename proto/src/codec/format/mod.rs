@@ -1,0 +1,36 @@
+//! Formats: the text that tells a reader how a value was written.
+//!
+//! A format is a wire name, followed by words that are separated by spaces:
+//!
+//! | Word | Meaning |
+//! |---|---|
+//! | 16 hexadecimal digits, directly after the wire name | The schema hash |
+//! | `~<hash>=<text>` | The [layout](super::layout). A store keeps the text separately. An empty text was too long for its message. |
+//! | `!evolve` | The writer has declared `evolve`. |
+//! | Another wire name | A part of a composite, to which the following words belong |
+//!
+//! ```text
+//! bincode:bank.v1.Account 0000000000001111 ~5d0c6e0f3b7a9c21=struct(cents:u64)
+//! bincode:<name of a Vec> bincode:bank.v1.Account 0000000000001111 ~5d0c6e0f3b7a9c21=…
+//! ```
+//!
+//! A format describes one value, never a type or a journal as a whole, so a wrong program can mark
+//! only what it wrote. Every release skips the words that it does not know.
+
+mod cache;
+mod conversion;
+mod descriptor;
+mod plan;
+#[cfg(test)]
+mod tests;
+mod words;
+
+pub use self::conversion::{Conversion, Converted, KeptFields};
+pub(super) use self::descriptor::Parts;
+pub use self::descriptor::{Descriptor, Evolution, stored_format};
+pub(super) use self::plan::UNTRACEABLE;
+pub use self::plan::{LocalTypes, Usage};
+pub use self::words::{
+    Written, add_layout_texts, fit_format, parse, remove_layout_texts, without_layouts,
+};
+pub use super::layout::{MAX_LAYOUT_BYTES, Traceable, Traced, layout_hash};

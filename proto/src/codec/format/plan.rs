@@ -1,0 +1,224 @@
+//! The decision how a value of a given format is read: unchanged, after a conversion, or not at all.
+
+use super::cache::{self, InvalidLayout};
+use super::conversion::{Conversion, Part, Treatment};
+use super::descriptor::{Descriptor, has_names};
+use super::words::{Written, parse};
+use crate::codec::layout::{Matching, Traced, UnknownFields};
+use crate::codec::shape::Shape;
+use crate::codec::{CodecRegistry, DecodeError, FRAMED, MADE};
+
+/// The types with which this program reads a value.
+#[derive(Debug, Clone, Copy)]
+pub struct LocalTypes<'a> {
+    /// The node's registry.
+    pub registry: &'a CodecRegistry,
+    /// The types that the reader names, which need not be registered. The first is the type of the
+    /// value. A composite must have published its shapes.
+    pub own: &'a [Descriptor],
+}
+
+/// What a value is read for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Usage {
+    /// A message or a reply on a link.
+    Message,
+    /// A stored value that the reader does not write back.
+    Stored,
+    /// A value in a shared state, for which schema hashes are not compared.
+    Shared,
+    /// An entity's state, which the reader writes back, and which therefore must not lose a field.
+    State,
+    /// The snapshot of a fold, in which a default is as wrong as a lost field.
+    Snapshot,
+}
+
+/// The source of a writer's layout.
+#[derive(Clone, Copy)]
+enum WriterLayout<'a> {
+    /// The layout is this program's.
+    Same,
+    Text(&'a str),
+    Unknown,
+}
+
+impl<'a> LocalTypes<'a> {
+    /// Returns the types of a reader that knows only the registry.
+    #[must_use]
+    pub fn registered(registry: &'a CodecRegistry) -> Self {
+        Self { registry, own: &[] }
+    }
+
+    /// Decides how to read the values of a format. Returns `None` if the bytes can be decoded as
+    /// they are.
+    ///
+    /// # Errors
+    /// Returns `DecodeError` if no value of the format can be read.
+    pub fn plan(&self, format: &str, usage: Usage) -> Result<Option<Conversion>, DecodeError> {
+        let Some(value) = parse(format).next() else { return Ok(None) };
+        let shape = value.manifest.starts_with(MADE).then(|| Shape::find(value.manifest)).flatten();
+        let manifests = shape.as_ref().map_or_else(|| vec![value.manifest], |it| it.manifests());
+        if usage != Usage::Shared {
+            for written in parse(format) {
+                let is_snapshot = usage == Usage::Snapshot && manifests.contains(&written.manifest);
+                // Inside a bincode composite, every part is written by position.
+                let has_names = has_names(written.codec)
+                    && !(value.codec == BINCODE && manifests.contains(&written.manifest));
+                self.check_schema(written, usage, has_names && !is_snapshot)?;
+            }
+        }
+        if ![BINCODE, FRAMED].contains(&value.codec) {
+            return Ok(None);
+        }
+        let is_current = self.own.first().is_some_and(|own| own.manifest == value.manifest);
+        let may_keep = is_current && shape.is_none();
+        let part = |manifest: &&str| {
+            let local = self.find(BINCODE, manifest)?;
+            let written = parse(format).find(|it| (it.codec, it.manifest) == (BINCODE, manifest));
+            Some(plan_part(written.unwrap_or_default(), local, usage, may_keep))
+        };
+        let parts = manifests.iter().filter_map(part).collect();
+        Conversion::new(parts, shape, value.codec == FRAMED)
+    }
+
+    /// Returns whether the writer or this program has declared `evolve` for a type of the format.
+    #[must_use]
+    pub fn is_evolving(&self, format: &str) -> bool {
+        parse(format).any(|written| written.is_marked)
+            || self.types_of(format).iter().any(|local| local.evolution.is_marked)
+    }
+
+    /// Returns this program's formats of the types whose layouts a format lacks, and for which no
+    /// `earlier` is declared.
+    #[must_use]
+    pub fn undescribed(&self, format: &str) -> Vec<String> {
+        let is_undescribed = |local: &Descriptor| {
+            let written = parse(format).find(|written| written.manifest == local.manifest);
+            let layout =
+                |traced| writer_layout(written.unwrap_or_default(), local, traced, Usage::Stored);
+            matches!(local.traced().map(layout), Some(WriterLayout::Unknown))
+        };
+        self.types_of(format).into_iter().filter(is_undescribed).map(|it| it.format()).collect()
+    }
+
+    /// Returns this program's types for a format: that of the value, or those of its parts.
+    #[must_use]
+    pub fn types_of(&self, format: &str) -> Vec<Descriptor> {
+        let Some(value) = parse(format).next() else { return Vec::new() };
+        let Some(shape) = Shape::find(value.manifest) else {
+            return Vec::from_iter(self.find(value.codec, value.manifest));
+        };
+        let manifests = shape.manifests();
+        let has_manifest = |local: &Descriptor| manifests.contains(&local.manifest);
+        let registered = self.registry.iter().map(|entry| *entry.descriptor());
+        let mut types: Vec<_> = self.own_types().chain(registered).filter(has_manifest).collect();
+        types.sort_by_key(|local| local.manifest);
+        types.dedup_by_key(|local| local.manifest);
+        types
+    }
+
+    /// Fails if the two builds have different schema hashes, and cannot match fields by name.
+    fn check_schema(
+        &self,
+        written: Written<'_>,
+        usage: Usage,
+        has_names: bool,
+    ) -> Result<(), DecodeError> {
+        let Some(local) = self.find(written.codec, written.manifest) else { return Ok(()) };
+        let hashes = written.schema.zip(local.schema).filter(|(stored, here)| stored != here);
+        let Some((stored, here)) = hashes else { return Ok(()) };
+        let local = local.marked_if(written.is_marked);
+        let has_layouts = || {
+            let writer = local.traced().map(|traced| writer_layout(written, &local, traced, usage));
+            !matches!(writer, None | Some(WriterLayout::Unknown))
+        };
+        if local.evolution.is_marked && (has_names || has_layouts()) {
+            return Ok(());
+        }
+        let wire_name = format!("{}:{}", written.codec, written.manifest);
+        Err(DecodeError::SchemaMismatch { wire_name, stored, here })
+    }
+
+    fn find(&self, codec: &str, manifest: &str) -> Option<Descriptor> {
+        let registered = self.registry.find_parts(codec, manifest).map(|entry| *entry.descriptor());
+        let own = self.own_types().find(|own| (own.codec, own.manifest) == (codec, manifest));
+        let schema = own.and_then(|own| own.schema).or(registered.and_then(|it| it.schema));
+        own.or(registered).map(|local| local.with_schema(schema))
+    }
+
+    fn own_types(&self) -> impl Iterator<Item = Descriptor> {
+        self.own.iter().flat_map(|own| [*own].into_iter().chain(own.part_descriptors()))
+    }
+}
+
+fn plan_part(written: Written<'_>, local: Descriptor, usage: Usage, may_keep: bool) -> Part {
+    let local = local.marked_if(written.is_marked);
+    let is_marked = local.evolution.is_marked;
+    let Some(traced) = local.traced() else {
+        let is_refused = local.is_marked_in_vain();
+        let treatment =
+            if is_refused { Treatment::Refused(UNTRACEABLE) } else { Treatment::Unchanged };
+        return Part { local, treatment, mismatch: None };
+    };
+    let treatment = match writer_layout(written, &local, traced, usage) {
+        WriterLayout::Unknown if written.is_marked && written.layout_hash.is_none() => {
+            Treatment::Refused(UNTRACEABLE)
+        }
+        WriterLayout::Text("") if written.layout_text.is_some() => Treatment::Refused(TOO_LONG),
+        WriterLayout::Unknown if is_marked && usage != Usage::Message => {
+            Treatment::Refused(NO_LAYOUT)
+        }
+        WriterLayout::Same | WriterLayout::Unknown => Treatment::Unchanged,
+        WriterLayout::Text(text) => {
+            let matching = if is_marked { Matching::ByName } else { Matching::Lenient };
+            let unknown = match usage {
+                Usage::Snapshot => UnknownFields::RefuseAnyDifference,
+                Usage::State if is_marked && may_keep => UnknownFields::KeepTopLevel,
+                Usage::Message | Usage::Stored | Usage::Shared if is_marked => UnknownFields::Skip,
+                Usage::State if is_marked => UnknownFields::Refuse,
+                _ => UnknownFields::RefuseContent,
+            };
+            match cache::mapping(text, traced, matching, local.evolution.ignored) {
+                Ok(Some(mapping)) => Treatment::Converted { mapping, unknown },
+                Ok(None) => Treatment::Unchanged,
+                Err(InvalidLayout) if written.layout_text.is_none() => {
+                    Treatment::Refused(INVALID_EARLIER)
+                }
+                Err(InvalidLayout) => Treatment::Refused("the writer's layout is not valid"),
+            }
+        }
+    };
+    let hashes = (written.layout_hash.unwrap_or_default(), traced.hash());
+    Part { local, treatment, mismatch: (usage == Usage::Snapshot).then_some(hashes) }
+}
+
+fn writer_layout<'a>(
+    written: Written<'a>,
+    local: &Descriptor,
+    traced: &Traced,
+    usage: Usage,
+) -> WriterLayout<'a> {
+    match (written.layout_hash, written.layout_text, local.evolution.earlier) {
+        (Some(hash), ..) if hash == traced.hash() => WriterLayout::Same,
+        (_, Some(text), _) => WriterLayout::Text(text),
+        (hash, None, Some(earlier)) if usage != Usage::Message => {
+            let earlier = Written::from_earlier(earlier);
+            let text = earlier.layout_text.unwrap_or_default();
+            let is_other = earlier.schema.zip(written.schema).is_some_and(|(a, b)| a != b)
+                || hash.is_some_and(|hash| hash != super::layout_hash(text));
+            if is_other { WriterLayout::Unknown } else { WriterLayout::Text(text) }
+        }
+        _ => WriterLayout::Unknown,
+    }
+}
+
+const BINCODE: &str = "bincode";
+const NO_LAYOUT: &str = "the value was stored without a layout, which `evolve` needs; add `earlier \
+    = \"…\"` with the format that `verify` or `codec::stored_format` gives for the unchanged type";
+const INVALID_EARLIER: &str = "`earlier` contains no valid layout; paste the whole format that \
+    `verify` or `codec::stored_format` gives for the unchanged type";
+const TOO_LONG: &str = "the writer has another layout, which did not fit into the message; raise \
+    `inbound.max_message`";
+pub(in crate::codec) const UNTRACEABLE: &str = "the type declares `evolve`, but one of the builds \
+    has no layout for it, because its `Deserialize` panics on errors, or because it has thousands of \
+    fields; remove `evolve`, and use versions";

@@ -1,0 +1,81 @@
+//! Detects the fields that a type ignores, in formats that name their fields.
+//!
+//! The guard reports every name and every ignored value to this module. Outside of
+//! [`watch_ignored`], a report costs one check of a thread-local flag.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+
+/// Runs `decode`, and returns the paths of the fields that the type has ignored, such as
+/// `lines.discount`. serde hides such fields inside `flatten` and internally tagged enums.
+pub fn watch_ignored<T>(decode: impl FnOnce() -> T) -> (T, BTreeSet<String>) {
+    /// Restores the previous watch, also after a panic.
+    struct Restore(bool, Watch);
+
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            IS_WATCHING.set(self.0);
+            WATCH.set(std::mem::take(&mut self.1));
+        }
+    }
+
+    let _restore = Restore(IS_WATCHING.replace(true), WATCH.take());
+    (decode(), WATCH.take().ignored)
+}
+
+/// Reports the name of a field or variant, which has `levels_left` levels of nesting below it.
+#[inline]
+pub(super) fn report_name(name: &[u8], levels_left: usize) {
+    if IS_WATCHING.get() {
+        WATCH.with_borrow_mut(|watch| watch.enter(name, levels_left));
+    }
+}
+
+/// Reports that the type ignores a value, which has `levels_left` levels of nesting below it.
+#[inline]
+pub(super) fn report_ignored(levels_left: usize) {
+    if IS_WATCHING.get() {
+        WATCH.with_borrow_mut(|watch| watch.ignore(levels_left));
+    }
+}
+
+#[derive(Default)]
+struct Watch {
+    /// The names around the current value, each preceded by a dot.
+    path: String,
+    /// For each name in the path, its level and its offset.
+    names: Vec<(usize, usize)>,
+    ignored: BTreeSet<String>,
+}
+
+impl Watch {
+    #[cold]
+    fn enter(&mut self, name: &[u8], levels_left: usize) {
+        while let Some(&(_, offset)) = self.names.last().filter(|(level, _)| *level <= levels_left)
+        {
+            self.path.truncate(offset);
+            self.names.pop();
+        }
+        self.names.push((levels_left, self.path.len()));
+        self.path.push('.');
+        self.path.push_str(&String::from_utf8_lossy(name.get(..MAX_NAME_BYTES).unwrap_or(name)));
+    }
+
+    #[cold]
+    fn ignore(&mut self, levels_left: usize) {
+        // The parts of an ignored value are ignored too, at deeper levels.
+        let is_field = self.names.last().is_some_and(|(level, _)| *level == levels_left);
+        if is_field && self.ignored.len() < MAX_PATHS {
+            self.ignored.insert(self.path.get(1..).unwrap_or_default().to_owned());
+        }
+    }
+}
+
+thread_local! {
+    static IS_WATCHING: Cell<bool> = const { Cell::new(false) };
+    static WATCH: RefCell<Watch> = RefCell::default();
+}
+
+/// The maximum number of paths that are returned, which is far more than a build would ignore.
+const MAX_PATHS: usize = 1024;
+const MAX_NAME_BYTES: usize = 256;

@@ -1,0 +1,224 @@
+//! The comparison of a writer's layout with a reader's.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use super::{Layout, MAX_DEPTH, Member, Node, NodeId, Scalar};
+
+/// The rule by which fields and variants correspond.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::codec) enum Matching {
+    /// By a shared name or alias. Two unmatched names at the same position count as a rename, and
+    /// fields may be regrouped, because plain bincode reads such changes correctly.
+    Lenient,
+    /// Only by a shared name or alias, for types that evolve.
+    ByName,
+}
+
+/// The counterpart of a writer's field or variant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Match {
+    /// The reader's member with this index.
+    One(usize),
+    None,
+    /// The aliases name several of the reader's members.
+    Ambiguous,
+}
+
+/// The comparison has exceeded its work limit.
+#[derive(Debug)]
+pub(super) struct TooComplex;
+
+pub(super) struct Comparison<'a> {
+    pub(super) writer: &'a Layout,
+    pub(super) reader: &'a Layout,
+    pub(super) matching: Matching,
+    /// The pairs of the writer's and the reader's nodes that are known to have the same encoding.
+    alike: BTreeSet<(NodeId, NodeId)>,
+    work_left: usize,
+}
+
+/// Consecutive values without the structs and tuples around them.
+#[derive(Default)]
+struct Flattened<'a> {
+    leaves: Vec<NodeId>,
+    /// For each name, the leaves of the fields with that name.
+    fields: BTreeMap<&'a str, Vec<Range<usize>>>,
+}
+
+impl<'a> Comparison<'a> {
+    pub(super) fn new(writer: &'a Layout, reader: &'a Layout, matching: Matching) -> Self {
+        let work_left = WORK_PER_ITEM * (writer.size() + reader.size());
+        Self { writer, reader, matching, alike: BTreeSet::new(), work_left }
+    }
+
+    fn charge(&mut self, work: usize) -> Result<(), TooComplex> {
+        self.work_left = self.work_left.checked_sub(work).ok_or(TooComplex)?;
+        Ok(())
+    }
+
+    /// Returns whether the reader's plain decoder reads the writer's node without misreading it.
+    pub(super) fn is_alike(&mut self, writer: NodeId, reader: NodeId) -> Result<bool, TooComplex> {
+        let mut assumed = BTreeSet::new();
+        let mut open = vec![(writer, reader)];
+        while let Some(pair) = open.pop() {
+            if self.alike.contains(&pair) || !assumed.insert(pair) {
+                continue;
+            }
+            let Some(children) = self.child_pairs(pair.0, pair.1)? else { return Ok(false) };
+            self.charge(1 + children.len())?;
+            open.extend(children);
+        }
+        self.alike.extend(assumed);
+        Ok(true)
+    }
+
+    /// Returns the counterpart of each of the writer's members. `may_rename` is whether positions
+    /// have a meaning.
+    pub(super) fn match_members(
+        &mut self,
+        writer: &[Member],
+        reader: &[Member],
+        may_rename: bool,
+    ) -> Result<Vec<Match>, TooComplex> {
+        self.charge(writer.iter().chain(reader).map(|member| member.names.len()).sum())?;
+        let mut indexes = BTreeMap::new();
+        for (index, member) in reader.iter().enumerate() {
+            indexes.extend(member.names.iter().map(|name| (name, index)));
+        }
+        let uses_positions = may_rename && self.matching == Matching::Lenient;
+        let mut named = BTreeSet::<usize>::new();
+        let mut matches = Vec::new();
+        for (index, member) in writer.iter().enumerate() {
+            let found: BTreeSet<usize> =
+                member.names.iter().filter_map(|name| indexes.get(name)).copied().collect();
+            named.extend(&found);
+            matches.push(match found.first() {
+                None => Match::None,
+                Some(only) if found.len() == 1 => Match::One(*only),
+                Some(_) if uses_positions && found.contains(&index) => Match::One(index),
+                Some(_) => Match::Ambiguous,
+            });
+        }
+        let has_moved =
+            |(index, found): (usize, &Match)| matches!(found, Match::One(to) if *to != index);
+        // Positions say nothing once a member has moved.
+        let uses_positions = uses_positions && !matches.iter().enumerate().any(has_moved);
+        for (index, found) in matches.iter_mut().enumerate().take(reader.len()) {
+            if uses_positions && *found == Match::None && !named.contains(&index) {
+                *found = Match::One(index);
+            }
+        }
+        Ok(matches)
+    }
+
+    /// Returns the pairs of nodes that must be alike for these two nodes to be alike, or `None` if
+    /// the two nodes differ in themselves.
+    fn child_pairs(
+        &mut self,
+        writer: NodeId,
+        reader: NodeId,
+    ) -> Result<Option<Vec<(NodeId, NodeId)>>, TooComplex> {
+        let (from, to) = (self.writer.node(writer), self.reader.node(reader));
+        let is_lenient = self.matching == Matching::Lenient;
+        let by_position = || from.children().into_iter().zip(to.children()).collect();
+        let is_byte = |layout: &Layout, id| *layout.node(id) == Node::Scalar(Scalar::U8);
+        Ok(match (from, to) {
+            (Node::Scalar(Scalar::Opaque), _) | (_, Node::Scalar(Scalar::Opaque)) if is_lenient => {
+                Some(Vec::new())
+            }
+            (Node::Scalar(from), Node::Scalar(to)) => {
+                let is_alike = from.is_encoded_like(*to) && (is_lenient || from.converts_to(*to));
+                is_alike.then(Vec::new)
+            }
+            (Node::Scalar(blob), Node::Seq(element)) => {
+                (blob.is_blob() && is_byte(self.reader, *element)).then(Vec::new)
+            }
+            (Node::Seq(element), Node::Scalar(blob)) => {
+                (blob.is_blob() && is_byte(self.writer, *element)).then(Vec::new)
+            }
+            (Node::Option(_), Node::Option(_))
+            | (Node::Seq(_), Node::Seq(_))
+            | (Node::Map(_), Node::Map(_)) => Some(by_position()),
+            (Node::Seq(_), Node::Map(_)) | (Node::Map(_), Node::Seq(_)) if is_lenient => {
+                self.leaf_pairs(&from.children(), &to.children())?
+            }
+            (Node::Tuple(from), Node::Tuple(to)) if from.len() == to.len() => Some(by_position()),
+            (Node::Struct(from), Node::Struct(to)) if from.len() == to.len() => {
+                self.have_stayed(from, to)?.then(by_position)
+            }
+            // If the writer has more variants, a conversion gives the better error.
+            (Node::Enum(from), Node::Enum(to)) => self.have_stayed(from, to)?.then(by_position),
+            _ if is_lenient && (is_product(from) || is_product(to)) => {
+                self.leaf_pairs(&[writer], &[reader])?
+            }
+            _ => None,
+        })
+    }
+
+    fn have_stayed(&mut self, writer: &[Member], reader: &[Member]) -> Result<bool, TooComplex> {
+        let matches = self.match_members(writer, reader, true)?;
+        Ok(matches.into_iter().enumerate().all(|(index, found)| found == Match::One(index)))
+    }
+
+    /// Pairs the leaves of two sequences of values that are grouped differently. Returns `None` if
+    /// their numbers differ, or if a field has moved.
+    fn leaf_pairs(
+        &mut self,
+        writer: &[NodeId],
+        reader: &[NodeId],
+    ) -> Result<Option<Vec<(NodeId, NodeId)>>, TooComplex> {
+        let (mut from, mut to) = (Flattened::default(), Flattened::default());
+        for id in writer {
+            self.flatten(self.writer, *id, 0, &mut from)?;
+        }
+        for id in reader {
+            self.flatten(self.reader, *id, 0, &mut to)?;
+        }
+        let has_moved = from
+            .fields
+            .iter()
+            .any(|(name, leaves)| to.fields.get(name).is_some_and(|other| other != leaves));
+        let is_aligned = !has_moved && from.leaves.len() == to.leaves.len();
+        Ok(is_aligned.then(|| from.leaves.into_iter().zip(to.leaves).collect()))
+    }
+
+    fn flatten(
+        &mut self,
+        layout: &'a Layout,
+        id: NodeId,
+        depth: usize,
+        out: &mut Flattened<'a>,
+    ) -> Result<(), TooComplex> {
+        self.charge(1)?;
+        match layout.node(id) {
+            _ if depth > MAX_DEPTH => return Err(TooComplex),
+            Node::Scalar(Scalar::Unit) => {}
+            Node::Tuple(elements) => {
+                for element in elements {
+                    self.flatten(layout, *element, depth + 1, out)?;
+                }
+            }
+            Node::Struct(fields) => {
+                for field in fields {
+                    let start = out.leaves.len();
+                    self.flatten(layout, field.node, depth + 1, out)?;
+                    self.charge(field.names.len())?;
+                    for name in &field.names {
+                        out.fields.entry(name).or_default().push(start..out.leaves.len());
+                    }
+                }
+            }
+            _ => out.leaves.push(id),
+        }
+        Ok(())
+    }
+}
+
+fn is_product(node: &Node) -> bool {
+    matches!(node, Node::Tuple(_) | Node::Struct(_))
+}
+
+/// The work that a comparison may do for each node and name of the two layouts. A difference is
+/// examined once for each container around it.
+const WORK_PER_ITEM: usize = 256;

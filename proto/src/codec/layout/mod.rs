@@ -1,0 +1,177 @@
+//! Layouts: descriptions of how bincode arranges the fields and variants of a type.
+//!
+//! Bincode stores positions and no names. A value therefore travels with its writer's layout, and a
+//! reader whose layout differs converts the bytes before it decodes them:
+//!
+//! ```text
+//! writer's bytes ──rewrite──▶ tagged bytes ──replay──▶ value ──bincode──▶ reader's bytes
+//! ```
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `trace` | Finds the layout of a type through its `Deserialize` |
+//! | `text` | Prints and parses layouts |
+//! | `compare` | Matches the fields and variants of two layouts |
+//! | `mapping` | Turns the comparison into the steps of a conversion |
+//! | `rewrite` | Runs these steps on the writer's bytes, without a Rust type |
+//! | `replay` | Presents the result to the type, which supplies the defaults of missing fields |
+//!
+//! A writer's layout is untrusted input. Its size and depth are limited, and the work of every step
+//! is proportional to the size of its input.
+
+mod compare;
+mod deserializer;
+mod mapping;
+mod replay;
+mod rewrite;
+mod scalar;
+#[cfg(test)]
+mod tests;
+mod text;
+mod trace;
+
+pub(super) use self::compare::Matching;
+pub use self::deserializer::Traceable;
+pub(super) use self::mapping::Mapping;
+pub(super) use self::rewrite::{Rewritten, UnknownFields};
+use self::scalar::Scalar;
+pub use self::text::{MAX_LAYOUT_BYTES, layout_hash};
+pub use self::trace::Traced;
+
+/// The layout of a type, as a graph whose root is the first node. A recursive type has a cycle.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Layout {
+    nodes: Vec<Node>,
+}
+
+/// An index into the nodes of a layout.
+type NodeId = usize;
+
+/// A type within a layout. A newtype has no node, because bincode does not encode it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Node {
+    Scalar(Scalar),
+    Option(NodeId),
+    Seq(NodeId),
+    Map([NodeId; 2]),
+    Tuple(Vec<NodeId>),
+    Struct(Vec<Member>),
+    Enum(Vec<Member>),
+}
+
+/// A field or a variant.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Member {
+    /// The name and the aliases. serde does not reveal which of them is the name.
+    names: Vec<String>,
+    node: NodeId,
+}
+
+impl Layout {
+    /// Returns the layout of a built-in message type.
+    pub(super) fn of_builtin(manifest: &str) -> Option<Self> {
+        let name = manifest.strip_prefix("tellwire.v1.")?;
+        let scalar = Scalar::from_name(if name == "String" { "str" } else { name })?;
+        Some(Self { nodes: vec![Node::Scalar(scalar)] })
+    }
+
+    /// Returns this layout, followed by the top-level fields of `other` with the given indexes.
+    fn with_fields_of(&self, other: &Self, indexes: &[usize]) -> Option<Self> {
+        let own_offset = 1;
+        let other_offset = own_offset + self.nodes.len();
+        let other_fields = other.node(ROOT).fields()?;
+        let own = self.node(ROOT).fields()?.iter().map(|field| field.shifted(own_offset));
+        let added = indexes.iter().filter_map(|index| other_fields.get(*index));
+        let fields = own.chain(added.map(|field| field.shifted(other_offset)));
+        // The root is a new node, because nested values of a recursive type lack the added fields.
+        let mut nodes = vec![Node::Struct(fields.collect())];
+        nodes.extend(self.nodes.iter().map(|node| node.shifted(own_offset)));
+        nodes.extend(other.nodes.iter().map(|node| node.shifted(other_offset)));
+        Some(Self { nodes })
+    }
+
+    /// The parser and the tracer create only valid IDs.
+    fn node(&self, id: NodeId) -> &Node {
+        self.nodes.get(id).unwrap_or(&UNIT)
+    }
+
+    /// Returns the number of nodes, elements and names.
+    fn size(&self) -> usize {
+        let size = |node: &Node| match node {
+            Node::Tuple(elements) => elements.len(),
+            Node::Struct(members) | Node::Enum(members) => {
+                members.iter().map(|member| member.names.len()).sum()
+            }
+            Node::Scalar(_) | Node::Option(_) | Node::Seq(_) | Node::Map(_) => 0,
+        };
+        self.nodes.len() + self.nodes.iter().map(size).sum::<usize>()
+    }
+}
+
+impl Node {
+    /// Returns the fields of a struct. A unit counts as a struct, so that it can gain fields.
+    fn fields(&self) -> Option<&[Member]> {
+        match self {
+            Self::Struct(fields) => Some(fields),
+            Self::Scalar(Scalar::Unit) => Some(&[]),
+            _ => None,
+        }
+    }
+
+    fn kind(&self) -> &'static str {
+        match self {
+            Self::Scalar(scalar) => scalar.name(),
+            Self::Option(_) => "option",
+            Self::Seq(_) => "seq",
+            Self::Map(_) => "map",
+            Self::Tuple(_) => "tuple",
+            Self::Struct(_) => "struct",
+            Self::Enum(_) => "enum",
+        }
+    }
+
+    fn children(&self) -> Vec<NodeId> {
+        match self {
+            Self::Scalar(_) => Vec::new(),
+            Self::Option(child) | Self::Seq(child) => vec![*child],
+            Self::Map(children) => children.to_vec(),
+            Self::Tuple(children) => children.clone(),
+            Self::Struct(members) | Self::Enum(members) => {
+                members.iter().map(|member| member.node).collect()
+            }
+        }
+    }
+
+    fn shifted(&self, offset: usize) -> Self {
+        let shift_all = |members: &[Member]| members.iter().map(|it| it.shifted(offset)).collect();
+        match self {
+            Self::Scalar(scalar) => Self::Scalar(*scalar),
+            Self::Option(child) => Self::Option(child + offset),
+            Self::Seq(child) => Self::Seq(child + offset),
+            Self::Map(children) => Self::Map(children.map(|child| child + offset)),
+            Self::Tuple(children) => Self::Tuple(children.iter().map(|it| it + offset).collect()),
+            Self::Struct(fields) => Self::Struct(shift_all(fields)),
+            Self::Enum(variants) => Self::Enum(shift_all(variants)),
+        }
+    }
+}
+
+impl Member {
+    /// Returns a name for errors.
+    fn name(&self) -> &str {
+        self.names.first().map_or("", String::as_str)
+    }
+
+    fn is_named(&self, name: &str) -> bool {
+        self.names.iter().any(|own| own == name)
+    }
+
+    fn shifted(&self, offset: usize) -> Self {
+        Self { names: self.names.clone(), node: self.node + offset }
+    }
+}
+
+const ROOT: NodeId = 0;
+static UNIT: Node = Node::Scalar(Scalar::Unit);
+/// The maximum nesting depth of a layout's text and of a value, which is that of the guard.
+const MAX_DEPTH: usize = 128;

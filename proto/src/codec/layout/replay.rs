@@ -1,0 +1,124 @@
+//! The second half of a conversion, which presents the output of `rewrite` to the reader's type,
+//! and encodes the resulting value.
+
+use serde::Deserialize;
+
+use super::Traced;
+use super::deserializer::{Container, Output, Request, STOP, Source, Stop};
+use super::scalar::{Scalar, Value};
+use crate::codec::bincode::Reader;
+use crate::codec::guard::Budget;
+use crate::codec::{CodecFault, shorten};
+
+/// Builds a value from tagged bytes, and appends its encoding to `out`. Charges the memory of the
+/// value's elements to `budget`.
+pub(super) fn replay(
+    traced: &Traced,
+    tagged: &[u8],
+    budget: &mut Budget,
+    out: &mut Vec<u8>,
+) -> Result<(), CodecFault> {
+    let limit = budget.memory;
+    let mut source = Replay { input: Reader::new(tagged), frames: Vec::new(), memory: Some(limit) };
+    let outcome = traced.traceable.run(&mut source, Some(Output { traced, bytes: out }));
+    budget.memory = source.memory.ok_or(CodecFault::TooMuchMemory { limit })?;
+    let mut path: Vec<&str> = source.frames.iter().filter_map(|frame| frame.member).collect();
+    let reason = match outcome {
+        Ok(encoded) if source.frames.is_empty() && source.input.remaining.is_empty() => {
+            return encoded;
+        }
+        Err(Stop { missing_field: Some(field) }) => {
+            path.push(field);
+            "is missing, and has no default; add `#[serde(default)]` or an alias"
+        }
+        Ok(_) | Err(_) => "is rejected by its type",
+    };
+    Err(CodecFault::Decode(shorten(format_args!("{} {reason}", describe_path(&path)))))
+}
+
+/// Returns the subject of an error message.
+pub(super) fn describe_path(path: &[&str]) -> String {
+    if path.is_empty() { "the value".to_owned() } else { format!("`{}`", path.join(".")) }
+}
+
+struct Replay<'de> {
+    input: Reader<'de>,
+    /// The open containers, which stay open after an error.
+    frames: Vec<Frame>,
+    /// The memory that elements may still take, or `None` once the limit is exceeded.
+    memory: Option<usize>,
+}
+
+struct Frame {
+    container: Container,
+    names: &'static [&'static str],
+    /// The current field or variant.
+    member: Option<&'static str>,
+    /// The number of elements that have not been presented yet. For a struct or an enum, 1 until
+    /// the last name has been presented.
+    remaining: u64,
+}
+
+impl<'de> Replay<'de> {
+    fn read<T: Deserialize<'de>>(&mut self) -> Result<T, Stop> {
+        T::deserialize(&mut self.input).map_err(|_| STOP)
+    }
+
+    /// Fails if the type requests something other than it did when it was traced.
+    fn expect_tag(&mut self, tag: u8) -> Result<(), Stop> {
+        if self.read::<u8>()? == tag { Ok(()) } else { Err(STOP) }
+    }
+
+    fn charge(&mut self, size: usize) -> Result<(), Stop> {
+        self.memory = self.memory.and_then(|memory| memory.checked_sub(size));
+        self.memory.map(drop).ok_or(STOP)
+    }
+}
+
+impl<'de> Source<'de> for Replay<'de> {
+    fn scalar(&mut self, scalar: Scalar) -> Result<Value<'de>, Stop> {
+        self.expect_tag(scalar as u8)?;
+        scalar.read(&mut self.input).map_err(|_| STOP)
+    }
+
+    fn open(&mut self, &Request { container, names, .. }: &Request) -> Result<bool, Stop> {
+        self.expect_tag(container as u8)?;
+        let has_names = matches!(container, Container::Struct | Container::Enum);
+        let count = if has_names { 1 } else { self.read()? };
+        let is_option = container == Container::Option;
+        let remaining = if is_option { 0 } else { count };
+        self.frames.push(Frame { container, names, member: None, remaining });
+        Ok(!is_option || count > 0)
+    }
+
+    fn close(&mut self) -> Result<(), Stop> {
+        self.frames.last().filter(|frame| frame.remaining == 0).ok_or(STOP)?;
+        self.frames.pop();
+        Ok(())
+    }
+
+    fn next_element(&mut self, size: usize) -> Result<bool, Stop> {
+        let frame = self.frames.last_mut().ok_or(STOP)?;
+        let Some(remaining) = frame.remaining.checked_sub(1) else { return Ok(false) };
+        frame.remaining = remaining;
+        // The elements of a tuple are part of their parent's memory.
+        let size = if frame.container == Container::Tuple { 0 } else { size };
+        self.charge(size).and(Ok(true))
+    }
+
+    fn next_value(&mut self, size: usize) -> Result<(), Stop> {
+        self.charge(size)
+    }
+
+    fn next_name(&mut self) -> Result<Option<&'static str>, Stop> {
+        // A visitor may retry after an error, so the names end instead. `close` then fails.
+        let Ok(number) = self.read::<usize>() else { return Ok(None) };
+        let frame = self.frames.last_mut().filter(|frame| frame.remaining > 0).ok_or(STOP)?;
+        let is_enum = frame.container == Container::Enum;
+        let position = if is_enum { Some(number) } else { number.checked_sub(1) };
+        let name = position.map(|position| frame.names.get(position).copied().ok_or(STOP));
+        frame.member = name.transpose()?;
+        frame.remaining = u64::from(!is_enum && frame.member.is_some());
+        Ok(frame.member)
+    }
+}
