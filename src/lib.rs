@@ -132,7 +132,6 @@ pub mod admin;
 mod deprecated;
 mod deterministic;
 mod files;
-#[cfg(any(feature = "entities", feature = "store"))]
 mod format;
 #[cfg(feature = "testkit")]
 #[doc(hidden)]
@@ -331,6 +330,8 @@ mod manual {
     struct InternalsEntities;
     #[doc = include_str!("../docs/internals/storage.md")]
     struct InternalsStorage;
+    #[doc = include_str!("../docs/internals/layouts.md")]
+    struct InternalsLayouts;
     #[doc = include_str!("../docs/internals/simulation.md")]
     struct InternalsSimulation;
     #[doc = include_str!("../docs/internals/wire-format.md")]

@@ -109,6 +109,7 @@ impl Core {
     pub(crate) fn new(parts: CoreParts, tasks: Tasks) -> Arc<Self> {
         let address = parts.identity.local.address().clone();
         let loopback = Peer::new(address.clone(), &parts.settings, None, parts.entropy.next_u64());
+        loopback.outbox.set_registry(&parts.registry);
         let observers = Arc::new(Observers::new(address, &parts.settings.observe));
         let directory = Directory::default();
         Arc::new(Self {

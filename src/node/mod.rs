@@ -6,7 +6,7 @@
 
 pub(crate) mod actor;
 pub(crate) mod admission;
-mod ask;
+pub(crate) mod ask;
 pub(crate) mod builder;
 pub(crate) mod clock;
 pub mod cluster;

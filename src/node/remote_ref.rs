@@ -16,6 +16,7 @@ use crate::association::AssociationState;
 use crate::codec::RemoteMessage;
 use crate::diagnostic::{Code, Diagnostic};
 use crate::event::OneLine;
+use crate::format::Descriptor;
 use crate::node::ask::reply_slot::ReplySlot;
 use crate::node::ask::{Completion, watch};
 use crate::node::clock::deadline_after;
@@ -616,7 +617,7 @@ impl RemoteRef {
     /// Services retransmit their messages, so the loss of such a message is not a dead letter.
     #[cold]
     fn offer_for_service(&self, tell: &Outgoing<'_>) -> Result<Option<Position>, OfferError> {
-        let WireName { codec, manifest, .. } = tell.manifest;
+        let Descriptor { codec, manifest, .. } = *tell.manifest.descriptor;
         if self.peer.inputs.is_some()
             && self.core.directory.services().owns_manifest(codec, manifest)
         {

@@ -10,8 +10,12 @@ use tokio::sync::oneshot;
 #[cfg(feature = "entities")]
 use crate::codec::RemoteMessage;
 use crate::event::Reason;
+#[cfg(feature = "entities")]
+use crate::format::{self, Descriptor, Supplier};
 use crate::node::ask::Answer;
 use crate::node::error::{AskError, TellError};
+#[cfg(feature = "entities")]
+use crate::node::mailbox::route::Original;
 use crate::node::outbox::{AskHeader, WireName};
 use crate::node::peer::encode::SendFailure;
 #[cfg(feature = "entities")]
@@ -139,14 +143,50 @@ impl RemoteRef {
     }
 
     /// Encodes a value in a version and format that the peer accepts, so that a service can embed
-    /// the value in its own message.
+    /// the value in its own message. The wire name is a whole format if the peer can use one.
     #[cfg(feature = "entities")]
     pub(crate) fn encode_value<M: RemoteMessage>(&self, value: &M) -> Result<Encoded, TellError> {
         let chosen = self.peer().negotiation.choose::<M>()?;
-        let name = chosen.wire_name();
+        let descriptor = chosen.encoding.descriptor();
         let mut payload = Vec::new();
         encode_within(value, &chosen, self.peer().max_message() / 2, &mut payload)?;
-        Ok(Encoded { wire_name: format!("{}:{}", name.codec, name.manifest), payload })
+        let wire_name = match self.peer().negotiation.supports_layouts() {
+            Some(true) => format::fit(&descriptor.format(), self.peer().max_message()).into_owned(),
+            Some(false) | None => format!("{}:{}", descriptor.codec, descriptor.manifest),
+        };
+        Ok(Encoded { wire_name, payload })
+    }
+
+    /// Returns the name under which a message can be forwarded as its sender has encoded it.
+    #[cfg(feature = "entities")]
+    pub(crate) fn name_of(&self, original: &Original) -> Option<WireName> {
+        let name = self.peer().name_of(original.description.interned(Supplier::Anyone)?)?;
+        let Descriptor { codec, manifest, .. } = *name.descriptor;
+        self.peer().negotiation.check(codec, manifest).is_ok().then_some(name)
+    }
+
+    /// Forwards a tell under a name from [`name_of`](Self::name_of).
+    #[cfg(feature = "entities")]
+    pub(crate) fn tell_original(
+        &self,
+        sender: Option<&str>,
+        (name, payload): (WireName, &[u8]),
+        if_ready: bool,
+    ) -> Result<(), TellError> {
+        Ok(self.offer_untyped(sender, name, payload, None, if_ready)?)
+    }
+
+    /// Forwards an ask under a name from [`name_of`](Self::name_of).
+    #[cfg(feature = "entities")]
+    pub(crate) fn relay_original(
+        &self,
+        sender: &str,
+        (name, payload): (WireName, &[u8]),
+        reply_to: crate::node::peer::reply_to::ReplyTo,
+    ) -> Result<(), AskError> {
+        self.relay_with(reply_to, |ask| {
+            self.offer_untyped(Some(sender), name, payload, Some(ask), false)
+        })
     }
 
     async fn offer_when_ready(
@@ -171,8 +211,9 @@ impl RemoteRef {
 
 fn into_result(answer: Answer<'_>, wait: Duration) -> Result<Encoded, AskError> {
     match answer {
-        Answer::Reply { wire_name, payload, .. } => {
-            Ok(Encoded { wire_name: wire_name.to_owned(), payload: payload.to_vec() })
+        Answer::Reply(reply) => {
+            let payload = reply.local_payload().map_err(AskError::Reply)?.into_owned();
+            Ok(Encoded { wire_name: reply.wire_name.to_owned(), payload })
         }
         Answer::Failed(reason) => Err(AskError::Failed(reason)),
         Answer::ActorFailed(text) => Err(AskError::ActorFailed(text.to_owned())),

@@ -7,9 +7,9 @@
 
 /// Lists the message types of a service, for [`ServicePlan::codecs`].
 macro_rules! codecs {
-    ($($message:ty),+) => {{
+    ($($message:ty),+ $(; $other:expr)?) => {{
         use crate::codec::{CodecEntry, Origin};
-        &[$(CodecEntry::new::<$message>(Origin::new(file!(), line!(), module_path!()))),+]
+        &[$(CodecEntry::new::<$message>(Origin::new(file!(), line!(), module_path!())),)+ $($other)?]
     }};
 }
 

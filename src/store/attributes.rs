@@ -8,8 +8,13 @@
 //!
 //! Earlier releases skip these words, and preserve them when they update a row. The attributes
 //! therefore need no new table or format version, which would prevent a rollback.
+//!
+//! A format with a layout is written without it, and again in full as `@format=…`. A reminder that
+//! is set again after an upgrade or a rollback thus still counts as the same message.
 
 use std::fmt::Write;
+
+use crate::codec::format::without_layouts;
 
 /// What a store knows about the origin of a message.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -25,7 +30,10 @@ pub(crate) struct Attributes {
 impl Attributes {
     /// Returns `format` followed by the attributes.
     pub(super) fn append_to(&self, format: &str) -> String {
-        let mut text = format.to_owned();
+        let mut text = without_layouts(format).into_owned();
+        if text != format {
+            _ = write!(text, " @format={}", format.replace(' ', SPACE));
+        }
         // `writes.sql` looks for this word.
         text.extend(self.is_own.then_some(" @own"));
         text.extend(self.token.map(|token| format!(" @token={token:032x}")));
@@ -37,12 +45,13 @@ impl Attributes {
     }
 
     /// Reverses [`append_to`](Self::append_to), and skips unknown attributes.
-    pub(super) fn split(text: &str) -> (&str, Self) {
+    pub(super) fn split(text: &str) -> (String, Self) {
         let mut words = text.split(" @");
-        let format = words.next().unwrap_or_default();
+        let mut format = words.next().unwrap_or_default().to_owned();
         let mut attributes = Self::default();
         for word in words {
             match word.split_once('=').unwrap_or((word, "")) {
+                ("format", whole) => format = whole.replace(SPACE, " "),
                 ("own", _) => attributes.is_own = true,
                 ("token", digits) => attributes.token = u128::from_str_radix(digits, 16).ok(),
                 ("trace", digits) => attributes.trace = parse_bytes(digits).unwrap_or_default(),
@@ -58,6 +67,9 @@ fn parse_bytes(digits: &str) -> Option<Vec<u8>> {
     digits.as_bytes().chunks(2).map(parse).collect()
 }
 
+/// The replacement for a space within an attribute.
+const SPACE: &str = ";";
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -70,7 +82,7 @@ mod tests {
         let attributes = Attributes { is_own: true, token: Some(7), trace: vec![0, 255] };
         let text = attributes.append_to(format);
         assert_eq!(text, format!("{format} @own @token={:032x} @trace=00ff", 7));
-        assert_eq!(Attributes::split(&format!("{text} @later=1")), (format, attributes));
+        assert_eq!(Attributes::split(&format!("{text} @later=1")), (format.to_owned(), attributes));
         assert_eq!(Attributes::default().append_to(format), format);
 
         // Earlier releases pass the whole text to the decoder.

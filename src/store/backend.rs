@@ -15,6 +15,7 @@ use parking_lot::MappedRwLockReadGuard;
 
 use super::health::Health;
 use super::indexes::{IndexChange, IndexStatus, IndexedState, PageQuery, PageResult};
+use super::layouts::Layouts;
 use super::pending::{DueKeys, DueRows, DueScan, Timed};
 use super::pending_listing::{Backlog, ListedRow, Selection};
 use super::receipts::{ReceiptQuery, StoredReplies};
@@ -72,6 +73,10 @@ pub(crate) trait Backend:
     /// Returns the status of the most recent write. Cached.
     #[cfg_attr(not(feature = "admin"), allow(dead_code, reason = "only used by the admin service"))]
     fn health(&self) -> &Health;
+    /// Returns what this process knows about the stored layouts. Cached.
+    fn layouts(&self) -> &Layouts;
+    /// Reads a text from the table `about`.
+    fn about(&self, name: &str) -> Result<Option<String>, StoreError>;
     /// Creates an error that names this store.
     fn store_error(&self, reason: &str) -> StoreError;
     /// Copies the store into a new file. Aborts as soon as `is_wanted` returns `false`.
@@ -153,7 +158,7 @@ pub(crate) trait LogStorage: JournalCache {
     ) -> Result<Vec<StoredRecord>, StoreError>;
     /// Returns the number of the first retained record, or 1 if there is none.
     fn first(&self, journal: &str) -> Result<u64, StoreError>;
-    /// Returns a [format](crate::format) with its hashes. Cached once a record in the format has
+    /// Returns a [format](crate::format) with its layouts. Cached once a record in the format has
     /// been read.
     fn format(&self, number: u16) -> Result<Arc<str>, StoreError>;
     /// Returns the snapshot of a fold, if one was written.

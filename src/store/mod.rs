@@ -23,6 +23,7 @@ mod identity;
 #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have indexes"))]
 pub(crate) mod indexes;
 mod journals;
+pub(crate) mod layouts;
 mod op;
 #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities receive messages"))]
 pub(crate) mod pending;
@@ -357,17 +358,22 @@ impl Store {
         self.write_directly(ops).await
     }
 
-    async fn write_directly(&self, ops: Vec<WriteOp>) -> Result<Outcome, WriteError> {
+    async fn write_directly(&self, mut ops: Vec<WriteOp>) -> Result<Outcome, WriteError> {
         self.check_writable()?;
         let mut journals: Vec<_> = ops.iter().filter_map(WriteOp::appends_to).collect();
         journals.dedup();
         let journals: Vec<_> = journals.into_iter().cloned().collect();
         let check = || journals.iter().try_for_each(|journal| self.check_not_deleted(journal));
         check()?;
+        let new_layouts = self.0.backend.layouts().extract(&mut ops);
         let writer_stopped = || self.0.backend.store_error("the writer thread has stopped");
         let outcome = self.submit(ops).await.unwrap_or_else(|| Err(writer_stopped().into()));
-        if matches!(outcome, Err(_) | Ok(Outcome::Stale)) {
-            check()?;
+        match outcome {
+            Err(_) | Ok(Outcome::Stale) => check()?,
+            Ok(Outcome::Written(_) | Outcome::Merged { .. }) => {
+                self.0.backend.layouts().confirm(new_layouts);
+            }
+            Ok(Outcome::AlreadyHandled | Outcome::Refused { .. }) => {}
         }
         match outcome? {
             Outcome::Refused { highest } => Err(StoreError::Refused { highest }.into()),

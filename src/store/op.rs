@@ -7,6 +7,7 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use super::indexes::{Entries, IndexChange};
+use super::layouts::StoredLayout;
 use super::pending::PendingChange;
 use super::receipts::Receipt;
 use super::{EncodedState, Gaps, PartDelta, Progress, Record, Retention, StoreError, Version};
@@ -84,7 +85,7 @@ pub(crate) enum WriteOp {
     /// Sets the retention policy of a journal.
     SetRetention { journal: Arc<str>, retention: Retention },
     /// Appends records from other stores. Each record refers to its format by an index into
-    /// `formats`. This must be the only operation of its write.
+    /// `formats`. Apart from layouts, this must be the only operation of its write.
     Merge { journal: Arc<str>, formats: Vec<String>, deltas: Vec<PartDelta> },
     /// Splits a part of a synced journal in two. The records with numbers above `after` move from
     /// the part with the ID `part` to a part with the ID `new`. Has no effect unless `new` is the
@@ -142,6 +143,8 @@ pub(crate) enum WriteOp {
     DeleteReceipts { kind: Arc<str>, key: Arc<str> },
     /// Changes an index in a file. The outcome is 1 if the change has applied.
     Index { kind: Arc<str>, name: Arc<str>, change: IndexChange },
+    /// Stores a [layout](super::layouts), unless it is already stored.
+    AddLayout(StoredLayout),
     /// Tests whether a commit succeeds. The outcome is the number of missing privileges for writing
     /// entity states.
     Probe,
@@ -152,7 +155,7 @@ pub(crate) enum WriteOp {
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct FormatName {
     pub(crate) codec: &'static str,
-    /// The manifest, followed by any schema hashes.
+    /// The manifest, followed by the other words of the format.
     pub(crate) manifest: &'static str,
 }
 
@@ -198,6 +201,7 @@ impl Write {
             | WriteOp::Split { .. }
             | WriteOp::Park { .. }
             | WriteOp::Snapshot { .. }
+            | WriteOp::AddLayout(_)
             | WriteOp::BeginEpoch { .. }
             | WriteOp::AddReceipt { .. }
             | WriteOp::Index { .. }
@@ -243,6 +247,7 @@ impl Write {
             | WriteOp::Pending { .. } => true,
             // These operations either concern records, or store data that is written again if lost.
             WriteOp::Append { .. }
+            | WriteOp::AddLayout(_)
             | WriteOp::CheckEntity { .. }
             | WriteOp::Expect { .. }
             | WriteOp::Merge { .. }

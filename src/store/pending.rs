@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 pub(crate) use super::attributes::Attributes;
 use super::slot_of;
+use crate::codec::format::without_layouts;
 
 /// A stored message, without the kind and key of its entity.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -148,7 +149,8 @@ impl PendingRow {
     /// recurring reminder that is waiting after crashes returns to its schedule if the message has
     /// changed.
     pub(super) fn set_again(self, new: &Self) -> Option<Self> {
-        let is_same_message = (&self.format, &self.message) == (&new.format, &new.message);
+        let is_same_message = self.message == new.message
+            && without_layouts(&self.format) == without_layouts(&new.format);
         if self.recurrence != new.recurrence {
             return None;
         } else if self.recurrence.is_none() {

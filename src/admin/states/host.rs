@@ -50,7 +50,7 @@ pub(in crate::admin) async fn execute(
             if !ignores_unknown_fields {
                 host.refuse_ignored_keys(&state)?;
             }
-            let state = host.encode(state)?.into();
+            let state = host.inspector.to_stored(host.encode(state)?);
             json(&host.edit(&key, Action::Replace { version, state }).await?)
         }
         Operation::Delete { key, version } => {

@@ -15,6 +15,7 @@
 pub(crate) mod reply_slot;
 pub(crate) mod unanswered;
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
 use std::future::Future;
@@ -26,8 +27,9 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::codec::CodecEntry;
+use crate::codec::{CodecEntry, DecodeError, RemoteMessage, decode_reply};
 use crate::event::Reason;
+use crate::format::Described;
 #[cfg(any(feature = "admin", feature = "entities"))]
 use crate::node::ask::unanswered::UnresponsiveActor;
 use crate::node::ask::unanswered::{Unanswered, is_service};
@@ -44,14 +46,50 @@ pub(crate) trait Completion: Send + Sync {
 /// The outcome of an ask.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Answer<'a> {
-    /// The encoded reply. `codec` is `None` if this node has no codec for the wire name.
-    Reply { wire_name: &'a str, codec: Option<&'static CodecEntry>, payload: &'a [u8] },
+    Reply(EncodedReply<'a>),
     /// The ask failed for the given reason.
     Failed(Reason),
     /// The actor failed the ask with an error message.
     ActorFailed(&'a str),
     /// The ask timed out.
     TimedOut,
+}
+
+/// A reply as its sender has encoded it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct EncodedReply<'a> {
+    pub(crate) wire_name: &'a str,
+    /// `None` if this node has no codec for the wire name.
+    pub(crate) codec: Option<&'static CodecEntry>,
+    /// The sender's format, if it has a layout.
+    pub(crate) described: Option<Described<'a>>,
+    pub(crate) payload: &'a [u8],
+}
+
+impl<'a> EncodedReply<'a> {
+    /// Creates a reply without a description.
+    #[cfg(test)]
+    pub(crate) const fn plain(
+        wire_name: &'a str,
+        codec: Option<&'static CodecEntry>,
+        payload: &'a [u8],
+    ) -> Self {
+        Self { wire_name, codec, described: None, payload }
+    }
+
+    #[inline]
+    pub(crate) fn decode<R: RemoteMessage>(self) -> Result<R, DecodeError> {
+        match self.described.filter(|described| !described.is_plain(self.codec)) {
+            Some(described) => described.decode(self.payload),
+            None => decode_reply(self.codec, self.wire_name, self.payload),
+        }
+    }
+
+    /// Returns the payload in this node's layout, if the node has the type.
+    pub(crate) fn local_payload(self) -> Result<Cow<'a, [u8]>, DecodeError> {
+        let convert = |described: Described<'_>| described.to_local(self.codec, self.payload);
+        self.described.map_or(Ok(self.payload.into()), convert)
+    }
 }
 
 /// The pending asks to a peer, at most `limit` at a time.
@@ -405,7 +443,7 @@ mod tests {
     use super::*;
 
     const WAIT: Duration = Duration::from_secs(9);
-    const REPLY: Answer<'static> = Answer::Reply { wire_name: "x", codec: None, payload: &[] };
+    const REPLY: Answer<'static> = Answer::Reply(EncodedReply::plain("x", None, &[]));
 
     impl Asks {
         /// Registers an ask without a deadline task, and returns its correlation number.
@@ -482,7 +520,7 @@ mod tests {
         let (tx, rx) = mpsc::channel();
         let completion = Arc::new(move |answer: Answer<'_>| {
             let outcome = match answer {
-                Answer::Reply { .. } => Outcome::Replied,
+                Answer::Reply(_) => Outcome::Replied,
                 Answer::Failed(reason) => Outcome::Failed(reason),
                 Answer::TimedOut => Outcome::TimedOut,
                 Answer::ActorFailed(text) => panic!("{text}"),

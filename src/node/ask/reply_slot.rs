@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::codec::{RemoteMessage, decode_reply};
+use crate::codec::RemoteMessage;
 use crate::event::Reason;
 use crate::node::ask::{Answer, Completion};
 use crate::node::error::AskError;
@@ -59,9 +59,7 @@ impl<R> ReplySlot<R> {
 impl<R: RemoteMessage> Completion for ReplySlot<R> {
     fn complete(&self, answer: Answer<'_>) -> Option<Waker> {
         let result = match answer {
-            Answer::Reply { wire_name, codec, payload } => {
-                decode_reply(codec, wire_name, payload).map_err(AskError::Reply)
-            }
+            Answer::Reply(reply) => reply.decode().map_err(AskError::Reply),
             Answer::Failed(reason) => Err(AskError::Failed(reason)),
             Answer::ActorFailed(text) => Err(AskError::ActorFailed(text.to_owned())),
             Answer::TimedOut => Err(AskError::Timeout(self.timeout)),
@@ -113,7 +111,11 @@ mod tests {
     }
 
     fn reply(payload: &[u8]) -> Answer<'_> {
-        Answer::Reply { wire_name: "bincode:x.v1.Item", codec: Some(&ITEM), payload }
+        Answer::Reply(crate::node::ask::EncodedReply::plain(
+            "bincode:x.v1.Item",
+            Some(&ITEM),
+            payload,
+        ))
     }
 
     /// Returns the caller's result for an outcome that arrives before the first poll.
@@ -149,7 +151,7 @@ mod tests {
         assert_eq!(recv(failed), Err(AskError::Failed(Reason::LinkLost)));
         let undecodable = recv(reply(&[]));
         assert!(matches!(undecodable, Err(AskError::Reply(DecodeError::Codec(_)))));
-        let unknown = recv(Answer::Reply { wire_name: "a:b", codec: None, payload: &[7] });
+        let unknown = recv(Answer::Reply(crate::node::ask::EncodedReply::plain("a:b", None, &[7])));
         assert!(matches!(unknown, Err(AskError::Reply(DecodeError::Unknown { .. }))));
     }
 }

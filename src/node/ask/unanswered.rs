@@ -53,7 +53,7 @@ impl Unanswered {
             self.unresponsive.remove(target);
         }
         let count = match answer {
-            Answer::Reply { .. } => None,
+            Answer::Reply(_) => None,
             _ if is_service(target) => None,
             Answer::Failed(reason) => self.failed.get_mut(reason as usize),
             Answer::ActorFailed(_) => Some(&mut self.actor_failed),
@@ -133,7 +133,8 @@ const RETENTION: Duration = Duration::from_secs(60);
 mod tests {
     use super::*;
 
-    const REPLY: Answer<'static> = Answer::Reply { wire_name: "x", codec: None, payload: &[] };
+    const REPLY: Answer<'static> =
+        Answer::Reply(crate::node::ask::EncodedReply::plain("x", None, &[]));
 
     #[test]
     fn actor_is_unresponsive_from_timeout_until_next_reply() {

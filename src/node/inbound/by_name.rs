@@ -8,9 +8,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use crate::event::Reason;
+use crate::format::Described;
 use crate::node::core::Core;
 use crate::node::inbound::credit::CreditTracker;
-use crate::node::inbound::link_peer::LinkPeer;
+use crate::node::inbound::link_peer::{LinkPeer, unreadable};
 use crate::node::mailbox::Envelope;
 use crate::node::mailbox::directory::RegistrationState;
 use crate::node::mailbox::rejected::{Rejected, RejectedTell};
@@ -37,6 +38,7 @@ pub(super) struct TellByName<'a> {
     pub(super) from: &'a LinkPeer,
     pub(super) account: AccountId,
     pub(super) tell: NamedTell<'a>,
+    pub(super) described: Option<Described<'a>>,
 }
 
 /// Delivers a tell by name. Returns the target's registration if there is one, and the rejection if
@@ -79,8 +81,8 @@ impl TellByName<'_> {
         charges: &mut CreditTracker,
         envelope: Envelope,
     ) -> (Option<Arc<RegistrationState>>, Result<(), Rejected>) {
-        let codec = self.core.codec(self.tell.target, self.tell.wire_name);
-        let mut route = match self.core.route(self.tell.target, codec, &self.from.peer) {
+        let NamedTell { target, wire_name, .. } = self.tell;
+        let mut route = match self.from.route(self.core, target, wire_name, self.described) {
             Ok(grant) => grant.route,
             Err(error) => return (None, Err(Rejected::new(error, envelope))),
         };
@@ -113,12 +115,20 @@ impl TellByName<'_> {
 
     fn deliver_to_sink(&self, mut envelope: Envelope) -> Result<(), Rejected> {
         let (Some(sink), Some(peer)) = (&self.core.sink, &self.from.node) else { return Ok(()) };
+        let NamedTell { wire_name, payload, .. } = self.tell;
+        let convert = |described: Described<'_>| {
+            described.to_local(self.core.registry.find(wire_name), payload)
+        };
+        let payload = match self.described.map_or(Ok(payload.into()), convert) {
+            Ok(payload) => payload,
+            Err(error) => return Err(Rejected::new(unreadable(error), envelope)),
+        };
         let is_ask = envelope.reply.is_some();
         let late_reason = envelope.reply.as_mut().map(ReplyTo::await_late_reason);
         let inbound = InboundTell {
             target: self.tell.target,
-            wire_name: self.tell.wire_name,
-            payload: self.tell.payload,
+            wire_name,
+            payload: &payload,
             sender: envelope.sender,
             reply: envelope.reply,
             #[cfg(feature = "otel")]

@@ -4,7 +4,7 @@
 //! Decoding cannot be deferred for the following tells, which are dispatched normally:
 //!
 //! - Tells for a custom sink, because the sink runs on the reading task.
-//! - Tells whose target or type is unknown.
+//! - Tells whose target or type is unknown, or whose sender has another layout.
 //! - Tells for a registration with `WhenFull::Refuse`, which has no backlog.
 //! - Tells from a peer that has exhausted its credit.
 
@@ -13,8 +13,9 @@ use std::sync::Arc;
 use super::{Dispatcher, Pause};
 use crate::association::control::Amount;
 use crate::event::Reason;
+use crate::format::{Described, Description};
 use crate::frame::{ClusterFrame, FrameFault};
-use crate::node::ask::Answer;
+use crate::node::ask::{Answer, EncodedReply};
 use crate::node::inbound::link_peer::LinkPeer;
 use crate::node::inbound::routes::RouteKey;
 use crate::node::inbound::tells::Tells;
@@ -49,7 +50,13 @@ impl Dispatcher {
                 let correlation = header.correlation;
                 let size = payload.len();
                 let wire_name = self.from.dictionary.resolve(header.manifest)?.to_owned();
-                self.defer_reply(correlation, wire_name, EncodedFrame::new(body, size));
+                let description = self.from.descriptions.get(header.manifest).cloned();
+                self.defer_reply(
+                    correlation,
+                    wire_name,
+                    description,
+                    EncodedFrame::new(body, size),
+                );
                 self.counts.replies += 1;
                 Ok(None)
             }
@@ -67,20 +74,33 @@ impl Dispatcher {
     ///
     /// The ask stays pending, and can time out, until decoding starts. A reply without a pending
     /// ask is not decoded.
-    fn defer_reply(&mut self, correlation: u64, wire_name: String, encoded: EncodedFrame) {
+    fn defer_reply(
+        &mut self,
+        correlation: u64,
+        wire_name: String,
+        description: Option<Arc<Description>>,
+        encoded: EncodedFrame,
+    ) {
         let peer = Arc::clone(&self.from.peer);
-        if peer.negotiation.mismatch(&wire_name).is_some() {
+        if peer.negotiation.mismatch(&wire_name, description.as_ref()).is_some() {
             let failed = Answer::Failed(Reason::SchemaMismatch);
             return self.completed.complete(&peer, correlation, failed);
         }
         let Some(position) = peer.asks.mark_replied(correlation) else { return };
         self.completed.acknowledge(position);
-        let codec = self.core.registry.find(&wire_name);
+        let core = Arc::clone(&self.core);
         let slot = Arc::clone(&self.deferred_replies);
         self.core.tasks.decode(Box::new(move || {
-            let payload = encoded.payload();
-            let answer = Answer::Reply { wire_name: &wire_name, codec, payload };
-            peer.asks.complete(correlation, answer);
+            let registry = &core.registry;
+            let reply = EncodedReply {
+                wire_name: &wire_name,
+                codec: registry.find(&wire_name),
+                described: description
+                    .as_ref()
+                    .map(|description| Described { description, registry }),
+                payload: encoded.payload(),
+            };
+            peer.asks.complete(correlation, Answer::Reply(reply));
             drop(slot);
         }));
     }
@@ -112,6 +132,7 @@ impl Tells {
             .is_some_and(|registered| registered.backlog().is_some());
         let account = AccountId::of(header.target);
         let is_allowed = has_backlog
+            && self.routes.can_defer(key)
             && self.core.may_hold_more(&from.peer)
             && from.peer.recv_window().may_defer(account, size as u64);
         Ok(is_allowed.then_some(key))

@@ -6,12 +6,17 @@ use std::time::Duration;
 
 use crate::address::UniqueAddress;
 use crate::association::LinkId;
+use crate::codec::{CodecRegistry, DecodeError};
 use crate::deterministic::HashMap;
-use crate::event::Reason;
+use crate::event::SchemaMismatch;
+use crate::format::Described;
 use crate::frame::{FrameFault, deadline, reply_formats, trace};
+use crate::node::core::Core;
+use crate::node::inbound::descriptions::Descriptions;
 use crate::node::inbound::routes::RouteKey;
 use crate::node::mailbox::Envelope;
 use crate::node::mailbox::rejected::{Rejected, RejectedTell};
+use crate::node::mailbox::route::{AuthorizedRoute, ConvertingRoute};
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::peer::reply_to::{Deadline, ReplyTo};
 use crate::node::peer::{Gate, Peer};
@@ -30,6 +35,7 @@ pub(super) struct LinkPeer {
     pub(super) names: Option<PeerNames>,
     /// The strings for which the peer has defined ids on this link.
     pub(super) dictionary: Dictionary,
+    pub(super) descriptions: Descriptions,
     /// A cache of the dictionary entries that have been parsed as sender paths.
     senders: HashMap<TextId, Arc<ActorPath>>,
     /// The deadline of the latest ask in the current read. Later asks with the same timeout share
@@ -45,7 +51,9 @@ impl LinkPeer {
         names: Option<PeerNames>,
     ) -> Self {
         let dictionary = Dictionary::new();
-        Self { peer, link, node, names, dictionary, senders: HashMap::default(), deadline: None }
+        let descriptions = Descriptions::default();
+        let senders = HashMap::default();
+        Self { peer, link, node, names, dictionary, descriptions, senders, deadline: None }
     }
 
     /// Returns whether the gate allows this link to deliver frames. On the first success, copies
@@ -59,11 +67,40 @@ impl LinkPeer {
         is_active
     }
 
-    /// Returns an error if the peer has a different schema for the type. Such a payload is never
-    /// decoded.
-    pub(super) fn check_schema(&self, wire_name: &str) -> Result<(), DeliverError> {
-        let Some(mismatch) = self.peer.negotiation.mismatch(wire_name) else { return Ok(()) };
-        Err(DeliverError { reason: Reason::SchemaMismatch, detail: Some(mismatch.to_string()) })
+    /// Returns the peer's description of the messages that refer to `wire_name` as `manifest`, if it
+    /// has sent one. Fails if the peer has a different schema for the type, whose payloads are then
+    /// never decoded.
+    #[inline]
+    pub(super) fn describe<'a>(
+        &'a self,
+        registry: &'a CodecRegistry,
+        manifest: TextRef<'_>,
+        wire_name: &str,
+    ) -> Result<Option<Described<'a>>, SchemaMismatch> {
+        let description = self.descriptions.get(manifest);
+        match self.peer.negotiation.mismatch(wire_name, description) {
+            Some(mismatch) => Err(mismatch),
+            None => Ok(description.map(|description| Described { description, registry })),
+        }
+    }
+
+    /// Creates a route for the messages with `wire_name`, which converts them if necessary.
+    pub(super) fn route(
+        &self,
+        core: &Core,
+        target: &str,
+        wire_name: &str,
+        described: Option<Described<'_>>,
+    ) -> Result<AuthorizedRoute, DeliverError> {
+        let codec = core.codec(target, wire_name);
+        let mut grant = core.route(target, codec, &self.peer)?;
+        if let Some((described, codec)) = described.zip(codec) {
+            if let Some(conversion) = described.conversion(codec).map_err(unreadable)? {
+                let route = ConvertingRoute::new(grant.route, described.description, conversion);
+                grant.route = Box::new(route);
+            }
+        }
+        Ok(grant)
     }
 
     /// Builds the envelope of a message, including the sender and the reply handle.
@@ -122,5 +159,15 @@ impl LinkPeer {
     pub(super) fn rejected_tell(&self, key: RouteKey, rejected: Rejected) -> RejectedTell {
         let text = |id| self.dictionary.get(id).unwrap_or_default().to_owned();
         RejectedTell { target: text(key.target), wire_name: text(key.manifest), rejected }
+    }
+}
+
+/// Returns the rejection of a message that cannot be read in its sender's format.
+pub(super) fn unreadable(error: DecodeError) -> DeliverError {
+    match error {
+        DecodeError::SchemaMismatch { wire_name, stored, here } => {
+            SchemaMismatch::new(wire_name, here, stored).into()
+        }
+        error => error.into(),
     }
 }

@@ -7,6 +7,7 @@
 mod by_name;
 mod completed_asks;
 mod credit;
+mod descriptions;
 mod large;
 mod link_peer;
 pub(crate) mod loopback;
@@ -29,9 +30,9 @@ use crate::association::LinkId;
 use crate::association::control::{ControlPdu, Rest};
 use crate::association::handshake::PROOF_NONCE;
 use crate::event::{Reason, RegistryDifference};
-use crate::frame::{ClusterFrame, FrameFault, cancelled_ask, roster_pdu};
+use crate::frame::{ClusterFrame, Describe, FrameFault, cancelled_ask, roster_pdu};
 use crate::membership::pdu::says_no_member;
-use crate::node::ask::Answer;
+use crate::node::ask::{Answer, EncodedReply};
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::mailbox::Envelope;
@@ -232,6 +233,9 @@ impl Dispatcher {
                     self.from.peer.handle_cancel(ask);
                 }
             }
+            ClusterFrame::Unknown if raw.kind == FrameKind::DESCRIBE => {
+                self.from.descriptions.add(Describe::parse(raw.body)?)?;
+            }
             ClusterFrame::Control(pdu) => return self.handle_control(pdu),
             ClusterFrame::Proof(pdu) => return Ok(Some(Pause::Proof(pdu))),
             ClusterFrame::Hello(..) => return Err(FrameFault::OutOfTurn),
@@ -398,12 +402,12 @@ impl Dispatcher {
     fn handle_reply(&mut self, header: &ReplyHeader<'_>, payload: &[u8]) -> Result<(), FrameFault> {
         let Self { core, from, completed, .. } = self;
         let wire_name = from.dictionary.resolve(header.manifest)?;
-        let answer = match from.peer.negotiation.mismatch(wire_name) {
-            None => {
+        let answer = match from.describe(&core.registry, header.manifest, wire_name) {
+            Ok(described) => {
                 let codec = completed.codec(header.manifest, || core.registry.find(wire_name));
-                Answer::Reply { wire_name, codec, payload }
+                Answer::Reply(EncodedReply { wire_name, codec, described, payload })
             }
-            Some(_) => Answer::Failed(Reason::SchemaMismatch),
+            Err(_) => Answer::Failed(Reason::SchemaMismatch),
         };
         completed.complete(&from.peer, header.correlation, answer);
         self.counts.replies += 1;

@@ -159,6 +159,11 @@ impl Routes {
         Some((Arc::clone(&resolved.registered), pending, decoding))
     }
 
+    /// Returns whether `key` has a route that supports [`defer`](Self::defer).
+    pub(crate) fn can_defer(&mut self, key: RouteKey) -> bool {
+        find(&mut self.by_target, key).is_some_and(|resolved| resolved.route.can_defer())
+    }
+
     /// Returns whether `key` has a route whose registration still accepts messages.
     pub(crate) fn contains(&mut self, key: RouteKey) -> bool {
         let sender = self.sender;

@@ -162,11 +162,10 @@ impl Tells {
     ) -> Result<Result<(), DeliverError>, FrameFault> {
         let target = from.dictionary.get(key.target)?;
         let wire_name = from.dictionary.get(key.manifest)?;
-        if let Err(mismatch) = from.check_schema(wire_name) {
-            return Ok(Err(mismatch));
-        }
-        let codec = self.core.codec(target, wire_name);
-        let grant = self.core.route(target, codec, &from.peer);
+        let described = from.describe(&self.core.registry, TextRef::Id(key.manifest), wire_name);
+        let grant = described
+            .map_err(DeliverError::from)
+            .and_then(|described| from.route(&self.core, target, wire_name, described));
         Ok(grant.map(|grant| self.routes.insert(key, grant)))
     }
 
@@ -187,10 +186,11 @@ impl Tells {
         };
         let account = AccountId::of(header.target);
         self.charges.charge(account, Amount::one(payload.len() as u64));
-        let (registered, rejected) = match from.check_schema(tell.wire_name) {
+        let described = from.describe(&self.core.registry, header.manifest, tell.wire_name);
+        let (registered, rejected) = match described {
             Err(error) => (None, Some(tell.rejected(Rejected::new(error, envelope)))),
-            Ok(()) => {
-                let by_name = TellByName { core: &self.core, from, account, tell };
+            Ok(described) => {
+                let by_name = TellByName { core: &self.core, from, account, tell, described };
                 deliver_by_name(&by_name, &mut self.charges, envelope)
             }
         };

@@ -476,6 +476,7 @@ impl Driver {
             self.push_control(link, pdu);
         }
         self.announce_capabilities(link, terms);
+        self.peer.outbox.expect_peer(terms.registry);
         self.peer.decide_forms();
         if let Some(handle) = handle {
             self.peer.outbox.activate(link, handle.writer(), is_first);

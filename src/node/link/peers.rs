@@ -35,6 +35,7 @@ impl Core {
         let (inputs, receiver) = mpsc::channel(INPUT_CAPACITY);
         let seed = self.entropy.next_u64();
         let created = Arc::new(Peer::new(address.clone(), &self.settings, Some(inputs), seed));
+        created.outbox.set_registry(&self.registry);
         created.outbox.share_overflow(&self.peers.reply_overflow);
         // `created` holds the driver's reference in advance. Otherwise, another thread could regard
         // the peer as unused.

@@ -380,7 +380,7 @@ mod tests {
             node.core().directory.insert(&path.parse().unwrap(), Vec::new(), None, None).unwrap().0;
         let origin = TellOrigin::new(&node.core().observers, node.core().peers.local());
         let decode = NUMBER.decoder::<Number>().unwrap();
-        let source = TellSource { codec: &NUMBER, registered, origin };
+        let source = TellSource { codec: &NUMBER, registered, origin, original: None };
         Arc::new(LazyDecoder::new(decode, |number: Number| number, Arc::new(source)))
     }
 

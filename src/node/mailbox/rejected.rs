@@ -7,6 +7,7 @@ use crate::address::Address;
 use crate::codec::CodecEntry;
 use crate::event::{DeadLetter, Reason};
 use crate::node::mailbox::directory::RegistrationState;
+use crate::node::mailbox::route::Original;
 use crate::node::mailbox::services::SYSTEM;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::mailbox::{Envelope, Refused};
@@ -39,12 +40,15 @@ pub(crate) struct TellSource {
     pub(crate) codec: &'static CodecEntry,
     pub(crate) registered: Arc<RegistrationState>,
     pub(crate) origin: TellOrigin,
+    /// The sender's encoding of a single message that this build has not read completely.
+    pub(crate) original: Option<Arc<Original>>,
 }
 
 /// The sending peer of a route, used to report tells that are rejected after being read.
 ///
 /// This value can remain in a mailbox after the link has closed. The reference to the peer is weak,
 /// so that an unused peer can still be evicted.
+#[derive(Clone)]
 pub(crate) struct TellOrigin {
     observers: Arc<Observers>,
     peer: Weak<Peer>,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::address::{Address, UniqueAddress};
 use crate::codec::{CodecFault, DecodeError};
-use crate::event::Reason;
+use crate::event::{Reason, SchemaMismatch};
 use crate::node::peer::reply_to::ReplyTo;
 use crate::path::ActorPath;
 #[cfg(feature = "otel")]
@@ -151,6 +151,12 @@ impl DeliverError {
 impl From<Reason> for DeliverError {
     fn from(reason: Reason) -> Self {
         Self::new(reason)
+    }
+}
+
+impl From<SchemaMismatch> for DeliverError {
+    fn from(mismatch: SchemaMismatch) -> Self {
+        Self { reason: Reason::SchemaMismatch, detail: Some(mismatch.to_string()) }
     }
 }
 

@@ -9,6 +9,9 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use super::OfferError;
+use super::descriptions::{Descriptions, Name};
+use crate::codec::{CodecEntry, CodecRegistry};
+use crate::format::{Descriptor, Interned};
 use crate::frame::{self, ClusterFrame};
 use crate::node::outbox::send_window::AccountId;
 use crate::trace::Trace;
@@ -64,14 +67,30 @@ pub(crate) struct AskHeader<'a> {
 
 /// The dictionary key of a message type.
 ///
-/// `type_id` and `form`, the index of the encoding, identify the entry. `codec` and `manifest`
-/// provide the text on first use.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// `type_id` and `form`, the index of the encoding, identify the entry. `descriptor` provides the
+/// text and the format on first use.
+#[derive(Debug, Clone, Copy)]
 pub(crate) struct WireName {
     pub(crate) type_id: TypeId,
     pub(crate) form: u16,
-    pub(crate) codec: &'static str,
-    pub(crate) manifest: &'static str,
+    pub(crate) descriptor: &'static Descriptor,
+}
+
+/// The placeholder that supplies the `TypeId` of all untyped messages.
+pub(crate) enum Untyped {}
+
+impl From<&'static Interned> for WireName {
+    /// Returns the name for forwarded messages of another build's format.
+    fn from(interned: &'static Interned) -> Self {
+        let type_id = TypeId::of::<Interned>();
+        Self { type_id, form: interned.number, descriptor: &interned.descriptor }
+    }
+}
+
+impl PartialEq for WireName {
+    fn eq(&self, other: &Self) -> bool {
+        (self.type_id, self.form) == (other.type_id, other.form)
+    }
 }
 
 /// A message that an outbox can send.
@@ -258,7 +277,12 @@ impl Message for OutgoingReply<'_> {
 #[derive(Debug, Default)]
 pub(super) struct NameTable {
     definitions: Definitions,
-    manifests: HashMap<(TypeId, u16), Option<TextId>, BuildHasherDefault<IdHasher>>,
+    descriptions: Descriptions,
+    /// Whether the active link leads to a peer that does not know descriptions.
+    pub(super) omits_descriptions: bool,
+    /// The node's types, in whose layouts untyped code receives and sends its messages.
+    pub(super) registry: Option<CodecRegistry>,
+    manifests: HashMap<(TypeId, u16), Name, BuildHasherDefault<IdHasher>>,
     /// A cache of the most recent lookup in `manifests`, because consecutive messages often have
     /// the same type.
     last: Option<((TypeId, u16), TextId)>,
@@ -267,14 +291,27 @@ pub(super) struct NameTable {
 }
 
 impl NameTable {
-    /// Appends the definitions after the first `defined`, which the link has already seen, and
-    /// updates `defined`.
+    /// Appends the definitions and descriptions after the first `defined`, which the link has
+    /// already seen, and updates `defined`.
     pub(super) fn define(&self, defined: &mut usize, out: &mut Vec<u8>) {
-        for (id, text) in self.definitions.since(*defined) {
+        let total = self.definitions.len() + self.descriptions.len();
+        if *defined == total {
+            return;
+        }
+        let described = self.descriptions.count_within(*defined);
+        if !self.omits_descriptions {
+            self.descriptions.encode_after(described, out);
+        }
+        for (id, text) in self.definitions.since(*defined - described) {
             let written = frame::encode_define(Define { id, text }, out);
             debug_assert!(written.is_ok(), "a definition fits by construction");
         }
-        *defined = self.definitions.len();
+        *defined = total;
+    }
+
+    /// Returns whether the peer will learn the format of the messages with this name.
+    pub(super) fn describes(&mut self, name: WireName) -> bool {
+        self.name(name).is_described
     }
 
     /// Resolves a dictionary id or a literal to its text.
@@ -332,17 +369,27 @@ impl NameTable {
     }
 
     fn find_manifest<'a>(&mut self, name: WireName, literal: &'a mut String) -> TextRef<'a> {
-        let definitions = &mut self.definitions;
-        let full_name = || format!("{}:{}", name.codec, name.manifest);
-        let id = *self
-            .manifests
-            .entry((name.type_id, name.form))
-            .or_insert_with(|| definitions.intern(&full_name()));
+        let id = self.name(name).id;
         match id {
             Some(id) => self.last = Some(((name.type_id, name.form), id)),
-            None => *literal = full_name(),
+            None => *literal = format!("{}:{}", name.descriptor.codec, name.descriptor.manifest),
         }
         text_ref(literal, id)
+    }
+
+    fn name(&mut self, name: WireName) -> Name {
+        let Self { definitions, descriptions, registry, manifests, .. } = self;
+        *manifests.entry((name.type_id, name.form)).or_insert_with(|| {
+            let is_foreign = name.type_id == TypeId::of::<Interned>();
+            if let Some(interned) = is_foreign.then(|| Interned::get(name.form)).flatten() {
+                return descriptions.add_foreign(definitions, interned.format);
+            }
+            let registry = registry.as_ref().filter(|_| name.type_id == TypeId::of::<Untyped>());
+            let Descriptor { codec, manifest, .. } = name.descriptor;
+            let registered = registry.and_then(|registry| registry.find_parts(codec, manifest));
+            let descriptor = registered.map_or(name.descriptor, CodecEntry::descriptor);
+            descriptions.add_own(definitions, &descriptor.format())
+        })
     }
 }
 

@@ -19,6 +19,7 @@
 
 pub(crate) mod acks;
 mod bulk;
+mod descriptions;
 mod flow;
 mod held;
 mod lanes;
@@ -39,7 +40,7 @@ use tokio::sync::futures::Notified;
 
 pub(crate) use self::lanes::Batch;
 pub(crate) use self::message::{
-    AskHeader, Outgoing, OutgoingReply, ReplyName, Undelivered, WireName,
+    AskHeader, Outgoing, OutgoingReply, ReplyName, Undelivered, Untyped, WireName,
 };
 pub(crate) use self::metrics::OutboxMetrics;
 pub use self::metrics::Queued;
@@ -49,7 +50,9 @@ use self::lanes::Lanes;
 use self::message::Message;
 use crate::association::LinkId;
 use crate::association::control::{ControlPdu, Grant, Standing};
+use crate::codec::{CodecRegistry, may_support_layouts};
 use crate::event::Reason;
+use crate::format::Interned;
 use crate::node::outbox::acks::{LaneCounts, LossAccounting, Position};
 use crate::node::schedule::cork::Cork;
 use crate::settings::OutboxSettings;
@@ -209,7 +212,7 @@ impl Outbox {
     /// Moves the frames for the next write into `batch`. Returns `false`, without taking any
     /// frames, if `link` is not the active link.
     ///
-    /// `defined` is the number of dictionary definitions that the link has seen.
+    /// `defined` is the number of definitions and descriptions that the link has seen.
     pub(crate) fn take(&self, link: LinkId, batch: &mut Batch, defined: &mut usize) -> bool {
         let mut inner = self.inner.lock();
         if !inner.is_active(link) {
@@ -218,6 +221,22 @@ impl Outbox {
         inner.take(batch, defined, &self.settings);
         self.wake_if_capacity(inner);
         true
+    }
+
+    /// Sets the types that describe untyped messages.
+    pub(crate) fn set_registry(&self, registry: &CodecRegistry) {
+        self.inner.lock().names.registry = Some(registry.clone());
+    }
+
+    /// Prepares for a link to a peer with this registry fingerprint.
+    pub(crate) fn expect_peer(&self, fingerprint: u64) {
+        self.inner.lock().names.omits_descriptions = !may_support_layouts(fingerprint);
+    }
+
+    /// Returns the name under which messages of another build's format can be forwarded, or `None`
+    /// if there is no room to announce the format.
+    pub(crate) fn name_of(&self, format: &'static Interned) -> Option<WireName> {
+        Some(format.into()).filter(|name| self.inner.lock().names.describes(*name))
     }
 
     /// Moves the next frames into `batch` for delivery on this node, where definitions are looked

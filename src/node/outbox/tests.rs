@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicU16;
 
 use super::*;
 use crate::association::control::Amount;
+use crate::format::Descriptor;
 use crate::settings::Settings;
 use crate::trace::Trace;
 
@@ -49,7 +50,11 @@ fn offer_with(
     target: &str,
     size: usize,
 ) -> Result<Option<Position>, OfferError> {
-    let manifest = WireName { type_id: TypeId::of::<u8>(), form: 0, codec: "c", manifest: "m" };
+    let manifest = WireName {
+        type_id: TypeId::of::<u8>(),
+        form: 0,
+        descriptor: Box::leak(Box::new(Descriptor::untyped("c", "m"))),
+    };
     outbox.offer_tell(&Outgoing {
         target,
         target_id: &AtomicU16::new(0),
@@ -112,7 +117,11 @@ fn answer_ignores_frames_written_to_previous_incarnation() {
 }
 
 fn offer_service_message(outbox: &Outbox, size: usize) -> Option<Position> {
-    let manifest = WireName { type_id: TypeId::of::<u16>(), form: 0, codec: "c", manifest: "s" };
+    let manifest = WireName {
+        type_id: TypeId::of::<u16>(),
+        form: 0,
+        descriptor: Box::leak(Box::new(Descriptor::untyped("c", "s"))),
+    };
     let tell = Outgoing {
         target: "/system/state",
         target_id: &AtomicU16::new(0),
@@ -482,14 +491,17 @@ fn discard_drops_held_tells_and_refunds_credit() {
 
 /// Offers a message with a form of each of `sizes`. The last form is the fallback.
 fn offer_forms(outbox: &Outbox, sizes: &[usize]) -> Result<(), OfferError> {
-    let name =
-        |(form, manifest)| WireName { type_id: TypeId::of::<u16>(), form, codec: "c", manifest };
+    let name = |(form, manifest)| WireName {
+        type_id: TypeId::of::<u16>(),
+        form,
+        descriptor: Box::leak(Box::new(Descriptor::untyped("c", manifest))),
+    };
     let names = (0..).zip(["first", "second", "third"]).map(name);
     let forms: Vec<_> = names
         .zip(sizes)
         .map(|(name, size)| {
             let is_fallback = usize::from(name.form) + 1 == sizes.len();
-            (Form { name, schema: None, parts_accepted: None, is_fallback }, vec![1; *size])
+            (Form { name, is_fallback }, vec![1; *size])
         })
         .collect();
     let tell = Outgoing {
@@ -523,13 +535,13 @@ fn undecided_message_keeps_its_position_until_form_is_chosen() {
         tell(&outbox, "/a", 1).unwrap();
         offer_forms(&outbox, &[10, 100_000, 20]).unwrap();
         assert_eq!(offer_tell(&outbox, "/a", 1), Ok(None));
-        outbox.decide(|form| form.name.manifest == accepted);
+        outbox.decide(|form| form.name.descriptor.manifest == accepted);
         let written: usize = write(&outbox).iter().map(Batch::bytes).sum();
         assert_eq!(written > 100_000, accepted == "second");
         assert_eq!(outbox.metrics().held, Queued { bytes: 0, frames: 0 });
 
         offer_forms(&outbox, &[10, 100_000, 20]).unwrap();
-        outbox.decide(|form| form.name.manifest == accepted);
+        outbox.decide(|form| form.name.descriptor.manifest == accepted);
         assert_eq!(discard_manifests(&outbox), [form]);
     }
 }
@@ -542,7 +554,7 @@ fn form_exceeding_peer_size_limit_is_removed() {
     let mut dead = 0;
     outbox.set_max_message_size(50_000, |_| dead += 1);
     assert_eq!((dead, outbox.metrics().held.frames), (1, 1));
-    outbox.decide(|form| form.name.manifest == "second");
+    outbox.decide(|form| form.name.descriptor.manifest == "second");
     assert_eq!(discard_manifests(&outbox), ["c:first"]);
     assert_eq!(offer_forms(&outbox, &[60_000]), Err(OfferError::TooLarge { limit: 50_000 }));
 }

@@ -10,7 +10,6 @@ use super::held::HeldItem;
 use super::lanes::Lanes;
 use super::message::{Message, Outgoing, WireName};
 use super::{OfferError, Outbox, QUANTUM, bulk};
-use crate::codec::AreTaken;
 use crate::settings::OutboxSettings;
 use crate::wire::{self, FrameKind};
 
@@ -18,9 +17,6 @@ use crate::wire::{self, FrameKind};
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Form {
     pub(crate) name: WireName,
-    pub(crate) schema: Option<u64>,
-    /// For a composite message, a function that checks whether a peer accepts all parts.
-    pub(crate) parts_accepted: Option<AreTaken>,
     /// Whether this is the fallback form, sent to a peer that is not known to accept any form.
     pub(crate) is_fallback: bool,
 }

@@ -32,6 +32,7 @@ use crate::address::{Address, UniqueAddress};
 use crate::association::control::{ControlPdu, MAX_ACCOUNTS_TOLD};
 use crate::association::{AssociationState, LinkId};
 use crate::event::Reason;
+use crate::format::Interned;
 use crate::frame::{self, ClusterFrame};
 use crate::node::ask::Asks;
 use crate::node::clock::now;
@@ -447,18 +448,24 @@ impl Peer {
         self.max_message.store(local.min(remote), Ordering::Relaxed);
     }
 
-    /// Queues an encoded reply that is relayed from another node, keeping its wire name.
+    /// Returns the name under which messages of another build's format can be forwarded, or `None`
+    /// if the peer would not learn the format.
+    pub(crate) fn name_of(&self, format: &'static Interned) -> Option<WireName> {
+        let is_supported = self.negotiation.supports_layouts() != Some(false);
+        is_supported.then(|| self.outbox.name_of(format))?
+    }
+
+    /// Queues an encoded reply that is relayed from another node.
     pub(crate) fn relay_reply(
         &self,
         correlation: u64,
-        wire_name: &str,
+        manifest: ReplyName<'_>,
         payload: &[u8],
     ) -> Result<(), OfferError> {
         let limit = self.max_message();
         if payload.len() > limit {
             return Err(OfferError::TooLarge { limit });
         }
-        let manifest = ReplyName::Relayed(wire_name);
         let reply = OutgoingReply { correlation, manifest, payload };
         self.outbox.offer_reply(&reply).map(drop)
     }

@@ -20,7 +20,7 @@
 //! accepts.
 
 use std::any::TypeId;
-use std::cell::Cell;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::RwLock;
@@ -32,6 +32,7 @@ use crate::codec::{
 };
 use crate::deterministic::HashMap;
 use crate::event::{RegistryDifference, SchemaMismatch};
+use crate::format::{Description, Descriptor};
 use crate::frame::FrameFault;
 use crate::node::error::TellError;
 use crate::node::outbox::{Form, WireName};
@@ -54,6 +55,8 @@ struct KnownRegistry {
     accepts_unlisted: bool,
     reply_formats: Option<ReplyFormats>,
     mismatches: Vec<Mismatch>,
+    /// The types whose schema hashes differ, but whose fields the nodes match by name.
+    evolved: Vec<Mismatch>,
     /// The cached choice for each message type. Bounded by the number of types that this program
     /// sends.
     choices: HashMap<TypeId, Choice>,
@@ -152,14 +155,25 @@ impl Negotiation {
         if known.as_ref().is_some_and(|known| known.accepted == accepted) {
             return None;
         }
-        let mismatches: Vec<_> = registry.mismatches(&accepted).collect();
+        let may_evolve = |found: &Mismatch| {
+            let entry = registry.find_parts(found.codec, found.manifest);
+            entry.is_some_and(|entry| accepted.may_evolve(entry.descriptor()))
+        };
+        let (evolved, mismatches): (Vec<_>, Vec<_>) =
+            registry.mismatches(&accepted).partition(may_evolve);
         let difference = difference(registry, &accepted, accepts_unlisted, &mismatches);
-        self.has_mismatches.store(!mismatches.is_empty(), Ordering::Release);
+        self.has_mismatches.store(mismatches.len() + evolved.len() > 0, Ordering::Release);
         let choices = HashMap::default();
         let is_untyped_caller = accepted.iter().any(|(_, manifest, _)| manifest == ANYTHING);
         let reply_formats = ReplyFormats::from_accepted(&accepted);
-        *known =
-            Some(KnownRegistry { accepted, accepts_unlisted, reply_formats, mismatches, choices });
+        *known = Some(KnownRegistry {
+            accepted,
+            accepts_unlisted,
+            reply_formats,
+            mismatches,
+            evolved,
+            choices,
+        });
         (!is_untyped_caller).then_some(difference)
     }
 
@@ -219,6 +233,15 @@ impl Negotiation {
             && self.known.read().as_ref().is_some_and(|known| !known.supports_framing())
     }
 
+    /// Returns whether the peer reads values through their layouts, or `None` if that is not known
+    /// yet.
+    pub(crate) fn supports_layouts(&self) -> Option<bool> {
+        if self.has_same_registry.load(Ordering::Acquire) {
+            return Some(true);
+        }
+        self.known.read().as_ref().map(|known| known.accepted.supports_layouts())
+    }
+
     /// Returns whether the peer accepts replies of any type in the format `codec`.
     pub(crate) fn accepts_replies_in(&self, codec: &str) -> bool {
         let known = self.known.read();
@@ -232,11 +255,9 @@ impl Negotiation {
     }
 
     /// Returns whether the peer is known to accept a message in the given form.
-    pub(crate) fn accepts(&self, Form { name, schema, parts_accepted, .. }: &Form) -> bool {
+    pub(crate) fn accepts(&self, form: &Form) -> bool {
         let known = self.known.read();
-        let accepts = |known: &KnownRegistry| {
-            known.accepts(name.codec, name.manifest, *schema, *parts_accepted).is_ok()
-        };
+        let accepts = |known: &KnownRegistry| known.accepts(form.name.descriptor).is_ok();
         self.has_same_registry.load(Ordering::Acquire) || known.as_ref().is_some_and(accepts)
     }
 
@@ -267,14 +288,22 @@ impl Negotiation {
         Some(encodings.any(is_listed))
     }
 
-    /// Returns the schema mismatch between this node and the peer for `wire_name`, if any.
-    pub(crate) fn mismatch(&self, wire_name: &str) -> Option<SchemaMismatch> {
+    /// Returns the schema mismatch that prevents reading a message from the peer, if any. A changed
+    /// bincode type can be read only if the peer has sent its description.
+    pub(crate) fn mismatch(
+        &self,
+        wire_name: &str,
+        description: Option<&Arc<Description>>,
+    ) -> Option<SchemaMismatch> {
         if !self.has_mismatches.load(Ordering::Acquire) {
             return None;
         }
         let (codec, manifest) = wire_name.split_once(':')?;
         let known = self.known.read();
-        let found = known.as_ref()?.mismatch(codec, manifest)?;
+        let known = known.as_ref()?;
+        let lacks_layout = description.is_none() && codec == <Bincode as Codec<()>>::NAME;
+        let evolved = || find_mismatch(&known.evolved, codec, manifest).filter(|_| lacks_layout);
+        let found = find_mismatch(&known.mismatches, codec, manifest).or_else(evolved)?;
         Some(SchemaMismatch::new(wire_name.to_owned(), found.here, found.there))
     }
 
@@ -328,8 +357,7 @@ impl KnownRegistry {
         let mut refusal = Choice::Unknown;
         for (form, encoding) in (0..=u8::MAX).zip(encodings::<M>()) {
             let manifest = encoding.manifest();
-            match self.accepts(encoding.codec(), manifest, encoding.schema(), encoding.are_taken())
-            {
+            match self.accepts(encoding.descriptor()) {
                 Ok(()) => return Choice::Send(form),
                 Err(Rejection::SchemaMismatch { here, there }) => {
                     refusal = Choice::SchemaMismatch { manifest, here, there }
@@ -349,43 +377,40 @@ impl KnownRegistry {
     /// Returns the choice for a composite whose parts the peer does not all accept. A peer that
     /// merely does not list a part may still have its type.
     fn choose_for_unlisted_parts<M: RemoteMessage>(&self) -> Choice {
-        let mismatch = Cell::new(None);
-        if let Some(visit_parts) = encodings::<M>().next().and_then(Encoding::are_taken) {
-            visit_parts(&|codec, name, schema| {
-                if let Err(Rejection::SchemaMismatch { here, there }) =
-                    self.check_listed(codec, name, schema)
-                {
-                    mismatch.set(Some((here, there)));
-                }
-                true
-            });
+        let parts = encodings::<M>().next().map(|newest| newest.descriptor().part_descriptors());
+        for part in parts.iter().flatten().rev() {
+            if let Err(Rejection::SchemaMismatch { here, there }) = self.check_descriptor(part) {
+                return Choice::SchemaMismatch { manifest: M::MANIFEST, here, there };
+            }
         }
-        match mismatch.get() {
-            Some((here, there)) => Choice::SchemaMismatch { manifest: M::MANIFEST, here, there },
-            None if self.supports_framing() => Choice::Send(0),
-            None => Choice::Send(fallback_form::<M>()),
-        }
+        Choice::Send(if self.supports_framing() { 0 } else { fallback_form::<M>() })
     }
 
     /// Checks that the peer accepts an encoding, either by name or, for a composite, by accepting
     /// all parts.
-    fn accepts(
-        &self,
-        codec: &str,
-        manifest: &str,
-        schema: Option<u64>,
-        parts_accepted: Option<AreTaken>,
-    ) -> Result<(), Rejection> {
+    fn accepts(&self, encoding: &Descriptor) -> Result<(), Rejection> {
+        let may_evolve = |local: &Descriptor| self.accepted.may_evolve(local);
         let accepts_all = |parts_accepted: AreTaken| {
+            let parts = encoding.part_descriptors();
             self.supports_composites()
-                && parts_accepted(&|codec, name, schema| {
-                    self.check_listed(codec, name, schema).is_ok()
+                && parts_accepted(&|codec, manifest, schema| {
+                    let is_part =
+                        |part: &&Descriptor| (part.codec, part.manifest) == (codec, manifest);
+                    let may_evolve = || parts.iter().find(is_part).is_some_and(may_evolve);
+                    self.check_listed(codec, manifest, schema, may_evolve).is_ok()
                 })
         };
-        match self.check_listed(codec, manifest, schema) {
-            Err(Rejection::Unlisted) if parts_accepted.is_some_and(accepts_all) => Ok(()),
+        match self.check_descriptor(encoding) {
+            Err(Rejection::Unlisted) if encoding.parts_accepted().is_some_and(accepts_all) => {
+                Ok(())
+            }
             listed => listed,
         }
+    }
+
+    fn check_descriptor(&self, local: &Descriptor) -> Result<(), Rejection> {
+        let may_evolve = || self.accepted.may_evolve(local);
+        self.check_listed(local.codec, local.manifest, local.schema, may_evolve)
     }
 
     fn check_listed(
@@ -393,14 +418,16 @@ impl KnownRegistry {
         codec: &str,
         manifest: &str,
         schema: Option<u64>,
+        may_evolve: impl FnOnce() -> bool,
     ) -> Result<(), Rejection> {
         let listed = self.accepted.find(codec, manifest);
         let remote_schema =
             listed.or_else(|| self.accepted.find(codec, ANYTHING)).ok_or(Rejection::Unlisted)?;
         // Compare both the type's own schema hash and the hash that the registry has for the name.
         let type_mismatch = schema.zip(remote_schema).filter(|(here, there)| here != there);
+        let type_mismatch = type_mismatch.filter(|_| !may_evolve());
         let registry_mismatch =
-            || self.mismatch(codec, manifest).map(|mismatch| (mismatch.here, mismatch.there));
+            || find_mismatch(&self.mismatches, codec, manifest).map(|it| (it.here, it.there));
         match type_mismatch.or_else(registry_mismatch) {
             Some((here, there)) => Err(Rejection::SchemaMismatch { here, there }),
             None => Ok(()),
@@ -415,10 +442,10 @@ impl KnownRegistry {
     fn supports_framing(&self) -> bool {
         self.accepted.find(FRAMED, FRAMED_PARTS).is_some()
     }
+}
 
-    fn mismatch(&self, codec: &str, manifest: &str) -> Option<&Mismatch> {
-        self.mismatches.iter().find(|found| found.codec == codec && found.manifest == manifest)
-    }
+fn find_mismatch<'a>(list: &'a [Mismatch], codec: &str, manifest: &str) -> Option<&'a Mismatch> {
+    list.iter().find(|found| found.codec == codec && found.manifest == manifest)
 }
 
 impl ListAssembler {
@@ -480,8 +507,7 @@ impl<M: 'static> ChosenEncoding<M> {
         WireName {
             type_id: TypeId::of::<M>(),
             form: u16::from(self.form),
-            codec: self.encoding.codec(),
-            manifest: self.encoding.manifest(),
+            descriptor: self.encoding.descriptor(),
         }
     }
 }
@@ -493,11 +519,9 @@ fn encodings<M: RemoteMessage>() -> impl Iterator<Item = &'static Encoding<M>> {
 /// Returns all forms of a message type, in order of preference.
 pub(crate) fn forms<M: RemoteMessage>() -> impl Iterator<Item = (ChosenEncoding<M>, Form)> {
     (0..=u8::MAX).zip(encodings::<M>()).map(|(form, encoding)| {
-        let schema = encoding.schema();
-        let parts_accepted = encoding.are_taken();
         let is_fallback = form == fallback_form::<M>();
         let chosen = ChosenEncoding { encoding, form, is_provisional: true };
-        let form = Form { name: chosen.wire_name(), schema, parts_accepted, is_fallback };
+        let form = Form { name: chosen.wire_name(), is_fallback };
         (chosen, form)
     })
 }
@@ -628,7 +652,7 @@ mod tests {
     fn chosen(negotiation: &Negotiation) -> Result<String, TellError> {
         // Choose twice, because the second call uses the cache.
         let name = |chosen: ChosenEncoding<Item>| {
-            let WireName { codec, manifest, .. } = chosen.wire_name();
+            let Descriptor { codec, manifest, .. } = *chosen.wire_name().descriptor;
             format!("{codec}:{manifest}")
         };
         let choose = || negotiation.choose().map(name).map_err(TellError::from);

@@ -20,11 +20,12 @@ use crate::association::AssociationState;
 use crate::codec::{Encoding, RemoteMessage};
 use crate::event::OneLine;
 use crate::event::Reason;
-use crate::node::ask::{Answer, Completion};
+use crate::format::Supplier;
+use crate::node::ask::{Answer, Completion, EncodedReply};
 use crate::node::clock::now;
 use crate::node::error::TellError;
-use crate::node::outbox::OfferError;
 use crate::node::outbox::acks::Position;
+use crate::node::outbox::{OfferError, ReplyName};
 use crate::node::peer::Peer;
 use crate::node::peer::caller::Caller;
 use crate::node::peer::encode::{SendFailure, encode_reply};
@@ -439,12 +440,24 @@ impl ReplyTo {
         }
     }
 
-    /// Sends a reply that another node encoded.
-    pub(crate) fn relay(mut self, wire_name: &str, payload: &[u8]) {
+    /// Sends a reply that another node encoded, with that node's format. A caller that cannot be
+    /// told the format receives the reply in this node's layout.
+    fn relay(mut self, reply: EncodedReply<'_>) {
         if self.run_callback(Ok(())) {
             return;
         }
-        match self.0.caller.peer.relay_reply(self.0.caller.correlation, wire_name, payload) {
+        let Caller { peer, correlation, .. } = &self.0.caller;
+        let interned = reply.described.and_then(|it| it.description.interned(Supplier::Member));
+        let relayed = match interned.and_then(|format| peer.name_of(format)) {
+            Some(name) => peer.relay_reply(*correlation, ReplyName::Local(name), reply.payload),
+            None => {
+                let Ok(payload) = reply.local_payload() else {
+                    return self.send_failure(Reason::Undecodable);
+                };
+                peer.relay_reply(*correlation, ReplyName::Relayed(reply.wire_name), &payload)
+            }
+        };
+        match relayed {
             Ok(()) => self.0.is_answered = true,
             Err(OfferError::TooLarge { .. } | OfferError::Unframeable) => {
                 self.send_failure(Reason::TooLarge);
@@ -464,9 +477,7 @@ impl ReplyTo {
             let handle = handle.lock().take();
             match (handle, answer) {
                 (None, _) => {}
-                (Some(handle), Answer::Reply { wire_name, payload, .. }) => {
-                    handle.relay(wire_name, payload);
-                }
+                (Some(handle), Answer::Reply(reply)) => handle.relay(reply),
                 (Some(handle), Answer::Failed(reason)) => handle.fail(reason),
                 (Some(handle), Answer::ActorFailed(text)) => handle.fail_with(text),
                 // The original caller has the same timeout, which elapses at about the same time.

@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 
 use crate::codec::{is_wire_name, spelled};
+use crate::format::Descriptor;
 use crate::node::error::TellError;
-use crate::node::outbox::WireName;
+use crate::node::outbox::{Untyped, WireName};
 use crate::node::peer::Peer;
 
 /// Validates and interns the wire name of an untyped message. Fails if the peer is known not to
@@ -21,7 +22,7 @@ pub(crate) fn resolve_name(peer: &Peer, wire_name: &str) -> Result<WireName, Tel
         return Err(TellError::WireName { wire_name });
     }
     let name = intern_name(wire_name)?;
-    peer.negotiation.check(name.codec, name.manifest)?;
+    peer.negotiation.check(name.descriptor.codec, name.descriptor.manifest)?;
     Ok(name)
 }
 
@@ -42,26 +43,22 @@ pub(crate) fn resolve_reply_name(peer: &Peer, wire_name: &str) -> Result<WireNam
 /// Interns a wire name. The names of typed messages are `'static`, so interned names are leaked,
 /// and their number is limited.
 pub(crate) fn intern_name(wire_name: &str) -> Result<WireName, TellError> {
-    static NAMES: Mutex<BTreeMap<&'static str, u16>> = Mutex::new(BTreeMap::new());
+    static NAMES: Mutex<BTreeMap<&'static str, WireName>> = Mutex::new(BTreeMap::new());
     let mut names = NAMES.lock();
-    let (text, form) = match names.get_key_value(wire_name) {
-        Some((text, form)) => (*text, *form),
-        None => {
-            let form = u16::try_from(names.len()).ok().filter(|form| *form < MAX_NAMES);
-            let form = form.ok_or(TellError::TooManyNames { limit: MAX_NAMES })?;
-            let text: &'static str = Box::leak(wire_name.into());
-            names.insert(text, form);
-            (text, form)
-        }
-    };
+    if let Some(known) = names.get(wire_name) {
+        return Ok(*known);
+    }
+    let form = u16::try_from(names.len()).ok().filter(|form| *form < MAX_NAMES);
+    let form = form.ok_or(TellError::TooManyNames { limit: MAX_NAMES })?;
+    let text: &'static str = Box::leak(wire_name.into());
     let (codec, manifest) = text.split_once(':').unwrap_or((text, ""));
-    Ok(WireName { type_id: TypeId::of::<Untyped>(), form, codec, manifest })
+    let descriptor = Box::leak(Box::new(Descriptor::untyped(codec, manifest)));
+    let name = WireName { type_id: TypeId::of::<Untyped>(), form, descriptor };
+    names.insert(text, name);
+    Ok(name)
 }
 
-/// The placeholder that supplies the `TypeId` of all untyped messages.
-enum Untyped {}
-
-/// The maximum number of interned names, which take 1 MiB if all have the maximum length.
+/// The maximum number of interned names, which take about 2 MiB if all have the maximum length.
 const MAX_NAMES: u16 = 4_096;
 /// The maximum number of characters of an invalid name that an error includes.
 const MAX_ERROR_NAME_CHARS: usize = 80;

@@ -39,7 +39,8 @@ impl ChangeLog {
         self.tombstones -= usize::from(previous.as_ref().is_some_and(is_tombstone));
         self.head.version += 1;
         let version = self.head.version;
-        let entry = Entry { state: id.0.clone(), key: id.1.clone(), version, content };
+        let entry =
+            Entry { state: id.0.clone(), key: id.1.clone(), version, content, format: None };
         self.tombstones += usize::from(is_tombstone(&entry));
         self.by_version.insert(version, entry);
         self.versions.insert(id, version);

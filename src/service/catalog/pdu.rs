@@ -76,8 +76,13 @@ mod tests {
         encode(&CatalogPdu::Fetch(next), &mut bytes).unwrap();
         encode(&CatalogPdu::Changed, &mut bytes).unwrap();
         assert_eq!(bytes, [0, 7, 2, 1]);
-        let entry =
-            Entry { state: "s".into(), key: "k".into(), version: 2, content: Content::TOMBSTONE };
+        let entry = Entry {
+            state: "s".into(),
+            key: "k".into(),
+            version: 2,
+            content: Content::TOMBSTONE,
+            format: None,
+        };
         bytes.clear();
         let page = Page { entries: vec![entry], next, is_last: true };
         encode(&CatalogReply::Page(page), &mut bytes).unwrap();

@@ -7,10 +7,12 @@ mod oversized;
 pub(crate) mod query;
 pub(crate) mod states;
 
+use std::borrow::Cow;
+
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{Bincode, Bytes, DecodeError, Encoding, RemoteMessage};
-use crate::format;
+use crate::format::{self, Usage};
 use crate::node::Encoded;
 use crate::node::core::Core;
 
@@ -114,10 +116,17 @@ impl Payload {
         format::decode(&core.registry, &self.format, &self.bytes.0)
     }
 
+    /// Shortens a format that would take too much of a message of `max_message` bytes.
+    pub(crate) fn fit_format(&mut self, max_message: usize) {
+        if let Cow::Owned(fitted) = format::fit(&self.format, max_message) {
+            self.format = fitted;
+        }
+    }
+
     /// Returns the message for a reader without Rust types.
     pub(crate) fn to_encoded(&self, core: &Core) -> Result<Encoded, DecodeError> {
         self.check_included()?;
-        without_hashes(core, &self.format, &self.bytes.0)
+        to_untyped(Usage::Stored, core, &self.format, &self.bytes.0)
     }
 }
 
@@ -139,14 +148,15 @@ impl From<Payload> for Encoded {
     }
 }
 
-/// Checks and removes the schema hashes of a value that typed code may have written.
-pub(crate) fn without_hashes(
+/// Reduces a value that typed code may have written to a wire name, and bytes in this node's layout.
+pub(crate) fn to_untyped(
+    usage: Usage,
     core: &Core,
     format: &str,
     bytes: &[u8],
 ) -> Result<Encoded, DecodeError> {
-    format::check(&core.registry, "", format)?;
-    Ok(Encoded { wire_name: format::split(format).0.to_owned(), payload: bytes.to_vec() })
+    let payload = format::to_local(usage, &core.registry, format, bytes)?.into_owned();
+    Ok(Encoded { wire_name: format::wire_name(format).to_owned(), payload })
 }
 
 /// Returns the versions and encodings of a type, in order of preference.

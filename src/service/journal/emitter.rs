@@ -3,7 +3,7 @@
 use std::any::TypeId;
 use std::sync::Arc;
 
-use super::{FRAMING_BYTES, Journal, JournalError, check_type, stored_format};
+use super::{Journal, JournalError, check_type, max_record_bytes, stored_format};
 use crate::codec::RemoteMessage;
 use crate::format;
 use crate::node::core::Core;
@@ -17,7 +17,7 @@ pub(crate) struct Emitter {
     pub(crate) max_bytes: usize,
     store: Store,
     open: Arc<OpenJournal>,
-    /// The manifest of the events, with its schema hashes.
+    /// The format of the events, without the codec.
     manifest: &'static str,
     check_type: CheckType,
 }
@@ -26,10 +26,10 @@ type CheckType = fn(&Core, &str, Option<&Arc<str>>) -> Result<(), JournalError>;
 
 impl Emitter {
     pub(crate) fn new<M: RemoteMessage>(journal: &Journal<M>) -> Self {
-        let manifest = format::manifest_with_hashes::<M>();
+        let manifest = format::without_codec::<M>();
         Self {
             event_type: TypeId::of::<M>(),
-            max_bytes: journal.core.settings.inbound.max_message.saturating_sub(FRAMING_BYTES),
+            max_bytes: max_record_bytes::<M>(&journal.core),
             store: journal.store.clone(),
             open: Arc::clone(&journal.open),
             manifest,

@@ -7,17 +7,20 @@ use std::sync::Arc;
 use super::records::{Record, Records};
 use super::{Journal, JournalError};
 use crate::codec::{Codec, CodecEntry, DecodeError, RemoteMessage, encode};
-use crate::format;
+use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind};
+use crate::format::{self, LocalTypes, Usage};
 use crate::node::diagnostics::check_round_trip;
+use crate::store::layouts;
 use crate::store::{RetentionHold, Snapshot, StoreError, WriteOp, snapshot_follower};
 
 /// A state that is built from the records of a journal. The store keeps a snapshot of the state, so
 /// a restart replays only the most recent records.
 ///
-/// A snapshot that was written with another schema hash, of the state or of the records, is neither
-/// read nor overwritten. The fold rebuilds its state from the records and appends a suffix to its
-/// name, or fails with [`JournalError::SnapshotSchema`] if the first records are gone. As after any
-/// change of name, [`Journal::forget`] releases the records that are kept for the unused snapshot.
+/// A snapshot is neither read nor overwritten if its state has other fields, or if it was written
+/// with another schema hash for a type that does not declare `evolve`. The fold rebuilds its state
+/// from the records and appends a suffix to its name, or fails with
+/// [`JournalError::SnapshotSchema`] if the first records are gone. As after any change of name,
+/// [`Journal::forget`] releases the records that are kept for the unused snapshot.
 pub struct Fold<M, S, F> {
     journal: Journal<M>,
     name: Arc<str>,
@@ -151,8 +154,8 @@ where
         let mut name = Arc::clone(&self.name);
         let mut mismatch = None;
         let (snapshot, first) = loop {
-            let (snapshot, first) = self.read_snapshot(&name).await?;
-            match snapshot.as_ref().map(|snapshot| self.check_schema(&snapshot.format)) {
+            let (mut snapshot, first) = self.read_snapshot(&name).await?;
+            match snapshot.as_mut().map(|snapshot| self.convert(snapshot)) {
                 Some(Err(error @ DecodeError::SchemaMismatch { here, .. })) => {
                     name = format!("{name} {here:016x}").into();
                     mismatch = Some(error);
@@ -181,14 +184,19 @@ where
         Ok((snapshot, first))
     }
 
-    /// Fails if a snapshot with the format `stored` would be decoded with a different schema than
-    /// it was written with.
-    fn check_schema(&self, stored: &str) -> Result<(), DecodeError> {
-        let current = Self::format(S::Codec::NAME);
+    /// Converts a snapshot into this build's layout. Fails if the snapshot has another schema, or
+    /// other fields, because a default is not the result of a fold.
+    fn convert(&self, snapshot: &mut Snapshot) -> Result<(), DecodeError> {
+        let stored = &*snapshot.format;
         // Without a converter, the state is decoded as an `S` whatever its wire name is.
-        let decoded_as = if self.converter(stored).is_some() { stored } else { &current };
+        let decoded_as = if self.converter(stored).is_some() { stored } else { format::of::<S>() };
         let stored = format::join(format::wire_name(decoded_as), format::split(stored).1);
-        format::check(&self.journal.core.registry, &current, &stored)
+        let own = &[format::descriptor::<S>(), format::descriptor::<M>()];
+        let local = LocalTypes { registry: &self.journal.core.registry, own };
+        if let Some(conversion) = local.plan(&stored, Usage::Snapshot)? {
+            snapshot.state = conversion.apply(&snapshot.state)?.bytes;
+        }
+        Ok(())
     }
 
     /// Returns the registered decoder from a snapshot's format to `S`. A named fold may find an
@@ -210,7 +218,11 @@ where
         let task_store = store.clone();
         let read = move || {
             let tables = task_store.backend();
-            Ok((tables.snapshot(&journal, &name)?, tables.first(&journal)?))
+            let mut snapshot = tables.snapshot(&journal, &name)?;
+            if let Some(Snapshot { format, .. }) = &mut snapshot {
+                *format = layouts::complete(tables, std::mem::take(format))?;
+            }
+            Ok((snapshot, tables.first(&journal)?))
         };
         async move { store.run_blocking(&core, read).await.unwrap_or(Ok((None, 1))) }
     }
@@ -243,6 +255,17 @@ where
 
     async fn save_snapshot(&mut self) -> Result<(), JournalError> {
         let core = &self.journal.core;
+        // The previous snapshot stays, so that a build with the newer type folds those records.
+        if self.records.as_ref().is_some_and(Records::has_read_incompletely) {
+            let subject = Subject::new(SubjectKind::Message, format::wire_name(format::of::<M>()));
+            core.diagnostics().report(Diagnostic::new(
+                Code::MessageFieldsDropped,
+                subject,
+                INCOMPLETE,
+            ));
+            self.last_snapshot = Some((self.records.as_ref().map_or(0, Records::bytes), 0));
+            return Ok(());
+        }
         // Earlier releases decode a snapshot with the type's own codec, whatever its format is.
         let (codec, state) = if core.has_earlier_members() {
             let mut state = Vec::new();
@@ -296,3 +319,5 @@ impl<M, S: fmt::Debug, F> fmt::Debug for Fold<M, S, F> {
 const SNAPSHOT_INTERVAL_BYTES: u64 = 64 << 10;
 /// The minimum number of record bytes between two snapshots while the fold is catching up.
 const CATCH_UP_SNAPSHOT_INTERVAL_BYTES: u64 = 64 << 20;
+const INCOMPLETE: &str = "a fold stores no snapshots, because it has read records with fields or \
+    variants that this build does not know; deploy the newer build, or `ignore` the fields";

@@ -126,9 +126,10 @@ pub type Synced = SyncReport;
 /// or follower of it exists, or while it is [open to syncs](Self::open_to). The node monitors only
 /// open journals: keep a handle if it should report stalled followers and parked records.
 ///
-/// Each record is stored with the [schema hash](RemoteMessage::SCHEMA) of its writer. A program
-/// with another hash for that manifest gets [`JournalError::Unreadable`] for the record, and a
-/// follower treats it as undecodable. Nothing is compared if either program has no hash.
+/// Each record is stored with the layout and the [schema hash](RemoteMessage::SCHEMA) of its writer.
+/// A build with a changed type reads the record by name if the type declares `evolve`, or if the
+/// hashes do not differ. Otherwise it gets [`JournalError::Unreadable`] for the record, and a
+/// follower treats the record as undecodable.
 ///
 /// # Examples
 ///
@@ -400,12 +401,12 @@ impl<M: RemoteMessage> Journal<M> {
 
     fn append_op(&self, message: &M) -> Result<WriteOp, JournalError> {
         let (codec, bytes) = self.core.encode_stored(message)?;
-        let limit = self.core.settings.inbound.max_message.saturating_sub(FRAMING_BYTES);
+        let limit = max_record_bytes::<M>(&self.core);
         if bytes.len() > limit {
             return Err(JournalError::TooLarge { size: bytes.len(), limit });
         }
         self.core.diagnostics().check_readable::<M>(codec, M::MANIFEST, &bytes);
-        let format = FormatName { codec, manifest: format::manifest_with_hashes::<M>() };
+        let format = FormatName { codec, manifest: format::without_codec::<M>() };
         Ok(WriteOp::Append { journal: Arc::clone(&self.name), format, message: bytes })
     }
 
@@ -505,6 +506,13 @@ async fn stored_format(
     let journal = Arc::clone(journal);
     let read = store.run_blocking(core, move || reader.first_format(&journal)).await;
     Ok(read.transpose()?.flatten())
+}
+
+/// Returns the size of the largest record that fits into a message, together with its format.
+fn max_record_bytes<M: RemoteMessage>(core: &Core) -> usize {
+    // Half of the room for the framing is free for the format.
+    let long_format = format::of::<M>().len().saturating_sub(FRAMING_BYTES / 2);
+    core.settings.inbound.max_message.saturating_sub(FRAMING_BYTES + long_format)
 }
 
 /// Fails if the first record of a journal has a format that does not decode into `M`.

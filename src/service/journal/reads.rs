@@ -1,5 +1,6 @@
 //! Store reads: runs blocking reads on the node's blocking threads.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -8,7 +9,7 @@ use crate::store::indexes::{IndexStatus, IndexedState, PageQuery, PageResult};
 use crate::store::pending::{DueKeys, DueRows, DueScan, Timed};
 use crate::store::pending_listing::{ListedRow, Selection};
 use crate::store::receipts::{ReceiptQuery, StoredReplies};
-use crate::store::{EncodedState, RedbBackend, Store, StoreError};
+use crate::store::{EncodedState, RedbBackend, Store, StoreError, layouts};
 
 impl Store {
     /// Runs `read` on a blocking thread, once one of this store's threads is free. Returns `None`
@@ -41,10 +42,12 @@ impl Store {
     ) -> Result<Option<EncodedState>, StoreError> {
         let kind = Arc::clone(kind);
         let key = Arc::clone(key);
-        match self.backend().shared() {
-            Some(shared) => shared.entity(kind, key).await,
-            None => self.read_local(core, move |tables| tables.entity(&kind, &key)).await,
-        }
+        let mut state = match self.backend().shared() {
+            Some(shared) => shared.entity(kind, key).await?,
+            None => self.read_local(core, move |tables| tables.entity(&kind, &key)).await?,
+        };
+        self.add_layouts(core, state.iter_mut().map(|(format, _)| format).collect()).await?;
+        Ok(state)
     }
 
     /// Lists up to `limit` keys of stored entities in a range of slots, ordered by slot and key. In
@@ -90,13 +93,18 @@ impl Store {
     ) -> Result<Timed<DueRows>, StoreError> {
         let kind = Arc::clone(kind);
         let key = Arc::clone(key);
-        if let Some(shared) = self.backend().shared() {
-            return shared.due_rows(kind, key, posts_after).await;
-        }
-        self.read_timed(core, move |tables, time| {
-            tables.due_rows(&kind, &key, posts_after, time.unwrap_or(now))
-        })
-        .await
+        let mut due = match self.backend().shared() {
+            Some(shared) => shared.due_rows(kind, key, posts_after).await?,
+            None => {
+                let read = self.read_timed(core, move |tables, time| {
+                    tables.due_rows(&kind, &key, posts_after, time.unwrap_or(now))
+                });
+                read.await?
+            }
+        };
+        self.add_layouts(core, due.value.rows.iter_mut().map(|row| &mut row.format).collect())
+            .await?;
+        Ok(due)
     }
 
     /// Returns the kinds that have stored messages.
@@ -145,10 +153,13 @@ impl Store {
         core: &Core,
         query: ReceiptQuery,
     ) -> Result<StoredReplies, StoreError> {
-        match self.backend().shared() {
-            Some(shared) => shared.receipts(query).await,
-            None => self.read_local(core, move |tables| tables.receipts(&query)).await,
-        }
+        let mut replies = match self.backend().shared() {
+            Some(shared) => shared.receipts(query).await?,
+            None => self.read_local(core, move |tables| tables.receipts(&query)).await?,
+        };
+        let formats = replies.iter_mut().flatten().map(|(format, _)| format);
+        self.add_layouts(core, formats.collect()).await?;
+        Ok(replies)
     }
 
     pub(in crate::service) async fn has_receipts(
@@ -168,10 +179,13 @@ impl Store {
         core: &Core,
         query: PageQuery,
     ) -> Result<PageResult, StoreError> {
-        match self.backend().shared() {
-            Some(shared) => shared.state_page(query).await,
-            None => self.read_local(core, move |tables| tables.state_page(&query)).await,
-        }
+        let mut page = match self.backend().shared() {
+            Some(shared) => shared.state_page(query).await?,
+            None => self.read_local(core, move |tables| tables.state_page(&query)).await?,
+        };
+        let rows = page.iter_mut().flat_map(|page| &mut page.rows);
+        self.add_layouts(core, rows.map(|row| &mut row.state.0).collect()).await?;
+        Ok(page)
     }
 
     /// Returns the registered indexes of a kind.
@@ -202,6 +216,29 @@ impl Store {
         }
     }
 
+    /// Adds the texts of their layouts to stored formats.
+    async fn add_layouts(
+        &self,
+        core: &Core,
+        mut formats: Vec<&mut String>,
+    ) -> Result<(), StoreError> {
+        let mut add_known = || {
+            let mut unknown = BTreeSet::new();
+            for format in &mut formats {
+                self.backend().layouts().add_known(format, &mut unknown);
+            }
+            unknown
+        };
+        let unknown = add_known();
+        if !unknown.is_empty() {
+            let store = self.clone();
+            let loaded = self.run_blocking(core, move || layouts::load(store.backend(), &unknown));
+            loaded.await.unwrap_or_else(|| Err(self.backend().store_error(INTERRUPTED)))?;
+            add_known();
+        }
+        Ok(())
+    }
+
     /// Like [`read_local`](Self::read_local), and also reads the clock of a simulated database.
     pub(in crate::service) async fn read_timed<T: Send + 'static>(
         &self,
@@ -227,7 +264,8 @@ impl Store {
         }
         let store = self.clone();
         let read = self.run_blocking(core, move || store.backend().local().map(read)).await;
-        read.flatten()
-            .unwrap_or_else(|| Err(self.backend().store_error("the read was interrupted")))
+        read.flatten().unwrap_or_else(|| Err(self.backend().store_error(INTERRUPTED)))
     }
 }
+
+const INTERRUPTED: &str = "the read was interrupted";

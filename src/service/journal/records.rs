@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use super::{Journal, JournalError};
+use crate::codec::DecodeError;
 use crate::codec::RemoteMessage;
 use crate::deterministic::HashMap;
-use crate::format;
+use crate::format::{self, LocalTypes, Usage};
 use crate::store::{ReadLimit, RecordStamp, Store, StoreError, StoredRecord, TailedJournal};
 
 /// A record of a journal.
@@ -36,6 +37,8 @@ pub struct Records<M> {
     formats: Formats,
     /// The total size in bytes of the messages read so far.
     bytes: u64,
+    /// Whether a record of an evolving type had a field or variant that this build does not know.
+    has_read_incompletely: bool,
     /// Set for the reader of a tail.
     tailed: Option<Arc<TailedJournal>>,
     message: PhantomData<fn() -> M>,
@@ -56,6 +59,7 @@ impl<M: RemoteMessage> Records<M> {
             buffer,
             formats,
             bytes: 0,
+            has_read_incompletely: false,
             tailed: None,
             message: PhantomData,
         }
@@ -104,11 +108,31 @@ impl<M: RemoteMessage> Records<M> {
         (self.after, self.time) = (number, time);
         self.bytes += message.len() as u64;
         let format_name = self.formats.name(&self.journal.store, format)?;
-        let message = format::decode(&self.journal.core.registry, &format_name, &message);
+        let message = self.decode(&format_name, &message);
         let message = message.map_err(|error| JournalError::Unreadable { number, why: error })?;
         let time = SystemTime::UNIX_EPOCH.checked_add(Duration::from_micros(origin_time));
         let time = time.unwrap_or(SystemTime::UNIX_EPOCH);
         Ok(Some(Record { number, time, message }))
+    }
+
+    pub(super) fn has_read_incompletely(&self) -> bool {
+        self.has_read_incompletely
+    }
+
+    fn decode(&mut self, format: &str, bytes: &[u8]) -> Result<M, DecodeError> {
+        let registry = &self.journal.core.registry;
+        // Two builds of a type with names can have the same format.
+        if format::is_own::<M>(format) && !format.contains('!') {
+            return format::decode(registry, format, bytes);
+        }
+        let decoded = format::decode_watching::<M>(Usage::Stored, registry, format, bytes);
+        let is_complete =
+            decoded.as_ref().is_ok_and(|(decoded, paths)| !decoded.has_dropped && paths.is_empty());
+        if !is_complete {
+            let local = LocalTypes { registry, own: &[format::descriptor::<M>()] };
+            self.has_read_incompletely |= local.is_evolving(format);
+        }
+        decoded.map(|(decoded, _)| decoded.value)
     }
 
     /// Reads the next chunk of records from the store.

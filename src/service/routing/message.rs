@@ -2,6 +2,8 @@
 //! written once for both.
 
 use std::any::Any;
+#[cfg(feature = "entities")]
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::codec::{RemoteMessage, decode_reply, encode_stored};
@@ -11,7 +13,7 @@ use crate::node::core::Core;
 use crate::node::observers::Counters;
 use crate::node::{AskError, Encoded, RemoteRef, TellError};
 #[cfg(feature = "entities")]
-use crate::node::{Received, ReplyTo};
+use crate::node::{Received, ReplyTo, mailbox::route::Original, outbox::WireName};
 
 /// A message that can be sent to a receiver chosen later.
 pub(in crate::service) trait Message {
@@ -37,6 +39,14 @@ pub(in crate::service) trait Askable<R> {
 pub(in crate::service) struct Untyped<'a> {
     pub(in crate::service) wire_name: &'a str,
     pub(in crate::service) payload: &'a [u8],
+}
+
+/// A message that this node passes on. If the message has fields that this build does not know, the
+/// receiver gets the sender's encoding.
+#[cfg(feature = "entities")]
+pub(in crate::service) struct Forwarded<M> {
+    pub(in crate::service) message: M,
+    pub(in crate::service) original: Option<Arc<Original>>,
 }
 
 /// A tell that waits in a [`PendingQueue`](super::pending::PendingQueue).
@@ -148,6 +158,41 @@ impl Message for Received {
     fn relay(&self, to: &RemoteRef, sender: &str, reply_to: ReplyTo) -> Result<(), AskError> {
         Untyped { wire_name: &self.wire_name(), payload: &self.payload }.relay(to, sender, reply_to)
     }
+}
+
+#[cfg(feature = "entities")]
+impl<M: Message> Message for Forwarded<M> {
+    fn tell(&self, to: &RemoteRef, sender: Option<&str>, if_ready: bool) -> Result<(), TellError> {
+        match named(self.original.as_deref(), to) {
+            Some(original) => to.tell_original(sender, original, if_ready),
+            None => self.message.tell(to, sender, if_ready),
+        }
+    }
+
+    fn buffer(&self, sender: Option<&str>) -> Result<BufferedTell, TellError> {
+        let buffered = self.message.buffer(sender)?;
+        let Some(original) = self.original.clone() else { return Ok(buffered) };
+        let size = buffered.size + original.payload.len();
+        let sender = sender.map(str::to_owned);
+        let tell = move |to: &RemoteRef| match named(Some(&original), to) {
+            Some(original) => to.tell_original(sender.as_deref(), original, false),
+            None => (buffered.tell)(to),
+        };
+        Ok(BufferedTell { size, tell: Box::new(tell), ..buffered })
+    }
+
+    fn relay(&self, to: &RemoteRef, sender: &str, reply_to: ReplyTo) -> Result<(), AskError> {
+        match named(self.original.as_deref(), to) {
+            Some(original) => to.relay_original(sender, original, reply_to),
+            None => self.message.relay(to, sender, reply_to),
+        }
+    }
+}
+
+/// Returns the name and the payload with which the original of a message can be sent to `to`.
+#[cfg(feature = "entities")]
+fn named<'a>(original: Option<&'a Original>, to: &RemoteRef) -> Option<(WireName, &'a [u8])> {
+    original.and_then(|original| Some((to.name_of(original)?, &*original.payload)))
 }
 
 impl Askable<Encoded> for Untyped<'_> {

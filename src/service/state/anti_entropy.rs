@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::StateError;
-use super::pdu::{Content, Entry, SharedEntry, StatePdu, SyncStatus};
+use super::pdu::{Entry, NewValue, SharedEntry, StatePdu, SyncStatus};
 use super::table::{BUCKETS, Difference, Merged, Table};
 use crate::address::Address;
 use crate::deterministic::HashMap;
@@ -76,10 +76,10 @@ impl Replicator {
         now: Moment,
         state: &str,
         key: &str,
-        content: Content,
+        value: impl Into<NewValue>,
         version: Option<u64>,
     ) -> Result<Arc<Entry>, StateError> {
-        let entry = self.table.write(now, state, key, content, version)?;
+        let entry = self.table.write(now, state, key, value, version)?;
         // Beyond this limit, anti-entropy is cheaper than pushing.
         if self.unpushed.len() < MAX_UNPUSHED {
             self.unpushed.push(Arc::clone(&entry));
@@ -345,7 +345,9 @@ mod tests {
         let mut replicator = Replicator::new(StateSettings::default());
         let mut steps = Vec::new();
         let now = Moment { instant: Instant::now(), since_1970: Duration::from_secs(9_000_000) };
-        let tombstone = replicator.write(now, "s", "k", Content::TOMBSTONE, None).unwrap();
+        let tombstone = replicator
+            .write(now, "s", "k", crate::service::state::pdu::Content::TOMBSTONE, None)
+            .unwrap();
         let member = "mem://Test@a:1".parse().unwrap();
         // A member that runs an early release sends such a value if its clock is ahead.
         let checksum =

@@ -95,7 +95,7 @@ impl ExpiredTombstones {
         };
         let state = entry.state.clone();
         let key = entry.key.clone();
-        Some(Entry { state, key, version, content })
+        Some(Entry { state, key, version, content, format: None })
     }
 
     fn get(&self, state: &str, key: &str) -> Option<&Tombstone> {

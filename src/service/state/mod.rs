@@ -14,6 +14,7 @@
 //! the value back.
 
 mod anti_entropy;
+mod described;
 mod expired;
 pub(super) mod pdu;
 mod recent;
@@ -32,11 +33,12 @@ use std::time::Duration;
 
 use futures_core::Stream;
 
-use self::pdu::{Content, Entry, StatePdu, SyncStatus};
+use self::pdu::{Content, Entry, NewValue, StatePdu, SyncStatus};
 use self::service::StateService;
 use crate::address::UniqueAddress;
-use crate::codec::{CodecError, DecodeError, Encoding, RemoteMessage, decode_reply};
+use crate::codec::{CodecError, DecodeError, Encoding, RemoteMessage, encode_checked};
 use crate::event::OneLine;
+use crate::format::{self, Interned, Supplier, Usage};
 use crate::node::core::Core;
 use crate::node::hooks::ServicePlan;
 use crate::node::observers::Subscription;
@@ -308,31 +310,34 @@ impl<V: RemoteMessage> State<V> {
     fn write(
         &self,
         key: &str,
-        content: Content,
+        value: impl Into<NewValue>,
         version: Option<u64>,
     ) -> Result<Write, StateError> {
         if self.name.starts_with('\0') {
             return Err(StateError::Reserved);
         }
         let states = self.states().ok_or(StateError::Stopped)?;
-        let entry = states.write(&self.core, &self.name, key, content, version)?;
+        let entry = states.write(&self.core, &self.name, key, value, version)?;
         Ok(Write::new(Arc::clone(&self.core), entry))
     }
 
-    fn encode(&self, value: &V) -> Result<Content, CodecError> {
-        let (codec, manifest, bytes) = match self.older_format() {
-            Some(format) => {
+    fn encode(&self, value: &V) -> Result<NewValue, CodecError> {
+        let (codec, manifest, format, bytes) = match self.older_format() {
+            Some(encoding) => {
                 let mut bytes = Vec::new();
-                format.encode(value, &mut bytes)?;
-                (format.codec(), format.manifest(), bytes)
+                encode_checked(encoding, value, &mut bytes)?;
+                (encoding.codec(), encoding.manifest(), encoding.descriptor().format(), bytes)
             }
             None => {
                 let (codec, bytes) = self.core.encode_stored(value)?;
-                (codec, V::MANIFEST, bytes)
+                (codec, V::MANIFEST, format::with_codec::<V>(codec), bytes)
             }
         };
         self.core.diagnostics().check_readable::<V>(codec, manifest, &bytes);
-        Ok(Content::Value { wire_name: format!("{codec}:{manifest}"), bytes })
+        let content = Content::Value { wire_name: format!("{codec}:{manifest}"), bytes };
+        let format = format::fit(&format, self.core.settings.inbound.max_message);
+        let interned = format.contains('~').then(|| Interned::new(&format, Supplier::Member));
+        Ok(NewValue { content, format: interned.flatten().map(|interned| interned.format) })
     }
 
     /// Returns the first format that no linked peer refuses, if the type has several formats.
@@ -350,8 +355,9 @@ impl<V: RemoteMessage> State<V> {
     fn decode(&self, entry: &Entry) -> Result<Option<V>, Unreadable> {
         match &entry.content {
             Content::Value { wire_name, bytes } => {
-                let decoded =
-                    decode_reply(self.core.registry.find(wire_name), wire_name, bytes).map(Some);
+                let format = entry.format.unwrap_or(wire_name);
+                let decoded = format::decode_for(Usage::Shared, &self.core.registry, format, bytes);
+                let decoded = decoded.map(|decoded| Some(decoded.value));
                 let state = &entry.state;
                 let key = &entry.key;
                 decoded.map_err(|error| Unreadable {
@@ -500,7 +506,7 @@ fn outdated_message(version: u64) -> String {
 /// The plan from which a node starts the shared state service.
 pub(super) const SERVICE: ServicePlan = ServicePlan {
     path: Some(service::SERVICE_PATH),
-    codecs: codecs![StatePdu, SyncStatus],
+    codecs: codecs![StatePdu, SyncStatus; described::ENTRY],
     allowed_senders: Peers::Members,
     start: service::start,
 };

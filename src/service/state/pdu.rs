@@ -14,6 +14,22 @@ pub(crate) struct Entry {
     pub(crate) key: String,
     pub(crate) version: u64,
     pub(crate) content: Content,
+    /// The writer's [format](crate::format), if it has a layout. Only [version
+    /// 2](super::described) of the messages carries it.
+    #[serde(skip)]
+    pub(crate) format: Option<&'static str>,
+}
+
+/// The part of an entry that a writer supplies.
+pub(crate) struct NewValue {
+    pub(crate) content: Content,
+    pub(crate) format: Option<&'static str>,
+}
+
+impl From<Content> for NewValue {
+    fn from(content: Content) -> Self {
+        Self { content, format: None }
+    }
 }
 
 /// The content of an entry. The ordering of this type breaks ties between entries with the same
@@ -141,7 +157,7 @@ mod tests {
         let entry = |content| {
             let state = "s".to_owned();
             let key = "k".to_owned();
-            SharedEntry(Arc::new(Entry { state, key, version: 7, content }))
+            SharedEntry(Arc::new(Entry { state, key, version: 7, content, format: None }))
         };
         let value = || Content::Value { wire_name: "b:m".to_owned(), bytes: vec![1, 2] };
         let cases: [(StatePdu, &[u8]); 7] = [

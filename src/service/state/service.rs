@@ -10,7 +10,8 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout, timeout_at};
 
 use super::anti_entropy::{Replicator, Step, sample};
-use super::pdu::{Content, Entry, SharedEntry, StatePdu, SyncStatus};
+use super::described::DescribedPdu;
+use super::pdu::{Entry, NewValue, SharedEntry, StatePdu, SyncStatus};
 use super::recent::RecentWrites;
 use super::{Members, NotReached, Reached, StateError};
 use crate::address::{Address, UniqueAddress};
@@ -99,14 +100,14 @@ impl StateService {
         core: &Arc<Core>,
         state: &str,
         key: &str,
-        content: Content,
+        value: impl Into<NewValue>,
         version: Option<u64>,
     ) -> Result<Arc<Entry>, StateError> {
         if core.tasks.closing.is_cancelled() {
             return Err(StateError::Stopped);
         }
         let mut replicator = self.replicator.lock();
-        let entry = replicator.write(self.clock.moment(), state, key, content, version)?;
+        let entry = replicator.write(self.clock.moment(), state, key, value, version)?;
         self.notify_local(&entry);
         drop(replicator);
         self.written.notify_one();
@@ -360,6 +361,9 @@ impl StateService {
                 // The member may have left the cluster meanwhile.
                 let to = to.as_ref().filter(|to| to.core().is_among(&Peers::Members, &node));
                 let sent = match to {
+                    Some(to) if missing.has_formats() => {
+                        to.send(&DescribedPdu(missing)).await.is_ok()
+                    }
                     Some(to) => to.send(&missing).await.is_ok(),
                     None => false,
                 };
@@ -522,7 +526,11 @@ async fn store_on(
         let to = RemoteRef::to_service(core, SERVICE_PATH, member.address());
         let store = StatePdu::Store(SharedEntry(Arc::clone(entry)));
         let ask = async move {
-            let status = to?.ask::<_, SyncStatus>(&store, wait).await;
+            let status: Result<SyncStatus, _> = if store.has_formats() {
+                to?.ask(&DescribedPdu(store), wait).await
+            } else {
+                to?.ask(&store, wait).await
+            };
             status.is_ok_and(|status| status.remote_has_all).then_some(member)
         };
         core.tasks.spawn_in(&mut asks, ask);
@@ -539,7 +547,8 @@ async fn store_on(
 /// comparison repairs the loss.
 fn tell(core: &Arc<Core>, node: &Address, pdu: &StatePdu) {
     let Some(to) = RemoteRef::to_service(core, SERVICE_PATH, node) else { return };
-    if let Err(error) = to.tell(pdu) {
+    let sent = if pdu.has_formats() { to.tell(&DescribedPdu(pdu.clone())) } else { to.tell(pdu) };
+    if let Err(error) = sent {
         tracing::debug!(%node, %error, "failed to send a shared state message to a member");
     }
 }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use super::StateError;
 use super::expired::ExpiredTombstones;
-use super::pdu::{COUNTER_BITS, Content, Entry};
+use super::pdu::{COUNTER_BITS, Content, Entry, NewValue};
 use crate::deterministic::{HashMap, HashSet};
 use crate::hash::fnv1a;
 use crate::node::clock::Moment;
@@ -93,9 +93,10 @@ impl Table {
         now: Moment,
         state: &str,
         key: &str,
-        content: Content,
+        value: impl Into<NewValue>,
         version: Option<u64>,
     ) -> Result<Arc<Entry>, StateError> {
+        let NewValue { content, format } = value.into();
         check_names(state, key)?;
         let current_version = self.get(state, key).map_or(0, |entry| entry.version);
         let current_version = current_version.max(self.expired.removed_up_to(state, key));
@@ -112,7 +113,7 @@ impl Table {
         };
         let state = state.to_owned();
         let key = key.to_owned();
-        let entry = Arc::new(Entry { state, key, version, content });
+        let entry = Arc::new(Entry { state, key, version, content, format });
         self.put(now, Arc::clone(&entry))?;
         Ok(entry)
     }
@@ -452,7 +453,7 @@ mod tests {
         let entry = |content| {
             let state = "s".to_owned();
             let key = "k".to_owned();
-            Entry { state, key, version: 7, content }.hash()
+            Entry { state, key, version: 7, content, format: None }.hash()
         };
         let hashes = [entry(value("v")), entry(Content::Removed { at: 9 })];
         assert_eq!(hashes, [0xea92_d81c_fa45_4bfe, 0xaf1b_8349_bd70_d751]);

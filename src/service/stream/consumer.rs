@@ -15,6 +15,8 @@ use super::service::SERVICE_PATH;
 use super::{HEARTBEAT_INTERVAL, IDLE_TIMEOUT, StreamError};
 use crate::codec::{CodecEntry, DecodeError, RemoteMessage, decode_reply};
 use crate::event::Reason;
+use crate::format::{Described, Description};
+use crate::node::ask::EncodedReply;
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::{AskError, Encoded, RemoteRef};
@@ -30,7 +32,7 @@ pub struct ReplyStream<T> {
     decode: Decode<T>,
 }
 
-type Decode<T> = fn(Option<&'static CodecEntry>, &str, &[u8]) -> Result<T, DecodeError>;
+type Decode<T> = fn(EncodedReply<'_>) -> Result<T, DecodeError>;
 
 /// The position in the items of an open stream.
 struct Reader {
@@ -41,6 +43,8 @@ struct Reader {
     run: Run,
     /// The registry entry for the wire name of `run`.
     codec: Option<&'static CodecEntry>,
+    /// The format that the producer has announced for the items.
+    description: Option<Arc<Description>>,
     offset: usize,
     end: Option<End>,
     /// A value that lives as long as the stream is open.
@@ -59,7 +63,7 @@ impl<T: RemoteMessage> ReplyStream<T> {
         core: &Arc<Core>,
         opened: &StreamOpened,
     ) -> Result<Self, AskError> {
-        Ok(Self { reader: Some(Reader::start(core, opened)?), decode: decode_reply })
+        Ok(Self { reader: Some(Reader::start(core, opened)?), decode: |item| item.decode() })
     }
 }
 
@@ -68,8 +72,9 @@ impl ReplyStream<Encoded> {
         let Encoded { wire_name, payload } = reply;
         let opened = decode_reply(core.registry.find(wire_name), wire_name, payload);
         let reader = Reader::start(core, &opened.map_err(AskError::Reply)?)?;
-        let decode: Decode<Encoded> = |_, wire_name, payload| {
-            Ok(Encoded { wire_name: wire_name.to_owned(), payload: payload.to_vec() })
+        let decode: Decode<Encoded> = |item| {
+            let payload = item.local_payload()?.into_owned();
+            Ok(Encoded { wire_name: item.wire_name.to_owned(), payload })
         };
         Ok(Self { reader: Some(reader), decode })
     }
@@ -142,6 +147,7 @@ impl Reader {
             runs: Vec::new().into_iter(),
             run: Run::default(),
             codec: None,
+            description: None,
             offset: 0,
             end: None,
             guard: None,
@@ -152,6 +158,9 @@ impl Reader {
     fn poll_available(&mut self, cx: &mut Context<'_>) -> Poll<Result<bool, StreamError>> {
         while self.offset >= self.run.items.0.len() {
             if let Some(run) = self.runs.next() {
+                if run.items.0.is_empty() {
+                    self.description = Some(Arc::new(Description::new(&run.wire_name)));
+                }
                 self.codec = self.producer.service.core().registry.find(&run.wire_name);
                 (self.run, self.offset) = (run, 0);
                 continue;
@@ -173,7 +182,12 @@ impl Reader {
         let malformed = || StreamError::Lost(AskError::Failed(Reason::Malformed));
         let (payload, next) = self.run.item_at(self.offset).ok_or_else(malformed)?;
         self.offset = next;
-        decode(self.codec, &self.run.wire_name, payload).map_err(StreamError::Item)
+        let registry = &self.producer.service.core().registry;
+        let described =
+            self.description.as_ref().map(|description| Described { description, registry });
+        let item =
+            EncodedReply { wire_name: &self.run.wire_name, codec: self.codec, described, payload };
+        decode(item).map_err(StreamError::Item)
     }
 }
 

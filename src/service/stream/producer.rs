@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::pdu::{Batch, End, PullReply, Run};
 use super::{HEARTBEAT_INTERVAL, IDLE_TIMEOUT, StreamSendError};
+use crate::format;
 use crate::node::clock::now;
 use crate::node::peer::Peer;
 use crate::node::peer::caller::Caller;
@@ -28,6 +29,8 @@ struct Buffer {
     caller: Option<Caller>,
     /// The most recent wire name that the caller is known to accept.
     accepted: String,
+    /// The format of the items, until the first item is appended.
+    unannounced: Option<String>,
     /// The maximum size of a batch that the caller's node accepts, in bytes.
     max_batch: usize,
     /// The items that are not part of a batch yet, each run with its number of items.
@@ -66,6 +69,7 @@ impl Producer {
             max_batch: caller.peer.max_message().saturating_sub(BATCH_OVERHEAD),
             caller: Some(caller),
             accepted: String::new(),
+            unannounced: None,
             unsent: VecDeque::new(),
             number: 0,
             sent: None,
@@ -90,9 +94,13 @@ impl Producer {
         }
     }
 
-    /// Records a wire name that was chosen for the caller, and therefore needs no check.
-    pub(super) fn accept(&self, wire_name: &str) {
-        wire_name.clone_into(&mut self.buffer.lock().accepted);
+    /// Records a wire name that was chosen for the caller, and therefore needs no check. Its
+    /// format is announced before the first item.
+    pub(super) fn accept(&self, format: String) {
+        let mut buffer = self.buffer.lock();
+        format::wire_name(&format).clone_into(&mut buffer.accepted);
+        let fitted = format::fit(&format, buffer.max_batch).into_owned();
+        buffer.unannounced = Some(fitted).filter(|format| format.contains(['~', '!']));
     }
 
     /// Returns whether the caller accepts items with this wire name.
@@ -205,6 +213,9 @@ impl Buffer {
 
     /// Appends an item to the last run, or to a new run if the last would exceed `run_bytes`.
     fn append(&mut self, wire_name: &str, payload: &[u8], run_bytes: usize) {
+        if let Some(format) = self.unannounced.take() {
+            self.unsent.push_back((Run { wire_name: format, ..Run::default() }, 0));
+        }
         let fits = |(run, _): &(Run, usize)| {
             run.wire_name == wire_name && run.items.0.len() + payload.len() <= run_bytes
         };

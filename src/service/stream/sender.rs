@@ -84,7 +84,7 @@ impl<T: RemoteMessage> StreamSender<T> {
         };
         let wire_name = format!("{}:{}", encoding.codec(), encoding.manifest());
         let encoded = EncodedStreamSender::open(core, reply_to)?;
-        encoded.0.accept(&wire_name);
+        encoded.0.accept(encoding.descriptor().format());
         Ok(Self { encoded, encoding, wire_name, scratch: Vec::new() })
     }
 

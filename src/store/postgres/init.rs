@@ -177,7 +177,7 @@ const SETTINGS: &str = "SELECT current_setting('server_version_num')::int4, \
     current_setting('server_encoding')";
 /// Checks whether the tables exist. The query fails for a user without access to the schema.
 const TABLES_EXIST: &str = "SELECT to_regclass('tellwire.about') IS NOT NULL";
-const ABOUT: &str = "SELECT name, value FROM tellwire.about";
+const ABOUT: &str = "SELECT name, value FROM tellwire.about WHERE name NOT LIKE 'layout %'";
 /// Creates the tables in a single atomic statement. The advisory lock ensures that only one node
 /// creates the tables if several nodes connect concurrently.
 const CREATE_TABLES: &str = concat!(

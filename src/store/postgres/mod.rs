@@ -20,6 +20,7 @@ mod copied;
 mod entities;
 mod indexes;
 mod init;
+mod layouts;
 mod leases;
 mod link;
 mod migrations;
@@ -73,12 +74,14 @@ use super::receipts::ReceiptQuery;
 use super::{Inner, Journals, Store, StoreError, WRITE_QUEUE_CAPACITY};
 use crate::backoff::Backoff;
 use crate::deterministic::watch;
+use crate::store::layouts::Layouts;
 use crate::store::recv_from_thread;
 
 /// The state of a PostgreSQL store in this process, shared by the store's tasks.
 pub(super) struct PostgresBackend {
     target: Target,
     identity: Identity,
+    layouts: Layouts,
     /// Whether the database has received a copy; see [`copied`].
     is_copy: AtomicBool,
     /// The runtime of the store's thread.
@@ -273,6 +276,7 @@ impl PostgresBackend {
         Self {
             target,
             identity,
+            layouts: Layouts::default(),
             is_copy: about.is_copy.into(),
             runtime: Handle::current(),
             idle: Mutex::default(),

@@ -132,7 +132,7 @@ fn add_row(due: &mut DueRows, row: &Row) {
             error: text(8),
         },
         recurrence: text(9),
-        format: format.to_owned(),
+        format,
         message,
         attributes,
     });

@@ -114,7 +114,7 @@ fn listed(row: &Row) -> ListedRow {
             error: text(7),
         },
         recurrence: text(9),
-        format: format.to_owned(),
+        format,
         attributes,
     }
 }

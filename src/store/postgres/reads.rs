@@ -21,6 +21,7 @@ use crate::lease::Lease;
 use crate::store::backend::{Backend, LogStorage, OffsetStorage, SharedBackend};
 use crate::store::health::Health;
 use crate::store::indexes::{IndexChange, IndexStatus, IndexedState, PageQuery, PageResult};
+use crate::store::layouts::{self, Layouts};
 use crate::store::pending::{DueKeys, DueRows, DueScan, Timed};
 use crate::store::pending_listing::{Backlog, ListedRow, Selection};
 use crate::store::receipts::{ReceiptQuery, StoredReplies};
@@ -129,6 +130,16 @@ impl Backend for Arc<PostgresBackend> {
         &self.health
     }
 
+    fn layouts(&self) -> &Layouts {
+        &self.layouts
+    }
+
+    fn about(&self, name: &str) -> Result<Option<String>, StoreError> {
+        let rows =
+            self.query("SELECT value FROM tellwire.about WHERE name = $1", vec![Arg::text(name)])?;
+        Ok(rows.first().map(|row| unescape(row.get(0))))
+    }
+
     fn store_error(&self, reason: &str) -> StoreError {
         self.target.error(reason)
     }
@@ -165,11 +176,12 @@ impl LogStorage for Arc<PostgresBackend> {
         if let Some(name) = self.cache.format(number) {
             return Ok(name);
         }
-        for row in self.query("SELECT id::int8, label FROM tellwire.formats", vec![])? {
-            self.cache.insert_format(format_id(&row, 0), &row.get::<_, &str>(1).into());
-        }
+        let sql = "SELECT label FROM tellwire.formats WHERE id = $1";
+        let rows = self.query(sql, vec![Arg::number(number.into())])?;
         let missing = || self.target.error(format!("format {number} does not exist"));
-        self.cache.format(number).ok_or_else(missing)
+        let name = layouts::complete(self, rows.first().ok_or_else(missing)?.get(0))?.into();
+        self.cache.insert_format(number, &name);
+        Ok(name)
     }
 
     fn snapshot(&self, journal: &str, name: &str) -> Result<Option<Snapshot>, StoreError> {

@@ -179,7 +179,10 @@ fn lane_of(write: &Write) -> Lane {
             | WriteOp::SetRetention { journal, .. },
         ) => (journal, None),
         Some(WriteOp::SetPosition { key, .. }) => (key, None),
-        Some(WriteOp::Probe | WriteOp::Trim | WriteOp::ExpireReceipts { .. }) | None => {
+        Some(
+            WriteOp::AddLayout(_) | WriteOp::Probe | WriteOp::Trim | WriteOp::ExpireReceipts { .. },
+        )
+        | None => {
             return Lane::default();
         }
     };

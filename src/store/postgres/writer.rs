@@ -22,6 +22,7 @@ use tokio::sync::mpsc::error::TryRecvError;
 use tokio::time::{sleep, sleep_until, timeout, timeout_at};
 
 use super::batch::Batch;
+use super::layouts::{self, WrittenLayouts};
 use super::link::{Arg, Failure};
 use super::pool::Connection;
 use super::target::QUERY_TIMEOUT;
@@ -59,6 +60,7 @@ pub(super) struct Writer {
     /// Best-effort operations that could not be written yet, coalesced by
     /// `WriteOp::coalescing_key`.
     deferred: HashMap<CoalescingKey, WriteOp>,
+    layouts: WrittenLayouts,
 }
 
 impl Writer {
@@ -84,6 +86,7 @@ impl Writer {
             call_number: 0,
             abandoned: None,
             deferred: HashMap::default(),
+            layouts: WrittenLayouts::default(),
         }
     }
 
@@ -153,7 +156,8 @@ impl Writer {
     }
 
     /// Queues a received write, or records that the write queue is closed. `SetRetention` and
-    /// `Trim` operations go to the retention task instead of the server.
+    /// `Trim` operations go to the retention task instead of the server, and layouts precede the
+    /// next call.
     fn enqueue(&mut self, write: Option<Write>) {
         let Some(mut write) = write else {
             self.is_open = false;
@@ -163,6 +167,10 @@ impl Writer {
         write.ops.retain(|op| match op {
             WriteOp::SetRetention { journal, retention } => {
                 self.backend.retention.set_policy(journal, *retention);
+                false
+            }
+            WriteOp::AddLayout(layout) => {
+                self.layouts.add(layout);
                 false
             }
             WriteOp::Trim => {
@@ -280,8 +288,12 @@ impl Writer {
         let (journals, formats) = batch.names();
         let formats = formats.to_vec();
         let limit = QUERY_TIMEOUT + transfer_time(batch);
+        let unsaved = self.layouts.take_unsaved();
         let call = async {
             let target = &backend.target;
+            if let Some(unsaved) = &unsaved {
+                layouts::insert(target, &link, unsaved).await?;
+            }
             let send = async || -> Result<Option<Vec<i64>>, Failure> {
                 let rows = link.commit_within(target, limit, sql, args).await?;
                 Ok(rows.first().and_then(|row| row.try_get(0).ok().flatten()))
@@ -302,6 +314,8 @@ impl Writer {
         let result = self.drive(batch, call).await;
         if result.is_ok() {
             self.queue.succeeded(started.elapsed());
+        } else if unsaved.is_some() {
+            self.layouts.doubt();
         }
         // After another failure, the next connection checks the server and its schema.
         let is_usable = matches!(result, Ok(_) | Err(Failure::Locked(_)));
@@ -313,11 +327,14 @@ impl Writer {
     /// call.
     async fn ready_connection(&mut self, batch: &mut Batch) -> Result<Connection, Failure> {
         let backend = Arc::clone(&self.backend);
-        let link = self.link.take();
+        let link = self.link.take().filter(|link| !link.is_closed());
+        if link.is_none() {
+            self.layouts.doubt();
+        }
         let abandoned =
             self.abandoned.map(|number| [Arg::text(self.id.clone()), Arg::number(number)]);
         let ready = async move {
-            let link = match link.filter(|link| !link.is_closed()) {
+            let link = match link {
                 Some(link) => link,
                 None => {
                     let link = backend.connect().await?;

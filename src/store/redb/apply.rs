@@ -6,7 +6,7 @@ use std::time::Duration;
 use redb::ReadableTable;
 
 use super::schema::{DbError, RecordHeader, SNAPSHOTS};
-use super::schema_hashes::{AnnotatedValue, SNAPSHOT_SCHEMAS};
+use super::schema_hashes::{AnnotatedValue, SNAPSHOT_SCHEMAS, add_layout};
 use super::skipped::SKIPPED;
 use super::writer::{Tail, WriteTables, Writer};
 use crate::deterministic::random_u64;
@@ -106,6 +106,7 @@ impl Writer {
                 let update = Position { last, gaps: gaps.clone() };
                 self.update_position(tables, key, &update, *is_first)
             }
+            WriteOp::AddLayout(layout) => add_layout(tables.transaction, layout),
             WriteOp::Trim => self.trim_positions(tables),
             WriteOp::SetRetention { journal, .. } => self.schedule_retention(tables, journal),
             WriteOp::Split { journal, part, after, new } => {

@@ -13,9 +13,10 @@ use super::schema::{
     ABOUT, CHANGES_KEY, CONFIRMED, DbError, FORMATS, HANDLED, JOURNALS, RECORDS, RecordHeader,
     RedbBackend, journal_number,
 };
-use super::schema_hashes::read_format;
+use super::schema_hashes::{read_format, read_layouts};
 use crate::deterministic::HashMap;
 use crate::store::backend::{DELETED_FORMAT, JournalCache, JournalInfo};
+use crate::store::layouts::Layouts;
 use crate::store::{Position, RecordStamp, WriteOp, snapshot_follower};
 
 /// The cached metadata: loaded when the file is opened, and updated after each commit.
@@ -94,6 +95,7 @@ impl RedbBackend {
                 | WriteOp::DeleteReceipts { .. }
                 | WriteOp::Index { .. }
                 | WriteOp::SetRetention { .. }
+                | WriteOp::AddLayout(_)
                 | WriteOp::Probe
                 | WriteOp::Trim
                 | WriteOp::Split { .. }
@@ -187,11 +189,11 @@ impl Metadata {
             let (number, format) = value.value();
             metadata.journals.insert(name.value().into(), JournalInfo::read(read, number, format)?);
         }
+        let layouts = Layouts::from_iter(read_layouts(read)?);
         for entry in read.open_table(FORMATS)?.iter()? {
             let number = entry?.0.value();
-            metadata
-                .formats
-                .extend(read_format(read, number)?.map(|format| (number, format.into())));
+            let format = read_format(read, number)?.map(|format| layouts.with_known(format));
+            metadata.formats.extend(format.map(|format| (number, format.into())));
         }
         for entry in read.open_table(HANDLED)?.iter()? {
             let (key, position) = entry?;

@@ -10,6 +10,7 @@ use super::schema::{
 use super::schema_hashes::{AnnotatedValue, SNAPSHOT_SCHEMAS, read_format};
 use super::terms::TERMS;
 use crate::store::backend::{JournalCache, LogStorage};
+use crate::store::layouts;
 use crate::store::{ReadLimit, Snapshot, StoreError, StoredRecord, Term};
 
 impl LogStorage for RedbBackend {
@@ -76,10 +77,11 @@ impl LogStorage for RedbBackend {
         if let Some(name) = self.cache.read().formats.get(&number) {
             return Ok(Arc::clone(name));
         }
-        let name: Arc<str> = self.with_database(|database| {
+        let stored = self.with_database(|database| {
             let missing = || corrupted(format!("format {number} is missing"));
-            Ok(read_format(&database.begin_read()?, number)?.ok_or_else(missing)?.into())
+            read_format(&database.begin_read()?, number)?.ok_or_else(missing)
         })?;
+        let name: Arc<str> = layouts::complete(self, stored)?.into();
         self.cache.write().formats.insert(number, Arc::clone(&name));
         Ok(name)
     }

@@ -286,7 +286,7 @@ fn decode_row(row_key: RowKey<'_>, value: RowValue<'_>) -> PendingRow {
         name: name.map(Arc::from),
         status: RowStatus { due, scheduled, attempts, takeovers, error: error.map(str::to_owned) },
         recurrence: recurrence.map(str::to_owned),
-        format: format.to_owned(),
+        format,
         message: message.to_vec(),
         attributes,
     }

@@ -214,7 +214,7 @@ fn listed(row_key: RowKey<'_>, value: RowValue<'_>) -> ListedRow {
         name: name.map(str::to_owned),
         status: RowStatus { due, scheduled, attempts, takeovers, error: error.map(str::to_owned) },
         recurrence: recurrence.map(str::to_owned),
-        format: format.to_owned(),
+        format,
         attributes,
     }
 }

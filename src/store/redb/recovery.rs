@@ -40,6 +40,7 @@ use crate::deterministic::fill_random;
 use crate::files::private_options;
 use crate::store::StoreError;
 use crate::store::identity::{Access, Identity, UNFINISHED_VERSION};
+use crate::store::layouts::Layouts;
 
 /// The state of a store's file.
 #[derive(Debug)]
@@ -121,6 +122,7 @@ impl RedbBackend {
             hit_size_limit,
             retry_generation,
             identity,
+            layouts: Layouts::default(),
         }
     }
 

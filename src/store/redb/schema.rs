@@ -46,6 +46,7 @@ use crate::store::StoreError;
 use crate::store::backend::{Backend, DELETED_FORMAT};
 use crate::store::health::Health;
 use crate::store::identity::Identity;
+use crate::store::layouts::Layouts;
 
 /// The tables of an open store.
 pub(crate) struct RedbBackend {
@@ -63,6 +64,7 @@ pub(crate) struct RedbBackend {
     /// The number of writes that have queued parked records for a retry.
     pub(super) retry_generation: AtomicU64,
     pub(super) identity: Identity,
+    pub(super) layouts: Layouts,
 }
 
 /// A boxed redb error.
@@ -142,6 +144,17 @@ impl Backend for RedbBackend {
 
     fn health(&self) -> &Health {
         &self.health
+    }
+
+    fn layouts(&self) -> &Layouts {
+        &self.layouts
+    }
+
+    fn about(&self, name: &str) -> Result<Option<String>, StoreError> {
+        self.with_database(|database| {
+            let text = database.begin_read()?.open_table(ABOUT)?.get(name)?;
+            Ok(text.map(|text| String::from_utf8_lossy(text.value()).into_owned()))
+        })
     }
 
     fn store_error(&self, reason: &str) -> StoreError {

@@ -1,8 +1,9 @@
-//! Schema hashes in the file store. The tables that earlier releases read hold only wire names.
+//! Schema hashes and layouts in the file store. The tables that earlier releases read hold only wire names.
 //!
 //! | table | key | value |
 //! |---|---|---|
 //! | `about` | `schema <number of a format>` | the hashes of the records in the format |
+//! | `about` | `layout <hash>` | the text of a [layout](crate::store::layouts) |
 //! | `state schemas` | kind, key | a digest of the state, and the state's hashes |
 //! | `snapshot schemas` | journal, name | a digest of the snapshot, and the snapshot's full format |
 //!
@@ -20,6 +21,7 @@ use super::schema::{ABOUT, DbError, FORMATS, RecordHeader};
 use super::writer::WriteTables;
 use crate::format;
 use crate::hash;
+use crate::store::layouts::StoredLayout;
 
 /// A table of annotations for values that are overwritten in place.
 type Annotations = TableDefinition<'static, (&'static str, &'static str), (u64, &'static str)>;
@@ -115,6 +117,24 @@ pub(super) fn read_format(read: &ReadTransaction, number: u16) -> Result<Option<
     let hashes = hashes_of(&read.open_table(ABOUT)?, number)?;
     let wire_name = read.open_table(FORMATS)?.get(number)?;
     Ok(wire_name.map(|wire_name| format::join(wire_name.value(), hashes.as_deref())))
+}
+
+pub(super) fn add_layout(
+    transaction: &WriteTransaction,
+    layout: &StoredLayout,
+) -> Result<(), DbError> {
+    let name = StoredLayout::name(layout.hash);
+    transaction.open_table(ABOUT)?.insert(&*name, layout.text.as_bytes())?;
+    Ok(())
+}
+
+pub(super) fn read_layouts(read: &ReadTransaction) -> Result<Vec<StoredLayout>, DbError> {
+    let mut layouts = Vec::new();
+    for entry in read.open_table(ABOUT)?.iter()? {
+        let (name, text) = entry?;
+        layouts.extend(StoredLayout::parse(name.value(), &String::from_utf8_lossy(text.value())));
+    }
+    Ok(layouts)
 }
 
 fn hashes_of(

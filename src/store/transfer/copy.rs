@@ -1,5 +1,6 @@
 //! The steps of a copy, which are the same for all pairs of backends.
 
+use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use super::{CopyError, CopyPhase, CopyProgress, CopyReport, Exporter, Row, Scope, Table};
@@ -49,7 +50,13 @@ pub(super) fn copy(
     reader.advance(0)?;
     let copy_table = |table| reader.read(&*exporter, table, |rows| importer.write(table, rows));
     let digests: Vec<_> = tables.map(copy_table).collect::<Result<_, _>>()?;
-    reader.verify(importer.read_back()?, &digests)?;
+    let layouts = exporter.layouts()?;
+    importer.write_layouts(&layouts)?;
+    let copy = importer.read_back()?;
+    reader.verify(copy, &digests)?;
+    if !BTreeSet::from_iter(copy.layouts()?).is_superset(&BTreeSet::from_iter(layouts)) {
+        return Err(CopyError::Mismatch { store: destination.to_string(), data: "layouts" });
+    }
 
     let last_message_id = exporter.last_message_id()?;
     check_unused(source, &mut warnings)?;

@@ -18,6 +18,7 @@ pub use self::api::{CopyBuilder, CopyError, CopyPhase, CopyProgress, CopyReport}
 pub(super) use self::rows::{InvalidColumn, Row, Sink, Table, Value};
 use super::StoreError;
 use super::identity::Identity;
+use super::layouts::StoredLayout;
 
 /// The bulk operations of a backend.
 pub(crate) trait Transfer {
@@ -50,6 +51,7 @@ pub(crate) trait Exporter {
     /// Returns the first `limit` kinds that have states, in the order of their names.
     #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have states"))]
     fn kinds_with_states(&self, limit: usize) -> Result<Vec<String>, StoreError>;
+    fn layouts(&self) -> Result<Vec<StoredLayout>, StoreError>;
     /// Returns the last ID that a stored message has ever had.
     fn last_message_id(&self) -> Result<u64, StoreError>;
     /// Ends the snapshot. Fails if another process has written to the store meanwhile.
@@ -59,6 +61,7 @@ pub(crate) trait Exporter {
 /// A store that is receiving a copy. If the importer is dropped, the store stays unfinished.
 pub(crate) trait Importer {
     fn write(&mut self, table: Table, rows: &[Row]) -> Result<(), StoreError>;
+    fn write_layouts(&mut self, layouts: &[StoredLayout]) -> Result<(), StoreError>;
     /// Ends the writes, and returns the rows that the store now holds.
     fn read_back(&mut self) -> Result<&dyn Exporter, StoreError>;
     /// Atomically gives the store the ID of the source, and makes the store usable.

@@ -2,6 +2,7 @@
 
 use super::{InvalidColumn, Row, Scope, Table};
 use crate::format;
+use crate::store::layouts::Layouts;
 use crate::store::pending::Attributes;
 use crate::store::{Store, StoreError};
 
@@ -37,36 +38,47 @@ impl Store {
                 is_wanted().then_some(()).ok_or_else(|| failed("the scan was cancelled"))
             };
             let snapshot = store.backend().export(Scope::Native)?;
+            let layouts = Layouts::from_iter(snapshot.layouts()?);
             let mut has_states = false;
             snapshot.read_states(&kind, &mut |row| {
                 has_states = true;
-                proceed(visit_state(&mut visitor, &row))
+                proceed(visit_state(&mut visitor, &layouts, &row))
             })?;
             if !has_states {
                 for other in snapshot.kinds_with_states(MAX_OTHER_KINDS)? {
                     visitor.other_kind(&other);
                 }
             }
-            snapshot
-                .read(Table::Messages, &mut |row| proceed(visit_message(&mut visitor, &row)))?;
+            snapshot.read(Table::Messages, &mut |row| {
+                proceed(visit_message(&mut visitor, &layouts, &row))
+            })?;
             Ok(visitor)
         });
         scanned.await?
     }
 }
 
-fn visit_state(visitor: &mut impl Visitor, row: &Row) -> Result<(), InvalidColumn> {
-    visitor.state(row.get(2)?, &format::join(row.get(3)?, row.get(4)?), row.get(5)?);
+fn visit_state(
+    visitor: &mut impl Visitor,
+    layouts: &Layouts,
+    row: &Row,
+) -> Result<(), InvalidColumn> {
+    let format = layouts.with_known(format::join(row.get(3)?, row.get(4)?));
+    visitor.state(row.get(2)?, &format, row.get(5)?);
     Ok(())
 }
 
-fn visit_message(visitor: &mut impl Visitor, row: &Row) -> Result<(), InvalidColumn> {
+fn visit_message(
+    visitor: &mut impl Visitor,
+    layouts: &Layouts,
+    row: &Row,
+) -> Result<(), InvalidColumn> {
     visitor.message(&ScannedMessage {
         kind: row.get(0)?,
         key: row.get(2)?,
         id: row.get(4)?,
         recurrence: row.get(7)?,
-        format: Attributes::split(row.get(11)?).0,
+        format: &layouts.with_known(Attributes::split(row.get(11)?).0),
         bytes: row.get(12)?,
     });
     Ok(())

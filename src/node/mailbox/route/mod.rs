@@ -5,6 +5,7 @@
 //! registration exists. Most routes decode the messages; a route to a built-in mailbox leaves
 //! decoding to the actor (`encoded.rs`).
 
+mod converting;
 mod encoded;
 
 use std::collections::VecDeque;
@@ -15,6 +16,7 @@ use std::sync::{Arc, Weak};
 
 use tokio::task;
 
+pub(crate) use self::converting::{ConvertingRoute, Original};
 use self::encoded::EncodedRoute;
 pub(crate) use self::encoded::MAX_ENCODED;
 use crate::codec::{CodecEntry, Decode, RemoteMessage};
@@ -85,6 +87,10 @@ pub(crate) trait Route: Send {
     fn push_tells(&mut self, _: &PlainTells<'_>) -> bool {
         false
     }
+    /// Returns whether the route supports `defer`.
+    fn can_defer(&self) -> bool {
+        true
+    }
     /// Splits a large message into a placeholder for the backlog and a decoding job. The batch must
     /// be empty.
     fn defer(
@@ -99,6 +105,8 @@ pub(crate) trait Route: Send {
     fn registered(&self) -> &Arc<RegistrationState>;
     /// Releases memory left over from an earlier burst. The batch must be empty.
     fn shrink(&mut self) {}
+    /// Sets the original of the following messages, for a mailbox that may forward them.
+    fn set_original(&mut self, _: Option<Arc<Original>>) {}
 }
 
 /// A route that a peer has been authorized to use.
@@ -192,7 +200,7 @@ impl<M: RemoteMessage, T: Send + 'static, F: Convert<M, T>> Acceptor for InboxAc
     ) -> Option<Box<dyn Route>> {
         let registered = Arc::clone(registered);
         let origin = TellOrigin::new(observers, peer);
-        let source = TellSource { codec, registered, origin };
+        let source = TellSource { codec, registered, origin, original: None };
         Some(Box::new(EncodedRoute::new(&self.inbox, source, self.convert.clone())?))
     }
 
@@ -280,6 +288,16 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> Route for TypedRoute<M, T,
     fn registered(&self) -> &Arc<RegistrationState> {
         &self.registered
     }
+
+    fn set_original(&mut self, original: Option<Arc<Original>>) {
+        let is_changed =
+            |source: &&mut Arc<TellSource>| source.original.is_some() || original.is_some();
+        if let Some(source) = self.source.as_mut().filter(is_changed) {
+            let TellSource { codec, registered, origin, .. } = &**source;
+            let (registered, origin) = (Arc::clone(registered), origin.clone());
+            *source = Arc::new(TellSource { codec, registered, origin, original });
+        }
+    }
 }
 
 impl<M: 'static, T: Send + 'static, F: Convert<M, T>> TypedRoute<M, T, F> {
@@ -322,7 +340,7 @@ impl<M: 'static, T: Send + 'static, F: Convert<M, T>> TypedRoute<M, T, F> {
     ) -> Self {
         let registered = Arc::clone(&self.registered);
         let origin = TellOrigin::new(observers, peer);
-        let source = TellSource { codec: self.codec, registered, origin };
+        let source = TellSource { codec: self.codec, registered, origin, original: None };
         Self { source: Some(Arc::new(source)), ..self }
     }
 

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
 
 use super::ReplyTo;
-use crate::codec::{CodecError, RemoteMessage, encode_stored};
+use crate::codec::{CodecError, RemoteMessage, encode_checked, encode_stored};
 use crate::format;
 use crate::node::error::TellError;
 use crate::node::observers::Observers;
@@ -107,9 +107,9 @@ impl Recorder {
         let in_json = R::MADE.and_then(|composite| composite.in_json);
         for encoding in R::ENCODINGS.iter().copied().flatten().chain(in_json) {
             if format::is_listed(&self.accepted, encoding.codec(), encoding.manifest()) {
-                encoding.encode(reply, &mut payload)?;
+                encode_checked(encoding, reply, &mut payload)?;
                 diagnostics.check_readable::<R>(encoding.codec(), encoding.manifest(), &payload);
-                return Ok((format::of_encoding(encoding), payload));
+                return Ok((encoding.descriptor().format(), payload));
             }
         }
         let codec = encode_stored(reply, &mut payload, || self.may_frame)?;

@@ -7,10 +7,11 @@ use tokio::time::sleep_until;
 
 use super::typed::{PersistentEntity, TypedEntityRef};
 use crate::backoff::Backoff;
+use crate::codec::encode_checked;
 use crate::codec::{CodecError, DecodeError, RemoteMessage};
 use crate::event::OneLine;
-use crate::format;
 use crate::node::clock::{deadline_after, now};
+use crate::node::core::Core;
 use crate::node::{AskError, Encoded};
 use crate::service::entity::error::{is_unsupported, may_have_run};
 use crate::service::entity::pdu::{
@@ -80,7 +81,7 @@ impl EntityRef {
         message: &M,
         wait: Duration,
     ) -> Result<R, AskOnceError> {
-        let reply = self.ask_until_answered(&wrap::<M, R>(id, message)?, wait).await?;
+        let reply = self.ask_until_answered(&wrap::<M, R>(self.core(), id, message)?, wait).await?;
         reply.decode(self.core()).map_err(AskOnceError::Reply)
     }
 
@@ -107,7 +108,7 @@ impl EntityRef {
         message: &M,
         wait: Duration,
     ) -> Result<R, AskOnceError> {
-        let ask = with_fingerprint(wrap::<M, R>(id, message)?, fingerprint);
+        let ask = with_fingerprint(wrap::<M, R>(self.core(), id, message)?, fingerprint);
         let reply = self.ask_until_answered(&ask, wait).await?;
         reply.decode(self.core()).map_err(AskOnceError::Reply)
     }
@@ -228,11 +229,16 @@ impl<E: PersistentEntity> TypedEntityRef<E> {
 }
 
 fn wrap<M: RemoteMessage, R: RemoteMessage>(
+    core: &Core,
     id: &str,
     message: &M,
 ) -> Result<AskOnce, AskOnceError> {
-    let forms =
+    let mut forms =
         forms_of(message).map_err(|error| not_handled(AskError::Tell(error.into()).into()))?;
+    let share = core.settings.inbound.max_message / forms.len().max(1);
+    for form in &mut forms {
+        form.fit_format(share);
+    }
     Ok(AskOnce { id: id.to_owned(), accepted: wire_names::<R>(), forms })
 }
 
@@ -250,8 +256,8 @@ fn forms_of<M: RemoteMessage>(message: &M) -> Result<Vec<Payload>, CodecError> {
     let mut forms = Vec::new();
     for encoding in encodings() {
         let mut bytes = Vec::new();
-        match encoding.encode(message, &mut bytes) {
-            Ok(()) => forms.push((format::of_encoding(encoding), bytes).into()),
+        match encode_checked(encoding, message, &mut bytes) {
+            Ok(()) => forms.push((encoding.descriptor().format(), bytes).into()),
             Err(error) if forms.is_empty() => return Err(error),
             Err(_) => {}
         }

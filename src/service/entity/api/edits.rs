@@ -7,7 +7,7 @@ use tokio::time::timeout_at;
 
 use super::entities::Entities;
 use crate::codec::RemoteMessage;
-use crate::format;
+use crate::format::{self, KeptFields};
 use crate::node::AskError;
 use crate::node::clock::{deadline_after, now};
 use crate::node::core::Core;
@@ -16,6 +16,7 @@ use crate::service::entity::host::service::entity_ref;
 use crate::service::entity::host::states::States;
 use crate::service::entity::pdu::Payload;
 use crate::service::entity::pdu::states::{Action, Versioned};
+use crate::service::entity::runtime::factory::load_state;
 
 impl Entities {
     /// Changes the stored state of an entity between two of its turns, for a repair or a migration.
@@ -38,9 +39,11 @@ impl Entities {
         mut change: impl FnMut(&mut S),
     ) -> Result<(), EditError> {
         let rewrite = |core: &Core, stored: Option<&Payload>| {
-            let mut state = stored.ok_or(EditError::NotFound)?.decode(core)?;
-            change(&mut state);
-            encode(core, &state)
+            let stored = stored.ok_or(EditError::NotFound)?;
+            stored.check_included()?;
+            let mut state = load_state(core, &stored.format, &stored.bytes.0)?;
+            change(&mut state.value);
+            encode(core, &state.value, state.kept.as_ref())
         };
         self.rewrite(key, wait, rewrite).await
     }
@@ -57,7 +60,7 @@ impl Entities {
         state: &S,
         wait: Duration,
     ) -> Result<(), EditError> {
-        self.rewrite(key, wait, |core, _| encode(core, state)).await
+        self.rewrite(key, wait, |core, _| encode(core, state, None)).await
     }
 
     /// Deletes an entity: its state, index entries, timers, reminders and stored replies, and all
@@ -163,8 +166,12 @@ async fn read(
     read.map_err(|error| EditError::Failed(error.to_string()))
 }
 
-fn encode<S: RemoteMessage>(core: &Core, state: &S) -> Result<Payload, EditError> {
-    let (codec, bytes) =
+fn encode<S: RemoteMessage>(
+    core: &Core,
+    state: &S,
+    kept: Option<&KeptFields>,
+) -> Result<Payload, EditError> {
+    let encoded =
         core.encode_stored(state).map_err(|error| EditError::Failed(error.to_string()))?;
-    Ok((format::with_codec::<S>(codec), bytes).into())
+    Ok(format::encode_state::<S>(encoded, kept).into())
 }

@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use super::builder::EntitiesBuilder;
 #[cfg(feature = "store")]
+use crate::format::Usage;
 use crate::node::core::Core;
 use crate::node::gate::{Gate, Pass};
 use crate::node::mailbox::received;
 use crate::node::{Actor, Context, Encoded, Node, Received};
 use crate::service::entity::host::inbox::{Inbox, InboxTarget};
-use crate::service::entity::pdu::without_hashes;
+use crate::service::entity::pdu::to_untyped;
 #[cfg(feature = "store")]
 use crate::service::entity::runtime::conversion::{Convert, Loaded};
 use crate::service::entity::runtime::factory::{EntityFactory, StateCodec};
@@ -197,12 +198,14 @@ fn state_codec<H: EncodedEntity>(handler: &Arc<H>, initial: &Encoded) -> StateCo
     StateCodec {
         pack: Box::new(|actor, _| Ok(actor.get::<Hosted<H>>().state.encoded.clone())),
         unpack: Box::new(move |core, stored| {
-            let state = without_hashes(core, &stored.wire_name, &stored.payload)?;
+            let state = to_untyped(Usage::State, core, &stored.wire_name, &stored.payload)?;
             Ok(AnyActor::new(Hosted::new(&unpacker, state)))
         }),
         encode_stored: Box::new(|actor, _| Ok(actor.get::<Hosted<H>>().state.encoded.clone())),
         // Only the handler knows the type of the state.
         check_stored: |_, _| Ok(()),
+        #[cfg(feature = "admin")]
+        format: || "",
         #[cfg(feature = "store")]
         check_format: |_| {},
         state: Box::new(|actor| &actor.get::<Hosted<H>>().state),
@@ -238,7 +241,9 @@ async fn convert<H: EncodedEntity>(
     let mut states = Vec::new();
     let mut checks = Vec::new();
     for Encoded { wire_name, payload } in stored {
-        checks.push(without_hashes(core, &wire_name, &payload).map(|state| states.push(state)));
+        checks.push(
+            to_untyped(Usage::State, core, &wire_name, &payload).map(|state| states.push(state)),
+        );
     }
     let mut converted = handler.convert_states(states, wire_name).await.into_iter();
     let actors = checks.into_iter().map(|check| {

@@ -288,7 +288,11 @@ impl Kind {
         shards: &Shards,
         states: Vec<StateEntry>,
     ) -> Result<EntityAnswer, TransferError> {
-        let parts = if shards.is_empty() { Vec::new() } else { split_into_parts(states) };
+        let parts = if shards.is_empty() {
+            Vec::new()
+        } else {
+            split_into_parts(states, to.peer().max_message())
+        };
         let count = u32::try_from(parts.len()).map_err(|_| TransferError::Incomplete)?;
         let mut answer = Err(TransferError::Incomplete);
         for (part, states) in (0..).zip(parts) {
@@ -306,16 +310,17 @@ impl Kind {
 }
 
 /// Splits states into parts that each fit into a message. Always returns at least one part.
-fn split_into_parts(states: Vec<StateEntry>) -> Vec<Vec<StateEntry>> {
+fn split_into_parts(states: Vec<StateEntry>, max_message: usize) -> Vec<Vec<StateEntry>> {
     let mut parts = vec![Vec::new()];
     let mut bytes = 0;
     for state in states {
-        if bytes > PART_BYTES {
+        let (key, wire_name, Bytes(payload)) = &state;
+        let size = key.len() + wire_name.len() + payload.len();
+        if bytes > 0 && bytes + size > PART_BYTES.min(max_message / 2) {
             parts.push(Vec::new());
             bytes = 0;
         }
-        let (key, wire_name, Bytes(payload)) = &state;
-        bytes += key.len() + wire_name.len() + payload.len();
+        bytes += size;
         if let Some(part) = parts.last_mut() {
             part.push(state);
         }
@@ -323,7 +328,7 @@ fn split_into_parts(states: Vec<StateEntry>) -> Vec<Vec<StateEntry>> {
     parts
 }
 
-/// The size in bytes above which no further state is added to a part.
+/// The maximum size in bytes of a part with several states.
 const PART_BYTES: usize = 1024 * 1024;
 /// The final portion of a leaving host's time limit, during which running turns are cancelled.
 const URGENT_PERIOD: Duration = Duration::from_secs(2);

@@ -19,7 +19,7 @@ use crate::service::entity::ids::{check_key, shard_of};
 use crate::service::entity::routing::reference::EntityRef;
 use crate::service::entity::runtime::{Admission, EntityRuntime, Slot, Wrap};
 use crate::service::routing::RouteError;
-use crate::service::routing::message::Message;
+use crate::service::routing::message::{Forwarded, Message};
 
 /// The mailbox for messages `M` to entities that handle `T`.
 pub(crate) struct Inbox<M, T> {
@@ -145,18 +145,20 @@ impl InboxTarget {
         let entity =
             EntityRef::new(&core, Some(Arc::clone(&self.kind.router)), &self.kind.name, key);
         let entity = entity.sent_by_local(self.kind.router.path.as_str().into());
+        let original = envelope.source.as_ref().and_then(|source| source.original.clone());
+        let forwarded = Forwarded { message, original };
         if envelope.reply.is_none() && !is_forwarded {
-            return match entity.forward_tell(&message) {
+            return match entity.forward_tell(&forwarded) {
                 Ok(()) => Ok(()),
                 Err(RouteError::Tell(TellError::Full)) => {
-                    Err(Refused::Overflow(Delivery::new(message, envelope)))
+                    Err(Refused::Overflow(Delivery::new(forwarded.message, envelope)))
                 }
-                Err(_) => Err(Refused::Gone(Delivery::new(message, envelope))),
+                Err(_) => Err(Refused::Gone(Delivery::new(forwarded.message, envelope))),
             };
         }
         let cost = u32::try_from(envelope.bytes + TASK_BYTES).unwrap_or(u32::MAX);
         let Ok(permit) = Arc::clone(&self.kind.forward_budget).try_acquire_many_owned(cost) else {
-            return Err(Refused::Overflow(Delivery::new(message, envelope)));
+            return Err(Refused::Overflow(Delivery::new(forwarded.message, envelope)));
         };
         let kind = Arc::clone(&self.kind);
         core.tasks.spawn(async move {
@@ -166,7 +168,7 @@ impl InboxTarget {
                 // host the owner.
                 sleep(REFORWARD_DELAY).await;
             }
-            entity.forward(&kind.router.path, &message, envelope).await;
+            entity.forward(&kind.router.path, &forwarded, envelope).await;
         });
         Ok(())
     }

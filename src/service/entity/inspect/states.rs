@@ -140,7 +140,25 @@ impl Inspector {
         }
         let own_name = self.own_name().map(str::to_owned);
         self.runtime.transcode_states(&self.core, vec![&mut stored], own_name.as_slice()).await;
-        stored
+        // Bytes without names are edited in this build's layout.
+        let has_layout = stored.format.contains('~') || stored.format.starts_with("bincode:");
+        let own_name = own_name.filter(|_| has_layout && stored.format != self.own_format());
+        own_name.and_then(|name| self.transcode(&stored, name)).unwrap_or(stored)
+    }
+
+    /// Returns this build's format of the state, which is empty without a Rust type.
+    fn own_format(&self) -> &'static str {
+        self.runtime.factory.codec.as_ref().map_or("", |codec| (codec.format)())
+    }
+
+    /// Prepares an operator's input for the owner, which treats it like a stored state.
+    pub(crate) fn to_stored(&self, input: Encoded) -> Payload {
+        let Encoded { wire_name, payload } = input;
+        if wire_name.starts_with("json:") {
+            // The operator has been told about unknown fields, which an evolving type would refuse.
+            return (wire_name, self.reencode_json(&payload).unwrap_or(payload)).into();
+        }
+        (format::join(&wire_name, format::split(self.own_format()).1), payload).into()
     }
 
     /// Returns the size of a state in the preferred format of its Rust type.

@@ -27,7 +27,7 @@ impl ReadAnswer {
 
 impl Payload {
     /// Fails if this payload is the stand-in for a state.
-    pub(super) fn check_included(&self) -> Result<(), DecodeError> {
+    pub(crate) fn check_included(&self) -> Result<(), DecodeError> {
         if self.format != FORMAT {
             return Ok(());
         }
@@ -38,6 +38,7 @@ impl Payload {
 
     #[cfg(feature = "store")]
     fn omit_unless_fits(&mut self, other_bytes: usize, limit: usize) {
+        self.fit_format(limit);
         let size = self.bytes.0.len();
         if size + self.format.len() + other_bytes + ANSWER_OVERHEAD > limit && self.format != FORMAT
         {

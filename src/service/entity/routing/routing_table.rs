@@ -497,7 +497,7 @@ mod tests {
             let state = "s".into();
             let key = "k".into();
             let version = Default::default();
-            let entry = Entry { state, key, version, content: status.content() };
+            let entry = Entry { state, key, version, content: status.content(), format: None };
             assert_eq!(HostStatus::read(&entry), Some(status));
         }
     }

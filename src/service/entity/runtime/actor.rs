@@ -15,12 +15,20 @@ use super::shard::Active;
 use super::task::Task;
 use super::turn::Ending;
 use crate::event::Reason;
+use crate::format::KeptFields;
 use crate::node::actor::entity::Handled;
 use crate::node::{Actor, Context, Envelope};
 use crate::service::entity::ids::HANDLING;
 
 /// An actor of any type. All actors that a runtime sees have the type of its kind.
 pub(crate) struct AnyActor(Box<dyn Any + Send>);
+
+/// An actor whose stored state has fields that this build does not know. Only such actors pay for
+/// the room.
+struct Keeping {
+    actor: AnyActor,
+    kept: KeptFields,
+}
 
 /// The functions that depend on the types of a kind.
 #[derive(Clone, Copy)]
@@ -48,12 +56,32 @@ impl AnyActor {
         Self(Box::new(actor))
     }
 
+    /// Attaches the unknown fields of the actor's state, if there are any.
+    pub(crate) fn keeping(self, kept: Option<KeptFields>) -> Self {
+        match kept {
+            Some(kept) => Self::new(Keeping { actor: self, kept }),
+            None => self,
+        }
+    }
+
+    pub(crate) fn kept(&self) -> Option<&KeptFields> {
+        self.0.downcast_ref().map(|Keeping { kept, .. }| kept)
+    }
+
     pub(crate) fn get<A: 'static>(&self) -> &A {
-        self.0.downcast_ref().unwrap_or_else(|| wrong_type())
+        let inner = || self.0.downcast_ref::<Keeping>()?.actor.0.downcast_ref();
+        self.0.downcast_ref().or_else(inner).unwrap_or_else(|| wrong_type())
     }
 
     pub(crate) fn get_mut<A: 'static>(&mut self) -> &mut A {
-        self.0.downcast_mut().unwrap_or_else(|| wrong_type())
+        self.unwrapped().downcast_mut().unwrap_or_else(|| wrong_type())
+    }
+
+    fn unwrapped(&mut self) -> &mut (dyn Any + Send) {
+        if !self.0.is::<Keeping>() {
+            return &mut *self.0;
+        }
+        &mut *self.0.downcast_mut::<Keeping>().unwrap_or_else(|| wrong_type()).actor.0
     }
 
     #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]

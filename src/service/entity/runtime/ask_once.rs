@@ -246,8 +246,16 @@ fn fingerprint_of(asker: &ReplyTo) -> Option<Fingerprint> {
 }
 
 fn answer(asker: ReplyTo, answer: &Answer) {
+    let limit = asker.peer().max_message();
     // The caller repeats the ask if the answer is lost, so the loss is not a dead letter.
-    asker.reply_from_service(answer);
+    match answer {
+        Answer::Reply(reply) if reply.format.len() + reply.bytes.0.len() > limit / 2 => {
+            let mut fitted = reply.clone();
+            fitted.fit_format(limit);
+            asker.reply_from_service(&Answer::Reply(fitted));
+        }
+        _ => asker.reply_from_service(answer),
+    }
 }
 
 fn failed(error: &str) -> Answer {

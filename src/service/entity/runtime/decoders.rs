@@ -19,7 +19,7 @@ pub(super) struct Decoders(Vec<Decoder>);
 
 struct Decoder {
     message_type: TypeId,
-    /// The manifest of the type, with its schema hashes.
+    /// The format of the type, without the codec.
     manifest: &'static str,
     decode: Box<Decode>,
     /// Converts any readable format into the current version.
@@ -33,7 +33,7 @@ impl Decoders {
     pub(super) fn add<M: RemoteMessage>(&mut self, wrap: WrapBoxed<M>) {
         self.0.push(Decoder {
             message_type: TypeId::of::<M>(),
-            manifest: format::manifest_with_hashes::<M>(),
+            manifest: format::without_codec::<M>(),
             decode: Box::new(move |core, format, bytes| {
                 Some(decode::<M>(core, format, bytes)?.map(&*wrap))
             }),
@@ -52,12 +52,10 @@ impl Decoders {
                 let (wire_name, _) = format::split(format);
                 wire_names.iter().find(|accepted| *accepted == wire_name)?;
                 let entry = core.registry.find(wire_name)?;
-                let message = Received {
-                    codec: entry.codec(),
-                    manifest: entry.manifest(),
-                    payload: bytes.to_vec(),
-                };
-                Some(format::check(&core.registry, "", format).map(|()| wrap(message)))
+                let (codec, manifest) = (entry.codec(), entry.manifest());
+                let payload =
+                    format::to_local(format::Usage::Stored, &core.registry, format, bytes);
+                Some(payload.map(|it| wrap(Received { codec, manifest, payload: it.into_owned() })))
             }),
             transcode: |_, _, _| None,
         });

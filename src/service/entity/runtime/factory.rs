@@ -2,6 +2,7 @@
 //! encoded.
 
 use std::any::Any;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -11,7 +12,9 @@ use super::{ActorVtable, AnyActor, BoxFuture};
 #[cfg(feature = "store")]
 use crate::codec::Encoding;
 use crate::codec::{CodecError, DecodeError, RemoteMessage};
-use crate::format;
+use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind};
+use crate::event::brief;
+use crate::format::{self, KeptFields, State, Usage};
 use crate::node::core::Core;
 use crate::node::stateful::{Stateful, StatefulFn};
 use crate::node::{Actor, Encoded, EntityId, RemoteRef, TellError};
@@ -122,6 +125,13 @@ pub(crate) struct StateCodec {
     /// Reports the type of the state if it is unsafe to store.
     #[cfg(feature = "store")]
     pub(crate) check_format: fn(&Core),
+    /// Returns this build's format of the state, which is empty without a Rust type.
+    #[cfg(feature = "admin")]
+    #[cfg_attr(
+        not(feature = "store"),
+        expect(dead_code, reason = "only stored states are edited")
+    )]
+    pub(crate) format: fn() -> &'static str,
     /// Returns the state of an actor, whose type is `state_type`.
     pub(crate) state: Box<StateOf>,
     /// Returns the state before the latest turn, if the actor has kept it because `unpack` cannot
@@ -155,19 +165,39 @@ impl StateCodec {
         state_mut: fn(&mut A) -> &mut S,
     ) -> Self {
         let decode = |core: &Core, state: &Encoded| {
-            format::decode::<S>(&core.registry, &state.wire_name, &state.payload)
+            let decoded = format::decode_for::<S>(
+                Usage::State,
+                &core.registry,
+                &state.wire_name,
+                &state.payload,
+            );
+            decoded.map(|decoded| decoded.value)
         };
-        let manifest = format::manifest_with_hashes::<S>();
         Self {
-            pack: Box::new(move |actor, to| to.encode_value(state(actor.get()))),
-            unpack: Box::new(move |core, state| Ok(AnyActor::new(new(decode(core, state)?)))),
+            pack: Box::new(move |actor, to| {
+                Ok(with_kept(to.encode_value(state(actor.get()))?, actor))
+            }),
+            unpack: Box::new(move |core, stored| {
+                let State { value, kept, .. } =
+                    load_state::<S>(core, &stored.wire_name, &stored.payload)?;
+                Ok(AnyActor::new(new(value)).keeping(kept))
+            }),
             encode_stored: Box::new(move |actor, core| {
-                let (codec, payload) = core.encode_stored(state(actor.get()))?;
-                Ok(Encoded { wire_name: [codec, ":", manifest].concat(), payload })
+                let encoded = core.encode_stored(state(actor.get()))?;
+                let (wire_name, payload) = format::encode_state::<S>(encoded, actor.kept());
+                Ok(Encoded { wire_name, payload })
             }),
             check_stored: |core, state| {
-                format::decode::<S>(&core.registry, &state.wire_name, &state.payload).map(drop)
+                format::decode_for::<S>(
+                    Usage::State,
+                    &core.registry,
+                    &state.wire_name,
+                    &state.payload,
+                )
+                .map(drop)
             },
+            #[cfg(feature = "admin")]
+            format: format::of::<S>,
             #[cfg(feature = "store")]
             check_format: crate::service::journal::check_stored_format::<S>,
             state: Box::new(move |actor| state(actor.get())),
@@ -186,6 +216,43 @@ impl StateCodec {
             }),
         }
     }
+}
+
+/// Decodes a state that this node may write back, and reports the fields that it would then delete.
+pub(crate) fn load_state<S: RemoteMessage>(
+    core: &Core,
+    format: &str,
+    bytes: &[u8],
+) -> Result<State<S>, DecodeError> {
+    let state = format::decode_state::<S>(&core.registry, format, bytes)?;
+    if !state.dropped.is_empty() {
+        report_dropped(core, format, &state.dropped);
+    }
+    Ok(state)
+}
+
+#[cold]
+fn report_dropped(core: &Core, format: &str, paths: &BTreeSet<String>) {
+    let subject = Subject::new(SubjectKind::Message, format::wire_name(format));
+    let message = "a state has fields that this build does not know, and its next commit deletes \
+        them; declare `evolve` to refuse such states, and `ignore` for the fields that were removed";
+    let detail =
+        brief(format_args!("`{}`", Vec::from_iter(paths.iter().cloned()).join("`, `")), 256);
+    let diagnostic = Diagnostic::new(Code::MessageFieldsDropped, subject, message);
+    core.diagnostics().report(diagnostic.with_detail(detail));
+}
+
+/// Appends an actor's kept fields to its state in a handoff. An older version or another codec has
+/// no place for them.
+fn with_kept(mut state: Encoded, actor: &AnyActor) -> Encoded {
+    let has_layout = state.wire_name.contains('~');
+    let is_same_type =
+        |kept: &&KeptFields| format::wire_name(&kept.format) == format::wire_name(&state.wire_name);
+    if let Some(kept) = actor.kept().filter(is_same_type).filter(|_| has_layout) {
+        state.wire_name.clone_from(&kept.format);
+        state.payload.extend_from_slice(&kept.bytes);
+    }
+    state
 }
 
 /// Returns the encodings of a state, which include JSON for a composite whose parts all have JSON.
@@ -210,5 +277,5 @@ fn transcode<S: RemoteMessage>(
         .find(|encoding| format::is_listed(accepted, encoding.codec(), encoding.manifest()))?;
     let mut bytes = Vec::new();
     encoding.encode(&stored.decode(core).ok()?, &mut bytes).ok()?;
-    Some((format::of_encoding(encoding), bytes).into())
+    Some((encoding.descriptor().format(), bytes).into())
 }

@@ -5,6 +5,7 @@
 //! tell therefore reaches the new owner before the shard opens there, and is handled before any
 //! message that its sender has buffered in the meantime.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -17,14 +18,19 @@ use super::timers::{MovedTimers, ShardTimers, TIMERS};
 use super::watch_list::Targets;
 use super::{EntityRuntime, watch_list};
 use crate::address::Address;
+use crate::codec::format::{add_layout_texts, parse, remove_layout_texts};
 use crate::codec::{Bincode, Bytes, DecodeError, RemoteMessage, decode_reply};
 use crate::deterministic::HashMap;
+use crate::diagnostic::Code;
+use crate::event::OneLine;
 use crate::event::{DeadLetter, Reason};
+use crate::format;
 use crate::node::actor::timers::Timer;
 use crate::node::core::Core;
 use crate::node::mailbox::rejected::{TellOrigin, TellSource};
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::{Encoded, Envelope, RemoteRef, TellError};
+use crate::service::entity::error::report;
 use crate::service::entity::ids::shard_of;
 
 /// A tell that was queued for an entity when its shard moved. Sent only to peers that list this
@@ -35,6 +41,7 @@ pub(crate) struct QueuedTell {
     origin: Option<Address>,
     /// The path of the sending actor.
     sender: Option<String>,
+    /// The wire name, or the whole [format](crate::format) if the receiver can use one.
     wire_name: String,
     payload: Bytes,
 }
@@ -58,6 +65,9 @@ impl RemoteMessage for QueuedTell {
 }
 
 const QUEUED_TELL: &str = "bincode:tellwire.v1.QueuedTell";
+/// An entry which says that the old owner is about to stop. Refusing the transfer would then lose
+/// all states, so the new owner drops only those that it cannot decode.
+const LAST_ATTEMPT: &str = "bincode:tellwire.v1.LastAttempt";
 
 impl EntityRuntime {
     /// Returns whether queues can be transferred between this node and `node`.
@@ -78,6 +88,13 @@ impl EntityRuntime {
         entries.extend(self.pack_shard_timers(local, to)?);
         let accepts_queues = self.exchanges_queues_with(to.core(), &to.peer().address);
         let is_urgent = self.is_urgent.load(Ordering::Relaxed);
+        if is_urgent
+            && !entries.is_empty()
+            && to.peer().negotiation.supports_layouts() == Some(true)
+        {
+            let marker = Encoded { wire_name: LAST_ATTEMPT.to_owned(), payload: Vec::new() };
+            entries.push((String::new(), marker));
+        }
         let mut failure = None;
         for (key, row) in &mut local.rows {
             let Some(active) = row.active() else { continue };
@@ -108,9 +125,14 @@ impl EntityRuntime {
         let watches = local.watches.iter().map(|(key, list)| Ok((key.to_string(), list.pack())));
         // The next owner reads persistent states from the store.
         let rows = local.rows.iter().filter(|_| self.store.is_none());
+        // Only the first state of a shard with a layout carries its text.
+        let mut sent = BTreeSet::new();
         let states = rows.filter_map(|(key, row)| {
-            let state = (codec.pack)(row.actor()?, to);
-            Some(state.map(|state| (key.to_string(), state)))
+            Some((codec.pack)(row.actor()?, to).map(|Encoded { wire_name, payload }| {
+                let is_repeated = |hash, text: &str| !text.is_empty() && !sent.insert(hash);
+                let wire_name = remove_layout_texts(&wire_name, is_repeated).into_owned();
+                (key.to_string(), Encoded { wire_name, payload })
+            }))
         });
         watches.chain(states).collect()
     }
@@ -147,7 +169,10 @@ impl EntityRuntime {
         entries: Vec<(String, Encoded)>,
     ) -> Result<Arrivals, DecodeError> {
         let mut arrivals = Arrivals::default();
-        for (key, entry) in entries {
+        let is_last_attempt = entries.iter().any(|(_, entry)| entry.wire_name == LAST_ATTEMPT);
+        let mut layouts = BTreeMap::new();
+        for (key, entry) in entries.into_iter().filter(|(_, entry)| entry.wire_name != LAST_ATTEMPT)
+        {
             let arrival =
                 arrivals.entry(shard_of(&key, self.shard_count())).or_insert_with(|| Arrival {
                     from: from.clone(),
@@ -167,7 +192,16 @@ impl EntityRuntime {
                     let timers = self.unpack_timers(core, &key, moved);
                     arrival.timers.push((key, timers));
                 } else if self.store.is_none() {
-                    arrival.actors.push((key, (codec.unpack)(core, &entry)?));
+                    match (codec.unpack)(core, &with_layouts(entry, &mut layouts)) {
+                        Ok(actor) => arrival.actors.push((key, actor)),
+                        Err(error) if is_last_attempt => {
+                            let message =
+                                "a transferred state was lost, because it cannot be decoded";
+                            let detail = format!("`{}`: {error}", OneLine(&key));
+                            report(core, &self.kind, Code::EntityStateFailed, message, detail);
+                        }
+                        Err(error) => return Err(error),
+                    }
                 }
             }
         }
@@ -224,7 +258,8 @@ impl EntityRuntime {
         let origin = tell.origin.as_ref().and_then(|origin| core.peers.get(origin));
         let peer = origin.or_else(|| core.peers.get(from))?;
         Some(Arc::new(TellSource {
-            codec: core.codec(self.path.local(), &tell.wire_name)?,
+            codec: core.codec(self.path.local(), format::wire_name(&tell.wire_name))?,
+            original: None,
             registered: Arc::clone(self.registered.get()?),
             origin: TellOrigin::new(&core.observers, &peer),
         }))
@@ -235,6 +270,17 @@ impl EntityRuntime {
         let peers = self.registered.get().and_then(|registered| registered.allowed_peers());
         peers.is_none_or(|peers| core.is_among(peers, node))
     }
+}
+
+/// Adds the layouts of earlier states to a state's format, and remembers the state's own layouts.
+fn with_layouts(state: Encoded, layouts: &mut BTreeMap<u64, String>) -> Encoded {
+    for written in parse(&state.wire_name) {
+        if let Some((hash, text)) = written.layout_hash.zip(written.layout_text) {
+            layouts.insert(hash, text.to_owned());
+        }
+    }
+    let wire_name = add_layout_texts(&state.wire_name, |hash| layouts.get(&hash)).into_owned();
+    Encoded { wire_name, ..state }
 }
 
 fn pack_tell(queued: &mut dyn AnySlot, to: &RemoteRef) -> Result<Encoded, TellError> {

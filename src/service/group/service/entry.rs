@@ -76,7 +76,13 @@ mod tests {
         let entry = |key: &str, bytes: &[u8]| {
             let content =
                 Content::Value { wire_name: GROUP_ENTRY.to_owned(), bytes: bytes.to_vec() };
-            Entry { state: "\0group/a".to_owned(), key: key.to_owned(), version: 1, content }
+            Entry {
+                state: "\0group/a".to_owned(),
+                key: key.to_owned(),
+                version: 1,
+                content,
+                format: None,
+            }
         };
         let path = "tcp://Test@127.0.0.1:1/user/a";
         for (key, registration, bytes) in

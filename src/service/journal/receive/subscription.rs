@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use super::{InFlightRecord, JournalReceiver, failover, send_answer};
 use crate::codec::{CodecEntry, DecodeError};
 use crate::event::Reason;
-use crate::format;
+use crate::format::{self, Conversion, LocalTypes, Usage};
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::mailbox::route::{AuthorizedRoute, Leftover};
@@ -83,8 +83,15 @@ pub(super) struct State {
     has_others_waiting: bool,
 }
 
-/// The codec of a format: `None` if this node lacks the codec, or an error if the schemas differ.
-type Decoder = Result<Option<&'static CodecEntry>, DecodeError>;
+/// How the records of a format are read, or an error if the schemas differ.
+type Decoder = Result<Decoding, DecodeError>;
+
+#[derive(Clone, Default)]
+struct Decoding {
+    /// `None` if this node lacks the codec.
+    codec: Option<&'static CodecEntry>,
+    conversion: Option<Arc<Conversion>>,
+}
 
 /// A route to an actor for records of one format.
 struct CachedRoute {
@@ -164,8 +171,10 @@ impl Subscription {
         // A batch cannot need more formats than it has records.
         let formats = batch.formats.iter().take(batch.records.len());
         let decoder = |format: &String| {
-            format::check(&core.registry, "", format)?;
-            Ok(core.codec(&self.follower, format::wire_name(format)))
+            // Finding the codec of a composite also publishes its shape.
+            let codec = core.codec(&self.follower, format::wire_name(format));
+            let conversion = LocalTypes::registered(&core.registry).plan(format, Usage::Stored)?;
+            Ok(Decoding { codec, conversion: conversion.map(Arc::new) })
         };
         let formats = formats.map(decoder).collect();
         let state = &mut *self.state.lock();
@@ -259,7 +268,11 @@ impl Subscription {
             (state.in_flight, state.is_delivering) = (Some(record.stamp()), true);
             let cached_route = state.cached_route.take();
             let peer = state.peer.clone();
-            let codec = state.formats.get(usize::from(record.format)).cloned().unwrap_or(Ok(None));
+            let codec = state
+                .formats
+                .get(usize::from(record.format))
+                .cloned()
+                .unwrap_or(Ok(Decoding::default()));
             drop(state);
             let cached_route =
                 peer.and_then(|peer| self.deliver(core, &peer, record, codec, cached_route));
@@ -282,16 +295,18 @@ impl Subscription {
         let cached_route = cached_route.filter(|cached_route| {
             cached_route.format == record.format && cached_route.is_valid(core)
         });
-        let found = match (cached_route, codec) {
-            (Some(cached_route), _) => Ok(cached_route),
-            (None, Ok(codec)) => {
-                CachedRoute::find(core, &self.follower, record.format, codec, peer)
-            }
+        let prepare = || {
             // A schema mismatch counts as undecodable, so that the record is parked in the end.
-            (None, Err(error)) => Err(error.into()),
+            let Decoding { codec, conversion } = codec?;
+            let find = || CachedRoute::find(core, &self.follower, record.format, codec, peer);
+            let route = cached_route.map_or_else(find, Ok)?;
+            Ok::<_, DeliverError>((
+                route,
+                format::convert(conversion.as_deref(), &record.message.0)?,
+            ))
         };
-        let mut cached_route = match found {
-            Ok(cached_route) => cached_route,
+        let (mut cached_route, payload) = match prepare() {
+            Ok(prepared) => prepared,
             Err(error) => {
                 in_flight.complete(Err(Unhandled { reason: error.reason, detail: error.detail }));
                 return None;
@@ -300,7 +315,7 @@ impl Subscription {
         let reply = Some(ReplyTo::for_service(Arc::clone(peer), in_flight));
         let envelope = Envelope { reply, bytes: record.message.0.len(), ..Envelope::default() };
         let route = &mut cached_route.grant.route;
-        let mut rejected = route.push(&record.message.0, envelope).err();
+        let mut rejected = route.push(&payload, envelope).err();
         route.flush(&mut |leftover| {
             rejected = Some(match leftover {
                 Leftover::Rejected(rejected) => rejected,

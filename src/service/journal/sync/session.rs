@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::delta::{Delta, MAX_DELTA_BYTES, PackedDelta, count_between, is_foreign_format, pack};
+use super::delta::{
+    Delta, MAX_DELTA_BYTES, PackedDelta, Packing, count_between, is_foreign_format, pack,
+};
 use super::forks::{forked_parts, split_ops};
 use super::pdu::{EncodedDelta, MissingRange, Refusal, Request, SyncAnswer, SyncPdu};
 use super::server::merge;
@@ -371,9 +373,9 @@ impl Session {
         let current = outgoing.current.clone();
         let target = outgoing.target.clone();
         let exchange_bytes = self.exchange_bytes;
-        let use_compression = self.use_compression;
+        let packing = Packing::for_peer(&self.core, &self.peer, self.use_compression);
         let pack = move |store: &Store, journal: &Arc<str>| {
-            let pack = |budget| pack(store, journal, &current, &target, budget, use_compression);
+            let pack = |budget| pack(store, journal, &current, &target, budget, packing);
             let packed = pack(share.min(exchange_bytes))?;
             let is_large = packed.records == 0 && (1..=limit).contains(&packed.next_size);
             if is_large { pack(packed.next_size) } else { Ok(packed) }

@@ -23,6 +23,7 @@ use super::presence::OTHER_SESSION;
 use super::reads::unescape;
 use crate::store::StoreError;
 use crate::store::identity::{Identity, UNFINISHED_VERSION};
+use crate::store::layouts::StoredLayout;
 use crate::store::transfer::{
     CopyError, Exporter, Importer, Row, Scope, Sink, Table, Transfer, USE_CHECK_INTERVAL,
     USE_CHECKS,
@@ -121,6 +122,14 @@ impl Exporter for Transaction<'_> {
         Ok(rows.iter().map(|row| unescape(row.get(0))).collect())
     }
 
+    fn layouts(&self) -> Result<Vec<StoredLayout>, StoreError> {
+        let rows = self.session.query("SELECT name, value FROM tellwire.about", &[])?;
+        Ok(rows
+            .iter()
+            .filter_map(|row| StoredLayout::parse(row.get(0), &unescape(row.get(1))))
+            .collect())
+    }
+
     fn last_message_id(&self) -> Result<u64, StoreError> {
         self.schema.last_id_query().map_or(Ok(0), |query| self.session.number(&query))
     }
@@ -149,6 +158,13 @@ impl Importer for Transaction<'_> {
             args.push(column_arg(rows, index, *column).map_err(|error| self.session.error(error))?);
         }
         self.session.query(&mapping.insert(), &args).map(drop)
+    }
+
+    fn write_layouts(&mut self, layouts: &[StoredLayout]) -> Result<(), StoreError> {
+        let write = |layout: &StoredLayout| {
+            self.session.set_about(&StoredLayout::name(layout.hash), escape(&layout.text))
+        };
+        layouts.iter().try_for_each(write)
     }
 
     fn read_back(&mut self) -> Result<&dyn Exporter, StoreError> {

@@ -5,6 +5,7 @@ use redb::{
 };
 
 use crate::deterministic::HashMap;
+use crate::store::layouts::StoredLayout;
 use crate::store::redb::ages::AGE_MARKS;
 use crate::store::redb::entities::{ENTITIES, EPOCHS};
 use crate::store::redb::exact::EXACT;
@@ -18,7 +19,7 @@ use crate::store::redb::schema::{
     SNAPSHOTS, corrupted,
 };
 use crate::store::redb::schema_hashes::{
-    AnnotatedValue, SNAPSHOT_SCHEMAS, STATE_SCHEMAS, read_format,
+    AnnotatedValue, SNAPSHOT_SCHEMAS, STATE_SCHEMAS, read_format, read_layouts,
 };
 use crate::store::redb::skipped::SKIPPED;
 use crate::store::redb::terms::TERMS;
@@ -82,6 +83,10 @@ impl Exporter for FileExporter<'_> {
             kinds.push(self.check(entry)?.0.value().0.to_owned());
         }
         Ok(kinds)
+    }
+
+    fn layouts(&self) -> Result<Vec<StoredLayout>, StoreError> {
+        self.check(read_layouts(&self.read))
     }
 
     fn last_message_id(&self) -> Result<u64, StoreError> {

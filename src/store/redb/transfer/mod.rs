@@ -12,9 +12,11 @@ use super::cache::Metadata;
 use super::pending::{self, LAST_ID_KEY};
 use super::recovery::create_base_tables;
 use super::schema::{ABOUT, BASE_FORMAT_VERSION, CHANGES_KEY, DbError, RedbBackend};
+use super::schema_hashes::add_layout;
 use super::{indexes, receipts};
 use crate::store::StoreError;
 use crate::store::identity::{Identity, UNFINISHED_VERSION};
+use crate::store::layouts::StoredLayout;
 use crate::store::transfer::{
     CopyError, Exporter, Importer, InvalidColumn, Row, Scope, Table, Transfer,
 };
@@ -75,6 +77,15 @@ impl Importer for FileImporter<'_> {
         if self.uncommitted_bytes >= COMMIT_BYTES { self.commit() } else { Ok(()) }
     }
 
+    fn write_layouts(&mut self, layouts: &[StoredLayout]) -> Result<(), StoreError> {
+        self.commit()?;
+        self.backend.write(|database| {
+            let transaction = database.begin_write()?;
+            layouts.iter().try_for_each(|layout| add_layout(&transaction, layout))?;
+            Ok(transaction.commit()?)
+        })
+    }
+
     fn read_back(&mut self) -> Result<&dyn Exporter, StoreError> {
         self.commit()?;
         Ok(self.written.insert(FileExporter::new(self.backend)?))
@@ -121,7 +132,10 @@ fn reset(database: &Database) -> Result<(), DbError> {
     }
     create_base_tables(&transaction)?;
     let mut about = transaction.open_table(ABOUT)?;
-    about.retain(|key, _| matches!(key, "id" | CHANGES_KEY))?;
+    // This process does not store a layout twice.
+    about.retain(|key, _| {
+        matches!(key, "id" | CHANGES_KEY) || key.starts_with(StoredLayout::PREFIX)
+    })?;
     about.insert("version", &UNFINISHED_VERSION.to_le_bytes()[..])?;
     drop(about);
     Ok(transaction.commit()?)

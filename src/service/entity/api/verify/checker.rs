@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::report::{StoredRole, TypeCount, VerifyFailure, VerifyFault, VerifyReport};
-use super::types::{Problem, Types};
+use super::types::{Problem, Remarks, Types};
 use crate::codec::CodecRegistry;
 use crate::format;
 use crate::service::entity::pdu::Payload;
@@ -111,7 +111,14 @@ impl Checker {
 
     fn check(&mut self, place: Place<'_>, format: &str, bytes: &[u8]) {
         match self.types.check(&self.registry, place.role, format, bytes) {
-            Some(Ok(())) => self.count(place.role, format).decoded += 1,
+            Some(Ok(Remarks { undescribed, dropped })) => {
+                let count = self.count(place.role, format);
+                count.decoded += 1;
+                count.without_layout += u64::from(!undescribed.is_empty());
+                count.earlier.extend(undescribed);
+                let room = MAX_DROPPED_FIELDS.saturating_sub(count.dropped_fields.len());
+                count.dropped_fields.extend(dropped.into_iter().take(room));
+            }
             Some(Err(problem)) => self.fail(place, format, problem),
             None => self.count(place.role, format).unchecked += 1,
         }
@@ -137,7 +144,19 @@ impl Checker {
             types.binary_search_by(|count| (count.role, &*count.wire_name).cmp(&(role, wire_name)));
         let index = found.unwrap_or_else(|index| {
             let wire_name = wire_name.to_owned();
-            types.insert(index, TypeCount { role, wire_name, decoded: 0, failed: 0, unchecked: 0 });
+            types.insert(
+                index,
+                TypeCount {
+                    role,
+                    wire_name,
+                    decoded: 0,
+                    failed: 0,
+                    unchecked: 0,
+                    without_layout: 0,
+                    earlier: BTreeSet::new(),
+                    dropped_fields: BTreeSet::new(),
+                },
+            );
             index
         });
         &mut types[index]
@@ -146,3 +165,5 @@ impl Checker {
 
 /// The limit applies per type, so that one broken type does not hide the keys of another.
 const MAX_FAILURES_PER_TYPE: u64 = 10;
+/// The maximum number of unknown fields that are listed for a type.
+const MAX_DROPPED_FIELDS: usize = 100;

@@ -1,5 +1,6 @@
 //! The result of verifying a kind.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::codec::describe_parts;
@@ -46,6 +47,14 @@ pub struct TypeCount {
     pub failed: u64,
     /// The replies skipped for lack of an [`outcome`](super::VerifyBuilder::outcome) type.
     pub unchecked: u64,
+    /// The decoded values that were stored without a layout, and that no `earlier` describes.
+    pub without_layout: u64,
+    /// This build's formats of the types of those values. Before changing such a type, add its
+    /// format to its registration as `earlier`.
+    pub earlier: BTreeSet<String>,
+    /// The paths of up to 100 fields that the states have, but that this build does not know. The
+    /// next commit of a state deletes them.
+    pub dropped_fields: BTreeSet<String>,
 }
 
 /// A stored value that this build cannot decode or index.
@@ -155,6 +164,18 @@ impl fmt::Display for TypeCount {
         }
         if self.unchecked > 0 {
             write!(f, ", {} unchecked (name the type with `outcome`)", self.unchecked)?;
+        }
+        if self.without_layout > 0 {
+            let count = self.without_layout;
+            write!(
+                f,
+                "\n    {count} without a layout; before changing the type, register it with:"
+            )?;
+            self.earlier.iter().try_for_each(|it| write!(f, "\n      earlier = \"{it}\""))?;
+        }
+        if !self.dropped_fields.is_empty() {
+            f.write_str("\n    unknown fields, which the next commit deletes:")?;
+            self.dropped_fields.iter().try_for_each(|path| write!(f, " `{}`", OneLine(path)))?;
         }
         Ok(())
     }

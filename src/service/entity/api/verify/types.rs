@@ -1,11 +1,12 @@
 //! Decodes one stored value as a host would, and evaluates the indexes of a state.
 
 use std::any::Any;
+use std::collections::BTreeSet;
 use std::slice;
 
 use super::report::{StoredRole, VerifyFault};
 use crate::codec::{CodecRegistry, DecodeError, RemoteMessage};
-use crate::format;
+use crate::format::{self, LocalTypes, Usage};
 use crate::service::entity::runtime::indexes::{Index, check_values};
 
 /// The result of checking one value for [`Store::verify_with`](crate::Store::verify_with).
@@ -42,7 +43,17 @@ pub(super) struct Problem {
 
 type CheckUntyped = dyn Fn(StoredRole, &str, &[u8]) -> Verdict + Send + Sync;
 
-type Decode = fn(&CodecRegistry, StoredRole, &str, &[u8]) -> Result<Box<dyn Any>, Problem>;
+type Decode =
+    fn(&CodecRegistry, StoredRole, &str, &[u8]) -> Result<(Box<dyn Any>, Remarks), Problem>;
+
+/// What a user should know about a value that was decoded.
+#[derive(Default)]
+pub(super) struct Remarks {
+    /// This build's formats of the types that the value was stored without a layout of.
+    pub(super) undescribed: Vec<String>,
+    /// The unknown fields that the next commit of a state deletes.
+    pub(super) dropped: BTreeSet<String>,
+}
 
 impl Types {
     pub(super) fn new<S: RemoteMessage>() -> Self {
@@ -62,11 +73,15 @@ impl Types {
         role: StoredRole,
         format: &str,
         bytes: &[u8],
-    ) -> Option<Result<(), Problem>> {
+    ) -> Option<Result<Remarks, Problem>> {
         if let Some(check) = &self.untyped {
-            return match format::check(registry, "", format) {
-                Ok(()) => check(role, format::wire_name(format), bytes).into_result(),
-                Err(error) => Some(Err(Problem::new(VerifyFault::SchemaMismatch, &error))),
+            let usage = if role == StoredRole::State { Usage::State } else { Usage::Stored };
+            return match format::to_local(usage, registry, format, bytes) {
+                Ok(bytes) => {
+                    let result = check(role, format::wire_name(format), &bytes).into_result()?;
+                    Some(result.map(|()| Remarks::default()))
+                }
+                Err(error) => Some(Err(error.into())),
             };
         }
         let decoders = match role {
@@ -78,8 +93,10 @@ impl Types {
         let mut most_specific = Problem::from(VerifyFault::UnknownType);
         for decode in decoders {
             match decode(registry, role, format, bytes) {
-                Ok(state) if role == StoredRole::State => return Some(self.evaluate(&*state)),
-                Ok(_) => return Some(Ok(())),
+                Ok((state, remarks)) if role == StoredRole::State => {
+                    return Some(self.evaluate(&*state).map(|()| remarks));
+                }
+                Ok((_, remarks)) => return Some(Ok(remarks)),
                 Err(Problem { fault: VerifyFault::UnknownType, .. }) => {}
                 Err(problem) => most_specific = problem,
             }
@@ -119,27 +136,40 @@ impl From<VerifyFault> for Problem {
     }
 }
 
+impl From<DecodeError> for Problem {
+    fn from(error: DecodeError) -> Self {
+        match error {
+            DecodeError::SchemaMismatch { .. } => Self::new(VerifyFault::SchemaMismatch, &error),
+            DecodeError::Codec(error) => Self::new(VerifyFault::Undecodable, error.fault()),
+            _ => VerifyFault::UnknownType.into(),
+        }
+    }
+}
+
 /// Decodes an `M`. The fault of a codec names positions and types, but never the content.
 pub(super) fn decode<M: RemoteMessage>(
     registry: &CodecRegistry,
     role: StoredRole,
     format: &str,
     bytes: &[u8],
-) -> Result<Box<dyn Any>, Problem> {
+) -> Result<(Box<dyn Any>, Remarks), Problem> {
     let entry = registry.find(format::wire_name(format));
     let is_other_type = entry.is_some_and(|entry| !entry.decodes::<M>());
     // A state or a reply of type `T` also decodes as an `Option<T>`, but a message does not.
     if is_other_type && matches!(role, StoredRole::Message | StoredRole::Continuation) {
         return Err(VerifyFault::UnknownType.into());
     }
-    match format::decode::<M>(registry, format, bytes) {
-        Ok(value) => Ok(Box::new(value)),
-        Err(error @ DecodeError::SchemaMismatch { .. }) => {
-            Err(Problem::new(VerifyFault::SchemaMismatch, &error))
-        }
-        Err(DecodeError::Codec(error)) if !is_other_type => {
-            Err(Problem::new(VerifyFault::Undecodable, error.fault()))
-        }
-        Err(_) => Err(VerifyFault::UnknownType.into()),
-    }
+    let decoded = if role == StoredRole::State {
+        format::decode_state::<M>(registry, format, bytes).map(|state| (state.value, state.dropped))
+    } else {
+        format::decode::<M>(registry, format, bytes).map(|value| (value, BTreeSet::new()))
+    };
+    let (value, dropped) = decoded.map_err(|error| match error {
+        DecodeError::Codec(_) if is_other_type => VerifyFault::UnknownType.into(),
+        error => Problem::from(error),
+    })?;
+    let local = LocalTypes { registry, own: &[format::descriptor::<M>()] };
+    let undescribed =
+        if format::is_own::<M>(format) { Vec::new() } else { local.undescribed(format) };
+    Ok((Box::new(value), Remarks { undescribed, dropped }))
 }
