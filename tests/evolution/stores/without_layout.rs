@@ -5,9 +5,11 @@ use serde::de::DeserializeOwned;
 use tellwire::Store;
 use tellwire::codec::{Bincode, Codec, CodecFault, stored_format};
 use tellwire::entity::{StoredRole, VerifyFault};
+use tellwire::node::Context;
+use tellwire::testkit::Network;
 
 use super::builds::{Base, Build, EvolvingVariant, Reordered, build, order, order_with};
-use super::fixtures::Backend;
+use super::fixtures::{Backend, WAIT};
 use super::host::{Command, Host, KEY, run, verify};
 use super::storage::layouts;
 
@@ -120,4 +122,32 @@ async fn remind<S: Build>(backend: &Backend, order: serde_json::Value) -> u64 {
     let [reminder] = host.entities.pending(KEY).await.unwrap().try_into().unwrap();
     host.stop().await;
     reminder.id
+}
+
+#[tokio::test]
+async fn golden_file_of_a_released_format_is_read_after_a_change_with_earlier() {
+    #[derive(Debug, Clone, Default, PartialEq, Serialize, serde::Deserialize)]
+    struct Account {
+        #[serde(default)]
+        owner: String,
+        cents: i64,
+    }
+    tellwire::remote_messages! {
+        table BANK, codec = Bincode;
+        "bank.v1.Account" => Account {
+            schema = 0x3333, evolve, earlier = "0000000000002222 struct(cents:u64)"
+        },
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("store");
+    let packed = std::fs::read("tests/golden/store-2-schemas.lz4").unwrap();
+    std::fs::write(&path, lz4_flex::decompress_size_prepended(&packed).unwrap()).unwrap();
+    let network = Network::builder(1).seeds([0]).each(|_, builder| builder.codecs(BANK));
+    let network = network.start().await.unwrap();
+    let node = network.node(0).unwrap();
+    let handle = async |account: &mut Account, (): (), cx: &mut Context| cx.reply(account);
+    let accounts = node.entities_with("account", Account::default(), handle);
+    accounts.persist_in(&Store::open(&path).unwrap()).start().unwrap();
+    let account = node.entity("account", "ada").ask(&(), WAIT).await;
+    assert_eq!(account.ok(), Some(Account { owner: String::new(), cents: 12 }));
 }

@@ -1,0 +1,9 @@
+//! Tests of changed types: nodes of different builds read each other's values correctly, or refuse
+//! them.
+//!
+//! Several builds register the same manifests, so every node of this binary lists its tables.
+#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+
+mod links;
+mod simulation;
+mod stores;
