@@ -50,7 +50,8 @@ impl Admin {
     ///
     /// # Errors
     /// Returns [`AdminError::Refused`] if the new state is invalid or has a key that its type
-    /// ignores, or if the request exceeds 8 MiB. Returns another `AdminError` if the command fails.
+    /// ignores, if the stored state has fields that the host keeps for another build, or if the
+    /// request exceeds 8 MiB. Returns another `AdminError` if the command fails.
     pub async fn replace_state(
         &self,
         kind: &str,
@@ -64,7 +65,7 @@ impl Admin {
     }
 
     /// Like [`replace_state`](Self::replace_state), but drops the keys of a JSON state that its
-    /// Rust type ignores.
+    /// Rust type ignores, and the fields that the host keeps for another build.
     ///
     /// # Errors
     /// Returns the other errors of `replace_state`.

@@ -49,6 +49,7 @@ pub(in crate::admin) async fn execute(
             let host = host()?;
             if !ignores_unknown_fields {
                 host.refuse_ignored_keys(&state)?;
+                host.refuse_kept_fields(&key, version).await?;
             }
             let state = host.inspector.to_stored(host.encode(state)?);
             json(&host.edit(&key, Action::Replace { version, state }).await?)
@@ -143,6 +144,19 @@ impl Host {
             "the new state has unknown fields, so nothing was replaced; correct them, or drop them \
              with --ignore-unknown-fields: `{}`",
             paths.join("`, `")
+        ))
+    }
+
+    /// Refuses to delete fields that the operator has not seen, because this host cannot show them.
+    async fn refuse_kept_fields(&self, key: &str, version: u64) -> Result<(), String> {
+        check_key(key).map_err(|error| error.to_string())?;
+        if !in_time(self.inspector.has_kept_fields(key, version)).await? {
+            return Ok(());
+        }
+        Err(format!(
+            "the stored state has fields that the build on {} does not know, so nothing was \
+             replaced; use a host of the newer build, or drop them with --ignore-unknown-fields",
+            self.address
         ))
     }
 

@@ -66,7 +66,7 @@ pub(crate) struct StateArgs {
     #[arg(long, requires = "replace", conflicts_with_all = ["delete", "erase"])]
     hex: bool,
     /// With --replace, drop the keys that the state's Rust type does not have, instead of refusing
-    #[arg(long, requires = "replace", conflicts_with_all = ["delete", "erase", "hex"])]
+    #[arg(long, requires = "replace", conflicts_with_all = ["delete", "erase"])]
     ignore_unknown_fields: bool,
     /// Permanently delete the state, its stored replies, and all messages that wait for the entity
     #[arg(long, group = "edit")]

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tellwire::codec::{Bincode, CodecEntry, CodecRegistry};
 use tellwire::entity::{Entities, VerifyReport};
-use tellwire::node::Context;
+use tellwire::node::{Context, Peers};
 use tellwire::settings::Preset;
 use tellwire::testkit::{Network, TestClock};
 use tellwire::time::Schedule;
@@ -174,7 +174,7 @@ pub(super) fn assert_refused(read: Read, name: &str) {
 async fn node_at(table: &'static [CodecEntry], time: SystemTime) -> Node {
     let builder = Node::builder("Test").preset(Preset::Local).wall_clock(&TestClock::new(time));
     let builder = builder.codecs(COMMANDS).codecs(table).transport(InProcessNetwork::new());
-    let node = builder.listen("mem://node:1").start().await.unwrap();
+    let node = builder.admin(Peers::Any).listen("mem://node:1").start().await.unwrap();
     node.cluster().join([node.address()]).await.unwrap();
     node.cluster().when_up().await.unwrap();
     node

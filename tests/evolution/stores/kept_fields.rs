@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 use tellwire::Store;
+use tellwire::admin::{Admin, AdminError};
 
 use super::builds::{
     AddedField, Base, Build, InsertedVariant, RemovedDiscount, Reordered, order, order_with, with,
@@ -42,6 +43,21 @@ async fn update_preserves_a_kept_field() {
     old.entities.update(KEY, WAIT, change).await.unwrap();
     old.stop().await;
     assert_eq!(new_state(&store).await, with_points(8, 70));
+}
+
+#[tokio::test(start_paused = true)]
+async fn operator_drops_a_kept_field_only_on_request() {
+    let store = stored::<AddedField>(&with_points(1, 70)).await;
+    let old = Host::start::<Base>(&store).await;
+    old.ask(Command::Increment).await.unwrap();
+    let admin = Admin::new(&old.node, &old.node.address()).unwrap();
+    let shown = admin.state(KIND, KEY).await.unwrap();
+    let (version, state) = (shown.version, shown.state.unwrap());
+    let refused = admin.replace_state(KIND, KEY, version, state.clone()).await;
+    assert!(matches!(refused, Err(AdminError::Refused { .. })), "{refused:?}");
+    assert!(admin.replace_state_ignoring_unknown_fields(KIND, KEY, version, state).await.unwrap());
+    old.stop().await;
+    assert_eq!(new_state(&store).await, with_points(2, 0));
 }
 
 #[tokio::test(start_paused = true)]

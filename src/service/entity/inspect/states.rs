@@ -105,6 +105,20 @@ impl Inspector {
         Ok(Some(self.inspect(version, stored).await))
     }
 
+    /// Returns whether this version of a state has fields that this build keeps for another build.
+    pub(crate) async fn has_kept_fields(
+        &self,
+        key: &str,
+        version: u64,
+    ) -> Result<bool, StoreError> {
+        let stored = self.states.get(&key.into(), &[]).await?;
+        let may_have_them =
+            |state: &Payload| stored.version == version && state.format.contains('~');
+        let Some(state) = stored.state.filter(may_have_them) else { return Ok(false) };
+        let actor = self.runtime.load_state(&self.core, state.into()).await;
+        Ok(actor.is_ok_and(|actor| actor.kept().is_some()))
+    }
+
     pub(crate) async fn edit(
         &self,
         key: &str,
