@@ -96,33 +96,50 @@ fn part_keeps_its_codec_beside_a_part_with_another_codec() {
 }
 
 #[tokio::test]
-async fn storing_a_positional_type_without_a_schema_hash_is_reported() {
-    let node = single_node().await;
-    let ignore = async |_: &mut Option<Positional>, _: u64, _: &mut Context| {};
-    node.entities_with("pairs", None, ignore).persist_in(&Store::in_memory()).start().unwrap();
+async fn storing_a_positional_type_without_a_layout_or_a_schema_hash_is_reported() {
+    #[derive(Clone, Serialize, Deserialize)]
+    struct Pair(u64, u64);
+
+    impl RemoteMessage for Pair {
+        const MANIFEST: &'static str = "bank.v1.Pair";
+        type Codec = tellwire_postcard::Postcard;
+    }
+
+    let (node, store) = (single_node().await, Store::in_memory());
+    node.journal::<Option<Positional>>("described", &store).unwrap();
+    assert_eq!(problem(&node, Code::MessageUnguarded).await, None);
+    let ignore = async |_: &mut Pair, _: u64, _: &mut Context| {};
+    node.entities_with("pairs", Pair(0, 0), ignore).persist_in(&store).start().unwrap();
     let problem = problem(&node, Code::MessageUnguarded).await.unwrap();
-    assert!(problem.subject.name.contains("bank.v1.Positional"), "{problem}");
+    assert!(problem.subject.name.contains("bank.v1.Pair"), "{problem}");
 }
 
 #[tokio::test]
-async fn storing_a_derived_default_with_nested_types_is_reported() {
-    #[derive(Serialize, Deserialize, tellwire::RemoteMessage)]
-    #[remote(manifest = "bank.v1.Flat")]
-    struct Flat(Vec<(String, std::time::Duration)>);
-    #[derive(Serialize, Deserialize, tellwire::RemoteMessage)]
-    #[remote(manifest = "bank.v1.Explicit", codec = tellwire::codec::Bincode)]
-    struct Explicit(Flat);
-    #[derive(Serialize, Deserialize, tellwire::RemoteMessage)]
-    #[remote(manifest = "bank.v1.Nested")]
-    enum Nested {
-        List(Vec<(u8, Flat)>),
+async fn storing_a_derived_type_with_an_incomplete_layout_is_reported() {
+    /// A type that accepts none of the tracer's samples.
+    #[derive(Serialize, Deserialize)]
+    #[serde(try_from = "String")]
+    struct Sku(String);
+
+    impl TryFrom<String> for Sku {
+        type Error = &'static str;
+
+        fn try_from(text: String) -> Result<Self, Self::Error> {
+            if text.starts_with("sku-") { Ok(Self(text)) } else { Err("the prefix is missing") }
+        }
     }
 
-    let node = single_node().await;
-    let store = tellwire::Store::in_memory();
-    node.journal::<Result<Flat, Explicit>>("guarded", &store).unwrap();
+    #[derive(Serialize, Deserialize, tellwire::RemoteMessage)]
+    #[remote(manifest = "bank.v1.Nested")]
+    struct Nested(Vec<(Positional, Sku)>);
+    #[derive(Serialize, Deserialize, tellwire::RemoteMessage)]
+    #[remote(manifest = "bank.v1.Opaque")]
+    struct Opaque(Vec<(Sku, Positional)>);
+
+    let (node, store) = (single_node().await, Store::in_memory());
+    node.journal::<Option<Nested>>("guarded", &store).unwrap();
     assert_eq!(problem(&node, Code::MessageUnguarded).await, None);
-    node.journal::<Option<Nested>>("unguarded", &store).unwrap();
+    node.journal::<Option<Opaque>>("unguarded", &store).unwrap();
     assert!(problem(&node, Code::MessageUnguarded).await.is_some());
 }
 

@@ -40,7 +40,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         seed(1, &Plain(order())),
         seed(2, &Plain(tree())),
         seed(3, &Evolving(writer::Line { note: vec![()], count: 2, sku: "a".to_owned() })),
-        seed(4, &Plain(statuses)),
+        seed(4, &Evolving(statuses)),
         seed(5, &orders),
         seed(6, &Some(Plain(tree()))),
     ];

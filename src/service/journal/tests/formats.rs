@@ -10,6 +10,7 @@ use super::schemas::{
     RIGHT, TIMEOUT, WRONG, append_from_each_build, assert_each_build_reads_own_records, start,
     total,
 };
+use crate::codec::format::without_layouts;
 use crate::format;
 use crate::service::journal::Store;
 use crate::store::{FormatName, Version, WriteOp};
@@ -29,7 +30,7 @@ async fn fill(store: &Store) {
 async fn check(store: &Store) {
     assert_each_build_reads_own_records(store).await;
     let snapshot = store.backend().snapshot("numbers", "bincode:bank.v1.Account").unwrap().unwrap();
-    assert_eq!(snapshot.format, format!("{STATE_FORMAT} bincode:tellwire.v1.u64"));
+    assert_eq!(without_layouts(&snapshot.format), format!("{STATE_FORMAT} bincode:tellwire.v1.u64"));
     let node = host::<RIGHT>(store).await;
     assert!(deposit(&node, "ada", 0).await.is_err());
     node.shutdown(TIMEOUT).await;
@@ -123,7 +124,7 @@ async fn lowest_format_number_of_a_wire_name_has_no_hash() {
     super::schemas::open::<WRONG>(&store).await.append(&super::schemas::Account(1)).await.unwrap();
     // A released node appends with the lowest format number for the wire name.
     assert_eq!(&*store.backend().format(0).unwrap(), format::wire_name(STATE_FORMAT));
-    assert_eq!(&*store.backend().format(1).unwrap(), STATE_FORMAT);
+    assert_eq!(without_layouts(&store.backend().format(1).unwrap()), STATE_FORMAT);
 }
 
 #[cfg(all(feature = "postgres", feature = "testkit", unix))]
@@ -184,6 +185,7 @@ mod postgres {
         // snapshot.
         let name = format::wire_name(STATE_FORMAT);
         let slot = slot_of("ada");
+        run(&format!("SELECT tellwire.name_2('{{}}', '{{}}', '{{{name}}}')"));
         run(&format!(
             "SELECT tellwire.write_2('released', 1, 4, '{{accounts,numbers,account}}', \
             '{{{name},bincode:tellwire.v1.u64}}', '{{1,2}}', '{{1,2}}', '{{1,2}}', \
