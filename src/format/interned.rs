@@ -1,7 +1,7 @@
 //! Interned formats: the formats of other builds that this process passes on.
 //!
-//! Forwarded messages and shared entries refer to their formats for an unknown time. The formats are
-//! therefore never freed, and their total size is limited.
+//! Forwarded messages and shared entries refer to their formats for an unknown time. The formats
+//! are therefore never freed, and their total size is limited.
 
 use std::collections::BTreeMap;
 

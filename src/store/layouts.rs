@@ -54,8 +54,8 @@ impl StoredLayout {
 }
 
 impl Layouts {
-    /// Reduces the layouts in the formats of a write to their hashes, and adds an operation for each
-    /// layout that may be new. Returns the hashes of these layouts.
+    /// Reduces the layouts in the formats of a write to their hashes, and adds an operation for
+    /// each layout that may be new. Returns the hashes of these layouts.
     pub(super) fn extract(&self, ops: &mut Vec<WriteOp>) -> Vec<u64> {
         let mut new = Vec::new();
         for op in &mut *ops {

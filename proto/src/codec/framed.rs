@@ -223,7 +223,7 @@ impl<'a> Reader<'a> {
 /// A function that appends a converted copy of a bincode part with the given shape.
 type ConvertPart<'a> = dyn FnMut(&Shape, &[u8], &mut Vec<u8>) -> Result<(), CodecFault> + 'a;
 
-/// Appends a copy of a framed composite to `out`, in which `convert` has replaced each bincode part.
+/// Appends a framed composite to `out`, in which `convert` has replaced each bincode part.
 pub(super) fn map_bincode_parts(
     shape: &Shape,
     bytes: &[u8],

@@ -67,9 +67,9 @@ impl LinkPeer {
         is_active
     }
 
-    /// Returns the peer's description of the messages that refer to `wire_name` as `manifest`, if it
-    /// has sent one. Fails if the peer has a different schema for the type, whose payloads are then
-    /// never decoded.
+    /// Returns the peer's description of the messages that refer to `wire_name` as `manifest`, if
+    /// it has sent one. Fails if the peer has a different schema for the type, whose payloads are
+    /// then never decoded.
     #[inline]
     pub(super) fn describe<'a>(
         &'a self,

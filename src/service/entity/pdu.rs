@@ -148,7 +148,7 @@ impl From<Payload> for Encoded {
     }
 }
 
-/// Reduces a value that typed code may have written to a wire name, and bytes in this node's layout.
+/// Reduces a value that typed code may have written to a wire name and bytes in this node's layout.
 pub(crate) fn to_untyped(
     usage: Usage,
     core: &Core,

@@ -126,7 +126,7 @@ pub type Synced = SyncReport;
 /// or follower of it exists, or while it is [open to syncs](Self::open_to). The node monitors only
 /// open journals: keep a handle if it should report stalled followers and parked records.
 ///
-/// Each record is stored with the layout and the [schema hash](RemoteMessage::SCHEMA) of its writer.
+/// Each record is stored with its writer's layout and [schema hash](RemoteMessage::SCHEMA).
 /// A build with a changed type reads the record by name if the type declares `evolve`, or if the
 /// hashes do not differ. Otherwise it gets [`JournalError::Unreadable`] for the record, and a
 /// follower treats the record as undecodable.

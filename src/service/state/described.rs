@@ -1,8 +1,8 @@
 //! Version 2 of the replication messages, in which a value travels with its writer's
 //! [format](crate::format).
 //!
-//! The format is no part of an entry's hash or ordering, so all releases agree on the table. A value
-//! that passes through a member of an earlier release loses its format.
+//! The format is no part of an entry's hash or ordering, so all releases agree on the table. A
+//! value that passes through a member of an earlier release loses its format.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Schema hashes and layouts in the file store. The tables that earlier releases read hold only wire names.
+//! Schema hashes and layouts in the file store. The other tables hold only wire names.
 //!
 //! | table | key | value |
 //! |---|---|---|

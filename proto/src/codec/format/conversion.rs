@@ -44,7 +44,7 @@ pub struct KeptFields {
 pub(super) struct Part {
     pub(super) local: Descriptor,
     pub(super) treatment: Treatment,
-    /// The hashes of the writer's layout and this program's, if failures count as schema mismatches.
+    /// The writer's layout hash and this program's, if failures count as schema mismatches.
     pub(super) mismatch: Option<(u64, u64)>,
 }
 

@@ -1,4 +1,4 @@
-//! The decision how a value of a given format is read: unchanged, after a conversion, or not at all.
+//! Decides how a value of a given format is read: unchanged, after a conversion, or not at all.
 
 use super::cache::{self, InvalidLayout};
 use super::conversion::{Conversion, Part, Treatment};

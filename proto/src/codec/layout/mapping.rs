@@ -249,7 +249,7 @@ impl Builder<'_> {
     }
 }
 
-/// Finds the fields that seem to have moved to another struct, where they would take their defaults.
+/// Finds the fields that seem to have moved to another struct, where they would take defaults.
 fn mark_moved_fields(steps: &mut [Step]) {
     let mut missing = BTreeSet::new();
     for step in &*steps {
@@ -286,8 +286,8 @@ fn describe(node: &Node) -> String {
 /// Finds the structs that a path such as `lines.discount` leads to, and returns each with the last
 /// name of the path.
 ///
-/// A path names fields, and optionally variants. It stands for a field of a type, so it also applies
-/// wherever else that type occurs, such as at every level of a tree.
+/// A path names fields, and optionally variants. It stands for a field of a type, so it also
+/// applies wherever else that type occurs, such as at every level of a tree.
 fn resolve<'a>(layout: &Layout, path: &'a str) -> Vec<(NodeId, &'a str)> {
     let mut found = Vec::new();
     let mut seen = BTreeSet::new();

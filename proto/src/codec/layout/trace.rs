@@ -2,8 +2,8 @@
 //!
 //! Each call is a *probe*. A probe follows a path to a field, variant or element, records what the
 //! type requests there, and then fails on purpose, so that no validator sees a value. Only the
-//! earlier elements of a tuple must be built, from *samples*. If a type accepts no sample, the later
-//! elements are opaque.
+//! earlier elements of a tuple must be built, from *samples*. If a type accepts no sample, the
+//! later elements are opaque.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -253,7 +253,7 @@ impl Tracer {
         }
     }
 
-    /// Runs a probe. If the probe fails early, the latest sample is the likely cause, and is varied.
+    /// Runs a probe. If the probe fails early, varies the latest sample, which is the likely cause.
     fn probe(&self, goal: Goal) -> Option<Finding> {
         let mut choices = Vec::new();
         for _ in 0..MAX_ATTEMPTS {
