@@ -5,7 +5,7 @@
 //! | Word | Meaning |
 //! |---|---|
 //! | 16 hexadecimal digits, directly after the wire name | The schema hash |
-//! | `~<hash>=<text>` | The [layout](super::layout). A store keeps the text separately. An empty text was too long for its message. |
+//! | `~<hash>=<text>` | The layout. A store keeps the text separately. An empty text was too long for its message. |
 //! | `!evolve` | The writer has declared `evolve`. |
 //! | Another wire name | A part of a composite, to which the following words belong |
 //!

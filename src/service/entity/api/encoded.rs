@@ -5,8 +5,8 @@ use std::future::Future;
 use std::sync::Arc;
 
 use super::builder::EntitiesBuilder;
-#[cfg(feature = "store")]
 use crate::format::Usage;
+#[cfg(feature = "store")]
 use crate::node::core::Core;
 use crate::node::gate::{Gate, Pass};
 use crate::node::mailbox::received;
