@@ -149,8 +149,11 @@ impl PendingRow {
     /// recurring reminder that is waiting after crashes returns to its schedule if the message has
     /// changed.
     pub(super) fn set_again(self, new: &Self) -> Option<Self> {
-        let is_same_message = self.message == new.message
-            && without_layouts(&self.format) == without_layouts(&new.format);
+        // Layouts are compared only if both rows have them, because earlier releases write none.
+        let is_same_format = self.format == new.format
+            || self.format == without_layouts(&new.format)
+            || new.format == without_layouts(&self.format);
+        let is_same_message = is_same_format && self.message == new.message;
         if self.recurrence != new.recurrence {
             return None;
         } else if self.recurrence.is_none() {

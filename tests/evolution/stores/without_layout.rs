@@ -8,7 +8,9 @@ use tellwire::entity::{StoredRole, VerifyFault};
 use tellwire::node::Context;
 use tellwire::testkit::Network;
 
-use super::builds::{Base, Build, EvolvingVariant, Reordered, build, order, order_with};
+use super::builds::{
+    Base, Build, EvolvingVariant, InsertedVariant, Reordered, build, order, order_with,
+};
 use super::fixtures::{Backend, WAIT};
 use super::host::{Command, Host, KEY, run, verify};
 use super::storage::layouts;
@@ -103,6 +105,20 @@ async fn reminder_that_is_set_again_after_an_upgrade_or_a_rollback_keeps_its_id(
         assert_eq!(remind::<Base>(&backend, order()).await, id);
         assert_eq!(remind::<Released>(&backend, order()).await, id);
         assert_ne!(remind::<Base>(&backend, order_with("id", 2)).await, id);
+    }
+}
+
+#[tokio::test]
+async fn reminder_with_the_same_bytes_in_another_layout_replaces_the_stored_one() {
+    for backend in Backend::all() {
+        // Both variants have the index 2 in their builds.
+        let first = remind::<Base>(&backend, order()).await;
+        let paid = order_with("line.status", "Paid");
+        assert_ne!(remind::<InsertedVariant>(&backend, paid.clone()).await, first);
+        let store = backend.open().await;
+        let mut host = Host::start_when_due::<InsertedVariant>(&backend, &store).await;
+        assert_eq!(host.receive().await, Ok(paid));
+        host.stop().await;
     }
 }
 

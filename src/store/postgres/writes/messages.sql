@@ -93,7 +93,9 @@ BEGIN
                     format = excluded.format, message = excluded.message
                 WHERE it.recurrence IS NOT NULL
                     OR (it.scheduled, split_part(it.format, ' @', 1), it.message) <> (excluded.scheduled,
-                        split_part(excluded.format, ' @', 1), excluded.message);
+                        split_part(excluded.format, ' @', 1), excluded.message)
+                    OR substring(it.format FROM ' @format=([^ ]+)')
+                        <> substring(excluded.format FROM ' @format=([^ ]+)');
     END IF;
     IF part.step <@ '{shared delete,shared post,shared set,shared update}' THEN
         RETURN outcomes;
@@ -135,8 +137,10 @@ BEGIN
                         error = NULL, format = excluded.format, message = excluded.message
                     WHERE it.recurrence IS DISTINCT FROM excluded.recurrence
                         OR it.recurrence IS NULL
-                        AND (it.scheduled, split_part(it.format, ' @', 1), it.message) <>
-                            (step.scheduled, split_part(step.format, ' @', 1), step.message);
+                        AND ((it.scheduled, split_part(it.format, ' @', 1), it.message) <>
+                                (step.scheduled, split_part(step.format, ' @', 1), step.message)
+                            OR substring(it.format FROM ' @format=([^ ]+)')
+                                <> substring(step.format FROM ' @format=([^ ]+)'));
             IF NOT FOUND AND step.text IS NOT NULL THEN
                 SELECT it.tableoid, it.ctid INTO stored FROM tellwire.pending it
                     WHERE it.kind = step.kind AND it.key = step.key
