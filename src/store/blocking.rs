@@ -4,14 +4,27 @@
 //! so each read needs a [`ReadPermit`].
 
 use std::sync::Arc;
+use std::thread::JoinHandle;
 use std::time::Instant;
 use std::{io, thread};
 
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::runtime::Handle;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::spawn_blocking;
 
-use super::Store;
+use super::{Backend, Outcome, Store, Write, WriteError, WriteOp};
 use crate::deterministic::is_clock_paused;
+
+/// The limit on the number of threads that the reads of a store may occupy.
+pub(crate) struct Readers(Arc<Semaphore>);
+
+/// The thread that writes to a backend, and its queue. Dropping the handle waits for the thread.
+pub(super) struct WriterThread {
+    backend: Arc<dyn Backend>,
+    /// `None` only during `drop`.
+    queue: Option<mpsc::Sender<Write>>,
+    thread: Option<JoinHandle<()>>,
+}
 
 /// A permit to occupy one blocking thread with a read.
 pub(crate) struct ReadPermit {
@@ -24,12 +37,76 @@ tokio::task_local! {
     static REQUESTED_AT: Instant;
 }
 
-impl Store {
-    /// Waits until fewer than [`MAX_THREADS`] reads of this store are running.
-    pub(crate) async fn read_permit(&self) -> Option<ReadPermit> {
+impl Readers {
+    /// Waits until fewer than [`MAX_THREADS`] reads are running.
+    pub(crate) async fn permit(&self) -> Option<ReadPermit> {
         let requested_at = Instant::now();
-        let permit = Arc::clone(&self.0.readers).acquire_owned().await.ok()?;
+        let permit = Arc::clone(&self.0).acquire_owned().await.ok()?;
         Some(ReadPermit { requested_at, _permit: permit })
+    }
+
+    /// Runs `read` on a blocking thread. Returns `None` if `read` panics or the runtime shuts down.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        let permit = self.permit().await?;
+        // The thread holds the permit, because it continues if the caller is cancelled.
+        let read = move || permit.run(read);
+        if let Ok(runtime) = Handle::try_current() {
+            return runtime.spawn_blocking(read).await.ok();
+        }
+        let (sender, receiver) = oneshot::channel();
+        let thread = thread::Builder::new().name("tellwire-read".to_owned());
+        thread.spawn(move || drop(sender.send(read()))).ok()?;
+        receiver.await.ok()
+    }
+}
+
+impl Default for Readers {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(MAX_THREADS)))
+    }
+}
+
+impl WriterThread {
+    pub(super) fn new(
+        backend: Arc<dyn Backend>,
+        queue: mpsc::Sender<Write>,
+        thread: Option<JoinHandle<()>>,
+    ) -> Self {
+        Self { backend, queue: Some(queue), thread }
+    }
+
+    pub(super) async fn write(&self, ops: Vec<WriteOp>) -> Result<Outcome, WriteError> {
+        let (done, written) = oneshot::channel();
+        if let Some(queue) = &self.queue {
+            // Sending fails only if the writer has ended, which `written` also reports.
+            drop(queue.send(Write { ops, done: Some(done) }).await);
+        }
+        let stopped = || Err(self.backend.store_error("the writer thread has stopped").into());
+        recv_from_thread(written).await.unwrap_or_else(stopped)
+    }
+
+    pub(super) fn try_write(&self, op: WriteOp) -> bool {
+        let write = Write { ops: vec![op], done: None };
+        self.queue.as_ref().is_some_and(|queue| queue.try_send(write).is_ok())
+    }
+}
+
+impl Drop for WriterThread {
+    fn drop(&mut self) {
+        self.queue = None;
+        if let Some(Err(_)) = self.thread.take().map(JoinHandle::join) {
+            tracing::error!(store = %self.backend, "store writer thread panicked");
+        }
+    }
+}
+
+impl Store {
+    /// Returns whether reads run on the caller's thread, as they do in a simulated run.
+    pub(crate) fn is_inline(&self) -> bool {
+        self.session().readers().is_none()
     }
 
     /// Runs `work` on a new thread, so that the caller needs no node. The second argument of `work`
@@ -39,7 +116,6 @@ impl Store {
         name: &str,
         work: impl FnOnce(&Store, &dyn Fn() -> bool) -> T + Send + 'static,
     ) -> io::Result<Option<T>> {
-        #[cfg(feature = "testkit")]
         if self.is_inline() {
             return Ok(Some(work(self, &|| true)));
         }
@@ -85,4 +161,6 @@ pub(super) async fn recv_from_thread<T: Send + 'static>(
 
 /// The maximum number of concurrent blocking reads per store. This is enough to keep a disk busy,
 /// and is a small part of tokio's default pool of 512 threads.
-pub(super) const MAX_THREADS: usize = 16;
+const MAX_THREADS: usize = 16;
+/// The capacity of the write queue. Further callers wait for capacity.
+pub(super) const WRITE_QUEUE_CAPACITY: usize = 4_096;

@@ -3,14 +3,18 @@
 //! A write of a state must pass two checks. The shard's epoch fences off a former owner, and the
 //! state's [`Version`] refuses a write that is based on a stale read.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 
-use super::pending::PendingChange;
-use super::{Outcome, RedbBackend, Store, StoreError, WriteOp};
+use super::indexes::{PageQuery, PageResult};
+use super::layouts::StoredLayout;
+use super::pending::{DueRows, PendingChange, Timed};
+use super::receipts::{ReceiptQuery, StoredReplies};
+use super::{Outcome, Store, StoreError, WriteOp};
 use crate::format;
 use crate::hash::{fnv1a, spread};
 
@@ -53,13 +57,62 @@ impl Store {
         self.backend().id()
     }
 
-    /// Returns whether several nodes can use the store at the same time.
-    pub(crate) fn is_shared(&self) -> bool {
-        #[cfg(feature = "testkit")]
-        if self.0.link.is_some() {
-            return true;
+    /// Returns the stored state of an entity, if any.
+    pub(crate) async fn entity(
+        &self,
+        kind: &Arc<str>,
+        key: &Arc<str>,
+    ) -> Result<Option<EncodedState>, StoreError> {
+        let mut state = self.session().entity(Arc::clone(kind), Arc::clone(key)).await?;
+        self.add_layouts(state.iter_mut().map(|(format, _)| format).collect()).await?;
+        Ok(state)
+    }
+
+    /// Returns the due messages of an entity. A store with a clock ignores `now`.
+    pub(crate) async fn due_rows(
+        &self,
+        kind: &Arc<str>,
+        key: &Arc<str>,
+        posts_after: u64,
+        now: u64,
+    ) -> Result<Timed<DueRows>, StoreError> {
+        let read = self.session().due_rows(Arc::clone(kind), Arc::clone(key), posts_after, now);
+        let mut due = read.await?;
+        self.add_layouts(due.value.rows.iter_mut().map(|row| &mut row.format).collect()).await?;
+        Ok(due)
+    }
+
+    /// Looks up receipts of an entity. Concurrent calls share round trips.
+    pub(crate) async fn receipts(&self, query: ReceiptQuery) -> Result<StoredReplies, StoreError> {
+        let mut replies = self.session().receipts(query).await?;
+        let formats = replies.iter_mut().flatten().map(|(format, _)| format);
+        self.add_layouts(formats.collect()).await?;
+        Ok(replies)
+    }
+
+    pub(crate) async fn state_page(&self, query: PageQuery) -> Result<PageResult, StoreError> {
+        let mut page = self.session().state_page(query).await?;
+        let rows = page.iter_mut().flat_map(|page| &mut page.rows);
+        self.add_layouts(rows.map(|row| &mut row.state.0).collect()).await?;
+        Ok(page)
+    }
+
+    /// Adds the texts of their layouts to stored formats.
+    async fn add_layouts(&self, mut formats: Vec<&mut String>) -> Result<(), StoreError> {
+        let layouts = self.backend().layouts();
+        let mut unknown = BTreeSet::new();
+        for format in &mut formats {
+            layouts.add_known(format, &mut unknown);
         }
-        self.backend().shared().is_some()
+        for hash in &unknown {
+            let name = StoredLayout::name(*hash);
+            let text = self.session().layout(name.clone()).await?;
+            layouts.remember(text.and_then(|text| StoredLayout::parse(&name, &text)));
+        }
+        for format in formats.iter_mut().filter(|_| !unknown.is_empty()) {
+            layouts.add_known(format, &mut BTreeSet::new());
+        }
+        Ok(())
     }
 
     /// Starts a new epoch of a shard. From then on, writes with a lower epoch are refused.
@@ -116,26 +169,16 @@ impl Store {
             .then_some(version))
     }
 
-    /// Returns whether this is a local store that holds states of this kind. May block on the disk.
-    pub(crate) fn has_local_states(&self, kind: &str) -> bool {
-        let first = |tables: &RedbBackend| tables.keys(kind, &(0..=u16::MAX), "", 1).ok();
-        self.backend().local().and_then(first).is_some_and(|keys| !keys.is_empty())
-    }
-
     /// Checks that entity states can be read and written, within [`PROBE_TIMEOUT`].
     ///
     /// A database is probed through the queues and connections that entities use. A file is not
     /// accessed, because its writer retries after a failure and keeps the health status current.
     pub(crate) async fn probe_entities(&self) -> Result<(), StoreError> {
         let backend = self.backend();
-        let Some(shared) = backend.shared() else {
-            #[cfg(feature = "testkit")]
-            timeout(PROBE_TIMEOUT, self.cross_link(super::Leg::Request))
-                .await
-                .map_err(|_| backend.store_error("the simulated connection is down"))??;
+        if !self.capabilities().is_shared {
             return backend.health().error().map_or(Ok(()), Err);
-        };
-        let read = shared.entity("".into(), "".into());
+        }
+        let read = self.session().entity("".into(), "".into());
         let probe = async { tokio::try_join!(read, self.write(vec![WriteOp::Probe])) };
         let Ok(result) = timeout(PROBE_TIMEOUT, probe).await else {
             let timed_out =

@@ -132,9 +132,6 @@ impl Store {
         name: &Arc<str>,
         change: IndexChange,
     ) -> Result<bool, StoreError> {
-        if let Some(shared) = self.backend().shared() {
-            return shared.change_index(kind, name, change).await;
-        }
         let op = WriteOp::Index { kind: Arc::clone(kind), name: Arc::clone(name), change };
         Ok(self.write(vec![op]).await? == Outcome::Written(1))
     }

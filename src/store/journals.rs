@@ -159,10 +159,6 @@ impl Journals {
 
     /// Wakes the tails of a journal if its last record has changed.
     pub(super) fn announce(&self, journal: &str, last: u64) {
-        #[cfg(feature = "testkit")]
-        for connection in &self.connections() {
-            connection.announce(journal, last);
-        }
         let tailed = self.registry.lock().tailed.get(journal).and_then(Weak::upgrade);
         if let Some(tailed) = tailed {
             tailed.last.send_if_modified(|known| std::mem::replace(known, last) != last);
@@ -216,13 +212,11 @@ impl Journals {
         self.registry.lock().open.keys().cloned().collect()
     }
 
-    #[cfg(feature = "postgres")]
     pub(super) fn is_open(&self, journal: &str) -> bool {
         self.registry.lock().open.contains_key(journal)
     }
 
     /// Returns the journals that have a delivery task or a tail in this process.
-    #[cfg(feature = "postgres")]
     pub(super) fn followed(&self) -> Vec<Arc<str>> {
         let registry = self.registry.lock();
         let mut followed: Vec<_> =

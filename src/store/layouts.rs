@@ -113,7 +113,7 @@ impl Layouts {
     }
 
     /// Makes layouts known.
-    fn remember(&self, layouts: impl IntoIterator<Item = StoredLayout>) {
+    pub(super) fn remember(&self, layouts: impl IntoIterator<Item = StoredLayout>) {
         self.texts.write().extend(layouts.into_iter().map(|layout| (layout.hash, layout.text)));
     }
 
@@ -160,26 +160,16 @@ impl FromIterator<StoredLayout> for Layouts {
     }
 }
 
-/// Reads layouts from the store, and makes them known. May block.
+/// Returns a stored format with the texts of its layouts. May block.
 ///
 /// A layout can be missing after a copy by an earlier release. Its values are then read as if they
 /// had no layout.
-pub(crate) fn load(backend: &dyn Backend, hashes: &BTreeSet<u64>) -> Result<(), StoreError> {
-    for hash in hashes {
-        let name = StoredLayout::name(*hash);
-        let text = backend.about(&name)?;
-        backend.layouts().remember(text.and_then(|text| StoredLayout::parse(&name, &text)));
-    }
-    Ok(())
-}
-
-/// Returns a stored format with the texts of its layouts. May block.
 pub(crate) fn complete(backend: &dyn Backend, mut format: String) -> Result<String, StoreError> {
     let mut unknown = BTreeSet::new();
     backend.layouts().add_known(&mut format, &mut unknown);
-    if !unknown.is_empty() {
-        load(backend, &unknown)?;
-        backend.layouts().add_known(&mut format, &mut unknown);
+    for name in unknown.into_iter().map(StoredLayout::name) {
+        let text = backend.about(&name)?;
+        backend.layouts().remember(text.and_then(|text| StoredLayout::parse(&name, &text)));
     }
-    Ok(format)
+    Ok(backend.layouts().with_known(format))
 }

@@ -4,54 +4,55 @@
 //! tasks ── Write ──▶ writer thread ── one commit for all waiting writes ──▶ backend
 //! ```
 //!
-//! A [`Store`] is a handle to one of two [backends](backend): a file or memory (`redb`), or a
-//! PostgreSQL database (`postgres`). An acknowledged write is durable. If the disk is full or
-//! fails, the write is refused, earlier writes are unaffected, and the next write tries again.
+//! A [`Store`] is a handle to a [backend]: a file or memory (`redb`), a PostgreSQL database
+//! (`postgres`), or its stand-in for tests (`simulated`). An acknowledged write is durable. If the
+//! disk is full or fails, the write is refused, earlier writes are unaffected, and the next write
+//! tries again.
 
-#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities receive messages"))]
+#![cfg_attr(
+    not(all(feature = "entities", feature = "postgres", feature = "simulation")),
+    allow(dead_code, unused_imports, reason = "each feature uses only a part of the interface")
+)]
+
 mod attributes;
 mod backend;
 mod blocking;
 mod clock;
-#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "a file needs only the samples"))]
 pub(crate) mod clock_steps;
 mod delta;
-#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only used for entity states"))]
 mod entities;
 mod health;
 mod identity;
-#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have indexes"))]
 pub(crate) mod indexes;
 mod journals;
 pub(crate) mod layouts;
 mod op;
-#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities receive messages"))]
 pub(crate) mod pending;
-#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities receive messages"))]
 pub(crate) mod pending_listing;
 mod position;
 #[cfg(feature = "postgres")]
 mod postgres;
-#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have receipts"))]
 pub(crate) mod receipts;
 mod record;
 mod redb;
+#[cfg(any(feature = "postgres", feature = "testkit"))]
+mod shared;
 #[cfg(feature = "testkit")]
-mod simulated;
+pub(crate) mod simulated;
 pub(crate) mod transfer;
 
 #[cfg(feature = "admin")]
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
-use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tokio::sync::{Semaphore, mpsc, oneshot};
 
-pub(crate) use self::backend::{Backend, DELETED_FORMAT, LaggingFollower, SharedBackend};
-use self::blocking::{MAX_THREADS, recv_from_thread};
+pub(crate) use self::backend::{
+    Backend, Capabilities, DELETED_FORMAT, JournalCache, LaggingFollower, OffsetStorage, Session,
+};
+use self::blocking::{WRITE_QUEUE_CAPACITY, recv_from_thread};
 pub(crate) use self::delta::{PartDelta, VersionEntry, fork_part_id, fork_start};
 pub(crate) use self::entities::{EncodedState, Version, slot_of};
 pub(crate) use self::journals::{
@@ -62,17 +63,15 @@ pub(crate) use self::op::{
     snapshot_follower,
 };
 pub(crate) use self::position::{
-    Gaps, Position, SharedPosition, eq_ignoring_term, key_without_term, was_handled,
+    Gaps, Position, StoredPosition, eq_ignoring_term, key_without_term, was_handled,
 };
 pub use self::record::Retention;
 pub(crate) use self::record::{
     ParkedEntry, ParkedRun, Progress, ReadLimit, Record, RecordStamp, Snapshot, StoredRecord, Term,
 };
-pub(crate) use self::redb::RedbBackend;
+use self::redb::RedbBackend;
 #[cfg(test)]
 pub(crate) use self::redb::excess_positions;
-#[cfg(feature = "testkit")]
-pub(crate) use self::simulated::{CommitFault, Leg, SimulatedLink};
 use crate::deterministic::watch;
 use crate::files::display_path;
 use crate::lease::{Lease, LeaseError, Taken};
@@ -120,22 +119,12 @@ pub struct Store(Arc<Inner>);
 pub(crate) struct WeakStore(Weak<Inner>);
 
 struct Inner {
+    session: Box<dyn Session>,
     backend: Arc<dyn Backend>,
-    /// The queue of the writer thread, or `None` if the store is closing or has no such thread.
-    writes: Option<mpsc::Sender<Write>>,
-    writer: Option<JoinHandle<()>>,
     /// A counter that increases with each commit.
     committed: watch::Receiver<u64>,
     /// The open journals and running followers, tracked to prevent duplicates.
     journals: Arc<Journals>,
-    /// Limits the number of threads that reads may occupy.
-    readers: Arc<Semaphore>,
-    /// The writer that replaces the thread in a simulated run.
-    #[cfg(feature = "testkit")]
-    inline_writer: Option<Arc<redb::InlineWriter>>,
-    /// The connection through which this handle reaches a simulated database.
-    #[cfg(feature = "testkit")]
-    link: Option<Arc<dyn SimulatedLink>>,
 }
 
 /// The error returned when a store cannot be opened, read or written. Previously acknowledged
@@ -252,7 +241,7 @@ impl Store {
     /// # Errors
     /// Returns the errors of [`open`](Self::open), except for [`StoreError::UnfinishedCopy`].
     pub fn open_for_copy(path: impl AsRef<Path>) -> Result<Self, StoreError> {
-        Ok(Self::new(RedbBackend::open(check_path(path.as_ref())?)?))
+        Ok(Self::from_tables(RedbBackend::open(check_path(path.as_ref())?)?))
     }
 
     /// Opens an existing store in a file for reading, for example to verify or
@@ -266,7 +255,7 @@ impl Store {
     /// Returns [`StoreError::NotFound`] if the file is missing or empty, and otherwise the errors
     /// of [`open`](Self::open). In particular, a file that a node has open is refused.
     pub fn open_read_only(path: impl AsRef<Path>) -> Result<Self, StoreError> {
-        let store = Self::new(RedbBackend::open_read_only(check_path(path.as_ref())?)?);
+        let store = Self::from_tables(RedbBackend::open_read_only(check_path(path.as_ref())?)?);
         store.check_finished().map(|()| store)
     }
 
@@ -277,21 +266,16 @@ impl Store {
         if crate::deterministic::is_clock_paused() {
             return Self::inline();
         }
-        Self::new(RedbBackend::in_memory())
+        Self::from_tables(RedbBackend::in_memory())
     }
 
-    fn new(tables: RedbBackend) -> Self {
-        let tables = Arc::new(tables);
-        let (writes, queue) = mpsc::channel(WRITE_QUEUE_CAPACITY);
-        let (commits, committed) = watch::channel(0);
-        let journals = Arc::<Journals>::default();
-        let writer_tables = Arc::clone(&tables);
-        let writer_journals = Arc::clone(&journals);
-        let writer = thread::Builder::new()
-            .name("tellwire-store".to_owned())
-            .spawn(move || self::redb::run_writer(&writer_tables, writer_journals, queue, commits));
-        // If the thread cannot be spawned, every write fails as if the store were closed.
-        Self(Arc::new(Inner::new(tables, Some(writes), writer.ok(), committed, journals)))
+    fn new(
+        backend: Arc<dyn Backend>,
+        session: impl Session + 'static,
+        committed: watch::Receiver<u64>,
+        journals: Arc<Journals>,
+    ) -> Self {
+        Self(Arc::new(Inner { session: Box::new(session), backend, committed, journals }))
     }
 
     /// Writes a backup of the store to a new file, while the store remains in use.
@@ -328,37 +312,16 @@ impl Store {
         Leases(self.clone())
     }
 
-    /// Returns the format of a journal's first record as `codec:manifest`, if there is a record.
-    /// May block in a shared store.
-    pub(crate) fn first_format(&self, journal: &str) -> Result<Option<Arc<str>>, StoreError> {
-        match (self.backend().first_format(journal), self.backend().shared()) {
-            (None, Some(shared)) => shared.read_first_format(journal),
-            (known, _) => Ok(known),
-        }
-    }
-
-    /// Returns the number of the last record appended by any node, or 0 if there is no record. May
-    /// block in a shared store.
-    pub(crate) fn read_last(&self, journal: &str) -> Result<u64, StoreError> {
-        let shared = self.backend().shared();
-        shared.map_or_else(|| Ok(self.backend().last(journal)), |shared| shared.read_last(journal))
-    }
-
     /// Applies the operations atomically, and waits until the write is durable.
     pub(crate) async fn write(&self, ops: Vec<WriteOp>) -> Result<Outcome, StoreError> {
         self.write_or_reject(ops).await.map_err(|failure| failure.error)
     }
 
     /// Like [`write`](Self::write), but distinguishes a rejection from an outage.
-    pub(crate) async fn write_or_reject(&self, ops: Vec<WriteOp>) -> Result<Outcome, WriteError> {
-        #[cfg(feature = "testkit")]
-        if let Some(link) = &self.0.link {
-            return self.write_across(link, ops).await;
-        }
-        self.write_directly(ops).await
-    }
-
-    async fn write_directly(&self, mut ops: Vec<WriteOp>) -> Result<Outcome, WriteError> {
+    pub(crate) async fn write_or_reject(
+        &self,
+        mut ops: Vec<WriteOp>,
+    ) -> Result<Outcome, WriteError> {
         self.check_writable()?;
         let mut journals: Vec<_> = ops.iter().filter_map(WriteOp::appends_to).collect();
         journals.dedup();
@@ -366,8 +329,7 @@ impl Store {
         let check = || journals.iter().try_for_each(|journal| self.check_not_deleted(journal));
         check()?;
         let new_layouts = self.0.backend.layouts().extract(&mut ops);
-        let writer_stopped = || self.0.backend.store_error("the writer thread has stopped");
-        let outcome = self.submit(ops).await.unwrap_or_else(|| Err(writer_stopped().into()));
+        let outcome = self.0.session.write(ops).await;
         match outcome {
             Err(_) | Ok(Outcome::Stale) => check()?,
             Ok(Outcome::Written(_) | Outcome::Merged { .. }) => {
@@ -381,20 +343,10 @@ impl Store {
         }
     }
 
-    /// Passes a write to the writer, and returns the result, or `None` if the writer has stopped.
-    async fn submit(&self, ops: Vec<WriteOp>) -> Option<Result<Outcome, WriteError>> {
-        let (done, written) = oneshot::channel();
-        let write = Write { ops, done: Some(done) };
-        #[cfg(feature = "testkit")]
-        if let Some(writer) = &self.0.inline_writer {
-            writer.write(write);
-            // Other tasks run during a real commit, too.
-            tokio::task::yield_now().await;
-            return written.await.ok();
-        }
-        // Sending fails only if the writer has ended, which `written` also reports.
-        drop(self.0.writes.as_ref()?.send(write).await);
-        recv_from_thread(written).await
+    /// Applies an operation whose outcome is a number.
+    pub(crate) async fn write_and_count(&self, op: WriteOp) -> Result<u64, StoreError> {
+        let outcome = self.write(vec![op]).await?;
+        Ok(if let Outcome::Written(count) = outcome { count } else { 0 })
     }
 
     /// Fails if the journal is known to be deleted.
@@ -408,16 +360,7 @@ impl Store {
     /// Queues a best-effort write, for data that can be reconstructed if lost. Returns `false` if
     /// the write queue is full.
     pub(crate) fn try_write(&self, op: WriteOp) -> bool {
-        if self.check_writable().is_err() {
-            return false;
-        }
-        let write = Write { ops: vec![op], done: None };
-        #[cfg(feature = "testkit")]
-        if let Some(writer) = &self.0.inline_writer {
-            let is_connected = self.0.link.as_ref().is_none_or(|link| link.is_up());
-            return is_connected.then(|| writer.write(write)).is_some();
-        }
-        self.0.writes.as_ref().is_some_and(|writes| writes.try_send(write).is_ok())
+        self.check_writable().is_ok() && self.0.session.try_write(op)
     }
 
     /// Returns the names of a journal's running and stored followers.
@@ -447,21 +390,8 @@ impl Store {
     ) -> Result<bool, StoreError> {
         let was_running = self.journals().stop(journal, follower).await;
         self.journals().release(journal, follower);
-        let is_known = self.backend().confirmed(journal, follower).is_some();
-        let journal = Arc::clone(journal);
-        let follower = follower.into();
-        let forgotten = self.write(vec![WriteOp::Forget { journal, follower }]).await?;
-        // In a shared store, the follower may be known only to the server.
-        Ok(was_running || is_known || matches!(forgotten, Outcome::Written(1..)))
-    }
-
-    /// Returns the time of a simulated database that has its own clock, in Unix milliseconds.
-    pub(crate) fn simulated_time(&self) -> Option<u64> {
-        #[cfg(feature = "testkit")]
-        if let Some(link) = &self.0.link {
-            return link.server_time();
-        }
-        None
+        let forget = WriteOp::Forget { journal: Arc::clone(journal), follower: follower.into() };
+        Ok(self.write_and_count(forget).await? > 0 || was_running)
     }
 
     pub(crate) fn downgrade(&self) -> WeakStore {
@@ -475,6 +405,14 @@ impl Store {
 
     pub(crate) fn backend(&self) -> &dyn Backend {
         &*self.0.backend
+    }
+
+    pub(crate) fn session(&self) -> &dyn Session {
+        &*self.0.session
+    }
+
+    pub(crate) fn capabilities(&self) -> Capabilities {
+        self.0.backend.capabilities()
     }
 
     pub(crate) fn journals(&self) -> &Journals {
@@ -506,19 +444,14 @@ struct Leases(Store);
 
 impl Leases {
     fn shared(&self) -> Result<Arc<dyn Lease>, LeaseError> {
-        #[cfg(feature = "testkit")]
-        if let Some(link) = &self.0.0.link {
-            return Ok(link.leases());
-        }
         let backend = self.0.backend();
         backend.check_not_read_only().map_err(|error| LeaseError::new(error.to_string()))?;
-        let shared = backend.shared();
         let unsupported = || {
             LeaseError::new(
                 "a file store does not support leases, because only one process can use it",
             )
         };
-        Ok(shared.ok_or_else(unsupported)?.leases())
+        self.0.session().leases().ok_or_else(unsupported)
     }
 }
 
@@ -556,39 +489,4 @@ impl WeakStore {
     }
 }
 
-impl Inner {
-    fn new(
-        backend: Arc<dyn Backend>,
-        writes: Option<mpsc::Sender<Write>>,
-        writer: Option<JoinHandle<()>>,
-        committed: watch::Receiver<u64>,
-        journals: Arc<Journals>,
-    ) -> Self {
-        Self {
-            backend,
-            writes,
-            writer,
-            committed,
-            journals,
-            readers: Arc::new(Semaphore::new(MAX_THREADS)),
-            #[cfg(feature = "testkit")]
-            inline_writer: None,
-            #[cfg(feature = "testkit")]
-            link: None,
-        }
-    }
-}
-
-impl Drop for Inner {
-    fn drop(&mut self) {
-        self.writes = None;
-        if let Some(Err(_)) = self.writer.take().map(JoinHandle::join) {
-            tracing::error!(store = %self.backend, "store writer thread panicked");
-        }
-    }
-}
-
 debug_by!(Store, |store| store.0.backend.to_string());
-
-/// The capacity of the write queue. Further callers wait for capacity.
-const WRITE_QUEUE_CAPACITY: usize = 4_096;

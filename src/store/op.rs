@@ -34,19 +34,21 @@ impl From<StoreError> for WriteError {
 }
 
 /// A single operation within a write.
-#[cfg_attr(
-    not(all(feature = "entities", feature = "postgres")),
-    allow(
-        dead_code,
-        reason = "entity states need the `entities` feature, and only a shared store compares times"
-    )
-)]
+///
+/// `RegisterFollower`, `AddFollower`, `Delete`, `ExpireReceipts` and `Index` must be the only
+/// operation of their write.
 #[derive(Clone)]
 pub(crate) enum WriteOp {
     /// Appends a message.
     Append { journal: Arc<str>, format: FormatName, message: Vec<u8> },
     /// Refuses the whole write unless the next record would have this number.
     Expect { journal: Arc<str>, number: u64 },
+    /// Stores a new follower with the [marker](new_follower_marker), even if the journal has no
+    /// records. The outcome is the follower's offset. Only for a shared store, because the format
+    /// of a file has no journal without records.
+    RegisterFollower { journal: Arc<str>, follower: Arc<str> },
+    /// Stores a follower with the offset `number`, unless the follower exists.
+    AddFollower { journal: Arc<str>, follower: Arc<str>, number: u64 },
     /// Advances a follower's offset: the follower has handled record `number` and all earlier
     /// records.
     ///
@@ -56,10 +58,10 @@ pub(crate) enum WriteOp {
     /// Rewinds a follower's offset to record `number`, so that later records are delivered again.
     /// Used when the follower's work on those records was lost.
     Rewind { journal: Arc<str>, follower: Arc<str>, number: u64 },
-    /// Marks a journal in a file as deleted, and removes a bounded number of its rows. The outcome
-    /// is their count.
+    /// Marks a journal as deleted, and removes a bounded number of its rows. The outcome is their
+    /// count. Has no effect on a journal that never had a record.
     Delete { journal: Arc<str> },
-    /// Deletes a follower.
+    /// Deletes a follower. The outcome is 1 if the follower existed.
     Forget { journal: Arc<str>, follower: Arc<str> },
     /// Stores the position of a local actor. With `is_first`, the whole write is refused if the
     /// record was already marked as handled.
@@ -74,10 +76,6 @@ pub(crate) enum WriteOp {
         /// store gaps.
         gaps: Gaps,
         is_first: bool,
-        #[cfg_attr(
-            not(feature = "postgres"),
-            expect(dead_code, reason = "only a shared store can lose commits in a failover")
-        )]
         previous_committed: u64,
     },
     /// Evicts the [positions](super::position) of actors that exceed their size limit.
@@ -136,12 +134,12 @@ pub(crate) enum WriteOp {
     Pending { kind: Arc<str>, key: Arc<str>, change: PendingChange },
     /// Adds a receipt. If the receipt exists, the whole write is [stale](Outcome::Stale).
     AddReceipt { kind: Arc<str>, key: Arc<str>, receipt: Receipt },
-    /// Deletes a bounded number of the receipts in a file that have expired by the time `now`. The
-    /// outcome is their count.
+    /// Deletes a bounded number of the receipts that have expired by the time `now`. The outcome is
+    /// their count.
     ExpireReceipts { now: u64 },
     /// Deletes a bounded number of the receipts of an entity.
     DeleteReceipts { kind: Arc<str>, key: Arc<str> },
-    /// Changes an index in a file. The outcome is 1 if the change has applied.
+    /// Changes an index. The outcome is 1 if the change has applied.
     Index { kind: Arc<str>, name: Arc<str>, change: IndexChange },
     /// Stores a [layout](super::layouts), unless it is already stored.
     AddLayout(StoredLayout),
@@ -188,7 +186,6 @@ pub(crate) enum Outcome {
 
 impl Write {
     /// Returns whether the caller has stopped waiting for the outcome.
-    #[cfg(feature = "postgres")]
     pub(super) fn is_abandoned(&self) -> bool {
         self.done.as_ref().is_some_and(oneshot::Sender::is_closed)
     }
@@ -210,6 +207,8 @@ impl Write {
             WriteOp::Expect { .. }
             | WriteOp::CheckEntity { .. }
             | WriteOp::Pending { .. }
+            | WriteOp::RegisterFollower { .. }
+            | WriteOp::AddFollower { .. }
             | WriteOp::Confirm { .. }
             | WriteOp::Rewind { .. }
             | WriteOp::Forget { .. }
@@ -253,6 +252,8 @@ impl Write {
             | WriteOp::Merge { .. }
             | WriteOp::Split { .. }
             | WriteOp::Snapshot { .. }
+            | WriteOp::RegisterFollower { .. }
+            | WriteOp::AddFollower { .. }
             | WriteOp::Confirm { .. }
             | WriteOp::SaveProgress { .. }
             | WriteOp::SetPosition { .. }
@@ -264,7 +265,6 @@ impl Write {
     }
 
     /// Returns whether this write belongs to a sync. Such a write is not batched with other writes.
-    #[cfg(feature = "postgres")]
     pub(super) fn is_sync(&self) -> bool {
         let is_sync = |op: &WriteOp| matches!(op, WriteOp::Merge { .. } | WriteOp::Split { .. });
         self.ops.iter().any(is_sync)

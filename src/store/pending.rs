@@ -76,7 +76,6 @@ pub(crate) struct DueScan {
     /// The keys whose rows are skipped.
     pub(crate) except: Vec<Arc<str>>,
     /// The horizon of the previous scan.
-    #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "a file commits in order"))]
     pub(crate) horizon: Horizon,
 }
 

@@ -20,9 +20,9 @@ pub(crate) struct Position {
     pub(crate) gaps: Gaps,
 }
 
-/// The position of an actor as read from a shared store, which keeps no gaps.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct SharedPosition {
+/// The stored position of an actor, without its gaps.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct StoredPosition {
     /// The last handled record of the requested term, or [`RecordStamp::NONE`].
     pub(crate) last: RecordStamp,
     /// The number of the last record handled in any term, if that position is exact.

@@ -1,23 +1,24 @@
 //! A simulated database for persistent entities, with outages and latency in virtual time.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::{Leases, TestClock};
+use super::TestClock;
 use crate::deterministic::{random_u64, watch};
-use crate::lease::{Lease, LeaseError, Taken};
-use crate::store::{CommitFault, Leg, SimulatedLink, Store, WriteOp};
+use crate::store::simulated::{CommitFault, Leg, Server, SimulatedLink};
+use crate::store::{Store, WriteOp};
 
 /// An in-memory database that the nodes of a test share, in place of PostgreSQL.
 ///
 /// Each node gets its own [connection](Self::connect), which the test can cut. Entity states,
-/// leases and followers behave as with a real database: calls wait up to 30 s for an outage to end,
-/// and a write can be committed although its response is lost. A read of a journal waits for the
-/// whole outage instead of failing.
+/// journals, leases and followers behave as with a real database: calls wait up to 30 s for an
+/// outage to end, a write can be committed although its response is lost, and a node learns of
+/// another node's records within 100 ms.
 ///
 /// ```
 /// use tellwire::testkit::SimulatedDatabase;
@@ -31,8 +32,7 @@ use crate::store::{CommitFault, Leg, SimulatedLink, Store, WriteOp};
 /// ```
 #[derive(Debug, Clone)]
 pub struct SimulatedDatabase {
-    store: Store,
-    leases: Leases,
+    pub(super) server: Arc<Server>,
     latency: Duration,
     /// The server's clock. Without one, each node uses its own clock, as with a file.
     clock: Option<TestClock>,
@@ -50,10 +50,10 @@ pub(super) type CommitHook = Box<dyn Fn(&[WriteOp]) -> Option<CommitFault> + Sen
 
 struct Link {
     is_up: watch::Sender<bool>,
-    delay: Arc<Mutex<Delay>>,
+    is_closed: AtomicBool,
+    delay: Mutex<Delay>,
     /// Held by the oldest write in transit, so that no write is overtaken.
     writes: tokio::sync::Mutex<()>,
-    leases: Leases,
     clock: Option<TestClock>,
     hook: Option<CommitHook>,
 }
@@ -66,18 +66,11 @@ pub(super) struct Delay {
     pub(super) jitter_ms: u64,
 }
 
-/// The leases of the database, behind the delay of a connection.
-#[derive(Debug)]
-struct DelayedLeases {
-    leases: Leases,
-    delay: Arc<Mutex<Delay>>,
-}
-
 impl SimulatedDatabase {
     /// Creates an empty database without latency.
     #[must_use]
     pub fn new() -> Self {
-        Self { store: Store::inline(), leases: Leases::new(), latency: Duration::ZERO, clock: None }
+        Self { server: Server::new(), latency: Duration::ZERO, clock: None }
     }
 
     /// Sets the one-way latency of subsequently opened connections.
@@ -95,16 +88,13 @@ impl SimulatedDatabase {
     pub(super) fn connect_with(&self, hook: Option<CommitHook>) -> DatabaseConnection {
         let link = Arc::new(Link {
             is_up: watch::Sender::new(true),
-            delay: Arc::new(Mutex::new(Delay { latency: self.latency, jitter_ms: 0 })),
+            is_closed: AtomicBool::new(false),
+            delay: Mutex::new(Delay { latency: self.latency, jitter_ms: 0 }),
             writes: tokio::sync::Mutex::default(),
-            leases: self.leases.another_way(),
             clock: self.clock.clone(),
             hook,
         });
-        DatabaseConnection {
-            store: self.store.with_simulated_link(Arc::<Link>::clone(&link)),
-            link,
-        }
+        DatabaseConnection { store: self.server.connect(Arc::<Link>::clone(&link)), link }
     }
 
     /// Gives the database a clock, which stored messages then follow.
@@ -130,13 +120,18 @@ impl DatabaseConnection {
     /// Starts an outage of this connection.
     pub fn cut(&self) {
         self.link.is_up.send_replace(false);
-        self.link.leases.set_away(true);
     }
 
     /// Ends the outage.
     pub fn restore(&self) {
         self.link.is_up.send_replace(true);
-        self.link.leases.set_away(false);
+    }
+
+    /// Cuts the connection for good, because its process has ended.
+    #[cfg(feature = "simulation")]
+    pub(super) fn close(&self) {
+        self.link.is_closed.store(true, Ordering::Relaxed);
+        self.cut();
     }
 
     #[cfg(feature = "simulation")]
@@ -160,16 +155,23 @@ impl SimulatedLink for Link {
         timeout(delay + OUTAGE_TIMEOUT, transmission).await.is_ok()
     }
 
+    async fn delay(&self) {
+        let delay = self.delay.lock().draw();
+        if !delay.is_zero() {
+            sleep(delay).await;
+        }
+    }
+
+    fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Relaxed)
+    }
+
     fn is_up(&self) -> bool {
         *self.is_up.borrow()
     }
 
     fn before_commit(&self, ops: &[WriteOp]) -> Option<CommitFault> {
         self.hook.as_ref()?(ops)
-    }
-
-    fn leases(&self) -> Arc<dyn Lease> {
-        Arc::new(DelayedLeases { leases: self.leases.clone(), delay: Arc::clone(&self.delay) })
     }
 
     fn server_time(&self) -> Option<u64> {
@@ -182,30 +184,6 @@ debug_by!(Link, |link| is_up: link.is_up(), delay: *link.delay.lock());
 impl Delay {
     fn draw(self) -> Duration {
         self.latency + Duration::from_millis(random_u64() % (self.jitter_ms + 1))
-    }
-}
-
-impl DelayedLeases {
-    async fn round_trip<T>(&self, call: impl Future<Output = T>) -> T {
-        let delay = self.delay.lock().draw();
-        if delay.is_zero() {
-            return call.await;
-        }
-        sleep(delay).await;
-        let result = call.await;
-        sleep(delay).await;
-        result
-    }
-}
-
-#[async_trait]
-impl Lease for DelayedLeases {
-    async fn take(&self, name: &str, holder: &str, time: Duration) -> Result<Taken, LeaseError> {
-        self.round_trip(self.leases.take(name, holder, time)).await
-    }
-
-    async fn give_back(&self, name: &str, holder: &str) -> Result<(), LeaseError> {
-        self.round_trip(self.leases.give_back(name, holder)).await
     }
 }
 

@@ -110,10 +110,7 @@ async fn find_abandoned(core: &Core, store: &Store) -> Vec<LaggingFollower> {
         return Vec::new();
     }
     let read = move || task_store.backend().lagging(&journals);
-    let followers = match store.backend().shared() {
-        Some(_) => core.tasks.run_blocking(read).await,
-        None => Some(read()),
-    };
+    let followers = store.run_diagnostic(core, read).await;
     // An unavailable store has its own diagnostic.
     let mut followers = followers.and_then(Result::ok).unwrap_or_default();
     // Folds are updated on demand, so they are never abandoned.

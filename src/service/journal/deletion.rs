@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use super::Journal;
-use crate::store::{Outcome, Retention, StoreError, WriteOp};
+use crate::store::{Retention, StoreError, WriteOp};
 
 impl<M> Journal<M> {
     /// Permanently deletes the journal: its records, follower offsets, parked records and
@@ -36,27 +36,10 @@ impl<M> Journal<M> {
         for follower in self.store.journals().running_followers(&self.name) {
             self.store.journals().stop(&self.name, &follower).await;
         }
-        while self.delete_chunk().await? > 0 {}
+        let delete = WriteOp::Delete { journal: Arc::clone(&self.name) };
+        while self.store.write_and_count(delete.clone()).await? > 0 {}
         let journal = Arc::clone(&self.name);
         let retention = Retention::All;
         self.store.write(vec![WriteOp::SetRetention { journal, retention }]).await.map(drop)
-    }
-
-    /// Marks the journal as deleted and removes some of its rows. Returns their count.
-    async fn delete_chunk(&self) -> Result<u64, StoreError> {
-        let journal = Arc::clone(&self.name);
-        if self.store.backend().shared().is_none() {
-            // The name of a journal that never had a record stays free.
-            if self.store.backend().journal(&journal).is_none() {
-                return Ok(0);
-            }
-            let outcome = self.store.write(vec![WriteOp::Delete { journal }]).await?;
-            return Ok(if let Outcome::Written(count) = outcome { count } else { 0 });
-        }
-        let store = self.store.clone();
-        let delete = move || store.backend().shared().map(|shared| shared.delete_chunk(&journal));
-        let count = self.store.run_blocking(&self.core, delete).await.flatten();
-        let interrupted = || Err(self.store.backend().store_error("the deletion was interrupted"));
-        count.unwrap_or_else(interrupted)
     }
 }

@@ -21,7 +21,7 @@ use super::status::DeliveryStatus;
 use crate::lease::Holder;
 use crate::membership::Phase;
 use crate::node::core::Core;
-use crate::store::{RecordStamp, SharedBackend, Store, StoreError, WriteOp};
+use crate::store::{RecordStamp, Store, StoreError, WriteOp};
 
 /// This node's candidacy for the lease of one follower.
 pub(super) struct FollowerLease {
@@ -35,7 +35,7 @@ pub(super) struct FollowerLease {
 impl FollowerLease {
     /// Creates the candidacy, or returns `None` if the store is not shared and no lease is needed.
     pub(super) fn new(source: &Source) -> Option<Self> {
-        let lease = Arc::new(source.store.is_shared().then(|| source.store.leases())?);
+        let lease = Arc::new(source.store.capabilities().is_shared.then(|| source.store.leases())?);
         let Source { core, store, journal, follower, .. } = source;
         let name = format!("follow/{journal}/{follower}");
         let holder = Holder::new(lease, name, &core.address().to_string());
@@ -105,53 +105,24 @@ impl FollowerLease {
     /// Waits until the follower's offset is deleted from the store, which happens if any node calls
     /// `forget`.
     async fn wait_until_forgotten(&self) {
-        // A simulated database stores no follower until the journal has a record.
-        let mut was_stored = self.store.backend().shared().is_some();
         loop {
             sleep(POLL_INTERVAL).await;
-            match self.read_confirmed().await {
-                Ok(None) if was_stored => return,
-                confirmed => was_stored |= matches!(confirmed, Ok(Some(_))),
+            let store = self.store.clone();
+            let journal = Arc::clone(&self.journal);
+            let follower = Arc::clone(&self.follower);
+            let read = move || store.backend().read_confirmed(&journal, &follower);
+            // Without a result, the node is stopping.
+            if let None | Some(Ok(None)) = self.store.run_blocking(&self.core, read).await {
+                return;
             }
         }
     }
 
     /// Stores the follower if it is new, and returns the last record that it has confirmed.
     async fn register(&self) -> Result<u64, StoreError> {
-        if self.store.backend().shared().is_some() {
-            return self
-                .query(|shared, journal, follower| shared.register_follower(journal, follower))
-                .await;
-        }
-        // All connections of a simulated database share its cache, which is therefore current.
-        let number = self.read_confirmed().await?.unwrap_or(0);
-        let (journal, follower) = (Arc::clone(&self.journal), Arc::clone(&self.follower));
-        self.store.write(vec![WriteOp::Confirm { journal, follower, number, time: 0 }]).await?;
-        Ok(number)
-    }
-
-    async fn read_confirmed(&self) -> Result<Option<u64>, StoreError> {
-        if self.store.backend().shared().is_none() {
-            return Ok(self.store.backend().confirmed(&self.journal, &self.follower));
-        }
-        self.query(|shared, journal, follower| shared.read_confirmed(journal, follower)).await
-    }
-
-    async fn query<T: Default + Send + 'static>(
-        &self,
-        read: impl FnOnce(&dyn SharedBackend, &str, &str) -> Result<T, StoreError> + Send + 'static,
-    ) -> Result<T, StoreError> {
-        let store = self.store.clone();
         let journal = Arc::clone(&self.journal);
         let follower = Arc::clone(&self.follower);
-        let read = move || store.backend().shared().map(|shared| read(shared, &journal, &follower));
-        // A follower lease exists only in a shared store, so `None` means that the node is
-        // stopping.
-        self.store
-            .run_blocking(&self.core, read)
-            .await
-            .flatten()
-            .unwrap_or_else(|| Ok(T::default()))
+        self.store.write_and_count(WriteOp::RegisterFollower { journal, follower }).await
     }
 }
 
@@ -160,13 +131,10 @@ impl Source {
     /// report. `lost_record` is the record after which the read started.
     pub(super) async fn rewind_after_failover(&mut self, lost_record: RecordStamp) -> StoreError {
         let read = self.query(move |tables, journal, follower| {
-            let shared = tables.shared()?;
-            let last_surviving = shared.last_surviving(journal, lost_record);
-            Some(last_surviving.and_then(|last_surviving| {
-                Ok((last_surviving, shared.read_confirmed(journal, follower)?))
-            }))
+            let last_surviving = tables.last_surviving(journal, lost_record)?;
+            Ok((last_surviving, tables.read_confirmed(journal, follower)?))
         });
-        let (last_surviving, confirmed) = match read.await.flatten() {
+        let (last_surviving, confirmed) = match read.await {
             Some(Ok((last_surviving, confirmed))) => (last_surviving, confirmed.unwrap_or(0)),
             Some(Err(error)) => return error,
             None => return self.store.backend().store_error("the store is closed"),

@@ -453,7 +453,10 @@ impl<M> Journal<M> {
     pub async fn newest(&self) -> Result<u64, StoreError> {
         let store = self.store.clone();
         let name = Arc::clone(&self.name);
-        self.store.run_blocking(&self.core, move || store.read_last(&name)).await.unwrap_or(Ok(0))
+        self.store
+            .run_blocking(&self.core, move || store.backend().read_last(&name))
+            .await
+            .unwrap_or(Ok(0))
     }
 
     /// Sets the retention policy. Records that the policy does not retain are deleted within about
@@ -497,14 +500,14 @@ async fn stored_format(
     let tables = store.backend();
     if tables.is_deleted(journal) {
         return Ok(Some(DELETED_FORMAT.into()));
-    } else if tables.shared().is_none() {
+    } else if !store.capabilities().is_shared {
         return Ok(None);
     } else if let Some(format) = tables.first_format(journal) {
         return Ok(Some(format));
     }
     let reader = store.clone();
     let journal = Arc::clone(journal);
-    let read = store.run_blocking(core, move || reader.first_format(&journal)).await;
+    let read = store.run_blocking(core, move || reader.backend().read_first_format(&journal)).await;
     Ok(read.transpose()?.flatten())
 }
 

@@ -54,33 +54,22 @@ impl Source {
 
     /// Returns the follower's offset, or `None` if the follower is new under any name.
     async fn try_adopt(&self, default: Arc<str>) -> Result<Option<u64>, StoreError> {
-        let find = self.query(move |tables, journal, name| match offset(tables, journal, name)? {
-            Some(number) => Ok(Some((None, number))),
-            None => earlier_offset(tables, journal, &default),
+        let find = self.query(move |tables, journal, name| {
+            match tables.read_confirmed(journal, name)? {
+                Some(number) => Ok(Some((None, number))),
+                None => earlier_offset(tables, journal, &default),
+            }
         });
         let stopped = || Err(self.stopped());
         let Some((earlier, number)) = find.await.unwrap_or_else(stopped)? else { return Ok(None) };
         if let Some(earlier) = earlier {
-            self.store_offset(number).await?;
+            let journal = Arc::clone(&self.journal);
+            let follower = Arc::clone(&self.follower);
+            self.store.write(vec![WriteOp::AddFollower { journal, follower, number }]).await?;
             let (journal, follower) = (&*self.journal, &*self.follower);
             tracing::info!(journal, follower, earlier, number, "follower has adopted an offset");
         }
         Ok(Some(number))
-    }
-
-    /// Stores a new follower. A database confirms records only for followers that it knows.
-    async fn store_offset(&self, number: u64) -> Result<(), StoreError> {
-        if self.store.backend().shared().is_some() {
-            let insert = self.query(move |tables, journal, name| {
-                tables.shared().map(|shared| shared.insert_follower(journal, name, number))
-            });
-            return insert.await.flatten().unwrap_or_else(|| Err(self.stopped()));
-        }
-        let (journal, follower) = (Arc::clone(&self.journal), Arc::clone(&self.follower));
-        self.store
-            .write(vec![WriteOp::Confirm { journal, follower, number, time: 0 }])
-            .await
-            .map(drop)
     }
 
     fn stopped(&self) -> StoreError {
@@ -95,26 +84,18 @@ fn earlier_offset(
     journal: &str,
     default: &str,
 ) -> Result<Option<(Option<String>, u64)>, StoreError> {
-    if let Some(number) = offset(tables, journal, default)? {
+    if let Some(number) = tables.read_confirmed(journal, default)? {
         return Ok(Some((Some(default.to_owned()), number)));
     }
     let local = |name: &str| name.parse::<ActorPath>().ok().map(|path| path.local().to_owned());
     let Some(path) = local(default) else { return Ok(None) };
     let mut found = Vec::new();
-    let shared = tables.shared().map(|shared| shared.read_followers(journal)).transpose()?;
-    for name in shared.unwrap_or_else(|| tables.followers(journal)) {
+    for name in tables.read_followers(journal)? {
         if local(&name).is_some_and(|other| other == path) {
-            found.extend(offset(tables, journal, &name)?.map(|number| (number, name)));
+            found.extend(tables.read_confirmed(journal, &name)?.map(|number| (number, name)));
         }
     }
     Ok(found.into_iter().max().map(|(number, name)| (Some(name), number)))
-}
-
-fn offset(tables: &dyn Backend, journal: &str, name: &str) -> Result<Option<u64>, StoreError> {
-    match tables.shared() {
-        Some(shared) => shared.read_confirmed(journal, name),
-        None => Ok(tables.confirmed(journal, name)),
-    }
 }
 
 const MAX_NAME_BYTES: usize = 128;

@@ -19,7 +19,7 @@ use crate::format;
 use crate::node::core::Core;
 #[cfg(feature = "admin")]
 use crate::store::is_snapshot_follower;
-use crate::store::{Outcome, ParkedEntry, ReadLimit, Store, StoreError, WriteOp};
+use crate::store::{ParkedEntry, ReadLimit, Store, StoreError, WriteOp};
 
 /// A parked record: a record that is excluded from delivery to a follower after too many failed
 /// attempts.
@@ -112,11 +112,13 @@ impl<M> Journal<M> {
     ) -> Result<u64, StoreError> {
         let journal = Arc::clone(&self.name);
         let follower = follower.into();
-        write_and_count(
-            &self.store,
-            WriteOp::Retry { journal, follower, numbers: to_inclusive_range(&numbers) },
-        )
-        .await
+        self.store
+            .write_and_count(WriteOp::Retry {
+                journal,
+                follower,
+                numbers: to_inclusive_range(&numbers),
+            })
+            .await
     }
 
     /// Deletes a follower's parked records in the range `numbers`, and returns the number of
@@ -132,11 +134,13 @@ impl<M> Journal<M> {
     ) -> Result<u64, StoreError> {
         let journal = Arc::clone(&self.name);
         let follower = follower.into();
-        write_and_count(
-            &self.store,
-            WriteOp::Discard { journal, follower, numbers: to_inclusive_range(&numbers) },
-        )
-        .await
+        self.store
+            .write_and_count(WriteOp::Discard {
+                journal,
+                follower,
+                numbers: to_inclusive_range(&numbers),
+            })
+            .await
     }
 }
 
@@ -174,7 +178,8 @@ impl ParkedRecords {
         let Self { store, journal, follower } = self.clone();
         let count = move || store.backend().count_parked(&journal, &follower, READ_LIMIT.records);
         // An unreadable store has its own diagnostic.
-        let count = core.tasks.run_blocking(count).await?.ok().filter(|count| *count > 0)?;
+        let count =
+            self.store.run_diagnostic(core, count).await?.ok().filter(|count| *count > 0)?;
         let Self { store, journal, follower } = self;
         let node = core.address();
         let records = match count {
@@ -185,7 +190,7 @@ impl ParkedRecords {
         let mut message =
             format!("{follower} has records that were parked after repeated failures");
         // All nodes that share a store report the same problem.
-        if store.backend().shared().is_none() {
+        if !store.capabilities().is_shared {
             message += &format!(", in the store of {node}");
         }
         let detail = format!("{count} {records}; see `tellwire parked` on {node}");
@@ -198,18 +203,8 @@ impl ParkedRecords {
     pub(crate) async fn retry(&self, number: Option<u64>) -> Result<u64, StoreError> {
         let Self { store, journal, follower } = self.clone();
         let numbers = number.map_or(0..=u64::MAX, |number| number..=number);
-        write_and_count(&store, WriteOp::Retry { journal, follower, numbers }).await
+        store.write_and_count(WriteOp::Retry { journal, follower, numbers }).await
     }
-}
-
-async fn write_and_count(store: &Store, op: WriteOp) -> Result<u64, StoreError> {
-    Ok(match store.write(vec![op]).await? {
-        Outcome::Written(count) => count,
-        Outcome::AlreadyHandled
-        | Outcome::Refused { .. }
-        | Outcome::Stale
-        | Outcome::Merged { .. } => 0,
-    })
 }
 
 fn to_inclusive_range(numbers: &impl RangeBounds<u64>) -> RangeInclusive<u64> {

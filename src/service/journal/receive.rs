@@ -28,7 +28,7 @@ use crate::node::mailbox::sink::DeliverError;
 use crate::node::peer::Peer;
 use crate::node::{ReplyTo, hooks};
 use crate::store::{
-    Position, RecordStamp, SharedPosition, Store, WriteOp, eq_ignoring_term, key_without_term,
+    Position, RecordStamp, Store, StoredPosition, WriteOp, eq_ignoring_term, key_without_term,
 };
 
 /// The per-node state of the receiving side: the subscriptions and positions of all local actors.
@@ -71,7 +71,7 @@ pub(super) fn start_named(core: &Arc<Core>, _: &Cluster) -> Option<Box<dyn Accep
     let receiver: Arc<JournalReceiver> = core.slots.get()?;
     hooks::service_acceptor(&receiver, |receiver, NamedBatch { name, batch }, from, reply_to| {
         // A file belongs to this node, so its positions need no name and keep their keys.
-        let has_file = receiver.store.get().is_some_and(|store| store.backend().shared().is_none());
+        let has_file = receiver.store.get().is_some_and(|store| !store.capabilities().is_shared);
         if let Some((node, reply_to)) = from.address().zip(reply_to) {
             receiver.handle_batch(
                 Batch { name: (!has_file).then_some(name), ..batch },
@@ -114,12 +114,8 @@ impl JournalReceiver {
         core.tasks.spawn(async move {
             let shared_key = key_with_node(&key, task_core.address());
             let reader = store.clone();
-            let read = move || reader.backend().shared().map(|shared| shared.position(&shared_key));
-            let SharedPosition { last, exact } = match store
-                .run_blocking(&task_core, read)
-                .await
-                .flatten()
-            {
+            let read = move || reader.backend().position(&shared_key);
+            let StoredPosition { last, exact } = match store.run_blocking(&task_core, read).await {
                 Some(Ok(position)) => position,
                 Some(Err(error)) => {
                     let reason = Reason::MailboxFull;
@@ -157,7 +153,7 @@ impl JournalReceiver {
         let key = subscription.key.strip_prefix(SHARED_PREFIX).unwrap_or(&subscription.key);
         let updated = self.subscriptions.lock().fill_gap(subscription.actor, key, record);
         // A shared store keeps no gaps, and a failover may have undone the rest of the position.
-        let keeps_gaps = self.store.get().is_some_and(|store| store.backend().shared().is_none());
+        let keeps_gaps = self.store.get().is_some_and(|store| !store.capabilities().is_shared);
         if let Some((key, position)) = updated.filter(|_| keeps_gaps) {
             self.save(&key, position);
         }
@@ -188,7 +184,7 @@ impl JournalReceiver {
             (self.new_positions.fetch_add(1, Ordering::Relaxed) + 1) % POSITIONS_PER_TRIM == 0;
         let Some(store) = self.store.get().filter(|_| is_due) else { return };
         store.try_write(WriteOp::Trim);
-        if store.backend().shared().is_none() {
+        if !store.capabilities().is_shared {
             let stored = store.backend().positions();
             self.subscriptions.lock().trim_cache(&stored);
         }
@@ -197,7 +193,7 @@ impl JournalReceiver {
     /// Returns whether positions are persisted in a local store that has no position for `key` in
     /// any term.
     fn is_new_to_store(&self, key: &str) -> bool {
-        let local_store = self.store.get().filter(|store| store.backend().shared().is_none());
+        let local_store = self.store.get().filter(|store| !store.capabilities().is_shared);
         local_store.is_some_and(|store| {
             !store.backend().positions().keys().any(|known| eq_ignoring_term(known, key))
         })
@@ -225,7 +221,7 @@ impl JournalReceiver {
     /// Returns the shared store and the key if the actor's position must be read before the batch
     /// is handled.
     fn position_to_read(&self, core: &Core, batch: &Batch) -> Option<(Store, Arc<str>)> {
-        let store = self.store.get().filter(|store| store.backend().shared().is_some())?;
+        let store = self.store.get().filter(|store| store.capabilities().is_shared)?;
         let id = subscription_id(core, batch).ok().filter(|_| !batch.is_shared)?;
         let is_known = self.subscriptions.lock().knows_position(&id);
         (!is_known).then(|| (store.clone(), id.key))
@@ -361,10 +357,7 @@ fn subscription_id(core: &Core, batch: &Batch) -> Result<SubscriptionId, Failure
 /// node's address unless the follower is named, because other nodes may have an actor at the same
 /// local path.
 fn stored_key(store: &Store, key: &Arc<str>, node: &Address) -> Arc<str> {
-    match store.backend().shared() {
-        Some(_) => key_with_node(key, node).into(),
-        None => Arc::clone(key),
-    }
+    if store.capabilities().is_shared { key_with_node(key, node).into() } else { Arc::clone(key) }
 }
 
 fn key_with_node(key: &str, node: &Address) -> String {

@@ -142,14 +142,14 @@ impl<M: RemoteMessage> Records<M> {
         let name = Arc::clone(&self.journal.name);
         let previous = RecordStamp { time: self.time, number: self.after };
         let tailed = self.tailed.clone();
-        let read = move || match store.backend().shared().filter(|_| previous.time > 0) {
-            Some(shared) => {
-                let lost = || store.backend().store_error(&lost_record_message(previous.number));
-                let read =
-                    || shared.read_after_checked(&name, previous, READ_LIMIT)?.ok_or_else(lost);
-                tailed.map_or_else(read, |tailed| tailed.read_once(previous, read))
+        let read = move || {
+            let tables = store.backend();
+            if previous.time == 0 || !store.capabilities().may_lose_commits {
+                return tables.read(&name, previous.number, READ_LIMIT);
             }
-            None => store.backend().read(&name, previous.number, READ_LIMIT),
+            let lost = || tables.store_error(&lost_record_message(previous.number));
+            let read = || tables.read_after_checked(&name, previous, READ_LIMIT)?.ok_or_else(lost);
+            tailed.map_or_else(read, |tailed| tailed.read_once(previous, read))
         };
         let read = self.journal.store.run_blocking(&self.journal.core, read).await;
         let read = read.unwrap_or_else(|| Ok(Vec::new()));

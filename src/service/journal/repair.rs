@@ -51,10 +51,7 @@ impl Store {
     ) -> Result<Option<StoredState>, StoreError> {
         let kind: Arc<str> = kind.into();
         let key: Arc<str> = key.into();
-        let state = match self.backend().shared() {
-            Some(shared) => shared.entity(Arc::clone(&kind), Arc::clone(&key)).await?,
-            None => self.read_file(Arc::clone(&kind), Arc::clone(&key)).await?,
-        };
+        let state = self.session().entity(Arc::clone(&kind), Arc::clone(&key)).await?;
         Ok(state.map(|(format, bytes)| StoredState {
             store: self.clone(),
             kind,
@@ -62,20 +59,6 @@ impl Store {
             format,
             bytes,
         }))
-    }
-
-    /// Reads the state on a dedicated thread, because a repair tool need not run a node.
-    async fn read_file(
-        &self,
-        kind: Arc<str>,
-        key: Arc<str>,
-    ) -> Result<Option<EncodedState>, StoreError> {
-        let read = self.run_on_new_thread("tellwire-read", move |store, _| {
-            store.backend().local().map_or(Ok(None), |tables| tables.entity(&kind, &key))
-        });
-        let to_error = |reason: &str| self.backend().store_error(reason);
-        let state = read.await.map_err(|error| to_error(&error.to_string()))?;
-        state.unwrap_or_else(|| Err(to_error("the read was interrupted")))
     }
 }
 

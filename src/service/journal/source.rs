@@ -279,17 +279,14 @@ impl Source {
         let cursor = RecordStamp { time: self.timestamp_of(after), number: after };
         let read = self.query(move |tables, journal, _| -> Result<_, StoreError> {
             let limit = ReadLimit { records: limit, bytes: MAX_BATCH_BYTES };
-            let records = match tables.shared() {
-                Some(shared) => shared.read_after_checked(journal, cursor, limit)?,
-                None => Some(tables.read(journal, after, limit)?),
-            };
+            let records = tables.read_after_checked(journal, cursor, limit)?;
             let first = records.iter().flatten().next().map_or(after, |record| record.number);
             Ok((tables.term(journal, first)?, records))
         });
         let empty = || Ok((Term::default(), Some(Vec::new())));
         let (term, records) = read.await.unwrap_or_else(empty)?;
         let Some(records) = records else { return Err(self.rewind_after_failover(cursor).await) };
-        if self.store.backend().shared().is_some() {
+        if self.store.capabilities().may_lose_commits {
             self.timestamps = self.timestamps.split_off(&self.confirmed().min(after));
             self.timestamps.extend(records.iter().map(|record| (record.number, record.time)));
         }

@@ -102,7 +102,7 @@ impl Transaction {
             return Err(JournalError::OtherStore { name: journal.name.to_string() });
         }
         self.ops.push(journal.append_op(message)?);
-        if self.store.backend().shared().is_some() {
+        if self.store.capabilities().is_shared {
             let journal = journal.clone();
             self.checks.push(Box::new(move || {
                 let journal = journal.clone();

@@ -15,7 +15,6 @@
 //! retried, and the server deduplicates the retry by the call's number.
 
 mod batch;
-mod cache;
 mod copied;
 mod entities;
 mod indexes;
@@ -26,7 +25,6 @@ mod link;
 mod migrations;
 mod notices;
 mod pending;
-#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities receive messages"))]
 mod pending_listing;
 mod policies;
 mod polling;
@@ -36,6 +34,7 @@ mod reads;
 mod receipts;
 mod requests;
 mod retention;
+mod session;
 mod sync;
 mod target;
 mod transfer;
@@ -55,7 +54,6 @@ use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio::time::{sleep, timeout_at};
 use tokio_postgres::Row;
 
-use self::cache::MetadataCache;
 use self::entities::{ListKeys, ReadState};
 use self::init::About;
 use self::leases::LeaseQueue;
@@ -64,18 +62,20 @@ use self::pending::ReadDue;
 use self::pool::{Connection, Pool};
 use self::requests::Queue;
 use self::retention::RetentionState;
+use self::session::PostgresSession;
 use self::target::{QUERY_TIMEOUT, Target};
 use self::writer::Writer;
 use super::Write;
+use super::blocking::{WRITE_QUEUE_CAPACITY, WriterThread, recv_from_thread};
 use super::health::Health;
 use super::identity::{Access, Identity, UNFINISHED_VERSION};
 use super::pending::DueScan;
 use super::receipts::ReceiptQuery;
-use super::{Inner, Journals, Store, StoreError, WRITE_QUEUE_CAPACITY};
+use super::shared::{self, MetadataCache};
+use super::{Journals, Store, StoreError};
 use crate::backoff::Backoff;
 use crate::deterministic::watch;
 use crate::store::layouts::Layouts;
-use crate::store::recv_from_thread;
 
 /// The state of a PostgreSQL store in this process, shared by the store's tasks.
 pub(super) struct PostgresBackend {
@@ -214,8 +214,9 @@ impl Store {
         for warning in warnings {
             tracing::warn!(store = error_target.name, "{warning}");
         }
-        let backend = Arc::new(backend);
-        Ok(Self(Arc::new(Inner::new(backend, Some(writes), Some(writer), committed, journals))))
+        let reads = Arc::new(Arc::clone(&backend));
+        let writer = WriterThread::new(Arc::clone(&reads) as _, writes, Some(writer));
+        Ok(Self::new(reads, PostgresSession::new(backend, writer), committed, journals))
     }
 }
 
@@ -247,7 +248,7 @@ fn run(
         if !backend.target.is_read_only() {
             backend.runtime.spawn(retention::run(Arc::clone(&backend), Weak::clone(&journals)));
         }
-        backend.runtime.spawn(polling::run(
+        backend.runtime.spawn(shared::poll(
             Arc::clone(&backend),
             Weak::clone(&journals),
             commits.clone(),

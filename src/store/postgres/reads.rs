@@ -1,33 +1,23 @@
-//! Read queries of the PostgreSQL backend. Each read is a single call to the server.
+//! Blocking read queries of the PostgreSQL backend. Each read is a single call to the server.
 
-use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use tokio_postgres::Row;
 
 use super::batch::escape;
-use super::entities::{ListKeys, ReadState};
 use super::link::{Arg, number};
-use super::pending::ReadDue;
 use super::polling::names_arg;
 use super::target::QUERY_TIMEOUT;
 use super::{OUTAGE_TIMEOUT, PostgresBackend};
 use crate::codec::Bytes;
-use crate::deterministic::HashMap;
-use crate::lease::Lease;
-use crate::store::backend::{Backend, LogStorage, OffsetStorage, SharedBackend};
+use crate::store::backend::{Backend, Capabilities, LogStorage, OffsetStorage};
 use crate::store::health::Health;
-use crate::store::indexes::{IndexChange, IndexStatus, IndexedState, PageQuery, PageResult};
 use crate::store::layouts::{self, Layouts};
-use crate::store::pending::{DueKeys, DueRows, DueScan, Timed};
-use crate::store::pending_listing::{Backlog, ListedRow, Selection};
-use crate::store::receipts::{ReceiptQuery, StoredReplies};
 use crate::store::{
-    EncodedState, LaggingFollower, ParkedEntry, ParkedRun, Position, Progress, ReadLimit, Record,
-    RecordStamp, SharedPosition, Snapshot, StoreError, StoredRecord, Term, blocking,
+    LaggingFollower, ParkedEntry, ParkedRun, Progress, ReadLimit, Record, RecordStamp, Snapshot,
+    StoreError, StoredPosition, StoredRecord, Term, blocking, shared,
 };
 
 impl PostgresBackend {
@@ -122,8 +112,8 @@ impl PostgresBackend {
 }
 
 impl Backend for Arc<PostgresBackend> {
-    fn id(&self) -> u128 {
-        self.identity.id()
+    fn capabilities(&self) -> Capabilities {
+        Capabilities { is_shared: true, may_lose_commits: true, has_clock: true }
     }
 
     fn health(&self) -> &Health {
@@ -135,17 +125,12 @@ impl Backend for Arc<PostgresBackend> {
     }
 
     fn about(&self, name: &str) -> Result<Option<String>, StoreError> {
-        let rows =
-            self.query("SELECT value FROM tellwire.about WHERE name = $1", vec![Arg::text(name)])?;
+        let rows = self.query(ABOUT, vec![Arg::text(name)])?;
         Ok(rows.first().map(|row| unescape(row.get(0))))
     }
 
     fn store_error(&self, reason: &str) -> StoreError {
         self.target.error(reason)
-    }
-
-    fn shared(&self) -> Option<&dyn SharedBackend> {
-        Some(self)
     }
 
     fn back_up(&self, _: &Path, _: &dyn Fn() -> bool) -> Result<(), StoreError> {
@@ -165,6 +150,38 @@ impl LogStorage for Arc<PostgresBackend> {
         let mut records = self.read_from(journal, after, limit)?;
         records.retain(|record| record.number > after);
         Ok(records)
+    }
+
+    fn read_after_checked(
+        &self,
+        journal: &str,
+        after: RecordStamp,
+        limit: ReadLimit,
+    ) -> Result<Option<Vec<StoredRecord>>, StoreError> {
+        let records = self.read_from(journal, after.number, limit)?;
+        Ok(shared::records_after(self, &self.cache, journal, after, records))
+    }
+
+    fn last_surviving(&self, journal: &str, up_to: RecordStamp) -> Result<u64, StoreError> {
+        let args =
+            vec![Arg::text(escape(journal)), Arg::number(up_to.number), Arg::number(up_to.time)];
+        Ok(self.query(LAST_SURVIVING, args)?.first().map_or(0, |row| number(row, 0)))
+    }
+
+    fn read_first_format(&self, journal: &str) -> Result<Option<Arc<str>>, StoreError> {
+        let rows = self.query(FIRST_FORMAT, vec![Arg::text(escape(journal))])?;
+        let format = rows.first().and_then(|row| row.get::<_, Option<&str>>(0));
+        if let Some(format) = format {
+            self.cache.set_first_format(journal, format);
+        }
+        Ok(format.map(Into::into))
+    }
+
+    fn read_last(&self, journal: &str) -> Result<u64, StoreError> {
+        let rows = self.query(super::polling::LASTS, vec![Arg::texts(vec![escape(journal)])])?;
+        let last = rows.first().map_or(0, |row| number(row, 1));
+        self.cache.advance_last(journal, last);
+        Ok(last)
     }
 
     fn first(&self, journal: &str) -> Result<u64, StoreError> {
@@ -200,13 +217,28 @@ impl LogStorage for Arc<PostgresBackend> {
 }
 
 impl OffsetStorage for Arc<PostgresBackend> {
-    fn positions(&self) -> HashMap<Arc<str>, Position> {
-        // Positions are read individually, when an actor receives its first records.
-        HashMap::default()
+    fn position(&self, key: &str) -> Result<StoredPosition, StoreError> {
+        self.adopt_positions(key)?;
+        let store = key.get(..16).unwrap_or(key);
+        let rest = key.get(32..).unwrap_or_default();
+        let args = vec![Arg::text(escape(key)), Arg::text(escape(store)), Arg::text(escape(rest))];
+        let rows = self.query(POSITION, args)?;
+        let this_term = rows.iter().find(|row| row.get::<_, bool>(0));
+        let latest = rows.iter().max_by_key(|row| number(row, 1));
+        let exact = latest.filter(|row| row.get::<_, Option<bool>>(3) == Some(true));
+        let stamp = |row: &Row| RecordStamp { time: number(row, 1), number: number(row, 2) };
+        let last = this_term.map_or(RecordStamp::NONE, stamp);
+        Ok(StoredPosition { last, exact: exact.map(|row| number(row, 2)) })
     }
 
-    fn exact_positions(&self) -> HashMap<String, u64> {
-        HashMap::default()
+    fn read_confirmed(&self, journal: &str, follower: &str) -> Result<Option<u64>, StoreError> {
+        let args = vec![Arg::text(escape(journal)), Arg::text(escape(follower))];
+        Ok(self.query(READ_CONFIRMED, args)?.first().map(|row| number(row, 0)))
+    }
+
+    fn read_followers(&self, journal: &str) -> Result<Vec<String>, StoreError> {
+        let rows = self.query(READ_FOLLOWERS, vec![Arg::text(escape(journal))])?;
+        Ok(rows.iter().map(|row| unescape(row.get(0))).collect())
     }
 
     fn retry_generation(&self) -> u64 {
@@ -243,7 +275,6 @@ impl OffsetStorage for Arc<PostgresBackend> {
         Ok(parked)
     }
 
-    #[cfg(feature = "admin")]
     fn count_parked(
         &self,
         journal: &str,
@@ -302,207 +333,6 @@ impl OffsetStorage for Arc<PostgresBackend> {
     }
 }
 
-#[async_trait]
-impl SharedBackend for Arc<PostgresBackend> {
-    async fn entity(
-        &self,
-        kind: Arc<str>,
-        key: Arc<str>,
-    ) -> Result<Option<EncodedState>, StoreError> {
-        self.request(ReadState { kind, key }).await
-    }
-
-    async fn keys(
-        &self,
-        kind: Arc<str>,
-        slots: RangeInclusive<u16>,
-        after: Arc<str>,
-        limit: usize,
-    ) -> Result<Vec<Arc<str>>, StoreError> {
-        self.request(ListKeys { kind, slots, after, limit }).await
-    }
-
-    async fn due_keys(&self, scan: DueScan) -> Result<Timed<DueKeys>, StoreError> {
-        let previous = scan.horizon;
-        Ok(self.request(scan).await?.with_horizon(previous))
-    }
-
-    async fn due_rows(
-        &self,
-        kind: Arc<str>,
-        key: Arc<str>,
-        posts_after: u64,
-    ) -> Result<Timed<DueRows>, StoreError> {
-        self.request(ReadDue { kind, key, posts_after }).await
-    }
-
-    async fn receipts(&self, query: ReceiptQuery) -> Result<StoredReplies, StoreError> {
-        self.request(query).await
-    }
-
-    async fn expire_receipts(&self, now: u64) -> Result<u64, StoreError> {
-        self.check_not_read_only()?;
-        self.delete_expired_receipts(now).await
-    }
-
-    async fn has_receipts(&self, kind: &str, key: &str) -> Result<bool, StoreError> {
-        self.read_has_receipts(kind, key).await
-    }
-
-    async fn state_page(&self, query: PageQuery) -> Result<PageResult, StoreError> {
-        self.read_page(query).await
-    }
-
-    async fn indexes(&self, kind: &str) -> Result<Vec<IndexStatus>, StoreError> {
-        self.read_indexes(kind).await
-    }
-
-    async fn index_entries(
-        &self,
-        kind: &str,
-        name: &str,
-        keys: &[String],
-    ) -> Result<Vec<IndexedState>, StoreError> {
-        self.read_entries(kind, name, keys).await
-    }
-
-    async fn change_index(
-        &self,
-        kind: &str,
-        name: &str,
-        change: IndexChange,
-    ) -> Result<bool, StoreError> {
-        self.check_not_read_only()?;
-        self.write_index(kind, name, change).await
-    }
-
-    async fn pending_payload(
-        &self,
-        kind: &str,
-        row: &ListedRow,
-    ) -> Result<Option<Vec<u8>>, StoreError> {
-        self.read_payload(kind, row).await
-    }
-
-    async fn pending_kinds(&self) -> Result<Vec<Arc<str>>, StoreError> {
-        self.read_pending_kinds().await
-    }
-
-    async fn list_pending(
-        &self,
-        kind: &str,
-        selection: Selection,
-    ) -> Result<Vec<ListedRow>, StoreError> {
-        self.read_listing(kind, selection).await
-    }
-
-    async fn backlog(&self, kind: &str) -> Result<Timed<Backlog>, StoreError> {
-        self.read_backlog(kind).await
-    }
-
-    fn leases(&self) -> Arc<dyn Lease> {
-        Arc::new(Self::clone(self))
-    }
-
-    fn read_first_format(&self, journal: &str) -> Result<Option<Arc<str>>, StoreError> {
-        let rows = self.query(FIRST_FORMAT, vec![Arg::text(escape(journal))])?;
-        let format = rows.first().and_then(|row| row.get::<_, Option<&str>>(0));
-        if let Some(format) = format {
-            self.cache.set_first_format(journal, format);
-        }
-        Ok(format.map(Into::into))
-    }
-
-    fn read_last(&self, journal: &str) -> Result<u64, StoreError> {
-        let rows = self.query(super::polling::LASTS, vec![Arg::texts(vec![escape(journal)])])?;
-        let last = rows.first().map_or(0, |row| number(row, 1));
-        self.cache.advance_last(journal, last);
-        Ok(last)
-    }
-
-    fn delete_chunk(&self, journal: &str) -> Result<u64, StoreError> {
-        self.check_not_read_only()?;
-        let rows = self.query("SELECT tellwire.delete_3($1)", vec![Arg::text(escape(journal))])?;
-        // NULL means that the journal never had a record.
-        let count = rows.first().and_then(|row| row.get::<_, Option<i64>>(0));
-        Ok(count.inspect(|_| self.cache.set_deleted(journal)).map_or(0, i64::unsigned_abs))
-    }
-
-    fn register_follower(&self, journal: &str, follower: &str) -> Result<u64, StoreError> {
-        self.check_not_read_only()?;
-        let rows =
-            self.query(FOLLOW, vec![Arg::text(escape(journal)), Arg::text(escape(follower))])?;
-        let confirmed = rows.first().and_then(|row| row.get::<_, Option<i64>>(0));
-        let forgotten = || self.target.error("the follower was deleted while it was starting");
-        confirmed.map(i64::unsigned_abs).ok_or_else(forgotten)
-    }
-
-    fn read_confirmed(&self, journal: &str, follower: &str) -> Result<Option<u64>, StoreError> {
-        let args = vec![Arg::text(escape(journal)), Arg::text(escape(follower))];
-        Ok(self.query(READ_CONFIRMED, args)?.first().map(|row| number(row, 0)))
-    }
-
-    fn insert_follower(
-        &self,
-        journal: &str,
-        follower: &str,
-        number: u64,
-    ) -> Result<(), StoreError> {
-        self.check_not_read_only()?;
-        let args =
-            vec![Arg::text(escape(journal)), Arg::text(escape(follower)), Arg::number(number)];
-        self.query(INSERT_FOLLOWER, args).map(drop)
-    }
-
-    fn read_followers(&self, journal: &str) -> Result<Vec<String>, StoreError> {
-        let rows = self.query(READ_FOLLOWERS, vec![Arg::text(escape(journal))])?;
-        Ok(rows.iter().map(|row| unescape(row.get(0))).collect())
-    }
-
-    fn last_surviving(&self, journal: &str, up_to: RecordStamp) -> Result<u64, StoreError> {
-        let args =
-            vec![Arg::text(escape(journal)), Arg::number(up_to.number), Arg::number(up_to.time)];
-        Ok(self.query(LAST_SURVIVING, args)?.first().map_or(0, |row| number(row, 0)))
-    }
-
-    fn read_after_checked(
-        &self,
-        journal: &str,
-        RecordStamp { time, number: after }: RecordStamp,
-        limit: ReadLimit,
-    ) -> Result<Option<Vec<StoredRecord>>, StoreError> {
-        let mut records = self.read_from(journal, after, limit)?;
-        // Records have no gaps, and retention always keeps the last record. An empty result
-        // therefore means that record `after` was lost.
-        let is_same = match records.first() {
-            Some(first) => first.number > after || time == 0 || first.time == time,
-            None => after == 0,
-        };
-        if !is_same {
-            self.cache.rewind(journal, 0);
-            // Find out whether the journal was deleted. After an error, the next read finds out.
-            drop(self.read_first_format(journal));
-            return Ok(None);
-        }
-        records.retain(|record| record.number > after);
-        Ok(Some(records))
-    }
-
-    fn position(&self, key: &str) -> Result<SharedPosition, StoreError> {
-        self.adopt_positions(key)?;
-        let store = key.get(..16).unwrap_or(key);
-        let rest = key.get(32..).unwrap_or_default();
-        let args = vec![Arg::text(escape(key)), Arg::text(escape(store)), Arg::text(escape(rest))];
-        let rows = self.query(POSITION, args)?;
-        let this_term = rows.iter().find(|row| row.get::<_, bool>(0));
-        let latest = rows.iter().max_by_key(|row| number(row, 1));
-        let exact = latest.filter(|row| row.get::<_, Option<bool>>(3) == Some(true));
-        let stamp = |row: &Row| RecordStamp { time: number(row, 1), number: number(row, 2) };
-        let last = this_term.map_or(RecordStamp::NONE, stamp);
-        Ok(SharedPosition { last, exact: exact.map(|row| number(row, 2)) })
-    }
-}
-
 pub(super) fn format_id(row: &Row, column: usize) -> u16 {
     u16::try_from(number(row, column)).unwrap_or(u16::MAX)
 }
@@ -547,14 +377,12 @@ const READ: &str = "WITH journal AS (SELECT id FROM tellwire.journals WHERE name
     SELECT number, time, written, format::int8, CASE WHEN number > $2 THEN message ELSE '' END \
     FROM tellwire.records WHERE journal = (SELECT id FROM journal) AND number >= $2 \
     AND number < coalesce((SELECT number FROM beyond), $2 + 1) ORDER BY number";
+pub(super) const ABOUT: &str = "SELECT value FROM tellwire.about WHERE name = $1";
 const FIRST: &str = "SELECT number FROM tellwire.records WHERE journal = (SELECT id FROM \
     tellwire.journals WHERE name = $1) ORDER BY number LIMIT 1";
 const FIRST_FORMAT: &str = "SELECT format FROM tellwire.journals WHERE name = $1";
-const FOLLOW: &str = "SELECT tellwire.follow_2($1, $2)";
 const READ_CONFIRMED: &str = "SELECT c.number FROM tellwire.confirmed c \
     JOIN tellwire.journals j ON j.id = c.journal WHERE j.name = $1 AND c.follower = $2";
-const INSERT_FOLLOWER: &str = "INSERT INTO tellwire.confirmed (journal, follower, number) \
-    SELECT id, $2, $3 FROM tellwire.journals WHERE name = $1 ON CONFLICT DO NOTHING";
 const READ_FOLLOWERS: &str = "SELECT c.follower FROM tellwire.confirmed c \
     JOIN tellwire.journals j ON j.id = c.journal WHERE j.name = $1";
 const LAST_SURVIVING: &str = "SELECT number FROM tellwire.records WHERE journal = (SELECT id FROM \
@@ -583,7 +411,6 @@ const LAGGING: &str = "SELECT j.name, c.follower, c.number, last.number FROM tel
     WHERE j.name = ANY ($1) AND c.number < last.number AND NOT EXISTS (SELECT FROM tellwire.leases \
     l WHERE l.name = 'follow/' || j.name || '/' || c.follower AND l.until > now()) LIMIT 10000";
 const DIAGNOSTIC_TIMEOUT: Duration = Duration::from_secs(1);
-#[cfg(feature = "admin")]
 const COUNT_PARKED: &str = "SELECT count(*) FROM (SELECT FROM tellwire.aside a \
     JOIN tellwire.journals j ON j.id = a.journal WHERE j.name = $1 AND a.follower = $2 LIMIT $3) a";
 const NEXT_RETRY: &str = "SELECT a.number, a.time, a.format::int8, a.message FROM tellwire.aside a \

@@ -163,6 +163,8 @@ fn lane_of(write: &Write) -> Lane {
         Some(
             WriteOp::Confirm { journal, follower, .. }
             | WriteOp::Rewind { journal, follower, .. }
+            | WriteOp::RegisterFollower { journal, follower }
+            | WriteOp::AddFollower { journal, follower, .. }
             | WriteOp::Forget { journal, follower }
             | WriteOp::Park { journal, follower, .. }
             | WriteOp::Retry { journal, follower, .. }

@@ -7,7 +7,6 @@ use redb::ReadableTable;
 
 use super::schema::{DbError, RecordHeader, SNAPSHOTS};
 use super::schema_hashes::{AnnotatedValue, SNAPSHOT_SCHEMAS, add_layout};
-use super::skipped::SKIPPED;
 use super::writer::{Tail, WriteTables, Writer};
 use crate::deterministic::random_u64;
 use crate::store::clock::wall_micros;
@@ -99,7 +98,13 @@ impl Writer {
                 self.rewind(tables, journal, follower, *number)
             }
             WriteOp::Forget { journal, follower } => {
-                self.remove_follower(tables, journal, follower)
+                return self.remove_follower(tables, journal, follower).map(Outcome::Written);
+            }
+            WriteOp::RegisterFollower { journal, follower } => {
+                return self.register_follower(tables, journal, follower).map(Outcome::Written);
+            }
+            WriteOp::AddFollower { journal, follower, number } => {
+                self.add_follower(tables, journal, follower, *number).map(drop)
             }
             WriteOp::SetPosition { key, time, number, gaps, is_first, .. } => {
                 let last = RecordStamp { time: *time, number: *number };
@@ -117,32 +122,6 @@ impl Writer {
             }
         }?;
         Ok(Outcome::Written(0))
-    }
-
-    pub(super) fn confirm(
-        &mut self,
-        tables: &mut WriteTables<'_>,
-        journal: &Arc<str>,
-        follower: &str,
-        number: u64,
-    ) -> Result<(), DbError> {
-        if let Some(tail) = self.tail(tables, journal)? {
-            tables.confirmed.insert((tail.journal, follower), number)?;
-        }
-        Ok(())
-    }
-
-    fn remove_follower(
-        &mut self,
-        tables: &mut WriteTables<'_>,
-        journal: &Arc<str>,
-        follower: &str,
-    ) -> Result<(), DbError> {
-        let Some(tail) = self.tail(tables, journal)? else { return Ok(()) };
-        tables.confirmed.remove((tail.journal, follower))?;
-        tables.transaction.open_table(SKIPPED)?.remove((tail.journal, follower))?;
-        self.discard(tables, journal, follower, &(0..=u64::MAX))?;
-        self.write_acks(tables, journal, follower, None)
     }
 
     /// Merges `update` into the stored position of a local actor.
@@ -263,19 +242,18 @@ impl Writer {
         }
         self.highest_journal += 1;
         let number = self.highest_journal;
-        let header = RecordHeader { time: 0, end: 0, format: 0, origin_time: 0 };
         Ok(Tail {
             journal: number,
             last: 0,
             initial_last: 0,
-            header,
+            header: RecordHeader::default(),
             jitter: 0,
             is_ahead: false,
             retention_checked: None,
         })
     }
 
-    /// Returns the tail of a journal, or `None` if the journal has no records.
+    /// Returns the tail of a journal, or `None` if the journal does not exist.
     pub(super) fn tail(
         &mut self,
         tables: &WriteTables<'_>,
@@ -294,7 +272,8 @@ impl Writer {
             tables.records.range((number, 0)..=(number, u64::MAX))?.next_back().transpose()?;
         let last = last
             .and_then(|(key, value)| Some((key.value().1, RecordHeader::decode(value.value())?.0)));
-        let Some((last, header)) = last else { return Ok(None) };
+        // Only a simulated database has journals without records.
+        let (last, header) = last.unwrap_or_default();
         let clock_lag = header.time.saturating_sub(wall_micros());
         let is_ahead = warn_if_clock_behind(journal, clock_lag, false);
         // Copies of a file are distinguished by their timestamps. While the clock is behind, all

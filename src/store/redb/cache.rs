@@ -79,9 +79,9 @@ impl RedbBackend {
                     let update = Position { last: record, gaps: gaps.clone() };
                     self.cache.write().update_position(key, &update, *is_first);
                 }
-                WriteOp::Delete { journal } => {
-                    self.cache.write().journals.insert(Arc::clone(journal), JournalInfo::deleted());
-                }
+                WriteOp::Delete { journal }
+                | WriteOp::RegisterFollower { journal, .. }
+                | WriteOp::AddFollower { journal, .. } => self.reload_journal(journal),
                 WriteOp::Retry { .. } => {
                     self.retry_generation.fetch_add(1, Ordering::Release);
                 }
@@ -126,11 +126,16 @@ impl RedbBackend {
     }
 
     fn cache_last_record(&self, name: &Arc<str>, last: RecordStamp) {
-        if let Some(journal) = self.cache.write().journals.get_mut(name) {
-            journal.last = last.number;
-            journal.time = last.time;
-            return;
-        }
+        let mut metadata = self.cache.write();
+        let Some(journal) = metadata.journals.get_mut(name).filter(|known| known.last > 0) else {
+            drop(metadata);
+            return self.reload_journal(name);
+        };
+        journal.last = last.number;
+        journal.time = last.time;
+    }
+
+    fn reload_journal(&self, name: &Arc<str>) {
         let journal =
             self.with_database(|database| JournalInfo::find(&database.begin_read()?, name));
         // If the read fails, the whole cache is reloaded when the file is reopened.
@@ -244,7 +249,7 @@ impl JournalInfo {
             confirmed.insert(key.value().1.into(), number.value());
         }
         let time = records.get((number, last))?.map_or(0, |record| time_of(record.value()));
-        Ok(Self { first, last, time, format: Some(format.into()), confirmed })
+        Ok(Self { first, last, time, format: (last > 0).then(|| format.into()), confirmed })
     }
 }
 

@@ -32,10 +32,9 @@ impl Writer {
         journal: &Arc<str>,
     ) -> Result<u64, DbError> {
         let stored = tables.journals.get(&**journal)?.map(|entry| entry.value().0);
-        let id = match stored {
-            Some(id) => id,
-            None => self.tail_or_new(tables, journal)?.journal,
-        };
+        let is_empty = self.tail(tables, journal)?.is_some_and(|tail| tail.last == 0);
+        // The name of a journal that never had a record stays free.
+        let Some(id) = stored.filter(|_| !is_empty) else { return Ok(0) };
         tables.journals.insert(&**journal, (id, DELETED_FORMAT))?;
         self.journals.remove(journal);
         self.ages.remove(&id);

@@ -7,13 +7,15 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
+use super::savepoint::Savepoint;
 use super::schema::RedbBackend;
 use super::writer::Writer;
-use crate::deterministic::run::Participant;
+use crate::deterministic::run::{self, Participant};
 use crate::deterministic::watch;
-use crate::store::{Journals, Write};
+use crate::store::{Journals, Outcome, StoreError, Write, WriteError, WriteOp};
 
 /// Applies each write immediately, in a transaction of its own.
 pub(in crate::store) struct InlineWriter {
@@ -29,18 +31,33 @@ struct State {
 }
 
 impl InlineWriter {
-    pub(in crate::store) fn new(
-        backend: Arc<RedbBackend>,
-        journals: Arc<Journals>,
-        commits: watch::Sender<u64>,
-        run: Option<Participant>,
-    ) -> Self {
+    /// Creates the writer of new tables in memory.
+    pub(in crate::store) fn new(journals: Arc<Journals>, commits: watch::Sender<u64>) -> Arc<Self> {
+        // Enter the run first, so that the ID of the store is not random.
+        let run = run::enter();
+        let backend = Arc::new(RedbBackend::in_memory());
         let writer = Writer::new(&backend, journals, commits);
-        Self { backend, state: Mutex::new(State { writer, timer: None }), _run: run }
+        Arc::new(Self { backend, state: Mutex::new(State { writer, timer: None }), _run: run })
     }
 
-    pub(in crate::store) fn write(self: &Arc<Self>, write: Write) {
-        self.commit(vec![write]);
+    pub(in crate::store) fn tables(&self) -> &Arc<RedbBackend> {
+        &self.backend
+    }
+
+    pub(in crate::store) fn write(
+        self: &Arc<Self>,
+        ops: Vec<WriteOp>,
+    ) -> Result<Outcome, WriteError> {
+        let (done, mut written) = oneshot::channel();
+        self.commit(vec![Write { ops, done: Some(done) }]);
+        let unanswered = |_| Err(self.backend.file_error("the write has no outcome").into());
+        written.try_recv().unwrap_or_else(unanswered)
+    }
+
+    pub(in crate::store) fn revert_to(&self, savepoint: &Savepoint) -> Result<(), StoreError> {
+        self.backend.revert_to(savepoint)?;
+        self.state.lock().writer.reset_cache();
+        Ok(())
     }
 
     fn commit(self: &Arc<Self>, mut writes: Vec<Write>) {

@@ -11,7 +11,7 @@ use super::schema_hashes::{AnnotatedValue, SNAPSHOT_SCHEMAS, read_format};
 use super::terms::TERMS;
 use crate::store::backend::{JournalCache, LogStorage};
 use crate::store::layouts;
-use crate::store::{ReadLimit, Snapshot, StoreError, StoredRecord, Term};
+use crate::store::{ReadLimit, RecordStamp, Snapshot, StoreError, StoredRecord, Term};
 
 impl LogStorage for RedbBackend {
     fn read(
@@ -61,6 +61,39 @@ impl LogStorage for RedbBackend {
             drop(self.format(records[0].format));
         }
         Ok(records)
+    }
+
+    fn read_after_checked(
+        &self,
+        journal: &str,
+        after: RecordStamp,
+        limit: ReadLimit,
+    ) -> Result<Option<Vec<StoredRecord>>, StoreError> {
+        self.read(journal, after.number, limit).map(Some)
+    }
+
+    fn last_surviving(&self, journal: &str, up_to: RecordStamp) -> Result<u64, StoreError> {
+        self.with_database(|database| {
+            let read = database.begin_read()?;
+            let Some(journal) = journal_number(&read, journal)? else { return Ok(0) };
+            let records = read.open_table(RECORDS)?;
+            for record in records.range((journal, 0)..=(journal, up_to.number))?.rev() {
+                let (key, value) = record?;
+                let header = RecordHeader::decode(value.value());
+                if up_to.time == 0 || header.is_some_and(|(header, _)| header.time <= up_to.time) {
+                    return Ok(key.value().1);
+                }
+            }
+            Ok(0)
+        })
+    }
+
+    fn read_first_format(&self, journal: &str) -> Result<Option<Arc<str>>, StoreError> {
+        Ok(self.first_format(journal))
+    }
+
+    fn read_last(&self, journal: &str) -> Result<u64, StoreError> {
+        Ok(self.last(journal))
     }
 
     fn first(&self, journal: &str) -> Result<u64, StoreError> {

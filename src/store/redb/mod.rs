@@ -12,11 +12,10 @@ mod copy;
 mod data_size;
 mod deletion;
 mod delta;
-#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have states"))]
 mod entities;
 mod exact;
+mod followers;
 mod gaps;
-#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have indexes"))]
 mod indexes;
 #[cfg(feature = "testkit")]
 mod inline_writer;
@@ -26,21 +25,21 @@ mod log;
 mod merge;
 mod offsets;
 mod parked;
-#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities receive messages"))]
 mod pending;
-#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities receive messages"))]
 mod pending_listing;
 mod positions;
-#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have receipts"))]
+mod reads;
 mod receipts;
 mod receive;
 mod recovery;
 mod replace;
 mod retention;
+#[cfg(feature = "testkit")]
+mod savepoint;
 mod schema;
 mod schema_hashes;
+mod session;
 mod skipped;
-#[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have states"))]
 mod state_pages;
 mod terms;
 mod transfer;
@@ -52,8 +51,10 @@ mod writer;
 pub(super) use self::inline_writer::InlineWriter;
 #[cfg(test)]
 pub(crate) use self::positions::tests::excess_positions;
+pub(super) use self::reads::TableAccess;
+#[cfg(feature = "testkit")]
+pub(super) use self::savepoint::Savepoint;
 pub(crate) use self::schema::RedbBackend;
-pub(super) use self::writer::run as run_writer;
 
 #[cfg(all(test, feature = "testkit", feature = "tcp"))]
 mod tests;

@@ -14,7 +14,7 @@ use crate::deterministic::HashMap;
 use crate::store::backend::{JournalCache, LogStorage, OffsetStorage};
 use crate::store::{
     LaggingFollower, ParkedEntry, ParkedRun, Position, Progress, ReadLimit, Record, RecordStamp,
-    StoreError, key_without_term,
+    StoreError, StoredPosition, eq_ignoring_term, key_without_term,
 };
 
 impl OffsetStorage for RedbBackend {
@@ -33,6 +33,25 @@ impl OffsetStorage for RedbBackend {
         let is_exact = |key: &Arc<str>| metadata.exact.get(key) == Some(&true);
         let exact = latest.into_iter().filter(|(_, (_, key, _))| is_exact(key));
         exact.map(|(base_key, (_, _, number))| (base_key, number)).collect()
+    }
+
+    fn position(&self, key: &str) -> Result<StoredPosition, StoreError> {
+        let metadata = self.cache.read();
+        let terms = metadata.positions.iter().filter(|(other, _)| eq_ignoring_term(other, key));
+        let latest = terms.max_by_key(|(_, position)| position.last.time);
+        let exact = latest.filter(|(key, _)| metadata.exact.get(*key) == Some(&true));
+        Ok(StoredPosition {
+            last: metadata.positions.get(key).map_or(RecordStamp::NONE, |position| position.last),
+            exact: exact.map(|(_, position)| position.last.number),
+        })
+    }
+
+    fn read_confirmed(&self, journal: &str, follower: &str) -> Result<Option<u64>, StoreError> {
+        Ok(self.confirmed(journal, follower))
+    }
+
+    fn read_followers(&self, journal: &str) -> Result<Vec<String>, StoreError> {
+        Ok(self.followers(journal))
     }
 
     fn retry_generation(&self) -> u64 {
@@ -83,7 +102,6 @@ impl OffsetStorage for RedbBackend {
         Ok(parked)
     }
 
-    #[cfg(feature = "admin")]
     fn count_parked(
         &self,
         journal: &str,

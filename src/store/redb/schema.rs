@@ -43,7 +43,7 @@ use super::io::disk::{Disk, is_disk_full};
 use super::io::mount::Mount;
 use super::recovery::State;
 use crate::store::StoreError;
-use crate::store::backend::{Backend, DELETED_FORMAT};
+use crate::store::backend::{Backend, Capabilities, DELETED_FORMAT};
 use crate::store::health::Health;
 use crate::store::identity::Identity;
 use crate::store::layouts::Layouts;
@@ -72,7 +72,7 @@ pub(crate) struct RedbBackend {
 pub(super) struct DbError(Box<redb::Error>);
 
 /// The header of a stored record, which precedes the encoded message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct RecordHeader {
     pub(super) time: u64,
     /// The cumulative size in bytes of all messages up to and including this record, counting
@@ -138,8 +138,8 @@ impl RedbBackend {
 }
 
 impl Backend for RedbBackend {
-    fn id(&self) -> u128 {
-        self.identity.id()
+    fn capabilities(&self) -> Capabilities {
+        Capabilities::default()
     }
 
     fn health(&self) -> &Health {
@@ -165,8 +165,8 @@ impl Backend for RedbBackend {
         self.write_backup(destination, is_wanted)
     }
 
-    fn local(&self) -> Option<&RedbBackend> {
-        Some(self)
+    fn has_local_states(&self, kind: &str) -> bool {
+        self.keys(kind, &(0..=u16::MAX), "", 1).is_ok_and(|keys| !keys.is_empty())
     }
 }
 

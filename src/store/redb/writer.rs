@@ -24,6 +24,7 @@ use super::schema::{
 };
 use super::watchdog::StallWatchdog;
 use crate::deterministic::{HashMap, HashSet, watch};
+use crate::store::backend::JournalCache;
 use crate::store::clock::now;
 use crate::store::op::CoalescingKey;
 use crate::store::{
@@ -141,7 +142,7 @@ pub(super) struct WriteTables<'a> {
 }
 
 /// Runs the writer loop until all senders are dropped.
-pub(in crate::store) fn run(
+pub(super) fn run(
     backend: &RedbBackend,
     registry: Arc<Journals>,
     mut writes: mpsc::Receiver<Write>,
@@ -209,7 +210,7 @@ impl Writer {
     }
 
     /// Discards cached state that may reflect a failed commit, and schedules a new retention check.
-    fn reset_cache(&mut self) {
+    pub(super) fn reset_cache(&mut self) {
         (self.journals, self.formats, self.next_retention_check, self.ages) = Default::default();
         (self.wall_clock.persisted_boot_time, self.highest_journal, self.applies_all_policies) =
             (None, 0, true);
@@ -385,16 +386,18 @@ impl Writer {
             ) {
                 backend.update_cache(&write.ops, last);
                 for op in &write.ops {
-                    self.wake_tails(op);
+                    self.wake_tails(backend, op);
                 }
             }
         }
         backend.evict_cached_positions(self.evicted_positions.drain());
     }
 
-    fn wake_tails(&self, op: &WriteOp) {
+    fn wake_tails(&self, backend: &RedbBackend, op: &WriteOp) {
         if let WriteOp::Delete { journal } = op {
-            self.registry.announce_deletion(journal);
+            if backend.is_deleted(journal) {
+                self.registry.announce_deletion(journal);
+            }
         } else if let Some((journal, tail)) =
             op.appends_to().and_then(|journal| self.journals.get_key_value(journal))
         {

@@ -171,7 +171,7 @@ impl CopyBuilder<'_> {
         source.wait_until_sole_handle().await?;
         destination.wait_until_sole_handle().await?;
         // A database needs a real thread, which a store in a simulated run does not provide.
-        let runner = if source.backend().shared().is_some() { source } else { destination };
+        let runner = if destination.is_inline() { source } else { destination };
         let source = source.clone();
         let destination = destination.clone();
         let copied = runner.run_transfer(move |_, is_wanted| {

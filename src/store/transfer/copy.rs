@@ -37,7 +37,7 @@ pub(super) fn copy(
     check_unused(destination, &mut warnings)?;
     let _locks = [lock(source)?, lock(destination)?];
     check_empty(destination)?;
-    let is_native = source.shared().is_some() == destination.shared().is_some();
+    let is_native = source.engine() == destination.engine();
     let exporter = source.export(if is_native { Scope::Native } else { Scope::Portable })?;
     let tables = Table::ALL.iter().copied().filter(|table| is_native || table.is_portable());
     let total = tables.clone().map(|table| exporter.count(table)).sum::<Result<_, _>>()?;

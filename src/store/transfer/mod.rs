@@ -22,6 +22,7 @@ use super::layouts::StoredLayout;
 
 /// The bulk operations of a backend.
 pub(crate) trait Transfer {
+    fn engine(&self) -> Engine;
     fn identity(&self) -> &Identity;
     /// Fails if another process has the store open. Returns a warning if that cannot be ruled out.
     fn check_unused(&self) -> Result<Option<String>, CopyError>;
@@ -29,6 +30,13 @@ pub(crate) trait Transfer {
     fn export(&self, scope: Scope) -> Result<Box<dyn Exporter + '_>, StoreError>;
     /// Durably marks the store as unfinished, and discards its rows.
     fn import(&self) -> Result<Box<dyn Importer + '_>, StoreError>;
+}
+
+/// The kind of tables that a backend has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Engine {
+    Redb,
+    Postgres,
 }
 
 /// The rows that an export includes.
@@ -46,10 +54,8 @@ pub(crate) trait Exporter {
     fn count(&self, table: Table) -> Result<u64, StoreError>;
     fn read(&self, table: Table, sink: Sink<'_>) -> Result<(), StoreError>;
     /// Reads the rows of [`Table::States`] that belong to a kind.
-    #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have states"))]
     fn read_states(&self, kind: &str, sink: Sink<'_>) -> Result<(), StoreError>;
     /// Returns the first `limit` kinds that have states, in the order of their names.
-    #[cfg_attr(not(feature = "entities"), allow(dead_code, reason = "only entities have states"))]
     fn kinds_with_states(&self, limit: usize) -> Result<Vec<String>, StoreError>;
     fn layouts(&self) -> Result<Vec<StoredLayout>, StoreError>;
     /// Returns the last ID that a stored message has ever had.

@@ -9,9 +9,9 @@ use super::state::State;
 use crate::event::OneLine;
 use crate::node::clock::test_clock::Timetable;
 use crate::service::entity::simulation::{describe_post, hosted_kinds};
-use crate::store::ReadLimit;
 use crate::store::pending::PARKED;
 use crate::store::pending_listing::ListedRow;
+use crate::store::{JournalCache, OffsetStorage, ReadLimit};
 
 /// The record that each follower must confirm, by journal and follower.
 pub(super) type Targets = BTreeMap<(Arc<str>, String), u64>;
@@ -19,7 +19,7 @@ pub(super) type Targets = BTreeMap<(Arc<str>, String), u64>;
 impl State {
     /// Describes the first stored messages that `is_selected` accepts, and counts the others.
     pub(super) fn describe_rows(&self, is_selected: impl Fn(&ListedRow) -> bool) -> Vec<String> {
-        let rows = self.store.backend().local().and_then(|tables| tables.all_pending().ok());
+        let rows = self.database.server.tables().all_pending();
         let mut rows = rows.into_iter().flatten().filter(|(_, row)| is_selected(row));
         let first = rows.by_ref().take(MAX_DESCRIBED);
         let mut lines: Vec<_> = first.map(|(kind, row)| self.describe(&kind, &row)).collect();
@@ -33,7 +33,7 @@ impl State {
         let mut lines = self.describe_rows(|row| row.status.due == PARKED);
         for (journal, follower) in self.follower_targets().into_keys() {
             let limit = ReadLimit { records: 1, bytes: usize::MAX };
-            let parked = self.store.backend().parked(&journal, Some(&follower), limit);
+            let parked = self.database.server.tables().parked(&journal, Some(&follower), limit);
             lines.extend(parked.into_iter().flatten().map(|entry| {
                 let (number, reason) = (entry.record.number, OneLine(&entry.reason));
                 format!("record {number} of journal `{journal}`, for `{follower}`: {reason}")
@@ -47,7 +47,7 @@ impl State {
         let running = self.hosts().into_iter().filter_map(|host| self.running(host));
         let followers = running.flat_map(|host| host.connection.store().journals().followers());
         let target = |(journal, follower): (Arc<str>, String)| {
-            let last = self.store.backend().last(&journal);
+            let last = self.database.server.tables().last(&journal);
             ((journal, follower), last)
         };
         followers.map(target).collect()
@@ -58,7 +58,8 @@ impl State {
         let describe = |key: (Arc<str>, String)| {
             let target = *targets.get(&key)?;
             let (journal, follower) = key;
-            let confirmed = self.store.backend().confirmed(&journal, &follower).unwrap_or(0);
+            let confirmed =
+                self.database.server.tables().confirmed(&journal, &follower).unwrap_or(0);
             (confirmed < target).then(|| {
                 format!("`{follower}` has confirmed {confirmed} of {target} records of journal `{journal}`")
             })
@@ -90,7 +91,7 @@ impl State {
 #[async_trait]
 impl Timetable for State {
     async fn earliest_due(&self) -> Option<u64> {
-        let tables = self.store.backend().local()?;
+        let tables = self.database.server.tables();
         let kinds = tables.pending_kinds().ok()?;
         kinds.iter().filter_map(|kind| tables.backlog(kind).ok()?.earliest_due).min()
     }

@@ -122,7 +122,7 @@ impl State {
             self.deployment.lock().hosts.get_mut(&host).and_then(|host| host.running.take());
         let Some(Running { process, connection, node, .. }) = running else { return };
         process.kill();
-        connection.cut();
+        connection.close();
         if !self.is_powered_off(host) {
             self.network.take_down(host);
         }

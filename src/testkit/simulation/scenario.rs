@@ -8,7 +8,7 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use super::{Faults, Simulation};
-use crate::store::CommitFault;
+use crate::store::simulated::CommitFault;
 
 /// The seed, the hosts and the planned events of a run, for [`Simulation::replay`].
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -11,7 +11,8 @@ use super::state::State;
 use crate::address::UniqueAddress;
 use crate::event::OneLine;
 use crate::membership::MemberStatus;
-use crate::store::{CommitFault, WriteOp};
+use crate::store::WriteOp;
+use crate::store::simulated::CommitFault;
 use crate::testkit::database::CommitHook;
 
 impl State {

@@ -283,8 +283,7 @@ impl Transaction {
         let to = to.entity_ref().clone();
         // The time orders the post among timed messages, so it has to be the store's.
         let store = self.store();
-        let local_time = || store.simulated_time().unwrap_or_else(|| to.core().clock.ms());
-        let scheduled = if store.backend().shared().is_some() { 0 } else { local_time() };
+        let scheduled = if store.capabilities().has_clock { 0 } else { to.core().clock.ms() };
         let status = RowStatus { scheduled, ..RowStatus::default() };
         let row = PendingRow::post(status, encode_message(to.core(), message)?, traced());
         let op = post_op(store.id(), &to, row)?;

@@ -188,7 +188,8 @@ impl KindOptions {
         let core = Arc::clone(self.node.core());
         let full_path = path.at(core.address())?;
         #[cfg(feature = "store")]
-        let lease = self.store.as_ref().filter(|store| store.is_shared()).map(Store::leases);
+        let lease =
+            self.store.as_ref().filter(|store| store.capabilities().is_shared).map(Store::leases);
         let inbox = self.take_inbox_options();
         let storage = self.take_storage(&core, kind);
         let offer = Offer { of: self.shards, store: storage.store_id };
@@ -246,8 +247,8 @@ impl KindOptions {
             idle = idle.or_timeout(DEFAULT_IDLE_TIMEOUT);
         }
         let store_id = store.id();
-        let has_file = !store.is_shared();
-        let has_states = has_file && store.has_local_states(&kind.name);
+        let has_file = !store.capabilities().is_shared;
+        let has_states = store.backend().has_local_states(&kind.name);
         kind.has_used_file.store(has_states, std::sync::atomic::Ordering::Relaxed);
         let journals = mem::take(&mut self.durable.journals);
         let store = EntityStore::new(Arc::clone(&kind.name), store, journals);

@@ -19,7 +19,7 @@ use crate::time::{CLOCK_TOLERANCE_MS, Recurrence};
 
 /// Watches the clock of a kind. Never returns.
 pub(crate) async fn run(messages: &PendingMessages, clock: &StoreClock, backoff: &Backoff) {
-    let mut is_needed = !messages.store.is_shared();
+    let mut is_needed = !messages.store.capabilities().is_shared;
     loop {
         if is_needed && clock.skew().is_none() {
             // The store reports its own problems.

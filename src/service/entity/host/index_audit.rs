@@ -50,12 +50,12 @@ impl<'a> Audit<'a> {
 
     /// Samples both the states and the entries, because an index may leave out most states.
     async fn find_stale_key(&self, index: &Index) -> Result<Option<String>, StoreError> {
-        let States { core, kind, store, .. } = self.states;
+        let States { kind, store, .. } = self.states;
         for scope in [Scope::After(String::new()), Scope::Index(IndexRange::values(&index.name))] {
             let (computed, _) = self.states.compute(index, scope, SAMPLE_STATES).await?;
             let keys = computed.iter().map(|state| state.key.clone()).collect();
             let name = Arc::clone(&index.name);
-            for stored in store.index_entries(core, Arc::clone(&kind.name), name, keys).await? {
+            for stored in store.session().index_entries(Arc::clone(&kind.name), name, keys).await? {
                 // A state that has changed since the first read proves nothing.
                 let same = computed
                     .iter()

@@ -106,7 +106,7 @@ impl States {
     }
 
     async fn registered(&self) -> Result<Vec<IndexStatus>, StoreError> {
-        self.store.indexes(&self.core, Arc::clone(&self.kind.name)).await
+        self.store.session().indexes(Arc::clone(&self.kind.name)).await
     }
 
     async fn change_index(&self, name: &Arc<str>, change: IndexChange) -> Result<bool, StoreError> {
@@ -123,7 +123,7 @@ impl States {
         let Self { core, kind, store, runtime } = self;
         let query =
             PageQuery { kind: Arc::clone(&kind.name), scope, limit, max_bytes: MAX_PAGE_BYTES };
-        let StatePage { rows, has_more } = store.state_page(core, query).await?.unwrap_or_default();
+        let StatePage { rows, has_more } = store.state_page(query).await?.unwrap_or_default();
         let last = rows.last().filter(|_| has_more).map(|row| row.key.clone());
         let split = |StateRow { key, state: (wire_name, payload), .. }| {
             ((key, Version::of(&wire_name, &payload)), Encoded { wire_name, payload })

@@ -42,7 +42,7 @@ impl States {
         key: &Arc<str>,
         accepted: &[String],
     ) -> Result<Versioned, StoreError> {
-        let stored = self.store.entity(&self.core, &self.kind.name, key).await?;
+        let stored = self.store.entity(&self.kind.name, key).await?;
         let version =
             stored.as_ref().map_or(Version::NONE, |(format, bytes)| Version::of(format, bytes));
         let mut state = stored.map(Payload::from);
@@ -70,7 +70,7 @@ impl States {
             max_bytes,
         };
         let is_declared = || self.runtime.factory.indexes.iter().any(|index| *index.name == *name);
-        match self.store.state_page(&self.core, query).await? {
+        match self.store.state_page(query).await? {
             Ok(page) => Ok(self.convert_page(page, accepted, max_bytes).await),
             Err(IndexGap::Unregistered) if !is_declared() => Err(Refusal::UnknownIndex(name)),
             Err(_) => {

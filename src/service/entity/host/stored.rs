@@ -20,15 +20,11 @@ pub(crate) struct PendingMessages {
 
 impl PendingMessages {
     pub(crate) async fn backlog(&self) -> Result<Timed<Backlog>, StoreError> {
-        let kind = Arc::clone(&self.kind);
-        if let Some(shared) = self.store.backend().shared() {
-            return shared.backlog(&kind).await;
-        }
-        self.store.read_timed(&self.core, move |tables, _| tables.backlog(&kind)).await
+        self.store.session().backlog(Arc::clone(&self.kind)).await
     }
 
     pub(crate) async fn list(&self, selection: Selection) -> Result<Vec<ListedRow>, StoreError> {
-        self.store.list_pending(&self.core, &self.kind, selection).await
+        self.store.session().list_pending(Arc::clone(&self.kind), selection).await
     }
 
     /// Stores a transition of a row, and returns whether the row has changed. The write needs no
@@ -59,7 +55,7 @@ impl PendingMessages {
 
     /// Returns the write that tells the sender of a request that the request was discarded.
     async fn outcome_of_discarded(&self, row: &ListedRow) -> Result<Option<WriteOp>, StoreError> {
-        let requester = Requester::read(&self.core, &self.store, &self.kind, row).await?;
+        let requester = Requester::read(&self.store, &self.kind, row).await?;
         let gave_up = GaveUp::ended("an operator has discarded the request", &row.status);
         let now = self.core.clock.ms();
         Ok(requester.map(|requester| requester.post(Err(gave_up), now, Attributes::default())))

@@ -128,7 +128,7 @@ impl Monitor {
 
 async fn inspect(core: &Arc<Core>, store: &Store) -> Result<Vec<Finding>, StoreError> {
     let mut findings = Vec::new();
-    for kind in store.pending_kinds(core).await? {
+    for kind in store.session().pending_kinds().await? {
         let messages = PendingMessages { core: Arc::clone(core), store: store.clone(), kind };
         let backlog = messages.backlog().await?;
         let time = backlog.server_time.unwrap_or_else(|| core.clock.ms());

@@ -127,7 +127,7 @@ pub(crate) async fn pending_messages(
     for store in DeliveryRegistry::of(&core).open_stores() {
         let is_match = match store_id {
             Some(id) => id == store.id(),
-            None => store.pending_kinds(&core).await?.iter().any(|found| **found == *kind),
+            None => store.session().pending_kinds().await?.iter().any(|found| **found == *kind),
         };
         if is_match {
             return Ok(Some(PendingMessages { core, store, kind: kind.into() }));

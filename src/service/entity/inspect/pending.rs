@@ -110,7 +110,7 @@ impl PendingMessages {
         let reading = async {
             for (row, sender) in rows.iter().zip(&mut senders) {
                 // The read fails if the request has ended since the listing.
-                let read = request::Requester::read(&self.core, &self.store, &self.kind, row).await;
+                let read = request::Requester::read(&self.store, &self.kind, row).await;
                 *sender = read.ok().flatten().map(|from| format!("{}/{}", from.kind, from.key));
             }
         };

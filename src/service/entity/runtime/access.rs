@@ -37,12 +37,9 @@ impl Access {
         };
         #[cfg(feature = "store")]
         if let Some(dispatcher) = &self.runtime.dispatcher {
-            store.synchronize(&self.core, &dispatcher.clock).await?;
+            store.synchronize(&dispatcher.clock).await?;
         }
-        self.in_current_epoch(|entity| async move {
-            store.read(&self.core, (self.shard, &entity)).await
-        })
-        .await
+        self.in_current_epoch(|entity| async move { store.read((self.shard, &entity)).await }).await
     }
 
     pub(super) async fn commit(&self, commit: &Commit<'_>) -> Result<(), PersistError> {

@@ -208,9 +208,8 @@ impl Access {
     async fn read_receipts(&self, ids: &[Arc<str>]) -> Result<StoredReplies, PersistError> {
         let Some(store) = &self.runtime.store else { return Ok(Vec::new()) };
         self.runtime.membership.wait_until_confirmed().await;
-        let read = |entity| async move {
-            store.receipts(&self.core, (self.shard, &entity), ids.to_vec()).await
-        };
+        let read =
+            |entity| async move { store.receipts((self.shard, &entity), ids.to_vec()).await };
         self.in_current_epoch(read).await
     }
 

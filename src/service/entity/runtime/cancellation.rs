@@ -93,21 +93,20 @@ impl RunningTask {
         &self,
         due: &DueRows,
     ) -> Result<Option<Writes>, StoreError> {
-        let Access { runtime, core, entity, .. } = &self.access;
+        let Access { runtime, entity, .. } = &self.access;
         // A large input fills the list of due rows, and may hide the cancellation behind it.
         let may_be_cancelled = has_cancellation(due) || due.next_due == Some(IMMEDIATE);
         let Some(store) = runtime.store().filter(|_| may_be_cancelled) else { return Ok(None) };
         // The listing includes a task that is waiting for a retry.
         let selection = Selection::Entity(Arc::clone(&entity.key));
-        let rows = store.store().list_pending(core, &entity.kind, selection).await?;
+        let rows =
+            store.store().session().list_pending(Arc::clone(&entity.kind), selection).await?;
         if rows.iter().all(|row| row.format != CANCEL) {
             return Ok(None);
         }
         let mut writes = Writes::default();
         for row in rows {
-            if let Some(requester) =
-                Requester::read(core, store.store(), &entity.kind, &row).await?
-            {
+            if let Some(requester) = Requester::read(store.store(), &entity.kind, &row).await? {
                 let ended = GaveUp::ended("the task was cancelled", &row.status);
                 let gave_up = GaveUp { is_cancelled: true, ..ended };
                 // The key of a task is its token.

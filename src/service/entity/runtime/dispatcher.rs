@@ -246,7 +246,7 @@ impl Dispatcher {
         store: &EntityStore,
         runtime: &EntityRuntime,
     ) -> Result<bool, PersistError> {
-        store.synchronize(core, &self.clock).await?;
+        store.synchronize(&self.clock).await?;
         // A changed schedule must replace its old row before that row can be delivered.
         self.store_schedules(core, store).await?;
         let plan = {
@@ -261,7 +261,7 @@ impl Dispatcher {
             None => return Ok(false),
             Some(Plan::Wake(woken)) => woken,
             Some(Plan::Scan(scan)) => {
-                let mut found = store.due_keys(core, scan.clone(), &self.clock).await?;
+                let mut found = store.due_keys(scan.clone(), &self.clock).await?;
                 if self.clock.skew().is_some() {
                     found.keys.retain(|row| row.due == IMMEDIATE);
                 }

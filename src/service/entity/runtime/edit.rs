@@ -187,20 +187,23 @@ impl Access {
         let kind = || Arc::clone(&entity.kind);
         let key = || Arc::clone(&entity.key);
         let mut writes = Writes::default();
-        let rows = store.list_pending(core, &entity.kind, Selection::Entity(key())).await?;
+        let rows = store
+            .session()
+            .list_pending(Arc::clone(&entity.kind), Selection::Entity(key()))
+            .await?;
         for row in rows.iter().filter(|row| row.name.as_deref() != Some(SCHEDULE_NAME)) {
             let change = PendingChange::Settle { id: row.id, due: row.status.due, status: None };
             writes.push(WriteOp::Pending { kind: kind(), key: key(), change });
             let is_other =
                 |from: &Requester| *from.kind != *entity.kind || *from.key != *entity.key;
             if let Some(requester) =
-                Requester::read(core, store, &entity.kind, row).await?.filter(is_other)
+                Requester::read(store, &entity.kind, row).await?.filter(is_other)
             {
                 let gave_up = GaveUp::ended("the receiver was purged", &row.status);
                 writes.push(requester.post(Err(gave_up), core.clock.ms(), Attributes::default()));
             }
         }
-        let has_receipts = store.has_receipts(core, kind(), key()).await?;
+        let has_receipts = store.session().has_receipts(kind(), key()).await?;
         if has_receipts {
             writes.push(WriteOp::DeleteReceipts { kind: kind(), key: key() });
         }

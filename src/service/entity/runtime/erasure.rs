@@ -21,7 +21,7 @@ impl Access {
     /// Detaches all requests and tasks of the entity, which must not run a turn in the meantime.
     pub(super) async fn detach_sent(&self) -> Result<(), PersistError> {
         let Some(store) = self.runtime.store().map(|store| store.store()) else { return Ok(()) };
-        for kind in store.pending_kinds(&self.core).await.map_err(PersistError::from_store)? {
+        for kind in store.session().pending_kinds().await.map_err(PersistError::from_store)? {
             self.detach_sent_to(store, &kind).await?;
         }
         Ok(())
@@ -33,7 +33,7 @@ impl Access {
         let mut conflicts = 0;
         loop {
             let selection = Selection::Search { after: after.clone(), prefix: prefix.clone() };
-            let rows = store.list_pending(&self.core, kind, selection).await;
+            let rows = store.session().list_pending(Arc::clone(kind), selection).await;
             let rows = rows.map_err(PersistError::from_store)?;
             if rows.is_empty() {
                 return Ok(());
@@ -66,7 +66,7 @@ impl Access {
         if !is_request(&row.format) || *kind == self.entity.kind && *row.key == *self.entity.key {
             return Ok(());
         }
-        let payload = store.pending_payload(&self.core, kind, row).await;
+        let payload = store.session().pending_payload(Arc::clone(kind), row).await;
         let payload = payload.map_err(PersistError::from_store)?.ok_or(PersistError::Stale)?;
         let request = Request::decode(&payload).ok().filter(|_| payload.starts_with(prefix));
         let Some(request) = request else { return Ok(()) };

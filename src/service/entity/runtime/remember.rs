@@ -118,22 +118,15 @@ impl EntityRuntime {
         for batch in shards.chunks(CONCURRENT_SHARDS) {
             let mut tasks = JoinSet::new();
             for (shard, epoch) in batch {
-                let task_core = Arc::clone(&core);
                 let limiter = Arc::clone(&limiter);
-                let task = Arc::clone(&self).activate_shard(task_core, *shard, *epoch, limiter);
+                let task = Arc::clone(&self).activate_shard(*shard, *epoch, limiter);
                 core.tasks.spawn_in(&mut tasks, task);
             }
             while tasks.join_next().await.is_some() {}
         }
     }
 
-    async fn activate_shard(
-        self: Arc<Self>,
-        core: Arc<Core>,
-        shard: u16,
-        epoch: u64,
-        limiter: RateLimiter,
-    ) {
+    async fn activate_shard(self: Arc<Self>, shard: u16, epoch: u64, limiter: RateLimiter) {
         let Some(store) = &self.store else { return };
         let mut slots = slots(shard, self.shard_count());
         let mut after = Arc::<str>::from("");
@@ -143,7 +136,7 @@ impl EntityRuntime {
                 .is_some_and(|local| local.gate.is_open() && local.epoch == epoch)
         };
         while is_open() {
-            let Ok(keys) = store.keys(&core, slots.clone(), Arc::clone(&after)).await else {
+            let Ok(keys) = store.keys(slots.clone(), Arc::clone(&after)).await else {
                 sleep(MIN_BACKOFF).await;
                 continue;
             };

@@ -85,9 +85,8 @@ impl Access {
         let Some(store) = &self.runtime.store else { return Ok(DueRows::default()) };
         self.runtime.membership.wait_until_confirmed().await;
         let clock = &dispatcher.clock;
-        let read = |entity| async move {
-            store.due_rows(&self.core, (self.shard, &entity), posts_after, clock).await
-        };
+        let read =
+            |entity| async move { store.due_rows((self.shard, &entity), posts_after, clock).await };
         self.in_current_epoch(read).await
     }
 

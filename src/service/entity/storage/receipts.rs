@@ -74,7 +74,8 @@ impl Expiry<'_> {
     /// Returns the uptime and the time of a new sample, or `None` if the time is not known.
     fn sample(&mut self) -> Option<(Duration, u64)> {
         let (uptime, time) = self.clock.sample();
-        let is_synchronized = self.clock.synchronized.initialized() || !self.store.is_shared();
+        let is_synchronized =
+            self.clock.synchronized.initialized() || !self.store.capabilities().has_clock;
         // If the clocks disagree, either may be ahead.
         (is_synchronized && self.clock.skew().is_none()).then(|| {
             self.guard.sample(uptime, time, self.hold());
@@ -89,7 +90,7 @@ impl Expiry<'_> {
     async fn read_step(&self) -> Result<Option<ClockStep>, StoreError> {
         let name = || Arc::from(STEP_NAME);
         let query = ReceiptQuery { kind: name(), key: name(), ids: vec![name()] };
-        let stored = self.store.receipts(self.core, query).await?.pop().flatten();
+        let stored = self.store.receipts(query).await?.pop().flatten();
         Ok(stored.and_then(|(_, bytes)| decode(&bytes).ok()))
     }
 
@@ -99,7 +100,7 @@ impl Expiry<'_> {
         step: ClockStep,
         stored: Option<ClockStep>,
     ) -> Result<(), StoreError> {
-        if !self.may_have_expired(u64::MAX).await? {
+        if !self.store.session().may_have_expired_receipts(u64::MAX).await? {
             return Ok(());
         }
         let name = || Arc::from(STEP_NAME);
@@ -117,22 +118,10 @@ impl Expiry<'_> {
     }
 
     async fn delete_expired(&self, now: u64) -> Result<u64, StoreError> {
-        if let Some(shared) = self.store.backend().shared() {
-            return shared.expire_receipts(now).await;
-        } else if !self.may_have_expired(now).await? {
+        if !self.store.session().may_have_expired_receipts(now).await? {
             return Ok(0);
         }
-        let outcome = self.store.write(vec![WriteOp::ExpireReceipts { now }]).await?;
-        Ok(if let Outcome::Written(count) = outcome { count } else { 0 })
-    }
-
-    /// Returns `false` for a file without receipts that expire by the time `now`. A write would
-    /// wake an idle disk, and raise the format of a file without receipts.
-    async fn may_have_expired(&self, now: u64) -> Result<bool, StoreError> {
-        if self.store.backend().shared().is_some() {
-            return Ok(true);
-        }
-        self.store.read_local(self.core, move |tables| tables.has_expired_receipts(now)).await
+        self.store.write_and_count(WriteOp::ExpireReceipts { now }).await
     }
 }
 

@@ -16,7 +16,6 @@ use sha2::{Digest, Sha256};
 
 use super::persistence::token_of;
 use crate::event::OneLine;
-use crate::node::core::Core;
 use crate::service::entity::pdu::Payload;
 use crate::store::pending::{Attributes, PendingChange, PendingRow, RowStatus};
 use crate::store::pending_listing::ListedRow;
@@ -119,7 +118,6 @@ impl Requester {
     /// Like [`of`](Self::of), for a listed row. If the row has changed since the listing, the
     /// result is an error, so that no request is deleted without its outcome.
     pub(crate) async fn read(
-        core: &Core,
         store: &Store,
         kind: &Arc<str>,
         row: &ListedRow,
@@ -128,7 +126,8 @@ impl Requester {
             return Ok(None);
         }
         let changed = || store.backend().store_error("the request was changed concurrently");
-        let payload = store.pending_payload(core, kind, row).await?.ok_or_else(changed)?;
+        let payload =
+            store.session().pending_payload(Arc::clone(kind), row).await?.ok_or_else(changed)?;
         Ok(Self::of(&row.format, &payload))
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::in_flight::STORE_FAILED;
 use super::{InFlightRecord, JournalReceiver, Subscription};
 use crate::node::peer::reply_to::Unhandled;
-use crate::store::{RecordStamp, SharedPosition, Store, StoreError, key_without_term};
+use crate::store::{RecordStamp, Store, StoreError, StoredPosition, key_without_term};
 
 impl InFlightRecord {
     /// Returns the number of the last earlier record whose transaction was committed, or 0.
@@ -36,7 +36,7 @@ impl InFlightRecord {
             return Ok(());
         }
         let last_committed = self.last_committed();
-        if last_committed == 0 || store.backend().shared().is_none() {
+        if last_committed == 0 || !store.capabilities().may_lose_commits {
             return Ok(());
         }
         let stopped = || store.backend().store_error("this node has stopped");
@@ -44,8 +44,8 @@ impl InFlightRecord {
         let (core, key) =
             receiver.core.upgrade().zip(self.stored_key(store)).ok_or_else(stopped)?;
         let task_store = store.clone();
-        let read = move || task_store.backend().shared().map(|shared| shared.position(&key));
-        let stored = store.run_blocking(&core, read).await.flatten().ok_or_else(stopped)??;
+        let read = move || task_store.backend().position(&key);
+        let stored = store.run_blocking(&core, read).await.ok_or_else(stopped)??;
         if stored.last.number >= last_committed {
             return Ok(());
         }
@@ -56,7 +56,7 @@ impl InFlightRecord {
 
 impl JournalReceiver {
     /// Discards the actor's in-memory position, and falls back to the position in the store.
-    fn revert_to_stored_position(&self, subscription: &Arc<Subscription>, stored: SharedPosition) {
+    fn revert_to_stored_position(&self, subscription: &Arc<Subscription>, stored: StoredPosition) {
         let journal = subscription.key.split('\0').nth(1);
         let actor = &subscription.follower;
         let (first, last) = {
@@ -65,9 +65,9 @@ impl JournalReceiver {
         };
         // If all transactions were lost, the actor returns to its starting position. Time 1 is a
         // lower bound for the time of any record.
-        let SharedPosition { last: position, exact } = if stored.last.number == 0 {
+        let StoredPosition { last: position, exact } = if stored.last.number == 0 {
             let start = RecordStamp { time: u64::from(first > 1), number: first - 1 };
-            SharedPosition { last: start, exact: Some(start.number) }
+            StoredPosition { last: start, exact: Some(start.number) }
         } else {
             stored
         };

@@ -201,8 +201,9 @@ impl ServedJournal {
         budget: u64,
     ) -> Result<SyncAnswer, Refusal> {
         // With a shared store, the message type may not have been checked yet.
-        let first =
-            self.read(core, |journal| Ok(journal.store.first_format(&journal.name)?)).await?;
+        let first = self
+            .read(core, |journal| Ok(journal.store.backend().read_first_format(&journal.name)?))
+            .await?;
         self.store.check_not_deleted(&self.name)?;
         if let Some(format) =
             first.filter(|format| is_foreign_format(&core.registry, self.matches_type, format))

@@ -104,7 +104,7 @@ impl Session {
     async fn exchange_all(mut self) -> Result<SyncReport, SyncError> {
         let started = Instant::now();
         // With a shared store, the message type may not have been checked yet.
-        let first = self.read(|store, journal| store.first_format(journal)).await?;
+        let first = self.read(|store, journal| store.backend().read_first_format(journal)).await?;
         self.store.check_not_deleted(&self.journal)?;
         if let Some(format) =
             first.filter(|format| is_foreign_format(&self.core.registry, self.matches_type, format))

@@ -63,7 +63,7 @@ impl SyncTracker {
         let receiver = Arc::from(format!("sync {peer}"));
         let task_store = store.clone();
         let name = Arc::clone(&journal);
-        let last = store.run_blocking(core, move || task_store.read_last(&name)).await;
+        let last = store.run_blocking(core, move || task_store.backend().read_last(&name)).await;
         // If the store fails, the sync itself reports the error.
         let last = last.and_then(Result::ok).unwrap_or(0);
         let tracker = Self { core: Arc::clone(core), store, journal, receiver, status, last };

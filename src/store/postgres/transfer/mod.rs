@@ -25,7 +25,7 @@ use crate::store::StoreError;
 use crate::store::identity::{Identity, UNFINISHED_VERSION};
 use crate::store::layouts::StoredLayout;
 use crate::store::transfer::{
-    CopyError, Exporter, Importer, Row, Scope, Sink, Table, Transfer, USE_CHECK_INTERVAL,
+    CopyError, Engine, Exporter, Importer, Row, Scope, Sink, Table, Transfer, USE_CHECK_INTERVAL,
     USE_CHECKS,
 };
 
@@ -37,6 +37,10 @@ struct Transaction<'a> {
 }
 
 impl Transfer for Arc<PostgresBackend> {
+    fn engine(&self) -> Engine {
+        Engine::Postgres
+    }
+
     fn identity(&self) -> &Identity {
         &self.identity
     }

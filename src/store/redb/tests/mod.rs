@@ -25,7 +25,7 @@ struct Fixture {
 
 fn open(disk: &SimDisk) -> Result<Store, StoreError> {
     let backend = RedbBackend::unopened(None, Box::new(disk.for_current_process())).start()?;
-    Ok(Store::new(backend))
+    Ok(Store::from_tables(backend))
 }
 
 impl Fixture {

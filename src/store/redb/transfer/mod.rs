@@ -18,7 +18,7 @@ use crate::store::StoreError;
 use crate::store::identity::{Identity, UNFINISHED_VERSION};
 use crate::store::layouts::StoredLayout;
 use crate::store::transfer::{
-    CopyError, Exporter, Importer, InvalidColumn, Row, Scope, Table, Transfer,
+    CopyError, Engine, Exporter, Importer, InvalidColumn, Row, Scope, Table, Transfer,
 };
 
 /// Writes past the writer thread, which is idle because the handle refuses writes.
@@ -32,6 +32,10 @@ struct FileImporter<'a> {
 }
 
 impl Transfer for RedbBackend {
+    fn engine(&self) -> Engine {
+        Engine::Redb
+    }
+
     fn identity(&self) -> &Identity {
         &self.identity
     }

@@ -72,7 +72,6 @@ impl EntityStore {
     /// calls share round trips.
     pub(crate) async fn read(
         &self,
-        core: &Core,
         (shard, entity): (u16, &EntityId),
     ) -> Result<Stored, PersistError> {
         if !self.has_claimed(shard, entity.number) {
@@ -87,34 +86,30 @@ impl EntityStore {
                 );
                 claim.await.map_err(PersistError::from_store)
             };
-            let both = Box::pin(async { tokio::try_join!(claim, self.read_state(core, entity)) });
+            let both = Box::pin(async { tokio::try_join!(claim, self.read_state(entity)) });
             let (version, stored) = both.await?;
             self.claims.lock().insert(shard, entity.number);
             if stored.version == version {
                 return Ok(stored);
             }
         }
-        self.read_state(core, entity).await
+        self.read_state(entity).await
     }
 
-    async fn read_state(&self, core: &Core, entity: &EntityId) -> Result<Stored, PersistError> {
-        let state = self.store.entity(core, &self.kind, &entity.key).await;
+    async fn read_state(&self, entity: &EntityId) -> Result<Stored, PersistError> {
+        let state = self.store.entity(&self.kind, &entity.key).await;
         let state = state.map_err(PersistError::from_store)?;
         let state = state.map(|(wire_name, payload)| Encoded { wire_name, payload });
         Ok(Stored { version: version_of(state.as_ref()), state })
     }
 
     /// Reads the database's time, unless `clock` already follows it.
-    pub(crate) async fn synchronize(
-        &self,
-        core: &Core,
-        clock: &StoreClock,
-    ) -> Result<(), PersistError> {
-        if clock.synchronized.initialized() || !self.store.is_shared() {
+    pub(crate) async fn synchronize(&self, clock: &StoreClock) -> Result<(), PersistError> {
+        if clock.synchronized.initialized() || !self.store.capabilities().has_clock {
             return Ok(());
         }
         let nothing = DueScan { kind: Arc::clone(&self.kind), ..DueScan::default() };
-        let scan = async || self.due_keys(core, nothing, clock).await.map(drop);
+        let scan = async || self.due_keys(nothing, clock).await.map(drop);
         // Boxed, so that this rare read does not enlarge every activation.
         Box::pin(clock.synchronized.get_or_try_init(scan)).await.map(drop)
     }
@@ -122,12 +117,11 @@ impl EntityStore {
     /// Runs a scan for entities with stored messages.
     pub(crate) async fn due_keys(
         &self,
-        core: &Core,
         scan: DueScan,
         clock: &StoreClock,
     ) -> Result<DueKeys, PersistError> {
         let requested_at = clock.instant();
-        let found = self.store.due_keys(core, scan).await.map_err(PersistError::from_store)?;
+        let found = self.store.session().due_keys(scan).await.map_err(PersistError::from_store)?;
         clock.observe(requested_at, found.server_time);
         Ok(found.value)
     }
@@ -135,15 +129,13 @@ impl EntityStore {
     /// Claims the shard's epoch, and then reads the due messages of an entity.
     pub(crate) async fn due_rows(
         &self,
-        core: &Core,
         (shard, entity): (u16, &EntityId),
         posts_after: u64,
         clock: &StoreClock,
     ) -> Result<DueRows, PersistError> {
         self.claim(shard, entity.number).await?;
         let requested_at = clock.instant();
-        let rows =
-            self.store.due_rows(core, &self.kind, &entity.key, posts_after, clock.now()).await;
+        let rows = self.store.due_rows(&self.kind, &entity.key, posts_after, clock.now()).await;
         let rows = rows.map_err(PersistError::from_store)?;
         clock.observe(requested_at, rows.server_time);
         Ok(rows.value)
@@ -152,26 +144,25 @@ impl EntityStore {
     /// Claims the shard's epoch, and then looks up receipts of an entity.
     pub(crate) async fn receipts(
         &self,
-        core: &Core,
         (shard, entity): (u16, &EntityId),
         ids: Vec<Arc<str>>,
     ) -> Result<StoredReplies, PersistError> {
         self.claim(shard, entity.number).await?;
         let query =
             ReceiptQuery { kind: Arc::clone(&self.kind), key: Arc::clone(&entity.key), ids };
-        self.store.receipts(core, query).await.map_err(PersistError::from_store)
+        self.store.receipts(query).await.map_err(PersistError::from_store)
     }
 
     /// Lists a page of the keys of stored entities in a range of slots, starting after the key
     /// `after` in the first slot. Concurrent calls share round trips.
     pub(crate) async fn keys(
         &self,
-        core: &Core,
         slots: RangeInclusive<u16>,
         after: Arc<str>,
     ) -> Result<Vec<Arc<str>>, PersistError> {
         self.store
-            .keys(core, &self.kind, slots, after, KEYS_PER_PAGE)
+            .session()
+            .keys(Arc::clone(&self.kind), slots, after, KEYS_PER_PAGE)
             .await
             .map_err(PersistError::from_store)
     }

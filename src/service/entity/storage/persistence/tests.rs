@@ -43,11 +43,11 @@ async fn check_stale_writes(first: &Store, second: &Store) {
     let first = entity_store(first);
     let second = entity_store(second);
     let [one, two, three] = [1, 2, 3].map(|epoch| entity("ada", epoch));
-    let absent = first.read(node.core(), (0, &one)).await.unwrap();
+    let absent = first.read((0, &one)).await.unwrap();
     assert_eq!((absent.state, absent.version), (None, Version::NONE));
     let cached = first.write((0, &one), Version::NONE, Some(&state(1))).await.unwrap();
 
-    assert_eq!(second.read(node.core(), (0, &two)).await.unwrap().version, cached);
+    assert_eq!(second.read((0, &two)).await.unwrap().version, cached);
     let current = second.write((0, &two), cached, Some(&state(2))).await.unwrap();
     assert_eq!(first.write((0, &one), current, None).await, Err(PersistError::Fenced(2)));
     for base in [cached, Version::NONE] {
@@ -55,7 +55,7 @@ async fn check_stale_writes(first: &Store, second: &Store) {
             assert_eq!(first.write((0, &three), base, new).await, Err(PersistError::Stale));
         }
     }
-    let stored = first.read(node.core(), (0, &three)).await.unwrap();
+    let stored = first.read((0, &three)).await.unwrap();
     assert_eq!((stored.state, stored.version), (Some(state(2)), current));
 
     // When writes with the same base version share a commit, only the first write succeeds.
@@ -116,7 +116,7 @@ mod postgres {
             carts.read_state(node.core(), &ada).await.unwrap();
             earlier_owner.batch_execute("COMMIT").await.unwrap();
         };
-        let (stored, ()) = tokio::join!(carts.read(node.core(), (0, &ada)), commit);
+        let (stored, ()) = tokio::join!(carts.read((0, &ada)), commit);
         assert_eq!(stored.unwrap().state, Some(state(2)));
     }
 
@@ -214,7 +214,7 @@ mod postgres {
                 reads.spawn(async move {
                     // Half of the shards have a new epoch to claim.
                     let entity = entity(&key.to_string(), 1 + u64::from(key % 2));
-                    let stored = reader.read(&core, (key % 64, &entity)).await.unwrap();
+                    let stored = reader.read((key % 64, &entity)).await.unwrap();
                     assert!(stored.state == Some(state(key)), "the state of {key}");
                     0
                 });
@@ -223,8 +223,7 @@ mod postgres {
                 let carts = Arc::clone(&carts);
                 let core = Arc::clone(node.core());
                 let slots = shard << 10..=shard << 10 | 1_023;
-                reads
-                    .spawn(async move { carts.keys(&core, slots, "".into()).await.unwrap().len() });
+                reads.spawn(async move { carts.keys(slots, "".into()).await.unwrap().len() });
                 let journal = journal.clone();
                 reads.spawn(async move { journal.newest().await.unwrap().try_into().unwrap() });
             }

@@ -4,13 +4,12 @@ use std::sync::Arc;
 
 use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
 
-use super::PostgresBackend;
 use crate::deterministic::HashMap;
-use crate::store::backend::{JournalCache, JournalInfo};
+use crate::store::backend::JournalInfo;
 
 /// The metadata most recently received from the server.
 #[derive(Default)]
-pub(super) struct MetadataCache(RwLock<Contents>);
+pub(crate) struct MetadataCache(RwLock<Contents>);
 
 #[derive(Default)]
 struct Contents {
@@ -20,28 +19,26 @@ struct Contents {
     last_retry_request: u64,
 }
 
-impl JournalCache for PostgresBackend {
-    fn journal(&self, name: &str) -> Option<MappedRwLockReadGuard<'_, JournalInfo>> {
-        RwLockReadGuard::try_map(self.cache.0.read(), |contents| contents.journals.get(name)).ok()
-    }
-}
-
 impl MetadataCache {
-    pub(super) fn format(&self, number: u16) -> Option<Arc<str>> {
+    pub(crate) fn journal(&self, name: &str) -> Option<MappedRwLockReadGuard<'_, JournalInfo>> {
+        RwLockReadGuard::try_map(self.0.read(), |contents| contents.journals.get(name)).ok()
+    }
+
+    pub(crate) fn format(&self, number: u16) -> Option<Arc<str>> {
         self.0.read().formats.get(&number).cloned()
     }
 
-    pub(super) fn last_retry_request(&self) -> u64 {
+    pub(crate) fn last_retry_request(&self) -> u64 {
         self.0.read().last_retry_request
     }
 
-    pub(super) fn insert_format(&self, number: u16, name: &Arc<str>) {
+    pub(crate) fn insert_format(&self, number: u16, name: &Arc<str>) {
         self.0.write().formats.insert(number, Arc::clone(name));
     }
 
     /// Updates the last record of each journal after a write. A negative number means that the
     /// journal has been deleted.
-    pub(super) fn advance_lasts(&self, journals: &[Arc<str>], lasts: &[i64]) {
+    pub(crate) fn advance_lasts(&self, journals: &[Arc<str>], lasts: &[i64]) {
         for (journal, last) in journals.iter().zip(lasts) {
             match u64::try_from(*last) {
                 Ok(last) => _ = self.advance_last(journal, last),
@@ -52,7 +49,7 @@ impl MetadataCache {
 
     /// Advances the last record of a journal. Returns whether `last` is higher than the cached
     /// value.
-    pub(super) fn advance_last(&self, journal: &str, last: u64) -> bool {
+    pub(crate) fn advance_last(&self, journal: &str, last: u64) -> bool {
         self.update(journal, |journal| {
             let is_new = last > journal.last;
             journal.last = journal.last.max(last);
@@ -62,7 +59,7 @@ impl MetadataCache {
 
     /// Rewinds the last record after a failover has lost records. Also clears the cached format,
     /// because the first record, which determines the journal's type, may have been lost too.
-    pub(super) fn rewind(&self, journal: &str, last: u64) {
+    pub(crate) fn rewind(&self, journal: &str, last: u64) {
         self.update(journal, |journal| {
             journal.last = last;
             if !journal.is_deleted() {
@@ -71,25 +68,25 @@ impl MetadataCache {
         });
     }
 
-    pub(super) fn set_deleted(&self, journal: &str) {
+    pub(crate) fn set_deleted(&self, journal: &str) {
         self.update(journal, |journal| *journal = JournalInfo::deleted());
     }
 
-    pub(super) fn set_first(&self, journal: &str, first: u64) {
+    pub(crate) fn set_first(&self, journal: &str, first: u64) {
         self.update(journal, |journal| journal.first = first);
     }
 
-    pub(super) fn set_first_format(&self, journal: &str, format: &str) {
+    pub(crate) fn set_first_format(&self, journal: &str, format: &str) {
         self.update(journal, |journal| journal.format = Some(format.into()));
     }
 
-    pub(super) fn set_confirmed(&self, journal: &str, confirmed: HashMap<Arc<str>, u64>) {
+    pub(crate) fn set_confirmed(&self, journal: &str, confirmed: HashMap<Arc<str>, u64>) {
         self.update(journal, |journal| journal.confirmed = confirmed);
     }
 
     /// Records the timestamp of a request to retry parked records. Returns whether the request is
     /// newer than the cached request.
-    pub(super) fn record_retry_request(&self, at: u64) -> bool {
+    pub(crate) fn record_retry_request(&self, at: u64) -> bool {
         let mut contents = self.0.write();
         let is_new = at > contents.last_retry_request;
         contents.last_retry_request = contents.last_retry_request.max(at);
@@ -98,7 +95,7 @@ impl MetadataCache {
 
     /// Evicts closed journals beyond `MAX_CLOSED`. Some closed journals stay cached, so that a
     /// program that opens a journal for each request does not query the journal's type each time.
-    pub(super) fn evict_closed(&self, is_open: impl Fn(&str) -> bool) {
+    pub(crate) fn evict_closed(&self, is_open: impl Fn(&str) -> bool) {
         let mut closed = 0;
         self.0.write().journals.retain(|name, journal| {
             if is_open(name) {

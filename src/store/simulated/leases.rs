@@ -1,0 +1,97 @@
+//! The leases of a simulated database, with the rules of `take_2` and `release_2`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tokio::time::Instant;
+
+use super::connection::Connection;
+use crate::lease::{Lease, LeaseError, Taken};
+use crate::store::Backend;
+use crate::store::clock::wall_micros;
+
+/// The leases by name. Expiry follows tokio's clock, because a test skips only the wall clocks.
+#[derive(Clone, Default)]
+pub(super) struct LeaseTable {
+    grants: BTreeMap<String, Grant>,
+    /// The time of the server's latest start, or `None` if that was long ago.
+    started_at: Option<Instant>,
+}
+
+#[derive(Clone)]
+struct Grant {
+    holder: String,
+    token: u64,
+    /// `None` after the lease was released.
+    expires_at: Option<Instant>,
+}
+
+impl LeaseTable {
+    pub(super) fn restart(&mut self) {
+        self.started_at = Some(Instant::now());
+    }
+
+    fn take(&mut self, name: &str, holder: &str, duration: Duration) -> Taken {
+        let now = Instant::now();
+        let is_starting = self.started_at.is_some_and(|start| now <= start + RESTART_GRACE);
+        // A token is at least the time, so that it also rises after a restore.
+        let time = wall_micros() / 1_000;
+        let token = match self.grants.get(name) {
+            None => time,
+            Some(grant) if grant.holder == holder => grant.token,
+            Some(grant) if grant.expires_at.is_some_and(|end| end >= now || is_starting) => {
+                return Taken::Others { holder: grant.holder.clone() };
+            }
+            Some(grant) => time.max(grant.token + 1),
+        };
+        let expires_at = Some(now + duration.min(MAX_DURATION));
+        self.grants.insert(name.to_owned(), Grant { holder: holder.to_owned(), token, expires_at });
+        Taken::Yours { number: token }
+    }
+
+    fn release(&mut self, name: &str, holder: &str) {
+        if let Some(grant) = self.grants.get_mut(name).filter(|grant| grant.holder == holder) {
+            grant.holder.clear();
+            grant.expires_at = None;
+        }
+    }
+
+    pub(super) fn is_held(&self, name: &str) -> bool {
+        let expires_at = self.grants.get(name).and_then(|grant| grant.expires_at);
+        expires_at.is_some_and(|end| end > Instant::now())
+    }
+}
+
+impl Connection {
+    /// Unlike other requests, a request for a lease does not wait for an outage to end.
+    async fn with_leases<T>(
+        &self,
+        call: impl FnOnce(&mut LeaseTable) -> T + Send,
+    ) -> Result<T, LeaseError> {
+        self.link.delay().await;
+        let result = self.tables().map(|_| call(&mut self.server.leases.lock()));
+        self.link.delay().await;
+        result.map_err(|error| LeaseError::new(error.to_string()))
+    }
+}
+
+#[async_trait]
+impl Lease for Connection {
+    async fn take(&self, name: &str, holder: &str, time: Duration) -> Result<Taken, LeaseError> {
+        self.with_leases(|leases| leases.take(name, holder, time)).await
+    }
+
+    async fn give_back(&self, name: &str, holder: &str) -> Result<(), LeaseError> {
+        self.with_leases(|leases| leases.release(name, holder)).await
+    }
+
+    fn id(&self) -> Option<String> {
+        Some(format!("{:032x}", Backend::id(self)))
+    }
+}
+
+/// How long after a start the server keeps expired leases, so that their holders can renew them.
+const RESTART_GRACE: Duration = Duration::from_secs(15);
+/// A century, which prevents an overflow.
+const MAX_DURATION: Duration = Duration::from_secs(100 * 366 * 86_400);
