@@ -138,7 +138,7 @@ mod entity {
     }
 }
 
-#[cfg(all(feature = "entities", feature = "store"))]
+#[cfg(feature = "entities")]
 mod persistence {
     use crate::node::Actor;
     use crate::service::entity::EntitiesBuilder;
@@ -153,7 +153,7 @@ mod persistence {
     }
 }
 
-#[cfg(feature = "store")]
+#[cfg(any(feature = "entities", feature = "store"))]
 mod journal {
     use std::ops::RangeBounds;
 

@@ -268,7 +268,7 @@ impl Holder {
 
     /// Waits until the lease is acquired. Calls `on_failure` after each failed attempt, with the
     /// error, or with `None` if another holder has the lease.
-    #[cfg(feature = "store")]
+    #[cfg(any(feature = "entities", feature = "store"))]
     pub(crate) async fn acquire(&self, mut on_failure: impl FnMut(Option<LeaseError>)) -> Held {
         loop {
             let next = Instant::now() + RETRY_INTERVAL;

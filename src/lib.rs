@@ -150,7 +150,7 @@ pub mod seeds;
 mod service;
 #[cfg(not(doc))]
 pub mod service;
-#[cfg(feature = "store")]
+#[cfg(any(feature = "entities", feature = "store"))]
 mod store;
 #[cfg(feature = "testkit")]
 pub mod testkit;
@@ -178,12 +178,12 @@ pub use path::ActorPath;
 pub use secret::SharedSecret;
 #[cfg(feature = "entities")]
 pub use service::entity;
-#[cfg(feature = "store")]
+#[cfg(any(feature = "entities", feature = "store"))]
 pub use service::journal;
 pub use service::watch::Terminated;
 pub use service::{group, singleton, state, stream, watch};
 pub use settings::Settings;
-#[cfg(feature = "store")]
+#[cfg(any(feature = "entities", feature = "store"))]
 pub use store::{Store, StoreError};
 #[cfg(feature = "derive")]
 pub use tellwire_derive::RemoteMessage;

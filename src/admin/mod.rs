@@ -46,9 +46,9 @@ mod quota;
 mod recording;
 mod report;
 mod states;
-#[cfg(all(feature = "entities", feature = "store"))]
+#[cfg(feature = "entities")]
 mod stored_messages;
-#[cfg(not(all(feature = "entities", feature = "store")))]
+#[cfg(not(feature = "entities"))]
 #[path = "no_stored_messages.rs"]
 mod stored_messages;
 mod unresponsive;

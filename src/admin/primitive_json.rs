@@ -30,7 +30,7 @@ impl Encoded {
 }
 
 /// Encodes JSON as the primitive type with this wire name. Returns `None` for any other type.
-#[cfg(all(feature = "entities", feature = "store"))]
+#[cfg(feature = "entities")]
 pub(super) fn encode_primitive(wire_name: &str, json: &str) -> serde_json::Result<Option<Vec<u8>>> {
     macro_rules! encode {
         ($($type:ty),*) => {

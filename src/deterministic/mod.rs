@@ -35,7 +35,7 @@ pub(crate) fn random_u64() -> u64 {
 }
 
 /// Returns whether tokio's clock is paused.
-#[cfg(any(feature = "store", feature = "testkit"))]
+#[cfg(any(feature = "entities", feature = "store", feature = "testkit"))]
 pub(crate) fn is_clock_paused() -> bool {
     use std::time::Instant;
 

@@ -22,10 +22,10 @@ pub(crate) struct Run {
     /// The key of all hash tables. A table draws no random number, because a process-wide cache
     /// creates its table only in the first run.
     hash_seed: AtomicU64,
-    #[cfg(feature = "store")]
+    #[cfg(any(feature = "entities", feature = "store"))]
     started_at: tokio::time::Instant,
     /// The time that the wall clock has skipped.
-    #[cfg(feature = "store")]
+    #[cfg(any(feature = "entities", feature = "store"))]
     skipped: Mutex<Duration>,
 }
 
@@ -63,9 +63,9 @@ pub(crate) fn begin() -> Participant {
         participants: alive.downgrade(),
         rng: Mutex::new(fastrand::Rng::with_seed(0)),
         hash_seed: AtomicU64::new(0),
-        #[cfg(feature = "store")]
+        #[cfg(any(feature = "entities", feature = "store"))]
         started_at: tokio::time::Instant::now(),
-        #[cfg(feature = "store")]
+        #[cfg(any(feature = "entities", feature = "store"))]
         skipped: Mutex::default(),
     });
     CURRENT.set(Arc::downgrade(&run));
@@ -99,13 +99,13 @@ impl Run {
     }
 
     /// Returns the time since the run began, including skipped time.
-    #[cfg(feature = "store")]
+    #[cfg(any(feature = "entities", feature = "store"))]
     pub(crate) fn elapsed(&self) -> Duration {
         self.started_at.elapsed().saturating_add(*self.skipped.lock())
     }
 
     /// Moves the wall clock forward.
-    #[cfg(feature = "store")]
+    #[cfg(any(feature = "entities", feature = "store"))]
     pub(crate) fn skip(&self, time: Duration) {
         let mut skipped = self.skipped.lock();
         *skipped = skipped.saturating_add(time);

@@ -27,7 +27,7 @@ pub(crate) use crate::codec::format::{Conversion, Descriptor, KeptFields, LocalT
 use crate::codec::{CodecRegistry, DecodeError, RemoteMessage, decode_reply, stored_format};
 
 /// A decoded value, with what its conversion has found.
-#[cfg_attr(not(all(feature = "entities", feature = "store")), allow(dead_code))]
+#[cfg_attr(not(feature = "entities"), allow(dead_code))]
 pub(crate) struct Decoded<M> {
     pub(crate) value: M,
     pub(crate) kept: Option<KeptFields>,
@@ -73,7 +73,7 @@ pub(crate) fn split(format: &str) -> (&str, Option<&str>) {
 }
 
 /// Reverses [`split`].
-#[cfg(feature = "store")]
+#[cfg(any(feature = "entities", feature = "store"))]
 pub(crate) fn join(wire_name: &str, words: Option<&str>) -> String {
     words.map_or_else(|| wire_name.to_owned(), |words| format!("{wire_name} {words}"))
 }
@@ -85,7 +85,7 @@ pub(crate) fn wire_name(format: &str) -> &str {
 
 /// Returns whether a reader's list of wire names includes an encoding. An entry without a manifest,
 /// such as `json:`, includes all types in its format.
-#[cfg(all(feature = "entities", feature = "store"))]
+#[cfg(feature = "entities")]
 pub(crate) fn is_listed(accepted: &[String], codec: &str, manifest: &str) -> bool {
     let mut names = accepted.iter().filter_map(|name| name.split_once(':'));
     names.any(|name| name == (codec, manifest) || name == (codec, ""))

@@ -39,7 +39,7 @@ impl Condition {
     }
 
     /// Starts, updates or resolves the condition in `slot` to match `diagnostic`.
-    #[cfg(feature = "store")]
+    #[cfg(any(feature = "entities", feature = "store"))]
     pub(crate) fn set(
         slot: &mut Option<Self>,
         diagnostic: Option<Diagnostic>,

@@ -129,13 +129,13 @@ impl WallClock {
     }
 
     /// Like [`ms`](Self::ms), but includes a large step that has not been adopted yet.
-    #[cfg(all(feature = "entities", feature = "store"))]
+    #[cfg(feature = "entities")]
     pub(crate) fn unconfirmed_ms(&self) -> u64 {
         u64::try_from(self.source.read().1.as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Returns the monotonic time, plus the time that a test clock has skipped.
-    #[cfg(all(feature = "entities", feature = "store"))]
+    #[cfg(feature = "entities")]
     pub(crate) fn instant(&self) -> Instant {
         match &self.source {
             Source::System => now(),
@@ -144,7 +144,7 @@ impl WallClock {
         }
     }
 
-    #[cfg(all(feature = "entities", feature = "store", feature = "testkit"))]
+    #[cfg(all(feature = "entities", feature = "testkit"))]
     pub(crate) fn test_clock(&self) -> Option<&TestClock> {
         match &self.source {
             Source::System => None,

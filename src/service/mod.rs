@@ -18,10 +18,11 @@ mod catalog;
 pub mod entity;
 mod first_contact;
 pub mod group;
-#[cfg(feature = "store")]
+#[cfg(any(feature = "entities", feature = "store"))]
+#[cfg_attr(not(feature = "store"), allow(dead_code, unused_imports, reason = "no store exists"))]
 pub mod journal;
 mod pause;
-#[cfg(feature = "store")]
+#[cfg(any(feature = "entities", feature = "store"))]
 mod redelivery;
 mod routing;
 pub mod singleton;
@@ -52,15 +53,15 @@ const SERVICES: &[ServicePlan] = &[
     entity::IDEMPOTENT_ASKS,
     #[cfg(feature = "entities")]
     entity::STATE_READS,
-    #[cfg(all(feature = "entities", feature = "store"))]
+    #[cfg(feature = "entities")]
     entity::STATE_EDITS,
-    #[cfg(all(feature = "entities", feature = "store"))]
+    #[cfg(feature = "entities")]
     entity::ERASURES,
-    #[cfg(all(feature = "entities", feature = "store"))]
+    #[cfg(feature = "entities")]
     entity::SCHEDULES,
-    #[cfg(all(feature = "entities", feature = "store"))]
+    #[cfg(feature = "entities")]
     entity::RELAYED_HINTS,
-    #[cfg(all(feature = "entities", feature = "store"))]
+    #[cfg(feature = "entities")]
     entity::CANCELLATION_HINTS,
     #[cfg(feature = "store")]
     journal::SERVICE,

@@ -34,10 +34,11 @@ mod position;
 mod postgres;
 pub(crate) mod receipts;
 mod record;
+#[cfg(feature = "store")]
 mod redb;
-#[cfg(any(feature = "postgres", feature = "testkit"))]
+#[cfg(any(feature = "postgres", all(feature = "store", feature = "testkit")))]
 mod shared;
-#[cfg(feature = "testkit")]
+#[cfg(all(feature = "store", feature = "testkit"))]
 pub(crate) mod simulated;
 pub(crate) mod transfer;
 
@@ -69,6 +70,7 @@ pub use self::record::Retention;
 pub(crate) use self::record::{
     ParkedEntry, ParkedRun, Progress, ReadLimit, Record, RecordStamp, Snapshot, StoredRecord, Term,
 };
+#[cfg(feature = "store")]
 use self::redb::RedbBackend;
 #[cfg(test)]
 pub(crate) use self::redb::excess_positions;
@@ -221,6 +223,7 @@ pub enum StoreError {
 
 debug_in_words!(StoreError);
 
+#[cfg(feature = "store")]
 impl Store {
     /// Opens a store in a file, and creates the file if necessary.
     ///
@@ -268,7 +271,9 @@ impl Store {
         }
         Self::from_tables(RedbBackend::in_memory())
     }
+}
 
+impl Store {
     fn new(
         backend: Arc<dyn Backend>,
         session: impl Session + 'static,

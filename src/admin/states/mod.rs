@@ -4,9 +4,9 @@
 //! host. States are private data: they appear in responses, but never in a log or a history.
 
 mod client;
-#[cfg(all(feature = "entities", feature = "store"))]
+#[cfg(feature = "entities")]
 mod host;
-#[cfg(not(all(feature = "entities", feature = "store")))]
+#[cfg(not(feature = "entities"))]
 #[path = "no_host.rs"]
 mod host;
 mod report;

@@ -15,7 +15,7 @@ use crate::node::core::Core;
 use crate::node::error::{AskError, ResolveError, TellError};
 use crate::node::mailbox::Envelope;
 use crate::node::mailbox::rejected::TellSource;
-#[cfg(feature = "store")]
+#[cfg(any(feature = "entities", feature = "store"))]
 use crate::node::peer::reply_to::CompletionCallback;
 use crate::node::peer::reply_to::ReplyTo;
 use crate::node::remote_ref::RemoteRef;
@@ -426,7 +426,7 @@ impl Context {
 
     /// Returns the callback for the outcome of the current message, if a service of the node
     /// delivered the message.
-    #[cfg(feature = "store")]
+    #[cfg(any(feature = "entities", feature = "store"))]
     pub(crate) fn handling(&self) -> Option<&Arc<dyn CompletionCallback>> {
         self.reply.as_ref()?.callback()
     }

@@ -156,26 +156,22 @@ impl Context {
 
     /// Returns the details of the reminder or post that is being handled, or `None` for any other
     /// message.
-    #[cfg(feature = "store")]
     #[must_use]
     pub fn stored(&self) -> Option<&super::staged::StoredMessage> {
         self.staged.stored.as_deref()
     }
 
     /// Returns the entity service's outcome of a request, if the message is a continuation.
-    #[cfg(feature = "store")]
     pub(crate) fn staged_outcome<T: 'static>(&self) -> Option<&T> {
         self.staged.outcome.as_ref()?.downcast_ref()
     }
 
     /// Returns whether a turn is open, which is not the case in a stop hook.
-    #[cfg(feature = "store")]
     pub(crate) fn is_in_turn(&self) -> bool {
         self.staged.open.is_some()
     }
 
     /// Returns the kind of the entity that handles the message.
-    #[cfg(feature = "store")]
     pub(crate) fn entity_host(&self) -> Option<&dyn EntityHost> {
         self.staged.host()
     }

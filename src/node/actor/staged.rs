@@ -18,7 +18,6 @@ use crate::node::peer::turn::{Turn, TurnError};
 /// The delivery details of a reminder or a post, as returned by `Context::stored`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-#[cfg_attr(not(feature = "store"), expect(unreachable_pub, reason = "exported only with a store"))]
 pub struct StoredMessage {
     /// The name of the reminder. `None` for a post, and for a schedule that the kind declares.
     pub name: Option<Arc<str>>,
@@ -40,14 +39,12 @@ pub struct StoredMessage {
 /// The kind of an entity on this node, as its handlers see it.
 pub(crate) trait EntityHost: Send + Sync {
     fn accepts(&self, message_type: TypeId) -> bool;
-    #[cfg(feature = "store")]
     fn accepts_encoded(&self, wire_name: &str, payload: &[u8]) -> bool;
     /// Counts the running timers of an entity whose names match `filter`.
     fn count_timers(&self, key: &str, filter: &dyn Fn(&str) -> bool) -> usize;
     /// Returns the time of the kind's store in milliseconds, or `None` without a store.
     fn store_time(&self) -> Option<u64>;
     /// Returns the entity service's description of the kind's store, or `None` without a store.
-    #[cfg(feature = "store")]
     fn durability(&self) -> Option<&dyn Any>;
     /// Returns whether replies wait for the end of the turn, because the turn can still fail.
     fn is_transactional(&self) -> bool;
@@ -79,7 +76,6 @@ pub(crate) struct FinishedTurn {
     /// `None` unless the kind is [transactional](EntityHost::is_transactional).
     pub(crate) held: Option<HeldTurn>,
     pub(crate) timers: Vec<TimerChange>,
-    #[cfg_attr(not(feature = "store"), expect(dead_code, reason = "only a store takes writes"))]
     pub(crate) writes: Option<Box<dyn Any + Send + Sync>>,
     pub(crate) failure: Option<Failure>,
     /// Whether the state must be rolled back, although the turn has succeeded.
@@ -89,7 +85,6 @@ pub(crate) struct FinishedTurn {
 /// The reason why a handler did not succeed.
 #[derive(Debug, Clone)]
 pub(crate) struct Failure {
-    #[cfg_attr(not(feature = "store"), expect(dead_code, reason = "only for stored messages"))]
     pub(crate) reason: Reason,
     pub(crate) text: String,
 }
@@ -161,10 +156,7 @@ impl StagedEffects {
 
 impl HeldTurn {
     pub(super) fn begin(reply: Option<&ReplyTo>, source: Option<Arc<TellSource>>) -> Self {
-        #[cfg(feature = "store")]
         let is_recorded = reply.is_some_and(ReplyTo::is_recording);
-        #[cfg(not(feature = "store"))]
-        let is_recorded = false;
         Self {
             turn: Turn::begin(),
             is_ask: reply.is_some(),

@@ -134,7 +134,7 @@ impl TestClock {
                 for clock in others.iter().chain([self]) {
                     clock.skip(gap);
                 }
-                #[cfg(feature = "store")]
+                #[cfg(any(feature = "entities", feature = "store"))]
                 if let Some(run) = crate::deterministic::run::current() {
                     run.skip(gap);
                 }
@@ -151,7 +151,7 @@ impl TestClock {
     }
 
     /// Makes [`advance`](Self::advance) stop at the messages of `timetable`, while it exists.
-    #[cfg(all(feature = "entities", feature = "store"))]
+    #[cfg(feature = "entities")]
     pub(crate) fn follow(&self, timetable: &Arc<dyn Timetable>) {
         let mut timetables = self.timetables.lock();
         timetables.retain(|timetable| timetable.strong_count() > 0);

@@ -11,5 +11,5 @@ pub(crate) use self::handshake::{Caller, HandshakeFailure};
 #[cfg(feature = "admin")]
 pub(crate) use self::registry::MAX_PER_ORIGIN;
 pub(crate) use self::registry::Registry;
-#[cfg(feature = "store")]
+#[cfg(any(feature = "entities", feature = "store"))]
 pub(crate) use self::unreadable::check_round_trip;

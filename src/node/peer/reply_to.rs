@@ -1,7 +1,7 @@
 //! Reply handles: the receiving side of an ask, which sends the reply or a failure to the caller.
 
 mod cancel;
-#[cfg(all(feature = "entities", feature = "store"))]
+#[cfg(feature = "entities")]
 pub(crate) mod recorded;
 #[cfg(feature = "entities")]
 mod staged;
@@ -62,9 +62,9 @@ struct PendingReply {
     #[cfg(feature = "entities")]
     turn: Option<Arc<Turn>>,
     /// Takes the place of the caller, if the reply is stored.
-    #[cfg(all(feature = "entities", feature = "store"))]
+    #[cfg(feature = "entities")]
     recorder: Option<Arc<recorded::Recorder>>,
-    #[cfg(all(feature = "entities", feature = "store"))]
+    #[cfg(feature = "entities")]
     idempotency: Option<Box<recorded::Idempotency>>,
 }
 
@@ -95,7 +95,7 @@ pub(crate) trait CompletionCallback: Any + Send + Sync {
     /// Receives the outcome, which is `Ok` if the actor has handled the message.
     fn complete(self: Arc<Self>, outcome: Result<(), Unhandled>);
     /// Converts to `Any`, so that the service can downcast to its own type.
-    #[cfg(feature = "store")]
+    #[cfg(any(feature = "entities", feature = "store"))]
     fn as_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync>;
 }
 
@@ -153,16 +153,16 @@ impl ReplyTo {
             callback: None,
             #[cfg(feature = "entities")]
             turn: None,
-            #[cfg(all(feature = "entities", feature = "store"))]
+            #[cfg(feature = "entities")]
             recorder: None,
-            #[cfg(all(feature = "entities", feature = "store"))]
+            #[cfg(feature = "entities")]
             idempotency: None,
         }))
     }
 
     /// Creates a handle for a message that a service received from `peer`. The outcome is reported
     /// to `callback`.
-    #[cfg(feature = "store")]
+    #[cfg(any(feature = "entities", feature = "store"))]
     pub(crate) fn for_service(peer: Arc<Peer>, callback: Arc<dyn CompletionCallback>) -> Self {
         let mut reply = Self::new(peer, 0, None);
         reply.0.callback = Some(callback);
@@ -237,7 +237,7 @@ impl ReplyTo {
     }
 
     /// Returns the maximum size in bytes of a built-in service's encoded reply.
-    #[cfg(any(feature = "admin", all(feature = "entities", feature = "store")))]
+    #[cfg(any(feature = "admin", feature = "entities"))]
     pub(crate) fn max_service_reply(&self) -> usize {
         self.peer().max_message().min(crate::codec::Bincode::MAX_BYTES)
     }
@@ -249,7 +249,7 @@ impl ReplyTo {
 
     /// Describes the caller's node: its address, and either its certificate's owner or whether the
     /// node is on this machine.
-    #[cfg(any(feature = "admin", feature = "store"))]
+    #[cfg(any(feature = "admin", feature = "entities", feature = "store"))]
     pub(crate) fn describe_caller(&self) -> String {
         let peer = &self.0.caller.peer;
         let view = self.0.caller.peer.view();
@@ -347,7 +347,7 @@ impl ReplyTo {
     /// Use this method to choose a format before calling `reply_encoded`.
     #[must_use]
     pub fn accepts(&self, wire_name: &str) -> bool {
-        #[cfg(all(feature = "entities", feature = "store"))]
+        #[cfg(feature = "entities")]
         if let Some(recorder) = &self.0.recorder {
             return recorder.accepts(wire_name);
         }
@@ -386,7 +386,7 @@ impl ReplyTo {
     ///
     /// The message is truncated to 1 KiB.
     pub fn fail_with(self, error: impl fmt::Display) {
-        #[cfg(all(feature = "entities", feature = "store"))]
+        #[cfg(feature = "entities")]
         if let Some(recorder) = &self.0.recorder {
             return recorder.fail(&error);
         }
@@ -406,7 +406,7 @@ impl ReplyTo {
     }
 
     fn send_failure_text(&mut self, message: &dyn fmt::Display) {
-        #[cfg(all(feature = "entities", feature = "store"))]
+        #[cfg(feature = "entities")]
         if let Some(recorder) = &self.0.recorder {
             return recorder.fail(message);
         }
@@ -490,7 +490,7 @@ impl ReplyTo {
     }
 
     fn send_failure(&mut self, reason: Reason) {
-        #[cfg(all(feature = "entities", feature = "store"))]
+        #[cfg(feature = "entities")]
         if let Some(recorder) = &self.0.recorder {
             return recorder.fail(&reason);
         }

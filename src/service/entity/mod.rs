@@ -30,52 +30,42 @@ mod tests;
 
 pub use self::api::ask_once::AskOnceError;
 pub use self::api::builder::EntitiesBuilder;
-#[cfg(feature = "store")]
 pub use self::api::effects::PostTarget;
 pub use self::api::encoded::{EncodedEntity, EncodedState, LeaseGate};
 pub use self::api::entities::Entities;
 pub use self::api::observe::StateStream;
 pub use self::api::reads::{Found, Page};
-#[cfg(feature = "store")]
 pub use self::api::requests::EncodedRequest;
-#[cfg(feature = "store")]
 pub use self::api::tasks::{Task, TaskId, TaskIds};
 pub use self::api::typed::{PersistentEntity, TypedEntityRef};
-#[cfg(feature = "store")]
 pub use self::api::verify::{
     StoredRole, TypeCount, Verdict, VerifyBuilder, VerifyError, VerifyFailure, VerifyFault,
     VerifyReport,
 };
 pub use self::error::{EntitiesError, ReadError};
-#[cfg(feature = "store")]
 pub use self::host::edits::EditError;
-#[cfg(feature = "store")]
 use self::host::schedules;
 use self::host::service::StoreCheck;
-#[cfg(all(feature = "admin", feature = "store"))]
+#[cfg(feature = "admin")]
 pub(crate) use self::host::stored::PendingMessages;
 use self::host::{hints, service};
 #[cfg(feature = "admin")]
 pub(crate) use self::inspect::metrics;
-#[cfg(feature = "store")]
 pub use self::inspect::pending::{MessageOrigin, PendingError, PendingMessage};
 #[cfg(feature = "simulation")]
 pub(crate) use self::inspect::simulation;
-#[cfg(all(feature = "admin", feature = "store"))]
+#[cfg(feature = "admin")]
 pub(crate) use self::inspect::states;
 pub use self::pdu::query::{Cursor, ParseCursorError, Query};
 pub use self::routing::reference::EntityRef;
-#[cfg(feature = "store")]
 use self::runtime::schedules::ScheduleList;
 use self::runtime::{MovedTimers, QueuedTell};
-#[cfg(feature = "store")]
 pub use self::storage::request::GaveUp;
 #[doc(hidden)]
 #[expect(deprecated, reason = "released programs use this path")]
 pub use crate::node::Entity;
 pub use crate::node::EntityId;
 use crate::node::Peers;
-#[cfg(feature = "store")]
 pub use crate::node::actor::staged::StoredMessage;
 use crate::node::hooks::ServicePlan;
 #[doc(no_inline)]
@@ -89,7 +79,6 @@ pub(super) const SERVICE: ServicePlan = ServicePlan {
     allowed_senders: Peers::Members,
     start: |core, cluster| {
         let acceptor = service::start(core, cluster);
-        #[cfg(feature = "store")]
         inspect::backlog::start(core);
         acceptor
     },
@@ -114,7 +103,6 @@ pub(super) const DUE_HINTS: ServicePlan = ServicePlan {
 };
 
 /// The service that passes on the hints of clients.
-#[cfg(feature = "store")]
 pub(super) const RELAYED_HINTS: ServicePlan = ServicePlan {
     path: Some(hints::RELAY_PATH),
     codecs: codecs![hints::RelayedDue],
@@ -123,7 +111,6 @@ pub(super) const RELAYED_HINTS: ServicePlan = ServicePlan {
 };
 
 /// The service through which hosts compare their declared schedules.
-#[cfg(feature = "store")]
 pub(super) const SCHEDULES: ServicePlan = ServicePlan {
     path: Some(schedules::PATH),
     codecs: codecs![schedules::ScheduleQuery, ScheduleList],
@@ -140,7 +127,6 @@ pub(super) const IDEMPOTENT_ASKS: ServicePlan = ServicePlan {
 };
 
 /// The service that receives hints about cancelled tasks.
-#[cfg(feature = "store")]
 pub(super) const CANCELLATION_HINTS: ServicePlan = ServicePlan {
     path: Some(hints::CANCELLED_PATH),
     codecs: codecs![hints::TaskCancelled],
@@ -157,7 +143,6 @@ pub(super) const STATE_READS: ServicePlan = ServicePlan {
 };
 
 /// The service through which hosts edit states at their owners.
-#[cfg(feature = "store")]
 pub(super) const STATE_EDITS: ServicePlan = ServicePlan {
     path: Some(host::edits::PATH),
     codecs: codecs![pdu::states::Edit, pdu::states::EditAnswer],
@@ -166,7 +151,6 @@ pub(super) const STATE_EDITS: ServicePlan = ServicePlan {
 };
 
 /// The service through which hosts erase entities at their owners.
-#[cfg(feature = "store")]
 pub(super) const ERASURES: ServicePlan = ServicePlan {
     path: Some(host::edits::ERASURE_PATH),
     codecs: codecs![pdu::states::Erase],

@@ -41,7 +41,6 @@ pub(crate) struct FingerprintedAsk {
 /// An [`AskOnce`], with or without a fingerprint.
 pub(crate) trait IdempotentAsk: RemoteMessage + Sync {
     fn ask(&self) -> &AskOnce;
-    #[cfg(feature = "store")]
     fn into_parts(self) -> (AskOnce, Option<Fingerprint>);
 }
 
@@ -93,7 +92,6 @@ impl IdempotentAsk for AskOnce {
         self
     }
 
-    #[cfg(feature = "store")]
     fn into_parts(self) -> (AskOnce, Option<Fingerprint>) {
         (self, None)
     }
@@ -104,7 +102,6 @@ impl IdempotentAsk for FingerprintedAsk {
         &self.ask
     }
 
-    #[cfg(feature = "store")]
     fn into_parts(self) -> (AskOnce, Option<Fingerprint>) {
         (self.ask, Some(self.fingerprint))
     }

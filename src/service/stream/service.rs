@@ -40,7 +40,7 @@ pub(super) fn start(core: &Arc<Core>, _: &Cluster) -> Option<Box<dyn Acceptor>> 
 
 /// Answers an ask with a new stream.
 pub(super) fn open(core: &Core, asker: ReplyTo) -> Result<Arc<Producer>, ReplyError> {
-    #[cfg(all(feature = "entities", feature = "store"))]
+    #[cfg(feature = "entities")]
     if asker.is_recording() {
         asker.fail_with("a stream cannot be stored as the reply to `ask_once` or a request");
         return Err(ReplyError::Nobody);

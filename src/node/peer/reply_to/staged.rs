@@ -39,7 +39,6 @@ impl ReplyTo {
     /// Encodes a reply immediately, and sends the reply after the commit.
     #[cold]
     pub(super) fn stage_reply<R: RemoteMessage>(mut self, reply: &R) -> Result<(), TellError> {
-        #[cfg(feature = "store")]
         if let Some(recorder) = &self.0.recorder {
             return recorder.record(reply);
         }
@@ -68,7 +67,6 @@ impl ReplyTo {
         wire_name: &str,
         payload: &[u8],
     ) -> Result<(), TellError> {
-        #[cfg(feature = "store")]
         if let Some(recorder) = &self.0.recorder {
             return recorder.record_encoded(Ok((wire_name.to_owned(), payload.to_vec())));
         }

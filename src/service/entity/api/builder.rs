@@ -14,7 +14,6 @@ use crate::service::entity::error::EntitiesError;
 use crate::service::entity::host::inbox::{Inbox, InboxTarget};
 use crate::service::entity::runtime::factory::EntityFactory;
 use crate::service::entity::runtime::{Message, Slot, Wrap};
-#[cfg(feature = "store")]
 use crate::service::journal::Store;
 use crate::service::takeover::Takeover;
 
@@ -175,7 +174,6 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// be [remembered](Self::remembered).
     ///
     /// [`PersistentEntity`]: crate::entity::PersistentEntity
-    #[cfg(feature = "store")]
     pub fn persist_in(mut self, store: &Store) -> Self {
         self.options.store = Some(store.clone());
         self
@@ -191,7 +189,6 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     ///
     /// The key of an entity is stored before its first message is handled. An entity that panics,
     /// stops or fails to start is restarted, with a backoff from 1 s to 30 s.
-    #[cfg(feature = "store")]
     pub fn remembered(mut self) -> Self {
         // A task has no state to remember, and resumes anyway.
         self.options.is_remembered = !self.options.turns.is_task;
@@ -233,7 +230,6 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     ///
     /// A takeover requires more than half of the members, so the cluster needs at least three
     /// members. All hosts should use the same value.
-    #[cfg(feature = "store")]
     pub fn takes_over_after(mut self, time: Duration) -> Self {
         self.options.takes_over_after = Some(time);
         self

@@ -6,17 +6,14 @@ use std::sync::Arc;
 
 use super::builder::EntitiesBuilder;
 use crate::format::Usage;
-#[cfg(feature = "store")]
 use crate::node::core::Core;
 use crate::node::gate::{Gate, Pass};
 use crate::node::mailbox::received;
 use crate::node::{Actor, Context, Encoded, Node, Received};
 use crate::service::entity::host::inbox::{Inbox, InboxTarget};
 use crate::service::entity::pdu::to_untyped;
-#[cfg(feature = "store")]
 use crate::service::entity::runtime::conversion::{Convert, Loaded};
 use crate::service::entity::runtime::factory::{EntityFactory, StateCodec};
-#[cfg(feature = "store")]
 use crate::service::entity::runtime::indexes::Index;
 use crate::service::entity::runtime::indexes::MAX_VALUES;
 use crate::service::entity::runtime::{AnyActor, Message, Slot, Wrap};
@@ -140,7 +137,6 @@ impl Node {
         handler: H,
     ) -> EntitiesBuilder<Received, impl Actor<Received> + use<H>> {
         let handler = Arc::new(handler);
-        #[cfg(feature = "store")]
         let index_names = handler.index_names();
         let codec = Some(state_codec(&handler, &initial));
         let new = move |_| Hosted::new(&handler, initial.clone());
@@ -156,7 +152,6 @@ impl Node {
         };
         let mut builder = EntitiesBuilder::<_, Hosted<H>>::with_defaults(self, kind, factory);
         builder.options.accepted.push((TypeId::of::<Received>(), Box::new(accept)));
-        #[cfg(feature = "store")]
         for (place, name) in index_names.into_iter().enumerate() {
             let values = move |state: &dyn Any| {
                 state.downcast_ref::<EncodedState>()?.index_values.get(place)?.clone()
@@ -191,7 +186,6 @@ impl<H: EncodedEntity> Actor<Received> for Hosted<H> {
     }
 }
 
-#[cfg_attr(not(feature = "store"), expect(unused_variables, reason = "only a store has readers"))]
 fn state_codec<H: EncodedEntity>(handler: &Arc<H>, initial: &Encoded) -> StateCodec {
     let names = Some(handler.state_names()).filter(|names| !names.is_empty());
     let unpacker = Arc::clone(handler);
@@ -206,17 +200,12 @@ fn state_codec<H: EncodedEntity>(handler: &Arc<H>, initial: &Encoded) -> StateCo
         check_stored: |_, _| Ok(()),
         #[cfg(feature = "admin")]
         format: || "",
-        #[cfg(feature = "store")]
         check_format: |_| {},
         state: Box::new(|actor| &actor.get::<Hosted<H>>().state),
         previous_state: |actor| Some(actor.get::<Hosted<H>>().previous.as_deref()? as &dyn Any),
-        #[cfg(feature = "store")]
         state_type: TypeId::of::<EncodedState>(),
-        #[cfg(feature = "store")]
         transcode: |_, _, _| None,
-        #[cfg(feature = "store")]
         convert: Some(converter(Arc::clone(handler))),
-        #[cfg(feature = "store")]
         wire_names: names.unwrap_or_else(|| vec![initial.wire_name.clone()]),
         restore: Box::new(|actor, _, state| {
             actor.get_mut::<Hosted<H>>().state = state.clone().into();
@@ -225,13 +214,11 @@ fn state_codec<H: EncodedEntity>(handler: &Arc<H>, initial: &Encoded) -> StateCo
     }
 }
 
-#[cfg(feature = "store")]
 fn converter<H: EncodedEntity>(handler: Arc<H>) -> Box<Convert> {
     Box::new(move |core, stored, name| Box::pin(convert(Arc::clone(&handler), core, stored, name)))
 }
 
 /// Passes the states whose schema hashes match to the handler.
-#[cfg(feature = "store")]
 async fn convert<H: EncodedEntity>(
     handler: Arc<H>,
     core: &Core,

@@ -8,7 +8,6 @@ use crate::service::entity::host::handoff;
 use crate::service::entity::host::kind::Kind;
 use crate::service::entity::host::service::KindRegistry;
 use crate::service::entity::runtime::EntityRuntime;
-#[cfg(feature = "store")]
 use crate::service::journal::Store;
 use crate::service::singleton::Singleton;
 
@@ -55,7 +54,6 @@ pub struct Entities {
     pub(super) runtime: Option<Arc<EntityRuntime>>,
     pub(super) coordinator: Singleton,
     /// The store that the builder was given, even if this node is not a host.
-    #[cfg(feature = "store")]
     pub(super) store: Option<Store>,
 }
 

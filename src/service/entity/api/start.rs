@@ -5,10 +5,8 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-#[cfg(feature = "store")]
 use tokio_util::sync::CancellationToken;
 
-#[cfg(feature = "store")]
 use super::durable_options::DurableOptions;
 use super::entities::Entities;
 use crate::node::core::Core;
@@ -18,29 +16,24 @@ use crate::node::{Mailbox, Node, Peers, RegisterError};
 use crate::path::ActorPath;
 use crate::service::entity::error::EntitiesError;
 use crate::service::entity::host::coordinator;
-#[cfg(feature = "store")]
 use crate::service::entity::host::delivery::KnownHosts;
 use crate::service::entity::host::idempotent_inbox::IdempotentInbox;
 use crate::service::entity::host::inbox::InboxTarget;
 use crate::service::entity::host::kind::Kind;
 use crate::service::entity::host::read_inbox::ReadInbox;
-#[cfg(feature = "store")]
 use crate::service::entity::host::reader::Reader;
 use crate::service::entity::host::service::KindRegistry;
-#[cfg(all(feature = "store", feature = "testkit"))]
+#[cfg(feature = "testkit")]
 use crate::service::entity::host::timetable;
-#[cfg(feature = "store")]
 use crate::service::entity::host::{delivery, standby};
 use crate::service::entity::ids::MAX_SHARDS;
 use crate::service::entity::pdu::{AskOnce, FingerprintedAsk};
-#[cfg(feature = "store")]
 use crate::service::entity::runtime::dispatcher::Dispatcher;
 use crate::service::entity::runtime::factory::EntityFactory;
 use crate::service::entity::runtime::idle::IdleTracker;
 use crate::service::entity::runtime::{EntityRuntime, QueueLimits, RuntimeConfig, TurnOptions};
 use crate::service::entity::storage::persistence::EntityStore;
 use crate::service::group::topic::Selector;
-#[cfg(feature = "store")]
 use crate::service::journal::{DeliveryRegistry, Store};
 use crate::service::singleton::SingletonError;
 use crate::service::takeover::Takeover;
@@ -56,13 +49,10 @@ pub(super) struct KindOptions {
     pub(super) idle: IdleTracker,
     pub(super) max_queued: usize,
     pub(super) from: Option<Peers>,
-    #[cfg(feature = "store")]
     pub(super) store: Option<Store>,
     pub(super) takes_over_after: Option<Duration>,
     pub(super) takeover: Takeover,
-    #[cfg(feature = "store")]
     pub(super) is_remembered: bool,
-    #[cfg(feature = "store")]
     pub(super) durable: DurableOptions,
     pub(super) turns: TurnOptions,
     pub(super) accepted: Vec<(TypeId, AcceptorFactory)>,
@@ -74,7 +64,6 @@ type AcceptorFactory = Box<dyn FnOnce(&InboxTarget) -> Box<dyn Acceptor> + Send>
 struct Storage {
     store: Option<EntityStore>,
     /// The dispatcher of stored messages, if there is a store.
-    #[cfg(feature = "store")]
     dispatcher: Option<Arc<Dispatcher>>,
     /// The ID of the store, or 0 without a store.
     store_id: u128,
@@ -86,14 +75,7 @@ struct Storage {
 
 impl Storage {
     fn in_memory(idle: IdleTracker) -> Self {
-        Self {
-            store: None,
-            #[cfg(feature = "store")]
-            dispatcher: None,
-            store_id: 0,
-            has_file: false,
-            idle,
-        }
+        Self { store: None, dispatcher: None, store_id: 0, has_file: false, idle }
     }
 }
 
@@ -108,13 +90,10 @@ impl KindOptions {
             idle: IdleTracker::default(),
             max_queued: 65_536,
             from: None,
-            #[cfg(feature = "store")]
             store: None,
             takes_over_after: None,
             takeover: Takeover::Quick,
-            #[cfg(feature = "store")]
             is_remembered: false,
-            #[cfg(feature = "store")]
             durable: DurableOptions::default(),
             turns: TurnOptions::default(),
             accepted: Vec::new(),
@@ -126,7 +105,6 @@ impl KindOptions {
         if !self.shards.is_power_of_two() || !(16..=MAX_SHARDS).contains(&self.shards) {
             return Err(EntitiesError::Shards { shards: self.shards });
         }
-        #[cfg(feature = "store")]
         if (self.takes_over_after.is_some()
             || self.is_remembered
             || self.turns.is_task
@@ -136,11 +114,9 @@ impl KindOptions {
         {
             return Err(EntitiesError::NotKept { kind: self.kind });
         }
-        #[cfg(feature = "store")]
         if self.store.as_ref().is_some_and(|store| store.backend().check_not_read_only().is_err()) {
             return Err(EntitiesError::ReadOnlyStore { kind: self.kind });
         }
-        #[cfg(feature = "store")]
         self.durable.check(&self.kind, self.store.as_ref(), |message_type| {
             self.accepted.iter().any(|(accepted, _)| *accepted == message_type)
         })?;
@@ -152,7 +128,6 @@ impl KindOptions {
         *kind.placement.lock() = selector.to_string();
         *kind.takeover.lock() = self.takeover;
         let takes_over_after = self.takes_over_after;
-        #[cfg(feature = "store")]
         let store = self.store.clone();
         let runtime = if selector.includes(kinds.cluster.profile()) {
             Some(self.host(&kind, &kinds, path)?)
@@ -168,14 +143,7 @@ impl KindOptions {
         // Update the routing table now, so that this node immediately knows that the kind has a
         // host.
         kinds.poll_kind(&core, &kind);
-        Ok(Entities {
-            node: node.downgrade(),
-            kind,
-            runtime,
-            coordinator,
-            #[cfg(feature = "store")]
-            store,
-        })
+        Ok(Entities { node: node.downgrade(), kind, runtime, coordinator, store })
     }
 
     /// Makes this node a host of the kind.
@@ -187,7 +155,6 @@ impl KindOptions {
     ) -> Result<Arc<EntityRuntime>, EntitiesError> {
         let core = Arc::clone(self.node.core());
         let full_path = path.at(core.address())?;
-        #[cfg(feature = "store")]
         let lease =
             self.store.as_ref().filter(|store| store.capabilities().is_shared).map(Store::leases);
         let inbox = self.take_inbox_options();
@@ -199,11 +166,9 @@ impl KindOptions {
 
         let stopped = core.tasks.interrupted.child_token();
         kind.host(&core, offer, has_file, Arc::clone(&runtime), stopped.clone().drop_guard());
-        #[cfg(feature = "store")]
         if runtime.dispatcher().is_some() {
             spawn_delivery(&core, kind, &runtime, stopped.clone());
         }
-        #[cfg(feature = "store")]
         if let Some(lease) = lease {
             let monitor = standby::Monitor {
                 core,
@@ -221,13 +186,11 @@ impl KindOptions {
         InboxOptions {
             accepted: mem::take(&mut self.accepted),
             from: self.from.take(),
-            #[cfg(feature = "store")]
             is_readable: self.durable.is_readable,
         }
     }
 
     /// Prepares the storage of the entities from the options that concern it.
-    #[cfg(feature = "store")]
     fn take_storage(&mut self, core: &Arc<Core>, kind: &Kind) -> Storage {
         let mut idle = mem::take(&mut self.idle);
         let Some(store) = self.store.take() else { return Storage::in_memory(idle) };
@@ -255,13 +218,7 @@ impl KindOptions {
         Storage { store: Some(store), dispatcher: Some(dispatcher), store_id, has_file, idle }
     }
 
-    #[cfg(not(feature = "store"))]
-    fn take_storage(&mut self, _core: &Arc<Core>, _kind: &Kind) -> Storage {
-        Storage::in_memory(mem::take(&mut self.idle))
-    }
-
     /// Checks the format of the stored state, or warns if the store would receive no state.
-    #[cfg(feature = "store")]
     fn check_state_codec(&self, core: &Arc<Core>, kind: &Kind) {
         if let Some(codec) = &self.factory.codec {
             (codec.check_format)(core);
@@ -289,7 +246,6 @@ impl KindOptions {
             path,
             factory: self.factory,
             store: storage.store,
-            #[cfg(feature = "store")]
             dispatcher: storage.dispatcher,
             turns: self.turns,
             shard_count: self.shards,
@@ -298,7 +254,6 @@ impl KindOptions {
         };
         let membership = Arc::clone(&kinds.membership);
         let runtime = EntityRuntime::new(core, membership, Arc::clone(&kinds.queued_bytes), config);
-        #[cfg(feature = "store")]
         if self.is_remembered {
             runtime.remember();
         }
@@ -310,7 +265,6 @@ impl KindOptions {
 struct InboxOptions {
     accepted: Vec<(TypeId, AcceptorFactory)>,
     from: Option<Peers>,
-    #[cfg(feature = "store")]
     is_readable: bool,
 }
 
@@ -328,14 +282,11 @@ impl InboxOptions {
             kind: Arc::clone(kind),
             runtime: Arc::clone(runtime),
         };
-        #[cfg(feature = "store")]
         let reads = if self.is_readable {
             ReadInbox::Readable(Reader::new(target.clone()))
         } else {
             ReadInbox::Private
         };
-        #[cfg(not(feature = "store"))]
-        let reads = ReadInbox::Private;
         let acceptors = acceptors(self.accepted, target, reads);
         let registered = core.register(path, acceptors, WhenFull::HoldBack, self.from);
         let (registration, _) = registered.map_err(|error| match error {
@@ -349,7 +300,6 @@ impl InboxOptions {
 }
 
 /// Spawns the task that delivers the kind's stored messages until `stopped` is cancelled.
-#[cfg(feature = "store")]
 fn spawn_delivery(
     core: &Arc<Core>,
     kind: &Arc<Kind>,
@@ -379,7 +329,6 @@ fn acceptors(
 }
 
 /// The default idle timeout of a persistent entity.
-#[cfg(feature = "store")]
 const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The maximum number of queued bytes per entity.
 const MAX_QUEUE_BYTES: usize = 16 * 1024 * 1024;

@@ -50,7 +50,7 @@ pub(crate) async fn run(core: Arc<Core>, kind: Arc<Kind>, runtime: Arc<EntityRun
         () = dispatcher.dispatch(&messages.core, store, &runtime) => {}
         () = schedules::compare(&kind, dispatcher, &messages) => {}
         () = clock_correction::run(&messages, clock, backoff) => {}
-        () = receipts::expire(&messages.core, &messages.store, clock, *keep_replies) => {}
+        () = receipts::expire(&messages.store, clock, *keep_replies) => {}
         () = indexer::run(&states, clock) => {}
     }
 }

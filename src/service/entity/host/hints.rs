@@ -28,7 +28,6 @@ impl RemoteMessage for Due {
 
 /// Asks a client's gateway to pass a hint on to the owner. Sent only to peers that list this
 /// manifest.
-#[cfg(feature = "store")]
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RelayedDue {
     kind: String,
@@ -36,27 +35,23 @@ pub(crate) struct RelayedDue {
     due: u64,
 }
 
-#[cfg(feature = "store")]
 impl RemoteMessage for RelayedDue {
     const MANIFEST: &'static str = "tellwire.v1.RelayedDue";
     type Codec = Bincode;
 }
 
 /// Announces the cancellation of a task. Sent only to peers that list this manifest.
-#[cfg(feature = "store")]
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct TaskCancelled {
     kind: String,
     key: String,
 }
 
-#[cfg(feature = "store")]
 impl RemoteMessage for TaskCancelled {
     const MANIFEST: &'static str = "tellwire.v1.TaskCancelled";
     type Codec = Bincode;
 }
 
-#[cfg(feature = "store")]
 impl TaskCancelled {
     fn apply(&self, kinds: &KindRegistry) -> Option<()> {
         crate::service::entity::ids::check_key(&self.key).ok()?;
@@ -67,14 +62,12 @@ impl TaskCancelled {
 }
 
 /// Starts the service that receives hints about cancelled tasks.
-#[cfg(feature = "store")]
 pub(crate) fn start_cancellations(core: &Arc<Core>, _: &Cluster) -> Option<Box<dyn Acceptor>> {
     let kinds: Arc<KindRegistry> = core.slots.get()?;
     hooks::service_acceptor(&kinds, |kinds, hint: TaskCancelled, _, _| _ = hint.apply(kinds))
 }
 
 /// Starts the service that passes on the hints of clients.
-#[cfg(feature = "store")]
 pub(crate) fn start_relay(core: &Arc<Core>, _: &Cluster) -> Option<Box<dyn Acceptor>> {
     let kinds: Arc<KindRegistry> = core.slots.get()?;
     hooks::service_acceptor(&kinds, |kinds, hint: RelayedDue, _, _| {
@@ -97,7 +90,6 @@ pub(crate) fn start(core: &Arc<Core>, _: &Cluster) -> Option<Box<dyn Acceptor>> 
 }
 
 /// Notifies the owner of an entity that a committed message is due at the time `due`.
-#[cfg(feature = "store")]
 pub(crate) fn notify_owner(core: &Arc<Core>, kind: &str, key: &str, due: u64) {
     let kind = core.slots.get::<KindRegistry>().and_then(|kinds| kinds.known_kind(kind));
     let Some(kind) = kind else { return };
@@ -117,7 +109,6 @@ pub(crate) fn notify_owner(core: &Arc<Core>, kind: &str, key: &str, due: u64) {
 }
 
 /// Notifies the owner of a task that its cancellation is committed.
-#[cfg(feature = "store")]
 pub(crate) fn notify_cancelled(core: &Arc<Core>, kind: &str, key: &str) {
     let Some(kinds) = core.slots.get::<KindRegistry>() else { return };
     let hint = TaskCancelled { kind: kind.to_owned(), key: key.to_owned() };
@@ -127,7 +118,6 @@ pub(crate) fn notify_cancelled(core: &Arc<Core>, kind: &str, key: &str) {
     }
 }
 
-#[cfg(feature = "store")]
 fn remote_owner(
     core: &Core,
     kind: &super::kind::Kind,
@@ -137,7 +127,6 @@ fn remote_owner(
     owner.filter(|owner| owner != core.address())
 }
 
-#[cfg(feature = "store")]
 fn send<M: RemoteMessage>(core: &Arc<Core>, path: &str, to: &crate::address::Address, hint: &M) {
     let is_listed = core.peers.view(to, |peer| peer.negotiation.lists::<M>());
     // Anything else would turn the hint into a dead letter.
@@ -149,10 +138,8 @@ fn send<M: RemoteMessage>(core: &Arc<Core>, path: &str, to: &crate::address::Add
 }
 
 /// The path of the service that passes on the hints of clients.
-#[cfg(feature = "store")]
 pub(crate) const RELAY_PATH: &str = "/system/entity-due-relay";
 /// The path of the service that receives hints about cancelled tasks.
-#[cfg(feature = "store")]
 pub(crate) const CANCELLED_PATH: &str = "/system/entity-cancelled";
 /// The path of the service that receives hints.
 pub(crate) const PATH: &str = "/system/entity-due";

@@ -22,7 +22,6 @@ impl<A: IdempotentAsk> Mailbox<A> for IdempotentInbox {
             return Ok(());
         }
         match self.0.route(&mut envelope) {
-            #[cfg(feature = "store")]
             Destination::Local { shard, key } if self.0.runtime.store().is_some() => {
                 self.enqueue(shard, &key, Delivery::new(ask, envelope));
             }
@@ -47,7 +46,6 @@ impl<A: IdempotentAsk> Mailbox<A> for IdempotentInbox {
     }
 }
 
-#[cfg(feature = "store")]
 impl IdempotentInbox {
     fn enqueue(
         &self,

@@ -1,10 +1,8 @@
 //! The inbox for reads of states.
 
-#[cfg(feature = "store")]
 use std::sync::Arc;
 
 use super::inbox::refuse;
-#[cfg(feature = "store")]
 use super::reader::Reader;
 use crate::event::Reason;
 use crate::node::{Delivery, Mailbox, Refused};
@@ -15,7 +13,6 @@ use crate::service::entity::pdu::states::{Read, ReadAnswer, Refusal};
 /// The mailbox of a kind for [`Read`].
 pub(crate) enum ReadInbox {
     Private,
-    #[cfg(feature = "store")]
     Readable(Arc<Reader>),
 }
 
@@ -33,7 +30,6 @@ impl Mailbox<Read> for ReadInbox {
                     asker.reply_from_service(&answer);
                 }
             }
-            #[cfg(feature = "store")]
             Self::Readable(reader) => reader.accept(read, envelope),
         }
         Ok(())

@@ -4,19 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-#[cfg(feature = "store")]
 use super::pending::PendingError;
 use crate::address::Address;
 use crate::node::Node;
 use crate::node::core::Core;
 use crate::service::entity::host::kind::Kind;
 use crate::service::entity::host::service::KindRegistry;
-#[cfg(feature = "store")]
 use crate::service::entity::host::stored::PendingMessages;
 use crate::service::entity::ids::PREFIX;
 pub(crate) use crate::service::entity::ids::check_key;
 use crate::service::entity::pdu::states::Read;
-#[cfg(feature = "store")]
 use crate::service::journal::DeliveryRegistry;
 use crate::service::routing::RouteError;
 use crate::service::state::service::StateService;
@@ -41,7 +38,6 @@ pub(crate) struct KindMetrics {
 }
 
 /// The outcomes of a kind's stored messages on this node, and the parked messages in its store.
-#[cfg_attr(not(feature = "store"), allow(dead_code, reason = "stored messages need a store"))]
 #[derive(Default)]
 pub(crate) struct StoredMetrics {
     pub(crate) delivered: u64,
@@ -115,7 +111,6 @@ pub(super) fn hosted_kind(core: &Arc<Core>, kind: &str) -> Option<Arc<Kind>> {
 
 /// Finds the stored messages of a kind in this node's stores, even if the kind has no host. Returns
 /// `None` if the kind is neither known to be persistent nor has any stored messages.
-#[cfg(feature = "store")]
 pub(crate) async fn pending_messages(
     core: Arc<Core>,
     kind: &str,
@@ -137,7 +132,6 @@ pub(crate) async fn pending_messages(
 }
 
 impl Kind {
-    #[cfg(feature = "store")]
     fn stored_metrics(&self, core: &Core) -> Option<StoredMetrics> {
         let parked = crate::service::entity::storage::parked::parked_count(core, &self.name);
         let Some(dispatcher) = self.runtime().and_then(|runtime| runtime.dispatcher().cloned())
@@ -155,11 +149,6 @@ impl Kind {
             repeated: counters.repeated.load(Relaxed),
             running_tasks: dispatcher.tasks.as_ref().map_or(0, |tasks| tasks.count() as u64),
         })
-    }
-
-    #[cfg(not(feature = "store"))]
-    fn stored_metrics(&self, _: &Core) -> Option<StoredMetrics> {
-        None
     }
 
     fn metrics(&self, core: &Core) -> KindMetrics {

@@ -4,11 +4,9 @@
 //! therefore sees one state of an unknown type, and continues with the next page.
 
 use super::Payload;
-#[cfg(feature = "store")]
 use super::states::{ReadAnswer, Row, Versioned};
 use crate::codec::DecodeError;
 
-#[cfg(feature = "store")]
 impl ReadAnswer {
     /// Replaces each state that does not fit into a message of `limit` bytes with a stand-in. A
     /// page with several states already fits.
@@ -36,7 +34,6 @@ impl Payload {
         Err(DecodeError::TooLarge { size, limit })
     }
 
-    #[cfg(feature = "store")]
     fn omit_unless_fits(&mut self, other_bytes: usize, limit: usize) {
         self.fit_format(limit);
         let size = self.bytes.0.len();
@@ -53,5 +50,4 @@ impl Payload {
 const FORMAT: &str = "omitted:tellwire.v1.StateTooLarge";
 
 /// An upper bound for the tags, lengths and version in an answer with one state, in bytes.
-#[cfg(feature = "store")]
 const ANSWER_OVERHEAD: usize = 24;

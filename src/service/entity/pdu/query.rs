@@ -186,7 +186,6 @@ impl Query {
 
 impl Selection {
     /// Returns whether the query has an option that only applies to an index, but no index.
-    #[cfg(feature = "store")]
     pub(crate) fn lacks_index(&self) -> bool {
         self.index.is_none()
             && (self.is_reversed || !self.start.is_empty() || self.end != [ABOVE_TEXT])

@@ -74,7 +74,6 @@ pub(crate) struct Row {
 }
 
 /// A change that a host asks the owner of an entity to make between two turns.
-#[cfg(feature = "store")]
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Edit {
     pub(crate) kind: String,
@@ -82,7 +81,6 @@ pub(crate) struct Edit {
     pub(crate) action: Action,
 }
 
-#[cfg(feature = "store")]
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Action {
     /// Briefly starts no turn, so that a `Replace` can succeed on a busy entity.
@@ -102,7 +100,6 @@ pub(crate) enum Action {
 }
 
 /// A purge that also detaches the requests and tasks that the entity has sent.
-#[cfg(feature = "store")]
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Erase {
     pub(crate) kind: String,
@@ -110,7 +107,6 @@ pub(crate) struct Erase {
     pub(crate) version: Option<u64>,
 }
 
-#[cfg(feature = "store")]
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum EditAnswer {
     Done,
@@ -140,19 +136,16 @@ impl RemoteMessage for ReadAnswer {
     type Codec = Bincode;
 }
 
-#[cfg(feature = "store")]
 impl RemoteMessage for Edit {
     const MANIFEST: &'static str = "tellwire.v1.Edit";
     type Codec = Bincode;
 }
 
-#[cfg(feature = "store")]
 impl RemoteMessage for Erase {
     const MANIFEST: &'static str = "tellwire.v1.Erase";
     type Codec = Bincode;
 }
 
-#[cfg(feature = "store")]
 impl RemoteMessage for EditAnswer {
     const MANIFEST: &'static str = "tellwire.v1.EditAnswer";
     type Codec = Bincode;

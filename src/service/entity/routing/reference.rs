@@ -108,7 +108,6 @@ impl EntityRef {
 
     /// Returns the ID of the store that the kind's hosts use, if known. Hosts without a store have
     /// the ID 0.
-    #[cfg(feature = "store")]
     pub(crate) fn store_id(&self) -> Option<u128> {
         let routes = self.router.as_ref()?.routes.read();
         let announced = routes.file.as_ref().map(|file| file.store);

@@ -63,7 +63,6 @@ impl Router {
     }
 
     /// Returns the ID of the store that the cluster uses for this kind, if this node knows it.
-    #[cfg(feature = "store")]
     pub(crate) fn store_in_use(&self) -> Option<u128> {
         let routes = self.routes.read();
         routes.file.as_ref().map(|file| file.store).or(routes.database.map(|database| database.0))

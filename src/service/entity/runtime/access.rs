@@ -35,7 +35,6 @@ impl Access {
         else {
             return Ok(Stored { state: None, version: Version::NONE });
         };
-        #[cfg(feature = "store")]
         if let Some(dispatcher) = &self.runtime.dispatcher {
             store.synchronize(&dispatcher.clock).await?;
         }
@@ -49,7 +48,6 @@ impl Access {
         let result = self.in_current_epoch(write).await;
         self.runtime.has_committed.fetch_or(result.is_ok(), Ordering::Relaxed);
         // A failed commit may have been stored too.
-        #[cfg(feature = "store")]
         if commit.state.is_some() {
             self.wake_observers();
         }

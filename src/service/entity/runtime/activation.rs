@@ -51,7 +51,6 @@ impl Task {
     }
 
     /// Activates a remembered entity, unless the entity has been forgotten.
-    #[cfg(feature = "store")]
     pub(super) async fn activate_if_stored(&mut self, cx: &mut Context) {
         // No message is waiting for the error. The failure is reported with the restart.
         drop(self.activate_if(cx, |stored| stored.state.is_some()).await);
@@ -185,7 +184,6 @@ impl EntityRuntime {
 
     /// Returns whether an entity is stored on creation, even with its initial state.
     fn stores_keys(&self) -> bool {
-        #[cfg(feature = "store")]
         if self.remembered.get().is_some() {
             return true;
         }

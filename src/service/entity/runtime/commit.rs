@@ -124,7 +124,6 @@ impl Pipeline {
     }
 
     /// Calls `waiter` when all turns so far are committed, or have failed.
-    #[cfg(feature = "store")]
     pub(super) fn push_waiter(&mut self, waiter: Waiter) {
         match &self.error {
             Some(error) => waiter(Err(error)),
@@ -218,7 +217,6 @@ impl Batch {
         match &result {
             Ok(()) => {
                 access.change_timers(mem::take(&mut self.timers));
-                #[cfg(feature = "store")]
                 access.announce(mem::take(&mut self.writes));
             }
             Err(error) => access.log_commit_failure(error),

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use tokio::sync::futures::Notified;
 
 use super::EntityRuntime;
-#[cfg(feature = "store")]
 use super::dispatcher::{Dispatcher, Ticket};
 use super::gate::{Poll, Queues, Stage};
 use super::message::{BoxedMessage, record_lost_messages};
@@ -25,7 +24,6 @@ use crate::node::core::Core;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::{Encoded, Envelope, RemoteRef, ReplyTo, TellError};
 use crate::service::entity::ids::{NOT_HERE, shard_of};
-#[cfg(feature = "store")]
 use crate::service::entity::storage::persistence::EntityStore;
 use crate::service::entity::storage::persistence::Version;
 use crate::service::watch::Terminated;
@@ -56,9 +54,7 @@ impl EntityRuntime {
             self.open_shard(&core, *shard, *epoch, arrival);
         }
         self.progress.notify_waiters();
-        #[cfg(feature = "store")]
         self.activate_remembered(&core, shards);
-        #[cfg(feature = "store")]
         if let Some(dispatcher) = &self.dispatcher {
             dispatcher.open(shards);
         }
@@ -87,7 +83,6 @@ impl EntityRuntime {
         let mut guard = self.lock_shard(shard);
         let Some(local) = guard.as_mut().filter(|local| !local.gate.is_closed()) else { return };
         local.gate.close(queues, now());
-        #[cfg(feature = "store")]
         if let Some(dispatcher) = &self.dispatcher {
             dispatcher.release_marks(shard);
         }
@@ -183,7 +178,6 @@ impl EntityRuntime {
     pub(crate) fn end(&self, shards: &[(u16, u64)]) {
         for (shard, last_epoch) in shards {
             let Some(mut ended) = self.lock_shard(*shard).take() else { continue };
-            #[cfg(feature = "store")]
             if let Some(dispatcher) = &self.dispatcher {
                 dispatcher.end(*shard);
             }
@@ -239,7 +233,6 @@ impl EntityRuntime {
     /// Passivates idle entities, and restarts remembered entities.
     pub(crate) fn maintain(&self) {
         self.passivate_due(now());
-        #[cfg(feature = "store")]
         self.restart_remembered();
     }
 
@@ -257,19 +250,16 @@ impl EntityRuntime {
     }
 
     /// Returns the store of a persistent kind.
-    #[cfg(feature = "store")]
     pub(crate) fn store(&self) -> Option<&EntityStore> {
         self.store.as_ref()
     }
 
     /// Returns the dispatcher of a persistent kind.
-    #[cfg(feature = "store")]
     pub(crate) fn dispatcher(&self) -> Option<&Arc<Dispatcher>> {
         self.dispatcher.as_ref()
     }
 
     /// Wakes an entity to handle its due reminders and posts.
-    #[cfg(feature = "store")]
     pub(crate) fn deliver(&self, ticket: Ticket) {
         let key = Arc::clone(ticket.key());
         let shard = shard_of(&key, self.shard_count());
@@ -292,16 +282,13 @@ impl EntityRuntime {
     }
 
     /// Records that a stored message in `slot` is due at the given time.
-    #[cfg_attr(not(feature = "store"), expect(unused_variables, reason = "nothing is stored"))]
     pub(crate) fn hint(&self, slot: u16, due: u64) {
-        #[cfg(feature = "store")]
         if let Some(dispatcher) = &self.dispatcher {
             dispatcher.hint(slot, due);
         }
     }
 
     /// Returns whether a commit has succeeded since the last call.
-    #[cfg(feature = "store")]
     pub(crate) fn take_has_committed(&self) -> bool {
         self.has_committed.swap(false, Ordering::Relaxed)
     }
@@ -388,7 +375,6 @@ impl EntityRuntime {
             )
         });
         local.epoch = epoch;
-        #[cfg(feature = "store")]
         {
             local.opened_at = now();
         }

@@ -10,7 +10,6 @@ use crate::format;
 use crate::node::Received;
 use crate::node::actor::timers::TimerMessage;
 use crate::node::core::Core;
-#[cfg(feature = "store")]
 use crate::service::entity::pdu::Payload;
 
 /// One decoder for each accepted message type.
@@ -114,7 +113,6 @@ impl EntityRuntime {
 
     /// Decodes the first form of a message that the kind accepts. Returns the first error if there
     /// is no such form.
-    #[cfg(feature = "store")]
     pub(crate) fn decode_any(
         &self,
         core: &Core,

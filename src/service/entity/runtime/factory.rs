@@ -9,7 +9,6 @@ use parking_lot::Mutex;
 
 use super::indexes::Index;
 use super::{ActorVtable, AnyActor, BoxFuture};
-#[cfg(feature = "store")]
 use crate::codec::Encoding;
 use crate::codec::{CodecError, DecodeError, RemoteMessage};
 use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind};
@@ -18,7 +17,6 @@ use crate::format::{self, KeptFields, State, Usage};
 use crate::node::core::Core;
 use crate::node::stateful::{Stateful, StatefulFn};
 use crate::node::{Actor, Encoded, EntityId, RemoteRef, TellError};
-#[cfg(feature = "store")]
 use crate::service::entity::pdu::{Payload, encodings, wire_name};
 
 /// The factory and lifecycle functions for the entities of a kind.
@@ -33,7 +31,6 @@ pub(crate) struct EntityFactory {
     /// Stops an actor for which dropping is not enough.
     pub(crate) stop: Option<StopFn>,
     /// Returns whether an actor of another framework has stopped on its own.
-    #[cfg_attr(not(feature = "store"), expect(dead_code, reason = "only for remembered entities"))]
     pub(crate) has_stopped: Option<HasStopped>,
 }
 
@@ -123,31 +120,22 @@ pub(crate) struct StateCodec {
     /// Replaces the state of an actor with an earlier state, and keeps the rest of the actor.
     pub(crate) restore: Box<Restore>,
     /// Reports the type of the state if it is unsafe to store.
-    #[cfg(feature = "store")]
     pub(crate) check_format: fn(&Core),
     /// Returns this build's format of the state, which is empty without a Rust type.
     #[cfg(feature = "admin")]
-    #[cfg_attr(
-        not(feature = "store"),
-        expect(dead_code, reason = "only stored states are edited")
-    )]
     pub(crate) format: fn() -> &'static str,
     /// Returns the state of an actor, whose type is `state_type`.
     pub(crate) state: Box<StateOf>,
     /// Returns the state before the latest turn, if the actor has kept it because `unpack` cannot
     /// compute its index values.
     pub(crate) previous_state: fn(&AnyActor) -> Option<&dyn Any>,
-    #[cfg(feature = "store")]
     pub(crate) state_type: std::any::TypeId,
     /// The versions and encodings of the state, in order of preference.
-    #[cfg(feature = "store")]
     pub(crate) wire_names: Vec<String>,
     /// Converts a stored state into the first version and encoding that a reader accepts.
-    #[cfg(feature = "store")]
     pub(crate) transcode: fn(&Core, &Payload, &[String]) -> Option<Payload>,
     /// Decodes states of which `unpack` and `transcode` know nothing, because their type is defined
     /// in another language.
-    #[cfg(feature = "store")]
     pub(crate) convert: Option<Box<super::conversion::Convert>>,
 }
 
@@ -198,17 +186,12 @@ impl StateCodec {
             },
             #[cfg(feature = "admin")]
             format: format::of::<S>,
-            #[cfg(feature = "store")]
             check_format: crate::service::journal::check_stored_format::<S>,
             state: Box::new(move |actor| state(actor.get())),
             previous_state: |_| None,
-            #[cfg(feature = "store")]
             state_type: std::any::TypeId::of::<S>(),
-            #[cfg(feature = "store")]
             transcode: transcode::<S>,
-            #[cfg(feature = "store")]
             convert: None,
-            #[cfg(feature = "store")]
             wire_names: state_encodings::<S>().map(wire_name).collect(),
             restore: Box::new(move |actor, core, state| {
                 *state_mut(actor.get_mut()) = decode(core, state)?;
@@ -256,7 +239,6 @@ fn with_kept(mut state: Encoded, actor: &AnyActor) -> Encoded {
 }
 
 /// Returns the encodings of a state, which include JSON for a composite whose parts all have JSON.
-#[cfg(feature = "store")]
 fn state_encodings<S: RemoteMessage>() -> impl Iterator<Item = &'static Encoding<S>> {
     let has_json = |codec: &str, manifest: &str, _: Option<u64>| {
         codec == "json" || manifest.starts_with("tellwire.v1.")
@@ -267,7 +249,6 @@ fn state_encodings<S: RemoteMessage>() -> impl Iterator<Item = &'static Encoding
     encodings::<S>().chain(in_json)
 }
 
-#[cfg(feature = "store")]
 fn transcode<S: RemoteMessage>(
     core: &Core,
     stored: &Payload,

@@ -32,7 +32,6 @@ pub(crate) struct IdleTracker {
 
 impl IdleTracker {
     /// Sets the idle timeout, unless a timeout is already set.
-    #[cfg(feature = "store")]
     pub(crate) fn or_timeout(self, timeout: Duration) -> Self {
         Self { timeout: self.timeout.or(Some(timeout)), ..self }
     }
@@ -48,7 +47,6 @@ impl IdleTracker {
 
     /// Returns whether the entity limit is reached, so that no more remembered entities may be
     /// activated.
-    #[cfg(feature = "store")]
     pub(crate) fn is_full(&self) -> bool {
         self.max_entities.is_some_and(|limit| self.count() >= limit)
     }

@@ -20,7 +20,6 @@ type IndexFn = dyn Fn(&dyn Any) -> Option<Vec<String>> + Send + Sync;
 
 impl Index {
     /// Creates an index over states of type `S`.
-    #[cfg(feature = "store")]
     pub(crate) fn new<S: 'static, V: IntoIterator<Item = String>>(
         name: &str,
         values: impl Fn(&S) -> V + Send + Sync + 'static,

@@ -15,24 +15,16 @@
 mod access;
 mod activation;
 mod actor;
-#[cfg(feature = "store")]
 mod ask_once;
-#[cfg(feature = "store")]
 mod cancellation;
 mod commit;
 mod control;
-#[cfg(feature = "store")]
 pub(super) mod conversion;
 mod decoders;
-#[cfg(feature = "store")]
 mod delivery;
-#[cfg(feature = "store")]
 pub(super) mod dispatcher;
-#[cfg(feature = "store")]
 mod edit;
-#[cfg(feature = "store")]
 mod edit_queue;
-#[cfg(feature = "store")]
 mod erasure;
 pub(super) mod factory;
 mod gate;
@@ -40,15 +32,11 @@ mod growth;
 pub(super) mod idle;
 pub(super) mod indexes;
 mod message;
-#[cfg(feature = "store")]
 mod observers;
 mod passivation;
 mod queue;
-#[cfg(feature = "store")]
 mod remember;
-#[cfg(feature = "store")]
 mod rows;
-#[cfg(feature = "store")]
 pub(super) mod schedules;
 mod shard;
 pub(super) mod suspension;
@@ -72,16 +60,13 @@ use tokio::sync::Notify;
 
 pub(crate) use self::actor::{ActorVtable, AnyActor, BoxFuture};
 use self::decoders::Decoders;
-#[cfg(feature = "store")]
 use self::dispatcher::Dispatcher;
 use self::factory::EntityFactory;
 pub(crate) use self::gate::{Queues, Stage};
 use self::idle::IdleTracker;
 use self::message::AnySlot;
-#[cfg(feature = "store")]
 pub(crate) use self::message::reject;
 pub(crate) use self::message::{Message, Slot, Wrap, WrapBoxed};
-#[cfg(feature = "store")]
 use self::remember::Remembered;
 use self::shard::{Row, Shard, Step};
 use self::suspension::MembershipGuard;
@@ -114,14 +99,12 @@ pub(crate) struct EntityRuntime {
     /// The store of a persistent kind.
     store: Option<EntityStore>,
     /// The delivery of stored messages, for a persistent kind.
-    #[cfg(feature = "store")]
     dispatcher: Option<Arc<Dispatcher>>,
     turns: TurnOptions,
     alarm: Arc<Alarm>,
     /// Whether a commit has succeeded since the last check of the store.
     has_committed: AtomicBool,
     /// Present if the entities are remembered, and thus start without a message.
-    #[cfg(feature = "store")]
     remembered: OnceLock<Remembered>,
     /// The shards for which the store knows a later epoch, each with that epoch.
     overtaken: Mutex<Vec<(u16, u64)>>,
@@ -133,7 +116,6 @@ pub(crate) struct EntityRuntime {
     instances: AtomicU64,
     idle: IdleTracker,
     watchers: Watchers,
-    #[cfg(feature = "store")]
     pub(crate) observers: observers::Observers,
     /// The number of entity tasks.
     tasks: AtomicUsize,
@@ -159,7 +141,6 @@ pub(crate) struct RuntimeConfig {
     pub(crate) factory: EntityFactory,
     /// The store of a persistent kind.
     pub(crate) store: Option<EntityStore>,
-    #[cfg(feature = "store")]
     pub(crate) dispatcher: Option<Arc<Dispatcher>>,
     pub(crate) turns: TurnOptions,
     pub(crate) shard_count: u16,
@@ -222,12 +203,10 @@ impl EntityRuntime {
             registered: OnceLock::new(),
             factory,
             store,
-            #[cfg(feature = "store")]
             dispatcher: config.dispatcher,
             turns,
             alarm: Arc::default(),
             has_committed: AtomicBool::new(false),
-            #[cfg(feature = "store")]
             remembered: OnceLock::new(),
             overtaken: Mutex::default(),
             membership,
@@ -236,7 +215,6 @@ impl EntityRuntime {
             instances: AtomicU64::new(0),
             idle,
             watchers: Watchers::default(),
-            #[cfg(feature = "store")]
             observers: observers::Observers::default(),
             tasks: AtomicUsize::new(0),
             queued_bytes,
@@ -364,7 +342,6 @@ impl EntityHost for EntityRuntime {
         self.decoders.read().accepts(message_type)
     }
 
-    #[cfg(feature = "store")]
     fn accepts_encoded(&self, wire_name: &str, payload: &[u8]) -> bool {
         let core = self.core.upgrade();
         core.is_some_and(|core| self.decoders.read().decode(&core, wire_name, payload).is_ok())
@@ -377,13 +354,9 @@ impl EntityHost for EntityRuntime {
     }
 
     fn store_time(&self) -> Option<u64> {
-        #[cfg(feature = "store")]
-        return self.dispatcher.as_ref().map(|dispatcher| dispatcher.clock.now());
-        #[cfg(not(feature = "store"))]
-        None
+        self.dispatcher.as_ref().map(|dispatcher| dispatcher.clock.now())
     }
 
-    #[cfg(feature = "store")]
     fn durability(&self) -> Option<&dyn Any> {
         self.store.as_ref().map(|store| store as _)
     }

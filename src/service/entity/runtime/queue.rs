@@ -28,7 +28,6 @@ pub(super) trait Queue: Send {
     /// Moves the messages that `select` picks to `removed`. Both parts keep their order.
     fn extract(&mut self, removed: &mut Vec<BoxedMessage>, total: &AtomicUsize, select: Select<'_>);
     /// Returns the envelope of the message at a position, not counting paused messages.
-    #[cfg(feature = "store")]
     fn peek(&self, index: usize) -> Option<&crate::node::Envelope>;
 
     /// Returns a future that completes when [`pop_ready`](Self::pop_ready) may have a message, or
@@ -123,7 +122,6 @@ impl<T: Send + 'static> Queue for TypedQueue<T> {
         wait_for_either(self.changed.insert(wake.child_token()).clone(), self.paused.ready())
     }
 
-    #[cfg(feature = "store")]
     fn peek(&self, index: usize) -> Option<&crate::node::Envelope> {
         Some(&self.messages.get(index)?.envelope)
     }

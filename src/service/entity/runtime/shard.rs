@@ -12,14 +12,11 @@ use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::actor::AnyActor;
-#[cfg(feature = "store")]
 use super::dispatcher::Ticket;
-#[cfg(feature = "store")]
 use super::edit_queue::QueuedEdit;
 use super::factory::EntityFactory;
 use super::gate::Gate;
 use super::message::{AnySlot, BoxedMessage};
-#[cfg(feature = "store")]
 use super::observers::Observed;
 use super::queue::{Queue, Select};
 use super::timers::ShardTimers;
@@ -59,10 +56,8 @@ pub(super) struct Shard {
     /// The timers of the shard's entities, which have the same lifetime as their watches.
     pub(super) timers: ShardTimers,
     /// The entities for whose next commit observers are waiting.
-    #[cfg(feature = "store")]
     pub(super) observed: HashMap<Arc<str>, Observed>,
     /// The time at which the current epoch began.
-    #[cfg(feature = "store")]
     pub(super) opened_at: Instant,
     /// The time at which diagnostics first saw a backlog for an entity. The entry is removed when
     /// the entity takes a message.
@@ -118,10 +113,8 @@ pub(super) struct Active<Q: ?Sized = dyn Queue> {
     /// task owns the actor.
     pub(super) parked: Option<Cached>,
     /// Present if the entity has due reminders or posts.
-    #[cfg(feature = "store")]
     pub(super) ticket: Option<Ticket>,
     /// A change of the state that waits for the end of the current turn.
-    #[cfg(feature = "store")]
     pub(super) edit: Option<Box<QueuedEdit>>,
     /// Whether the last step was a timer or a stored message. Those alternate with the queue.
     is_queue_next: bool,
@@ -137,13 +130,10 @@ pub(super) enum Step {
     /// Handle a timer that is due.
     Tick,
     /// Handle the reminders and posts that are due.
-    #[cfg(feature = "store")]
     Deliver(Ticket),
     /// Replace or purge the stored state.
-    #[cfg(feature = "store")]
     Edit(Box<QueuedEdit>),
     /// Activate a remembered entity without a message.
-    #[cfg(feature = "store")]
     Activate,
     /// Stop the actor, because its shard is closing or the actor has ended on its own.
     Stop,
@@ -181,9 +171,7 @@ impl Shard {
             transfer: None,
             watches: HashMap::default(),
             timers: ShardTimers::default(),
-            #[cfg(feature = "store")]
             observed: HashMap::default(),
-            #[cfg(feature = "store")]
             opened_at: now(),
             backlog_since: HashMap::default(),
         }
@@ -424,9 +412,7 @@ impl<Q> Active<Q> {
         Self {
             turn_began: None,
             parked: None,
-            #[cfg(feature = "store")]
             ticket: None,
-            #[cfg(feature = "store")]
             edit: None,
             is_queue_next: false,
             is_listed: false,
@@ -437,16 +423,12 @@ impl<Q> Active<Q> {
 
 impl Active {
     fn has_stored_work(&self) -> bool {
-        #[cfg(feature = "store")]
-        return self.ticket.is_some() || self.edit.is_some();
-        #[cfg(not(feature = "store"))]
-        false
+        self.ticket.is_some() || self.edit.is_some()
     }
 
     /// Returns the step for an edit, a stored message or a timer if `has_wakeup` is set. Otherwise
     /// gives up any edit and ticket, whose senders try again later.
     fn take_wakeup(&mut self, has_wakeup: bool) -> Option<Step> {
-        #[cfg(feature = "store")]
         if let Some(edit) = self.edit.take().filter(|_| has_wakeup) {
             return Some(Step::Edit(edit));
         } else if let Some(ticket) = self.ticket.take() {

@@ -42,7 +42,6 @@ pub(super) struct Task {
     /// The error of a commit that has failed since the delivery of stored messages began.
     pub(super) failed_commit: Option<Box<PersistError>>,
     /// What the entity has learned about its receipts.
-    #[cfg(feature = "store")]
     pub(super) receipts: Option<Box<super::ask_once::KnownReceipts>>,
     first: Option<Step>,
 }
@@ -87,7 +86,6 @@ impl Task {
             absence: Absence::Unloaded,
             cancelled: Cancelled::Nothing,
             failed_commit: None,
-            #[cfg(feature = "store")]
             receipts: None,
             first,
         })
@@ -118,7 +116,6 @@ impl Task {
                 *cx = self.context();
             }
             match step {
-                #[cfg(feature = "store")]
                 Step::Handle if super::ask_once::is_idempotent(slot) => {
                     self.handle_idempotent(cx, slot).await;
                 }
@@ -148,11 +145,8 @@ impl Task {
     fn run_rare_step<'a>(&'a mut self, cx: &'a mut Context, step: Step) -> BoxFuture<'a, ()> {
         match step {
             Step::Tick => Box::pin(self.tick(cx)),
-            #[cfg(feature = "store")]
             Step::Deliver(ticket) => Box::pin(self.deliver(cx, ticket)),
-            #[cfg(feature = "store")]
             Step::Activate => Box::pin(self.activate_if_stored(cx)),
-            #[cfg(feature = "store")]
             Step::Edit(edit) => Box::pin(self.edit(cx, *edit)),
             Step::Stop => Box::pin(self.deactivate(cx, Absence::Stopped)),
             Step::Passivate => Box::pin(async {
@@ -218,7 +212,6 @@ impl Task {
         };
         if local.epoch != entity.number {
             entity.number = local.epoch;
-            #[cfg(feature = "store")]
             drop(self.receipts.take());
             _stale = self.cached.take_if(|_| runtime.caches_stored_state());
         }
@@ -317,7 +310,6 @@ impl Task {
         self.absence = absence;
         self.snapshot = None;
         // A failed commit always stops the actor.
-        #[cfg(feature = "store")]
         drop(self.receipts.take());
         // The watches and timers of a persistent entity outlive its actor.
         if self.access.runtime.store.is_none() {
@@ -337,7 +329,6 @@ impl Task {
         if runtime.store.is_none() || matches!(self.absence, Absence::Stopped | Absence::Retired) {
             runtime.watchers.notify_terminated(&entity.key);
         }
-        #[cfg(feature = "store")]
         if matches!(self.absence, Absence::Unloaded | Absence::Stopped)
             && self.access.with_shard(|local| local.gate.is_open()) == Some(true)
         {

@@ -25,7 +25,6 @@ pub(super) enum Call {
     /// Also the stop of an actor of another framework.
     StopHook,
     /// The decoding of a replacement for the state, in another language.
-    #[cfg(feature = "store")]
     Conversion,
 }
 
@@ -58,7 +57,6 @@ impl fmt::Display for Call {
             Self::Handler => "handler",
             Self::StartHook => "start hook",
             Self::StopHook => "stop hook",
-            #[cfg(feature = "store")]
             Self::Conversion => "state conversion",
         })
     }

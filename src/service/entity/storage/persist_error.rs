@@ -3,12 +3,10 @@
 use std::fmt;
 
 use crate::compat::phrase;
-#[cfg(feature = "store")]
 use crate::store::StoreError;
 
 /// The reason why a state could not be read or written.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[cfg_attr(not(feature = "store"), allow(dead_code, reason = "most errors come from a store"))]
 pub(crate) enum PersistError {
     /// The store has failed, with this message.
     #[error("{0}")]
@@ -37,7 +35,6 @@ pub(crate) enum PersistError {
 }
 
 impl PersistError {
-    #[cfg(feature = "store")]
     pub(crate) fn from_store(error: StoreError) -> Self {
         match error {
             StoreError::Refused { highest } => Self::Fenced(highest),
@@ -51,7 +48,6 @@ impl PersistError {
     }
 
     /// Returns whether the content is at fault, so that a retry would fail too.
-    #[cfg(feature = "store")]
     pub(crate) fn is_rejection(&self) -> bool {
         matches!(self, Self::Rejected(_) | Self::Unencodable(_))
     }

@@ -13,13 +13,11 @@ use tokio::time::sleep;
 use super::request::{decode, encode};
 use super::store_clock::StoreClock;
 use crate::node::clock::{deadline_after, now};
-use crate::node::core::Core;
 use crate::store::clock_steps::{ClockStep, StepGuard};
 use crate::store::receipts::{MAX_EXPIRED, Receipt, ReceiptQuery};
 use crate::store::{Outcome, Store, StoreError, WriteOp};
 
 struct Expiry<'a> {
-    core: &'a Core,
     store: &'a Store,
     clock: &'a StoreClock,
     retention: Duration,
@@ -27,8 +25,8 @@ struct Expiry<'a> {
 }
 
 /// Deletes the expired receipts of all kinds in a store. Never returns.
-pub(crate) async fn expire(core: &Core, store: &Store, clock: &StoreClock, retention: Duration) {
-    let mut expiry = Expiry { core, store, clock, retention, guard: StepGuard::default() };
+pub(crate) async fn expire(store: &Store, clock: &StoreClock, retention: Duration) {
+    let mut expiry = Expiry { store, clock, retention, guard: StepGuard::default() };
     loop {
         expiry.wait_for_round().await;
         // The store reports its own problems.

@@ -15,7 +15,6 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::DropGuard;
 
 use self::incoming::{IncomingTransfer, TransferId};
-#[cfg(feature = "store")]
 pub(crate) use self::readiness::LeaseStatus;
 use self::readiness::Readiness;
 use crate::address::UniqueAddress;
@@ -51,13 +50,8 @@ pub(crate) struct Kind {
     /// node.
     pub(crate) missing: Mutex<Vec<UniqueAddress>>,
     /// Limits the concurrent store checks that run on behalf of other hosts.
-    #[cfg_attr(
-        not(feature = "store"),
-        expect(dead_code, reason = "only used with the `store` feature")
-    )]
     store_checks: Arc<Semaphore>,
     /// Notified when a query has found its index incomplete.
-    #[cfg(feature = "store")]
     pub(crate) index_wanted: tokio::sync::Notify,
     pub(crate) hosting: Mutex<Hosting>,
 }
@@ -138,7 +132,6 @@ impl Kind {
             has_used_file: AtomicBool::new(false),
             missing: Mutex::default(),
             store_checks: Arc::new(Semaphore::new(MAX_STORE_CHECKS)),
-            #[cfg(feature = "store")]
             index_wanted: tokio::sync::Notify::new(),
             hosting: Mutex::new(hosting),
         }
@@ -285,9 +278,7 @@ impl Kind {
 impl Hosted {
     fn set_leaving(&mut self, is_leaving: bool) {
         self.is_leaving = is_leaving;
-        #[cfg(feature = "store")]
         self.runtime.observers.is_leaving.send_replace(is_leaving);
-        #[cfg(feature = "store")]
         if let Some(dispatcher) = self.runtime.dispatcher() {
             dispatcher.marks.set_leaving(is_leaving);
         }

@@ -1,10 +1,5 @@
 //! Host readiness: whether a host can serve shards, according to the checks of its database.
 
-#![cfg_attr(
-    not(feature = "store"),
-    allow(dead_code, reason = "only used with the `store` feature")
-)]
-
 use std::sync::Arc;
 
 use super::{Hosted, Hosting, Kind};
@@ -142,7 +137,6 @@ impl Kind {
     }
 
     /// Answers `Done` if this host reaches the store. Otherwise the ask ends without a reply.
-    #[cfg(feature = "store")]
     pub(crate) fn answer_store_check(&self, core: &Core, asker: ReplyTo) {
         let permit = Arc::clone(&self.store_checks).try_acquire_owned().ok();
         let Some((running, permit)) = self.runtime().zip(permit) else { return };
@@ -153,9 +147,6 @@ impl Kind {
             drop(permit);
         });
     }
-
-    #[cfg(not(feature = "store"))]
-    pub(crate) fn answer_store_check(&self, _: &Core, _: ReplyTo) {}
 
     fn publish_readiness(&self, core: &Arc<Core>, hosting: &mut Hosting) {
         if let Some(hosted) = hosting.hosted.as_ref().filter(|_| hosting.machine.is_host()) {
