@@ -19,6 +19,8 @@ mod backend;
 mod blocking;
 mod clock;
 pub(crate) mod clock_steps;
+#[cfg(all(test, feature = "postgres", feature = "testkit", unix))]
+mod conformance;
 mod delta;
 mod entities;
 mod health;

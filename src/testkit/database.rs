@@ -32,7 +32,7 @@ use crate::store::{Store, WriteOp};
 /// ```
 #[derive(Debug, Clone)]
 pub struct SimulatedDatabase {
-    pub(super) server: Arc<Server>,
+    pub(crate) server: Arc<Server>,
     latency: Duration,
     /// The server's clock. Without one, each node uses its own clock, as with a file.
     clock: Option<TestClock>,

@@ -209,8 +209,8 @@ mod tests {
         write.commit().unwrap();
         drop(database);
         for _ in 0..2 {
-            let store = Store::open(&path).unwrap();
-            let found = store.backend().local().unwrap().entity("carts", &"ada".into()).unwrap();
+            let store = RedbBackend::open(&path).unwrap();
+            let found = store.entity("carts", &"ada".into()).unwrap();
             assert_eq!(found, Some(("bincode:cart".to_owned(), vec![1])));
         }
     }

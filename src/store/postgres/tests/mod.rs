@@ -2,7 +2,7 @@
 //! sync conflicts, position limits and schema upgrades.
 
 mod batches;
-mod differential;
+mod listing;
 mod outages;
 mod settings;
 mod shortcuts;
@@ -48,7 +48,7 @@ async fn write_from_old_epoch_is_refused_after_new_epoch_begins() {
             })
         };
         new.begin_epoch(&kind, shard, 2 * round + 1).await.unwrap();
-        let shared = new.backend().shared().unwrap();
+        let shared = new.session();
         let read = async || shared.entity(Arc::clone(&kind), Arc::clone(&key)).await.unwrap();
         let stored = read().await;
         let highest = 2 * round + 1;
@@ -86,20 +86,21 @@ async fn confirm_is_ignored_for_record_lost_in_failover() {
         let store = store.clone();
         tokio::task::spawn_blocking(move || action(&store))
     };
-    blocking(|store| {
-        store.backend().shared().unwrap().register_follower("numbers", "ada").unwrap()
-    })
-    .await
-    .unwrap();
+    store
+        .write(vec![WriteOp::RegisterFollower {
+            journal: "numbers".into(),
+            follower: "ada".into(),
+        }])
+        .await
+        .unwrap();
     let time = "SELECT time FROM tellwire.records WHERE number = 2";
     let time: u64 = server.run(&url, time).unwrap().parse().unwrap();
     for (number, time, expected) in [(2, time + 1, 0), (9, time, 0), (2, time, 2), (3, 0, 3)] {
         let journal = Arc::clone(&journal);
         let follower = Arc::clone(&follower);
         store.write(vec![WriteOp::Confirm { journal, follower, number, time }]).await.unwrap();
-        let confirmed = |store: &Store| {
-            store.backend().shared().unwrap().read_confirmed("numbers", "ada").unwrap().unwrap()
-        };
+        let confirmed =
+            |store: &Store| store.backend().read_confirmed("numbers", "ada").unwrap().unwrap();
         assert_eq!(blocking(confirmed).await.unwrap(), expected);
     }
 }
@@ -132,7 +133,7 @@ async fn trim_evicts_oldest_positions_only_of_actor_over_limit() {
     tokio::time::timeout(std::time::Duration::from_secs(60), trimmed).await.unwrap();
     assert_eq!(remaining(), (count - surplus.len()).to_string());
     let read = move || {
-        let position = |key: &Arc<str>| store.backend().shared().unwrap().position(key).unwrap();
+        let position = |key: &Arc<str>| store.backend().position(key).unwrap();
         assert!(surplus.iter().all(|key| position(key).last == RecordStamp::NONE));
     };
     tokio::task::spawn_blocking(read).await.unwrap();
@@ -240,7 +241,7 @@ async fn upgrade_from_v1_preserves_all_data() {
     let (store, other) = tokio::join!(Store::connect(&url), Store::connect(&url));
     let store = store.unwrap();
     let _other = other.unwrap();
-    let shared = store.backend().shared().unwrap();
+    let shared = store.session();
     let keys = shared.keys("carts".into(), 0..=u16::MAX, "".into(), 20_000).await.unwrap();
     let state = shared.entity("carts".into(), "key 7".into()).await.unwrap();
     assert_eq!((state, keys.len()), (Some(("bincode:cart".to_owned(), vec![1])), 12_000));

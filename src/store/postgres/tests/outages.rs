@@ -57,7 +57,7 @@ async fn store_works_on_a_single_connection() {
     let leases = store.leases();
     for number in 1..=3 {
         // After the first round, a reader gets the connection before the writer does.
-        let read = store.backend().shared().unwrap().entity("carts".into(), "ada".into());
+        let read = store.session().entity("carts".into(), "ada".into());
         assert_eq!(read.await, Ok(None));
         assert_eq!(store.write(vec![append("numbers")]).await, Ok(Outcome::Written(number)));
         leases.take("leader", "ada", Duration::from_secs(1)).await.unwrap();

@@ -4,7 +4,6 @@
 use std::fs;
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::append;
@@ -19,10 +18,12 @@ fn restore_released(server: &Postgres, user: &str, database: &str) {
 }
 
 async fn follow(store: &Store, journal: &'static str) -> Result<u64, StoreError> {
-    let store = store.clone();
-    spawn_blocking(move || store.backend().shared().unwrap().register_follower(journal, "ada"))
+    store
+        .write_and_count(WriteOp::RegisterFollower {
+            journal: journal.into(),
+            follower: "ada".into(),
+        })
         .await
-        .unwrap()
 }
 
 #[tokio::test]
@@ -203,7 +204,7 @@ async fn limited_encoding_rejects_new_store_but_not_existing_one() {
     let kind = "carts".into();
     let key = "Łukasz".into();
     store.write_entity(&kind, 0, 0, &key, Version::NONE, Some(Default::default())).await.unwrap();
-    let keys = store.backend().shared().unwrap().keys(kind, 0..=u16::MAX, "".into(), 9).await;
+    let keys = store.session().keys(kind, 0..=u16::MAX, "".into(), 9).await;
     assert_eq!(keys, Ok(vec![key]));
 
     let latin = server.url("postgres", "latin");
@@ -212,7 +213,7 @@ async fn limited_encoding_rejects_new_store_but_not_existing_one() {
             .concat();
     server.run(&latin, &format!("CREATE SCHEMA tellwire; {released}")).unwrap();
     let store = Store::connect(&latin).await.unwrap();
-    let read = |key: &str| store.backend().shared().unwrap().entity("carts".into(), key.into());
+    let read = |key: &str| store.session().entity("carts".into(), key.into());
     // The key that cannot be represented does not fail the reads that share its query.
     let (before, bad, after) = tokio::join!(read("ada"), read("Łukasz"), read("René"));
     assert_eq!((before, bad.is_err(), after), (Ok(None), true, Ok(None)));

@@ -9,7 +9,6 @@ use std::pin::pin;
 use std::process::Command;
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::{append, merge};
@@ -137,9 +136,10 @@ async fn assert_calls_wait_for_standby(interrupt: &str) {
         WriteOp::Split { journal: "numbers".into(), part, after: 1, new: fork_part_id(2, 20) };
     pair.run_interrupted("split", interrupt, store.write(vec![split])).await.unwrap();
 
-    let clone = store.clone();
-    let follow = move || clone.backend().shared().unwrap().register_follower("numbers", "ada");
-    let follow = async { spawn_blocking(follow).await.unwrap() };
+    let follow = store.write_and_count(WriteOp::RegisterFollower {
+        journal: "numbers".into(),
+        follower: "ada".into(),
+    });
     assert_eq!(pair.run_interrupted("follow", interrupt, follow).await, Ok(0));
 
     // Lease operations are retried by their callers, not by the store.

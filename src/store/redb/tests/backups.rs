@@ -96,9 +96,9 @@ fn backup_contains_entity_states_and_shard_epochs() {
     fixture.write(vec![write_state(5)]).unwrap();
     let path = dir.path().join("backup");
     back_up(&fixture, &path).unwrap();
+    assert_eq!(RedbBackend::open(&path).unwrap().entity(&kind, &key), Ok(state.clone()));
     let store = Store::open(&path).unwrap();
     let journal = fixture.journal.clone();
-    assert_eq!(store.backend().local().unwrap().entity(&kind, &key), Ok(state.clone()));
     let copy = Fixture { disk: SimDisk::new(0), store, journal };
     assert!(matches!(copy.write(vec![begin_epoch(4)]), Err(StoreError::Refused { highest: 5 })));
     assert!(matches!(copy.write(vec![write_state(6)]), Err(StoreError::Refused { highest: 5 })));

@@ -1,43 +1,27 @@
-//! Runs the same random operations against a file and a real server, and compares the results.
-//!
-//! A simulation runs the file store's code in place of PostgreSQL's, so its findings hold for
-//! PostgreSQL only if the two agree. `TELLWIRE_SEEDS` runs more sequences.
-
-#![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
-
-mod indexes;
+//! The random operations on entities. The stores assign different IDs, so rows are chosen and
+//! compared by order.
 
 use std::sync::Arc;
 
-use fastrand::Rng;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 
+use super::{KEYS, Rules, Stores, Subject};
+use crate::codec::format::layout_hash;
+use crate::store::layouts::StoredLayout;
 use crate::store::pending::{
     Attributes, BUCKET_SHIFT, DueScan, IMMEDIATE, PARKED, PendingChange, PendingRow, RowStatus,
     ScanRange,
 };
 use crate::store::pending_listing::{ListedRow, Selection};
 use crate::store::receipts::{Receipt, ReceiptQuery, StoredReplies};
-use crate::store::{
-    EncodedState, FormatName, Outcome, ReadLimit, Store, StoreError, Version, WriteOp, slot_of,
-};
-use crate::testkit::Postgres;
-use crate::testkit::cluster::Seeds;
-
-/// A store under test. The stores assign different IDs, so rows are chosen and compared by order.
-struct Subject {
-    store: Store,
-    /// The name of both the kind and the journal.
-    name: Arc<str>,
-    rng: Rng,
-    epoch: u64,
-}
+use crate::store::{EncodedState, Outcome, StoreError, Version, WriteOp, slot_of};
 
 /// Everything that can be read about an entity, without IDs.
 #[derive(Debug, PartialEq)]
-struct Entity {
-    state: Option<EncodedState>,
+pub(super) struct Entity {
+    pub(super) state: Option<EncodedState>,
     rows: Vec<(Option<String>, RowStatus, String)>,
+    payloads: Vec<Option<Vec<u8>>>,
     /// The rows of the kind after the first row of the entity.
     later: Vec<(String, u64, Option<String>)>,
     due_rows: Vec<PendingRow>,
@@ -45,45 +29,25 @@ struct Entity {
     scanned: Vec<(Arc<str>, u64)>,
 }
 
-#[tokio::test]
-async fn file_and_server_give_the_same_results() {
-    let Some(server) = Postgres::start().unwrap() else { return };
-    let directory = tempfile::tempdir().unwrap();
-    let file = Store::open(directory.path().join("store")).unwrap();
-    let database = Store::connect(&server.database().unwrap()).await.unwrap();
-    for seed in Seeds::from_environment(2).range() {
-        let [mut file, mut database] = [&file, &database].map(|store| Subject {
-            store: store.clone(),
-            name: format!("seed{seed}").into(),
-            rng: Rng::with_seed(seed),
-            epoch: 1,
-        });
-        for round in 0..ROUNDS {
-            let place = format!("TELLWIRE_SEED={seed}, round {round}");
-            assert_eq!(file.write_round().await, database.write_round().await, "{place}");
-            for key in KEYS {
-                assert_eq!(file.entity(key).await, database.entity(key).await, "{place}");
-                assert_eq!(file.receipts(key).await, database.receipts(key).await, "{place}");
-            }
-            assert_eq!(file.change_index().await, database.change_index().await, "{place}");
-            assert_eq!(file.pages().await, database.pages().await, "{place}");
-            if round % 10 == 9 {
-                assert_eq!(file.expire().await, database.expire().await, "{place}");
-            }
-            assert_eq!(file.summary().await, database.summary().await, "{place}");
-        }
-        assert_eq!(file.records().await, database.records().await, "TELLWIRE_SEED={seed}");
+pub(super) async fn compare_round(left: &mut Subject, right: &mut Subject, place: &str) {
+    assert_eq!(left.write_round().await, right.write_round().await, "{place}");
+    for key in KEYS {
+        assert_eq!(left.entity(key).await, right.entity(key).await, "{place}");
+        assert_eq!(left.receipts(key).await, right.receipts(key).await, "{place}");
     }
+    assert_eq!(left.change_index().await, right.change_index().await, "{place}");
+    assert_eq!(left.pages().await, right.pages().await, "{place}");
+    assert_eq!(left.keys().await, right.keys().await, "{place}");
+    assert_eq!(left.expire().await, right.expire().await, "{place}");
+    assert_eq!(left.add_layout().await, right.add_layout().await, "{place}");
+    assert_eq!(left.summary().await, right.summary().await, "{place}");
 }
 
 #[tokio::test]
 async fn file_and_server_limit_due_rows_alike() {
-    let Some(server) = Postgres::start().unwrap() else { return };
-    let directory = tempfile::tempdir().unwrap();
-    let file = Store::open(directory.path().join("store")).unwrap();
-    let database = Store::connect(&server.database().unwrap()).await.unwrap();
-    let mut subject =
-        Subject { store: file, name: "kind".into(), rng: Rng::with_seed(0), epoch: 1 };
+    let Some(stores) = Stores::open().await else { return };
+    let database = &stores.postgres;
+    let mut subject = Subject::new(&stores.file, Rules::OneWriter, 0);
     // The number and the size of the rows in each list. The largest rows end a query early.
     let lists = [(31, 1), (0, 0), (32, 0), (33, 1), (2, 1 << 20), (3, 16 << 10), (4, 16_000)];
     let mut reads = Vec::new();
@@ -95,12 +59,11 @@ async fn file_and_server_limit_due_rows_alike() {
             subject.store.write(ops.clone()).await.unwrap();
             database.write(ops).await.unwrap();
         }
-        let file = subject.store.backend().local().unwrap();
-        let expected = file.due_rows("kind", &key, 0, FUTURE - 1).unwrap();
+        let kind = Arc::clone(&subject.name);
+        let expected = stores.file.due_rows(&kind, &key, 0, FUTURE - 1).await.unwrap().value;
         let database = database.clone();
         reads.push(async move {
-            let server = database.backend().shared().unwrap();
-            let found = server.due_rows("kind".into(), key, 0).await.unwrap().value;
+            let found = database.due_rows(&kind, &key, 0, 0).await.unwrap().value;
             assert_eq!(found.next_due, expected.next_due, "{count} rows of {size} bytes");
             assert!(found.rows == expected.rows, "{count} rows of {size} bytes");
         });
@@ -135,8 +98,8 @@ impl Subject {
         }
         let mut results = JoinSet::new();
         for (index, ops) in writes.into_iter().enumerate() {
-            let store = self.store.clone();
-            results.spawn(async move { (index, store.write(ops).await) });
+            let write = self.write(ops);
+            results.spawn(async move { (index, write.await) });
         }
         let mut results = results.join_all().await;
         results.sort_by_key(|(index, _)| *index);
@@ -246,26 +209,40 @@ impl Subject {
         WriteOp::AddReceipt { kind: Arc::clone(&self.name), key: key.into(), receipt }
     }
 
-    async fn expire(&mut self) -> Outcome {
-        let now = self.rng.u64(1..5);
-        match self.store.backend().shared() {
-            Some(server) => Outcome::Written(server.expire_receipts(now).await.unwrap()),
-            None => self.store.write(vec![WriteOp::ExpireReceipts { now }]).await.unwrap(),
-        }
+    async fn expire(&mut self) -> Option<Outcome> {
+        let now = self.rng.u64(1..50);
+        let may_expire = self.store.session().may_have_expired_receipts(now).await.unwrap();
+        let write = (now < 5).then(|| self.write(vec![WriteOp::ExpireReceipts { now }]))?;
+        let outcome = write.await.unwrap();
+        assert!(may_expire || outcome == Outcome::Written(0));
+        Some(outcome)
     }
 
-    async fn receipts(&self, key: &str) -> StoredReplies {
+    async fn receipts(&self, key: &str) -> (StoredReplies, bool) {
         let ids = KEYS.map(Arc::from).into();
         let query = ReceiptQuery { kind: Arc::clone(&self.name), key: key.into(), ids };
-        match self.store.backend().shared() {
-            Some(server) => server.receipts(query).await.unwrap(),
-            None => self.store.backend().local().unwrap().receipts(&query).unwrap(),
-        }
+        let has_any = self.store.session().has_receipts(Arc::clone(&self.name), key.into()).await;
+        (self.store.receipts(query).await.unwrap(), has_any.unwrap())
+    }
+
+    async fn keys(&mut self) -> Vec<Arc<str>> {
+        let after = self.pick(KEYS);
+        let slots = self.pick([0, slot_of(after)])..=self.pick([u16::MAX, slot_of(KEYS[0])]);
+        let limit = self.pick([1, 9]);
+        self.store.session().keys(Arc::clone(&self.name), slots, after.into(), limit).await.unwrap()
+    }
+
+    /// Stores a layout together with a record, and reads a layout that may be missing.
+    async fn add_layout(&mut self) -> Option<String> {
+        let [added, read] = [(); 2].map(|()| format!("{{a\\'ü:{}}}", self.rng.u8(..50)));
+        let layout = StoredLayout { hash: layout_hash(&added), text: added.into() };
+        let append = self.append();
+        self.write(vec![append, WriteOp::AddLayout(layout)]).await.unwrap();
+        self.store.session().layout(StoredLayout::name(layout_hash(&read))).await.unwrap()
     }
 
     fn append(&mut self) -> WriteOp {
-        let format = FormatName { codec: "bincode", manifest: "number" };
-        WriteOp::Append { journal: Arc::clone(&self.name), format, message: vec![self.rng.u8(..)] }
+        self.append_to(Arc::clone(&self.name))
     }
 
     fn pending(&self, key: &str, change: PendingChange) -> WriteOp {
@@ -291,7 +268,7 @@ impl Subject {
         self.pick([1, 1, FUTURE]) + self.rng.u64(..4)
     }
 
-    fn format(&mut self) -> String {
+    pub(super) fn format(&mut self) -> String {
         self.pick(["bincode:cart.v1", "json:cart.v2"]).to_owned()
     }
 
@@ -299,11 +276,7 @@ impl Subject {
         if self.rng.u8(..10) == 0 { self.rng.u64(1..self.epoch + 2) } else { self.epoch }
     }
 
-    fn pick<T, const N: usize>(&mut self, choices: [T; N]) -> T {
-        self.rng.choice(choices).unwrap()
-    }
-
-    async fn entity(&self, key: &str) -> Entity {
+    pub(super) async fn entity(&self, key: &str) -> Entity {
         let (kind, key) = (Arc::clone(&self.name), Arc::<str>::from(key));
         let first = slot_of(&key) >> BUCKET_SHIFT << BUCKET_SHIFT;
         let rows = self.list(Selection::Entity(Arc::clone(&key))).await;
@@ -316,23 +289,21 @@ impl Subject {
             reads_timed: rows.len() % 5 != 2,
         }];
         let scan = DueScan { kind: Arc::clone(&kind), ranges, limit: 3, ..DueScan::default() };
-        let (state, due, scanned) = match self.store.backend().shared() {
-            Some(server) => (
-                server.entity(Arc::clone(&kind), Arc::clone(&key)).await,
-                server.due_rows(kind, Arc::clone(&key), after).await.unwrap().value,
-                server.due_keys(scan).await.unwrap().value,
-            ),
-            None => {
-                let file = self.store.backend().local().unwrap();
-                let due = file.due_rows(&kind, &key, after, FUTURE - 1).unwrap();
-                (file.entity(&kind, &key), due, file.due_keys(&scan).unwrap())
-            }
-        };
-        assert!(rows.iter().all(|row| row.id <= scanned.horizon.settled) || self.store.is_shared());
+        let session = self.store.session();
+        let state = self.store.entity(&kind, &key).await;
+        let due = self.store.due_rows(&kind, &key, after, FUTURE - 1).await.unwrap().value;
+        let scanned = session.due_keys(scan).await.unwrap().value;
+        let is_settled = rows.iter().all(|row| row.id <= scanned.horizon.settled);
+        assert!(is_settled || self.store.capabilities().is_shared);
+        let mut payloads = Vec::new();
+        for row in rows.iter().take(2) {
+            payloads.push(session.pending_payload(Arc::clone(&kind), row).await.unwrap());
+        }
         let start = rows.first().map(|row| Selection::After(key, row.status.due, row.id));
         let later = self.list(start.unwrap_or(Selection::After("".into(), 0, 0))).await;
         Entity {
             state: state.unwrap(),
+            payloads,
             rows: rows.into_iter().map(|row| (row.name, row.status, row.format)).collect(),
             later: later.into_iter().map(|row| (row.key, row.status.due, row.recurrence)).collect(),
             due_rows: due.rows.into_iter().map(|row| PendingRow { id: 0, ..row }).collect(),
@@ -341,38 +312,21 @@ impl Subject {
         }
     }
 
-    /// Returns the keys of the parked rows, their number, and the earliest due time.
-    async fn summary(&self) -> (Vec<String>, u64, Option<u64>) {
-        let backlog = match self.store.backend().shared() {
-            Some(server) => server.backlog(&self.name).await.unwrap().value,
-            None => self.store.backend().local().unwrap().backlog(&self.name).unwrap(),
-        };
-        let parked = self.list(Selection::Parked).await.into_iter().map(|row| row.key);
-        (parked.collect(), backlog.parked, backlog.earliest_due)
+    /// Returns the keys of the parked rows and of a search, the number of parked rows, the earliest due
+    /// time, and the kinds that have rows.
+    async fn summary(&self) -> ([Vec<String>; 2], u64, Option<u64>, Vec<Arc<str>>) {
+        let backlog = self.store.session().backlog(Arc::clone(&self.name)).await.unwrap().value;
+        let search = Selection::Search { after: ("".into(), 0, 0), prefix: vec![0] };
+        let lists = [self.list(Selection::Parked).await, self.list(search).await];
+        let keys = lists.map(|rows| rows.into_iter().map(|row| row.key).collect());
+        let kinds = self.store.session().pending_kinds().await.unwrap();
+        (keys, backlog.parked, backlog.earliest_due, kinds)
     }
 
     async fn list(&self, selection: Selection) -> Vec<ListedRow> {
-        let rows = match self.store.backend().shared() {
-            Some(server) => server.list_pending(&self.name, selection).await,
-            None => self.store.backend().local().unwrap().list_pending(&self.name, &selection),
-        };
-        rows.unwrap()
-    }
-
-    async fn records(&self) -> Vec<(u64, Vec<u8>)> {
-        let (store, journal) = (self.store.clone(), Arc::clone(&self.name));
-        let limit = ReadLimit { records: 10_000, bytes: 1 << 20 };
-        let records = spawn_blocking(move || store.backend().read(&journal, 0, limit)).await;
-        records
-            .unwrap()
-            .unwrap()
-            .into_iter()
-            .map(|record| (record.number, record.message))
-            .collect()
+        self.store.session().list_pending(Arc::clone(&self.name), selection).await.unwrap()
     }
 }
 
-const KEYS: [&str; 4] = ["ada", "bob", "o'neil\\", "züri\0"];
-const ROUNDS: usize = 100;
 /// The start of the year 2200, in Unix milliseconds.
 const FUTURE: u64 = 7_258_118_400_000;

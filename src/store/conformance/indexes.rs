@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use super::{KEYS, Subject};
-use crate::store::Version;
 use crate::store::indexes::{
     Entries, Fill, IndexChange, IndexRange, IndexStatus, IndexedState, PageQuery, PageResult, Scope,
 };
+use crate::store::{Outcome, Version, WriteOp};
 
 impl Subject {
     /// Returns the entries of a writer that knows some of the indexes.
@@ -16,20 +16,24 @@ impl Subject {
         (!names.is_empty()).then(|| Entries { values: Arc::new(values), is_unchanged: false })
     }
 
-    pub(super) async fn change_index(&mut self) -> (bool, Vec<IndexStatus>) {
+    pub(super) async fn change_index(
+        &mut self,
+    ) -> (Outcome, Vec<IndexStatus>, Vec<(String, Version, Vec<String>)>) {
         let change = match self.rng.u8(..10) {
             0..2 => IndexChange::Declare { build: 1, now: self.rng.u64(..3) },
             2 => IndexChange::Rebuild,
             3 => IndexChange::Retire { cutoff: self.rng.u64(..3) },
             _ => IndexChange::Fill(self.fill().await),
         };
-        let name = self.pick(NAMES).into();
-        let has_applied = self.store.change_index(&self.name, &name, change).await.unwrap();
-        let indexes = match self.store.backend().shared() {
-            Some(server) => server.indexes(&self.name).await,
-            None => self.store.backend().local().unwrap().indexes(&self.name),
-        };
-        (has_applied, indexes.unwrap())
+        let name = Arc::<str>::from(self.pick(NAMES));
+        let kind = || Arc::clone(&self.name);
+        let op = WriteOp::Index { kind: kind(), name: Arc::clone(&name), change };
+        let outcome = self.write(vec![op]).await.unwrap();
+        let session = self.store.session();
+        let entries = session.index_entries(kind(), name, KEYS.map(String::from).into()).await;
+        let entries = entries.unwrap().into_iter();
+        let entries = entries.map(|state| (state.key, state.version, state.values)).collect();
+        (outcome, session.indexes(kind()).await.unwrap(), entries)
     }
 
     pub(super) async fn pages(&mut self) -> Vec<PageResult> {
@@ -42,10 +46,7 @@ impl Subject {
                 limit: self.pick([1, 99, 99]),
                 max_bytes: self.pick([1, 99, 99]),
             };
-            pages.push(match self.store.backend().shared() {
-                Some(server) => server.state_page(query).await.unwrap(),
-                None => self.store.backend().local().unwrap().state_page(&query).unwrap(),
-            });
+            pages.push(self.store.state_page(query).await.unwrap());
         }
         pages
     }
