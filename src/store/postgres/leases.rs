@@ -10,10 +10,10 @@ use tokio::sync::oneshot;
 use tokio_postgres::Row;
 
 use super::PostgresBackend;
-use super::batch::escape;
-use super::link::{Arg, Failure, number};
-use super::pool::Connection;
+use super::connection::link::{Arg, Failure, number};
+use super::connection::pool::Connection;
 use super::reads::unescape;
+use super::writer::batch::escape;
 use crate::deterministic::HashMap;
 use crate::lease::{Lease, LeaseError, Taken};
 use crate::store::{StoreError, recv_from_thread};

@@ -14,31 +14,16 @@
 //! and a paused or partitioned node blocks no other node. A call whose response was lost is
 //! retried, and the server deduplicates the retry by the call's number.
 
-mod batch;
-mod copied;
+mod connection;
 mod entities;
-mod indexes;
-mod init;
-mod layouts;
 mod leases;
-mod link;
-mod migrations;
-mod notices;
-mod pending;
-mod pending_listing;
-mod policies;
-mod polling;
-mod pool;
-mod presence;
+mod log;
+mod offsets;
 mod reads;
-mod receipts;
-mod requests;
-mod retention;
+mod schema;
 mod session;
 mod sync;
-mod target;
 mod transfer;
-mod write_queue;
 mod writer;
 
 use std::fmt;
@@ -54,16 +39,16 @@ use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio::time::{sleep, timeout_at};
 use tokio_postgres::Row;
 
-use self::entities::{ListKeys, ReadState};
-use self::init::About;
+use self::connection::link::{Arg, Failure};
+use self::connection::pool::{Connection, Pool};
+use self::connection::requests::{self, Queue};
+use self::connection::settings::{QUERY_TIMEOUT, Target};
+use self::entities::pending::ReadDue;
+use self::entities::states::{ListKeys, ReadState};
 use self::leases::LeaseQueue;
-use self::link::{Arg, Failure};
-use self::pending::ReadDue;
-use self::pool::{Connection, Pool};
-use self::requests::Queue;
-use self::retention::RetentionState;
+use self::log::retention::{self, RetentionState};
+use self::schema::init::About;
 use self::session::PostgresSession;
-use self::target::{QUERY_TIMEOUT, Target};
 use self::writer::Writer;
 use super::Write;
 use super::blocking::{WRITE_QUEUE_CAPACITY, WriterThread, recv_from_thread};

@@ -8,11 +8,11 @@ use tokio::sync::oneshot;
 use tokio_postgres::Row;
 
 use super::PostgresBackend;
-use super::batch::escape;
-use super::entities::{ListKeys, ReadState};
-use super::link::{Arg, number};
-use super::pending::ReadDue;
+use super::connection::link::{Arg, number};
+use super::entities::pending::ReadDue;
+use super::entities::states::{ListKeys, ReadState};
 use super::reads::{ABOUT, unescape};
+use super::writer::batch::escape;
 use super::writer::closed_error;
 use crate::lease::Lease;
 use crate::store::backend::{EntityStorage, Session};

@@ -6,14 +6,14 @@ use std::sync::atomic::Ordering;
 use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use redb::{ReadTransaction, ReadableTable};
 
-use super::exact::EXACT;
-use super::gaps::GAPS;
-use super::parked::open_optional;
+use super::offsets::exact::EXACT;
+use super::offsets::gaps::GAPS;
+use super::offsets::parked::open_optional;
+use super::schema::hashes::{read_format, read_layouts};
 use super::schema::{
     ABOUT, CHANGES_KEY, CONFIRMED, DbError, FORMATS, HANDLED, JOURNALS, RECORDS, RecordHeader,
     RedbBackend, journal_number,
 };
-use super::schema_hashes::{read_format, read_layouts};
 use crate::deterministic::HashMap;
 use crate::store::backend::{DELETED_FORMAT, JournalCache, JournalInfo};
 use crate::store::layouts::Layouts;

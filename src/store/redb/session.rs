@@ -7,11 +7,11 @@ use async_trait::async_trait;
 use parking_lot::RwLock;
 use tokio::sync::mpsc;
 
-#[cfg(feature = "testkit")]
-use super::inline_writer::InlineWriter;
-use super::reads::TableAccess;
+use super::entities::reads::TableAccess;
 use super::schema::RedbBackend;
 use super::writer;
+#[cfg(feature = "testkit")]
+use super::writer::inline::InlineWriter;
 use crate::deterministic::watch;
 use crate::lease::Lease;
 use crate::store::backend::Session;

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-use super::super::batch::Batch;
-use super::super::target::Target;
 use super::append;
+use crate::store::postgres::connection::settings::Target;
+use crate::store::postgres::writer::batch::Batch;
 use crate::store::{Outcome, Store, StoreError, Version, Write, WriteOp};
 use crate::testkit::Postgres;
 

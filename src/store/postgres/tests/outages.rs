@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::timeout;
 
-use super::super::entities::ReadState;
-use super::super::target::{QUERY_TIMEOUT, Target};
 use super::super::{PostgresBackend, requests};
 use super::append;
 use crate::lease::Lease;
+use crate::store::postgres::connection::settings::{QUERY_TIMEOUT, Target};
+use crate::store::postgres::entities::states::ReadState;
 use crate::store::{Outcome, Store};
 use crate::testkit::Postgres;
 

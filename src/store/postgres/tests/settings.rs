@@ -208,9 +208,11 @@ async fn limited_encoding_rejects_new_store_but_not_existing_one() {
     assert_eq!(keys, Ok(vec![key]));
 
     let latin = server.url("postgres", "latin");
-    let released =
-        [include_str!("../released/tables.sql"), include_str!("../released/functions.sql")]
-            .concat();
+    let released = [
+        include_str!("../schema/released/tables.sql"),
+        include_str!("../schema/released/functions.sql"),
+    ]
+    .concat();
     server.run(&latin, &format!("CREATE SCHEMA tellwire; {released}")).unwrap();
     let store = Store::connect(&latin).await.unwrap();
     let read = |key: &str| store.session().entity("carts".into(), key.into());

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use tokio::task::yield_now;
 
-use super::super::batch::Batch;
-use super::super::link::{Arg, Link};
-use super::super::target::Target;
 use super::batches::change;
+use crate::store::postgres::connection::link::{Arg, Link};
+use crate::store::postgres::connection::settings::Target;
+use crate::store::postgres::writer::batch::Batch;
 use crate::store::{FormatName, Store, Write, WriteOp};
 use crate::testkit::Postgres;
 use crate::testkit::cluster::Seeds;

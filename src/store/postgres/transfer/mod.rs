@@ -3,6 +3,7 @@
 //! An export or import is one transaction on a connection of its own. Nothing is retried, because a
 //! broken connection ends the transaction.
 
+pub(super) mod presence;
 mod schema;
 mod session;
 mod tables;
@@ -12,15 +13,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread;
 
+use self::presence::OTHER_SESSION;
 use self::schema::Schema;
 use self::session::{Session, column_arg};
 use self::tables::{Column, Mapping};
 use super::PostgresBackend;
-use super::batch::escape;
-use super::init::VERSION;
-use super::link::{Arg, number};
-use super::presence::OTHER_SESSION;
+use super::connection::link::{Arg, number};
 use super::reads::unescape;
+use super::schema::init::VERSION;
+use super::writer::batch::escape;
 use crate::store::StoreError;
 use crate::store::identity::{Identity, UNFINISHED_VERSION};
 use crate::store::layouts::StoredLayout;

@@ -11,9 +11,9 @@ use tokio::time::timeout;
 use super::tables::{Column, Mapping};
 use crate::store::StoreError;
 use crate::store::postgres::PostgresBackend;
-use crate::store::postgres::batch::escape;
-use crate::store::postgres::link::{Arg, Failure, Link, number};
+use crate::store::postgres::connection::link::{Arg, Failure, Link, number};
 use crate::store::postgres::reads::unescape;
+use crate::store::postgres::writer::batch::escape;
 use crate::store::transfer::{InvalidColumn, Row, Sink, Value};
 
 /// The connection is not pooled, because a borrower would run inside its transaction. Dropping the

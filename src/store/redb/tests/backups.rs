@@ -8,9 +8,9 @@ use super::{Fixture, SimDisk};
 use crate::codec::Bytes;
 use crate::deterministic::HashMap;
 use crate::store::backend::{Backend, JournalCache};
-use crate::store::redb::copy::{next_batch, write_batch};
-use crate::store::redb::integrity::FileImage;
+use crate::store::redb::file::integrity::FileImage;
 use crate::store::redb::schema::RedbBackend;
+use crate::store::redb::transfer::copy::{next_batch, write_batch};
 use crate::store::{ParkedRun, Record, RecordStamp, Retention, Store, StoreError, WriteOp};
 
 fn back_up(fixture: &Fixture, path: &std::path::Path) -> Result<(), StoreError> {

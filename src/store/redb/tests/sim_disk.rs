@@ -12,8 +12,8 @@ use std::thread::{self, ThreadId};
 use parking_lot::{Mutex, MutexGuard};
 use redb::{DatabaseError, StorageBackend};
 
-use crate::store::redb::io::disk::Disk;
-use crate::store::redb::io::mount::Mount;
+use crate::store::redb::file::io::disk::Disk;
+use crate::store::redb::file::io::mount::Mount;
 
 /// A simulated location of a store's file or its sibling file. Clones share the same disk.
 #[derive(Debug, Clone)]

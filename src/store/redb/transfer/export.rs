@@ -6,24 +6,24 @@ use redb::{
 
 use crate::deterministic::HashMap;
 use crate::store::layouts::StoredLayout;
-use crate::store::redb::ages::AGE_MARKS;
-use crate::store::redb::entities::{ENTITIES, EPOCHS};
-use crate::store::redb::exact::EXACT;
-use crate::store::redb::gaps::GAPS;
-use crate::store::redb::indexes::{ENTRIES_BY_KEY, INDEXES};
-use crate::store::redb::parked::{ACKS, PARKED, RETRIES, open_optional};
-use crate::store::redb::pending::{PENDING, read_last_id};
-use crate::store::redb::receipts::RECEIPTS;
+use crate::store::redb::entities::indexes::{ENTRIES_BY_KEY, INDEXES};
+use crate::store::redb::entities::pending::{PENDING, read_last_id};
+use crate::store::redb::entities::receipts::RECEIPTS;
+use crate::store::redb::entities::states::{ENTITIES, EPOCHS};
+use crate::store::redb::log::ages::AGE_MARKS;
+use crate::store::redb::log::terms::TERMS;
+use crate::store::redb::offsets::exact::EXACT;
+use crate::store::redb::offsets::gaps::GAPS;
+use crate::store::redb::offsets::parked::{ACKS, PARKED, RETRIES, open_optional};
+use crate::store::redb::offsets::skipped::SKIPPED;
+use crate::store::redb::schema::hashes::{
+    AnnotatedValue, SNAPSHOT_SCHEMAS, STATE_SCHEMAS, read_format, read_layouts,
+};
 use crate::store::redb::schema::{
     ABOUT, CONFIRMED, DbError, FORMATS, HANDLED, JOURNALS, RECORDS, RecordHeader, RedbBackend,
     SNAPSHOTS, corrupted,
 };
-use crate::store::redb::schema_hashes::{
-    AnnotatedValue, SNAPSHOT_SCHEMAS, STATE_SCHEMAS, read_format, read_layouts,
-};
-use crate::store::redb::skipped::SKIPPED;
-use crate::store::redb::terms::TERMS;
-use crate::store::redb::version_vector::{LOCAL_PART, PARTS, RUNS};
+use crate::store::redb::sync::version_vector::{LOCAL_PART, PARTS, RUNS};
 use crate::store::transfer::{CopyError, Exporter, Row, Sink, Table, Value};
 use crate::store::{DELETED_FORMAT, StoreError, slot_of};
 

@@ -6,23 +6,23 @@ use redb::{Key, ReadableTable, TableDefinition, Value, WriteTransaction};
 
 use crate::deterministic::HashMap;
 use crate::store::pending::bucket_of;
-use crate::store::redb::ages::AGE_MARKS;
-use crate::store::redb::entities::{ENTITIES, EPOCHS};
-use crate::store::redb::exact::EXACT;
-use crate::store::redb::gaps::GAPS;
-use crate::store::redb::indexes::{ENTRIES, ENTRIES_BY_KEY, INDEXES};
-use crate::store::redb::parked::{ACKS, PARKED, RETRIES};
-use crate::store::redb::pending::{BY_BUCKET, PENDING, REMINDERS};
-use crate::store::redb::receipts::{BY_EXPIRY, RECEIPTS};
+use crate::store::redb::entities::indexes::{ENTRIES, ENTRIES_BY_KEY, INDEXES};
+use crate::store::redb::entities::pending::{BY_BUCKET, PENDING, REMINDERS};
+use crate::store::redb::entities::receipts::{BY_EXPIRY, RECEIPTS};
+use crate::store::redb::entities::states::{ENTITIES, EPOCHS};
+use crate::store::redb::log::ages::AGE_MARKS;
+use crate::store::redb::log::terms::TERMS;
+use crate::store::redb::offsets::exact::EXACT;
+use crate::store::redb::offsets::gaps::GAPS;
+use crate::store::redb::offsets::parked::{ACKS, PARKED, RETRIES};
+use crate::store::redb::offsets::skipped::SKIPPED;
+use crate::store::redb::schema::hashes::{
+    AnnotatedValue, SNAPSHOT_SCHEMAS, STATE_SCHEMAS, format_number,
+};
 use crate::store::redb::schema::{
     CONFIRMED, DbError, FORMATS, HANDLED, JOURNALS, RECORDS, RecordHeader, SNAPSHOTS,
 };
-use crate::store::redb::schema_hashes::{
-    AnnotatedValue, SNAPSHOT_SCHEMAS, STATE_SCHEMAS, format_number,
-};
-use crate::store::redb::skipped::SKIPPED;
-use crate::store::redb::terms::TERMS;
-use crate::store::redb::version_vector::{LOCAL_PART, PARTS, RUNS, read_parts};
+use crate::store::redb::sync::version_vector::{LOCAL_PART, PARTS, RUNS, read_parts};
 use crate::store::transfer::{Row, Table};
 
 /// Rows of one table on their way into a transaction.

@@ -1,5 +1,7 @@
 //! The file store's side of a [transfer](crate::store::transfer).
 
+pub(super) mod backup;
+pub(super) mod copy;
 mod export;
 mod import;
 
@@ -9,11 +11,11 @@ use redb::{Database, TableHandle, WriteTransaction};
 
 use self::export::FileExporter;
 use super::cache::Metadata;
-use super::pending::{self, LAST_ID_KEY};
-use super::recovery::create_base_tables;
+use super::entities::pending::{self, LAST_ID_KEY};
+use super::entities::{indexes, receipts};
+use super::file::recovery::create_base_tables;
+use super::schema::hashes::add_layout;
 use super::schema::{ABOUT, BASE_FORMAT_VERSION, CHANGES_KEY, DbError, RedbBackend};
-use super::schema_hashes::add_layout;
-use super::{indexes, receipts};
 use crate::store::StoreError;
 use crate::store::identity::{Identity, UNFINISHED_VERSION};
 use crate::store::layouts::StoredLayout;

@@ -39,7 +39,6 @@ fn state(byte: u8) -> Encoded {
 
 /// Passes a shard back and forth between two hosts, while the first host keeps its cached state.
 async fn check_stale_writes(first: &Store, second: &Store) {
-    let node = node().await;
     let first = entity_store(first);
     let second = entity_store(second);
     let [one, two, three] = [1, 2, 3].map(|epoch| entity("ada", epoch));
@@ -102,7 +101,6 @@ mod postgres {
     async fn first_read_sees_commit_of_earlier_owner_that_delays_the_claim() {
         let Some(server) = Postgres::start().unwrap() else { return };
         let url = server.database().unwrap();
-        let node = node().await;
         let carts = entity_store(&Store::connect(&url).await.unwrap());
         carts.write((0, &entity("ada", 1)), Version::NONE, Some(&state(1))).await.unwrap();
         let (earlier_owner, connection) = tokio_postgres::connect(&url, NoTls).await.unwrap();
@@ -113,7 +111,7 @@ mod postgres {
         let ada = entity("ada", 2);
         let commit = async {
             // Reads are served in order, so the first read has been answered after this one.
-            carts.read_state(node.core(), &ada).await.unwrap();
+            carts.read_state(&ada).await.unwrap();
             earlier_owner.batch_execute("COMMIT").await.unwrap();
         };
         let (stored, ()) = tokio::join!(carts.read((0, &ada)), commit);
@@ -134,7 +132,7 @@ mod postgres {
                 carts.write((0, &ada), base, Some(&state(2))).await,
                 Err(PersistError::Stale)
             );
-            base = carts.read(node().await.core(), (0, &ada)).await.unwrap().version;
+            base = carts.read((0, &ada)).await.unwrap().version;
         }
         assert!(carts.write((0, &ada), base, Some(&state(2))).await.is_ok());
     }
@@ -210,7 +208,6 @@ mod postgres {
             let mut reads = JoinSet::new();
             for key in 0..KEYS {
                 let reader = Arc::clone(&carts);
-                let core = Arc::clone(node.core());
                 reads.spawn(async move {
                     // Half of the shards have a new epoch to claim.
                     let entity = entity(&key.to_string(), 1 + u64::from(key % 2));
@@ -221,7 +218,6 @@ mod postgres {
             }
             for shard in 0..64 {
                 let carts = Arc::clone(&carts);
-                let core = Arc::clone(node.core());
                 let slots = shard << 10..=shard << 10 | 1_023;
                 reads.spawn(async move { carts.keys(slots, "".into()).await.unwrap().len() });
                 let journal = journal.clone();

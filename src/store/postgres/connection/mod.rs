@@ -1,0 +1,7 @@
+//! The connections to the server, and their settings.
+
+pub(super) mod link;
+pub(super) mod notices;
+pub(super) mod pool;
+pub(super) mod requests;
+pub(super) mod settings;

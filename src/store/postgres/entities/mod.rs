@@ -1,0 +1,7 @@
+//! The queries of states, stored messages, receipts and indexes.
+
+pub(super) mod indexes;
+pub(super) mod pending;
+pub(super) mod pending_listing;
+pub(super) mod receipts;
+pub(super) mod states;

@@ -1,0 +1,155 @@
+//! Reads of [stored messages](crate::store::pending). `pending.sql` defines the table.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use tokio_postgres::Row;
+
+use crate::store::pending::{
+    Attributes, DueKey, DueKeys, DueRows, DueScan, Horizon, MAX_ROW_BYTES, MAX_ROWS, PendingRow,
+    RowStatus, Timed,
+};
+use crate::store::postgres::PostgresBackend;
+use crate::store::postgres::connection::link::{Arg, number};
+use crate::store::postgres::connection::requests::{Queue, Request};
+use crate::store::postgres::reads::unescape;
+use crate::store::postgres::writer::batch::escape;
+
+/// A request for the due rows of an entity.
+pub(crate) struct ReadDue {
+    pub(crate) kind: Arc<str>,
+    pub(crate) key: Arc<str>,
+    pub(crate) posts_after: u64,
+}
+
+/// The response to a scan.
+pub(crate) struct Scanned {
+    server_time: u64,
+    keys: Vec<DueKey>,
+    last_id: u64,
+    /// The numbers of the transactions that may have been unfinished when the scan began.
+    running: Range<u64>,
+}
+
+impl Scanned {
+    pub(crate) fn with_horizon(self, previous: Horizon) -> Timed<DueKeys> {
+        let horizon = previous.advance(self.last_id, self.running);
+        Timed { value: DueKeys { keys: self.keys, horizon }, server_time: Some(self.server_time) }
+    }
+}
+
+impl Request for DueScan {
+    type Response = Scanned;
+    const SQL: &str = "SELECT * FROM tellwire.due_keys_4($1, $2, $3, $4, $5, $6, $7)";
+    const MAX_BATCH: usize = 1;
+
+    fn queue(backend: &PostgresBackend) -> &Queue<Self> {
+        &backend.due_scans
+    }
+
+    fn args(batch: &[&Self]) -> Vec<Arg> {
+        let args = |scan: &&Self| {
+            let ranges = || scan.ranges.iter();
+            [
+                Arg::text(escape(&scan.kind)),
+                Arg::numbers(ranges().map(|range| (*range.slots.start()).into()).collect()),
+                Arg::numbers(ranges().map(|range| (*range.slots.end()).into()).collect()),
+                Arg::maybe_numbers(ranges().map(|range| range.posts_after).collect()),
+                Arg::flags(ranges().map(|range| range.reads_timed).collect()),
+                Arg::count(scan.limit),
+                Arg::texts(scan.except.iter().map(|key| escape(key)).collect()),
+            ]
+        };
+        batch.iter().flat_map(args).collect()
+    }
+
+    fn parse_row(row: &Row) -> Self::Response {
+        let keys = array::<&str>(row, 1).map(|key| unescape(key).into());
+        let rows = keys.zip(numbers(row, 2)).zip(numbers(row, 3));
+        Scanned {
+            server_time: number(row, 0),
+            keys: rows.map(|((key, due), id)| DueKey { key, due, id }).collect(),
+            last_id: number(row, 4),
+            running: number(row, 5)..number(row, 6),
+        }
+    }
+}
+
+impl Request for ReadDue {
+    type Response = Timed<DueRows>;
+    const SQL: &str = "SELECT * FROM tellwire.due_rows_6($1, $2, $3, $4, $5, $6)";
+    const MAX_BATCH: usize = 1_024;
+
+    fn queue(backend: &PostgresBackend) -> &Queue<Self> {
+        &backend.due_reads
+    }
+
+    fn args(batch: &[&Self]) -> Vec<Arg> {
+        vec![
+            Arg::texts(batch.iter().map(|read| escape(&read.kind)).collect()),
+            Arg::texts(batch.iter().map(|read| escape(&read.key)).collect()),
+            Arg::numbers(batch.iter().map(|read| read.posts_after).collect()),
+            Arg::count(MAX_ROWS),
+            Arg::count(MAX_ROW_BYTES),
+            Arg::count(MAX_RESULT_BYTES),
+        ]
+    }
+
+    fn parse_row(row: &Row) -> Self::Response {
+        let mut due = DueRows::default();
+        add_row(&mut due, row);
+        Timed { value: due, server_time: Some(number(row, 1)) }
+    }
+
+    fn parse(rows: &[Row]) -> Vec<Self::Response> {
+        let entities = rows.chunk_by(|row, next| row.get::<_, i32>(0) == next.get::<_, i32>(0));
+        let parse = |(first, others): (&Row, &[Row])| {
+            let mut due = Self::parse_row(first);
+            for row in others {
+                add_row(&mut due.value, row);
+            }
+            due
+        };
+        entities.filter_map(<[Row]>::split_first).map(parse).collect()
+    }
+}
+
+/// Adds a row from `due_rows_6` to the rows of its entity.
+fn add_row(due: &mut DueRows, row: &Row) {
+    let text = |column| row.get::<usize, Option<&str>>(column).map(unescape);
+    let counter = |column| u32::try_from(number(row, column)).unwrap_or(u32::MAX);
+    let Some(format) = text(10) else { return };
+    let Some(message) = row.get(11) else { return due.note_due(number(row, 4)) };
+    let (format, attributes) = Attributes::split(&format);
+    due.rows.push(PendingRow {
+        id: number(row, 2),
+        name: text(3).map(Arc::from),
+        status: RowStatus {
+            due: number(row, 4),
+            scheduled: number(row, 5),
+            attempts: counter(6),
+            takeovers: counter(7),
+            error: text(8),
+        },
+        recurrence: text(9),
+        format,
+        message,
+        attributes,
+    });
+}
+
+/// Returns the elements of an array column, which is NULL instead of empty.
+fn array<'a, T: tokio_postgres::types::FromSql<'a>>(
+    row: &'a Row,
+    column: usize,
+) -> impl Iterator<Item = T> {
+    row.try_get::<_, Vec<T>>(column).unwrap_or_default().into_iter()
+}
+
+fn numbers(row: &Row, column: usize) -> impl Iterator<Item = u64> {
+    array::<i64>(row, column).map(i64::unsigned_abs)
+}
+
+/// The total size of messages, in bytes, after which a query answers no further requests. At
+/// 1 Mbit/s, this amount still arrives within the query timeout.
+const MAX_RESULT_BYTES: usize = 1 << 20;

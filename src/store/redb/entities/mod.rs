@@ -1,0 +1,9 @@
+//! The tables of states, stored messages, receipts and indexes.
+
+pub(super) mod indexes;
+pub(super) mod pending;
+pub(super) mod pending_listing;
+pub(super) mod reads;
+pub(super) mod receipts;
+pub(super) mod state_pages;
+pub(super) mod states;
