@@ -27,6 +27,9 @@ pub(crate) struct Run {
     /// The time that the wall clock has skipped.
     #[cfg(any(feature = "entities", feature = "store"))]
     skipped: Mutex<Duration>,
+    /// Notified at each skip.
+    #[cfg(any(feature = "entities", feature = "store"))]
+    pub(crate) skips: Arc<tokio::sync::Notify>,
 }
 
 /// A guard that keeps the run of this thread from ending.
@@ -67,6 +70,8 @@ pub(crate) fn begin() -> Participant {
         started_at: tokio::time::Instant::now(),
         #[cfg(any(feature = "entities", feature = "store"))]
         skipped: Mutex::default(),
+        #[cfg(any(feature = "entities", feature = "store"))]
+        skips: Arc::default(),
     });
     CURRENT.set(Arc::downgrade(&run));
     // A task owns the run, so that the run ends with the runtime even if a participant is leaked.
@@ -104,11 +109,18 @@ impl Run {
         self.started_at.elapsed().saturating_add(*self.skipped.lock())
     }
 
+    /// Returns the monotonic time, plus the time that was skipped.
+    #[cfg(any(feature = "entities", feature = "store"))]
+    pub(crate) fn instant(&self) -> std::time::Instant {
+        self.started_at.into_std() + self.elapsed()
+    }
+
     /// Moves the wall clock forward.
     #[cfg(any(feature = "entities", feature = "store"))]
     pub(crate) fn skip(&self, time: Duration) {
         let mut skipped = self.skipped.lock();
         *skipped = skipped.saturating_add(time);
+        self.skips.notify_waiters();
     }
 }
 

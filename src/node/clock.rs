@@ -6,6 +6,8 @@
 
 #[cfg(feature = "testkit")]
 pub(crate) mod test_clock;
+#[cfg(feature = "entities")]
+pub(crate) mod ticker;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -140,7 +142,7 @@ impl WallClock {
         match &self.source {
             Source::System => now(),
             #[cfg(feature = "testkit")]
-            Source::Test(clock) => now() + clock.skipped(),
+            Source::Test(clock) => clock.instant(),
         }
     }
 

@@ -23,8 +23,8 @@ pub(super) fn wall_micros() -> u64 {
 /// Returns the monotonic time, for scheduling delays.
 pub(super) fn now() -> Instant {
     #[cfg(feature = "testkit")]
-    if run::current().is_some() {
-        return tokio::time::Instant::now().into_std();
+    if let Some(run) = run::current() {
+        return run.instant();
     }
     let now = Instant::now();
     #[cfg(test)]

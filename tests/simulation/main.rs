@@ -6,4 +6,5 @@ mod determinism;
 mod runner;
 mod shop;
 mod suite;
+mod time;
 mod untyped;

@@ -17,9 +17,9 @@ use crate::diagnostic::{Code, Diagnostic, Subject};
 use crate::format;
 #[cfg(feature = "admin")]
 use crate::node::core::Core;
+use crate::store::{ParkedEntry, ReadLimit, StoreError, WriteOp};
 #[cfg(feature = "admin")]
-use crate::store::is_snapshot_follower;
-use crate::store::{ParkedEntry, ReadLimit, Store, StoreError, WriteOp};
+use crate::store::{Store, is_snapshot_follower};
 
 /// A parked record: a record that is excluded from delivery to a follower after too many failed
 /// attempts.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use super::{KEYS, Rules, Subject};
 use crate::codec::Bytes;
 use crate::store::{
-    Backend, FormatName, Outcome, ParkedRun, Progress, ReadLimit, Record, RecordStamp, Snapshot,
-    StoreError, StoredPosition, StoredRecord, WriteOp,
+    Backend, DELETED_FORMAT, FormatName, Outcome, ParkedRun, Progress, ReadLimit, Record,
+    RecordStamp, Snapshot, StoreError, StoredPosition, StoredRecord, WriteOp,
 };
 
 /// Everything that can be read about a journal, without times and format numbers.
@@ -59,10 +59,15 @@ impl Subject {
         let records = self.records(journal).await;
         let journal = Arc::clone(journal);
         let last = records.last().map_or(0, |record| record.number);
-        let ops = match self.rng.u8(..40) {
+        let name = Arc::clone(&journal);
+        let format = self.read(move |tables| tables.read_first_format(&name)).await;
+        // PostgreSQL stores the late writes of a follower even for a deleted journal.
+        let choices = if format.as_deref() == Some(DELETED_FORMAT) { 7 } else { 40 };
+        let ops = match self.rng.u8(..choices) {
             0 if journal != self.name => return self.delete(journal).await,
             0..4 => {
-                let number = last + self.pick([0, 1, 1, 2]);
+                // In PostgreSQL, a refused first append still gives the journal its type.
+                let number = if last == 0 { 1 } else { last + self.pick([0, 1, 1, 2]) };
                 vec![
                     WriteOp::Expect { journal: Arc::clone(&journal), number },
                     self.append_to(journal),

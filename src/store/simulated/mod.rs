@@ -14,7 +14,7 @@ mod server;
 
 use async_trait::async_trait;
 
-pub(crate) use self::server::{Checkpoint, Server};
+pub(crate) use self::server::Server;
 use super::WriteOp;
 
 /// The network between a process and a simulated database.

@@ -1,14 +1,15 @@
 //! Finds and describes the stored work that is left: reminders, posts and journal records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
 
+use super::hosts::Host;
 use super::state::State;
 use crate::event::OneLine;
-use crate::node::clock::test_clock::Timetable;
-use crate::service::entity::simulation::{describe_post, hosted_kinds};
+use crate::node::clock::test_clock::{TaskName, Timetable};
+use crate::service::entity::simulation::{describe_post, due_time, hosted_kinds, running_tasks};
 use crate::store::pending::PARKED;
 use crate::store::pending_listing::ListedRow;
 use crate::store::{JournalCache, OffsetStorage, ReadLimit};
@@ -71,6 +72,19 @@ impl State {
         self.nodes().iter().flat_map(hosted_kinds).any(|hosted| *hosted == *kind)
     }
 
+    /// Returns whether the test itself has killed every host of a kind.
+    fn is_kept_down(&self, kind: &str) -> bool {
+        let deployment = self.deployment.lock();
+        let hosts = || deployment.hosts.values().filter(|host| host.outsider.is_none());
+        let has_kind = |kinds: &[Arc<str>]| kinds.iter().any(|other| **other == *kind);
+        let may_serve = |host: &Host| {
+            let node = host.running.as_ref().and_then(|running| running.node.as_ref());
+            host.stopped_kinds.is_none() && node.is_none_or(|node| has_kind(&hosted_kinds(node)))
+        };
+        hosts().any(|host| host.stopped_kinds.as_deref().is_some_and(has_kind))
+            && !hosts().any(may_serve)
+    }
+
     fn describe(&self, kind: &str, row: &ListedRow) -> String {
         let origin = match row.name.as_deref() {
             None => format!("{} to", describe_post(&row.format)),
@@ -90,18 +104,21 @@ impl State {
 
 #[async_trait]
 impl Timetable for State {
-    async fn earliest_due(&self) -> Option<u64> {
+    async fn earliest_due(&self, hanging: &BTreeSet<TaskName>) -> Option<u64> {
         let tables = self.database.server.tables();
-        let kinds = tables.pending_kinds().ok()?;
-        kinds.iter().filter_map(|kind| tables.backlog(kind).ok()?.earliest_due).min()
+        let mut kinds = tables.pending_kinds().ok()?;
+        kinds.retain(|kind| !self.is_kept_down(kind));
+        if hanging.is_empty() {
+            return kinds.iter().filter_map(|kind| tables.backlog(kind).ok()?.earliest_due).min();
+        }
+        let mut rows = tables.all_pending().ok()?;
+        rows.retain(|(kind, _)| kinds.iter().any(|other| **other == **kind));
+        rows.iter().filter_map(|(kind, row)| due_time(kind, row, hanging)).min()
     }
 
-    fn past_deliveries(&self) -> Option<u64> {
-        // The hosts count the deliveries in their own timetables.
-        Some(0)
+    fn running_tasks(&self) -> Vec<TaskName> {
+        self.nodes().iter().flat_map(running_tasks).collect()
     }
-
-    fn wake(&self) {}
 }
 
 /// The maximum number of stored messages that a report describes.

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::state::{LATENCY, State};
+use super::state::{CLIENT, LATENCY, State};
 use crate::testkit::database::Delay;
 
 #[derive(Default)]
@@ -26,6 +26,8 @@ pub(super) enum Disruption {
     },
     /// A host reaches nothing.
     Unplugged(usize),
+    /// A host reaches only the client and the database.
+    Isolated(usize),
     SlowLinks(Option<usize>, Duration),
     DatabaseOutage(Option<usize>),
     SlowDatabase(Duration),
@@ -59,6 +61,19 @@ impl State {
         !self.disruptions.lock().current.is_empty()
     }
 
+    pub(super) fn isolated_hosts(&self) -> Vec<usize> {
+        let host = |disruption: &Disruption| match disruption {
+            Disruption::Isolated(host) => Some(*host),
+            _ => None,
+        };
+        self.disruptions.lock().current.values().filter_map(host).collect()
+    }
+
+    pub(super) fn reaches_database(&self, host: usize) -> bool {
+        self.running(host).is_some_and(|running| !running.process.is_paused())
+            && self.disruptions.lock().database_delay(host).is_some()
+    }
+
     pub(super) fn is_powered_off(&self, host: usize) -> bool {
         self.disruptions.lock().powered_off.contains(&host)
     }
@@ -68,7 +83,7 @@ impl State {
         let mut disruptions = self.disruptions.lock();
         let result = change(&mut disruptions);
         self.network.shape(nodes, |from, to| disruptions.link_delay(from, to));
-        for host in self.hosts() {
+        for host in self.hosts_and_outsiders() {
             let Some(running) = self.running(host) else { continue };
             match disruptions.database_delay(host) {
                 Some(delay) => {
@@ -96,6 +111,7 @@ impl Disruptions {
                 (!is_cut).then_some(Duration::ZERO)
             }
             Disruption::Unplugged(host) if touches(host) => None,
+            Disruption::Isolated(host) if touches(host) && !touches(&CLIENT) => None,
             Disruption::SlowLinks(host, delay) if host.as_ref().is_none_or(touches) => Some(*delay),
             _ => Some(Duration::ZERO),
         })

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use super::disruptions::Disruption;
 use super::failure::{Hosts, Seconds};
-use super::scenario::{Action, Crash, Scope, Shape};
+use super::scenario::{Action, Crash, LASTING, Scope, Shape};
 use super::state::State;
 use crate::service::entity::simulation::passivate_early;
 
@@ -21,6 +21,7 @@ impl State {
             }
             Action::Pause(duration) => {
                 self.report(format_args!("host {host} is frozen for {}", Seconds(duration)));
+                self.report_interrupted(host);
                 self.pause(host, duration).await;
             }
             Action::Partition(shape, duration) => {
@@ -51,6 +52,12 @@ impl State {
             Action::ClockStep { by, is_ahead, duration } => {
                 self.step_clock(host, by, is_ahead, duration).await;
             }
+            Action::Isolation { is_replaced } => self.isolate(host, is_replaced).await,
+            Action::GroupOutage(outage) => self.cut_off_group(outage, host).await,
+            Action::LongOutage(duration) => self.stay_down(duration).await,
+            Action::ServerClockStep { by, duration } => self.step_server_clock(by, duration).await,
+            Action::Outsider(outsider) => self.run_outsider(outsider).await,
+            Action::DataLoss(loss) => self.lose_data(loss).await,
         }
     }
 
@@ -173,6 +180,24 @@ impl State {
         }
     }
 
+    /// Isolates a host. An orchestrator may notice, and add a replacement.
+    async fn isolate(self: &Arc<Self>, host: usize, is_replaced: bool) {
+        let text = format!("host {host} is cut off from all other hosts");
+        let replace = async {
+            self.hold(REPLACEMENT_DELAY).await;
+            if let Some(new) = is_replaced.then(|| self.add_host()).flatten() {
+                self.report(format_args!(
+                    "  host {new} starts, because host {host} is unreachable"
+                ));
+                self.start(new);
+            }
+        };
+        tokio::join!(
+            self.announce_and_disrupt(&text, Disruption::Isolated(host), LASTING),
+            replace
+        );
+    }
+
     async fn announce_and_disrupt(&self, text: &str, disruption: Disruption, duration: Duration) {
         self.report(format_args!("{text}, for {}", Seconds(duration)));
         self.disrupt(disruption, duration).await;
@@ -214,3 +239,5 @@ impl Scope {
 
 /// How long an overloaded host runs between two stalls.
 const OVERLOAD_BURST: Duration = Duration::from_millis(1);
+/// How long an orchestrator takes to replace an unreachable host.
+const REPLACEMENT_DELAY: Duration = Duration::from_secs(10);

@@ -197,7 +197,8 @@ impl fmt::Display for Seconds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0.as_secs_f64() {
             seconds @ ..1.0 => write!(f, "{:.0} ms", seconds * 1e3),
-            seconds @ ..86_400.0 => write!(f, "{seconds:.1} s"),
+            seconds @ ..3_600.0 => write!(f, "{seconds:.1} s"),
+            seconds @ ..86_400.0 => write!(f, "{:.1} hours", seconds / 3_600.0),
             seconds => write!(f, "{:.1} days", seconds / 86_400.0),
         }
     }

@@ -64,6 +64,30 @@ kinds! {
     SLOW_NETWORK = 14;
     /// A host's wall clock is ahead or behind, by up to a month.
     CLOCK_SKEW = 15;
+    /// Any group of hosts cannot reach the database for up to a minute, or the database restarts.
+    /// The hosts reconnect up to 3 s apart.
+    GROUP_OUTAGES = 16;
+    /// A crash, a pause, a partition or a database outage lasts for five minutes, or until
+    /// [`settle`](super::World::settle). See [`endure`](super::World::endure).
+    LASTING_FAULTS = 17;
+    /// A crash, a pause, a partition or a database outage begins in the first 3 s of the hosts,
+    /// before the test.
+    EARLY_FAULTS = 18;
+    /// All hosts are down for up to two days, of which all but 20 s are skipped.
+    LONG_OUTAGES = 19;
+    /// The clock of the database is set up to five days ahead: temporarily, or for good together
+    /// with the clocks of all hosts.
+    CLOCK_STEPS = 20;
+    /// A single node without the application uses the same system name and lease backend.
+    STRAYS = 21;
+    /// A single node runs the application on the same database, without a lease backend.
+    SECOND_DEPLOYMENTS = 22;
+    /// A node without the application keeps asking to join, with settings that do not match.
+    REFUSED_JOINERS = 23;
+    /// The database fails over, and loses the commits of up to 3 s.
+    DATABASE_FAILOVERS = 24;
+    /// The database is restored under running hosts, from a backup that is up to 40 s old.
+    RESTORES = 25;
 }
 
 impl Faults {
@@ -87,7 +111,20 @@ impl Faults {
         .with(Self::PASSIVATION);
     /// Slow hosts, a slow network and clock skew.
     pub const DEGRADATION: Self = Self::SLOW_HOSTS.with(Self::SLOW_NETWORK).with(Self::CLOCK_SKEW);
-    /// All kinds of events. Later versions may add kinds.
+    /// Group outages, lasting and early faults, long outages and clock steps. Not part of
+    /// [`ALL`](Self::ALL).
+    pub const SEVERE: Self = Self::GROUP_OUTAGES
+        .with(Self::LASTING_FAULTS)
+        .with(Self::EARLY_FAULTS)
+        .with(Self::LONG_OUTAGES)
+        .with(Self::CLOCK_STEPS);
+    /// Strays, second deployments and refused joiners, which run until
+    /// [`settle`](super::World::settle). Not part of [`ALL`](Self::ALL).
+    pub const OUTSIDERS: Self =
+        Self::STRAYS.with(Self::SECOND_DEPLOYMENTS).with(Self::REFUSED_JOINERS);
+    /// Failovers and restores, which lose acknowledged commits. Not part of [`ALL`](Self::ALL).
+    pub const DATA_LOSS: Self = Self::DATABASE_FAILOVERS.with(Self::RESTORES);
+    /// The default: failures, faults of the database, ordinary operations and degradation.
     pub const ALL: Self =
         Self::FAILURES.with(Self::DATABASE).with(Self::ORDINARY).with(Self::DEGRADATION);
 
@@ -135,6 +172,7 @@ mod tests {
 
     #[test]
     fn groups_cover_every_kind() {
-        assert_eq!(Faults::ALL.kinds().count(), KINDS.len());
+        let groups = Faults::ALL | Faults::SEVERE | Faults::OUTSIDERS | Faults::DATA_LOSS;
+        assert_eq!(groups.kinds().count(), KINDS.len());
     }
 }

@@ -9,13 +9,14 @@ use tokio::time::{sleep, timeout};
 
 use super::BoxError;
 use super::failure::{Cause, Seconds};
-use super::scenario::Pace;
+use super::scenario::{Outsider, Pace};
 use super::state::{CLIENT, State};
 use super::world::{Place, World};
 use crate::membership::MemberStatus;
 use crate::node::schedule::process::Process;
 use crate::node::{Node, NodeBuilder, StartError};
 use crate::seeds::{Seeds, SeedsError};
+use crate::service::entity::simulation::{hosted_kinds, running_work};
 use crate::store::Store;
 use crate::testkit::DatabaseConnection;
 
@@ -34,6 +35,10 @@ pub(super) struct Deployment {
 pub(super) struct Host {
     pub(super) version: Version,
     pub(super) running: Option<Running>,
+    /// `None` for a host of the deployment.
+    pub(super) outsider: Option<Outsider>,
+    /// The kinds of a host that the test has killed and not started again.
+    pub(super) stopped_kinds: Option<Vec<Arc<str>>>,
 }
 
 #[derive(Clone)]
@@ -58,6 +63,12 @@ struct DeploymentSeeds(Weak<State>);
 
 impl State {
     pub(super) fn hosts(&self) -> Vec<usize> {
+        let deployment = self.deployment.lock();
+        let hosts = deployment.hosts.iter().filter(|(_, host)| host.outsider.is_none());
+        hosts.map(|(number, _)| *number).collect()
+    }
+
+    pub(super) fn hosts_and_outsiders(&self) -> Vec<usize> {
         self.deployment.lock().hosts.keys().copied().collect()
     }
 
@@ -82,9 +93,14 @@ impl State {
 
     /// Adds a host without starting it. Returns `None` if no address is left.
     pub(super) fn add_host(&self) -> Option<usize> {
+        self.add_entry(None)
+    }
+
+    pub(super) fn add_entry(&self, outsider: Option<Outsider>) -> Option<usize> {
         let mut deployment = self.deployment.lock();
         let number = Some(deployment.last_number + 1).filter(|next| *next < self.network.size())?;
-        let host = Host { version: deployment.version, running: None };
+        let host =
+            Host { version: deployment.version, running: None, outsider, stopped_kinds: None };
         deployment.last_number = number;
         deployment.hosts.insert(number, host);
         Some(number)
@@ -105,11 +121,13 @@ impl State {
         let store = connection.store();
         let place = Place { host, version: entry.version, process: Arc::clone(&process) };
         entry.running = Some(Running { process, connection, node: None, is_stopping: false });
+        entry.stopped_kinds = None;
+        let outsider = entry.outsider;
         drop(deployment);
         self.power_on(host);
         let state = Arc::clone(self);
         Arc::clone(&place.process).spawn(Box::pin(async move {
-            if let Err(error) = state.run_process(place, store).await {
+            if let Err(error) = state.run_process(place, outsider, store).await {
                 state.fail(Cause::Start { host, error: error.to_string() });
             }
         }));
@@ -118,6 +136,7 @@ impl State {
     /// Kills the process of a host. Its peers see their connections close, unless the host has been
     /// [powered off](Self::power_off).
     pub(super) fn kill(&self, host: usize) {
+        self.report_interrupted(host);
         let running =
             self.deployment.lock().hosts.get_mut(&host).and_then(|host| host.running.take());
         let Some(Running { process, connection, node, .. }) = running else { return };
@@ -128,6 +147,27 @@ impl State {
         }
         if let Some(node) = node {
             node.close_after_kill();
+        }
+    }
+
+    /// Kills a host on behalf of the test, which may then advance the clocks without the host.
+    pub(super) fn keep_down(&self, host: usize) {
+        let kinds = self.node(host).map(|node| hosted_kinds(&node));
+        self.kill(host);
+        if let Some((entry, kinds)) = self.deployment.lock().hosts.get_mut(&host).zip(kinds) {
+            entry.stopped_kinds = Some(kinds);
+        }
+    }
+
+    /// Names the work that a host is running, in the timeline.
+    pub(super) fn report_interrupted(&self, host: usize) {
+        let mut work = self.node(host).map(|node| running_work(&node)).unwrap_or_default();
+        if work.len() > MAX_NAMED_WORK {
+            let more = work.split_off(MAX_NAMED_WORK).len();
+            work.push(format!("{more} more"));
+        }
+        if !work.is_empty() {
+            self.report(format_args!("  on host {host}, this interrupts {}", work.join(", ")));
         }
     }
 
@@ -170,14 +210,22 @@ impl State {
     }
 
     /// Starts the node and the application, and restarts the host if the node stops by itself.
-    async fn run_process(self: &Arc<Self>, place: Place, store: Store) -> Result<(), BoxError> {
+    async fn run_process(
+        self: &Arc<Self>,
+        place: Place,
+        outsider: Option<Outsider>,
+        store: Store,
+    ) -> Result<(), BoxError> {
         let world = World::new(self, Some(place.clone()));
         let Place { host, version, process } = place;
         // The previous process must release its address first.
         tokio::task::yield_now().await;
         let node = loop {
-            let builder =
-                (self.simulation.configure)(self.host_builder(host, version, &store)?, &world);
+            let mut builder = self.builder_for(host, outsider, &store)?;
+            if self.simulation.upgrade.is_some() {
+                builder = builder.app_version(version.number().to_string());
+            }
+            let builder = (self.simulation.configure)(builder, &world);
             match builder?.process(&process).start().await {
                 Err(StartError::Lease { .. }) => sleep(RESTART_DELAY).await,
                 started => break started?,
@@ -186,7 +234,9 @@ impl State {
         self.update(host, &process, |running| running.node = Some(node.clone()));
         world.spawn(Arc::clone(self).note_dead_letters(node.dead_letters()));
         let upgrade = self.simulation.upgrade.as_ref().filter(|_| version == Version::Second);
-        upgrade.unwrap_or(&self.simulation.start)(&node, &store, &world)?;
+        if matches!(outsider, None | Some(Outsider::SecondDeployment)) {
+            upgrade.unwrap_or(&self.simulation.start)(&node, &store, &world)?;
+        }
         node.core().tasks.cancel.cancelled().await;
         sleep(RESTART_DELAY).await;
         if self.running(host).is_some_and(|running| !running.is_stopping) {
@@ -197,23 +247,7 @@ impl State {
         Ok(())
     }
 
-    fn host_builder(
-        self: &Arc<Self>,
-        host: usize,
-        version: Version,
-        store: &Store,
-    ) -> Result<NodeBuilder, BoxError> {
-        let mut builder = self.builder(host)?.listen(self.network.address(host)?.endpoint());
-        if self.simulation.upgrade.is_some() {
-            builder = builder.app_version(version.number().to_string());
-        }
-        if self.simulation.has_lease_backend {
-            builder = builder.lease(store.leases());
-        }
-        Ok(builder)
-    }
-
-    fn builder(self: &Arc<Self>, index: usize) -> Result<NodeBuilder, BoxError> {
+    pub(super) fn builder(self: &Arc<Self>, index: usize) -> Result<NodeBuilder, BoxError> {
         Ok(self.network.node_builder(index)?.seeds_from(DeploymentSeeds(Arc::downgrade(self))))
     }
 
@@ -263,3 +297,5 @@ const EXIT_TIME: Duration = Duration::from_secs(5);
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// The interval of readiness probes.
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(50);
+/// The number of interrupted turns and tasks that a line of the timeline names.
+const MAX_NAMED_WORK: usize = 4;

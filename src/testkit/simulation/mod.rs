@@ -34,14 +34,18 @@
 //! ```
 
 mod backlog;
+mod database_events;
 mod disruptions;
 mod events;
 mod failure;
 mod faults;
+mod generator;
 mod hosts;
 mod operations;
 mod operator;
+mod outsiders;
 mod panics;
+mod progress;
 mod run;
 mod scenario;
 mod settle;
@@ -52,8 +56,9 @@ mod world;
 
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use self::progress::Progress;
 use crate::node::{Node, NodeBuilder};
 use crate::store::Store;
 use crate::testkit::cluster::Seeds;
@@ -187,7 +192,8 @@ impl Simulation {
         Self { time_limit, ..self }
     }
 
-    /// Runs `test` for each seed, and stops at the first failure.
+    /// Runs `test` for each seed, and stops at the first failure. On a terminal, a line reports the
+    /// progress every 5 s.
     ///
     /// The variable `TELLWIRE_SEED=17` replaces `seeds` with a single seed, and
     /// `TELLWIRE_SEEDS=5000` or `TELLWIRE_SEEDS=5000..9000` replaces them with a range.
@@ -201,6 +207,8 @@ impl Simulation {
     pub fn run(&self, seeds: Range<u64>, test: impl AsyncFn(World) -> Result<(), BoxError>) {
         let seeds = Seeds::from_environment_or(seeds).range();
         assert!(!seeds.is_empty(), "the range of seeds {seeds:?} is empty, so nothing would run");
+        let mut progress = Progress::on_terminal(seeds.end - seeds.start);
+        let seeds = seeds.inspect(|_| progress.next_seed(Instant::now()));
         if let Some(failure) = self.failures(seeds, test).next() {
             panic!("{failure}");
         }

@@ -44,7 +44,10 @@ impl State {
             let mut deployment = self.deployment.lock();
             deployment.version = version;
             let is_outdated = |current| current != version || self.simulation.upgrade.is_none();
-            let outdated = deployment.hosts.iter().filter(|(_, host)| is_outdated(host.version));
+            let outdated = deployment
+                .hosts
+                .iter()
+                .filter(|(_, host)| host.outsider.is_none() && is_outdated(host.version));
             outdated.map(|(number, _)| *number).take(limit).collect()
         };
         if !hosts.is_empty() {

@@ -145,11 +145,12 @@ async fn drive(state: &Arc<State>, test: &Test<'_>, panics: &Capture) {
 }
 
 async fn start_and_test(state: &Arc<State>, test: &Test<'_>) -> Result<(), Cause> {
-    state.clock.follow(&(Arc::clone(state) as Arc<dyn Timetable>));
+    state.clock.follow(&(Arc::clone(state) as Arc<dyn Timetable>), None);
     for _ in 0..state.scenario.hosts {
         _ = state.add_host();
     }
     state.start_client().await.map_err(|error| Cause::Client(error.to_string()))?;
+    state.schedule_events();
     state.form_cluster().await;
     state.record.lock().began = Some(Instant::now());
     state.schedule_events();
@@ -171,7 +172,7 @@ async fn use_up(state: &State, mut limit: Duration) {
     while !limit.is_zero() {
         let step = limit.min(Duration::from_secs(1));
         sleep(step).await;
-        if !state.calm.is_cancelled() || state.events.is_empty() {
+        if !state.settling.is_cancelled() || state.events.is_empty() {
             limit -= step;
         }
     }
@@ -185,7 +186,7 @@ fn finish(state: &State, panic: Option<Cause>) -> Outcome {
     let record = std::mem::take(&mut *state.record.lock());
     // A panic comes first, because other failures are likely to be its consequences.
     let failure = panic.map(|panic| (time, panic)).or(record.failure);
-    for host in state.hosts() {
+    for host in state.hosts_and_outsiders() {
         state.remove_host(host);
     }
     let client = state.deployment.lock().client.take();

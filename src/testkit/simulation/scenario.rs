@@ -2,15 +2,13 @@
 //!
 //! Each event carries all its random choices, so that removing one event changes no other.
 
-use std::ops::Range;
 use std::time::Duration;
 
-use fastrand::Rng;
-
-use super::{Faults, Simulation};
+use super::Faults;
 use crate::store::simulated::CommitFault;
 
-/// The seed, the hosts and the planned events of a run, for [`Simulation::replay`].
+/// The seed, the hosts and the planned events of a run, for
+/// [`Simulation::replay`](super::Simulation::replay).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Scenario {
     pub(super) seed: u64,
@@ -27,7 +25,7 @@ pub(super) struct Horizon {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Event {
-    kind: Faults,
+    pub(super) kind: Faults,
     pub(super) trigger: Trigger,
     /// The position of the affected host in the deployment, modulo the number of hosts. An event
     /// that a commit triggers affects the committing host instead.
@@ -39,6 +37,8 @@ pub(super) struct Event {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Trigger {
     Time(Duration),
+    /// At this time after the first start of the hosts.
+    Start(Duration),
     /// When the commit with this number reaches the database.
     Commit(u64),
     /// Shortly after the first change of the membership that follows the time `after`.
@@ -51,18 +51,91 @@ pub(super) enum Trigger {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
     Crash(Crash),
-    CrashLoop { times: u32, uptime: Duration, downtime: Duration },
+    CrashLoop {
+        times: u32,
+        uptime: Duration,
+        downtime: Duration,
+    },
     Pause(Duration),
     Partition(Shape, Duration),
-    FullRestart { gap: Duration },
+    FullRestart {
+        gap: Duration,
+    },
     DatabaseOutage(Scope, Duration),
-    SlowDatabase { delay: Duration, duration: Duration },
+    SlowDatabase {
+        delay: Duration,
+        duration: Duration,
+    },
     FailedCommit(CommitFault),
     Operation(Operation, Pace),
     Passivation,
-    SlowLinks { scope: Scope, delay: Duration, duration: Duration },
-    Overload { stall: Duration, duration: Duration },
-    ClockStep { by: Duration, is_ahead: bool, duration: Duration },
+    SlowLinks {
+        scope: Scope,
+        delay: Duration,
+        duration: Duration,
+    },
+    Overload {
+        stall: Duration,
+        duration: Duration,
+    },
+    ClockStep {
+        by: Duration,
+        is_ahead: bool,
+        duration: Duration,
+    },
+    /// A host is cut off from all current and future hosts, but not from the database.
+    Isolation {
+        is_replaced: bool,
+    },
+    GroupOutage(GroupOutage),
+    LongOutage(Duration),
+    /// Without a duration, the clocks of the hosts step too.
+    ServerClockStep {
+        by: Duration,
+        duration: Option<Duration>,
+    },
+    Outsider(Outsider),
+    DataLoss(DataLoss),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct GroupOutage {
+    pub(super) group: Group,
+    pub(super) duration: Duration,
+    /// The time over which the hosts return, and the seed of their order.
+    pub(super) spread: Duration,
+    pub(super) order: u64,
+}
+
+/// The hosts that lose the database.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Group {
+    /// All hosts and outsiders.
+    All,
+    /// Like `All`, because the server restarts.
+    ServerRestart,
+    /// This many of the oldest members, as when their zone fails.
+    Oldest(usize),
+    /// All but the isolated hosts, or else all but the host of the event.
+    Connected,
+    /// The host of the event, and the hosts whose bits are set.
+    Random(u64),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outsider {
+    Stray,
+    SecondDeployment,
+    RefusedJoiner,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct DataLoss {
+    /// The period whose commits are lost.
+    pub(super) lost: Duration,
+    pub(super) downtime: Duration,
+    /// Whether the server restarts. A standby has been running for a long time.
+    pub(super) is_restore: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -146,151 +219,7 @@ impl Scenario {
     pub fn faults(&self) -> Faults {
         self.events.iter().fold(Faults::NONE, |kinds, event| kinds | event.kind)
     }
-
-    pub(super) fn generate(simulation: &Simulation, seed: u64, horizon: Horizon) -> Self {
-        let mut generator = Generator { rng: Rng::with_seed(seed), simulation, horizon };
-        let hosts = generator.rng.usize(simulation.hosts.clone());
-        let kinds = generator.kinds();
-        let count = generator.rng.usize(1..=MAX_EVENTS);
-        let events = (0..count).filter_map(|index| generator.event(&kinds, index)).collect();
-        Self { seed, hosts, events }
-    }
 }
 
-struct Generator<'a> {
-    rng: Rng,
-    simulation: &'a Simulation,
-    horizon: Horizon,
-}
-
-impl Generator<'_> {
-    /// Chooses the kinds of this run. With all kinds in every run, the frequent kinds would mask
-    /// the bugs that need a long series of another kind.
-    fn kinds(&mut self) -> Vec<Faults> {
-        let mut kinds: Vec<_> = self.simulation.faults.kinds().collect();
-        self.rng.shuffle(&mut kinds);
-        kinds.truncate(self.pick([1, 2, 3, 5, usize::MAX]));
-        kinds
-    }
-
-    fn event(&mut self, kinds: &[Faults], index: usize) -> Option<Event> {
-        let kind = *self.rng.choice(kinds)?;
-        let time = self.horizon.time.mul_f64(self.rng.f64());
-        let commit = (self.horizon.commits > 0).then(|| self.rng.u64(1..=self.horizon.commits));
-        let trigger = match (commit, self.rng.u8(..10)) {
-            (_, _) if kind == Faults::FAILED_COMMITS => Trigger::Commit(commit?),
-            (Some(commit), 0..5) => Trigger::Commit(commit),
-            // Only an earlier event can change the membership.
-            (_, 5..7) if index > 0 => {
-                Trigger::MembershipChange { after: time, delay: self.millis(1..2_000) }
-            }
-            _ => Trigger::Time(time),
-        };
-        Some(Event {
-            kind,
-            trigger,
-            position: self.rng.usize(..1 << 16),
-            action: self.action(kind)?,
-        })
-    }
-
-    fn action(&mut self, kind: Faults) -> Option<Action> {
-        let scope = self.pick([Scope::OneHost, Scope::AllHosts]);
-        let outage = self.millis(300..40_000);
-        let duration = self.millis(3_000..40_000);
-        Some(match kind {
-            Faults::CRASHES => Action::Crash(self.crash()),
-            Faults::CRASH_LOOPS => Action::CrashLoop {
-                times: self.rng.u32(2..=12),
-                uptime: self.millis(1_000..8_000),
-                downtime: self.millis(200..3_000),
-            },
-            Faults::PAUSES => Action::Pause(self.millis(200..30_000)),
-            Faults::PARTITIONS => Action::Partition(self.shape(), outage),
-            Faults::FULL_RESTARTS => Action::FullRestart { gap: self.millis(10..3_000) },
-            Faults::DATABASE_OUTAGES => Action::DatabaseOutage(scope, outage),
-            Faults::SLOW_DATABASE => Action::SlowDatabase { delay: self.millis(20..750), duration },
-            Faults::FAILED_COMMITS => Action::FailedCommit(self.pick([
-                CommitFault::Lost,
-                CommitFault::Unanswered,
-                CommitFault::Refused,
-            ])),
-            Faults::PASSIVATION => Action::Passivation,
-            Faults::SLOW_HOSTS if self.rng.bool() => {
-                Action::Overload { stall: self.millis(50..600), duration }
-            }
-            Faults::SLOW_HOSTS => {
-                Action::SlowLinks { scope: Scope::OneHost, delay: self.millis(50..600), duration }
-            }
-            Faults::SLOW_NETWORK => {
-                Action::SlowLinks { scope: Scope::AllHosts, delay: self.millis(20..400), duration }
-            }
-            Faults::CLOCK_SKEW => Action::ClockStep {
-                by: self.millis(500..30 * 86_400_000),
-                is_ahead: self.rng.bool(),
-                duration: self.millis(5_000..90_000),
-            },
-            _ => return self.operation(kind, scope),
-        })
-    }
-
-    fn operation(&mut self, kind: Faults, scope: Scope) -> Option<Action> {
-        let count = self.rng.usize(1..=3);
-        let mut pace = Pace {
-            deadline: Duration::from_secs(self.pick([10, 30])),
-            surges: self.rng.bool(),
-            gap: self.millis(1..10_000),
-            grace_period: None,
-        };
-        let operation = match kind {
-            Faults::RESTARTS => Operation::Restart(scope),
-            Faults::DEPLOYS => Operation::Deploy {
-                rollback_after: self.pick([None, Some(count), Some(usize::MAX)]),
-            },
-            Faults::SCALING => self.pick([Operation::ScaleOut(count), Operation::ScaleIn(count)]),
-            Faults::EXPIRED_GRACE_PERIODS => {
-                pace = Pace {
-                    deadline: Pace::default().deadline,
-                    grace_period: Some(self.millis(500..10_000)),
-                    ..pace
-                };
-                self.pick([Operation::ScaleIn(count), Operation::Restart(scope)])
-            }
-            _ => return None,
-        };
-        Some(Action::Operation(operation, pace))
-    }
-
-    fn crash(&mut self) -> Crash {
-        Crash {
-            hosts: self.pick([1, 1, 1, 2, usize::MAX]),
-            is_silent: self.rng.u8(..3) == 0,
-            keeps_commit: self.rng.bool(),
-            changes_address: self.rng.u8(..3) == 0 && self.simulation.has_lease_backend,
-            downtime: self.millis(100..40_000),
-        }
-    }
-
-    fn shape(&mut self) -> Shape {
-        let split = Shape::Split(self.rng.usize(1..=3));
-        self.pick([Shape::Unplugged, split, split, Shape::Outbound, Shape::Inbound, Shape::OneLink])
-    }
-
-    fn pick<T: Copy, const N: usize>(&mut self, choices: [T; N]) -> T {
-        choices[self.rng.usize(..N)]
-    }
-
-    /// Draws a number of milliseconds, with about the same probability for each power of two.
-    fn millis(&mut self, range: Range<u64>) -> Duration {
-        loop {
-            let bits = self.rng.u32(range.start.ilog2()..=range.end.ilog2());
-            let millis = self.rng.u64(1 << bits..2 << bits);
-            if range.contains(&millis) {
-                return Duration::from_millis(millis);
-            }
-        }
-    }
-}
-
-/// The maximum number of events in a run.
-pub(super) const MAX_EVENTS: usize = 8;
+/// The duration of a lasting fault. All other faults are much shorter.
+pub(super) const LASTING: Duration = Duration::from_secs(300);

@@ -1,16 +1,19 @@
 //! Waits for a run to become quiet: at its start, and when the test calls `settle`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::failure::Cause;
+use super::Faults;
+use super::failure::{Cause, Seconds};
 use super::hosts::PROBE_INTERVAL;
 use super::state::State;
 use crate::membership::MemberStatus;
 use crate::node::Node;
 use crate::node::clock::{deadline_after, now};
-use crate::service::entity::simulation::{is_ready, used_kinds};
+use crate::service::entity::simulation::{buffering_kinds, is_ready, running_work, used_kinds};
 use crate::store::pending::IMMEDIATE;
 use crate::store::pending_listing::ListedRow;
 use crate::time::unix_ms;
@@ -21,16 +24,31 @@ impl State {
         for host in self.hosts() {
             self.start(host);
         }
-        if timeout(self.simulation.settle_timeout, poll_until(|| self.is_healthy())).await.is_err()
-        {
+        let has_faults = self.scenario.faults().contains(Faults::EARLY_FAULTS);
+        let limit = self.simulation.settle_timeout + u32::from(has_faults) * EARLY_FAULT_TIME;
+        if timeout(limit, poll_until(|| self.is_healthy())).await.is_err() {
             self.abort(Cause::NotFormed { problems: self.problems().await }).await;
         }
+        if has_faults {
+            self.report("the cluster has formed, and the test begins at 0 s");
+        }
+    }
+
+    pub(super) async fn endure(&self, duration: Duration) {
+        self.close_horizon();
+        let time = Seconds(duration);
+        self.report(format_args!(
+            "the test calls `endure`; only lasting faults continue, for {time}"
+        ));
+        self.calm.cancel();
+        sleep(duration).await;
     }
 
     pub(super) async fn settle(self: &Arc<Self>) {
         self.close_horizon();
         self.report("the test calls `settle`, which ends all faults");
         self.calm.cancel();
+        self.settling.cancel();
         self.events.close();
         // The crashes end first, because some of their hosts return at a new address.
         sleep(PROBE_INTERVAL).await;
@@ -41,10 +59,10 @@ impl State {
         let timeout = self.simulation.settle_timeout;
         let deadline = deadline_after(timeout);
         self.wait_for_recovery(|| self.is_healthy()).await;
+        self.wait_for_tells().await;
         let healed_at = unix_ms(self.clock.time());
         let mut targets = None;
         loop {
-            // Tells in transit get time to arrive, and to store their posts.
             sleep(PROBE_INTERVAL).await;
             let parked = self.describe_parked();
             let mut outstanding = self.describe_rows(|row| is_outstanding(row, healed_at));
@@ -64,10 +82,45 @@ impl State {
         }
     }
 
+    /// Waits until the tells that are under way have been handled.
+    ///
+    /// An application may never stop sending, so each round waits only until every place that holds
+    /// a message has been empty once. The rounds follow a tell from its sender to its handler.
+    async fn wait_for_tells(&self) {
+        let deadline = deadline_after(TELL_TIMEOUT);
+        for _ in 0..TELL_HOPS {
+            let mut waiting = self.busy_places();
+            while !waiting.is_empty() && now() < deadline {
+                sleep(PROBE_INTERVAL).await;
+                waiting = &waiting & &self.busy_places();
+            }
+        }
+    }
+
+    /// Names the outboxes, buffers, mailboxes and entities that hold a message.
+    fn busy_places(&self) -> BTreeSet<(usize, String)> {
+        let mut nodes = self.nodes();
+        nodes.extend(self.deployment.lock().client.clone());
+        let mut places = BTreeSet::new();
+        for (index, node) in nodes.iter().enumerate() {
+            let core = node.core();
+            let peers = nodes.iter().filter_map(|other| core.peers.get(other.core().address()));
+            let outboxes = peers.filter(|peer| !peer.outbox.is_settled());
+            let mut actors = core.directory.paths();
+            actors.retain(|path| core.directory.fetch_count_if_idle(path).is_none());
+            let names = (outboxes.map(|peer| peer.address.to_string()))
+                .chain(actors.into_iter().map(String::from))
+                .chain(buffering_kinds(node).iter().map(ToString::to_string).collect::<Vec<_>>())
+                .chain(running_work(node));
+            places.extend(names.map(|name| (index, name)));
+        }
+        places
+    }
+
     /// Waits for a condition that must hold once the faults have ended. Fails the run if the
     /// condition does not hold within the timeout of `settle`.
     pub(super) async fn wait_for_recovery(&self, condition: impl Fn() -> bool) {
-        self.calm.run_until_cancelled(poll_until(&condition)).await;
+        self.settling.run_until_cancelled(poll_until(&condition)).await;
         let limit = self.simulation.settle_timeout;
         if timeout(limit, poll_until(&condition)).await.is_err() {
             self.abort(Cause::NotHealed { timeout: limit, problems: self.problems().await }).await;
@@ -138,3 +191,9 @@ fn is_outstanding(row: &ListedRow, time: u64) -> bool {
 }
 
 const MAX_PROBLEMS_PER_HOST: usize = 3;
+/// The longest time that the early faults can last.
+const EARLY_FAULT_TIME: Duration = Duration::from_secs(45);
+/// How long `settle` waits for tells. An actor may be busy for good.
+const TELL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The places that a tell passes: a buffer, the outboxes of a client and a gateway, and its handler.
+const TELL_HOPS: usize = 4;

@@ -14,7 +14,7 @@ use tokio_util::task::TaskTracker;
 use super::disruptions::Disruptions;
 use super::failure::{Cause, Entry};
 use super::hosts::Deployment;
-use super::scenario::{Horizon, Scenario};
+use super::scenario::{Horizon, LASTING, Scenario};
 use super::{BoxError, Simulation};
 use crate::deterministic::run::START_TIME;
 use crate::event::DeadLetter;
@@ -39,8 +39,11 @@ pub(super) struct State {
     pub(super) shared: Mutex<BTreeMap<TypeId, Arc<dyn Any + Send + Sync>>>,
     /// The tasks of the events that are planned or in progress.
     pub(super) events: TaskTracker,
-    /// Cancelled by `settle`. Drops the planned events, and ends the current faults.
+    /// Cancelled by `endure` and `settle`. Drops the planned events, and ends the passing faults.
     pub(super) calm: CancellationToken,
+    /// Cancelled by `settle`. Ends the lasting faults and the outsiders.
+    pub(super) settling: CancellationToken,
+    created_at: Instant,
     /// Cancelled when the run has failed.
     pub(super) failed: CancellationToken,
     /// Held during a restart, a deploy or scaling.
@@ -84,6 +87,8 @@ impl State {
             shared: Mutex::default(),
             events: TaskTracker::new(),
             calm: CancellationToken::new(),
+            settling: CancellationToken::new(),
+            created_at: Instant::now(),
             failed: CancellationToken::new(),
             orchestrator: tokio::sync::Mutex::default(),
             crash_loop: tokio::sync::Mutex::default(),
@@ -91,9 +96,9 @@ impl State {
         }))
     }
 
-    /// Returns the virtual time since the start of the test.
+    /// Returns the virtual time since the start of the test, or before that, of the hosts.
     pub(super) fn elapsed(&self) -> Duration {
-        self.record.lock().began.map_or(Duration::ZERO, |began| began.elapsed())
+        self.record.lock().began.unwrap_or(self.created_at).elapsed()
     }
 
     /// Returns the length of the test so far, or up to its first call of `settle`.
@@ -110,7 +115,7 @@ impl State {
         tracing::info!(parent: None, time = ?entry.time, event = entry.text, "simulation event");
         self.network.record(format_args!("{}", entry.text));
         let mut record = self.record.lock();
-        if record.began.is_some() && record.timeline.len() < MAX_TIMELINE_ENTRIES {
+        if record.timeline.len() < MAX_TIMELINE_ENTRIES {
             record.timeline.push(entry);
         }
     }
@@ -137,9 +142,15 @@ impl State {
         std::future::pending().await
     }
 
-    /// Waits for `duration`, or until `settle` is called.
+    /// Waits for `duration`, or until the test ends the faults. `endure` instead prolongs a lasting
+    /// fault until `settle`.
     pub(super) async fn hold(&self, duration: Duration) {
-        self.calm.run_until_cancelled(tokio::time::sleep(duration)).await;
+        let is_lasting = duration >= LASTING;
+        let end = if is_lasting { &self.settling } else { &self.calm };
+        end.run_until_cancelled(tokio::time::sleep(duration)).await;
+        if is_lasting && self.calm.is_cancelled() {
+            self.settling.cancelled().await;
+        }
     }
 }
 

@@ -16,14 +16,18 @@ use crate::store::simulated::CommitFault;
 use crate::testkit::database::CommitHook;
 
 impl State {
-    /// Spawns a task for each event that does not wait for a commit.
+    /// Spawns a task for each event that does not wait for a commit: before the test for the early
+    /// events, and at its start for the others.
     pub(super) fn schedule_events(self: &Arc<Self>) {
+        let is_early = self.record.lock().began.is_none();
         for Event { trigger, position, action, .. } in self.scenario.events.iter().copied() {
             let state = Arc::clone(self);
             let (time, delay) = match trigger {
+                Trigger::Start(time) if is_early => (time, None),
+                _ if is_early => continue,
                 Trigger::Time(time) => (time, None),
                 Trigger::MembershipChange { after, delay } => (after, Some(delay)),
-                Trigger::Commit(_) => continue,
+                Trigger::Start(_) | Trigger::Commit(_) => continue,
             };
             self.events.spawn(async move {
                 state.calm.run_until_cancelled(state.wait_for(time, delay)).await;

@@ -74,9 +74,9 @@ impl World {
     /// Ends all faults, and waits until the application is quiet.
     ///
     /// Planned events are dropped, a deploy in progress is completed, and crashed hosts start
-    /// again. The method returns once all hosts form one cluster, no post, retry or overdue
-    /// reminder is left, and the followers of journals have caught up. It does not wait for tells.
-    /// No further events happen in this run.
+    /// again. The method returns once all hosts form one cluster, the tells that were under way
+    /// have been handled, no post, retry or overdue reminder is left, and the followers of journals
+    /// have caught up. It waits at most 30 s for the tells. No further events happen in this run.
     ///
     /// The run fails if a stored message or a record is parked, or after the
     /// [timeout](super::Simulation::settle_timeout).
@@ -84,18 +84,32 @@ impl World {
         self.state.settle().await;
     }
 
-    /// Lets `duration` pass for reminders, declared schedules, delayed posts and retries, without
-    /// simulating the idle time between them.
+    /// Ends all faults except the [lasting faults](super::Faults::LASTING_FAULTS) and the
+    /// [outsiders](super::Faults::OUTSIDERS), and waits for `duration`.
+    ///
+    /// Afterwards, the test can check that the application works while those faults last. They
+    /// continue until [`settle`](Self::settle), and no further events happen.
+    pub async fn endure(&self, duration: Duration) {
+        self.state.endure(duration).await;
+    }
+
+    /// Lets `duration` pass for reminders, declared schedules, delayed posts, retries, stored
+    /// replies and the retention of journals, without simulating the idle time between them.
     ///
     /// All wall clocks skip to each stored message in turn, and wait until the message has been
     /// handled. The run fails if that takes more than five virtual minutes. Timers, timeouts and
     /// passivation follow tokio's clock instead; use `tokio::time::sleep` for them.
+    ///
+    /// The clocks do not wait for a kind whose hosts the test has [crashed](Self::crash). Unless
+    /// `duration` is zero, they wait for a running task only for a quarter of the
+    /// [time limit](super::Simulation::time_limit), and at most 150 s. They then skip ahead while
+    /// the task hangs, for example to a deadline that cancels the task.
     pub async fn advance(&self, duration: Duration) {
-        let State { network, clock, advancing, .. } = &*self.state;
+        let State { clock, advancing, simulation, .. } = &*self.state;
         let _turn = advancing.lock().await;
         self.state.report(format_args!("the test advances the clocks by {}", Seconds(duration)));
-        let clocks = (0..network.size()).filter_map(|node| network.clock(node).ok().cloned());
-        if clock.advance_with(&clocks.collect::<Vec<_>>(), duration).await.is_err() {
+        let patience = simulation.time_limit / 4;
+        if clock.advance_with(&self.state.host_clocks(), duration, patience).await.is_err() {
             self.state.abort_as_overdue().await;
         }
     }
@@ -137,6 +151,20 @@ impl World {
         self.state.hosts()
     }
 
+    /// Returns the numbers of the current [outsiders](super::Faults::OUTSIDERS), which
+    /// [`hosts`](Self::hosts) omits.
+    #[must_use]
+    pub fn outsiders(&self) -> Vec<usize> {
+        let hosts = self.hosts();
+        self.state.hosts_and_outsiders().into_iter().filter(|host| !hosts.contains(host)).collect()
+    }
+
+    /// Returns whether a host or an outsider is running, is not frozen, and reaches the database.
+    #[must_use]
+    pub fn reaches_database(&self, host: usize) -> bool {
+        self.state.reaches_database(host)
+    }
+
     /// Returns the node of a host, or `None` if the host is not running.
     #[must_use]
     pub fn node(&self, host: usize) -> Option<Node> {
@@ -152,7 +180,7 @@ impl World {
     pub fn crash(&self, host: usize) {
         self.check_number(host);
         self.state.report(format_args!("the test kills host {host}"));
-        self.state.kill(host);
+        self.state.keep_down(host);
     }
 
     /// Shuts a host down gracefully if it is running, starts it again, and waits until it is `Up`.

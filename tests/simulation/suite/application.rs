@@ -105,13 +105,8 @@ struct Leader {
 struct Worker(Host);
 
 pub(super) fn start(node: &Node, store: &Store, world: &World) -> Result<(), BoxError> {
-    let host = Host { world: world.clone(), node: node.downgrade(), ledger: world.shared() };
-    host.ledger.entries().hosts.extend(world.host());
-    let transfers = node.journal::<u64>("transfers", store)?;
-    let accounts = node.entities_of(host.factory(Account)).shards(16).persist_in(store);
-    let accounts = if world.seed() % 3 == 0 { accounts.commit_each_turn() } else { accounts };
-    accounts.emits(&transfers).start()?;
-    node.entities_of(host.factory(Counter)).shards(16).start()?;
+    start_core(node, store, world)?;
+    let host = Host::new(node, world);
     node.entities_of(|_| Order).shards(16).persist_in(store).start()?;
     let mut jobs = node.entities_of(host.factory(Job)).shards(16).persist_in(store);
     if has_long_work(world) {
@@ -122,15 +117,8 @@ pub(super) fn start(node: &Node, store: &Store, world: &World) -> Result<(), Box
     payments::application::start(node, store, &host)?;
     tickets::application::start(node, store, &host)?;
 
-    host.leader(node, Target::QuickSingleton).takes_over_quickly().start()?;
-    host.leader(node, Target::SlowSingleton).takes_over_slowly().start()?;
-
     node.spawn("/user/worker", Worker(host.clone()))?;
     node.group("workers").join("/user/worker")?;
-    let read = async |ledger: &mut Arc<Ledger>, id: u64, _: &mut Context| ledger.add_event(id);
-    node.spawn_with("/user/reader", Arc::clone(&host.ledger), read)?;
-    node.group("readers").join("/user/reader")?;
-    transfers.share(&node.group("readers")).start()?;
     if has_long_work(world) {
         // A busy plain actor delays the end of a shutdown, but not the handoff.
         node.spawn("/user/busy", async |(): (), cx: &mut Context| {
@@ -144,12 +132,42 @@ pub(super) fn start(node: &Node, store: &Store, world: &World) -> Result<(), Box
     Ok(())
 }
 
+/// Starts the accounts, the counters, the singletons and the follower. A second deployment has only
+/// the accounts, because nothing keeps it from running the other work too.
+pub(super) fn start_core(node: &Node, store: &Store, world: &World) -> Result<(), BoxError> {
+    let host = Host::new(node, world);
+    let mut entries = host.ledger.entries();
+    entries.hosts.extend(world.host());
+    entries.starts += 1;
+    entries.allowed_overlap = u32::from(super::loses_commits(world)) * LAPSE_TIME;
+    drop(entries);
+    let transfers = node.journal::<u64>("transfers", store)?;
+    let accounts = node.entities_of(host.factory(Account)).shards(16).persist_in(store);
+    let accounts = if world.seed() % 3 == 0 { accounts.commit_each_turn() } else { accounts };
+    accounts.emits(&transfers).start()?;
+    if world.outsiders().contains(&world.host().unwrap()) {
+        return Ok(());
+    }
+    node.entities_of(host.factory(Counter)).shards(16).start()?;
+    host.leader(node, Target::QuickSingleton).takes_over_quickly().start()?;
+    host.leader(node, Target::SlowSingleton).takes_over_slowly().start()?;
+    let read = async |ledger: &mut Arc<Ledger>, id: u64, _: &mut Context| ledger.add_event(id);
+    node.spawn_with("/user/reader", Arc::clone(&host.ledger), read)?;
+    node.group("readers").join("/user/reader")?;
+    transfers.share(&node.group("readers")).start()?;
+    Ok(())
+}
+
 /// Returns whether a run has handlers that are so long that a shutdown cancels them.
 pub(super) fn has_long_work(world: &World) -> bool {
     fastrand::Rng::with_seed(!world.seed()).bool()
 }
 
 impl Host {
+    fn new(node: &Node, world: &World) -> Self {
+        Self { world: world.clone(), node: node.downgrade(), ledger: world.shared() }
+    }
+
     pub(super) fn factory<E>(
         &self,
         create: fn(Self) -> E,
@@ -352,3 +370,5 @@ pub(super) const SHORT_JOB_PERIOD: Duration = Duration::from_secs(5);
 const LONG_JOB_SECONDS: u64 = 40;
 const SLOW_HANDLER_TIME: Duration = Duration::from_millis(300);
 const BUSY_TIME: Duration = Duration::from_secs(12);
+/// How long two clusters may overlap after the database has lost a lease.
+const LAPSE_TIME: Duration = Duration::from_secs(10);

@@ -37,6 +37,14 @@ pub(super) struct Entries {
     pub(super) tickets: tickets::History,
     /// The hosts that have ever started.
     pub(super) hosts: BTreeSet<usize>,
+    /// The number of times that a host has started.
+    pub(super) starts: usize,
+    /// How long two clusters may run the same work.
+    pub(super) allowed_overlap: Duration,
+    /// The first and the last time at which two clusters were seen in the latest overlap.
+    overlap: Option<(Instant, Instant)>,
+    /// Whether an outsider has had the database to itself for long enough to take over.
+    pub(super) may_be_displaced: bool,
     pub(super) has_finished_work: bool,
     /// Whether the deployment has ever had a single host, whose restart must interrupt the service.
     pub(super) has_had_one_host: bool,
@@ -105,12 +113,15 @@ impl Ledger {
         }
         let other = std::mem::replace(last, cluster);
         let earlier = before.replace((other, Instant::now()));
-        drop(entries);
-        if earlier.is_some_and(|(earlier, at)| earlier == cluster && at.elapsed() < OVERLAP_TIME) {
-            self.violate(
-                Property::OneCluster,
-                format!("`{name}` runs in {cluster} and in {other}"),
-            );
+        if earlier.is_none_or(|(earlier, at)| earlier != cluster || at.elapsed() >= OVERLAP_TIME) {
+            return;
+        }
+        let ongoing = entries.overlap.filter(|(_, last)| last.elapsed() < OVERLAP_TIME);
+        let began = ongoing.map_or_else(Instant::now, |(began, _)| began);
+        entries.overlap = Some((began, Instant::now()));
+        if began.elapsed() >= entries.allowed_overlap {
+            let text = format!("`{name}` runs in {cluster} and in {other}");
+            entries.violations.entry(Property::OneCluster).or_insert(text);
         }
     }
 

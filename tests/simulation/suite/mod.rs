@@ -8,8 +8,10 @@
 
 mod application;
 mod billing;
+mod calendar;
 mod ledger;
 mod logs;
+mod outages;
 mod payments;
 mod probes;
 mod properties;
@@ -43,7 +45,7 @@ struct SeedsWithLostHosts(RefCell<BTreeSet<u64>>);
 struct LostHosts<'a>(&'a World, &'a SeedsWithLostHosts);
 
 /// The kinds of events that a run may have. Some properties hold only within one of these groups.
-const FAULT_GROUPS: [Faults; 7] = [
+const FAULT_GROUPS: [Faults; 8] = [
     Faults::ALL,
     Faults::ORDINARY,
     Faults::FAILURES,
@@ -51,6 +53,7 @@ const FAULT_GROUPS: [Faults; 7] = [
     Faults::DATABASE,
     GRACEFUL,
     Faults::CRASH_LOOPS,
+    Faults::GROUP_OUTAGES,
 ];
 const CONFIGURATIONS: u64 = 2 * FAULT_GROUPS.len() as u64;
 
@@ -175,10 +178,16 @@ fn is_required(property: Property, seed: u64, lost: &SeedsWithLostHosts) -> bool
         Property::OneCluster => has_lease_backend,
         _ => true,
     };
-    applies
-        && std::env::var("TELLWIRE_PROPERTY")
-            .ok()
-            .is_none_or(|name| Property::named(&name) == property)
+    applies && is_selected(property)
+}
+
+fn is_selected(property: Property) -> bool {
+    std::env::var("TELLWIRE_PROPERTY").ok().is_none_or(|name| Property::named(&name) == property)
+}
+
+fn loses_commits(world: &World) -> bool {
+    let faults = world.scenario().faults();
+    faults.without(Faults::DATA_LOSS) != faults
 }
 
 impl Drop for LostHosts<'_> {

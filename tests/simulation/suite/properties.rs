@@ -16,7 +16,8 @@ use super::{billing, payments, tickets};
 pub(super) enum Property {
     /// No earlier instance is polled after a later one has started, and tokens rise.
     Exclusivity,
-    /// With a lease backend, two clusters never run a singleton at the same time.
+    /// With a lease backend, two clusters never run a singleton at the same time, or for more than
+    /// 10 s after the database has lost commits.
     OneCluster,
     /// Each acknowledged change is present. Each stored message takes effect once, with one token.
     Durability,
@@ -56,6 +57,12 @@ pub(super) enum Property {
     /// Within 60 s of `settle`, every entity and singleton answers. Without a lease backend, this
     /// needs all hosts to return.
     Healing,
+    /// While a fault lasts, a host that reaches the database serves every entity and singleton.
+    Liveness,
+    /// An outsider takes no lease of the cluster, if a member reconnects within 6 s of it.
+    Precedence,
+    /// A database outage interrupts no singleton or in-memory entity, if no member is missing.
+    Independence,
     /// While a single host of three or more keeps crashing, the others take over its work.
     Takeover,
     /// A healthy stored message is handled soon after it is due. Each committed request or task
@@ -79,7 +86,7 @@ pub(super) enum Property {
 pub(super) const GRACEFUL: Faults = Faults::ORDINARY.without(Faults::EXPIRED_GRACE_PERIODS);
 
 impl Property {
-    const ALL: [Self; 26] = [
+    const ALL: [Self; 29] = [
         Self::Exclusivity,
         Self::OneCluster,
         Self::Durability,
@@ -98,6 +105,9 @@ impl Property {
         Self::Observation,
         Self::Erasure,
         Self::Healing,
+        Self::Liveness,
+        Self::Precedence,
+        Self::Independence,
         Self::Takeover,
         Self::Progress,
         Self::NeverParked,

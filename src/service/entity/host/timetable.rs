@@ -1,16 +1,20 @@
 //! Connects the stored messages of a kind to the node's test clock, so that the clock can skip to
 //! each of them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
 
 use super::kind::Kind;
-use super::stored::PendingMessages;
-use crate::node::clock::test_clock::Timetable;
+use super::service::KindRegistry;
+use crate::node::clock::test_clock::{TaskName, Timetable};
 use crate::node::core::Core;
-use crate::store::pending::IMMEDIATE;
+use crate::service::entity::storage::request;
+use crate::store::pending::{IMMEDIATE, PARKED};
+use crate::store::pending_listing::{ListedRow, MAX_LISTED, Selection};
+use crate::store::{Store, StoreError};
 
 struct KindTimetable {
     core: Arc<Core>,
@@ -26,7 +30,7 @@ pub(crate) fn register_during<F: Future>(
     let timetable: Arc<dyn Timetable> =
         Arc::new(KindTimetable { core: Arc::clone(core), kind: Arc::clone(kind) });
     if let Some(clock) = core.clock.test_clock() {
-        clock.follow(&timetable);
+        clock.follow(&timetable, Some(&kind.name));
     }
     async move {
         let _timetable = timetable;
@@ -41,17 +45,82 @@ pub(crate) fn is_complete(kind: &Kind) -> bool {
         && dispatcher.is_none_or(|dispatcher| dispatcher.has_stored_schedules())
 }
 
+/// Returns the tasks of a kind that are running on this node.
+pub(crate) fn running_tasks(kind: &Kind) -> Vec<TaskName> {
+    let runtime = kind.runtime();
+    let runtime =
+        runtime.filter(|runtime| runtime.dispatcher().is_some_and(|due| due.tasks.is_some()));
+    let keys = runtime.into_iter().flat_map(|runtime| runtime.active_keys());
+    keys.map(|key| (Arc::clone(&kind.name), key)).collect()
+}
+
+/// Returns the time at which a row is due, unless it is parked or the input of a hanging task.
+pub(crate) fn due_time(kind: &str, row: &ListedRow, hanging: &BTreeSet<TaskName>) -> Option<u64> {
+    let is_hanging = || hanging.contains(&(kind.into(), row.key.as_str().into()));
+    match row.status.due {
+        _ if row.format == request::TASK && is_hanging() => None,
+        PARKED => None,
+        IMMEDIATE => Some(row.status.scheduled),
+        due => Some(due),
+    }
+}
+
+async fn earliest_due(
+    store: &Store,
+    kind: &Arc<str>,
+    hanging: &BTreeSet<TaskName>,
+) -> Result<Option<u64>, StoreError> {
+    if hanging.iter().all(|(other, _)| other != kind) {
+        return Ok(store.session().backlog(Arc::clone(kind)).await?.value.earliest_due);
+    }
+    let mut earliest = None;
+    let mut selection = Selection::After(Arc::default(), 0, 0);
+    loop {
+        let rows = store.session().list_pending(Arc::clone(kind), selection).await?;
+        earliest = rows.iter().filter_map(|row| due_time(kind, row, hanging)).chain(earliest).min();
+        let Some(last) = rows.last().filter(|_| rows.len() == MAX_LISTED) else {
+            return Ok(earliest);
+        };
+        selection = Selection::After(last.key.as_str().into(), last.status.due, last.id);
+    }
+}
+
+impl KindTimetable {
+    fn store(&self) -> Option<Store> {
+        Some(self.kind.runtime()?.store()?.store().clone())
+    }
+
+    fn has_hosts(&self, kind: &str) -> bool {
+        let kinds = self.core.slots.get::<KindRegistry>();
+        let kind = kinds.and_then(|kinds| kinds.kind(&self.core, kind));
+        kind.is_some_and(|kind| kind.router.routes.read().has_hosts())
+    }
+}
+
 #[async_trait]
 impl Timetable for KindTimetable {
-    async fn earliest_due(&self) -> Option<u64> {
+    async fn earliest_due(&self, hanging: &BTreeSet<TaskName>) -> Option<u64> {
         // While the timetable is incomplete or unreadable, any message may be due.
         if !is_complete(&self.kind) {
             return Some(IMMEDIATE);
         }
-        let store = self.kind.runtime()?.store()?.store().clone();
-        let kind = Arc::clone(&self.kind.name);
-        let messages = PendingMessages { core: Arc::clone(&self.core), store, kind };
-        messages.backlog().await.map_or(Some(IMMEDIATE), |backlog| backlog.value.earliest_due)
+        earliest_due(&self.store()?, &self.kind.name, hanging).await.unwrap_or(Some(IMMEDIATE))
+    }
+
+    fn running_tasks(&self) -> Vec<TaskName> {
+        running_tasks(&self.kind)
+    }
+
+    async fn unhosted_kinds(&self) -> Vec<Arc<str>> {
+        let Some(store) = self.store() else { return Vec::new() };
+        let mut unhosted = Vec::new();
+        for kind in store.session().pending_kinds().await.unwrap_or_default() {
+            if !self.has_hosts(&kind) {
+                let due = earliest_due(&store, &kind, &BTreeSet::new()).await.unwrap_or_default();
+                unhosted.extend(due.filter(|due| *due <= self.core.clock.ms()).map(|_| kind));
+            }
+        }
+        unhosted
     }
 
     fn past_deliveries(&self) -> Option<u64> {

@@ -2,9 +2,12 @@
 
 use std::sync::Arc;
 
+use crate::event::OneLine;
 use crate::node::Node;
+use crate::node::clock::test_clock::TaskName;
 use crate::service::entity::host::service::KindRegistry;
 use crate::service::entity::host::timetable;
+pub(crate) use crate::service::entity::host::timetable::due_time;
 use crate::service::entity::storage::request;
 
 /// Passivates the idle persistent entities of a node, as if their idle timeout had expired.
@@ -31,6 +34,35 @@ pub(crate) fn hosted_kinds(node: &Node) -> Vec<Arc<str>> {
 pub(crate) fn used_kinds(node: &Node) -> Vec<Arc<str>> {
     let kinds = kinds(node).into_iter().flat_map(|kinds| kinds.all());
     kinds.map(|kind| Arc::clone(&kind.name)).collect()
+}
+
+/// Returns the tasks that are running on a node.
+pub(crate) fn running_tasks(node: &Node) -> Vec<TaskName> {
+    let kinds = kinds(node).into_iter().flat_map(|kinds| kinds.all());
+    kinds.flat_map(|kind| timetable::running_tasks(&kind)).collect()
+}
+
+/// Names the tasks and the turns that are running on a node.
+pub(crate) fn running_work(node: &Node) -> Vec<String> {
+    let mut names = Vec::new();
+    for kind in kinds(node).into_iter().flat_map(|kinds| kinds.all()) {
+        let Some(runtime) = kind.runtime() else { continue };
+        let is_task = runtime.dispatcher().is_some_and(|due| due.tasks.is_some());
+        let sort = if is_task { "the task" } else { "a turn of" };
+        let keys = runtime.active_keys();
+        names.extend(keys.iter().map(|key| format!("{sort} `{}/{}`", kind.name, OneLine(key))));
+    }
+    names.sort();
+    names
+}
+
+/// Returns the kinds for which a node holds tells back, until it reaches the owners of their keys.
+pub(crate) fn buffering_kinds(node: &Node) -> Vec<Arc<str>> {
+    let kinds = kinds(node).into_iter().flat_map(|kinds| kinds.all());
+    kinds
+        .filter(|kind| !kind.router.pending.is_empty())
+        .map(|kind| Arc::clone(&kind.name))
+        .collect()
 }
 
 /// Names the sort of post that has this format.

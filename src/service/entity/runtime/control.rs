@@ -220,6 +220,19 @@ impl EntityRuntime {
         (0..self.shard_count()).filter_map(count).collect()
     }
 
+    /// Returns the entities that are handling a message or have one queued.
+    #[cfg(feature = "testkit")]
+    pub(crate) fn active_keys(&self) -> Vec<Arc<str>> {
+        let mut keys = Vec::new();
+        for shard in 0..self.shard_count() {
+            let guard = self.lock_shard(shard);
+            let rows = guard.iter().filter(|local| local.tasks > 0).flat_map(|local| &local.rows);
+            let active = rows.filter(|(_, row)| matches!(row, super::shard::Row::Active(_)));
+            keys.extend(active.map(|(key, _)| Arc::clone(key)));
+        }
+        keys
+    }
+
     /// Returns the number of entities in memory.
     pub(crate) fn entity_count(&self) -> usize {
         self.idle.count()

@@ -8,11 +8,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
-
 use super::request::{decode, encode};
 use super::store_clock::StoreClock;
-use crate::node::clock::{deadline_after, now};
+use crate::node::clock::ticker::Ticker;
 use crate::store::clock_steps::{ClockStep, StepGuard};
 use crate::store::receipts::{MAX_EXPIRED, Receipt, ReceiptQuery};
 use crate::store::{Outcome, Store, StoreError, WriteOp};
@@ -20,13 +18,15 @@ use crate::store::{Outcome, Store, StoreError, WriteOp};
 struct Expiry<'a> {
     store: &'a Store,
     clock: &'a StoreClock,
+    ticker: Ticker,
     retention: Duration,
     guard: StepGuard,
 }
 
 /// Deletes the expired receipts of all kinds in a store. Never returns.
 pub(crate) async fn expire(store: &Store, clock: &StoreClock, retention: Duration) {
-    let mut expiry = Expiry { store, clock, retention, guard: StepGuard::default() };
+    let ticker = clock.ticker();
+    let mut expiry = Expiry { store, clock, ticker, retention, guard: StepGuard::default() };
     loop {
         expiry.wait_for_round().await;
         // The store reports its own problems.
@@ -40,11 +40,11 @@ impl Expiry<'_> {
     /// Samples the clock until the next round is due, or until the clock has stepped.
     async fn wait_for_round(&mut self) {
         let interval = self.retention.clamp(MIN_INTERVAL, MAX_INTERVAL);
-        let due = deadline_after(interval);
+        let due = self.clock.instant() + interval;
         self.sample();
         let known = self.guard.step();
-        while now() < due && self.guard.step() == known {
-            sleep(interval.min(SAMPLE_INTERVAL)).await;
+        while self.clock.instant() < due && self.guard.step() == known {
+            self.ticker.sleep(interval.min(SAMPLE_INTERVAL)).await;
             self.sample();
         }
     }

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
+use crate::node::clock::ticker::Ticker;
 use crate::node::clock::{WallClock, now};
 use crate::time::CLOCK_TOLERANCE_MS;
 
@@ -63,6 +64,10 @@ impl StoreClock {
     /// Returns the monotonic time from which this clock is extrapolated.
     pub(crate) fn instant(&self) -> Instant {
         self.wall.instant()
+    }
+
+    pub(crate) fn ticker(&self) -> Ticker {
+        self.wall.ticker()
     }
 
     /// Returns the difference between the clocks in milliseconds, if it suspends timed messages.

@@ -9,10 +9,12 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
+use tokio::time::timeout;
 
 use super::Writer;
 use crate::deterministic::run::{self, Participant};
 use crate::deterministic::watch;
+use crate::store::clock::now;
 use crate::store::redb::file::savepoint::Savepoint;
 use crate::store::redb::schema::RedbBackend;
 use crate::store::{Journals, Outcome, StoreError, Write, WriteError, WriteOp};
@@ -78,7 +80,10 @@ impl InlineWriter {
 }
 
 async fn check_retention(writer: Weak<InlineWriter>, deadline: Instant) {
-    tokio::time::sleep_until(deadline.into()).await;
+    let skips = run::current().map(|run| Arc::clone(&run.skips)).unwrap_or_default();
+    while now() < deadline {
+        drop(timeout(deadline.saturating_duration_since(now()), skips.notified()).await);
+    }
     if let Some(writer) = writer.upgrade() {
         writer.commit(Vec::new());
     }

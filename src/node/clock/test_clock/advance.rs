@@ -1,0 +1,285 @@
+//! Skipping time: stops at each stored message, and lets the periodic work catch up.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use tokio::time::sleep;
+
+use super::{MAX_TIME, TestClock};
+use crate::deterministic::is_clock_paused;
+use crate::node::clock::now;
+
+/// The error returned when [`TestClock::advance`] cannot continue, because no node handles a stored
+/// message that is due.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub struct Overdue {
+    unhosted_kind: Option<&'static str>,
+}
+
+/// The kind and the key of a task.
+pub(crate) type TaskName = (Arc<str>, Arc<str>);
+
+/// The stored messages that follow a test clock.
+#[async_trait]
+pub(crate) trait Timetable: Send + Sync {
+    /// Returns the earliest due time in Unix milliseconds, ignoring parked messages and the inputs
+    /// of the `hanging` tasks.
+    async fn earliest_due(&self, hanging: &BTreeSet<TaskName>) -> Option<u64>;
+
+    /// Returns the number of deliveries so far, or `None` while a delivery is running.
+    fn past_deliveries(&self) -> Option<u64> {
+        Some(0)
+    }
+
+    fn running_tasks(&self) -> Vec<TaskName> {
+        Vec::new()
+    }
+
+    /// Returns the kinds in the same store that have due messages and no host.
+    async fn unhosted_kinds(&self) -> Vec<Arc<str>> {
+        Vec::new()
+    }
+
+    /// Announces that the clock has skipped ahead.
+    fn wake(&self) {}
+}
+
+/// How long one call of `advance` has waited for each task.
+struct TaskWaits {
+    patience: Duration,
+    waited: BTreeMap<TaskName, Duration>,
+    checked_at: Instant,
+}
+
+impl TestClock {
+    /// Lets `duration` pass for the reminders, declared schedules, delayed posts, retries and stored
+    /// replies of the nodes that use this clock.
+    ///
+    /// The clock skips to each stored message in turn, and waits until the message has been
+    /// handled. Unlike a step, a skip is adopted immediately. Timers and timeouts are not affected,
+    /// because they follow tokio's clock. Give all nodes that share a store the same clock.
+    ///
+    /// A task that has run for 10 s, or for 150 s if tokio's clock is paused, counts as hanging.
+    /// The clock then skips ahead while the task keeps running, for example to a deadline that
+    /// cancels the task. With a `duration` of zero, the call waits for every task.
+    ///
+    /// # Errors
+    /// Returns [`Overdue`] if a due message is not handled within five minutes, or is for a kind
+    /// that no node has hosted.
+    pub async fn advance(&self, duration: Duration) -> Result<(), Overdue> {
+        let patience = if is_clock_paused() { VIRTUAL_PATIENCE } else { REAL_PATIENCE };
+        self.advance_with(&[], duration, patience).await?;
+        self.check_hosts().await
+    }
+
+    /// Like [`advance`](Self::advance), but `others` skip the same time, and a task counts as
+    /// hanging after `patience`.
+    pub(crate) async fn advance_with(
+        &self,
+        others: &[Self],
+        duration: Duration,
+        patience: Duration,
+    ) -> Result<(), Overdue> {
+        let target = self.since_1970().saturating_add(duration).min(MAX_TIME);
+        let patience = if duration.is_zero() { MAX_TIME } else { patience.min(VIRTUAL_PATIENCE) };
+        let mut tasks = TaskWaits { patience, waited: BTreeMap::new(), checked_at: now() };
+        let mut waiting = None;
+        let mut follow_ups = 0;
+        loop {
+            let due = self.earliest_due(&mut tasks).await;
+            let time = self.since_1970();
+            // The last messages may post further messages, after the target.
+            let is_late = |time: Duration| time > target + FOLLOW_UP_TIME;
+            let has_ended = is_late(time) && follow_ups >= MAX_LATE_FOLLOW_UPS;
+            let horizon = if has_ended { target + FOLLOW_UP_TIME } else { time.max(target) };
+            let due = due.filter(|due| *due <= horizon);
+            let gap = due.unwrap_or(target).saturating_sub(time);
+            if !gap.is_zero() {
+                self.skip_with(others, gap);
+                self.wait_for_tickers(others).await;
+            }
+            let Some(due) = due else { return Ok(()) };
+            let handled = waiting.take_if(|(awaited, _)| *awaited != due);
+            follow_ups += usize::from(handled.is_some() && is_late(due));
+            let waited = now() - waiting.get_or_insert((due, now())).1;
+            if waited >= MAX_WAIT {
+                return Err(Overdue { unhosted_kind: None });
+            }
+            sleep((waited / 4).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
+        }
+    }
+
+    /// Makes this clock, `others` and the clock of the simulated run skip ahead.
+    pub(crate) fn skip_with(&self, others: &[Self], time: Duration) {
+        for clock in others.iter().chain([self]) {
+            clock.skip(time);
+        }
+        #[cfg(any(feature = "entities", feature = "store"))]
+        if let Some(run) = crate::deterministic::run::current() {
+            run.skip(time);
+        }
+    }
+
+    /// Waits until the periodic work that a skip has made due is done, unless that work is stuck.
+    async fn wait_for_tickers(&self, others: &[Self]) {
+        let began = now();
+        while others.iter().chain([self]).any(Self::has_busy_ticker) && now() - began < TICKER_WAIT
+        {
+            sleep(((now() - began) / 4).max(MIN_POLL_INTERVAL)).await;
+        }
+    }
+
+    /// Reads the timetables in turn. A delivery may meanwhile replace its message by a post to a
+    /// timetable that has already been read, so such a pass is repeated.
+    async fn earliest_due(&self, tasks: &mut TaskWaits) -> Option<Duration> {
+        let timetables = self.timetables();
+        let deliveries = || timetables.iter().map(|timetable| timetable.past_deliveries()).sum();
+        let mut earliest = None;
+        for _ in 0..MAX_PASSES {
+            let before: Option<u64> = deliveries();
+            let hanging = tasks.hanging(&timetables);
+            for timetable in &timetables {
+                let due = timetable.earliest_due(&hanging).await.map(Duration::from_millis);
+                earliest = earliest.into_iter().chain(due).min();
+            }
+            let is_due = earliest.is_some_and(|due| due <= self.since_1970());
+            if is_due || before.is_some() && before == deliveries() {
+                break;
+            }
+        }
+        earliest
+    }
+
+    /// Fails if messages are due for a kind that has never had a host, as after a typo. A kind whose
+    /// hosts the test has stopped is no error.
+    async fn check_hosts(&self) -> Result<(), Overdue> {
+        let began = now();
+        loop {
+            let mut kinds = Vec::new();
+            for timetable in self.timetables() {
+                kinds.extend(timetable.unhosted_kinds().await);
+            }
+            kinds.retain(|kind| !self.followers.lock().kinds.contains(kind));
+            let Some(kind) = kinds.first() else { return Ok(()) };
+            if now() - began >= HOST_WAIT {
+                return Err(Overdue { unhosted_kind: Some(intern(kind)) });
+            }
+            sleep(MAX_POLL_INTERVAL).await;
+        }
+    }
+}
+
+impl TaskWaits {
+    /// Returns the running tasks that have used up their time, over all of their attempts.
+    fn hanging(&mut self, timetables: &[Arc<dyn Timetable>]) -> BTreeSet<TaskName> {
+        let elapsed = now() - std::mem::replace(&mut self.checked_at, now());
+        let mut running: BTreeSet<_> =
+            timetables.iter().flat_map(|timetable| timetable.running_tasks()).collect();
+        running.retain(|task| {
+            let waited = self.waited.entry(task.clone()).and_modify(|waited| *waited += elapsed);
+            *waited.or_default() >= self.patience
+        });
+        running
+    }
+}
+
+impl fmt::Display for Overdue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.unhosted_kind {
+            Some(kind) => {
+                write!(f, "a stored message is due for `{kind}`, but no node hosts that kind")
+            }
+            None => write!(
+                f,
+                "a stored message has been due for {} s, and no node has handled it",
+                MAX_WAIT.as_secs()
+            ),
+        }
+    }
+}
+
+/// Returns a lasting copy of a name, because [`Overdue`] is `Copy`. Each name is leaked once.
+fn intern(name: &str) -> &'static str {
+    static NAMES: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
+    let mut names = NAMES.lock();
+    let interned = names.get(name).copied().unwrap_or_else(|| name.to_owned().leak());
+    names.insert(interned);
+    interned
+}
+
+/// How long `advance` waits for a single due message.
+const MAX_WAIT: Duration = Duration::from_secs(300);
+/// How long `advance` waits for a task in real time.
+const REAL_PATIENCE: Duration = Duration::from_secs(10);
+/// How long `advance` waits for a task in virtual time, where waiting costs little.
+const VIRTUAL_PATIENCE: Duration = Duration::from_secs(150);
+/// How long a skip waits for periodic work, which may belong to a frozen host.
+const TICKER_WAIT: Duration = Duration::from_secs(5);
+/// How long a node may take to learn of a host.
+const HOST_WAIT: Duration = Duration::from_secs(2);
+/// How long after its target `advance` still waits for new messages that are due.
+const FOLLOW_UP_TIME: Duration = Duration::from_secs(1);
+/// How many further messages `advance` waits for after that time, such as a slow task's outcome.
+/// The limit lets `advance` return although entities keep posting.
+const MAX_LATE_FOLLOW_UPS: usize = 16;
+const MAX_PASSES: usize = 16;
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// A kind whose only message is at `places[index]`.
+    struct Kind {
+        places: Arc<Mutex<[Option<u64>; 2]>>,
+        index: usize,
+    }
+
+    #[async_trait]
+    impl Timetable for Kind {
+        async fn earliest_due(&self, _: &BTreeSet<TaskName>) -> Option<u64> {
+            let due = self.places.lock()[self.index];
+            sleep(SECOND / 10).await;
+            due
+        }
+
+        fn past_deliveries(&self) -> Option<u64> {
+            self.places.lock()[self.index].is_none().then_some(1)
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn advance_waits_for_the_outcome_of_a_task_whenever_the_task_ends() {
+        for end in (50..3_000).step_by(100) {
+            let clock = TestClock::new(SystemTime::UNIX_EPOCH);
+            let places = Arc::new(Mutex::new([None, Some(0)]));
+            let kinds = [0, 1].map(|index| {
+                Arc::new(Kind { places: Arc::clone(&places), index }) as Arc<dyn Timetable>
+            });
+            for kind in &kinds {
+                clock.follow(kind, None);
+            }
+            let delivering = async {
+                sleep(Duration::from_millis(end)).await;
+                *places.lock() = [Some(end), None];
+                sleep(SECOND).await;
+                *places.lock() = [None, None];
+            };
+            let advancing = async {
+                clock.advance(Duration::ZERO).await.unwrap();
+                assert_eq!(*places.lock(), [None, None], "the task ended after {end} ms");
+            };
+            tokio::join!(delivering, advancing);
+        }
+    }
+}
