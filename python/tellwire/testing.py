@@ -34,9 +34,12 @@ class Clock:
         """Skip to each stored message that falls due in this time, and wait until it is handled.
 
         Without arguments, the call waits for the posts, requests and tasks that are under way.
+        Otherwise, a task that has run for 10 seconds counts as hanging, and the clock skips ahead
+        while it runs, for example to a deadline that cancels it.
 
         Raises:
-            Error: A due message was not handled within five minutes.
+            Error: A due message was not handled within five minutes, or is for a kind that no
+                node has hosted.
             ValueError: The time is negative.
         """
         await wait(self._native.advance, timedelta(days, seconds, minutes=minutes, hours=hours))

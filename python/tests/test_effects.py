@@ -127,6 +127,27 @@ async def test_clock_delivers_what_falls_due():
         assert (await lines(node))[1:] + await lines(node, "other") == ["day"] * 3 + ["late"]
 
 
+async def test_clock_skips_past_a_hanging_task():
+    clock = testing.Clock()
+
+    async def work(_: Do) -> None:
+        await asyncio.Event().wait()
+
+    async with testing.isolated(host(work, timeout=3600), clock=clock) as node:
+        await do(node, "start 1")
+        await do(node, "schedule")
+        await clock.advance(hours=25)
+        assert await lines(node) == ["start 1", "schedule", "day"]
+
+
+async def test_clock_reports_a_task_that_no_node_hosts():
+    clock = testing.Clock()
+    async with testing.isolated(host(), clock=clock) as node:
+        await do(node, "start 1")
+        with pytest.raises(tellwire.Error, match="`work`"):
+            await clock.advance(hours=1)
+
+
 async def test_each_task_keeps_its_own_token_across_attempts():
     attempts, clock = {}, testing.Clock()
 

@@ -39,7 +39,8 @@ impl Subject {
     }
 
     async fn trim(&self) {
-        let (positions, excess) = excess_positions("");
+        let owner = if self.store.capabilities().is_shared { "\0tcp://Test@node:1" } else { "" };
+        let (positions, excess) = excess_positions(owner);
         let newest = positions.iter().rev().find_map(|op| match op {
             WriteOp::SetPosition { key, time: 2.., .. } => Some(Arc::clone(key)),
             _ => None,
@@ -65,7 +66,7 @@ impl Subject {
                 sleep(Duration::from_millis(50)).await;
             }
         };
-        drop(timeout(Duration::from_secs(60), wait).await);
+        drop(timeout(Duration::from_secs(30), wait).await);
         assert_eq!(found, Some(expected), "{subject} in {:?}", self.store);
     }
 }

@@ -318,7 +318,9 @@ impl Subject {
         let backlog = self.store.session().backlog(Arc::clone(&self.name)).await.unwrap().value;
         let search = Selection::Search { after: ("".into(), 0, 0), prefix: vec![0] };
         let lists = [self.list(Selection::Parked).await, self.list(search).await];
-        let keys = lists.map(|rows| rows.into_iter().map(|row| row.key).collect());
+        let mut keys = lists.map(|rows| rows.into_iter().map(|row| row.key).collect::<Vec<_>>());
+        // Concurrent commits get their IDs in any order.
+        keys[0].sort();
         let kinds = self.store.session().pending_kinds().await.unwrap();
         (keys, backlog.parked, backlog.earliest_due, kinds)
     }

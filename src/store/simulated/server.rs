@@ -75,7 +75,7 @@ impl Server {
                 _ => {}
             }
             if !self.is_outdated(&op)? {
-                applied.extend(self.for_known_follower(op));
+                applied.extend(self.for_known_follower(op)?);
             }
         }
         if applied.is_empty() { Ok(Outcome::Written(0)) } else { self.writer.write(applied) }
@@ -108,25 +108,26 @@ impl Server {
     }
 
     /// Removes the part of an operation that would revive a forgotten follower.
-    fn for_known_follower(&self, op: WriteOp) -> Option<WriteOp> {
+    fn for_known_follower(&self, op: WriteOp) -> Result<Option<WriteOp>, WriteError> {
         let tables = self.tables();
-        match op {
+        Ok(match op {
             WriteOp::Rewind { journal, follower, number }
                 if tables.confirmed(&journal, &follower).is_none() =>
             {
                 let next = (number + 1).max(*tables.retained(&journal).start());
-                (next <= tables.last(&journal)).then_some(WriteOp::Discard {
+                self.writer.write(vec![WriteOp::Discard {
                     journal,
                     follower,
                     numbers: next..=u64::MAX,
-                })
+                }])?;
+                None
             }
             WriteOp::Park { journal, follower, record, reason, after } => {
                 let after = after.filter(|_| tables.confirmed(&journal, &follower).is_some());
                 Some(WriteOp::Park { journal, follower, record, reason, after })
             }
             op => Some(op),
-        }
+        })
     }
 
     /// Returns whether a failover has lost a record. A time of 0 matches every record.

@@ -89,7 +89,8 @@ async fn watch_outsiders(world: World) {
             ledger.entries().may_be_displaced = true;
             return;
         }
-        for host in world.outsiders() {
+        // A takeover is wrong only if a member has come back in time.
+        for host in world.outsiders().into_iter().filter(|_| is_opposed) {
             // A second deployment has no lease backend, so it needs no lease to form a cluster.
             let runs_application = ledger.entries().hosts.contains(&host);
             let has_taken_over = match world.node(host).filter(|_| runs_application) {
@@ -123,7 +124,11 @@ async fn check_liveness(world: &World, ledger: &Ledger) {
         sleep(Duration::from_secs(1)).await;
         let mut hosts = world.hosts();
         hosts.retain(|host| world.reaches_database(*host));
-        if hosts.is_empty() || ledger.entries().may_be_displaced {
+        let is_displaced = ledger.entries().may_be_displaced;
+        if hosts.is_empty()
+            || is_displaced
+            || ledger.violations().contains_key(&Property::Precedence)
+        {
             return;
         }
         errors.clear();

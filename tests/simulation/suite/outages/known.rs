@@ -1,5 +1,7 @@
 //! The violations that tellwire is known to have.
 
+use tellwire::Node;
+use tellwire::membership::MemberStatus;
 use tellwire::testkit::{Faults, World};
 
 use super::Settings;
@@ -16,6 +18,9 @@ pub(super) enum KnownFailure {
     WorkPrecedesRoster,
     /// Only the three oldest members grant leases, so nobody serves while they lack the database.
     OldestLackDatabase,
+    /// A joiner that reaches the database renews the cluster's lease, but cannot become `Up` while
+    /// all members lack the database. The cluster then neither serves nor ends.
+    OnlyJoinerHasDatabase,
     /// An outsider that reconnects first after an outage takes the lease of the running cluster.
     OutsiderReconnectsFirst,
     /// No successor forms in a data centre that has a name.
@@ -25,7 +30,13 @@ pub(super) enum KnownFailure {
 }
 
 /// A seed that shows each failure.
-pub(super) const EXAMPLES: [(KnownFailure, u64); 0] = [];
+pub(super) const EXAMPLES: [(KnownFailure, u64); 5] = [
+    (KnownFailure::JoinerIgnoresLostMember, 151),
+    (KnownFailure::OldestLackDatabase, 54),
+    (KnownFailure::OnlyJoinerHasDatabase, 20),
+    (KnownFailure::OutsiderReconnectsFirst, 111),
+    (KnownFailure::NamedDataCentreStaysDown, 26),
+];
 
 impl KnownFailure {
     /// Returns the known cause of a violation, if the run has the conditions for it.
@@ -41,6 +52,7 @@ impl KnownFailure {
             }
             Property::Exclusivity if faults == Faults::EARLY_FAULTS => Self::WorkPrecedesRoster,
             Property::Liveness if do_oldest_lack_database(world) => Self::OldestLackDatabase,
+            Property::Liveness if has_only_joiner_database(world) => Self::OnlyJoinerHasDatabase,
             Property::Liveness if settings == Settings::NamedDataCentre => {
                 Self::NamedDataCentreStaysDown
             }
@@ -55,12 +67,25 @@ impl KnownFailure {
 
 /// Returns whether a member reaches the database, although the three oldest members do not.
 fn do_oldest_lack_database(world: &World) -> bool {
-    let connected = world.hosts().into_iter().filter(|host| world.reaches_database(*host));
-    let nodes: Vec<_> = connected.filter_map(|host| world.node(host)).collect();
+    let nodes = nodes_with_database(world);
     nodes.iter().any(|node| {
         let mut members = node.cluster().members().to_vec();
         members.sort_by_key(|member| member.up_number());
         let mut oldest = members.iter().take(3).map(|member| member.node().address());
         members.len() > 3 && oldest.all(|old| nodes.iter().all(|node| node.address() != *old))
     })
+}
+
+/// Returns whether a joiner reaches the database, although no member that is `Up` does.
+fn has_only_joiner_database(world: &World) -> bool {
+    let nodes = nodes_with_database(world);
+    let members: Vec<_> = nodes.iter().filter_map(|node| node.cluster().self_member()).collect();
+    let is_joining = |status| matches!(status, MemberStatus::Joining | MemberStatus::WeaklyUp);
+    members.iter().any(|member| is_joining(member.status()))
+        && members.iter().all(|member| member.status() != MemberStatus::Up)
+}
+
+fn nodes_with_database(world: &World) -> Vec<Node> {
+    let connected = world.hosts().into_iter().filter(|host| world.reaches_database(*host));
+    connected.filter_map(|host| world.node(host)).collect()
 }
