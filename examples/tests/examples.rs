@@ -126,8 +126,9 @@ fn wordcount_fails_when_every_worker_is_killed() {
     }
     let output = wordcount.finish();
     assert_eq!(output.code, Some(1), "{output:?}");
-    let last = output.stderr.last().map(String::as_str).unwrap_or_default();
-    assert!(last.contains("all workers have failed"), "{output:?}");
+    // The node may print a dead letter afterwards.
+    let has_reported = output.stderr.iter().any(|line| line.contains("all workers have failed"));
+    assert!(has_reported, "{output:?}");
     assert!(output.stdout.is_empty(), "{output:?}");
 }
 
