@@ -44,10 +44,25 @@ struct Export;
 
 #[test]
 fn replies_and_schedules_follow_the_calendar() {
-    let faults = Faults::LONG_OUTAGES | Faults::CLOCK_STEPS | Faults::RESTARTS;
-    let simulation = Simulation::new(1, start).hosts(1..=3).faults(faults).without_operator();
-    let simulation = simulation.time_limit(Duration::from_secs(3_600));
-    simulation.run(Seeds::from_environment(2).range(), async |world| check(&world).await);
+    // Nobody can notice a step that begins or ends during an outage, so each has its own runs.
+    for faults in [Faults::LONG_OUTAGES, Faults::CLOCK_STEPS] {
+        simulation(faults)
+            .run(Seeds::from_environment(1).range(), async |world| check(&world).await);
+    }
+}
+
+/// In this seed, a task starts and fails while the clock of the database is ahead.
+#[test]
+fn retry_is_pulled_back_when_the_clock_of_the_database_is_corrected() {
+    let simulation = simulation(Faults::LONG_OUTAGES | Faults::CLOCK_STEPS);
+    if let Some(failure) = simulation.failures([3], async |world| check(&world).await).next() {
+        panic!("{failure}");
+    }
+}
+
+fn simulation(faults: Faults) -> Simulation {
+    let simulation = Simulation::new(1, start).hosts(1..=3).faults(faults | Faults::RESTARTS);
+    simulation.without_operator().time_limit(Duration::from_secs(3_600))
 }
 
 async fn check(world: &World) -> Result<(), BoxError> {

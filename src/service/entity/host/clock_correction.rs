@@ -1,7 +1,8 @@
 //! Clock correction: pulls back the due times that were computed while the clock was ahead.
 //!
 //! No index finds such rows, so the correction reads all rows of the kind. It runs when the clock
-//! has been set back. With a file, it also runs at the start, because the clock may have been
+//! has been set back, and after a server's clock was ahead, because a host that has started in that
+//! time follows the server. With a file, it also runs at the start, because the clock may have been
 //! corrected while the only host was down.
 
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use tokio::time::sleep;
 use super::stored::PendingMessages;
 use crate::backoff::Backoff;
 use crate::service::entity::storage::lifecycle::{Event, Life};
+use crate::service::entity::storage::request::is_request;
 use crate::service::entity::storage::store_clock::{StoreClock, ms_between};
 use crate::service::journal::StoreError;
 use crate::store::pending_listing::{MAX_LISTED, Selection};
@@ -28,6 +30,7 @@ pub(crate) async fn run(messages: &PendingMessages, clock: &StoreClock, backoff:
         let (instant, time) = (clock.instant(), clock.now());
         sleep(CHECK_INTERVAL).await;
         is_needed |= clock.now() + CLOCK_TOLERANCE_MS < time + ms_between(instant, clock.instant());
+        is_needed |= clock.take_was_ahead();
     }
 }
 
@@ -44,7 +47,12 @@ async fn correct(
             let recurrence =
                 row.recurrence.as_deref().and_then(|text| Recurrence::parse(text).ok());
             let recurrence = recurrence.as_ref();
-            let life = Life { status: &row.status, recurrence, is_marked_here: false };
+            let mut status = row.status.clone();
+            // A request or a task is never delayed, so a time in the future came from the clock.
+            if is_request(&row.format) {
+                status.scheduled = status.scheduled.min(clock.now());
+            }
+            let life = Life { status: &status, recurrence, is_marked_here: false };
             let transition = life.after(Event::ClockCorrected { backoff }, clock.now());
             corrected += u64::from(messages.apply(row, transition).await?);
         }

@@ -32,6 +32,8 @@ struct State {
     has_agreed: bool,
     /// How far the server's clock is ahead of the host's, if the difference is too large.
     skew: Option<i64>,
+    /// Whether the server's clock has been too far ahead since the last `take_was_ahead`.
+    was_ahead: bool,
 }
 
 impl StoreClock {
@@ -75,6 +77,11 @@ impl StoreClock {
         self.state.lock().skew
     }
 
+    /// Returns whether the server's clock has been too far ahead since the previous call.
+    pub(crate) fn take_was_ahead(&self) -> bool {
+        std::mem::take(&mut self.state.lock().was_ahead)
+    }
+
     /// Takes the server's time from the reply to a query that was sent at the
     /// [`instant`](Self::instant) `requested_at`.
     pub(crate) fn observe(&self, requested_at: Instant, server_time: Option<u64>) {
@@ -89,6 +96,7 @@ impl StoreClock {
         let agrees = |time: u64| time.abs_diff(time.clamp(earliest, latest)) <= CLOCK_TOLERANCE_MS;
         let is_corrected = estimate.is_some_and(agrees) && agrees(self.wall.unconfirmed_ms());
         state.skew = Some(skew).filter(|_| !agrees(host) && !is_corrected);
+        state.was_ahead |= state.skew.is_some_and(|skew| skew > 0);
         if state.skew.is_some() && state.has_agreed {
             return;
         }
