@@ -265,7 +265,7 @@ fn simulated_code_has_no_source_of_random_order() {
     for (module, file, code) in library() {
         let name = file.to_string_lossy().replace('\\', "/");
         let is_real_io =
-            ["store/postgres", "redb/io", "signals"].iter().any(|io| name.contains(io));
+            ["store/postgres", "redb/file/io", "signals"].iter().any(|io| name.contains(io));
         if is_real_io || !["lease", "node", "service", "store"].contains(&module.as_str()) {
             continue;
         }

@@ -19,8 +19,6 @@ mod backend;
 mod blocking;
 mod clock;
 pub(crate) mod clock_steps;
-#[cfg(all(test, feature = "postgres", feature = "testkit", unix))]
-mod conformance;
 mod delta;
 mod entities;
 mod health;
@@ -497,3 +495,6 @@ impl WeakStore {
 }
 
 debug_by!(Store, |store| store.0.backend.to_string());
+
+#[cfg(all(test, feature = "postgres", feature = "testkit", unix))]
+mod tests;

@@ -50,7 +50,7 @@ async fn case(state: &mut String, command: String, cx: &mut Context) -> Result<(
 
 fn start(node: &Node, store: &Store) -> Result<(), BoxError> {
     let add = async |total: &mut u64, amount: u64, cx: &mut Context| {
-        *total += amount * cx.stored().map_or(1, |stored| 1 + stored.missed as u64);
+        *total += amount * cx.stored().map_or(1, |stored| 1 + stored.missed);
         cx.reply(total).ok();
     };
     let meters = node.entities_with("meter", 0_u64, add).shards(16).persist_in(store);
@@ -61,7 +61,7 @@ fn start(node: &Node, store: &Store) -> Result<(), BoxError> {
 
 fn simulation(hosts: usize) -> Simulation {
     let simulation = Simulation::new(hosts, |node, store, _| {
-        node.tasks_of(Call).shards(16).persist_in(store).start()?;
+        node.tasks_of(Call).shards(16).persist_in(store).max_in_flight(2).start()?;
         start(node, store)
     });
     simulation.faults(Faults::NONE)
@@ -106,7 +106,7 @@ fn advance_applies_the_retention_of_journals() {
 
 #[test]
 fn advance_waits_for_a_slow_task_and_skips_past_a_hanging_task() {
-    for (seconds, end) in [("100", "outcome"), ("999999999", "deadline")] {
+    for (seconds, end) in [("280", "outcome"), ("999999999", "deadline")] {
         passes(2, async |world| {
             ask(world.client(), seconds).await?;
             world.advance(2 * HOUR).await;
@@ -115,6 +115,38 @@ fn advance_waits_for_a_slow_task_and_skips_past_a_hanging_task() {
             Ok(())
         });
     }
+}
+
+#[test]
+fn advance_reaches_deadlines_in_steps_while_more_tasks_hang_than_can_run() {
+    passes(1, async |world| {
+        let cases = ["1", "2", "3"].map(|key| world.client().entity("case", key));
+        for case in &cases {
+            case.ask::<String, String>(&"999999999".to_owned(), WAIT).await?;
+        }
+        for _ in 0..7 {
+            world.advance(HOUR / 6).await;
+        }
+        for case in &cases {
+            assert_eq!(case.ask::<String, String>(&"get".to_owned(), WAIT).await?, "deadline");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn settle_takes_no_time_if_nothing_is_under_way() {
+    passes(3, async |world| {
+        world.node(1).unwrap().entity("meter", "ada").ask::<u64, u64>(&1, WAIT).await?;
+        let began = world.now();
+        world.settle().await;
+        assert!(
+            world.now() < began + Duration::from_secs(2),
+            "{:?}",
+            world.now().duration_since(began)
+        );
+        Ok(())
+    });
 }
 
 #[test]

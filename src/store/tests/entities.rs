@@ -312,8 +312,8 @@ impl Subject {
         }
     }
 
-    /// Returns the keys of the parked rows and of a search, the number of parked rows, the earliest due
-    /// time, and the kinds that have rows.
+    /// Returns the keys of the parked rows and of a search, the number of parked rows, the earliest
+    /// due time, and the kinds that have rows.
     async fn summary(&self) -> ([Vec<String>; 2], u64, Option<u64>, Vec<Arc<str>>) {
         let backlog = self.store.session().backlog(Arc::clone(&self.name)).await.unwrap().value;
         let search = Selection::Search { after: ("".into(), 0, 0), prefix: vec![0] };

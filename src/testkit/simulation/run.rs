@@ -167,12 +167,14 @@ async fn start_and_test(state: &Arc<State>, test: &Test<'_>) -> Result<(), Cause
 }
 
 /// Waits until the test has run for `limit`. A rollout that `settle` completes does not count,
-/// because the test has no influence on its length.
+/// because the test has no influence on its length. Nor does a task for which `advance` waits.
 async fn use_up(state: &State, mut limit: Duration) {
     while !limit.is_zero() {
         let step = limit.min(Duration::from_secs(1));
         sleep(step).await;
-        if !state.settling.is_cancelled() || state.events.is_empty() {
+        let is_rolling_out = state.settling.is_cancelled() && !state.events.is_empty();
+        let awaits_task = state.advancing.try_lock().is_err() && !state.running_tasks().is_empty();
+        if !is_rolling_out && !awaits_task {
             limit -= step;
         }
     }

@@ -13,6 +13,7 @@ use super::state::State;
 use crate::membership::MemberStatus;
 use crate::node::Node;
 use crate::node::clock::{deadline_after, now};
+use crate::node::peer::Peer;
 use crate::service::entity::simulation::{buffering_kinds, is_ready, running_work, used_kinds};
 use crate::store::pending::IMMEDIATE;
 use crate::store::pending_listing::ListedRow;
@@ -105,7 +106,11 @@ impl State {
         for (index, node) in nodes.iter().enumerate() {
             let core = node.core();
             let peers = nodes.iter().filter_map(|other| core.peers.get(other.core().address()));
-            let outboxes = peers.filter(|peer| !peer.outbox.is_settled());
+            // A node does not acknowledge its own messages.
+            let is_local = |peer: &Arc<Peer>| Arc::ptr_eq(peer, core.peers.local());
+            let outboxes = peers.filter(|peer| {
+                if is_local(peer) { !peer.outbox.is_empty() } else { !peer.outbox.is_settled() }
+            });
             let mut actors = core.directory.paths();
             actors.retain(|path| core.directory.fetch_count_if_idle(path).is_none());
             let names = (outboxes.map(|peer| peer.address.to_string()))
@@ -195,5 +200,6 @@ const MAX_PROBLEMS_PER_HOST: usize = 3;
 const EARLY_FAULT_TIME: Duration = Duration::from_secs(45);
 /// How long `settle` waits for tells. An actor may be busy for good.
 const TELL_TIMEOUT: Duration = Duration::from_secs(30);
-/// The places that a tell passes: a buffer, the outboxes of a client and a gateway, and its handler.
+/// The places that a tell passes: a buffer, the outboxes of a client and a gateway, and its
+/// handler.
 const TELL_HOPS: usize = 4;

@@ -101,14 +101,14 @@ impl World {
     /// passivation follow tokio's clock instead; use `tokio::time::sleep` for them.
     ///
     /// The clocks do not wait for a kind whose hosts the test has [crashed](Self::crash). Unless
-    /// `duration` is zero, they wait for a running task only for a quarter of the
-    /// [time limit](super::Simulation::time_limit), and at most 150 s. They then skip ahead while
-    /// the task hangs, for example to a deadline that cancels the task.
+    /// `duration` is zero, they wait for each task only for as long as the
+    /// [time limit](super::Simulation::time_limit), towards which that wait does not count. They
+    /// then skip ahead while the task hangs, for example to a deadline that cancels the task.
     pub async fn advance(&self, duration: Duration) {
         let State { clock, advancing, simulation, .. } = &*self.state;
         let _turn = advancing.lock().await;
         self.state.report(format_args!("the test advances the clocks by {}", Seconds(duration)));
-        let patience = simulation.time_limit / 4;
+        let patience = simulation.time_limit;
         if clock.advance_with(&self.state.host_clocks(), duration, patience).await.is_err() {
             self.state.abort_as_overdue().await;
         }

@@ -1,6 +1,6 @@
 //! Skipping time: stops at each stored message, and lets the periodic work catch up.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -49,24 +49,29 @@ pub(crate) trait Timetable: Send + Sync {
     fn wake(&self) {}
 }
 
-/// How long one call of `advance` has waited for each task.
-struct TaskWaits {
+/// Measures how long `advance` waits for tasks.
+struct TaskWatch {
+    /// The wait after which a task counts as hanging.
     patience: Duration,
-    waited: BTreeMap<TaskName, Duration>,
     checked_at: Instant,
+    /// Whether the earliest message has not moved for [`QUEUE_WAIT`].
+    is_stalled: bool,
+    /// Whether a task that does not hang was running at the last check.
+    is_waiting: bool,
 }
 
 impl TestClock {
-    /// Lets `duration` pass for the reminders, declared schedules, delayed posts, retries and stored
-    /// replies of the nodes that use this clock.
+    /// Lets `duration` pass for the reminders, declared schedules, delayed posts, retries and
+    /// stored replies of the nodes that use this clock.
     ///
     /// The clock skips to each stored message in turn, and waits until the message has been
     /// handled. Unlike a step, a skip is adopted immediately. Timers and timeouts are not affected,
     /// because they follow tokio's clock. Give all nodes that share a store the same clock.
     ///
-    /// A task that has run for 10 s, or for 150 s if tokio's clock is paused, counts as hanging.
-    /// The clock then skips ahead while the task keeps running, for example to a deadline that
-    /// cancels the task. With a `duration` of zero, the call waits for every task.
+    /// Once the clock has waited 10 s for a task, or ten minutes if tokio's clock is paused, the
+    /// task counts as hanging. The clock logs a warning, and skips ahead while the task keeps
+    /// running, for example to a deadline that cancels the task. With a `duration` of zero, no task
+    /// counts as hanging.
     ///
     /// # Errors
     /// Returns [`Overdue`] if a due message is not handled within five minutes, or is for a kind
@@ -86,9 +91,11 @@ impl TestClock {
         patience: Duration,
     ) -> Result<(), Overdue> {
         let target = self.since_1970().saturating_add(duration).min(MAX_TIME);
-        let patience = if duration.is_zero() { MAX_TIME } else { patience.min(VIRTUAL_PATIENCE) };
-        let mut tasks = TaskWaits { patience, waited: BTreeMap::new(), checked_at: now() };
+        let patience = if duration.is_zero() { MAX_TIME } else { patience };
+        let mut tasks =
+            TaskWatch { patience, checked_at: now(), is_stalled: false, is_waiting: false };
         let mut waiting = None;
+        let mut polled_since = None;
         let mut follow_ups = 0;
         loop {
             let due = self.earliest_due(&mut tasks).await;
@@ -106,10 +113,17 @@ impl TestClock {
             let Some(due) = due else { return Ok(()) };
             let handled = waiting.take_if(|(awaited, _)| *awaited != due);
             follow_ups += usize::from(handled.is_some() && is_late(due));
+            polled_since = polled_since.filter(|_| handled.is_none());
+            // The wait for a task has a limit of its own.
+            if tasks.is_waiting && !duration.is_zero() {
+                waiting = Some((due, now()));
+            }
             let waited = now() - waiting.get_or_insert((due, now())).1;
+            tasks.is_stalled = waited >= QUEUE_WAIT;
             if waited >= MAX_WAIT {
                 return Err(Overdue { unhosted_kind: None });
             }
+            let waited = now() - *polled_since.get_or_insert_with(now);
             sleep((waited / 4).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
         }
     }
@@ -136,13 +150,13 @@ impl TestClock {
 
     /// Reads the timetables in turn. A delivery may meanwhile replace its message by a post to a
     /// timetable that has already been read, so such a pass is repeated.
-    async fn earliest_due(&self, tasks: &mut TaskWaits) -> Option<Duration> {
+    async fn earliest_due(&self, tasks: &mut TaskWatch) -> Option<Duration> {
         let timetables = self.timetables();
         let deliveries = || timetables.iter().map(|timetable| timetable.past_deliveries()).sum();
         let mut earliest = None;
         for _ in 0..MAX_PASSES {
             let before: Option<u64> = deliveries();
-            let hanging = tasks.hanging(&timetables);
+            let hanging = self.hanging_tasks(tasks, &timetables);
             for timetable in &timetables {
                 let due = timetable.earliest_due(&hanging).await.map(Duration::from_millis);
                 earliest = earliest.into_iter().chain(due).min();
@@ -155,8 +169,8 @@ impl TestClock {
         earliest
     }
 
-    /// Fails if messages are due for a kind that has never had a host, as after a typo. A kind whose
-    /// hosts the test has stopped is no error.
+    /// Fails if messages are due for a kind that has never had a host, as after a typo. A kind
+    /// whose hosts the test has stopped is no error.
     async fn check_hosts(&self) -> Result<(), Overdue> {
         let began = now();
         loop {
@@ -172,19 +186,33 @@ impl TestClock {
             sleep(MAX_POLL_INTERVAL).await;
         }
     }
-}
 
-impl TaskWaits {
-    /// Returns the running tasks that have used up their time, over all of their attempts.
-    fn hanging(&mut self, timetables: &[Arc<dyn Timetable>]) -> BTreeSet<TaskName> {
-        let elapsed = now() - std::mem::replace(&mut self.checked_at, now());
-        let mut running: BTreeSet<_> =
+    /// Returns the running tasks that have used up their time, over all attempts and all calls of
+    /// `advance`. An empty key stands for the tasks that are queued behind them.
+    fn hanging_tasks(
+        &self,
+        watch: &mut TaskWatch,
+        timetables: &[Arc<dyn Timetable>],
+    ) -> BTreeSet<TaskName> {
+        let elapsed = now() - std::mem::replace(&mut watch.checked_at, now());
+        let running: Vec<_> =
             timetables.iter().flat_map(|timetable| timetable.running_tasks()).collect();
-        running.retain(|task| {
-            let waited = self.waited.entry(task.clone()).and_modify(|waited| *waited += elapsed);
-            *waited.or_default() >= self.patience
+        let waits = &mut self.followers.lock().task_waits;
+        let (mut hanging, others): (BTreeSet<_>, _) = running.into_iter().partition(|task| {
+            let waited = waits.entry(task.clone()).or_default();
+            let before = std::mem::replace(waited, *waited + elapsed);
+            if before < watch.patience && *waited >= watch.patience {
+                let (kind, key) = task;
+                tracing::warn!(%kind, %key, ?waited, "task hangs; the test clock skips ahead");
+            }
+            *waited >= watch.patience
         });
-        running
+        watch.is_waiting = !others.is_empty();
+        if watch.is_stalled {
+            let queued = hanging.iter().map(|(kind, _)| (Arc::clone(kind), Arc::default()));
+            hanging.extend(queued.collect::<Vec<_>>());
+        }
+        hanging
     }
 }
 
@@ -217,7 +245,9 @@ const MAX_WAIT: Duration = Duration::from_secs(300);
 /// How long `advance` waits for a task in real time.
 const REAL_PATIENCE: Duration = Duration::from_secs(10);
 /// How long `advance` waits for a task in virtual time, where waiting costs little.
-const VIRTUAL_PATIENCE: Duration = Duration::from_secs(150);
+const VIRTUAL_PATIENCE: Duration = Duration::from_secs(600);
+/// How long a task may stay queued until the hanging tasks count as the cause.
+const QUEUE_WAIT: Duration = Duration::from_secs(2);
 /// How long a skip waits for periodic work, which may belong to a frozen host.
 const TICKER_WAIT: Duration = Duration::from_secs(5);
 /// How long a node may take to learn of a host.

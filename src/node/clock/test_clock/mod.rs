@@ -2,7 +2,7 @@
 
 mod advance;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -10,9 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 pub use self::advance::Overdue;
-#[cfg(feature = "entities")]
-pub(crate) use self::advance::TaskName;
-pub(crate) use self::advance::Timetable;
+pub(crate) use self::advance::{TaskName, Timetable};
 use super::now;
 
 /// A wall clock for tests, which can be set, stepped, advanced and made to drift.
@@ -45,6 +43,8 @@ struct Followers {
     /// The kinds that have ever had a timetable.
     kinds: BTreeSet<Arc<str>>,
     sleepers: Vec<Weak<Sleeper>>,
+    /// How long `advance` has waited for each task.
+    task_waits: BTreeMap<TaskName, Duration>,
 }
 
 /// The state of a ticker.

@@ -56,7 +56,8 @@ pub(crate) fn running_tasks(kind: &Kind) -> Vec<TaskName> {
 
 /// Returns the time at which a row is due, unless it is parked or the input of a hanging task.
 pub(crate) fn due_time(kind: &str, row: &ListedRow, hanging: &BTreeSet<TaskName>) -> Option<u64> {
-    let is_hanging = || hanging.contains(&(kind.into(), row.key.as_str().into()));
+    let is_hanging =
+        || ["", &row.key].into_iter().any(|key| hanging.contains(&(kind.into(), key.into())));
     match row.status.due {
         _ if row.format == request::TASK && is_hanging() => None,
         PARKED => None,

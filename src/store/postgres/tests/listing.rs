@@ -26,7 +26,8 @@ const HEADER: &str = "\
 -- The schema of a new database, after all migrations. The test `schema_listing_is_current` generates
 -- this listing from the catalog. It is meant for reading: `Store::connect` creates the schema.
 ";
-/// The output of `pg_dump` and the text of views differ between server versions. These queries do not.
+/// The output of `pg_dump` and the text of views differ between server versions. These queries do
+/// not.
 const QUERIES: [&str; 4] = [
     r"SELECT format(E'%s tellwire.%s (\n%s\n);\n',
         CASE c.relkind WHEN 'r' THEN 'TABLE' WHEN 'v' THEN 'VIEW' ELSE 'TYPE' END, c.relname,

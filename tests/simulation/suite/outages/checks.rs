@@ -19,7 +19,8 @@ use crate::suite::properties::Property;
 use crate::suite::workload::WAIT;
 use crate::suite::{HEALING_TIME, is_selected, logs};
 
-/// Runs the workload and the checks. A known failure ends the run early, and is noted in `findings`.
+/// Runs the workload and the checks. A known failure ends the run early, and is noted in
+/// `findings`.
 pub(super) async fn run(world: &World, findings: &Findings) -> Result<(), BoxError> {
     let _logs = logs::capture(world);
     let ledger = world.shared::<Ledger>();

@@ -34,7 +34,7 @@ pub(super) const EXAMPLES: [(KnownFailure, u64); 5] = [
     (KnownFailure::JoinerIgnoresLostMember, 151),
     (KnownFailure::OldestLackDatabase, 54),
     (KnownFailure::OnlyJoinerHasDatabase, 20),
-    (KnownFailure::OutsiderReconnectsFirst, 111),
+    (KnownFailure::OutsiderReconnectsFirst, 69),
     (KnownFailure::NamedDataCentreStaysDown, 26),
 ];
 

@@ -6,8 +6,8 @@
 //!
 //! This layer keeps a checksum of each page in memory, computed when the page is written or first
 //! read. The first read can be trusted because all retained data is read and
-//! [checked](crate::store::redb::file::integrity) when the file is opened. The checksums take 1 MiB of
-//! memory per GiB of file.
+//! [checked](crate::store::redb::file::integrity) when the file is opened. The checksums take 1 MiB
+//! of memory per GiB of file.
 
 use std::io::{self, ErrorKind};
 
