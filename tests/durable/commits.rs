@@ -124,9 +124,10 @@ async fn state_and_effects_agree_after_commit_times_out() {
     // The connection is cut either before the request arrives, or before the response does.
     for (cut_after, stored) in [(LATENCY / 2, &[2][..]), (LATENCY * 3 / 2, &[1, 2])] {
         let (_network, rig, connection) = simulated().await;
-        // The first event of a journal needs further round trips.
+        // A commit needs further round trips until the node has read the type of the journal.
         rig.ask(&[Apply(0)]).await.unwrap();
         rig.posts_through(0).await;
+        assert_eq!(rig.events().await, [0]);
         let ask = rig.start_ask(&[Apply(1)]);
         sleep(cut_after).await;
         connection.cut();

@@ -45,8 +45,11 @@ fn copy_knows_every_table_of_a_file() {
     let known = fs::read_to_string("src/store/redb/transfer/import.rs").unwrap()
         + "ABOUT CLOCK_SAMPLES LEGACY_ENTITIES";
     let mut count = 0;
-    for file in fs::read_dir("src/store/redb").unwrap() {
-        let source = fs::read_to_string(file.unwrap().path()).unwrap_or_default();
+    let mut paths = vec![std::path::PathBuf::from("src/store/redb")];
+    while let Some(path) = paths.pop() {
+        let entries = fs::read_dir(&path).into_iter().flatten();
+        paths.extend(entries.map(|entry| entry.unwrap().path()));
+        let source = fs::read_to_string(path).unwrap_or_default();
         for (place, _) in source.match_indices("TableDefinition::new(") {
             let (table, _) =
                 source[..place].rsplit("const ").next().unwrap().split_once(':').unwrap();
