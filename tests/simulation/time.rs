@@ -90,6 +90,18 @@ fn advance_expires_stored_replies_at_their_time() {
 }
 
 #[test]
+fn first_skip_after_the_start_expires_stored_replies() {
+    let simulation = Simulation::new(1, crate::shop::start_shop).faults(Faults::NONE);
+    simulation.run(0..1, async |world| {
+        let counter = world.client().entity_of::<crate::shop::Counter>("visits");
+        counter.ask_once("event", &1, WAIT).await?;
+        world.advance(31 * DAY).await;
+        assert_eq!(counter.ask_once("event", &1, WAIT).await?, 2);
+        Ok(())
+    });
+}
+
+#[test]
 fn advance_applies_the_retention_of_journals() {
     passes(1, async |world| {
         let journal = world.node(1).unwrap().journal::<u64>("numbers", world.store())?;

@@ -25,6 +25,10 @@ struct Expiry<'a> {
 
 /// Deletes the expired receipts of all kinds in a store. Never returns.
 pub(crate) async fn expire(store: &Store, clock: &StoreClock, retention: Duration) {
+    // Deletions begin some minutes after the first sample, so take that sample without delay.
+    if store.capabilities().has_clock {
+        clock.first_answer.cancelled().await;
+    }
     let ticker = clock.ticker();
     let mut expiry = Expiry { store, clock, ticker, retention, guard: StepGuard::default() };
     loop {

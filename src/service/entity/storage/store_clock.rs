@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
+use tokio_util::sync::CancellationToken;
 
 use crate::node::clock::ticker::Ticker;
 use crate::node::clock::{WallClock, now};
@@ -23,6 +24,8 @@ pub(crate) struct StoreClock {
     /// Set once the store has been asked for its time. Until then, a wrong clock of the host would
     /// end up in the due times of reminders.
     pub(crate) synchronized: OnceCell<()>,
+    /// Cancelled by the first time that the server reports.
+    pub(crate) first_answer: CancellationToken,
 }
 
 #[derive(Debug, Default)]
@@ -43,6 +46,7 @@ impl StoreClock {
             wall,
             state: Mutex::default(),
             synchronized: OnceCell::new(),
+            first_answer: CancellationToken::new(),
         }
     }
 
@@ -91,6 +95,9 @@ impl StoreClock {
         let host = self.wall.ms();
         let skew = signed(host.clamp(earliest, latest)) - signed(host);
         let mut state = self.state.lock();
+        if state.anchor.is_none() {
+            self.first_answer.cancel();
+        }
         let estimate = state.estimate(instant);
         // A step of the host's clock toward a steady server is a correction, and needs no wait.
         let agrees = |time: u64| time.abs_diff(time.clamp(earliest, latest)) <= CLOCK_TOLERANCE_MS;
