@@ -47,5 +47,5 @@ impl State {
 }
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a host may be outside a cluster. Longer than any single fault lasts.
+/// How long a host may be outside a cluster. Longer than any fault of `Faults::ALL` lasts.
 const PATIENCE: Duration = Duration::from_secs(45);

@@ -29,7 +29,7 @@ pub(super) enum KnownFailure {
     RefusedJoinerIsMissed,
 }
 
-/// A seed that shows each failure.
+/// Seeds that show the failures. The list lacks those for which no search has found a seed.
 pub(super) const EXAMPLES: [(KnownFailure, u64); 5] = [
     (KnownFailure::JoinerIgnoresLostMember, 151),
     (KnownFailure::OldestLackDatabase, 54),
