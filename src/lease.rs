@@ -9,17 +9,22 @@
 //! survives, and whether another cluster is running the same work. During a long outage of the
 //! backend, all work that depends on a lease stops.
 //!
+//! An outage also lets the leases of live holders expire. A node therefore takes over an expired
+//! lease only after the backend has answered that node for 7 s without interruption.
+//!
 //! Layer 3.
 
+mod client;
+mod holder;
+
 use std::fmt;
-use std::future::Future;
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::deterministic::random_u64;
+pub(crate) use self::client::{LeaseClient, LeaseClients};
+pub(crate) use self::holder::{Held, Holder};
 
 /// A backend for leases: named locks with an expiry time, held in a store that all nodes can reach.
 ///
@@ -69,6 +74,23 @@ pub trait Lease: fmt::Debug + Send + Sync + 'static {
     #[doc(alias = "acquire")]
     async fn take(&self, name: &str, holder: &str, time: Duration) -> Result<Taken, LeaseError>;
 
+    /// Acquires or extends a lease like [`take`](Self::take), but leaves the lease unchanged if
+    /// another holder has let it expire without releasing it.
+    ///
+    /// A node uses this method to give that holder time to renew the lease after an outage. The
+    /// default calls `take`, so an expired lease goes to the first node that asks for it.
+    ///
+    /// # Errors
+    /// Returns the errors of `take`.
+    async fn take_unless_expired(
+        &self,
+        name: &str,
+        holder: &str,
+        time: Duration,
+    ) -> Result<Attempt, LeaseError> {
+        self.take(name, holder, time).await.map(Attempt::Decided)
+    }
+
     /// Releases the lease `name`, if `holder` holds the lease.
     ///
     /// # Errors
@@ -111,6 +133,28 @@ pub enum Taken {
         /// The name of the current holder.
         holder: String,
     },
+}
+
+/// The result of [`Lease::take_unless_expired`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Attempt {
+    /// The lease was free, or has a current holder.
+    Decided(Taken),
+    /// Another holder has let the lease expire.
+    Expired {
+        /// The name of that holder.
+        holder: String,
+    },
+}
+
+impl From<Attempt> for Taken {
+    /// Treats an expired lease as if its holder still had it.
+    fn from(attempt: Attempt) -> Self {
+        match attempt {
+            Attempt::Decided(taken) => taken,
+            Attempt::Expired { holder } => Self::Others { holder },
+        }
+    }
 }
 
 /// The error returned when a lease backend does not answer or refuses a request. The holder of the
@@ -157,7 +201,7 @@ impl fmt::Debug for LeaseError {
 }
 
 /// The lease backend that a node's services use.
-pub(crate) struct NodeLease(pub(crate) Arc<dyn Lease>);
+pub(crate) struct NodeLease(pub(crate) LeaseClient);
 
 /// Checks that a backend is reachable and permits this node's requests, and returns the identifier
 /// of its instance. Retries transient errors.
@@ -200,207 +244,18 @@ async fn acquire_and_release(lease: &dyn Lease, name: &str) -> Result<(), LeaseE
     }
 }
 
-/// A holder of a lease, or a candidate. Each holder gets a unique name, so that a former holder
-/// cannot extend its successor's lease.
-#[derive(Debug, Clone)]
-pub(crate) struct Holder {
-    lease: Arc<dyn Lease>,
-    name: Arc<str>,
-    holder: Arc<str>,
-}
-
-/// An acquired lease.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Held {
-    pub(crate) token: u64,
-    /// The time at which the latest successful request was sent.
-    requested_at: Instant,
-}
-
-impl Holder {
-    /// Creates a holder with a unique name. `label` is the human-readable part of the name.
-    pub(crate) fn new(lease: Arc<dyn Lease>, name: impl Into<Arc<str>>, label: &str) -> Self {
-        let holder = format!("{label}#{:016x}", random_u64()).into();
-        Self { lease, name: name.into(), holder }
-    }
-
-    /// Creates a holder that several nodes share by using the same name.
-    pub(crate) fn shared(lease: &Arc<dyn Lease>, name: &str, holder: &str) -> Self {
-        Self { lease: Arc::clone(lease), name: name.into(), holder: holder.into() }
-    }
-
-    /// Creates a holder whose requests only test the backend.
-    pub(crate) fn trial(lease: &Arc<dyn Lease>, system: &str) -> Self {
-        Self::shared(lease, &trial_name(system), TRIAL_HOLDER)
-    }
-
-    /// Acquires or renews the lease for `ttl`, with a timeout of `REQUEST_TIMEOUT`.
-    pub(crate) async fn acquire_for(&self, ttl: Duration) -> Result<Taken, LeaseError> {
-        self.acquire_for_until(ttl, Instant::now() + REQUEST_TIMEOUT).await
-    }
-
-    /// Like [`acquire_for`](Self::acquire_for), with a deadline.
-    pub(crate) async fn acquire_for_until(
-        &self,
-        ttl: Duration,
-        deadline: Instant,
-    ) -> Result<Taken, LeaseError> {
-        let timed_out = Err(LeaseError::timed_out(deadline - Instant::now()));
-        timeout_at(deadline, self.lease.take(&self.name, &self.holder, ttl))
-            .await
-            .unwrap_or(timed_out)
-    }
-
-    /// Makes a single attempt to acquire the lease. Returns `None` if another holder has the lease.
-    pub(crate) async fn try_acquire(&self) -> Result<Option<Held>, LeaseError> {
-        self.try_acquire_until(Instant::now() + REQUEST_TIMEOUT).await
-    }
-
-    async fn try_acquire_until(&self, deadline: Instant) -> Result<Option<Held>, LeaseError> {
-        // The time is taken before the request is sent, so that the lease expires locally before it
-        // expires in the backend.
-        let requested_at = Instant::now();
-        Ok(match self.acquire_for_until(TTL, deadline).await? {
-            Taken::Yours { number: token } => Some(Held { token, requested_at }),
-            Taken::Others { .. } => None,
-        })
-    }
-
-    /// Waits until the lease is acquired. Calls `on_failure` after each failed attempt, with the
-    /// error, or with `None` if another holder has the lease.
-    #[cfg(any(feature = "entities", feature = "store"))]
-    pub(crate) async fn acquire(&self, mut on_failure: impl FnMut(Option<LeaseError>)) -> Held {
-        loop {
-            let next = Instant::now() + RETRY_INTERVAL;
-            match self.try_acquire().await {
-                Ok(Some(held)) => return held,
-                Ok(None) => on_failure(None),
-                Err(error) => on_failure(Some(error)),
-            }
-            sleep_until(next).await;
-        }
-    }
-
-    /// Keeps renewing a lease. Completes when the lease is lost, because another holder has
-    /// acquired the lease or a renewal did not succeed in time.
-    pub(crate) fn renew_until_lost(
-        &self,
-        mut held: Held,
-    ) -> impl Future<Output = ()> + Send + 'static {
-        let holder = self.clone();
-        async move {
-            loop {
-                let first_at = held.requested_at + RENEW_INTERVAL;
-                let stop_at = held.requested_at + STOP_AFTER;
-                // A request may be slow, or may hang on a dead connection, so attempts overlap.
-                let answer = tokio::select! { biased;
-                    () = sleep_until(stop_at) => return,
-                    answer = holder.retry_renewal(first_at, stop_at) => answer,
-                    answer = holder.retry_renewal(first_at + RENEW_RETRY_INTERVAL, stop_at) => answer,
-                };
-                match answer {
-                    Some(renewed) if renewed.token == held.token => held = renewed,
-                    _ => return,
-                }
-            }
-        }
-    }
-
-    /// Requests the lease from the time `next` on, until the backend answers.
-    async fn retry_renewal(&self, mut next: Instant, deadline: Instant) -> Option<Held> {
-        loop {
-            sleep_until(next).await;
-            next = Instant::now() + 2 * RENEW_RETRY_INTERVAL;
-            if let Ok(answer) = self.try_acquire_until(deadline).await {
-                return answer;
-            }
-        }
-    }
-
-    /// Releases the lease, so that the next holder can acquire it immediately. If the backend does
-    /// not answer, the lease ends when it expires.
-    pub(crate) async fn release(&self) -> Result<(), LeaseError> {
-        let request = self.lease.give_back(&self.name, &self.holder);
-        timeout(RELEASE_TIMEOUT, request)
-            .await
-            .unwrap_or_else(|_| Err(LeaseError::timed_out(RELEASE_TIMEOUT)))
-    }
-}
-
 /// The duration for which a lease is acquired.
 pub(crate) const TTL: Duration = Duration::from_secs(15);
-/// The duration of a tie-break lease. It is long so that the losing side is still refused when it
-/// reaches the backend much later.
-pub(crate) const TIE_TTL: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 pub(crate) const RENEW_INTERVAL: Duration = Duration::from_secs(5);
 /// The time without a renewal after which dependent work stops. This leaves the work 5 s to stop
 /// before the lease expires.
 pub(crate) const STOP_AFTER: Duration = Duration::from_secs(10);
 /// The interval between attempts to acquire a lease that another holder has.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval between the attempts of a renewal.
-const RENEW_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The timeout of a request, which on Kubernetes consists of a read and a write.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout of a release. A lease that is not released expires.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const TRIAL_HOLDER: &str = "start";
 /// The timeout of a first request, which may have to connect to the backend.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a starting node retries after transient errors of the backend.
 const START_RETRY_TIME: Duration = Duration::from_secs(30);
-
-#[cfg(test)]
-mod tests {
-    use std::collections::VecDeque;
-
-    use parking_lot::Mutex;
-
-    use super::*;
-
-    /// A backend that returns scripted responses, and then never responds.
-    #[derive(Debug)]
-    struct ScriptedLease(Mutex<VecDeque<Result<Taken, LeaseError>>>);
-
-    #[async_trait]
-    impl Lease for ScriptedLease {
-        async fn take(&self, _: &str, _: &str, _: Duration) -> Result<Taken, LeaseError> {
-            let next = self.0.lock().pop_front();
-            match next {
-                Some(answer) => answer,
-                None => std::future::pending().await,
-            }
-        }
-
-        async fn give_back(&self, _: &str, _: &str) -> Result<(), LeaseError> {
-            Ok(())
-        }
-    }
-
-    /// Returns how long a lease is held when the backend gives these responses.
-    async fn held_for(answers: impl IntoIterator<Item = Result<Taken, LeaseError>>) -> Duration {
-        let lease = Arc::new(ScriptedLease(Mutex::new(answers.into_iter().collect())));
-        let holder = Holder::new(lease, "name", "somebody");
-        let held = holder.acquire(|_| {}).await;
-        let requested_at = held.requested_at;
-        holder.renew_until_lost(held).await;
-        requested_at.elapsed()
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn lease_is_lost_ten_seconds_after_last_renewal_or_to_other_holder() {
-        let yours = || Ok(Taken::Yours { number: 7 });
-        let others = || Ok(Taken::Others { holder: "other".to_owned() });
-        let error = || Err(LeaseError::new("away"));
-        let seconds = Duration::from_secs;
-        assert_eq!(held_for([yours()]).await, seconds(10), "the backend stops answering");
-        assert_eq!(held_for([others(), error(), yours(), yours(), yours()]).await, seconds(20));
-        assert_eq!(
-            held_for([yours(), error(), yours()]).await,
-            seconds(17),
-            "a single failed renewal is retried"
-        );
-        assert_eq!(held_for([yours(), others()]).await, seconds(5));
-        assert_eq!(held_for([yours(), Ok(Taken::Yours { number: 8 })]).await, seconds(5));
-    }
-}

@@ -176,6 +176,8 @@ pub use codec::RemoteMessage;
 pub use node::{Node, NodeBuilder, RemoteRef};
 pub use path::ActorPath;
 pub use secret::SharedSecret;
+#[cfg(feature = "store")]
+pub use service::database;
 #[cfg(feature = "entities")]
 pub use service::entity;
 #[cfg(any(feature = "entities", feature = "store"))]
@@ -266,6 +268,9 @@ mod manual {
     #[cfg(feature = "store")]
     #[doc = include_str!("../docs/guides/journals.md")]
     struct GuidesJournals;
+    #[cfg(feature = "postgres")]
+    #[doc = include_str!("../docs/guides/database.md")]
+    struct GuidesDatabase;
     #[doc = include_str!("../docs/guides/shared-state.md")]
     struct GuidesSharedState;
     #[cfg(feature = "tls")]
@@ -282,7 +287,7 @@ mod manual {
     struct GuidesPythonEntities;
     #[doc = include_str!("../docs/guides/streams.md")]
     struct GuidesStreams;
-    #[cfg(feature = "page")]
+    #[cfg(all(feature = "page", feature = "postgres"))]
     #[doc = include_str!("../docs/operations/deployment.md")]
     struct OperationsDeployment;
     #[cfg(all(feature = "kubernetes", feature = "page"))]

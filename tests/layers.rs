@@ -109,6 +109,7 @@ const SERVICE_LAYERS: &[(&str, u8)] = &[
     ("redelivery", 0),
     ("routing", 0),
     ("takeover", 0),
+    ("database", 0),
     ("state", 1),
     ("watch", 1),
     ("stream", 1),

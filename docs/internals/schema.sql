@@ -92,6 +92,15 @@ TABLE tellwire.leases (
     until timestamp with time zone NOT NULL
 );
 
+TABLE tellwire.nodes (
+    key bytea NOT NULL,
+    system text NOT NULL,
+    address text NOT NULL,
+    cluster text,
+    is_client boolean NOT NULL,
+    renewed timestamp with time zone NOT NULL
+);
+
 TABLE tellwire.parts (
     journal integer NOT NULL,
     id text NOT NULL,
@@ -279,6 +288,7 @@ UNIQUE INDEX indexes_pkey ON tellwire.indexes USING btree (kind, name);
 UNIQUE INDEX journals_id_key ON tellwire.journals USING btree (id);
 UNIQUE INDEX journals_pkey ON tellwire.journals USING btree (name);
 UNIQUE INDEX leases_pkey ON tellwire.leases USING btree (name);
+UNIQUE INDEX nodes_pkey ON tellwire.nodes USING btree (key);
 UNIQUE INDEX parts_pkey ON tellwire.parts USING btree (journal, id);
 INDEX pending_kind_bucket_due_id_slot_key_idx ON tellwire.pending USING btree (kind, bucket, due, id) INCLUDE (slot, key);
 UNIQUE INDEX pending_kind_key_name_idx ON tellwire.pending USING btree (kind, key, name) WHERE (name IS NOT NULL);
@@ -1176,6 +1186,18 @@ BEGIN
         RETURNING it.holder, it.number;
     IF NOT FOUND THEN
         RETURN QUERY SELECT it.holder, it.number FROM tellwire.leases it WHERE it.name = of_name;
+    END IF;
+END $$;
+
+FUNCTION tellwire.take_7(of_name text, new_holder text, ms bigint, spares_expired boolean)
+RETURNS TABLE(holder text, number bigint) AS $$
+BEGIN
+    PERFORM tellwire.careful_2('2s');
+    RETURN QUERY SELECT it.holder, NULL::bigint FROM tellwire.leases it
+        WHERE spares_expired AND it.name = of_name AND it.holder <> new_holder
+            AND it.until > '-infinity' AND it.until < clock_timestamp();
+    IF NOT FOUND THEN
+        RETURN QUERY SELECT * FROM tellwire.take_2(of_name, new_holder, ms);
     END IF;
 END $$;
 

@@ -21,6 +21,7 @@
 //! | 14 ROSTER | [`roster_pdu`] | The failover protocol |
 //! | 15 CANCEL | [`cancelled_ask`] | The receiver's record of cancelled asks |
 //! | 16 DESCRIBE | [`Describe`] | The link's table of formats |
+//! | 17 SUCCESSION | [`encode_succession`] | The membership task |
 //! | Other | [`ClusterFrame::Unknown`] | None; the frame is counted and skipped |
 
 use std::time::Duration;
@@ -329,6 +330,15 @@ pub fn encode_gossip(pdu: &[u8], out: &mut Vec<u8>) -> Result<(), FrameFault> {
 /// Appends a `ROSTER` frame.
 pub fn encode_roster(pdu: &[u8], out: &mut Vec<u8>) -> Result<(), FrameFault> {
     let mark = wire::begin(out, FrameKind::ROSTER);
+    out.extend_from_slice(pdu);
+    wire::finish(out, mark, wire::DEFAULT_LIMIT)?;
+    Ok(())
+}
+
+/// Appends a `SUCCESSION` frame. [`ClusterFrame`] reports this kind as unknown, for the same reason
+/// as [`roster_pdu`].
+pub fn encode_succession(pdu: &[u8], out: &mut Vec<u8>) -> Result<(), FrameFault> {
+    let mark = wire::begin(out, FrameKind::SUCCESSION);
     out.extend_from_slice(pdu);
     wire::finish(out, mark, wire::DEFAULT_LIMIT)?;
     Ok(())

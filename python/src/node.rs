@@ -24,12 +24,14 @@ use crate::port::{Port, Success, run};
 use crate::reads::{QueryOptions, find};
 use crate::refs::Ref;
 use crate::runtime::{ProcessLocal, runtime, shutdown_at_exit};
+use crate::store::Store;
 
 /// The arguments passed to `tellwire.Node`.
 #[derive(FromPyObject)]
 #[pyo3(from_item_all)]
 pub(crate) struct Options {
     system: String,
+    database: Option<String>,
     listen: Option<String>,
     advertise: Option<String>,
     seeds: Vec<String>,
@@ -134,7 +136,7 @@ fn builder(options: Options) -> Result<NodeBuilder, Failure> {
             })*
         };
     }
-    set!(listen, advertise, members_file, data_centre, app_version);
+    set!(database, listen, advertise, members_file, data_centre, app_version);
     if let Some(address) = options.page {
         builder = builder.dashboard(address);
     }
@@ -173,6 +175,11 @@ impl Node {
     #[getter]
     fn address(&self) -> PyResult<String> {
         Ok(self.0.get()?.address().to_string())
+    }
+
+    /// Returns the store in the node's database.
+    fn store(&self) -> PyResult<Store> {
+        Ok(Store::new(self.0.get()?.store().map_err(|error| Failure::new("Error", error))?))
     }
 
     /// Returns the address of the node's dashboard, if enabled.

@@ -1,10 +1,12 @@
 //! Python bindings for stores.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
 use pyo3::prelude::*;
 use tellwire::codec::CodecRegistry;
+use tellwire::database::Location;
 use tellwire::entity::{StoredRole, Verdict, VerifyError, VerifyFault, VerifyReport};
 use tellwire::journal;
 use tellwire::node::Encoded;
@@ -32,8 +34,20 @@ pub(crate) fn open_store(
             (None, None) => Ok(journal::Store::in_memory()),
         };
         let store = store.map_err(|error| Failure::new("StartError", error))?;
-        Ok(Success::value(Store(ProcessLocal::new(store))))
+        Ok(Success::value(Store::new(store)))
     })
+}
+
+/// Returns the connection string and the path that a node's `database` names. One of them is set.
+#[pyfunction]
+pub(crate) fn locate_database(url: &str) -> PyResult<(Option<String>, Option<OsString>)> {
+    match Location::parse(url) {
+        Ok(Location::Postgres(url)) => Ok((Some(url), None)),
+        Ok(Location::File(path)) => Ok((None, Some(std::path::absolute(path)?.into()))),
+        Err(reason) => {
+            Err(Failure::new("StartError", format!("cannot use the database: {reason}")).into())
+        }
+    }
 }
 
 /// Opens the existing store at `url`, or else in the file at `path`, without changing it.
@@ -53,7 +67,7 @@ pub(crate) fn open_store_read_only(
             (None, None) => Ok(journal::Store::in_memory()),
         };
         let store = store.map_err(|error| Failure::new("StartError", error))?;
-        Ok(Success::value(Store(ProcessLocal::new(store))))
+        Ok(Success::value(Store::new(store)))
     })
 }
 
@@ -79,6 +93,10 @@ struct ReportFields {
 }
 
 impl Store {
+    pub(crate) fn new(store: journal::Store) -> Self {
+        Self(ProcessLocal::new(store))
+    }
+
     pub(crate) fn get(&self) -> PyResult<&journal::Store> {
         self.0.get()
     }

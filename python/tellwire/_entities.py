@@ -8,7 +8,7 @@ import logging
 import os
 import threading
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -42,12 +42,19 @@ _logger = logging.getLogger("tellwire")
 Seconds = float | timedelta
 
 
+@dataclass(frozen=True)
+class NodeDatabase:
+    """The store of a kind that uses the database of its node."""
+
+    url: str = field(repr=False)
+
+
 @dataclass
 class KindOptions:
     """The settings of a kind, as described in `Node.entities` and `Node.task`."""
 
     name: str
-    store: str | os.PathLike[str] | None
+    store: str | os.PathLike[str] | NodeDatabase | None
     role: str | None
     concurrency: int | None
     timeout: Seconds | None
@@ -155,7 +162,9 @@ class TaskKind(HostedKind):
 
     def __init__(self, kind: KindOptions, handler: Any, local_names: dict[str, Any]) -> None:
         if kind.store is None:
-            raise Error("tasks require the `store` of the entities that start them")
+            raise Error(
+                "tasks require a `database`, or the `store` of the entities that start them"
+            )
         super().__init__(kind, handler, local_names, Shape(TaskContext))
         self.states = None
 
@@ -281,8 +290,10 @@ class _EntityCall(_TurnCall):
         super().finish()
 
 
-def store_arguments(store: str | os.PathLike[str]) -> tuple[str | None, str | None]:
+def store_arguments(store: str | os.PathLike[str] | NodeDatabase) -> tuple[str | None, str | None]:
     """Return the URL and the path for `_native.open_store`."""
+    if isinstance(store, NodeDatabase):
+        return _native.locate_database(store.url)
     if store == ":memory:":
         return None, None
     if isinstance(store, str) and ("://" in store or _is_connection_string(store)):

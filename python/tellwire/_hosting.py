@@ -6,7 +6,7 @@ import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Literal, TypeVar
 
 from tellwire import _native
 from tellwire._actor import Actor
@@ -14,6 +14,7 @@ from tellwire._entities import (
     EntityKind,
     HostedKind,
     KindOptions,
+    NodeDatabase,
     Seconds,
     TaskKind,
     store_arguments,
@@ -42,7 +43,7 @@ class HostingMethods(ABC):
         self,
         kind: str,
         *,
-        store: str | os.PathLike[str] | None = None,
+        store: str | os.PathLike[str] | Literal[False] | None = None,
         idle_after: Seconds | None = None,
         role: str | None = None,
         concurrency: int | None = None,
@@ -68,8 +69,9 @@ class HostingMethods(ABC):
         Args:
             kind: The name of the kind, as passed to `entity`.
             store: Where the states and reminders are persisted: a `postgres://` URL, the path of a
-                file on the only host, or `:memory:` for tests. Without a store, the states move
-                between hosts, but are lost in a crash.
+                file on the only host, or `:memory:` for tests. The default is the node's
+                `database`. Without either, or with `False`, the states move between hosts, but
+                are lost in a crash.
             idle_after: The time, in seconds, after which an idle entity leaves memory. The default
                 is two minutes with a store, and never without.
             role: The role that a member needs in order to host the entities.
@@ -96,7 +98,7 @@ class HostingMethods(ABC):
         """
         options = KindOptions(
             kind,
-            store,
+            self._choose_store(store),
             role,
             concurrency,
             timeout,
@@ -116,7 +118,7 @@ class HostingMethods(ABC):
         self,
         kind: str,
         *,
-        store: str | os.PathLike[str],
+        store: str | os.PathLike[str] | None = None,
         role: str | None = None,
         concurrency: int | None = None,
         timeout: Seconds = 300.0,
@@ -129,11 +131,12 @@ class HostingMethods(ABC):
         takes the input, and optionally a `TaskContext`, and returns the output. An exception or the
         timeout causes a retry, and so does a crash, so a task may run more than once.
 
-        `store` must be that of the entities. `concurrency` is the number of tasks that run at once
-        on this node: by default 256 for `async def`, and 8 threads for `def`. The other options and
-        the errors are those of `entities`.
+        `store` must be that of the entities, and defaults to the node's `database`. `concurrency`
+        is the number of tasks that run at once on this node: by default 256 for `async def`, and 8
+        threads for `def`. The other options and the errors are those of `entities`.
         """
-        options = KindOptions(kind, store, role, concurrency, timeout, max_attempts, retry_delay)
+        chosen = self._choose_store(store)
+        options = KindOptions(kind, chosen, role, concurrency, timeout, max_attempts, retry_delay)
         names = caller_locals()
         return self._host(lambda handler: TaskKind(options, handler, names))
 
@@ -172,6 +175,18 @@ class HostingMethods(ABC):
         if not isinstance(actor, HostedKind) or actor.hosting is None:
             raise Error(f"this call requires a running host of the kind `{kind}`")
         return actor.hosting
+
+    def _choose_store(
+        self, store: str | os.PathLike[str] | Literal[False] | None
+    ) -> str | os.PathLike[str] | NodeDatabase | None:
+        if store is None and (url := self._options["database"]) is not None:
+            return NodeDatabase(url)
+        return None if store is False else store
+
+    def _adopt_database(self, native: _native.Node) -> None:
+        """Share the store that the started node has opened, because a file opens only once."""
+        if (url := self._options["database"]) is not None:
+            self._stores[store_arguments(NodeDatabase(url))] = native.store()
 
     def _store_of(self, actor: Actor) -> _StoreArguments | None:
         if not isinstance(actor, HostedKind) or actor.kind.store is None:

@@ -54,14 +54,18 @@ class Node(HostingMethods, QueryMethods):
 
     Args:
         system: The system name. Nodes communicate only with nodes of the same system.
-        listen: The endpoint to listen on, such as `tcp://127.0.0.1:2551`. The default is a free
-            loopback port, which is allowed only if all seeds are on this machine.
+        database: The URL of the database that stores the node's entities and tasks. With a
+            `postgres://` URL, all processes of the system find each other there, encrypt their
+            links and form one cluster, without `listen`, `seeds` or `tls`. With `file:PATH`, the
+            node runs alone.
+        listen: The endpoint to listen on, such as `tcp://127.0.0.1:2551`. Without a database, the
+            default is a free loopback port, which is allowed only if all seeds are on this machine.
         advertise: The endpoint that peers dial, if different from `listen`.
         seeds: The addresses through which the node joins a cluster.
         members_file: A file in which the node remembers its cluster across restarts.
         kubernetes: How the node finds seeds and holds leases through the Kubernetes API.
-        client: Whether the node only dials out and never joins a cluster. With `seeds`, a client
-            can use groups and entities.
+        client: Whether the node only dials out and never joins a cluster. With `database` or
+            `seeds`, a client can use groups and entities.
         downing: The downing strategy, such as `keep-oldest` or `static-quorum=3`. The default is
             `keep-majority`.
         roles: The node's role labels.
@@ -88,6 +92,7 @@ class Node(HostingMethods, QueryMethods):
         self,
         system: str,
         *,
+        database: str | None = None,
         listen: str | None = None,
         advertise: str | None = None,
         seeds: Iterable[str] = (),
@@ -118,6 +123,7 @@ class Node(HostingMethods, QueryMethods):
         }
         self._options: dict[str, Any] = {
             "system": system,
+            "database": database,
             "listen": listen,
             "advertise": advertise,
             "seeds": [seeds] if isinstance(seeds, str) else list(seeds),
@@ -458,6 +464,7 @@ class Node(HostingMethods, QueryMethods):
 
     async def _start_all(self, native: _native.Node) -> None:
         """Start the actors, run the start hooks, and open the node to its peers."""
+        self._adopt_database(native)
         for actor in list(self._actors.values()):
             if (arguments := self._missing_store(actor)) is not None:
                 self._stores[arguments] = await wait(_native.open_store, *arguments)
@@ -487,6 +494,7 @@ class Node(HostingMethods, QueryMethods):
         options = self._prepare()
         start_log(None)
         native: _native.Node = wait_blocking(lambda port: _native.start(port, options))
+        self._adopt_database(native)
         native.open()
         self._native = native
         _started.add(self)
@@ -617,6 +625,8 @@ class Node(HostingMethods, QueryMethods):
         options = self._options
         if options["client"] or options["listen"] or self._variable("LISTEN"):
             return options["listen"] or None
+        if options["database"] is not None:
+            return None
         if self._finds_pods:
             raise StartError("a member in a pod needs `listen` and `advertise`, with the pod's IP")
         seeds = [*options["seeds"], *(self._variable("SEEDS") or "").replace(",", " ").split()]
@@ -672,20 +682,20 @@ class Node(HostingMethods, QueryMethods):
         """Return a handle to the named group, whose members may be on any node of the cluster.
 
         Raises:
-            Error: This node is a client without seeds, which knows no groups.
+            Error: This node is a client without a database or seeds, which knows no groups.
         """
         variables = (self._variable(name) for name in ("SEEDS", "SEEDS_FILE"))
         has_seeds = self._options["seeds"] or any(variables) or self._finds_pods
-        if self._options["client"] and not has_seeds:
-            text = "a client cannot use groups without `seeds`; pass the cluster's seeds"
+        if self._options["client"] and not has_seeds and self._options["database"] is None:
+            text = "a client cannot use groups without `seeds`; pass `database` or `seeds`"
             raise Error(text)
         return Group(self, self._running.group(name), name)
 
     def entity(self, kind: str, key: str) -> Entity:
         """Return a reference to the entity with the given kind and key.
 
-        An unknown kind or an invalid key is reported when a message is sent. A client without seeds
-        must also call `Entity.via`.
+        An unknown kind or an invalid key is reported when a message is sent. A client without a
+        database or seeds must also call `Entity.via`.
         """
         return Entity(self, self._running.entity(kind, key), kind, key)
 

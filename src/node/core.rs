@@ -13,6 +13,7 @@ use crate::codec::{self, CodecEntry, CodecError, CodecRegistry, RemoteMessage};
 use crate::deterministic::HashMap;
 use crate::diagnostic::{Code, Diagnostic, deduplicate};
 use crate::event::{NodeEvent, OneLine, RegistryDifference, SchemaMismatch};
+use crate::lease::{Lease, LeaseClient, LeaseClients};
 use crate::logging::Throttle;
 use crate::node::clock::{WallClock, now};
 use crate::node::diagnostics::Registry;
@@ -216,6 +217,11 @@ impl Core {
     /// any.
     pub(crate) fn client_only_reason(&self, to: &Address) -> Option<String> {
         self.transports.get(to.scheme())?.why_no_member()
+    }
+
+    /// Returns the client through which this node uses a lease backend.
+    pub(crate) fn lease_client(&self, backend: Arc<dyn Lease>) -> LeaseClient {
+        self.slots.get_or_init(Arc::<LeaseClients>::default).get(backend)
     }
 
     /// Registers a local path for the message types that `acceptors` accept.

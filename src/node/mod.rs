@@ -568,7 +568,7 @@ impl Node {
             shutdown.send_first_tells(&core).await;
             // Hand off first, because the cluster removes a leaving node as soon as any member
             // cannot reach the node.
-            if cluster.view().borrow().may_run_exclusive_work() {
+            if cluster.view().borrow().is_in_good_standing() {
                 cluster.while_in_cluster(shutdown.hand_over(&core)).await;
             }
             let leave_timeout = core.settings.cluster.leave_timeout.min(shutdown.time_to_leave());

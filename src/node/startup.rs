@@ -4,11 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::address::Endpoint;
+use crate::lease::NodeLease;
 use crate::node::clock::now;
-use crate::node::cluster::Cluster;
+use crate::node::cluster::directory_status::DirectoryStatus;
 use crate::node::cluster::discovery::{DiscoveryParts, SeedDiscovery};
 use crate::node::cluster::gossiper::{Gossiper, GossiperParts};
 use crate::node::cluster::members_file::{self, MembersFile};
+use crate::node::cluster::{Cluster, centre_record};
 use crate::node::core::Core;
 use crate::node::link::accept;
 use crate::transport::{Listener, Privacy};
@@ -26,6 +28,16 @@ impl PendingStartup {
     pub(super) fn run(self, core: &Arc<Core>, cluster: &Cluster) {
         if let Some((mut gossiper, discovery)) = self.membership {
             gossiper.machine.handle_open(now());
+            let has_directory = core.slots.get::<DirectoryStatus>().is_some();
+            if let Some(lease) = core.slots.get::<NodeLease>().filter(|_| !has_directory) {
+                core.tasks.spawn(centre_record::run(
+                    Arc::clone(core),
+                    lease.0.clone(),
+                    Arc::clone(cluster.profile()),
+                    cluster.view(),
+                    discovery.commands.clone(),
+                ));
+            }
             core.tasks.spawn(SeedDiscovery::new(Arc::clone(core), discovery).run());
             core.tasks.spawn(Gossiper::new(Arc::clone(core), gossiper).run());
         }

@@ -14,6 +14,8 @@ macro_rules! codecs {
 }
 
 mod catalog;
+#[cfg(feature = "store")]
+pub mod database;
 #[cfg(feature = "entities")]
 pub mod entity;
 mod first_contact;
@@ -83,6 +85,24 @@ impl NodeBuilder {
     ///
     /// Returns [`StartError`] if the node cannot be started. Nothing is left running.
     pub async fn start(self) -> Result<Node, StartError> {
+        #[cfg(feature = "store")]
+        if let Some(url) = &self.database {
+            self.check_database_options()?;
+            // Boxed, so that the futures of other nodes stay small.
+            let store = Box::pin(database::open(url.clone(), self.is_client())).await?;
+            return Box::pin(self.start_in(store)).await;
+        }
         self.start_with(SERVICES).await
+    }
+
+    /// Starts the node as if `store` had been opened from its [`database`](Self::database).
+    ///
+    /// # Errors
+    /// Returns the errors of [`start`](Self::start).
+    #[cfg(feature = "store")]
+    #[doc(hidden)]
+    pub async fn start_in(self, store: crate::Store) -> Result<Node, StartError> {
+        self.check_database_options()?;
+        database::start(self, store, SERVICES).await
     }
 }

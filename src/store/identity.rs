@@ -20,6 +20,8 @@ pub(super) enum Access {
     ReadWrite,
     /// The store is neither created, migrated nor written.
     ReadOnly,
+    /// The store is neither created nor migrated, and runs no maintenance.
+    Unmigrated,
 }
 
 /// A guard that makes a handle refuse writes and further copies.

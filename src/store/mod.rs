@@ -20,6 +20,7 @@ mod blocking;
 mod clock;
 pub(crate) mod clock_steps;
 mod delta;
+pub(crate) mod directory;
 mod entities;
 mod health;
 mod identity;
@@ -76,7 +77,7 @@ use self::redb::RedbBackend;
 pub(crate) use self::redb::excess_positions;
 use crate::deterministic::watch;
 use crate::files::display_path;
-use crate::lease::{Lease, LeaseError, Taken};
+use crate::lease::{Attempt, Lease, LeaseError, Taken};
 
 /// A handle to the storage for journals and entity states: a file, a PostgreSQL database, or
 /// memory.
@@ -236,6 +237,18 @@ impl Store {
     pub fn open(path: impl AsRef<Path>) -> Result<Self, StoreError> {
         let store = Self::open_for_copy(path)?;
         store.check_finished().map(|()| store)
+    }
+
+    /// Like [`open`](Self::open), on a thread that may block.
+    pub(crate) async fn open_without_blocking(path: PathBuf) -> Result<Self, StoreError> {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        let failed = |why: String| StoreError::File { path: path.clone(), why };
+        let target = path.clone();
+        let thread = std::thread::Builder::new().name("tellwire-open".to_owned());
+        let spawned = thread.spawn(move || drop(sender.send(Self::open(target))));
+        spawned.map_err(|error| failed(error.to_string()))?;
+        let opened = recv_from_thread(receiver).await;
+        opened.unwrap_or_else(|| Err(failed("the store thread terminated unexpectedly".into())))
     }
 
     /// Like [`open`](Self::open), but also opens the destination of an interrupted
@@ -469,6 +482,15 @@ impl Lease for Leases {
         duration: Duration,
     ) -> Result<Taken, LeaseError> {
         self.shared()?.take(name, holder, duration).await
+    }
+
+    async fn take_unless_expired(
+        &self,
+        name: &str,
+        holder: &str,
+        time: Duration,
+    ) -> Result<Attempt, LeaseError> {
+        self.shared()?.take_unless_expired(name, holder, time).await
     }
 
     async fn give_back(&self, name: &str, holder: &str) -> Result<(), LeaseError> {

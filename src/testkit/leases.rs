@@ -9,7 +9,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::deterministic::HashMap;
-use crate::lease::{Lease, LeaseError, Taken};
+use crate::lease::{Attempt, Lease, LeaseError, Taken};
 
 /// An in-memory lease store for tests. Give a clone to each node.
 ///
@@ -112,6 +112,22 @@ impl Lease for Leases {
         let grant = Grant { holder: holder.to_owned(), token, expires_at: now + time };
         table.by_name.insert(name.to_owned(), grant);
         Ok(Taken::Yours { number: token })
+    }
+
+    async fn take_unless_expired(
+        &self,
+        name: &str,
+        holder: &str,
+        time: Duration,
+    ) -> Result<Attempt, LeaseError> {
+        let has_expired = |grant: &Grant| {
+            !grant.holder.is_empty() && grant.holder != holder && grant.expires_at <= Instant::now()
+        };
+        let expired = self.table()?.by_name.get(name).cloned().filter(has_expired);
+        match expired {
+            Some(grant) => Ok(Attempt::Expired { holder: grant.holder }),
+            None => self.take(name, holder, time).await.map(Attempt::Decided),
+        }
     }
 
     async fn give_back(&self, name: &str, holder: &str) -> Result<(), LeaseError> {

@@ -17,6 +17,8 @@ mod deployments;
 mod deploys;
 #[path = "../common/problems.rs"]
 mod diagnostics;
+#[expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+mod directory;
 mod first_contact;
 mod fixtures;
 mod followers;

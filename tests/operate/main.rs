@@ -12,6 +12,7 @@ mod commands;
 mod dashboard;
 mod deduplication;
 mod diagnostics;
+mod directory;
 mod entities;
 mod log;
 mod metrics;

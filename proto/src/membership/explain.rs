@@ -109,6 +109,14 @@ pub struct Explanation {
     pub detection_time: Duration,
     /// Whether singletons and entities fail over quickly, and if not, why.
     pub failover: FailoverStatus,
+    /// The lost members and the joiners that could form a second cluster. While there are any, an
+    /// outage of the lease backend suspends singletons and entities.
+    pub missed: Vec<Address>,
+    /// Whether this member has yet to learn which nodes were lost before it joined.
+    pub(super) has_unknown_losses: bool,
+    /// The reason why the cluster would not heal after the loss of its majority, although it has a
+    /// lease backend.
+    pub cannot_heal: Option<String>,
 }
 
 /// A node that this node asks about its cluster, but cannot communicate with.
@@ -368,6 +376,17 @@ impl fmt::Display for Explanation {
         }
         if self.failover != FailoverStatus::Unused {
             writeln!(f, "failover: {}", self.failover)?;
+        }
+        let dependence = "an outage of the lease backend would suspend singletons and entities";
+        if !self.missed.is_empty() && self.failover != FailoverStatus::Unused {
+            let missed = list(&self.missed);
+            writeln!(f, "missed: {missed}; {dependence}; `down` dismisses a node that is gone")?;
+        }
+        if self.has_unknown_losses && self.failover != FailoverStatus::Unused {
+            writeln!(f, "missed: unknown until an hour after this node joined; {dependence}")?;
+        }
+        if let Some(reason) = &self.cannot_heal {
+            writeln!(f, "healing: the cluster cannot replace a lost majority, because {reason}")?;
         }
         let detection = seconds(self.detection_time);
         // A roster detects crashes sooner.

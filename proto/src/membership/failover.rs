@@ -74,8 +74,8 @@ pub enum FailoverStatus {
         seats: usize,
         /// The current duration of a lease.
         lease: Duration,
-        /// The members that do not answer this node, and so get no lease from it. Only the oldest
-        /// three members grant leases, so the list is empty on the other members.
+        /// The members that do not answer this node, and so get no lease from it. Normally only
+        /// the oldest three members grant leases, so the list is empty on the other members.
         without_lease: Vec<Address>,
     },
     /// This node has a seat in an active roster, but no lease. Its singletons and entities do not

@@ -126,6 +126,8 @@ pub mod refusals;
 #[doc(hidden)]
 pub mod seed_list;
 #[doc(hidden)]
+pub mod succession_pdu;
+#[doc(hidden)]
 pub mod summary;
 #[doc(hidden)]
 pub mod vector_clock;

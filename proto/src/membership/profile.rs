@@ -144,7 +144,7 @@ impl Profile {
 
     /// Adds the reserved roles that announce support for a roster, as far as the role limit allows.
     pub(super) fn add_failover_roles(&mut self) {
-        for role in [FAILOVER_ROLE, SUCCESSION_ROLE] {
+        for role in [FAILOVER_ROLE, SUCCESSION_ROLE, SHARED_LOSSES_ROLE] {
             if self.roles.len() < MAX_ROLES {
                 self.roles.insert(Label(role.into()));
             }
@@ -152,8 +152,17 @@ impl Profile {
     }
 
     /// Returns whether the node suspends its work before another cluster can succeed its own.
-    pub(super) fn supports_succession(&self) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn supports_succession(&self) -> bool {
         self.has_role(SUCCESSION_ROLE)
+    }
+
+    /// Returns whether the node accepts `SUCCESSION` frames.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shares_losses(&self) -> bool {
+        self.has_role(SHARED_LOSSES_ROLE)
     }
 
     /// Returns whether the node follows a roster, and accepts `ROSTER` frames.
@@ -267,6 +276,8 @@ const AGREED_VOTES_ROLE: &str = "tellwire.3";
 const FAILOVER_ROLE: &str = "tellwire.4";
 /// Marks a node that needs the cluster's lease for its work while members are lost.
 const SUCCESSION_ROLE: &str = "tellwire.5";
+/// Marks a node that accepts `SUCCESSION` frames.
+const SHARED_LOSSES_ROLE: &str = "tellwire.6";
 /// Marks a node configured not to merge clusters. The setting then applies to all members.
 const KEEP_APART_ROLE: &str = "tellwire.0";
 const DEFAULT_VERSION: &str = "0.0.0";

@@ -22,18 +22,6 @@ pub(super) struct Relay {
     confirmed_at: Option<Instant>,
     /// The end of the longest lease that a confirmed round has given.
     confirmed_until: Option<Instant>,
-    /// In exclusive mode, the latest result of renewing the external lease.
-    pub(super) anchor: Option<Anchor>,
-    /// The earliest time of the next request for the external lease.
-    pub(super) renew_anchor_at: Instant,
-}
-
-/// The external lease of exclusive mode.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Anchor {
-    pub(super) token: u64,
-    /// The time until which this relay relies on the lease.
-    pub(super) until: Instant,
 }
 
 #[derive(Debug)]
@@ -51,8 +39,6 @@ impl Relay {
             rounds: VecDeque::new(),
             confirmed_at: None,
             confirmed_until: None,
-            anchor: None,
-            renew_anchor_at: now,
         }
     }
 
@@ -114,13 +100,9 @@ impl Relay {
         self.confirmed_until.is_some_and(|until| now < until)
     }
 
-    /// Returns the end of the lease that this relay may use and pass on.
-    pub(super) fn lease_until(&self, roster: &Roster, is_exclusive: bool) -> Option<Instant> {
-        if !is_exclusive {
-            return self.confirmed_until;
-        }
-        let anchor = self.anchor.filter(|anchor| roster.terms().anchor == Some(anchor.token))?;
-        Some(self.confirmed_until?.min(anchor.until))
+    /// Returns the end of the lease that a quorum has confirmed.
+    pub(super) fn confirmed_until(&self) -> Option<Instant> {
+        self.confirmed_until
     }
 
     /// Returns the latest time since which every seat has answered a pulse.
@@ -133,8 +115,6 @@ impl Relay {
     pub(super) fn forget_leases(&mut self, now: Instant) {
         self.rounds.clear();
         (self.confirmed_at, self.confirmed_until) = (None, None);
-        self.anchor = None;
-        self.renew_anchor_at = now;
         self.tuner = LeaseTuner::new(now);
         for contact in self.contacts.values_mut() {
             (contact.reading, contact.answered_pulse_at) = (None, None);

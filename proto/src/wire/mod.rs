@@ -249,6 +249,9 @@ impl FrameKind {
     pub const CANCEL: Self = Self(15);
     /// The format of the messages that use a wire name, including the sender's layout.
     pub const DESCRIBE: Self = Self(16);
+    /// A message about possible successors of the cluster. Sent only to members that have announced
+    /// support.
+    pub const SUCCESSION: Self = Self(17);
 }
 
 /// A violation of the wire format.

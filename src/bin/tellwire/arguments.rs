@@ -29,6 +29,18 @@ pub(crate) struct ConnectOptions {
     /// The node to connect to: HOST:PORT, tls://HOST:PORT, or a full node address
     #[arg(short, long, global = true, env = "TELLWIRE_NODE", default_value = DEFAULT_NODE)]
     pub(crate) node: String,
+    /// The URL of the cluster's PostgreSQL database, in which to find and authenticate the nodes
+    #[arg(
+        long,
+        global = true,
+        env = "TELLWIRE_DATABASE",
+        hide_env_values = true,
+        value_name = "URL"
+    )]
+    pub(crate) database: Option<String>,
+    /// The system to connect to, if several use the database
+    #[arg(long, global = true, env = "TELLWIRE_SYSTEM", value_name = "NAME")]
+    pub(crate) system: Option<String>,
     /// File containing the cluster's shared secret
     #[arg(
         long,
@@ -246,7 +258,7 @@ pub(crate) enum Command {
     },
     /// Down a member that is permanently gone; downing a running member can cause a split brain
     Down {
-        /// The member to down
+        /// The member to down, or a node that `explain` lists as missed
         member: String,
     },
     /// Measure the round-trip time to a node
@@ -267,6 +279,11 @@ pub(crate) enum Command {
 }
 
 impl ConnectOptions {
+    /// Returns the node that the user has named, if any.
+    pub(crate) fn chosen_node(&self) -> Option<String> {
+        (self.node != DEFAULT_NODE).then(|| self.node.clone())
+    }
+
     /// Returns a hint to append to the error when no node answers. `cause` is the diagnostic code
     /// of the failure, if known.
     pub(crate) fn hint(&self, command: &Command, cause: Option<Code>) -> &'static str {

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use futures_util::future::select_ok;
 use tellwire::admin::{Admin, AdminError, MemberReport, probe_system};
 use tellwire::node::{AssociationSnapshot, NodeBuilder};
 use tellwire::transport::{Identity, LinkError, Tls};
@@ -10,6 +11,7 @@ use tellwire::{Address, AssociationState, Endpoint, Node, RemoteRef, SharedSecre
 use tokio::time::{Instant, sleep};
 
 use crate::arguments::{Command, ConnectOptions, split_address};
+use crate::directory::find_nodes;
 use crate::error::CliError;
 use crate::output::notice;
 use crate::transports::Transports;
@@ -41,6 +43,9 @@ impl Connection {
         let mut credentials = Credentials::load(options)?;
         credentials.transports.is_for_actors =
             matches!(command, Command::Tell(_) | Command::Ask(_) | Command::Replay { .. });
+        if let Some(url) = options.database.as_deref().filter(|url| !url.trim().is_empty()) {
+            return Self::open_through(url, options, command, credentials).await;
+        }
         let name = command.address().unwrap_or_else(|| options.node.clone());
         let add_hint = |error, link: Option<LinkError>| match error {
             CliError::NoAnswer(reason) => {
@@ -53,24 +58,57 @@ impl Connection {
             .await
             .map_err(|error| add_hint(error, link))?;
         let scheme = dial_address.scheme().to_owned();
-        let builder = credentials.configure(Node::builder(dial_address.system()).client(), &scheme);
-        let builder = match command {
-            Command::Replay { .. } => builder.replies_in_any_format(),
-            _ => builder.replies_in_json(),
-        };
+        let builder = credentials.configure(client_for(&dial_address, command), &scheme);
         let node = builder.start().await.map_err(CliError::usage)?;
         let discovered = credentials.transports.discover(&node, dial_address.clone()).await;
         let address =
             discovered.map_err(|error| add_hint(error, link_error(&node, &dial_address)))?;
+        Self::new(node, address, scheme, options, credentials)
+    }
+
+    /// Connects through the directory of a database: to the named node, or else to the first listed
+    /// node that answers.
+    async fn open_through(
+        url: &str,
+        options: &ConnectOptions,
+        command: &Command,
+        credentials: Credentials,
+    ) -> Result<Self, CliError> {
+        let (store, mut candidates) = find_nodes(url, options.system.as_deref()).await?;
+        let Some(first) = candidates.first().cloned() else { return Err(CliError::Interrupted) };
+        let scheme = first.scheme().to_owned();
+        if let Some(name) = command.address().or(options.chosen_node()) {
+            candidates = vec![parse_address(&name, &scheme, first.system())?];
+        }
+        let mut builder = client_for(&first, command);
+        if options.ca.is_some() || scheme != "tls" {
+            builder = credentials.transports.configure(builder, &scheme);
+        }
+        let node =
+            credentials.add_secret(builder).start_in(store).await.map_err(CliError::usage)?;
+        // The database lists a crashed node for some seconds.
+        let attempts = candidates.into_iter().take(MAX_CANDIDATES);
+        let attempts =
+            attempts.map(|address| Box::pin(credentials.transports.discover(&node, address)));
+        match select_ok(attempts).await.map(|(address, _)| address) {
+            Ok(address) => Self::new(node, address, scheme, options, credentials),
+            Err(error) => {
+                node.shutdown(CLOSE_TIMEOUT).await;
+                Err(error)
+            }
+        }
+    }
+
+    fn new(
+        node: Node,
+        address: Address,
+        scheme: String,
+        options: &ConnectOptions,
+        credentials: Credentials,
+    ) -> Result<Self, CliError> {
         let admin = Admin::new(&node, &address).map_err(CliError::usage)?;
-        Ok(Self {
-            node,
-            address,
-            admin,
-            wait: options.wait,
-            transports: credentials.transports,
-            scheme,
-        })
+        let transports = credentials.transports;
+        Ok(Self { node, address, admin, wait: options.wait, transports, scheme })
     }
 
     /// Returns an admin client for another node. Queries to a member are forwarded by the connected
@@ -80,16 +118,10 @@ impl Connection {
         name: &str,
         members: &[MemberReport],
     ) -> Result<Admin, CliError> {
-        let normalized = normalize(name);
-        let dial_address: Address = match find_member(name, members) {
+        let dial_address = match find_member(name, members) {
             Some(member) if member == self.address => return Ok(self.admin.clone()),
             Some(member) => return Ok(self.admin.of(&member)),
-            None if normalized.contains('@') => normalized.parse().map_err(CliError::usage)?,
-            None => {
-                let endpoint: Endpoint =
-                    with_scheme(&normalized, &self.scheme).parse().map_err(CliError::usage)?;
-                endpoint.with_system(self.address.system()).map_err(CliError::usage)?
-            }
+            None => parse_address(name, &self.scheme, self.address.system())?,
         };
         // If the node does not answer, the next query reports the error.
         let address = self
@@ -159,7 +191,7 @@ impl Connection {
     }
 
     pub(crate) async fn close(&self) {
-        self.node.shutdown(Duration::from_millis(500)).await;
+        self.node.shutdown(CLOSE_TIMEOUT).await;
     }
 }
 
@@ -235,6 +267,23 @@ async fn resolve_address(
     endpoint.with_system(&system).map_err(CliError::usage)
 }
 
+fn client_for(target: &Address, command: &Command) -> NodeBuilder {
+    let builder = Node::builder(target.system()).client();
+    match command {
+        Command::Replay { .. } => builder.replies_in_any_format(),
+        _ => builder.replies_in_json(),
+    }
+}
+
+fn parse_address(name: &str, scheme: &str, system: &str) -> Result<Address, CliError> {
+    let name = normalize(name);
+    if name.contains('@') {
+        return name.parse().map_err(CliError::usage);
+    }
+    let endpoint: Endpoint = with_scheme(&name, scheme).parse().map_err(CliError::usage)?;
+    endpoint.with_system(system).map_err(CliError::usage)
+}
+
 fn with_scheme(name: &str, scheme: &str) -> String {
     if name.contains("://") { name.to_owned() } else { format!("{scheme}://{name}") }
 }
@@ -272,7 +321,10 @@ impl Credentials {
     }
 
     fn configure(&self, builder: NodeBuilder, scheme: &str) -> NodeBuilder {
-        let builder = self.transports.configure(builder, scheme);
+        self.add_secret(self.transports.configure(builder, scheme))
+    }
+
+    fn add_secret(&self, builder: NodeBuilder) -> NodeBuilder {
         match &self.secret {
             Some(secret) => builder.shared_secret(secret.clone()),
             None => builder,
@@ -291,3 +343,6 @@ fn read_secret(file: &Path) -> Result<SharedSecret, CliError> {
 
 /// How long `with_retry` retries a node that does not answer.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The number of listed nodes that are dialled at the same time.
+const MAX_CANDIDATES: usize = 8;

@@ -105,11 +105,17 @@ fn blocking_reason(name: &str, report: &NodeReport) -> Option<String> {
     })
 }
 
-/// Downs a member, and prints warnings about the consequences.
-pub(crate) async fn down(admin: &Admin, member: &str, as_json: bool) -> Result<(), CliError> {
+/// Downs a member or dismisses a missed node, and prints warnings about the consequences.
+pub(crate) async fn down(
+    connection: &Connection,
+    member: &str,
+    as_json: bool,
+) -> Result<(), CliError> {
+    let admin = &connection.admin;
     let report = admin.node().await?;
-    let address =
-        find_member(member, &report.members).ok_or_else(|| not_a_member(member, &report))?;
+    let missed = || report.missed.iter().find(|node| matches_node(member, node))?.parse().ok();
+    let address = find_member(member, &report.members).or_else(missed);
+    let address = address.ok_or_else(|| not_a_member(member, &report))?;
     let warnings = admin.down_with_warnings(&address).await?;
     if as_json {
         return json(&true);

@@ -7,6 +7,7 @@
 mod arguments;
 mod comparison;
 mod connection;
+mod directory;
 mod error;
 mod explain;
 mod input;

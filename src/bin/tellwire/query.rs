@@ -74,7 +74,7 @@ pub(crate) async fn run(
         Command::Forget { journal, follower } => forget(admin, &journal, &follower, as_json).await,
         Command::Join { seeds } => join(connection, &seeds, as_json).await,
         Command::Leave { member } => leave(connection, &member, as_json).await,
-        Command::Down { member } => down(admin, &member, as_json).await,
+        Command::Down { member } => down(connection, &member, as_json).await,
         // The caller handles these subcommands.
         Command::Top { .. }
         | Command::Tell(_)

@@ -46,6 +46,8 @@ pub(crate) struct ClusterPlan {
     pub(crate) lease: Option<Arc<dyn Lease>>,
     /// The identifier that is stored in the lease backend, if any.
     pub(crate) lease_instance: Option<String>,
+    /// Whether the cluster's lease alone decides who forms a cluster.
+    pub(crate) forms_by_lease_alone: bool,
     /// Whether the node's address was configured with `advertise`, and so may belong to another
     /// node.
     pub(crate) advertises: bool,
@@ -175,6 +177,9 @@ impl ClusterPlan {
         }
         if allows_roster {
             machine.offer_failover();
+        }
+        if self.forms_by_lease_alone {
+            machine.form_by_lease_alone();
         }
         if self.advertises {
             machine.ask_first();

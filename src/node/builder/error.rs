@@ -55,7 +55,7 @@ pub enum StartError {
     },
     /// The transport is unencrypted, and the node is
     /// [`encrypted_only`](crate::node::NodeBuilder::encrypted_only).
-    #[error("{endpoint} is not encrypted, and this node is `encrypted_only`")]
+    #[error("{endpoint} is not encrypted, and this node is `encrypted_only` or has a database URL")]
     Unencrypted {
         /// The unencrypted endpoint.
         endpoint: Endpoint,
@@ -73,6 +73,13 @@ pub enum StartError {
     #[error("the request to the lease backend failed: {why}")]
     Lease {
         /// The backend's error message.
+        why: String,
+    },
+    /// The URL of the node's database is invalid, conflicts with another option, or names a
+    /// database that cannot be opened.
+    #[error("cannot use the database: {why}")]
+    Database {
+        /// The cause, which never contains a password.
         why: String,
     },
     /// A cluster setting is out of range. This is a configuration error.

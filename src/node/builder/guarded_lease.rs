@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::lease::{Lease, LeaseError, Taken};
+use crate::lease::{Attempt, Lease, LeaseError, Taken};
 use crate::node::schedule::panics::unless_it_panics;
 
 /// A lease backend whose panics are failed calls.
@@ -15,6 +15,17 @@ pub(super) struct GuardedLease<L>(pub(super) L);
 impl<L: Lease> Lease for GuardedLease<L> {
     async fn take(&self, name: &str, holder: &str, time: Duration) -> Result<Taken, LeaseError> {
         unless_it_panics(async { self.0.take(name, holder, time).await })
+            .await
+            .ok_or_else(panicked)?
+    }
+
+    async fn take_unless_expired(
+        &self,
+        name: &str,
+        holder: &str,
+        time: Duration,
+    ) -> Result<Attempt, LeaseError> {
+        unless_it_panics(async { self.0.take_unless_expired(name, holder, time).await })
             .await
             .ok_or_else(panicked)?
     }

@@ -82,7 +82,7 @@ impl ListenPlan {
     }
 
     /// Returns the default scheme, for endpoints without a scheme.
-    fn default_scheme(&self) -> &'static str {
+    pub(super) fn default_scheme(&self) -> &'static str {
         self.transports.first().map_or("tcp", |transport| transport.scheme())
     }
 

@@ -4,6 +4,8 @@
 mod certificate;
 mod client;
 pub(crate) mod cluster_plan;
+#[cfg(feature = "store")]
+pub(crate) mod database_plan;
 mod error;
 mod guarded_lease;
 mod listen_plan;
@@ -56,14 +58,16 @@ pub use self::variables::{SettingError, VariableError};
 
 /// Configures and starts a [`Node`]. Created by [`Node::builder`].
 ///
-/// A node must either [`listen`](Self::listen) or be a [`client`](Self::client); everything else
-/// has a default. [`start`](Self::start) validates the configuration and binds the listeners, but
+/// A node needs a `database`, an endpoint to [`listen`](Self::listen) on, or to be a
+/// [`client`](Self::client); everything else has a default.
+/// [`start`](Self::start) validates the configuration and binds the listeners, but
 /// does not wait for the node to join a cluster. To wait, use
 /// [`Cluster::when_up`](crate::node::Cluster::when_up).
 ///
 /// | To | Call |
 /// |---|---|
-/// | Join a cluster | [`seeds`](Self::seeds), [`members_file`](Self::members_file) |
+/// | Join a cluster through PostgreSQL | `database`, with the feature `postgres` |
+/// | Join a cluster without a database | [`seeds`](Self::seeds), [`members_file`](Self::members_file) |
 /// | Run on several machines | [`advertise`](Self::advertise), [`transport`](Self::transport) |
 /// | Change timeouts and limits | [`preset`](Self::preset), [`setting`](Self::setting) |
 /// | Read environment variables | [`from_env`](Self::from_env) |
@@ -137,6 +141,9 @@ pub struct NodeBuilder {
     #[cfg(feature = "simulation")]
     process: Option<Arc<Process>>,
     lease: Option<Arc<dyn Lease>>,
+    /// The URL from which `start` derives the rest of the configuration.
+    #[cfg(feature = "store")]
+    pub(crate) database: Option<String>,
     /// Callbacks that run before any peer can connect, mainly to start actors.
     startup_hooks: Vec<StartupHook>,
     is_closed: bool,
@@ -173,6 +180,8 @@ impl NodeBuilder {
             #[cfg(feature = "simulation")]
             process: None,
             lease: None,
+            #[cfg(feature = "store")]
+            database: None,
             startup_hooks: Vec::new(),
             is_closed: false,
         }
@@ -223,8 +232,8 @@ impl NodeBuilder {
     }
 
     /// Adds a transport, replacing any transport with the same scheme.
-    #[cfg(feature = "tls")]
-    fn replace_transport(&mut self, transport: impl Transport) {
+    #[cfg(any(feature = "store", feature = "tls"))]
+    pub(crate) fn replace_transport(&mut self, transport: impl Transport) {
         self.listen_plan.transports.retain(|existing| existing.scheme() != transport.scheme());
         self.listen_plan.transports.push(Arc::new(transport));
     }
@@ -583,7 +592,8 @@ impl NodeBuilder {
         self.cluster.advertises = self.listen_plan.advertise.is_some();
         let node = self.bind(services).await?;
         if let Some(lease) = lease {
-            node.core().slots.insert(Arc::new(NodeLease(lease)));
+            let core = node.core();
+            core.slots.insert(Arc::new(NodeLease(core.lease_client(lease))));
         }
         for hook in startup_hooks {
             hook(&node)?;

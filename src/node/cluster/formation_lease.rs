@@ -10,7 +10,6 @@
 //! explicitly advertised address therefore forms no cluster while another node answers at that
 //! address.
 
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -18,12 +17,13 @@ use tokio::task::JoinSet;
 
 use crate::diagnostic::{Code, Diagnostic};
 use crate::lease::{
-    Holder, Lease, LeaseError, NodeLease, RENEW_INTERVAL, REQUEST_TIMEOUT, RETRY_INTERVAL,
-    STOP_AFTER, TTL, Taken,
+    Holder, LeaseClient, LeaseError, NodeLease, RENEW_INTERVAL, RETRY_INTERVAL, STOP_AFTER, TTL,
+    Taken,
 };
 use crate::membership::cluster_id::ClusterId;
 use crate::membership::machine::{Membership, Phase};
 use crate::node::clock::now;
+use crate::node::cluster::directory_status::DirectoryStatus;
 use crate::node::core::Core;
 use crate::node::observers::log_warning;
 use crate::roster::ClusterLease;
@@ -32,7 +32,9 @@ use crate::roster::ClusterLease;
 /// it is a member.
 #[derive(Default)]
 pub(crate) struct FormationGuard {
-    lease: Option<Arc<dyn Lease>>,
+    lease: Option<LeaseClient>,
+    /// Set if the node finds its cluster through a database, where the lease alone decides.
+    directory: Option<Arc<DirectoryStatus>>,
     lease_name: String,
     /// Whether the node's advertised address was configured explicitly.
     has_explicit_address: bool,
@@ -45,12 +47,12 @@ pub(crate) struct FormationGuard {
     was_taken: bool,
     /// The cluster for which this node last requested the lease.
     requested_for: Option<ClusterId>,
-    /// The period in which the backend has answered every request.
-    answering: Option<RangeInclusive<Instant>>,
     /// A description of the other node that answers at this node's address, if any.
     conflict: Option<String>,
     /// The reason why the lease could not be acquired.
     lease_error: Option<String>,
+    /// Whether the backend has answered the latest request.
+    has_answered: bool,
     /// The time since which this member's renewals have found the lease held by another cluster.
     refused_since: Option<Instant>,
     /// The time since which a manual command to form a cluster has been blocked.
@@ -86,9 +88,15 @@ enum Purpose {
 
 impl FormationGuard {
     pub(crate) fn new(core: &Core, machine: &Membership) -> Self {
-        let lease = core.slots.get::<NodeLease>().map(|slot| Arc::clone(&slot.0));
+        let lease = core.slots.get::<NodeLease>().map(|slot| slot.0.clone());
         let lease_name = format!("cluster/{}", core.address().system());
-        Self { lease, lease_name, has_explicit_address: machine.asks_first(), ..Self::default() }
+        let directory = core.slots.get();
+        let has_explicit_address = machine.asks_first();
+        Self { lease, directory, lease_name, has_explicit_address, ..Self::default() }
+    }
+
+    pub(crate) fn has_directory(&self) -> bool {
+        self.directory.is_some()
     }
 
     /// Returns the time at which the next lease request or address check is due.
@@ -140,19 +148,21 @@ impl FormationGuard {
 
     /// Returns what this node's next request is for.
     ///
-    /// An outage of the backend lets the lease of a running cluster expire. A successor therefore
-    /// asks for the lease only once the members have had time to renew it.
+    /// A successor always waits for steady contact with the backend, because a custom backend may
+    /// not distinguish an expired lease from a free one.
     fn purpose(&self, machine: &Membership) -> Purpose {
-        let has_waited = self.answering.as_ref().is_some_and(|answering| {
-            *answering.end() >= *answering.start() + RENEWAL_GRACE
-                && now() < *answering.end() + STOP_AFTER
-        });
+        let has_waited = self.lease.as_ref().is_some_and(LeaseClient::has_steady_contact);
         match machine.phase() {
             Phase::Member | Phase::Exiting if machine.is_losing() => Purpose::Test,
             Phase::Member | Phase::Exiting => Purpose::Renew,
             _ if machine.is_succeeding() && !has_waited => Purpose::Test,
+            _ if self.is_stray() => Purpose::Test,
             _ => Purpose::Form,
         }
+    }
+
+    fn is_stray(&self) -> bool {
+        self.directory.as_ref().is_some_and(|directory| directory.is_stray())
     }
 
     /// Returns whether this node has to check that no other node uses its address. A member with
@@ -169,8 +179,13 @@ impl FormationGuard {
         let was_taken = std::mem::take(&mut self.was_taken);
         let has_lapsed = self.renewed_at(machine).is_some_and(|at| at + STOP_AFTER <= now())
             && self.needs_lease(machine);
-        if has_lapsed && (was_taken || machine.has_met_other_cluster(now())) {
+        if was_taken && (has_lapsed || self.has_directory())
+            || has_lapsed && machine.has_met_other_cluster(now())
+        {
             machine.handle_succeeded(now());
+        }
+        if let Some(directory) = self.directory.as_ref().filter(|_| machine.cluster().is_some()) {
+            directory.record_membership();
         }
         if self.has_lease_problem && !matches!(machine.phase(), Phase::Member | Phase::Exiting) {
             self.record_renewal(core, None);
@@ -212,9 +227,10 @@ impl FormationGuard {
     }
 
     /// Releases the lease of a cluster that has ended, so that the next cluster need not wait.
-    pub(crate) fn release_if_last(&mut self, core: &Core, machine: &Membership) {
+    /// Returns whether the release has started.
+    pub(crate) fn release_if_last(&mut self, core: &Core, machine: &Membership) -> bool {
         let renewal = self.renewed.take_if(|_| machine.has_left_last());
-        let Some((renewal, lease)) = renewal.zip(self.lease.as_ref()) else { return };
+        let Some((renewal, lease)) = renewal.zip(self.lease.as_ref()) else { return false };
         let holder = Holder::shared(lease, &self.lease_name, &renewal.cluster.to_string());
         let final_write = core.tasks.final_writes.token();
         self.requests.abort_all();
@@ -223,6 +239,7 @@ impl FormationGuard {
             drop(holder.release().await);
             drop(final_write);
         });
+        true
     }
 
     /// Restarts the timeout for a new join command, even if the command repeats the previous
@@ -259,13 +276,14 @@ impl FormationGuard {
                 None => std::future::pending().await,
             };
         self.record_conflict(core, conflict);
-        if let Some(result) = &lease_result {
-            self.record_answer(requested_at, result.is_ok());
-        }
+        self.has_answered = matches!(lease_result, Some(Ok(_)));
         if purpose != Purpose::Test {
             self.record_renewal(core, lease_result.as_ref().filter(|_| purpose == Purpose::Renew));
             if let Some(Ok(taken)) = &lease_result {
                 self.record_holder(id, requested_at, taken);
+                // This also covers a member that has joined a cluster after it was succeeded.
+                let is_refused = purpose == Purpose::Renew && matches!(taken, Taken::Others { .. });
+                self.was_taken |= is_refused && self.has_directory();
             }
         }
         self.lease_error = match lease_result {
@@ -292,15 +310,6 @@ impl FormationGuard {
             }
             (Taken::Others { .. }, previous) => self.was_taken = previous.is_some(),
         }
-    }
-
-    /// Extends or ends the period in which the backend has answered. A long time without a request
-    /// may hide an outage.
-    fn record_answer(&mut self, requested_at: Instant, has_answered: bool) {
-        let earlier =
-            self.answering.take().filter(|period| requested_at < *period.end() + STOP_AFTER);
-        let since = earlier.map_or_else(now, |period| *period.start());
-        self.answering = has_answered.then(|| since..=now());
     }
 
     /// Records whether another node answers at the address of this node.
@@ -343,8 +352,12 @@ impl FormationGuard {
 
     /// Returns the reason why this node is blocked from forming a cluster, if the node is otherwise
     /// ready to do so.
-    pub(crate) fn blocked_reason(&self, machine: &Membership) -> Option<String> {
+    pub(crate) fn blocked_reason(&self, core: &Core, machine: &Membership) -> Option<String> {
         machine.poll_forming()?;
+        let lacks_lease = self.has_answered && (self.lease_error.is_some() || self.is_stray());
+        if let Some(directory) = self.directory.as_ref().filter(|_| lacks_lease) {
+            return Some(directory.describe_wait(core.address()));
+        }
         let conflict = self.conflict.as_ref().map(|_| "another node answers at its address");
         let reason = conflict.or(self.lease_error.as_deref())?;
         if machine.is_order_held_up() {
@@ -375,8 +388,6 @@ fn describe_conflict(core: &Core, other_node: &str) -> String {
     format!("the node{node} advertises {advertised}, but {other_node} answers at that address")
 }
 
-/// The time that a member needs to renew the lease after an outage, in which its last request hung.
-const RENEWAL_GRACE: Duration = REQUEST_TIMEOUT.saturating_add(RETRY_INTERVAL.saturating_mul(2));
 /// How long a manual command to form a cluster waits for the lease.
 const FORM_COMMAND_TIMEOUT: Duration = TTL.saturating_add(RENEW_INTERVAL);
 /// The approximate maximum number of renewals by all members per `RENEW_INTERVAL`.

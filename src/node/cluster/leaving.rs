@@ -139,10 +139,9 @@ impl ClusterView {
             && reaches_member
     }
 
-    /// Returns whether this node is outside any cluster, and no cluster still counts the node as a
-    /// member.
+    /// Returns whether no cluster counts on this node any more.
     pub(crate) fn has_left(&self) -> bool {
-        self.is_outside() && !self.may_still_be_listed
+        self.is_exit_known || self.is_outside() && !self.may_still_be_listed
     }
 }
 

@@ -27,8 +27,10 @@
 //! ```
 
 pub(crate) mod address_check;
+pub(crate) mod centre_record;
 pub(crate) mod client_seeds;
 pub(crate) mod dial_back;
+pub(crate) mod directory_status;
 pub(crate) mod discovery;
 pub(crate) mod failover;
 pub(crate) mod formation_lease;
@@ -45,6 +47,7 @@ pub(crate) mod seed_resolver;
 pub(crate) mod seeds;
 pub(crate) mod seeds_file;
 pub(crate) mod seeds_source;
+pub(crate) mod succession;
 pub(crate) mod tie_break;
 mod updates;
 mod view;
@@ -81,6 +84,7 @@ use crate::node::cluster::seed_resolver::ResolvedSeeds;
 use crate::node::cluster::seeds::{SeedError, SeedRules};
 use crate::node::cluster::seeds_file::SeedsFile;
 use crate::node::cluster::seeds_source::SeedsSource;
+use crate::node::cluster::succession::SuccessionHandle;
 use crate::node::mailbox::sink::GossipSink;
 use crate::roster;
 use crate::settings::Settings;
@@ -136,6 +140,7 @@ struct HandleShared {
     events: broadcast::WeakSender<NumberedEvent>,
     inbox: Arc<GossipInbox>,
     failover: Arc<FailoverHandle>,
+    succession: Arc<SuccessionHandle>,
     /// The seeds that this node was last given to join through.
     given_seeds: watch::Sender<SeedList>,
     /// The description of the seed source, if its last lookup returned no seeds.
@@ -165,6 +170,8 @@ pub(crate) enum ClusterCommand {
     },
     /// Reports the resolved seeds.
     Seeds(ResolvedSeeds),
+    /// Whether the lease backend names this node's data centre as the only one.
+    SoleCentre(bool),
     Leave {
         duties: PendingWork,
         done: oneshot::Sender<Result<(), RequestError>>,
@@ -190,6 +197,7 @@ pub(crate) struct TaskChannels {
     pub(crate) events: broadcast::Sender<NumberedEvent>,
     pub(crate) inbox: Arc<GossipInbox>,
     pub(crate) failover: Arc<FailoverHandle>,
+    pub(crate) succession: Arc<SuccessionHandle>,
     pub(crate) given_seeds: watch::Sender<SeedList>,
 }
 
@@ -283,6 +291,7 @@ impl Cluster {
         view.standing.is_barred = failover.is_exclusive;
         let failover = Arc::new(FailoverHandle::new(failover));
         let (sender, view) = watch::channel(view);
+        let succession = Arc::new(SuccessionHandle::new(view.clone()));
         let generation = Arc::<AtomicU64>::default();
         let inbox = Arc::new(GossipInbox::new(settings.cluster.clone()));
         let events = broadcast::Sender::new(settings.observe.stream_capacity);
@@ -295,6 +304,7 @@ impl Cluster {
             events: events.clone(),
             inbox: Arc::clone(&inbox),
             failover: Arc::clone(&failover),
+            succession: Arc::clone(&succession),
         };
         let events = events.downgrade();
         let shared = HandleShared {
@@ -306,6 +316,7 @@ impl Cluster {
             events,
             inbox,
             failover,
+            succession,
             given_seeds,
             empty_source: watch::Sender::default(),
             profile: profile.into(),
@@ -524,6 +535,9 @@ impl Cluster {
     ///
     /// The method returns once this node has made the change. Gossip informs the other members.
     ///
+    /// With the address of a [missed](Explanation::missed) node, the method dismisses that node, so
+    /// that the cluster no longer depends on its lease backend because of it.
+    ///
     /// # Errors
     ///
     /// Returns [`ChangeRefused`] if there is no member at the address, or if this node is not a
@@ -706,6 +720,12 @@ impl GossipSink for HandleShared {
         may_send
             && pdu.len() <= roster::pdu::MAX_PDU_BYTES
             && self.failover.inbox.receive(from, pdu)
+    }
+
+    fn receive_succession(&self, from: &UniqueAddress, pdu: &[u8]) {
+        if self.is_member(from) {
+            self.succession.receive(from, pdu);
+        }
     }
 
     fn is_member(&self, node: &UniqueAddress) -> bool {

@@ -9,16 +9,17 @@ use std::time::Instant;
 use tokio::task::JoinSet;
 
 use crate::diagnostic::{Code, Diagnostic, Subject};
-use crate::lease::{Holder, Lease, LeaseError, NodeLease, RETRY_INTERVAL, TIE_TTL, Taken};
+use crate::lease::{Holder, LeaseClient, LeaseError, NodeLease, RETRY_INTERVAL};
 use crate::membership::downing::Halves;
 use crate::membership::machine::Membership;
 use crate::node::clock::now;
+use crate::node::cluster::succession::SuccessionHandle;
 use crate::node::core::Core;
 
 /// Requests the tie-break lease on behalf of the state machine.
-#[derive(Default)]
 pub(crate) struct TieBreaker {
-    lease: Option<Arc<dyn Lease>>,
+    lease: Option<LeaseClient>,
+    succession: Arc<SuccessionHandle>,
     requests: JoinSet<(Halves, Result<bool, LeaseError>)>,
     /// The end of the backoff after a failed attempt.
     backoff_until: Option<Instant>,
@@ -27,9 +28,9 @@ pub(crate) struct TieBreaker {
 }
 
 impl TieBreaker {
-    pub(crate) fn new(core: &Core) -> Self {
-        let lease = core.slots.get::<NodeLease>().map(|node_lease| Arc::clone(&node_lease.0));
-        Self { lease, ..Self::default() }
+    pub(crate) fn new(core: &Core, succession: Arc<SuccessionHandle>) -> Self {
+        let lease = core.slots.get::<NodeLease>().map(|node_lease| node_lease.0.clone());
+        Self { lease, succession, requests: JoinSet::new(), backoff_until: None, has_failed: false }
     }
 
     /// Returns the time of the next lease request, if a request is needed.
@@ -44,16 +45,18 @@ impl TieBreaker {
 
     /// Starts a lease request if a request is due, and releases leases that are no longer needed.
     pub(crate) fn poll(&mut self, core: &Arc<Core>, machine: &mut Membership) {
-        let Some(lease) = self.lease.clone() else { return };
+        let Some(lease) = &self.lease else { return };
         if let Some(whole) = machine.poll_whole() {
-            core.tasks.spawn(release_all(Arc::clone(&lease), whole));
+            core.tasks.spawn(release_all(lease.clone(), whole));
         }
         if machine.poll_halves().is_none() && std::mem::take(&mut self.has_failed) {
             core.diagnostics().clear(Code::ClusterTieUnresolved, Subject::cluster());
         }
         if self.poll_timeout(machine).is_some_and(|due| due <= now()) {
             if let Some((_, halves)) = machine.poll_halves() {
-                core.tasks.spawn_in(&mut self.requests, acquire_all(lease, halves.clone()));
+                let succession = Arc::clone(&self.succession);
+                let request = acquire_all(Arc::clone(core), succession, halves.clone());
+                core.tasks.spawn_in(&mut self.requests, request);
             }
         }
     }
@@ -84,12 +87,15 @@ impl TieBreaker {
 
 /// Acquires all leases of a side. The other side requests at least one of the same leases, so only
 /// a single side can win.
-async fn acquire_all(lease: Arc<dyn Lease>, halves: Halves) -> (Halves, Result<bool, LeaseError>) {
+async fn acquire_all(
+    core: Arc<Core>,
+    succession: Arc<SuccessionHandle>,
+    halves: Halves,
+) -> (Halves, Result<bool, LeaseError>) {
     for name in &halves.names {
-        match Holder::shared(&lease, name, &halves.side).acquire_for(TIE_TTL).await {
-            Ok(Taken::Yours { .. }) => {}
-            Ok(Taken::Others { .. }) => return (halves, Ok(false)),
-            Err(error) => return (halves, Err(error)),
+        let result = succession.break_tie(&core, name, &halves.side).await;
+        if result != Ok(true) {
+            return (halves, result);
         }
     }
     (halves, Ok(true))
@@ -97,7 +103,7 @@ async fn acquire_all(lease: Arc<dyn Lease>, halves: Halves) -> (Halves, Result<b
 
 /// Releases the leases of a side after the partition has healed, because the same members may split
 /// differently next time.
-async fn release_all(lease: Arc<dyn Lease>, halves: Halves) {
+async fn release_all(lease: LeaseClient, halves: Halves) {
     for name in &halves.names {
         for _ in 0..MAX_RELEASE_ATTEMPTS {
             if Holder::shared(&lease, name, &halves.side).release().await.is_ok() {

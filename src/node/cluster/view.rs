@@ -34,6 +34,8 @@ pub(crate) struct ClusterView {
     /// Whether other nodes may still regard this node as a member, although its membership has
     /// ended.
     pub(crate) may_still_be_listed: bool,
+    /// Whether a remaining member knows that this node is exiting.
+    pub(crate) is_exit_known: bool,
     /// The latest lost member that may still be running its work, with the [start of the
     /// period](Self::lost_at) in which the member should notice that it has to stop.
     pub(crate) lost: Option<(Instant, UniqueAddress)>,
@@ -47,6 +49,8 @@ pub(crate) struct ClusterView {
     pub(crate) other_cluster_formed_at: Option<u64>,
     /// What the roster means for the singletons and entities of this node.
     pub(crate) standing: Standing,
+    /// Whether singletons and entities wait for the first active roster.
+    pub(crate) awaits_roster: bool,
 }
 
 /// The current state of this node's membership, as input for `ClusterView::update`.
@@ -59,6 +63,8 @@ pub(super) struct OwnMembership {
     pub(super) other_cluster_formed_at: Option<u64>,
     pub(super) lost: Option<(Instant, UniqueAddress)>,
     pub(super) standing: Standing,
+    pub(super) awaits_roster: bool,
+    pub(super) is_exit_known: bool,
     /// Whether the cluster had already removed this node when the node learned of the end of its
     /// membership.
     pub(super) was_removed_first: bool,
@@ -86,11 +92,13 @@ impl ClusterView {
             ended: None,
             will_rejoin: false,
             may_still_be_listed: false,
+            is_exit_known: false,
             lost: None,
             assume_downed_at: None,
             silent_since: None,
             other_cluster_formed_at: None,
             standing: Standing::default(),
+            awaits_roster: true,
         }
     }
 
@@ -105,13 +113,18 @@ impl ClusterView {
             other_cluster_formed_at,
             lost,
             standing,
+            awaits_roster,
+            is_exit_known,
             was_removed_first,
         } = membership;
         let has_changed = events.count > 0
             || (phase, will_rejoin) != (self.phase, self.will_rejoin)
             || state != self.state
-            || standing != self.standing;
+            || standing != self.standing
+            || awaits_roster != self.awaits_roster;
         self.standing = standing;
+        self.awaits_roster = awaits_roster;
+        self.is_exit_known = is_exit_known;
         // Clear an outdated refusal. A member that refused the previous incarnation may admit the
         // current incarnation, and a member that refused the current incarnation may be gone.
         if events.has_rejoined || phase == Phase::Member {
@@ -148,16 +161,21 @@ impl ClusterView {
     }
 
     /// Returns whether this node may run work that must run only once in the cluster.
-    ///
-    /// The node must be a member, and must have no reason to assume that the other members have
-    /// downed it and started the same work. An active roster needs no such assumption, because the
-    /// gate suspends the work, and the node learns of its eviction.
     pub(crate) fn may_run_exclusive_work(&self) -> bool {
+        self.is_in_good_standing() && !self.awaits_roster && !self.standing.is_barred
+    }
+
+    /// Returns whether this node is a member, and has no reason to assume that the other members
+    /// have downed it and started its work.
+    ///
+    /// An active roster needs no such assumption, because the gate suspends the work, and the node
+    /// learns of its eviction.
+    pub(crate) fn is_in_good_standing(&self) -> bool {
         // Stop before the other side of a partition, which may decide sooner, starts the same work.
         let assumes_downed = self.assume_downed_at.is_some_and(|deadline| deadline <= now());
         matches!(self.phase, Phase::Member | Phase::Exiting)
             && (!assumes_downed || self.standing.is_active())
-            && !self.standing.is_barred
+            && (self.awaits_roster || !self.standing.is_barred)
     }
 
     pub(super) fn up_result(&self) -> Option<Result<Member, UpError>> {

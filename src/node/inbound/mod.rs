@@ -26,6 +26,7 @@ use self::link_peer::LinkPeer;
 use self::reassembly::Reassembly;
 use self::routes::RouteKey;
 use self::tells::Tells;
+use crate::address::UniqueAddress;
 use crate::association::LinkId;
 use crate::association::control::{ControlPdu, Rest};
 use crate::association::handshake::PROOF_NONCE;
@@ -227,6 +228,11 @@ impl Dispatcher {
     fn dispatch_frame_slow(&mut self, raw: RawFrame<'_>) -> Result<Option<Pause>, FrameFault> {
         match ClusterFrame::parse(raw)? {
             ClusterFrame::Unknown if roster_pdu(raw).is_some() => self.handle_roster(raw.body),
+            ClusterFrame::Unknown if raw.kind == FrameKind::SUCCESSION => {
+                if let Some(from) = self.possible_member() {
+                    self.core.gossip.receive_succession(from, raw.body);
+                }
+            }
             ClusterFrame::Unknown if cancelled_ask(raw).is_some() => {
                 let cancelled = cancelled_ask(raw).filter(|_| self.is_active);
                 if let Some(ask) = cancelled {
@@ -365,10 +371,14 @@ impl Dispatcher {
         }
     }
 
-    fn handle_roster(&self, pdu: &[u8]) {
+    /// Returns the peer, unless it cannot be a member.
+    fn possible_member(&self) -> Option<&UniqueAddress> {
         let may_be_member = self.is_active && !self.from.peer.view().is_client_only();
-        let from = self.from.node.as_ref().filter(|_| may_be_member);
-        if !from.is_some_and(|from| self.core.gossip.receive_roster(from, pdu)) {
+        self.from.node.as_ref().filter(|_| may_be_member)
+    }
+
+    fn handle_roster(&self, pdu: &[u8]) {
+        if !self.possible_member().is_some_and(|from| self.core.gossip.receive_roster(from, pdu)) {
             Counters::add(&self.core.observers.counters.roster_refused, 1);
         }
     }

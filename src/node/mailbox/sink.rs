@@ -104,6 +104,12 @@ pub trait GossipSink: Send + Sync + 'static {
         let _ = (from, pdu);
         false
     }
+
+    /// Receives a message about possible successors of the cluster.
+    #[doc(hidden)]
+    fn receive_succession(&self, from: &UniqueAddress, pdu: &[u8]) {
+        let _ = (from, pdu);
+    }
 }
 
 /// An inbound tell in its encoded form.

@@ -195,6 +195,12 @@ impl Outbox {
         self.append_control(self.settings.max_control_bytes, |out| frame::encode_roster(pdu, out))
     }
 
+    /// Appends a PDU about succession to the control lane.
+    pub(crate) fn offer_succession(&self, pdu: &[u8]) -> Result<(), OfferError> {
+        let limit = self.settings.max_control_bytes;
+        self.append_control(limit, |out| frame::encode_succession(pdu, out))
+    }
+
     /// Returns a future that completes when a refused offer should be retried.
     ///
     /// The future completes when a lane that refused a frame has drained to half of its limits, or

@@ -16,6 +16,8 @@ use super::status::DeliveryStatus;
 use super::worker_group::GroupScheduler;
 use crate::deterministic::watch;
 use crate::event::Reason;
+#[cfg(feature = "store")]
+use crate::node::builder::database_plan::ChosenAddress;
 use crate::node::core::Core;
 use crate::node::{AskError, RemoteRef, TellError};
 use crate::service::group::Group;
@@ -115,6 +117,16 @@ pub enum FollowError {
     /// This node has stopped.
     #[error("this node has stopped")]
     Stopped,
+    /// The node has a new address at each start, because its database is its only configuration.
+    /// A follower without a name would receive all records again. This is a programming error.
+    #[error(
+        "the follower {actor} needs a name, because the nodes' addresses change at each start; call \
+         `named`"
+    )]
+    Unnamed {
+        /// The local path of the actor.
+        actor: String,
+    },
     /// The name passed to [`FollowerBuilder::named`] is invalid. This is a programming error.
     #[error("invalid follower name {name:?}: expected 1 to 128 bytes without spaces or `/`")]
     Name {
@@ -166,6 +178,10 @@ impl FollowerBuilder {
                 return Source::spawn(core, store, journal, follower, max_attempts, scheduler);
             }
         };
+        #[cfg(feature = "store")]
+        if name.is_none() && core.slots.get::<ChosenAddress>().is_some() {
+            return Err(FollowError::Unnamed { actor: actor.path().local().to_owned() });
+        }
         let node = actor.path().address().unwrap_or(core.address());
         let service =
             RemoteRef::to_service(&core, SERVICE_PATH, node).ok_or(FollowError::Stopped)?;

@@ -38,7 +38,7 @@ impl FollowerLease {
         let lease = Arc::new(source.store.capabilities().is_shared.then(|| source.store.leases())?);
         let Source { core, store, journal, follower, .. } = source;
         let name = format!("follow/{journal}/{follower}");
-        let holder = Holder::new(lease, name, &core.address().to_string());
+        let holder = Holder::new(core.lease_client(lease), name, &core.address().to_string());
         let core = Arc::clone(core);
         let store = store.clone();
         let journal = Arc::clone(journal);

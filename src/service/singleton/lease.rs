@@ -10,13 +10,13 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::lease::{Held, Holder, Lease, LeaseError};
+use crate::lease::{Held, Holder, LeaseClient, LeaseError};
 use crate::node::core::Core;
 
 /// This node's state of a singleton's lease.
 pub(super) struct SingletonLease {
     core: Arc<Core>,
-    backend: Arc<dyn Lease>,
+    backend: LeaseClient,
     name: String,
     /// The lease holder. Each run uses a new holder, and therefore gets a higher fencing token.
     holder: Holder,
@@ -52,9 +52,9 @@ pub(super) enum LeaseEvent {
 }
 
 impl SingletonLease {
-    pub(super) fn new(core: &Arc<Core>, backend: Arc<dyn Lease>, singleton: &str) -> Self {
+    pub(super) fn new(core: &Arc<Core>, backend: LeaseClient, singleton: &str) -> Self {
         let name = format!("run/{}/{singleton}", core.address().system());
-        let holder = Holder::new(Arc::clone(&backend), &*name, &core.address().to_string());
+        let holder = Holder::new(backend.clone(), &*name, &core.address().to_string());
         let core = Arc::clone(core);
         let phase = Phase::Idle;
         Self { core, backend, name, holder, phase }
@@ -149,8 +149,7 @@ impl SingletonLease {
 
     /// Releases the lease after a run. The next run must acquire the lease again.
     pub(super) fn end_run(&mut self) {
-        let next =
-            Holder::new(Arc::clone(&self.backend), &*self.name, &self.core.address().to_string());
+        let next = Holder::new(self.backend.clone(), &*self.name, &self.core.address().to_string());
         let holder = std::mem::replace(&mut self.holder, next);
         if !matches!(self.phase, Phase::Idle | Phase::BackingOff(_)) {
             self.phase = Phase::Idle;

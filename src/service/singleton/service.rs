@@ -185,7 +185,7 @@ impl Singletons {
             singletons: Arc::clone(self),
             candidate: Candidate::new(self.cluster.detection_time(), numbers),
             lease: lease
-                .map(|lease| SingletonLease::new(core, Arc::clone(&lease.0), &config.lease_name())),
+                .map(|lease| SingletonLease::new(core, lease.0.clone(), &config.lease_name())),
             pending_run: None,
             is_withdrawn: false,
             config,

@@ -2,7 +2,7 @@
 //!
 //! | Trait | Content | Calls |
 //! |---|---|---|
-//! | [`Session`] | Writes and leases | Async |
+//! | [`Session`] | Writes, leases and the directory | Async |
 //! | [`EntityStorage`] | Reads of states, stored messages, receipts and indexes | Async |
 //! | [`Backend`] and its supertraits | Reads of journals, offsets and syncs; copies | Blocking |
 //!
@@ -24,6 +24,7 @@ pub(crate) use self::journals::{
     SyncStorage,
 };
 use super::blocking::Readers;
+use super::directory::Directory;
 use super::health::Health;
 use super::layouts::Layouts;
 use super::transfer::Transfer;
@@ -93,6 +94,11 @@ pub(crate) trait Session: EntityStorage {
     /// Returns the limit on the threads for blocking reads, or `None` if reads run on the caller's
     /// thread, as they do in a simulated run.
     fn readers(&self) -> Option<&Readers>;
+
+    /// Returns the directory of a shared store.
+    fn directory(&self) -> Option<Arc<dyn Directory>> {
+        None
+    }
 
     /// Lets the time pass that a read on the caller's thread would take.
     async fn delay_read(&self) {}

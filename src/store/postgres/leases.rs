@@ -15,7 +15,7 @@ use super::connection::pool::Connection;
 use super::reads::unescape;
 use super::writer::batch::escape;
 use crate::deterministic::HashMap;
-use crate::lease::{Lease, LeaseError, Taken};
+use crate::lease::{Attempt, Lease, LeaseError, Taken};
 use crate::store::{StoreError, recv_from_thread};
 
 /// The queue of lease requests. Requests that arrive while a query is running share the next query,
@@ -33,14 +33,50 @@ struct LeaseRequest {
     name: String,
     holder: String,
     ms: u64,
+    spares_expired: bool,
     reply: oneshot::Sender<Result<LeaseState, StoreError>>,
 }
 
-/// The holder and the fencing token of a lease. `None` if two nodes raced to create the lease, in
-/// which case the request is retried.
-type LeaseState = Option<(String, u64)>;
+/// The holder of a lease, with the fencing token unless the lease has expired and was spared.
+/// `None` if two nodes raced to create the lease, in which case the request is retried.
+type LeaseState = Option<(String, Option<u64>)>;
 
 impl PostgresBackend {
+    async fn request_lease(
+        self: &Arc<Self>,
+        name: &str,
+        holder: &str,
+        duration: Duration,
+        spares_expired: bool,
+    ) -> Result<Attempt, LeaseError> {
+        let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).min(MAX_LEASE_MILLIS);
+        for _ in 0..MAX_ATTEMPTS {
+            let (reply, receiver) = oneshot::channel();
+            let name = name.to_owned();
+            let holder = holder.to_owned();
+            self.lease_queue.waiting.lock().push(LeaseRequest {
+                name,
+                holder: holder.clone(),
+                ms,
+                spares_expired,
+                reply,
+            });
+            let backend = Arc::clone(self);
+            self.runtime.spawn(async move { backend.flush_lease_requests().await });
+            match self.lease_result(receiver).await? {
+                Some((holder, None)) => return Ok(Attempt::Expired { holder }),
+                Some((current, Some(number))) if current == holder => {
+                    return Ok(Attempt::Decided(Taken::Yours { number }));
+                }
+                Some((holder, _)) => return Ok(Attempt::Decided(Taken::Others { holder })),
+                None => {}
+            }
+        }
+        Err(LeaseError::new(
+            "failed to acquire the lease because other nodes keep acquiring and releasing it",
+        ))
+    }
+
     /// Sends all queued lease requests in a single query, and answers the callers.
     async fn flush_lease_requests(&self) {
         let _guard = self.lease_queue.in_flight.lock().await;
@@ -54,11 +90,14 @@ impl PostgresBackend {
         let names = texts(|request| &request.name);
         let holders = texts(|request| &request.holder);
         let durations = Arg::numbers(requests.iter().map(|request| request.ms).collect());
-        let rows = self.lease_rows(ACQUIRE, &[names, holders, durations]).await;
+        let spares = Arg::flags(requests.iter().map(|request| request.spares_expired).collect());
+        let args = [names, holders, durations, spares];
+        let rows = self.lease_rows(ACQUIRE, &args).await;
         let mut states = rows.map(|rows| {
             let parse_row = |row: &Row| {
                 let holder = row.get::<_, Option<&str>>(1).map(unescape);
-                (number(row, 0), holder.map(|holder| (holder, number(row, 2))))
+                let token = row.get::<_, Option<i64>>(2).map(i64::unsigned_abs);
+                (number(row, 0), holder.map(|holder| (holder, token)))
             };
             rows.iter().map(parse_row).collect::<HashMap<_, _>>()
         });
@@ -69,7 +108,8 @@ impl PostgresBackend {
         }
     }
 
-    async fn lease_rows(&self, sql: &str, args: &[Arg]) -> Result<Vec<Row>, Failure> {
+    /// Runs a query once, on the connection that waits for no reads or writes.
+    pub(super) async fn lease_rows(&self, sql: &str, args: &[Arg]) -> Result<Vec<Row>, Failure> {
         let cached = self.lease_queue.link.lock().clone().filter(|link| !link.is_closed());
         let link = match cached {
             Some(link) => link,
@@ -104,28 +144,16 @@ impl Lease for Arc<PostgresBackend> {
         holder: &str,
         duration: Duration,
     ) -> Result<Taken, LeaseError> {
-        let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).min(MAX_LEASE_MILLIS);
-        for _ in 0..MAX_ATTEMPTS {
-            let (reply, receiver) = oneshot::channel();
-            let name = name.to_owned();
-            let holder = holder.to_owned();
-            self.lease_queue.waiting.lock().push(LeaseRequest {
-                name,
-                holder: holder.clone(),
-                ms,
-                reply,
-            });
-            let backend = Arc::clone(self);
-            self.runtime.spawn(async move { backend.flush_lease_requests().await });
-            match self.lease_result(receiver).await? {
-                Some((current, number)) if current == holder => return Ok(Taken::Yours { number }),
-                Some((holder, _)) => return Ok(Taken::Others { holder }),
-                None => {}
-            }
-        }
-        Err(LeaseError::new(
-            "failed to acquire the lease because other nodes keep acquiring and releasing it",
-        ))
+        self.request_lease(name, holder, duration, false).await.map(Taken::from)
+    }
+
+    async fn take_unless_expired(
+        &self,
+        name: &str,
+        holder: &str,
+        time: Duration,
+    ) -> Result<Attempt, LeaseError> {
+        self.request_lease(name, holder, time, true).await
     }
 
     async fn give_back(&self, name: &str, holder: &str) -> Result<(), LeaseError> {
@@ -148,8 +176,9 @@ impl fmt::Debug for PostgresBackend {
 
 /// Acquires a batch of leases. Rows are locked in name order, so that two nodes cannot deadlock.
 const ACQUIRE: &str = "SELECT it.place, taken.holder, taken.number FROM (SELECT * FROM \
-    unnest($1, $2, $3) WITH ORDINALITY it (name, holder, ms, place) ORDER BY name COLLATE \"C\") \
-    it LEFT JOIN LATERAL tellwire.take_2(it.name, it.holder, it.ms) taken ON true";
+    unnest($1, $2, $3, $4) WITH ORDINALITY it (name, holder, ms, spares, place) \
+    ORDER BY name COLLATE \"C\") it \
+    LEFT JOIN LATERAL tellwire.take_7(it.name, it.holder, it.ms, it.spares) taken ON true";
 const RELEASE: &str = "SELECT tellwire.release_2($1, $2)";
 const MAX_ATTEMPTS: usize = 5;
 /// The maximum lease duration in milliseconds (a thousand years), which prevents timestamp

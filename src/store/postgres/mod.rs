@@ -15,6 +15,7 @@
 //! retried, and the server deduplicates the retry by the call's number.
 
 mod connection;
+mod directory;
 mod entities;
 mod leases;
 mod log;
@@ -182,6 +183,13 @@ impl Store {
         store.check_finished().map(|()| store)
     }
 
+    /// Opens an existing store for writing, but neither creates nor migrates its schema.
+    pub(crate) async fn connect_unchanged(url: &str) -> Result<Self, StoreError> {
+        let mut target = Target::parse(url)?;
+        target.access = Access::Unmigrated;
+        Self::connect_to(target).await
+    }
+
     async fn connect_to(target: Target) -> Result<Self, StoreError> {
         let (writes, queue) = mpsc::channel(WRITE_QUEUE_CAPACITY);
         let (commits, committed) = watch::channel(0);
@@ -230,7 +238,7 @@ fn run(
         backend.runtime.spawn(requests::run::<DueScan>(Arc::clone(&backend)));
         backend.runtime.spawn(requests::run::<ReadDue>(Arc::clone(&backend)));
         backend.runtime.spawn(requests::run::<ReceiptQuery>(Arc::clone(&backend)));
-        if !backend.target.is_read_only() {
+        if backend.target.access == Access::ReadWrite {
             backend.runtime.spawn(retention::run(Arc::clone(&backend), Weak::clone(&journals)));
         }
         backend.runtime.spawn(shared::poll(

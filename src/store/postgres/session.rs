@@ -17,6 +17,7 @@ use super::writer::closed_error;
 use crate::lease::Lease;
 use crate::store::backend::{EntityStorage, Session};
 use crate::store::blocking::{Readers, WriterThread, recv_from_thread};
+use crate::store::directory::Directory;
 use crate::store::indexes::{IndexStatus, IndexedState, PageQuery, PageResult};
 use crate::store::pending::{DueKeys, DueRows, DueScan, Timed};
 use crate::store::pending_listing::{Backlog, ListedRow, Selection};
@@ -87,6 +88,10 @@ impl Session for PostgresSession {
     }
 
     fn leases(&self) -> Option<Arc<dyn Lease>> {
+        Some(Arc::new(Arc::clone(&self.backend)))
+    }
+
+    fn directory(&self) -> Option<Arc<dyn Directory>> {
         Some(Arc::new(Arc::clone(&self.backend)))
     }
 

@@ -10,6 +10,7 @@ use crate::deterministic::watch;
 use crate::lease::Lease;
 use crate::store::backend::{JournalCache, OffsetStorage, Session};
 use crate::store::blocking::Readers;
+use crate::store::directory::Directory;
 use crate::store::health::Health;
 use crate::store::layouts::Layouts;
 use crate::store::pending::Timed;
@@ -52,6 +53,17 @@ impl Connection {
     /// Returns the tables, unless the connection is down.
     pub(super) fn tables(&self) -> Result<&RedbBackend, StoreError> {
         if self.link.is_up() { Ok(self.server.tables()) } else { Err(away(CONNECTION_LOST)) }
+    }
+
+    /// Runs a request that, unlike other requests, does not wait for an outage to end.
+    pub(super) async fn call_once<T: Send>(
+        &self,
+        call: impl FnOnce(&Server) -> T + Send,
+    ) -> Result<T, StoreError> {
+        self.link.delay().await;
+        let result = self.tables().map(|_| call(&self.server));
+        self.link.delay().await;
+        result
     }
 
     /// Transmits a message, and keeps the health status current.
@@ -169,6 +181,10 @@ impl Session for Arc<Connection> {
     }
 
     fn leases(&self) -> Option<Arc<dyn Lease>> {
+        Some(Self::clone(self))
+    }
+
+    fn directory(&self) -> Option<Arc<dyn Directory>> {
         Some(Self::clone(self))
     }
 

@@ -1,4 +1,4 @@
-//! The leases of a simulated database, with the rules of `take_2` and `release_2`.
+//! The leases of a simulated database, with the rules of `take_2`, `take_7` and `release_2`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use tokio::time::Instant;
 
 use super::connection::Connection;
-use crate::lease::{Lease, LeaseError, Taken};
+use crate::lease::{Attempt, Lease, LeaseError, Taken};
 use crate::store::Backend;
 use crate::store::clock::wall_micros;
 
@@ -50,6 +50,14 @@ impl LeaseTable {
         Taken::Yours { number: token }
     }
 
+    fn take_unless_expired(&mut self, name: &str, holder: &str, duration: Duration) -> Attempt {
+        let has_expired = |grant: &&Grant| grant.expires_at.is_some_and(|end| end < Instant::now());
+        match self.grants.get(name).filter(|grant| grant.holder != holder).filter(has_expired) {
+            Some(grant) => Attempt::Expired { holder: grant.holder.clone() },
+            None => Attempt::Decided(self.take(name, holder, duration)),
+        }
+    }
+
     fn release(&mut self, name: &str, holder: &str) {
         if let Some(grant) = self.grants.get_mut(name).filter(|grant| grant.holder == holder) {
             grant.holder.clear();
@@ -64,14 +72,11 @@ impl LeaseTable {
 }
 
 impl Connection {
-    /// Unlike other requests, a request for a lease does not wait for an outage to end.
-    async fn with_leases<T>(
+    async fn with_leases<T: Send>(
         &self,
         call: impl FnOnce(&mut LeaseTable) -> T + Send,
     ) -> Result<T, LeaseError> {
-        self.link.delay().await;
-        let result = self.tables().map(|_| call(&mut self.server.leases.lock()));
-        self.link.delay().await;
+        let result = self.call_once(|server| call(&mut server.leases.lock())).await;
         result.map_err(|error| LeaseError::new(error.to_string()))
     }
 }
@@ -80,6 +85,15 @@ impl Connection {
 impl Lease for Connection {
     async fn take(&self, name: &str, holder: &str, time: Duration) -> Result<Taken, LeaseError> {
         self.with_leases(|leases| leases.take(name, holder, time)).await
+    }
+
+    async fn take_unless_expired(
+        &self,
+        name: &str,
+        holder: &str,
+        time: Duration,
+    ) -> Result<Attempt, LeaseError> {
+        self.with_leases(|leases| leases.take_unless_expired(name, holder, time)).await
     }
 
     async fn give_back(&self, name: &str, holder: &str) -> Result<(), LeaseError> {

@@ -8,6 +8,7 @@
 //! production. The conformance tests compare the two.
 
 mod connection;
+mod directory;
 mod leases;
 mod reads;
 mod server;

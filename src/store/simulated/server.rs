@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use super::directory::DirectoryTable;
 use super::leases::LeaseTable;
 use crate::deterministic::watch;
 use crate::store::backend::{JournalCache, LogStorage, OffsetStorage};
@@ -19,19 +20,21 @@ pub(crate) struct Server {
     /// The journals that the connections have open.
     pub(super) journals: Arc<Journals>,
     pub(super) leases: Mutex<LeaseTable>,
+    pub(super) directory: Mutex<DirectoryTable>,
 }
 
 /// The contents of a database at one moment, as a backup or a lagging standby holds them.
 pub(crate) struct Checkpoint {
     tables: Savepoint,
     leases: LeaseTable,
+    directory: DirectoryTable,
 }
 
 impl Server {
     pub(crate) fn new() -> Arc<Self> {
         let journals = Arc::<Journals>::default();
         let writer = InlineWriter::new(Arc::clone(&journals), watch::Sender::new(0));
-        Arc::new(Self { writer, journals, leases: Mutex::default() })
+        Arc::new(Self { writer, journals, leases: Mutex::default(), directory: Mutex::default() })
     }
 
     pub(crate) fn tables(&self) -> &RedbBackend {
@@ -39,7 +42,11 @@ impl Server {
     }
 
     pub(crate) fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
-        Ok(Checkpoint { tables: self.tables().savepoint()?, leases: self.leases.lock().clone() })
+        Ok(Checkpoint {
+            tables: self.tables().savepoint()?,
+            leases: self.leases.lock().clone(),
+            directory: self.directory.lock().clone(),
+        })
     }
 
     /// Discards everything that was written after `checkpoint`. Fails if the database has since
@@ -47,6 +54,7 @@ impl Server {
     pub(crate) fn revert_to(&self, checkpoint: Checkpoint) -> Result<(), StoreError> {
         self.writer.revert_to(&checkpoint.tables)?;
         *self.leases.lock() = checkpoint.leases;
+        *self.directory.lock() = checkpoint.directory;
         Ok(())
     }
 

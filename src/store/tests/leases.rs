@@ -7,7 +7,7 @@ use fastrand::Rng;
 use tokio::time::sleep;
 
 use super::{KEYS, ROUNDS};
-use crate::lease::{Lease, Taken};
+use crate::lease::{Attempt, Lease, Taken};
 use crate::store::Store;
 use crate::testkit::cluster::Seeds;
 use crate::testkit::{Leases, Postgres, SimulatedDatabase};
@@ -17,6 +17,7 @@ use crate::testkit::{Leases, Postgres, SimulatedDatabase};
 enum Answer {
     Granted(Option<std::cmp::Ordering>),
     Refused { holder: String },
+    Expired { holder: String },
     Released,
 }
 
@@ -61,11 +62,17 @@ async fn answers(leases: &impl Lease, seed: u64) -> Vec<Answer> {
             continue;
         }
         let duration = rng.choice([Duration::ZERO, HOUR]).unwrap();
-        answers.push(match leases.take(&name, holder, duration).await.unwrap() {
-            Taken::Yours { number } => {
+        let attempt = if rng.bool() {
+            leases.take(&name, holder, duration).await.map(Attempt::Decided)
+        } else {
+            leases.take_unless_expired(&name, holder, duration).await
+        };
+        answers.push(match attempt.unwrap() {
+            Attempt::Decided(Taken::Yours { number }) => {
                 Answer::Granted(tokens.insert(name, number).map(|previous| number.cmp(&previous)))
             }
-            Taken::Others { holder } => Answer::Refused { holder },
+            Attempt::Decided(Taken::Others { holder }) => Answer::Refused { holder },
+            Attempt::Expired { holder } => Answer::Expired { holder },
         });
     }
     answers

@@ -7,6 +7,7 @@
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 mod background;
+mod directory;
 mod entities;
 mod indexes;
 mod journals;

@@ -203,7 +203,8 @@ impl State {
 
     pub(super) async fn start_client(self: &Arc<Self>) -> Result<Node, BoxError> {
         let builder = self.builder(CLIENT)?.client();
-        let client = (self.simulation.configure)(builder, &World::new(self, None))?.start().await?;
+        let builder = (self.simulation.configure)(builder, &World::new(self, None))?;
+        let client = self.start_node(builder, None, &self.store).await?;
         tokio::spawn(Arc::clone(self).note_dead_letters(client.dead_letters()));
         self.deployment.lock().client = Some(client.clone());
         Ok(client)
@@ -225,9 +226,11 @@ impl State {
             if self.simulation.upgrade.is_some() {
                 builder = builder.app_version(version.number().to_string());
             }
-            let builder = (self.simulation.configure)(builder, &world);
-            match builder?.process(&process).start().await {
+            let builder = (self.simulation.configure)(builder, &world)?.process(&process);
+            let has_valid_options = builder.check_database_options().is_ok();
+            match self.start_node(builder, outsider, &store).await {
                 Err(StartError::Lease { .. }) => sleep(RESTART_DELAY).await,
+                Err(StartError::Database { .. }) if has_valid_options => sleep(RESTART_DELAY).await,
                 started => break started?,
             }
         };
@@ -248,7 +251,24 @@ impl State {
     }
 
     pub(super) fn builder(self: &Arc<Self>, index: usize) -> Result<NodeBuilder, BoxError> {
-        Ok(self.network.node_builder(index)?.seeds_from(DeploymentSeeds(Arc::downgrade(self))))
+        let builder = self.network.node_builder(index)?;
+        if self.simulation.uses_directory {
+            return Ok(builder);
+        }
+        Ok(builder.seeds_from(DeploymentSeeds(Arc::downgrade(self))))
+    }
+
+    async fn start_node(
+        &self,
+        builder: NodeBuilder,
+        outsider: Option<Outsider>,
+        store: &Store,
+    ) -> Result<Node, StartError> {
+        if self.simulation.uses_directory && outsider != Some(Outsider::SecondDeployment) {
+            builder.start_in(store.clone()).await
+        } else {
+            builder.start().await
+        }
     }
 
     /// Changes the entry of a process, unless the process has ended.

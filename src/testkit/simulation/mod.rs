@@ -88,6 +88,7 @@ pub struct Simulation {
     configure: Arc<Configure>,
     faults: Faults,
     has_lease_backend: bool,
+    uses_directory: bool,
     has_operator: bool,
     allows_panics: bool,
     settle_timeout: Duration,
@@ -114,6 +115,7 @@ impl Simulation {
             configure: Arc::new(|builder, _| Ok(builder)),
             faults: Faults::ALL,
             has_lease_backend: true,
+            uses_directory: false,
             has_operator: true,
             allows_panics: false,
             settle_timeout: Duration::from_secs(120),
@@ -164,7 +166,14 @@ impl Simulation {
     /// Such a cluster cannot recover from the permanent loss of a majority, so crashed hosts always
     /// return at their previous address.
     pub fn without_lease_backend(self) -> Self {
-        Self { has_lease_backend: false, ..self }
+        Self { has_lease_backend: false, uses_directory: false, ..self }
+    }
+
+    /// Starts the hosts and the client as [`NodeBuilder::database`] does: they find each other
+    /// through the database, and [`Node::store`] returns their connection. The simulated network
+    /// replaces the encrypted links.
+    pub fn through_database(self) -> Self {
+        Self { has_lease_backend: true, uses_directory: true, ..self }
     }
 
     /// Requires the cluster to recover by itself.

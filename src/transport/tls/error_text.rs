@@ -20,6 +20,20 @@ pub(crate) fn explain(error: io::Error, identity: &Identity) -> io::Error {
     }
 }
 
+/// Like [`explain`], for a node that authenticates with a raw public key.
+pub(super) fn explain_for_raw_keys(error: io::Error) -> io::Error {
+    let Some(tls) = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) else {
+        return error;
+    };
+    let message = "the peer did not complete a TLS handshake with a key from the database; start \
+                   it with the same database URL and without a transport of its own";
+    let kind = match tls {
+        Error::InvalidMessage(_) => LinkErrorKind::TlsMismatch,
+        _ => LinkErrorKind::Authentication,
+    };
+    io::Error::new(io::ErrorKind::PermissionDenied, LinkError::new(kind, message))
+}
+
 fn link_error(tls: &Error, identity: &Identity) -> LinkError {
     use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
     let kind = kind_of(tls);

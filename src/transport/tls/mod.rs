@@ -29,11 +29,14 @@ pub(super) mod error_text;
 mod identity;
 pub(super) mod keys;
 mod pem;
+#[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "no directory exists"))]
+pub(crate) mod raw_keys;
 mod reload;
 mod stream;
 mod verifier;
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use rustls::pki_types::ServerName;
@@ -42,6 +45,7 @@ use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use self::keys::ClientAuth;
+use self::raw_keys::{KeyOwners, ProcessKey};
 use self::stream::{Handshake, Stream};
 use super::tcp::{TcpAcceptor, TcpSettings, TcpTransport, local_ip};
 use super::{Link, Listener, PeerNames, Privacy, Transport, TransportError};
@@ -106,17 +110,35 @@ pub use self::pem::IdentityError;
 /// certificate does not [cover](PeerNames::cover) the address that the peer claims.
 #[derive(Debug, Clone)]
 pub struct Tls {
-    identity: Identity,
+    trust: Trust,
     tcp: TcpTransport,
     versions: &'static [&'static SupportedProtocolVersion],
     client_auth: ClientAuth,
 }
 
+/// How a node proves its identity, and learns the identities of its peers.
+#[derive(Debug, Clone)]
+enum Trust {
+    Certificates(Identity),
+    #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "no directory exists"))]
+    RawKeys(ProcessKey, Arc<dyn KeyOwners>),
+}
+
 impl Tls {
     /// Creates a TLS transport that authenticates with `identity`.
     pub fn new(identity: Identity) -> Self {
+        Self::with_trust(Trust::Certificates(identity))
+    }
+
+    /// Creates a TLS transport that authenticates with `key`, and admits the keys of `owners`.
+    #[cfg(feature = "postgres")]
+    pub(crate) fn with_raw_keys(key: ProcessKey, owners: Arc<dyn KeyOwners>) -> Self {
+        Self::with_trust(Trust::RawKeys(key, owners))
+    }
+
+    fn with_trust(trust: Trust) -> Self {
         let tcp = TcpTransport::new();
-        Self { identity, tcp, versions: TLS_1_3_ONLY, client_auth: ClientAuth::Required }
+        Self { trust, tcp, versions: TLS_1_3_ONLY, client_auth: ClientAuth::Required }
     }
 
     /// Sets the TCP socket options.
@@ -182,35 +204,59 @@ impl Transport for Tls {
     }
 
     fn concerns(&self, address: &Address) -> Vec<String> {
-        self.identity.warnings(address)
+        self.trust.identity().map(|identity| identity.warnings(address)).unwrap_or_default()
     }
 
     fn diagnostics(&self, address: &Address) -> Vec<Diagnostic> {
-        self.identity.diagnostics(address)
+        self.trust.identity().map(|identity| identity.diagnostics(address)).unwrap_or_default()
     }
 
     fn why_no_member(&self) -> Option<String> {
-        self.identity.client_only_reason()
+        self.trust.identity()?.client_only_reason()
     }
 }
 
 impl Tls {
-    fn client_config(&self) -> std::io::Result<std::sync::Arc<ClientConfig>> {
-        self.identity.keys().client_config(self.versions)
+    fn client_config(&self) -> std::io::Result<Arc<ClientConfig>> {
+        match &self.trust {
+            Trust::Certificates(identity) => identity.keys().client_config(self.versions),
+            Trust::RawKeys(key, _) => Ok(Arc::clone(&key.client)),
+        }
     }
 
-    fn server_config(&self) -> std::io::Result<std::sync::Arc<ServerConfig>> {
-        self.identity.keys().server_config(self.versions, self.client_auth)
+    fn server_config(&self) -> std::io::Result<Arc<ServerConfig>> {
+        match &self.trust {
+            Trust::Certificates(identity) => {
+                identity.keys().server_config(self.versions, self.client_auth)
+            }
+            Trust::RawKeys(key, _) => Ok(Arc::clone(&key.server)),
+        }
     }
 
     fn link(&self, handshake: Handshake, local: Option<IpAddr>, remote: SocketAddr) -> Link {
         let names = PeerNames::default();
         let is_anonymous = matches!(handshake, Handshake::Accepting { .. })
             && self.client_auth == ClientAuth::Disabled;
-        let stream = Stream::new(handshake, self.identity.clone(), names.clone());
+        let stream = Stream::new(handshake, self.trust.clone(), names.clone());
         let (reader, writer) = tokio::io::split(stream);
         let link = Link::new(reader, writer, remote.to_string()).with_ips(local, remote.ip());
         if is_anonymous { link } else { link.with_peer_names(names) }
+    }
+}
+
+impl Trust {
+    fn identity(&self) -> Option<&Identity> {
+        match self {
+            Self::Certificates(identity) => Some(identity),
+            Self::RawKeys(..) => None,
+        }
+    }
+
+    fn explain(&self, error: std::io::Error) -> std::io::Error {
+        match self {
+            Self::Certificates(identity) => error_text::explain(error, identity),
+            Self::RawKeys(..) => error_text::explain_for_raw_keys(error),
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Instant;
 
@@ -9,14 +10,14 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::{Accept, Connect, TlsStream};
 
-use super::error_text::{closed_by_client, closed_by_server, explain};
-use super::identity::Identity;
-use crate::transport::PeerNames;
+use super::Trust;
+use super::error_text::{closed_by_client, closed_by_server};
+use crate::transport::{LinkError, PeerCertificate, PeerNames};
 
 /// A TLS connection that performs its handshake on the first read or write.
 pub(super) struct Stream {
     state: State,
-    identity: Identity,
+    trust: Trust,
     names: PeerNames,
     /// The tasks waiting for the handshake. The reader and the writer may be different tasks.
     wakers: Vec<Waker>,
@@ -36,14 +37,18 @@ pub(super) enum Handshake {
 
 enum State {
     Opening(Box<Handshake>),
+    /// The peer has proved that it has a raw key, whose owner is being looked up.
+    Identifying(Box<TlsStream<TcpStream>>, Lookup),
     Open(Box<TlsStream<TcpStream>>),
     Failed,
 }
 
+type Lookup = Pin<Box<dyn Future<Output = Result<PeerCertificate, LinkError>> + Send>>;
+
 impl Stream {
-    pub(super) fn new(handshake: Handshake, identity: Identity, names: PeerNames) -> Self {
+    pub(super) fn new(handshake: Handshake, trust: Trust, names: PeerNames) -> Self {
         let state = State::Opening(Box::new(handshake));
-        Self { state, identity, names, wakers: Vec::new(), started_at: Instant::now() }
+        Self { state, trust, names, wakers: Vec::new(), started_at: Instant::now() }
     }
 
     /// Drives the handshake, and returns the open stream on completion.
@@ -51,38 +56,55 @@ impl Stream {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<Pin<&mut TlsStream<TcpStream>>>> {
-        if let State::Opening(handshake) = &mut self.state {
-            let Poll::Ready(opened) = handshake.poll(cx) else {
+        if matches!(self.state, State::Opening(_) | State::Identifying(..)) {
+            let Poll::Ready(result) = self.poll_authenticate(cx) else {
                 if !self.wakers.iter().any(|waker| waker.will_wake(cx.waker())) {
                     self.wakers.push(cx.waker().clone());
                 }
                 return Poll::Pending;
             };
-            let is_client = matches!(**handshake, Handshake::Dialling(_));
-            self.state = State::Failed;
             for waker in self.wakers.drain(..) {
                 waker.wake();
             }
-            let stream = opened.map_err(|error| match error.kind() {
+            result.inspect_err(|_| self.state = State::Failed)?;
+        }
+        Poll::Ready(match &mut self.state {
+            State::Open(stream) => Ok(Pin::new(&mut **stream)),
+            _ => Err(io::ErrorKind::NotConnected.into()),
+        })
+    }
+
+    /// Completes the handshake, records the peer's names, and opens the stream.
+    fn poll_authenticate(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if let State::Opening(handshake) = &mut self.state {
+            let is_client = matches!(**handshake, Handshake::Dialling(_));
+            let stream = ready!(handshake.poll(cx)).map_err(|error| match error.kind() {
                 io::ErrorKind::UnexpectedEof if is_client => {
                     closed_by_server(self.started_at.elapsed())
                 }
                 io::ErrorKind::UnexpectedEof => closed_by_client(self.started_at.elapsed()),
-                _ => explain(error, &self.identity),
+                _ => self.trust.explain(error),
             })?;
-            self.record_peer(&stream);
-            self.state = State::Open(Box::new(stream));
+            let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+            self.state = match &self.trust {
+                Trust::Certificates(identity) => {
+                    identity.record_peer(chain, &self.names);
+                    State::Open(Box::new(stream))
+                }
+                Trust::RawKeys(_, owners) => {
+                    let key = chain.first().map(|key| key.to_vec()).unwrap_or_default();
+                    State::Identifying(Box::new(stream), Arc::clone(owners).identify(key))
+                }
+            };
         }
-        Poll::Ready(match &mut self.state {
-            State::Open(stream) => Ok(Pin::new(&mut **stream)),
-            State::Opening(_) | State::Failed => Err(io::ErrorKind::NotConnected.into()),
-        })
-    }
-
-    /// Records the names in the peer's certificate.
-    fn record_peer(&self, stream: &TlsStream<TcpStream>) {
-        let (_, session) = stream.get_ref();
-        self.identity.record_peer(session.peer_certificates().unwrap_or_default(), &self.names);
+        if let State::Identifying(_, lookup) = &mut self.state {
+            self.names.record(ready!(lookup.as_mut().poll(cx))?);
+            self.state = match std::mem::replace(&mut self.state, State::Failed) {
+                State::Identifying(stream, _) => State::Open(stream),
+                state => state,
+            };
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -115,7 +137,7 @@ impl AsyncRead for Stream {
             // The peer closed the connection without a TLS `close_notify`. The association detects
             // truncation by counting messages and by using its own goodbye message.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
-            Err(error) => Poll::Ready(Err(explain(error, &self.identity))),
+            Err(error) => Poll::Ready(Err(self.trust.explain(error))),
             Ok(()) => Poll::Ready(Ok(())),
         }
     }

@@ -1,5 +1,6 @@
 //! Tests of the PostgreSQL store, which several nodes can share.
 
+mod directory;
 mod entities;
 mod faults;
 mod followers;

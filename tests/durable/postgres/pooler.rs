@@ -16,7 +16,7 @@ use crate::common::within;
 use crate::store_fixtures::server;
 
 /// A PgBouncer process that is killed on drop. Its log is printed if the test fails.
-struct Pooler(Child, PathBuf);
+pub(super) struct Pooler(Child, PathBuf);
 
 impl Drop for Pooler {
     fn drop(&mut self) {
@@ -33,7 +33,7 @@ impl Drop for Pooler {
 ///
 /// PgBouncer listens on a Unix socket in `folder`, because a free TCP port could be taken before
 /// PgBouncer binds the port.
-async fn start(url: &str, folder: &Path) -> Option<(Pooler, String)> {
+pub(super) async fn start(url: &str, folder: &Path) -> Option<(Pooler, String)> {
     let socket = server()?.socket();
     let config = format!(
         "[databases]\n* = host={} user=postgres\n[pgbouncer]\nlisten_port = 5432\n\

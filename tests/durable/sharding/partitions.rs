@@ -8,7 +8,7 @@ use tellwire::settings::Preset;
 use tellwire::testkit::Network;
 use tokio::time::sleep;
 
-use super::{WAIT, add, add_to, host, settle, shard_counts, start};
+use super::{WAIT, add, add_to, host, settle, shard_counts, start_without_roster};
 use crate::diagnostics::explained;
 
 /// Starts three nodes in the data centre `north` and two in `south`, where node 3 is the older
@@ -55,7 +55,7 @@ async fn failover_within_data_centre_does_not_wait_for_other_centres() {
 
 #[tokio::test(start_paused = true)]
 async fn entities_stopped_before_expected_downing_resume_if_member_survives() {
-    let (network, hosts) = start(7).await;
+    let (network, hosts) = start_without_roster(7).await;
     settle(&hosts, &[9, 9, 9, 9, 9, 9, 10]).await;
     let before = Vec::from_iter(network.nodes().iter().map(tellwire::Node::unique_address));
     network.split(&[&[0, 1, 2, 3, 4], &[5, 6]]).unwrap();

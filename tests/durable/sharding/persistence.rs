@@ -152,7 +152,7 @@ async fn remembering_and_takeover_require_persistence() {
 
 /// Starts ten hosts with early takeover enabled, and sets the sum of 100 keys to 1.
 async fn start_ten(store: &Store) -> (Network, Vec<Entities>) {
-    let (network, _hosts) = start(10).await;
+    let (network, _hosts) = super::start_without_roster(10).await;
     let host = |node: &Node| {
         let entities = node.entities_with("s", 0_u64, count).shards(64).persist_in(store);
         entities.takes_over_after(WAIT).start().unwrap()

@@ -8,7 +8,7 @@ use tellwire::testkit::Postgres;
 use crate::fixtures::Backend;
 
 /// The tables of a database that hold no data of their own, or that belong to running nodes.
-const NOT_COPIED: &str = "('about', 'formats', 'batches', 'leases')";
+const NOT_COPIED: &str = "('about', 'formats', 'batches', 'leases', 'nodes')";
 /// A selection, because each round trip creates two databases.
 const GOLDEN: [&str; 6] = [
     "postgres-2.sql",

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tellwire::testkit::Process;
+use tellwire::testkit::{Postgres, Process};
 use tokio::time::Instant;
 
 use crate::namespaces::this_test;
@@ -22,6 +22,8 @@ pub(crate) struct Hosts {
     centres: BTreeMap<usize, &'static str>,
     /// Whether the nodes run singletons and entities.
     has_workload: bool,
+    /// The server and the URL through which the nodes find each other, instead of seeds.
+    database: Option<(Postgres, String)>,
     running: BTreeMap<usize, NodeProcess>,
 }
 
@@ -33,6 +35,7 @@ impl Hosts {
             seedless: Vec::new(),
             centres: BTreeMap::new(),
             has_workload: false,
+            database: None,
             running: BTreeMap::new(),
         }
     }
@@ -54,6 +57,17 @@ impl Hosts {
         Self { has_workload: true, ..self }
     }
 
+    /// Configures all nodes to have only the URL of a database, which they reach through a Unix
+    /// socket. Returns `None` if PostgreSQL cannot run in these namespaces.
+    pub(crate) fn with_database(self) -> Option<Self> {
+        let skip =
+            |error: &_| tellwire::testkit::report_skipped(&format!("no PostgreSQL: {error}"));
+        let server = Postgres::start().inspect_err(skip).ok()??;
+        let url = server.database().unwrap();
+        self.network.add_default_routes();
+        Some(Self { database: Some((server, url)), ..self })
+    }
+
     /// Calls [recover](Self::recover), which also starts the nodes initially, and returns how long
     /// the hosts take to form a single cluster. Panics after [`CONVERGE_TIMEOUT`].
     pub(crate) async fn recover_and_converge(&mut self) -> Duration {
@@ -73,7 +87,9 @@ impl Hosts {
             .args(this_test("node_main"))
             .env(node::ENDPOINT, endpoint(host))
             .max_output(MAX_OUTPUT_BYTES);
-        if !self.seedless.contains(&host) {
+        if let Some((_, url)) = &self.database {
+            builder = builder.env(node::DATABASE, url);
+        } else if !self.seedless.contains(&host) {
             builder = builder.env(node::SEEDS, seeds.join(" "));
         }
         if let Some(name) = self.centres.get(&host) {

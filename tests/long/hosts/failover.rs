@@ -14,7 +14,16 @@ use crate::workload::{OBSERVER, Records, SINGLETON};
 
 /// Starts `size` nodes with the workload, if the named test is running in its own namespaces.
 pub(crate) async fn start(test: &str, size: usize) -> Option<(Hosts, Records)> {
-    let mut hosts = isolated_hosts(test, size).await?.with_workload();
+    start_on(isolated_hosts(test, size).await?).await
+}
+
+/// Like [`start`], but the nodes have only the URL of a database.
+pub(crate) async fn start_with_database(test: &str, size: usize) -> Option<(Hosts, Records)> {
+    start_on(isolated_hosts(test, size).await?.with_database()?).await
+}
+
+async fn start_on(hosts: Hosts) -> Option<(Hosts, Records)> {
+    let mut hosts = hosts.with_workload();
     let mut records = Records::open();
     // The observer joins last, so that it never has the singleton.
     let others = Vec::from_iter(hosts.all().into_iter().filter(|host| *host != OBSERVER));
@@ -46,6 +55,19 @@ async fn killed_process_is_evicted_and_its_work_moves() {
     expected.extend(moved);
     assert_eq!(records.activations(), expected, "all other work stays");
     assert_eq!(records.status("evictions", OBSERVER), 1);
+    recover(&mut hosts, &mut records).await;
+    assert_eq!(records.late_polls(), 0);
+}
+
+#[cfg(feature = "database")]
+#[tokio::test]
+async fn hosts_with_only_a_database_form_a_cluster_and_fail_over() {
+    let name = "failover::hosts_with_only_a_database_form_a_cluster_and_fail_over";
+    let Some((mut hosts, mut records)) = start_with_database(name, 5).await else { return };
+    let before = records.activations();
+    let host = before[SINGLETON].host;
+    hosts.kill(host).await;
+    records.wait_until_moved(&before, host).await;
     recover(&mut hosts, &mut records).await;
     assert_eq!(records.late_polls(), 0);
 }

@@ -11,7 +11,7 @@ use tellwire::node::Context;
 use tokio::time::{Instant, sleep};
 
 use crate::driver::Hosts;
-use crate::failover::{recover, secs, start};
+use crate::failover::{recover, secs, start, start_with_database};
 use crate::workload::{OBSERVER, OVERLOAD, Records, SINGLETON, has_roster, now};
 
 #[derive(Debug, Clone, Copy)]
@@ -26,7 +26,12 @@ enum Fault {
 async fn time_to_first_answer() {
     let size = usize::try_from(setting("TELLWIRE_NODES", 5)).unwrap();
     let name = "failover_figures::time_to_first_answer";
-    let Some((mut hosts, mut records)) = start(name, size).await else { return };
+    let started = if env::var_os("TELLWIRE_THROUGH_DATABASE").is_some() {
+        start_with_database(name, size).await
+    } else {
+        start(name, size).await
+    };
+    let Some((mut hosts, mut records)) = started else { return };
     for fault in [Fault::Kill, Fault::PowerOff, Fault::Partition] {
         let mut singleton = Vec::new();
         let mut entities = Vec::new();

@@ -52,6 +52,14 @@ impl Network {
         ip("link set eth0 up");
     }
 
+    /// Gives each host a default route, which leads nowhere.
+    #[allow(dead_code, reason = "the Kubernetes tests configure their addresses")]
+    pub(crate) fn add_default_routes(&self) {
+        for host in self.hosts() {
+            ip(&format!("-n host{host} route add default dev eth0"));
+        }
+    }
+
     /// Returns the numbers of all hosts.
     pub(crate) fn hosts(&self) -> impl Iterator<Item = usize> + use<> {
         1..=self.hosts

@@ -21,7 +21,12 @@ use crate::workload;
 /// started as a node.
 pub(crate) async fn run() {
     let Ok(endpoint) = env::var(ENDPOINT) else { return };
-    let builder = Node::builder("Ops").listen(endpoint).allow_plaintext().admin(Peers::Trusted);
+    let builder = Node::builder("Ops").admin(Peers::Trusted);
+    let builder = match env::var(DATABASE) {
+        #[cfg(feature = "database")]
+        Ok(url) => builder.database(url),
+        _ => builder.listen(endpoint).allow_plaintext(),
+    };
     let builder = match env::var(SEEDS) {
         Ok(seeds) => builder.seeds(seeds.split(' ')),
         Err(_) => builder,
@@ -110,6 +115,8 @@ pub(crate) fn timestamp() -> String {
 pub(crate) const ENDPOINT: &str = "HOSTS_ENDPOINT";
 /// The environment variable with the node's seeds. If the variable is unset, the node has no seeds.
 pub(crate) const SEEDS: &str = "HOSTS_SEEDS";
+/// The environment variable with the URL that replaces the endpoint and the seeds, if any.
+pub(crate) const DATABASE: &str = "HOSTS_DATABASE";
 /// The environment variable with the node's data centre, if any.
 pub(crate) const DATA_CENTRE: &str = "HOSTS_DATA_CENTRE";
 /// The environment variable that makes the node run singletons and entities.

@@ -35,6 +35,8 @@ struct Configuration {
     faults: Faults,
     has_lease_backend: bool,
     has_roster: bool,
+    /// Whether the hosts have only the URL of their database.
+    uses_directory: bool,
 }
 
 /// The seeds in which a host was removed, or replaced at another address.
@@ -61,7 +63,9 @@ impl Configuration {
     fn of(seed: u64) -> Self {
         let index = usize::try_from(seed % CONFIGURATIONS).unwrap();
         let faults = FAULT_GROUPS[index % FAULT_GROUPS.len()];
-        Self { faults, has_lease_backend: index < FAULT_GROUPS.len(), has_roster: true }
+        let has_lease_backend = index < FAULT_GROUPS.len();
+        let uses_directory = has_lease_backend && seed % 5 == 3;
+        Self { faults, has_lease_backend, has_roster: true, uses_directory }
     }
 
     fn simulation(self) -> Simulation {
@@ -76,6 +80,9 @@ impl Configuration {
             Ok(builder
                 .setting("failover.exclusive", &(is_exclusive && self.has_roster).to_string())?)
         });
+        if self.uses_directory && self.has_roster {
+            return simulation.through_database();
+        }
         if self.has_lease_backend { simulation } else { simulation.without_lease_backend() }
     }
 }
@@ -86,7 +93,12 @@ fn properties_hold() {
     let lost = SeedsWithLostHosts::default();
     logs::install();
     let mut failed = Vec::new();
-    for configuration in seeds.clone().take(2 * FAULT_GROUPS.len()).map(Configuration::of) {
+    let mut configurations = Vec::new();
+    for configuration in seeds.clone().map(Configuration::of) {
+        if configurations.contains(&configuration) {
+            continue;
+        }
+        configurations.push(configuration);
         let seeds = seeds.clone().filter(|seed| Configuration::of(*seed) == configuration);
         let simulation = configuration.simulation();
         for failure in simulation.failures(seeds, async |world| check(&world, &lost).await) {

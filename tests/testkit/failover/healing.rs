@@ -9,7 +9,7 @@ use super::workload::Target;
 use super::{Cluster, SECOND};
 
 /// Starts a cluster with a lease backend, and returns each node's connection to the backend.
-async fn start_with_backend(size: usize) -> (Cluster, Vec<Leases>) {
+pub(super) async fn start_with_backend(size: usize) -> (Cluster, Vec<Leases>) {
     let backend = Leases::new();
     let connections = Vec::from_iter((0..size).map(|_| backend.another_way()));
     let shared = connections.clone();

@@ -10,6 +10,7 @@ mod healing;
 mod modes;
 mod partitions;
 mod slowness;
+mod succession;
 mod workload;
 
 use std::time::Duration;

@@ -74,19 +74,22 @@ impl Joiner {
     }
 
     /// Returns whether this node is a seed or a former member, and its search has found no sign of
-    /// a running cluster. Other nodes would never look for a cluster at any other node.
+    /// a cluster that it could join. Other nodes would never look for a cluster at any other node.
     pub(in crate::membership) fn finds_no_cluster(&self, now: Instant) -> bool {
         let Stage::Asking { since, .. } = self.stage else { return false };
         let window = self.settings.ask_interval * 3;
         let is_of_member = |(at, _, answer): (Instant, _, &Answer)| {
             matches!(answer, Answer::Member(..) | Answer::Refusing) && now < at + window
         };
+        let has_found_cluster = self.answers().has_heard_of_cluster(now, window)
+            || self.answers().unexpired(now).any(is_of_member);
+        // A cluster that this node reaches only in part misses this node, and so needs its lease.
+        let is_barred = !self.answers().blocking_contacts(now).is_empty();
         (self.rejoin.is_some() || self.seeds.contains(&self.self_address))
             && now >= since + self.settings.ask_interval
             && !self.has_auth_failure
             && !self.is_refused_for_settings
-            && !self.answers().has_heard_of_cluster(now, window)
-            && !self.answers().unexpired(now).any(is_of_member)
+            && (is_barred || !has_found_cluster)
     }
 
     /// Returns whether this node is waiting for its own former members or for a seed's former

@@ -44,6 +44,9 @@ impl Membership {
             // A lease granted after the formation command was consumed must not form a cluster.
             self.pending_formation = None;
         }
+        if self.succession.is_decisive && self.phase == Phase::Joining {
+            self.contend_for_lease(now);
+        }
         while let Some(step) = self.joiner.poll_step() {
             match step {
                 JoinStep::SendInitJoin(seed) => self.send_init_join(seed, None),
@@ -52,6 +55,7 @@ impl Membership {
                     self.send_join(&member, cluster);
                 }
                 JoinStep::Form => self.form(now),
+                JoinStep::FormReplacement(_) if self.succession.is_decisive => {}
                 JoinStep::FormReplacement(group) => self.form_replacement(now, group),
             }
         }
@@ -493,9 +497,10 @@ impl Membership {
     }
 
     /// Permits the formation of the cluster `id`, as requested through `poll_forming`. Has no
-    /// effect if this node is about to join another cluster.
+    /// effect if this node is about to join another cluster, unless the lease alone decides.
     pub fn handle_may_form(&mut self, now: Instant, id: ClusterId) {
-        let is_requested = self.poll_forming() == Some(id) && self.joiner.pending_join().is_none();
+        let is_free = self.joiner.pending_join().is_none() || self.succession.is_decisive;
+        let is_requested = self.poll_forming() == Some(id) && is_free;
         if let Some(PendingFormation { id, basis, .. }) =
             self.pending_formation.take_if(|_| is_requested)
         {
@@ -581,6 +586,7 @@ impl Membership {
                 self.gossip = gossip;
                 self.gossip.mark_seen(&self.own, self.seen_mark());
                 self.become_member(now, cluster);
+                self.request_losses(now, from);
             }
             Ok(_) => self.refusals.record(RefusedPdu::WithoutMe),
             Err(_) => self.refusals.record(RefusedPdu::Malformed),

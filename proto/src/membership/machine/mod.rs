@@ -33,6 +33,7 @@
 //! | `termination` | Ending this node's membership |
 //! | `rejoin` | Rejoining as a new incarnation |
 //! | `succession` | Forming a cluster once the previous cluster's lease has expired |
+//! | `losses` | Tracking the nodes that could form a successor |
 //! | `cluster_merge` | Merging two clusters |
 //! | `other_clusters` | Tracking other clusters |
 //! | `events` | Deriving events for subscribers |
@@ -67,6 +68,7 @@ mod interface;
 mod join_commands;
 mod joining;
 mod leader_actions;
+mod losses;
 mod manual_down;
 mod non_member_diagnostics;
 mod other_clusters;
@@ -240,6 +242,7 @@ pub struct Membership {
     /// The cluster that this node will form once the driver gives permission.
     pending_formation: Option<joining::PendingFormation>,
     succession: succession::Succession,
+    losses: losses::Losses,
     /// The addresses of lost members, which are probed for other clusters.
     lost_addresses: VecDeque<Address>,
     /// The seeds that are or were in the same cluster as this node.
@@ -334,6 +337,7 @@ impl Membership {
             needs_formation_permit: false,
             pending_formation: None,
             succession: succession::Succession::default(),
+            losses: losses::Losses::default(),
             lost_addresses: VecDeque::new(),
             member_seeds: BTreeSet::new(),
             notice_times: LiteMap::new(),
@@ -410,6 +414,7 @@ impl Membership {
             self.gossip_if_due(now);
             self.probe_if_due(now);
             self.send_discovery_if_due(now);
+            self.exchange_losses_if_due(now);
         }
         self.settle(now);
     }
@@ -498,8 +503,8 @@ impl Membership {
     }
 
     fn process_pdu(&mut self, now: Instant, pdu: MembershipPdu) {
-        if let MembershipPdu::InitJoin { from, cluster: None, .. } = &pdu {
-            self.record_joiner(now, from);
+        if let MembershipPdu::InitJoin { from, cluster: None, settings } = &pdu {
+            self.record_joiner(now, from, settings);
         }
         if let Phase::Stopped(cause) = self.phase {
             self.reply_as_stopped(now, &pdu, cause);

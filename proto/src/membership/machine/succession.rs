@@ -4,24 +4,25 @@
 //! The previous cluster may still be running behind a partition. Its members therefore need the
 //! cluster's lease for their singletons and entities while they miss a member that could succeed
 //! them. At all other times, a cluster does not depend on the backend.
+//!
+//! Nodes that find each other through a database follow a simpler rule: the lease alone decides who
+//! forms the cluster, and the members always need it.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use litemap::LiteMap;
-
-use super::rejoin::MAX_LOST_ADDRESSES;
 use super::{Membership, Phase};
-use crate::address::{Address, UniqueAddress};
+use crate::address::UniqueAddress;
 use crate::membership::event::StopCause;
 use crate::membership::member::MemberStatus;
 use crate::membership::profile::Profile;
 
-/// What a node knows about possible successors of its cluster, and about its right to be one.
-#[derive(Debug, Default)]
+/// What a node knows about its right to form a successor.
+#[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Succession {
-    /// The addresses of the lost members and of the joiners that are not members now, with the time
-    /// of the loss or of the latest request.
-    losses: LiteMap<Address, Instant>,
+    /// Whether the lease alone decides who forms a cluster.
+    pub(super) is_decisive: bool,
+    /// Whether the backend records that the latest cluster had only this node's data centre.
+    is_sole_centre: bool,
     /// Whether a member of the former cluster would keep running without the cluster's lease.
     is_forbidden: bool,
 }
@@ -38,13 +39,13 @@ impl Membership {
     /// last renewed at `renewed_at`, expires.
     #[must_use]
     pub fn may_be_succeeded(&self, renewed_at: Instant) -> bool {
-        let is_recent = |lost_at: &Instant| renewed_at < *lost_at + LOSS_MEMORY;
         // A member that has just been downed still relays, until its next incarnation begins.
         self.cluster.is_some()
             && self.profile.supports_succession()
-            && (!self.reported.unreachable.is_empty()
+            && (self.succession.is_decisive
+                || !self.reported.unreachable.is_empty()
                 || self.gossip.members().any(|member| member.status() == MemberStatus::Down)
-                || self.succession.losses.values().any(is_recent))
+                || self.losses.count_at(renewed_at))
     }
 
     /// Returns the time at which this node became a member.
@@ -94,9 +95,42 @@ impl Membership {
         self.shared_settings.insert("lease.store+instance", id);
     }
 
+    /// Makes the lease alone decide who forms a cluster. Must be called before joining.
+    ///
+    /// All members must share a data centre, because a second one would close the roster.
+    pub fn form_by_lease_alone(&mut self) {
+        self.succession.is_decisive = true;
+        self.shared_settings.insert("data_centre+name", self.profile.data_centre().as_str());
+    }
+
+    /// Records whether the backend names this node's data centre as the only one.
+    pub fn handle_sole_centre(&mut self, is_sole: bool) {
+        self.succession.is_sole_centre = is_sole;
+    }
+
+    /// Describes why a cluster with a lease backend could not be succeeded.
+    pub(super) fn describe_succession_obstacle(&self) -> Option<String> {
+        if !self.is_member() || !self.downing.has_lease() {
+            return None;
+        }
+        let mut members = self.gossip.members();
+        match members.find(|member| !member.profile().supports_succession()) {
+            Some(member) => Some(format!(
+                "{} runs an older release, has `failover.enabled` turned off, or does not use \
+                 `KeepMajority`",
+                member.node().address()
+            )),
+            None => self.has_other_centres().then(|| "it spans several data centres".to_owned()),
+        }
+    }
+
     /// Asks for the cluster's lease while this node finds no cluster, and stops asking otherwise.
     pub(super) fn contend_for_lease(&mut self, now: Instant) {
-        if !self.may_succeed() || !self.joiner.finds_no_cluster(now) {
+        if self.succession.is_decisive {
+            if self.pending_formation.is_none() {
+                self.form(now);
+            }
+        } else if !self.may_succeed() || !self.joiner.finds_no_cluster(now) {
             self.pending_formation.take_if(|pending| pending.is_succession);
         } else if self.pending_formation.is_none() {
             self.form(now);
@@ -111,7 +145,10 @@ impl Membership {
     fn may_succeed(&self) -> bool {
         let has_one_centre = match self.joiner.former_cluster() {
             Some(_) => self.former_centres.is_empty(),
-            None => self.profile.data_centre() == Profile::default().data_centre(),
+            None => {
+                self.succession.is_sole_centre
+                    || self.profile.data_centre() == Profile::default().data_centre()
+            }
         };
         self.downing.has_lease()
             && self.profile.supports_succession()
@@ -125,52 +162,6 @@ impl Membership {
             Some(_) => self.gossip.members().any(|member| !member.profile().supports_succession()),
             None => self.succession.is_forbidden,
         };
-        Succession { is_forbidden, ..Succession::default() }
-    }
-
-    /// Records the former members as lost, if this node has just entered another cluster.
-    pub(super) fn record_former_members(&mut self, now: Instant) {
-        let former =
-            self.joiner.rejoin_state().filter(|former| Some(former.cluster()) != self.cluster);
-        for address in former.into_iter().flat_map(|former| former.former()) {
-            self.succession.record_loss(now, address);
-        }
-    }
-
-    /// Records a member that was removed without having left.
-    pub(super) fn record_loss(&mut self, now: Instant, address: &Address) {
-        self.succession.record_loss(now, address);
-    }
-
-    /// Records a node that is looking for a cluster. Until it has joined, it can form one just as a
-    /// lost member can.
-    pub(super) fn record_joiner(&mut self, now: Instant, joiner: &UniqueAddress) {
-        if !self.gossip.contains(joiner) && !self.gossip.has_tombstone(joiner) {
-            self.succession.record_loss(now, joiner.address());
-        }
-    }
-
-    /// Forgets the losses of the addresses at which a member runs again.
-    pub(super) fn forget_returned_members(&mut self) {
-        let gossip = &self.gossip;
-        self.succession.losses.retain(|address, _| {
-            gossip.members_at(address).all(|member| member.status() == MemberStatus::Down)
-        });
+        Succession { is_forbidden, ..self.succession }
     }
 }
-
-impl Succession {
-    fn record_loss(&mut self, now: Instant, address: &Address) {
-        if self.losses.len() >= MAX_LOST_ADDRESSES {
-            let oldest = self.losses.iter().min_by_key(|(_, lost_at)| **lost_at);
-            if let Some(oldest) = oldest.map(|(address, _)| address.clone()) {
-                self.losses.remove(&oldest);
-            }
-        }
-        self.losses.insert(address.clone(), now);
-    }
-}
-
-/// For how long a lost member counts as a possible successor. An address that never returns, such
-/// as that of a replaced pod, would otherwise make the cluster depend on the backend for good.
-const LOSS_MEMORY: Duration = Duration::from_secs(60 * 60);

@@ -64,6 +64,11 @@ impl Membership {
         let is_leaving = |status| matches!(status, MemberStatus::Leaving | MemberStatus::Exiting);
         // A remaining member learns of the exit by gossip from the members that saw it.
         let is_self_leaving = self.is_member() && self.own_status().is_some_and(is_leaving);
+        let has_left = self.phase == Phase::Stopped(StopCause::Left);
+        if (is_self_leaving || has_left) && status.is_some_and(is_leaving) {
+            // The goodbye may overtake the final gossip, and the last member releases the leases.
+            self.finished_members.insert(node.clone());
+        }
         if !is_self_leaving || !status.is_some_and(is_leaving) {
             return;
         }
@@ -74,6 +79,16 @@ impl Membership {
             self.bump_version();
         }
         self.settle(now);
+    }
+
+    /// Returns whether a remaining member has seen this node's `Exiting` status, or has already
+    /// removed the node. The members then need no downing decision, however the node ends.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_exit_known(&self) -> bool {
+        let Termination { is_exit_known, handoff_done_at, removal_witnesses, .. } =
+            &self.termination;
+        *is_exit_known || handoff_done_at.is_some() && !removal_witnesses.is_empty()
     }
 
     /// Stops an `Exiting` node that has finished its handoff, once the other members know or cannot

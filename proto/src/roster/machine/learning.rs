@@ -166,6 +166,7 @@ impl Failover {
             (Some(_), None) => {}
             (None, _) => {
                 self.lease_until = now;
+                self.renew_anchor_at = now;
                 self.next_tick = Some(now);
             }
         }
@@ -194,6 +195,7 @@ impl Failover {
         self.closed.push_back(roster);
         self.roster = None;
         self.relay = None;
+        self.anchor = None;
         self.is_settled = false;
         self.needs_relay_since = None;
         self.rivals.clear();

@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 
 use self::planning::SurvivalCheck;
 pub use self::relaying::ANCHOR_TTL;
+use self::relaying::Anchor;
 use self::seat::HeardRelay;
 use self::voting::Vote;
 use super::holds::Holds;
@@ -64,6 +65,10 @@ pub struct Failover {
     resumed_at: Option<Instant>,
     /// The cluster's lease, if the cluster has a lease backend.
     cluster_lease: Option<ClusterLease>,
+    /// In exclusive mode, this seat's latest result of renewing the external lease.
+    anchor: Option<Anchor>,
+    /// The earliest time of the next request for the external lease.
+    renew_anchor_at: Instant,
     /// The holds that the next epoch must carry.
     carried_holds: Holds,
     /// The holds for which work without an owner waits.
@@ -115,6 +120,8 @@ impl Failover {
             readings_valid_from: now,
             resumed_at: None,
             cluster_lease: None,
+            anchor: None,
+            renew_anchor_at: now,
             carried_holds: Holds::default(),
             holds: Holds::default(),
             heard_relays: BTreeMap::new(),
@@ -201,6 +208,8 @@ impl Failover {
     pub fn handle_suspend(&mut self, now: Instant) {
         self.lease_until = self.lease_until.min(now);
         self.readings_valid_from = now;
+        self.anchor = None;
+        self.renew_anchor_at = now;
         if let Some(relay) = &mut self.relay {
             relay.forget_leases(now);
         }

@@ -27,7 +27,7 @@ impl Failover {
         let mut seated = self.plan_seats(roster, relay, &removed);
         seated.extend(self.plan_retirements(roster, &removed));
         let [hold, long_hold] = self.carried_holds.remaining(now);
-        let anchor = current.anchor.or(relay.anchor.map(|anchor| anchor.token));
+        let anchor = current.anchor.or(self.anchor.map(|anchor| anchor.token));
         let mut terms = Terms {
             mode: self.plan_mode(roster, relay, &removed, &seated),
             lease: relay.tuner.next(now, current.lease, &self.config),
@@ -59,7 +59,7 @@ impl Failover {
         survives: SurvivalCheck<'_>,
     ) -> BTreeMap<Uid, Cause> {
         let seats = || roster.seats().iter().map(|seat| seat.node.uid());
-        let anchors = roster.terms().anchor.zip(relay.anchor);
+        let anchors = roster.terms().anchor.zip(self.anchor);
         if anchors.is_some_and(|(recorded, anchor)| recorded != anchor.token) {
             return seats().map(|uid| (uid, Cause::Superseded)).collect();
         }

@@ -7,8 +7,16 @@ use super::Failover;
 use crate::address::Uid;
 use crate::roster::interface::{Output, ProbeResult};
 use crate::roster::pdu::{Body, Echo, Pulse};
-use crate::roster::relay::{Anchor, Relay, grant};
+use crate::roster::relay::{Relay, grant};
 use crate::roster::value::{Mode, Roster, SUCCESSION_DELAY};
+
+/// The external lease of exclusive mode.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Anchor {
+    pub(super) token: u64,
+    /// The time until which this seat relies on the lease.
+    pub(super) until: Instant,
+}
 
 impl Failover {
     /// Records the result of an [`Output::Probe`].
@@ -27,22 +35,29 @@ impl Failover {
     /// Records that the request of an [`Output::RenewAnchor`] for the roster `id` has succeeded.
     /// `token` is the fencing token of the external lease.
     pub fn handle_anchor(&mut self, requested_at: Instant, id: u64, token: u64) {
-        let roster = self.roster.clone().filter(|roster| roster.id() == id);
-        let Some((roster, relay)) = roster.zip(self.relay.as_mut()) else { return };
+        let Some(roster) = self.roster.clone().filter(|roster| roster.id() == id) else { return };
         if requested_at >= self.readings_valid_from {
-            relay.anchor = Some(Anchor { token, until: requested_at + ANCHOR_RELIED_ON });
-            relay.renew_anchor_at = requested_at + ANCHOR_RENEW_INTERVAL;
+            self.anchor = Some(Anchor { token, until: requested_at + ANCHOR_RELIED_ON });
+            self.renew_anchor_at = requested_at + ANCHOR_RENEW_INTERVAL;
             self.needs_review = true;
             self.use_relay_lease(&roster);
         }
     }
 
-    /// Starts or stops relaying. A seat relays while it hears fewer than three older relays.
+    /// Starts or stops relaying. A seat relays while it hears fewer than three older relays. If the
+    /// seat reaches the lease backend, it does not count relays that lack the backend's leases.
     /// Younger seats wait longer, so that only a few of them step in at once.
     pub(super) fn update_role(&mut self, now: Instant, roster: &Roster) {
         let Some(rank) = roster.rank(self.own.uid()) else { return };
-        let is_older = |uid: &&Uid| roster.rank(**uid).is_some_and(|other| other < rank);
-        if self.heard_relays.keys().filter(is_older).count() >= RELAYS {
+        let is_older = |uid: Uid| roster.rank(uid).is_some_and(|other| other < rank);
+        let older = self.heard_relays.iter().filter(|(uid, _)| is_older(**uid));
+        let heard = older.clone().count();
+        let working = older.filter(|(_, relay)| !relay.is_stalled).count();
+        if working < heard && working < RELAYS {
+            self.renew_anchor_if_due(now, roster);
+        }
+        let relays = if self.has_backend_leases(now) { working } else { heard };
+        if relays >= RELAYS {
             self.needs_relay_since = None;
             self.relay = None;
             return;
@@ -59,10 +74,8 @@ impl Failover {
         for contact in relay.contacts.values_mut() {
             contact.record_round(roster.period(), has_takeover);
         }
-        let needs_anchor = self.config.is_exclusive && roster.terms().mode == Mode::Active;
-        if needs_anchor && relay.has_quorum(now) && relay.renew_anchor_at <= now {
-            relay.renew_anchor_at = now + ANCHOR_RETRY_INTERVAL;
-            self.outputs.push_back(Output::RenewAnchor(roster.id()));
+        if relay.has_quorum(now) {
+            self.renew_anchor_if_due(now, roster);
         }
         self.send_pulses(now, roster);
         self.start_probes(now);
@@ -146,12 +159,35 @@ impl Failover {
         }
     }
 
+    /// Requests the anchor. The roster must have a quorum, or it would delay its successor.
+    fn renew_anchor_if_due(&mut self, now: Instant, roster: &Roster) {
+        let needs_anchor = self.config.is_exclusive && roster.terms().mode == Mode::Active;
+        if needs_anchor && self.renew_anchor_at <= now {
+            self.renew_anchor_at = now + ANCHOR_RETRY_INTERVAL;
+            self.outputs.push_back(Output::RenewAnchor(roster.id()));
+        }
+    }
+
+    /// Returns whether this seat has recently renewed the backend's leases that grants depend on.
+    fn has_backend_leases(&self, now: Instant) -> bool {
+        if !self.config.is_exclusive {
+            return self.cluster_lease.is_some_and(|lease| now < lease.until);
+        }
+        self.anchor.is_some_and(|anchor| now < anchor.until)
+            && self.cluster_lease.is_none_or(|lease| !lease.is_needed || now < lease.until)
+    }
+
     /// Returns the end of the lease that a relay may use and pass on.
     ///
     /// With a lease backend, either the cluster's lease or recent answers from all seats must rule
     /// out another cluster. A quorum alone does not, because it may just have resumed from a pause.
     fn relay_lease(&self, relay: &Relay, roster: &Roster) -> Option<Instant> {
-        let until = relay.lease_until(roster, self.config.is_exclusive)?;
+        let mut until = relay.confirmed_until()?;
+        if self.config.is_exclusive {
+            let anchor =
+                self.anchor.filter(|anchor| roster.terms().anchor == Some(anchor.token))?;
+            until = until.min(anchor.until);
+        }
         let Some(cluster_lease) = self.cluster_lease else { return Some(until) };
         let window = SUCCESSION_DELAY.max(self.config.lease);
         let is_covered = cluster_lease.is_needed || until <= cluster_lease.until;

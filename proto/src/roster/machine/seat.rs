@@ -14,6 +14,8 @@ pub(super) struct HeardRelay {
     /// The seats that the relay misses.
     pub(super) missed: BTreeSet<Uid>,
     has_quorum: bool,
+    /// Whether the relay grants nothing although it has a quorum.
+    pub(super) is_stalled: bool,
 }
 
 impl Failover {
@@ -37,7 +39,9 @@ impl Failover {
         if is_seat && from != self.own.uid() {
             let missed: BTreeSet<_> = pulse.missed.iter().copied().collect();
             self.needs_review |= !missed.is_empty();
-            let relay = HeardRelay { heard_at: now, missed, has_quorum: pulse.has_quorum };
+            let has_quorum = pulse.has_quorum;
+            let is_stalled = has_quorum && pulse.grant.is_none();
+            let relay = HeardRelay { heard_at: now, missed, has_quorum, is_stalled };
             self.heard_relays.insert(from, relay);
         }
     }

@@ -84,6 +84,15 @@ impl MemberFeed {
     }
 }
 
+/// Returns whether the cluster will open a roster once a member needs one.
+pub(super) fn may_get_roster(membership: &Membership) -> bool {
+    let state = membership.state();
+    // With a counted role, members can be `Up` although none of them votes.
+    let lacks_voters = alive(&state).any(|member| member.status() == MemberStatus::Up)
+        && alive(&state).all(|member| membership.vote_of(member).is_none());
+    !lacks_voters && obstacle(&state).is_none()
+}
+
 fn obstacle(state: &ClusterState) -> Option<String> {
     if let Some(member) = alive(state).find(|member| !member.profile().supports_failover()) {
         return Some(format!(

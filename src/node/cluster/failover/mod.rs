@@ -17,6 +17,7 @@ pub(crate) use self::handle::FailoverHandle;
 use self::members::MemberFeed;
 use self::requests::Outcome;
 use super::ClusterView;
+use super::succession::SuccessionHandle;
 use crate::address::{Address, UniqueAddress};
 use crate::association::AssociationState;
 use crate::deterministic::watch;
@@ -35,6 +36,7 @@ pub(crate) struct FailoverDriver {
     config: Config,
     machine: Failover,
     handle: Arc<FailoverHandle>,
+    succession: Arc<SuccessionHandle>,
     demand: watch::Receiver<Demand>,
     members: MemberFeed,
     /// Whether any node needs a roster. Until then, the driver does no work.
@@ -57,6 +59,11 @@ pub(crate) struct FailoverDriver {
     /// The reason for the lack of a lease that is currently reported.
     reported_lapse: Option<&'static str>,
     cluster_lease: Option<ClusterLease>,
+    /// In exclusive mode, the ID of the latest roster that this node has followed.
+    anchored: Option<u64>,
+    has_left_last: bool,
+    /// Whether no work may start yet, because the cluster can have a roster but none is active.
+    awaits_roster: bool,
     buffer: Vec<u8>,
 }
 
@@ -64,6 +71,7 @@ impl FailoverDriver {
     pub(crate) fn new(
         core: &Arc<Core>,
         handle: Arc<FailoverHandle>,
+        succession: Arc<SuccessionHandle>,
         view: watch::Receiver<ClusterView>,
     ) -> Self {
         let config = handle.config;
@@ -77,6 +85,7 @@ impl FailoverDriver {
             machine,
             demand: handle.subscribe(),
             handle,
+            succession,
             members: MemberFeed::new(view),
             is_engaged: false,
             requests: JoinSet::new(),
@@ -88,6 +97,9 @@ impl FailoverDriver {
             lease_needed_since: now(),
             reported_lapse: None,
             cluster_lease: None,
+            anchored: None,
+            has_left_last: false,
+            awaits_roster: true,
             buffer: Vec::new(),
         }
     }
@@ -155,6 +167,14 @@ impl FailoverDriver {
         &self.standing
     }
 
+    /// Returns whether work must wait for the first active roster. Once work may have started, it
+    /// continues through all changes of the roster.
+    pub(crate) fn awaits_roster(&mut self, membership: &Membership) -> bool {
+        self.awaits_roster =
+            self.awaits_roster && !self.standing.is_active() && members::may_get_roster(membership);
+        self.awaits_roster
+    }
+
     /// Updates the cluster's lease in the backend, which limits the leases that this node grants.
     pub(crate) fn set_cluster_lease(&mut self, lease: Option<ClusterLease>) {
         self.cluster_lease = lease;
@@ -192,7 +212,9 @@ impl FailoverDriver {
             self.handle.request_token(roster.terms().token_limit);
         }
         self.report_lapse(None);
-        *self = Self::new(&self.core, Arc::clone(&self.handle), self.members.view().clone());
+        let handle = Arc::clone(&self.handle);
+        let succession = Arc::clone(&self.succession);
+        *self = Self::new(&self.core, handle, succession, self.members.view().clone());
     }
 
     pub(crate) fn status(&self) -> FailoverStatus {
@@ -270,6 +292,9 @@ impl FailoverDriver {
             gate.revoke_passes();
         }
         gate.set_lease(self.machine.lease_until());
+        if let Some(roster) = self.machine.roster().filter(|_| self.config.is_exclusive) {
+            self.anchored = Some(roster.id());
+        }
         while let Some(output) = self.machine.poll_output() {
             match output {
                 Output::Send(to, pdu) => self.send(&to, &pdu),
@@ -315,14 +340,13 @@ impl FailoverDriver {
         let lapse = now.saturating_duration_since(until.max(counted_until));
         let micros = u64::try_from(lapse.as_micros()).unwrap_or(u64::MAX);
         Counters::add(&self.core.observers.counters.suspended_micros, micros);
-        let reason =
-            if self.cluster_lease.is_some_and(|lease| lease.is_needed && lease.until <= now) {
-                NO_CLUSTER_LEASE
-            } else if self.config.is_exclusive {
-                NO_EXCLUSIVE_LEASE
-            } else {
-                NO_LEASE
-            };
+        let reason = if self.config.is_exclusive {
+            NO_EXCLUSIVE_LEASE
+        } else if self.cluster_lease.is_some_and(|lease| lease.is_needed && lease.until <= now) {
+            NO_CLUSTER_LEASE
+        } else {
+            NO_LEASE
+        };
         // The time since the previous step may have been a pause of this process.
         self.report_lapse((counted_until > until + self.config.lease).then_some(reason));
     }
@@ -360,7 +384,8 @@ const NO_LEASE: &str = "singletons and entities are suspended, because no majori
 const NO_CLUSTER_LEASE: &str = "singletons and entities are suspended, because members are missing, \
     and this node has not renewed the cluster's lease, which keeps them from forming another cluster";
 const NO_EXCLUSIVE_LEASE: &str = "singletons and entities are suspended, because this node reaches \
-    no majority of the members, or the cluster does not hold the lease of `failover.exclusive`";
+    no majority of the members, or the cluster has not renewed its exclusive lease in the database or \
+    other lease backend (`failover.exclusive`)";
 /// For how many leases a leaving node waits for the end of its seat. A vote normally takes two
 /// round trips.
 const RESIGN_LEASES: u32 = 2;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::FailoverDriver;
 use crate::address::UniqueAddress;
 use crate::hash::fnv1a;
-use crate::lease::{Holder, LeaseError, NodeLease, TIE_TTL, Taken};
+use crate::lease::{Holder, LeaseError, NodeLease, Taken};
 use crate::node::clock::now;
 use crate::node::link::liveness::Liveness;
 use crate::roster::{ANCHOR_TTL, ProbeResult, TieRequest};
@@ -16,7 +16,7 @@ pub(super) enum Outcome {
     Probe(UniqueAddress, Liveness),
     /// The connection of a probe has stayed open to the end.
     ProbeEnded,
-    Tie(TieRequest, Result<Taken, LeaseError>),
+    Tie(TieRequest, Result<bool, LeaseError>),
     Anchor {
         roster: u64,
         requested_at: Instant,
@@ -38,14 +38,18 @@ impl FailoverDriver {
     pub(super) fn request_tie(&mut self, request: TieRequest) {
         let name = format!("tie/{:016x}/{}", request.roster, request.epoch);
         let half = fnv1a(request.half.iter().flat_map(|uid| uid.get().to_be_bytes()));
-        let Some(holder) = self.holder(&name, half) else { return };
-        let acquire = async move { Outcome::Tie(request, holder.acquire_for(TIE_TTL).await) };
+        let core = Arc::clone(&self.core);
+        let succession = Arc::clone(&self.succession);
+        let acquire = async move {
+            Outcome::Tie(request, succession.break_tie(&core, &name, &format!("{half:016x}")).await)
+        };
         self.core.tasks.spawn_in(&mut self.requests, acquire);
     }
 
     pub(super) fn renew_anchor(&mut self, roster: u64) {
-        let name = format!("roster/{}", self.core.address().system());
-        let Some(holder) = self.holder(&name, roster) else { return };
+        let Some(holder) = self.anchor_holder(roster).filter(|_| !self.has_left_last) else {
+            return;
+        };
         let requested_at = now();
         let acquire = async move {
             Outcome::Anchor { roster, requested_at, result: holder.acquire_for(ANCHOR_TTL).await }
@@ -53,9 +57,26 @@ impl FailoverDriver {
         self.core.tasks.spawn_in(&mut self.requests, acquire);
     }
 
-    fn holder(&self, name: &str, holder: u64) -> Option<Holder> {
+    /// Releases the lease of exclusive mode after the last member has left, so that the next
+    /// cluster need not wait.
+    pub(crate) fn release_anchor(&mut self) {
+        self.has_left_last = true;
+        let Some(holder) = self.anchored.take().and_then(|id| self.anchor_holder(id)) else {
+            return;
+        };
+        self.requests.abort_all();
+        let final_write = self.core.tasks.final_writes.token();
+        self.core.tasks.spawn(async move {
+            // A lease that is not released expires.
+            drop(holder.release().await);
+            drop(final_write);
+        });
+    }
+
+    fn anchor_holder(&self, roster: u64) -> Option<Holder> {
         let lease = self.core.slots.get::<NodeLease>()?;
-        Some(Holder::shared(&lease.0, name, &format!("{holder:016x}")))
+        let name = format!("roster/{}", self.core.address().system());
+        Some(Holder::shared(&lease.0, &name, &format!("{roster:016x}")))
     }
 
     pub(super) fn handle_outcome(&mut self, outcome: Outcome) {
@@ -82,8 +103,7 @@ impl FailoverDriver {
                 self.machine.handle_probe(now(), node.uid(), result);
             }
             Outcome::ProbeEnded => {}
-            Outcome::Tie(request, Ok(taken)) => {
-                let won = matches!(taken, Taken::Yours { .. });
+            Outcome::Tie(request, Ok(won)) => {
                 tracing::warn!(won, "roster split evenly; resolved by lease");
                 self.machine.handle_tie(request, won);
             }

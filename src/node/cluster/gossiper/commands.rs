@@ -32,6 +32,7 @@ impl Gossiper {
                 // The resolved seeds may be nodes that this node cannot dial.
                 self.handle_refused_handshake();
             }
+            ClusterCommand::SoleCentre(is_sole) => self.machine.handle_sole_centre(is_sole),
             ClusterCommand::Leave { duties: pending_work, done } => {
                 let outcome = self.leave(pending_work);
                 self.flush_output();
@@ -53,6 +54,12 @@ impl Gossiper {
 
     /// Downs a member, and returns warnings about the consequences if it is still running.
     fn down(&mut self, node: &Address) -> Result<Vec<String>, RequestError> {
+        if self.machine.handle_dismiss(node) {
+            return Ok(vec![format!(
+                "{node} is no longer missed; if it is still running and this cluster loses the \
+                 lease backend, there will be two clusters, each running its own singletons"
+            )]);
+        }
         let warnings = self.machine.handle_down_with_warnings(now(), node)?;
         if !self.failover.standing().is_active() {
             return Ok(warnings);

@@ -34,7 +34,7 @@ impl Gossiper {
         for problem in core.diagnostics().active() {
             explanation.report(problem);
         }
-        let blocked = self.formation_guard.blocked_reason(&self.machine);
+        let blocked = self.formation_guard.blocked_reason(core, &self.machine);
         if let Some(JoinProgress::Asking { forms_in, .. }) = &mut explanation.joining {
             forms_in.take_if(|_| blocked.is_some());
         }
@@ -67,12 +67,26 @@ impl Gossiper {
         } else if self.report_schedule.is_seed_check_due(now) {
             let mut explanation = self.machine.explain(now);
             self.add_link_errors(&mut explanation);
-            if let Some(seed) = first_of_unreachable_seeds(&explanation) {
+            if self.formation_guard.has_directory() {
+                self.log_wait_for_lease(&explanation);
+            } else if let Some(seed) = first_of_unreachable_seeds(&explanation) {
                 self.report_schedule.stop_seed_checks();
                 let cause = seed.why.as_str();
                 tracing::warn!(cause, seed = %seed.address, "no seed can be reached; retrying");
                 print_waiting_to_join(cause);
             }
+        }
+    }
+
+    /// Logs why a node with a directory does not form a cluster, if no listed node answers it.
+    fn log_wait_for_lease(&mut self, explanation: &Explanation) {
+        let Some(JoinProgress::Asking { seeds, .. }) = &explanation.joining else { return };
+        let is_alone = !seeds.iter().any(|seed| self.machine.has_heard(now(), seed));
+        let reason = self.formation_guard.blocked_reason(&self.core, &self.machine);
+        if let Some(cause) = reason.filter(|_| is_alone) {
+            self.report_schedule.stop_seed_checks();
+            tracing::warn!(cause, "waiting to join or form a cluster");
+            print_waiting_to_join(&cause);
         }
     }
 
@@ -122,7 +136,8 @@ impl Gossiper {
 
     /// Notifies waiting callers if no seed can ever admit this node.
     pub(super) fn handle_refused_handshake(&self) {
-        if self.machine.phase() != Phase::Joining {
+        // A directory also lists the addresses of dead processes, which others may now use.
+        if self.machine.phase() != Phase::Joining || self.formation_guard.has_directory() {
             return;
         }
         let progress = self.machine.explain(now()).joining;
@@ -137,6 +152,9 @@ impl Gossiper {
     /// Tells the state machine whether authentication failures or this node's configuration prevent
     /// contact with the seeds.
     pub(super) fn update_authentication(&mut self, now: Instant) {
+        if self.formation_guard.has_directory() {
+            return;
+        }
         let has_auth_failure = fails_authentication(&self.core, &self.machine);
         let is_misconfigured =
             has_auth_failure.is_none() && is_ignored_by_all_seeds(&self.core, &self.machine);

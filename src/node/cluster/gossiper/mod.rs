@@ -20,6 +20,7 @@ use crate::membership::event::StopCause;
 use crate::membership::machine::{Membership, Phase};
 use crate::membership::member::{Member, MemberStatus};
 use crate::membership::pdu::{self, MembershipPdu};
+use crate::membership::succession_pdu::SuccessionPdu;
 use crate::node::clock::{now, sleep_until};
 use crate::node::cluster::TaskChannels;
 use crate::node::cluster::address_check::PendingJoiners;
@@ -93,9 +94,10 @@ impl Gossiper {
         let GossiperParts { machine, channels, founding } = parts;
         let events = core.observers.events();
         let quarantines = PendingQuarantines::new(core.settings.cluster.quarantine_left_after);
-        let failover =
-            FailoverDriver::new(&core, Arc::clone(&channels.failover), channels.view.subscribe());
-        let tie_breaker = TieBreaker::new(&core);
+        let succession = || Arc::clone(&channels.succession);
+        let handle = Arc::clone(&channels.failover);
+        let failover = FailoverDriver::new(&core, handle, succession(), channels.view.subscribe());
+        let tie_breaker = TieBreaker::new(&core, succession());
         let formation_guard = FormationGuard::new(&core, &machine);
         Self {
             core,
@@ -126,6 +128,7 @@ impl Gossiper {
     pub(crate) async fn run(mut self) {
         let core = Arc::clone(&self.core);
         let inbox = Arc::clone(&self.channels.inbox);
+        let succession = Arc::clone(&self.channels.succession);
         let phase = self.machine.phase();
         let detection_time = self.machine.detection_time();
         tracing::info!(local = %self.machine.own(), ?phase, ?detection_time, "membership started");
@@ -134,7 +137,9 @@ impl Gossiper {
             self.formation_guard.poll(&core, &mut self.machine);
             self.flush_output();
             self.tie_breaker.poll(&core, &mut self.machine);
-            self.formation_guard.release_if_last(&core, &self.machine);
+            if self.formation_guard.release_if_last(&core, &self.machine) {
+                self.failover.release_anchor();
+            }
             self.failover.set_cluster_lease(self.formation_guard.cluster_lease(&self.machine));
             self.dial_back.poll(&core, &self.machine);
             let deadline = self.next_deadline();
@@ -167,6 +172,7 @@ impl Gossiper {
                 }
                 () = self.dial_back.finish_dial(&core) => {}
                 () = inbox.arrived() => self.read_inbox(),
+                () = succession.inbox.arrived() => self.read_succession_pdu(),
                 () = sleep_until(deadline) => {}
             }
             self.handle_timers();
@@ -260,6 +266,22 @@ impl Gossiper {
                     }
                 }
             }
+        }
+    }
+
+    fn read_succession_pdu(&mut self) {
+        let succession = &self.channels.succession;
+        let Some((from, bytes)) = succession.inbox.pop() else { return };
+        match SuccessionPdu::decode(&bytes) {
+            Some(SuccessionPdu::Losses(pdu)) => self.machine.handle_loss_pdu(now(), &from, pdu),
+            Some(SuccessionPdu::BreakTie { request, name, holder }) => {
+                let from = from.address().clone();
+                succession.handle_tie_request(&self.core, from, request, (name, holder));
+            }
+            Some(SuccessionPdu::TieResult { request, is_won }) => {
+                succession.handle_tie_result(request, is_won);
+            }
+            None => tracing::debug!(peer = %from, "cannot decode a message about succession"),
         }
     }
 

@@ -12,7 +12,9 @@ use crate::membership::gossip::Gossip;
 use crate::membership::machine::{Phase, Transmit};
 use crate::membership::member::MemberStatus;
 use crate::membership::pdu::{self, MembershipPdu};
+use crate::membership::succession_pdu::SuccessionPdu;
 use crate::node::clock::now;
+use crate::node::cluster::succession;
 use crate::node::cluster::view::{EventSummary, OwnMembership, downed_member};
 use crate::node::observers::log_error;
 use crate::node::shutdown;
@@ -30,6 +32,9 @@ impl Gossiper {
         }
         while let Some(transmit) = self.machine.poll_transmit() {
             self.transmit(&transmit);
+        }
+        while let Some((to, pdu)) = self.machine.poll_loss_pdu() {
+            succession::send(&self.core, &to, &SuccessionPdu::Losses(pdu));
         }
         if self.machine.poll_futile_order()
             && self
@@ -124,6 +129,8 @@ impl Gossiper {
             other_cluster_formed_at: self.machine.last_stray_formed(now()),
             lost: lost.max(self.machine.last_unwarned()),
             standing: self.failover.standing().clone(),
+            awaits_roster: self.failover.awaits_roster(&self.machine),
+            is_exit_known: self.machine.is_exit_known(),
             was_removed_first: self.is_end_confirmed,
         };
         let summary = EventSummary::new(events, self.machine.own());

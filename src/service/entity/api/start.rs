@@ -170,12 +170,13 @@ impl KindOptions {
             spawn_delivery(&core, kind, &runtime, stopped.clone());
         }
         if let Some(lease) = lease {
+            let lease = core.lease_client(Arc::new(lease));
             let monitor = standby::Monitor {
                 core,
                 cluster: kinds.cluster.clone(),
                 kind: Arc::clone(kind),
                 runtime: Arc::clone(&runtime),
-                lease: Arc::new(lease),
+                lease,
             };
             monitor.spawn(stopped);
         }

@@ -226,7 +226,9 @@ impl Kind {
                 format!("until one of their hosts is Up: {}", list(&Vec::from_iter(hosts)));
             return Some(waiting(reason).caused_by(Code::MemberNotUp));
         }
-        if !cluster.view().borrow().may_run_exclusive_work() {
+        let view = cluster.view().borrow().clone();
+        let awaits_roster = view.awaits_roster && view.is_in_good_standing();
+        if !awaits_roster && !view.may_run_exclusive_work() {
             // Other members, if any are reachable, may have more accurate information.
             let status =
                 if state.self_member().is_some() { "may be downed" } else { "is not in a cluster" };
@@ -241,6 +243,9 @@ impl Kind {
             return Some(waiting(
                 "for a few seconds, because a former member may still be running them".to_owned(),
             ));
+        }
+        if awaits_roster {
+            return Some(waiting("until the members have agreed on a roster".to_owned()));
         }
         let coordinator =
             not_running_reason(core, &format!("{INTERNAL_SINGLETON_PREFIX}{}", self.name))?;

@@ -25,9 +25,11 @@ use super::kind::{Kind, LeaseStatus};
 use super::service::StoreCheck;
 use crate::diagnostic::{Code, Diagnostic, Subject};
 use crate::event::OneLine;
-use crate::lease::{Holder, Lease, Taken};
+use crate::lease::{Holder, LeaseClient, RETRY_INTERVAL, Taken};
+use crate::membership::ClusterId;
 use crate::node::RemoteRef;
 use crate::node::cluster::Cluster;
+use crate::node::cluster::directory_status::DirectoryStatus;
 use crate::node::core::Core;
 use crate::service::entity::ids::STORE_CHECK_PATH;
 use crate::service::entity::runtime::EntityRuntime;
@@ -39,7 +41,7 @@ pub(crate) struct Monitor {
     pub(crate) cluster: Cluster,
     pub(crate) kind: Arc<Kind>,
     pub(crate) runtime: Arc<EntityRuntime>,
-    pub(crate) lease: Arc<dyn Lease>,
+    pub(crate) lease: LeaseClient,
 }
 
 /// The details of the lease at this host's last successful renewal.
@@ -96,15 +98,27 @@ impl Monitor {
             if Instant::now() < renew_at && self.kind.lease_status() != LeaseStatus::Unknown {
                 continue;
             }
-            renew_at = Instant::now() + CHECK_INTERVAL;
-            let holder = Holder::shared(&self.lease, &name, &format!("cluster {cluster}"));
+            renew_at = self.lease.next_tick(CHECK_INTERVAL);
+            let holder = Holder::shared(&self.lease, &name, &self.holder_name(cluster));
             // Without an answer, keep the current lease status. The data stays safe even if the
             // lease expires.
             let Some(status) = self.take_leases(&holder, &mut is_owner).await else {
+                renew_at = self.lease.next_tick(RETRY_INTERVAL);
                 continue;
             };
             *held = (status == LeaseStatus::Held).then_some(HeldLease { holder, is_last_host });
             self.kind.set_lease_status(&self.core, &local, status);
+        }
+    }
+
+    /// Returns the name under which all hosts hold the lease. Only one cluster of a directory runs
+    /// entities at a time, so its clusters share a name, and a successor need not wait.
+    fn holder_name(&self, cluster: ClusterId) -> String {
+        match self.core.slots.get::<DirectoryStatus>() {
+            Some(directory) => {
+                format!("system {} of {:032x}", self.core.address().system(), directory.id)
+            }
+            None => format!("cluster {cluster}"),
         }
     }
 

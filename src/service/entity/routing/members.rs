@@ -15,6 +15,8 @@ pub(crate) struct Members {
     /// The members, or with a roster, the seats.
     pub(crate) view: View,
     pub(crate) standing: Standing,
+    /// Whether this node is missing from the view only until the first roster is active.
+    pub(crate) awaits_roster: bool,
 }
 
 impl Members {
@@ -56,7 +58,8 @@ impl Members {
             newcomers: nodes.iter().copied().filter(is_newcomer).cloned().collect(),
             ..View::default()
         };
-        Self { view, standing: cluster.standing.clone() }
+        let awaits_roster = cluster.awaits_roster && cluster.is_in_good_standing();
+        Self { view, standing: cluster.standing.clone(), awaits_roster }
     }
 }
 

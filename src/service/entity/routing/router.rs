@@ -36,6 +36,8 @@ pub(crate) struct Router {
     pub(crate) is_wanted: AtomicBool,
     /// Whether the routes have ever had a host.
     pub(crate) has_had_hosts: AtomicBool,
+    /// Whether this node will become the first host as soon as the roster is active.
+    pub(crate) expects_local_host: AtomicBool,
     /// The number of idempotent asks from this node that have ended with an unknown outcome.
     pub(crate) unknown_outcomes: AtomicU64,
     /// The entities that this node observes.
@@ -56,6 +58,7 @@ impl Router {
             changes: watch::Sender::default(),
             is_wanted: AtomicBool::new(false),
             has_had_hosts: AtomicBool::new(false),
+            expects_local_host: AtomicBool::new(false),
             unknown_outcomes: AtomicU64::new(0),
             feeds: Arc::default(),
             runtime: Mutex::default(),
@@ -69,10 +72,12 @@ impl Router {
     }
 
     /// Returns whether a node that has just started may learn of a host: it has not heard from its
-    /// cluster yet, or a host has published its status since the routes were last updated.
+    /// cluster yet, is about to become a host itself, or a host has published its status since the
+    /// routes were last updated.
     pub(crate) fn expects_first_host(&self, core: &Core) -> bool {
         let is_host = |entry: &Arc<Entry>| HostStatus::read(entry).is_some();
         FirstContact::is_imminent(core)
+            || self.expects_local_host.load(Ordering::Relaxed)
             || FirstContact::is_starting(core)
                 && !self.has_had_hosts.load(Ordering::Relaxed)
                 && self.states.entries(&self.state).iter().any(is_host)

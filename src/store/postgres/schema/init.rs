@@ -3,7 +3,7 @@
 use tokio_postgres::Row;
 
 use super::migrations::cancel_vacuums;
-use crate::store::identity::UNFINISHED_VERSION;
+use crate::store::identity::{Access, UNFINISHED_VERSION};
 use crate::store::postgres::connection::link::{Arg, Failure, Link};
 use crate::store::postgres::connection::settings::Target;
 use crate::store::postgres::reads::unescape;
@@ -26,7 +26,7 @@ impl Target {
         let link = self.connect().await.map_err(to_error)?;
         let exists = link.rows(self, TABLES_EXIST, &[]).await.map_err(to_error)?;
         let exists = exists.first().is_some_and(|row| row.get(0));
-        if self.is_read_only() {
+        if self.access != Access::ReadWrite {
             if !exists {
                 return Err(StoreError::NotFound { store: self.name.clone() });
             }
@@ -50,7 +50,7 @@ impl Target {
     async fn read_version(&self, link: &Link) -> Result<Result<About, StoreError>, Failure> {
         let mut metadata = link.rows(self, ABOUT, &[]).await?;
         if metadata.iter().any(is_first_version) {
-            if self.is_read_only() {
+            if self.access != Access::ReadWrite {
                 let reason = "the schema has version 1; upgrade it with `Store::connect` first";
                 return Ok(Err(self.error(reason)));
             }

@@ -100,6 +100,20 @@ const MIGRATIONS: &[Migration] = &[
         ),
         is_present: "to_regproc('tellwire.write_6') IS NOT NULL",
     },
+    Migration {
+        marker: "leases",
+        revision: 1,
+        tables: &[],
+        sql: include_str!("../leases.sql"),
+        is_present: "to_regproc('tellwire.take_7') IS NOT NULL",
+    },
+    Migration {
+        marker: "directory",
+        revision: 1,
+        tables: &[],
+        sql: include_str!("../directory.sql"),
+        is_present: "to_regclass('tellwire.nodes') IS NOT NULL",
+    },
 ];
 
 impl Target {

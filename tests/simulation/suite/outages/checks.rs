@@ -10,8 +10,7 @@ use tellwire::testkit::{Faults, World};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::known::KnownFailure;
-use super::{Findings, Settings};
+use super::Settings;
 use crate::suite::application::{Account, Command, Handler};
 use crate::suite::ledger::Ledger;
 use crate::suite::probes::{self, KEYS, Target};
@@ -19,9 +18,8 @@ use crate::suite::properties::Property;
 use crate::suite::workload::WAIT;
 use crate::suite::{HEALING_TIME, is_selected, logs};
 
-/// Runs the workload and the checks. A known failure ends the run early, and is noted in
-/// `findings`.
-pub(super) async fn run(world: &World, findings: &Findings) -> Result<(), BoxError> {
+/// Runs the workload and the checks.
+pub(super) async fn run(world: &World) -> Result<(), BoxError> {
     let _logs = logs::capture(world);
     let ledger = world.shared::<Ledger>();
     let mut tasks = JoinSet::new();
@@ -47,12 +45,7 @@ pub(super) async fn run(world: &World, findings: &Findings) -> Result<(), BoxErr
     let mut violations = ledger.violations();
     violations.retain(|property, _| applies(*property, world) && is_selected(*property));
     let Some((property, text)) = violations.pop_first() else { return Ok(()) };
-    let Some(known) = KnownFailure::of(property, world) else {
-        return Err(format!("{property:?} is violated: {text}").into());
-    };
-    tracing::info!(?known, text, "known failure");
-    findings.borrow_mut().entry(known).or_default().push(world.seed());
-    Ok(())
+    Err(format!("{property:?} is violated: {text}").into())
 }
 
 /// Returns whether tellwire promises a property under the settings and the faults of a run.
@@ -110,7 +103,7 @@ fn check_independence(world: &World, ledger: &Ledger) {
     let harmless = Faults::GROUP_OUTAGES | Faults::OUTSIDERS;
     let (target, gap) = ledger.longest_gap();
     if harmless.contains(world.scenario().faults())
-        && Settings::of(world.seed()) != Settings::Exclusive
+        && !matches!(Settings::of(world.seed()), Settings::Exclusive | Settings::Database)
         && gap > RECONNECT_TIME
     {
         ledger.violate(Property::Independence, format!("{target:?} did not answer for {gap:?}"));

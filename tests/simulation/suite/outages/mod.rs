@@ -2,15 +2,12 @@
 //! hold while those faults last. The variables of the [suite](super) apply.
 
 mod checks;
-mod known;
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use tellwire::testkit::cluster::Seeds;
 use tellwire::testkit::{Faults, Simulation};
 
-use self::known::KnownFailure;
 use super::{HEALING_TIME, application, logs};
 
 /// The settings of the hosts in a run.
@@ -18,47 +15,43 @@ use super::{HEALING_TIME, application, logs};
 enum Settings {
     Default,
     Exclusive,
+    /// The hosts have only the URL of their database.
+    Database,
     NamedDataCentre,
     /// The first host has turned failover off, so the cluster has no roster.
     OneWithoutFailover,
 }
 
-/// The seeds that have met each known failure.
-type Findings = RefCell<BTreeMap<KnownFailure, Vec<u64>>>;
-
 #[test]
 fn cluster_serves_while_faults_last() {
-    let findings = run(Seeds::from_environment(FAULT_GROUPS as u64).range());
-    for (failure, seeds) in findings {
-        eprintln!("known failure {failure:?}: seeds {seeds:?}");
-    }
+    run(Seeds::from_environment(FAULT_GROUPS as u64).range());
 }
 
-/// A fix must remove its entry from the list, so that the suite then requires the property.
+/// In these seeds, a joiner knows of no loss, only young members or only a joiner reach the
+/// database, an outsider reconnects first, a named data centre loses its first seed, and the only
+/// node with the database reaches only part of the cluster.
 #[test]
-fn known_failures_still_occur() {
-    for (failure, seed) in known::EXAMPLES {
-        let findings = run(seed..seed + 1);
-        assert!(findings.contains_key(&failure), "seed {seed} no longer shows {failure:?}");
-    }
+fn cluster_serves_in_rare_constellations() {
+    run([151, 54, 20, 156, 69, 26, 366]);
 }
 
-/// Runs the seeds, and returns their known failures. Panics after any other failure.
-fn run(seeds: std::ops::Range<u64>) -> BTreeMap<KnownFailure, Vec<u64>> {
+fn run(seeds: impl IntoIterator<Item = u64>) {
     logs::install();
-    let findings = Findings::default();
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for seed in seeds {
+        let uses_directory = Settings::of(seed) == Settings::Database;
+        groups.entry((seed % FAULT_GROUPS as u64, uses_directory)).or_default().push(seed);
+    }
     let mut failed = Vec::new();
-    for first in seeds.clone().take(FAULT_GROUPS) {
-        let seeds = (first..seeds.end).step_by(FAULT_GROUPS);
-        let test = async |world| checks::run(&world, &findings).await;
-        for failure in simulation(faults_of(first)).failures(seeds, test) {
+    for ((group, uses_directory), seeds) in groups {
+        let simulation = simulation(faults_of(group));
+        let simulation = if uses_directory { simulation.through_database() } else { simulation };
+        for failure in simulation.failures(seeds, async |world| checks::run(&world).await) {
             eprintln!("{:?}: {failure}\n", Settings::of(failure.seed()));
             failed.push(failure.seed());
         }
     }
-    let findings = findings.into_inner();
-    assert!(failed.is_empty(), "failed seeds: {failed:?}; known failures: {findings:?}");
-    findings
+    assert!(failed.is_empty(), "failed seeds: {failed:?}");
 }
 
 fn faults_of(seed: u64) -> Faults {
@@ -83,7 +76,7 @@ fn simulation(faults: Faults) -> Simulation {
             Settings::OneWithoutFailover if world.host() == Some(1) => {
                 builder.setting("failover.enabled", "false")?
             }
-            Settings::Default | Settings::OneWithoutFailover => builder,
+            Settings::Default | Settings::Database | Settings::OneWithoutFailover => builder,
         })
     })
 }
@@ -91,6 +84,7 @@ fn simulation(faults: Faults) -> Simulation {
 impl Settings {
     fn of(seed: u64) -> Self {
         match seed / FAULT_GROUPS as u64 % 10 {
+            0 | 7 => Self::Database,
             2 | 6 => Self::Exclusive,
             4 => Self::NamedDataCentre,
             8 => Self::OneWithoutFailover,

@@ -307,6 +307,7 @@ fn last_leaver_does_not_wait_for_members_that_said_goodbye() {
     assert_eq!(sim.phase(3), Phase::Exiting);
     sim.finish_handoffs();
     assert_eq!(sim.phase(3), Phase::Stopped(StopCause::Left));
+    assert!(sim.nodes[&3].has_left_last(), "the last member must release the cluster's leases");
     assert!(!sim.events_about(3, 1).contains(&"downed".to_owned()));
 }
 

@@ -107,6 +107,12 @@ impl Kind {
                 }
             }
             self.router.has_had_hosts.fetch_or(routes.has_hosts(), Ordering::Relaxed);
+            // After the wait, the status of this node needs another poll to reach the routes.
+            let expects = &self.router.expects_local_host;
+            let is_starting = members.awaits_roster
+                || expects.load(Ordering::Relaxed) && members.view.members.contains_key(local);
+            let is_first = hosting.hosted.is_some() && !routes.has_hosts();
+            expects.store(is_starting && is_first, Ordering::Relaxed);
             has_changed
         };
         if has_changed {

@@ -83,6 +83,14 @@ impl Target {
         fallback.ok_or_else(|| combine(failures))
     }
 
+    /// Returns the address of the last successful connection, unless it used a Unix socket.
+    pub(crate) fn last_address(&self) -> Option<SocketAddr> {
+        match (*self.settings.last_connected.lock())?.address {
+            Address::Tcp(address) => Some(address),
+            Address::Socket => None,
+        }
+    }
+
     /// Tries each address of a server, with a timeout for each.
     pub(super) async fn connect_to(
         &self,

@@ -1,0 +1,53 @@
+//! The directory of a shared store: the processes that find each other through the database.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use async_trait::async_trait;
+
+use super::StoreError;
+
+/// The table of processes. Requests are not retried, and do not wait for an outage to end.
+#[async_trait]
+pub(crate) trait Directory: Send + Sync + 'static {
+    /// Inserts or replaces the entry with the same key, and records the time by the server's clock.
+    async fn renew(&self, entry: Entry) -> Result<(), StoreError>;
+    async fn remove(&self, key: Vec<u8>) -> Result<(), StoreError>;
+    /// Returns entries of a system: members first, and otherwise in the order of their addresses.
+    async fn select(&self, system: &str, filter: Filter) -> Result<Vec<Entry>, StoreError>;
+    /// Returns the systems that have [running](Filter::Running) nodes, in order.
+    async fn systems(&self) -> Result<Vec<String>, StoreError>;
+    /// Deletes the entries of a system that were not renewed for [`STALE_AFTER`], except those with
+    /// the given addresses.
+    async fn remove_stale(&self, system: &str, except: Vec<String>) -> Result<(), StoreError>;
+    /// Returns the address at which this process reaches the server, if it uses TCP. Cached.
+    fn server_address(&self) -> Option<SocketAddr>;
+}
+
+/// A process in the directory.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Entry {
+    /// The public key, which identifies the process across its incarnations.
+    pub(crate) key: Vec<u8>,
+    pub(crate) system: String,
+    pub(crate) address: String,
+    /// The cluster of which the process is a member.
+    pub(crate) cluster: Option<String>,
+    pub(crate) is_client: bool,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) enum Filter {
+    /// Up to [`MAX_RUNNING`] nodes that have renewed within [`RUNNING_FOR`], without clients.
+    Running,
+    /// The processes with these keys.
+    Keys(Vec<Vec<u8>>),
+    /// For each of these addresses, the node that has renewed last.
+    Addresses(Vec<String>),
+}
+
+/// How long after a renewal a node counts as running: three intervals.
+pub(crate) const RUNNING_FOR: Duration = Duration::from_secs(15);
+/// The limit on seeds.
+pub(crate) const MAX_RUNNING: usize = 64;
+pub(crate) const STALE_AFTER: Duration = Duration::from_secs(10 * 60);

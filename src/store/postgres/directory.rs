@@ -1,0 +1,116 @@
+//! The directory in the table `tellwire.nodes`.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use tokio::sync::oneshot;
+use tokio_postgres::Row;
+
+use super::PostgresBackend;
+use super::connection::link::Arg;
+use super::writer::closed_error;
+use crate::store::directory::{Directory, Entry, Filter, MAX_RUNNING, RUNNING_FOR, STALE_AFTER};
+use crate::store::{StoreError, recv_from_thread};
+
+#[async_trait]
+impl Directory for Arc<PostgresBackend> {
+    async fn renew(&self, entry: Entry) -> Result<(), StoreError> {
+        let args = vec![
+            Arg::message(entry.key),
+            Arg::text(entry.system),
+            Arg::text(entry.address),
+            Arg::maybe_text(entry.cluster.as_deref()),
+            Arg::flag(entry.is_client),
+        ];
+        self.call_once(RENEW.to_owned(), args).await.map(drop)
+    }
+
+    async fn remove(&self, key: Vec<u8>) -> Result<(), StoreError> {
+        let sql = "DELETE FROM tellwire.nodes WHERE key = $1";
+        self.call_once(sql.to_owned(), vec![Arg::message(key)]).await.map(drop)
+    }
+
+    async fn select(&self, system: &str, filter: Filter) -> Result<Vec<Entry>, StoreError> {
+        let mut args = vec![Arg::text(system)];
+        let own = "FROM tellwire.nodes WHERE system = $1";
+        let sql = match filter {
+            Filter::Running => {
+                format!("SELECT {COLUMNS} {own} AND {} {ORDER} LIMIT {MAX_RUNNING}", is_running())
+            }
+            Filter::Keys(keys) => {
+                args.push(Arg::messages(keys));
+                format!("SELECT {COLUMNS} {own} AND key = ANY($2) {ORDER}")
+            }
+            Filter::Addresses(addresses) => {
+                args.push(Arg::texts(addresses));
+                format!(
+                    "SELECT {COLUMNS} FROM (SELECT DISTINCT ON (address) * {own} \
+                     AND address = ANY($2) ORDER BY address, {AGE}) latest {ORDER}"
+                )
+            }
+        };
+        Ok(self.call_once(sql, args).await?.iter().map(parse_entry).collect())
+    }
+
+    async fn systems(&self) -> Result<Vec<String>, StoreError> {
+        let sql = format!(
+            "SELECT DISTINCT system COLLATE \"C\" FROM tellwire.nodes WHERE {} ORDER BY 1",
+            is_running()
+        );
+        Ok(self.call_once(sql, Vec::new()).await?.iter().map(|row| row.get(0)).collect())
+    }
+
+    async fn remove_stale(&self, system: &str, except: Vec<String>) -> Result<(), StoreError> {
+        let sql = format!(
+            "DELETE FROM tellwire.nodes WHERE key IN (SELECT key FROM tellwire.nodes \
+             WHERE system = $1 AND {AGE} > {} AND address <> ALL($2) FOR UPDATE SKIP LOCKED)",
+            STALE_AFTER.as_secs()
+        );
+        self.call_once(sql, vec![Arg::text(system), Arg::texts(except)]).await.map(drop)
+    }
+
+    fn server_address(&self) -> Option<SocketAddr> {
+        self.target.last_address()
+    }
+}
+
+impl PostgresBackend {
+    /// Runs a query on the store's thread, without retrying.
+    async fn call_once(
+        self: &Arc<Self>,
+        sql: String,
+        args: Vec<Arg>,
+    ) -> Result<Vec<Row>, StoreError> {
+        let (sender, receiver) = oneshot::channel();
+        let backend = Arc::clone(self);
+        self.runtime.spawn(async move {
+            let rows = backend.lease_rows(&sql, &args).await;
+            drop(sender.send(rows.map_err(|failure| backend.target.error(failure.reason()))));
+        });
+        recv_from_thread(receiver).await.unwrap_or_else(|| Err(closed_error(self)))
+    }
+}
+
+fn is_running() -> String {
+    format!("NOT is_client AND {AGE} <= {}", RUNNING_FOR.as_secs())
+}
+
+fn parse_entry(row: &Row) -> Entry {
+    Entry {
+        key: row.get(0),
+        system: row.get(1),
+        address: row.get(2),
+        cluster: row.get(3),
+        is_client: row.get(4),
+    }
+}
+
+const COLUMNS: &str = "key, system, address, cluster, is_client";
+const ORDER: &str = "ORDER BY cluster IS NULL, address COLLATE \"C\", key";
+/// The seconds since a row's renewal. A time in the future, as after a step of the server's clock,
+/// must not keep the row of a dead process fresh.
+const AGE: &str = "abs(extract(epoch FROM clock_timestamp() - renewed))";
+const RENEW: &str = "INSERT INTO tellwire.nodes (key, system, address, cluster, is_client, renewed) \
+    VALUES ($1, $2, $3, $4, $5, clock_timestamp()) ON CONFLICT (key) DO UPDATE \
+    SET system = $2, address = $3, cluster = $4, is_client = $5, renewed = excluded.renewed";
