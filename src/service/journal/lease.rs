@@ -18,7 +18,7 @@ use super::receive::JournalReceiver;
 use super::records::lost_record_message;
 use super::source::{Scheduler, Source};
 use super::status::DeliveryStatus;
-use crate::lease::Holder;
+use crate::lease::{Held, Holder};
 use crate::membership::Phase;
 use crate::node::core::Core;
 use crate::store::{RecordStamp, Store, StoreError, WriteOp};
@@ -68,7 +68,12 @@ impl FollowerLease {
             let status = Arc::clone(&source.status);
             tokio::select! { biased;
                 () = self.holder.renew_until_lost(held) => continue,
-                () = self.wait_until_forgotten() => return,
+                () = self.wait_until_unregistered() => {
+                    if self.was_forgotten(held).await {
+                        return;
+                    }
+                    continue;
+                }
                 () = self.wait_until_stranded(&status) => {}
                 // Last, so that a busy scheduler cannot starve the renewal.
                 () = scheduler.run(source) => return,
@@ -102,9 +107,34 @@ impl FollowerLease {
         drop(self.holder.release().await);
     }
 
-    /// Waits until the follower's offset is deleted from the store, which happens if any node calls
-    /// `forget`.
-    async fn wait_until_forgotten(&self) {
+    /// Returns whether the follower's offset is missing because a node has called `forget`. A
+    /// restore that loses the registration also loses the lease, which was acquired just before.
+    async fn was_forgotten(&self, held: Held) -> bool {
+        if self.core.tasks.cancel.is_cancelled() {
+            return true;
+        }
+        let renewed = loop {
+            match self.holder.try_acquire().await {
+                Ok(renewed) => break renewed,
+                Err(_) => sleep(POLL_INTERVAL).await,
+            }
+        };
+        let was_forgotten = renewed.is_some_and(|renewed| renewed.token == held.token);
+        let (journal, follower) = (&*self.journal, &*self.follower);
+        if was_forgotten {
+            tracing::info!(journal, follower, "follower was removed; delivery ends");
+        } else {
+            tracing::warn!(
+                journal,
+                follower,
+                "the database has lost a follower; registering it again"
+            );
+        }
+        was_forgotten
+    }
+
+    /// Waits until the follower's offset is missing from the store.
+    async fn wait_until_unregistered(&self) {
         loop {
             sleep(POLL_INTERVAL).await;
             let store = self.store.clone();

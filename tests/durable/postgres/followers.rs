@@ -334,6 +334,26 @@ async fn standby_takes_over_follower_when_active_node_dies() {
 }
 
 #[tokio::test]
+async fn follower_continues_after_the_database_has_lost_its_registration() {
+    let Some(url) = database() else { return };
+    let (node, journal) = numbers(&url).await;
+    node.spawn("/user/listener", async |_: u64, _: &mut Context| {}).unwrap();
+    let follower = journal.follow(&node.resolve("/user/listener").unwrap()).start().unwrap();
+    assert!(follower.when_confirmed(journal.append(&1).await.unwrap()).await);
+    // The follower renews its lease just before it checks its registration, so the restore must
+    // come between the two. The trigger causes it as the renewal commits.
+    let sql = |statement| server().unwrap().run(&url, statement).unwrap();
+    sql("CREATE FUNCTION public.restore() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
+         DELETE FROM tellwire.confirmed; DELETE FROM tellwire.leases; RETURN NULL; END $$; \
+         CREATE TRIGGER restore AFTER UPDATE ON tellwire.leases \
+         FOR EACH ROW EXECUTE FUNCTION public.restore()");
+    until("the restore", || sql("SELECT count(*) FROM tellwire.confirmed") == "0").await;
+    sql("DROP TRIGGER restore ON tellwire.leases");
+    until("the registration", || sql("SELECT count(*) FROM tellwire.confirmed") == "1").await;
+    assert!(follower.when_confirmed(journal.append(&2).await.unwrap()).await);
+}
+
+#[tokio::test]
 async fn idle_node_releases_follower_lease_on_shutdown() {
     let Some(url) = database() else { return };
     let (node, journal) = numbers(&url).await;
