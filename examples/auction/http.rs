@@ -26,7 +26,7 @@ struct Paging {
     after: Option<String>,
 }
 
-pub(crate) fn router(node: Node, journal: Option<Journal<Event>>) -> Router {
+pub(crate) fn router(node: Node, journal: Journal<Event>) -> Router {
     Router::new()
         .route("/auctions", routing::get(list))
         .route("/auctions/{item}", routing::get(get).put(open).post(bid))
@@ -124,13 +124,10 @@ async fn live(node: State<Node>, item: Path<String>) -> Response {
 }
 
 /// Streams the past and future events of all auctions.
-async fn events(State(journal): State<Option<Journal<Event>>>, headers: HeaderMap) -> Response {
+async fn events(State(journal): State<Journal<Event>>, headers: HeaderMap) -> Response {
     let last = headers.get("last-event-id").map_or(Some(0), |id| id.to_str().ok()?.parse().ok());
     let Some(from) = last.and_then(|last: u64| last.checked_add(1)) else {
         return error(StatusCode::BAD_REQUEST, "Last-Event-ID must be the number of an event");
-    };
-    let Some(journal) = journal else {
-        return error(StatusCode::NOT_IMPLEMENTED, "events require a node with a store");
     };
     let records = journal.tail(from).err_into::<BoxError>();
     let events = records.and_then(|record| async move {

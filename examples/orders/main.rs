@@ -3,8 +3,7 @@
 //! `docs/guides/tasks.md` and `docs/guides/reading.md` explain the parts.
 //!
 //! ```text
-//! export ORDERS_LISTEN=tcp://127.0.0.1:2551 ORDERS_SEEDS=tcp://127.0.0.1:2551
-//! cargo run --features tutorial --example orders -- 127.0.0.1:8081 orders.db
+//! cargo run --features tutorial --example orders -- 127.0.0.1:8081 file:orders.db
 //! curl 127.0.0.1:8081/stock/tea -H 'Idempotency-Key: a' -d 'quantity=5&cents=250'
 //! curl 127.0.0.1:8081/orders/1 -H 'Idempotency-Key: b' -d 'item=tea&quantity=2&card=valid'
 //! curl 127.0.0.1:8081/orders/1
@@ -30,21 +29,12 @@ use crate::provider::Provider;
 async fn main() -> Result<ShutdownReport, BoxError> {
     tracing_subscriber::fmt::init();
     let arguments: Vec<_> = std::env::args().collect();
-    let [_, http_address, location] = &arguments[..] else {
-        return Err("usage: orders HTTP_ADDRESS (FILE | URL)".into());
+    let [_, http_address, url] = &arguments[..] else {
+        return Err("usage: orders HTTP_ADDRESS DATABASE_URL".into());
     };
     let listener = TcpListener::bind(http_address).await?;
-    let mut builder = Node::builder("Orders").from_env("ORDERS")?;
-    let store = if location.contains("://") {
-        let database = Store::connect(location).await?;
-        builder = builder.lease(database.leases());
-        database
-    } else {
-        Store::open(location)?
-    };
-
-    let node = builder.start().await?;
-    shop::start(&node, &store, Provider::default().into())?;
+    let node = Node::builder("Orders").database(url).from_env("ORDERS")?.start().await?;
+    shop::start(&node, &node.store()?, Provider::default().into())?;
     // The shutdown does not wait for the server, because a browser keeps its event stream open.
     tokio::spawn(axum::serve(listener, http::router(node.clone())).into_future());
     Ok(node.run_until_signal(Duration::from_secs(20)).await)

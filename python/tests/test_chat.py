@@ -52,14 +52,13 @@ def generated(workers: list[Program], text: str) -> tuple[Program, int]:
 
 
 def test_chat_example_survives_closed_tabs_and_killed_processes(
-    programs: Programs, request: pytest.FixtureRequest
+    postgres: Postgres, programs: Programs, request: pytest.FixtureRequest
 ) -> None:
     download_model()
-    first_port = free_ports(5)
-    seeds = [f"tcp://127.0.0.1:{first_port + number}" for number in range(3)]
-    env = {"PYTHONPATH": EXAMPLE, "CHAT_SEEDS": ",".join(seeds), "OPENBLAS_NUM_THREADS": "1"}
-    workers = [programs.tellwire("run", "worker:node", CHAT_LISTEN=seed, **env) for seed in seeds]
-    port, doomed_port = first_port + 3, first_port + 4
+    env = {"PYTHONPATH": EXAMPLE, "CHAT_DATABASE": postgres.url, "OPENBLAS_NUM_THREADS": "1"}
+    workers = [programs.tellwire("run", "worker:node", **env) for _ in range(3)]
+    port = free_ports(2)
+    doomed_port = port + 1
     uvicorn = (sys.executable, "-m", "uvicorn", "web:app", "--port")
     web = programs.run(*uvicorn, str(port), "--workers", "2", **env)
     request.addfinalizer(lambda: os.killpg(web.process.pid, signal.SIGKILL))
@@ -126,21 +125,11 @@ def test_conversation_survives_crashes_and_is_charged_once(
     postgres: Postgres, programs: Programs
 ) -> None:
     download_model()
-    port = free_ports(4)
-    seeds = [f"tcp://127.0.0.1:{port + number}" for number in (1, 2, 3)]
-    env = {
-        "PYTHONPATH": EXAMPLE,
-        "CHAT_SEEDS": ",".join(seeds),
-        "CHAT_DATABASE": postgres.url,
-        "OPENBLAS_NUM_THREADS": "1",
-    }
-    # These members keep the majority, so that the only host and the only worker can be killed.
-    member = "import tellwire; tellwire.Node('Chat', env='CHAT').run()"
-    for seed in seeds:
-        programs.run(sys.executable, "-c", member, CHAT_LISTEN=seed, **env)
+    port = free_ports(1)
+    env = {"PYTHONPATH": EXAMPLE, "CHAT_DATABASE": postgres.url, "OPENBLAS_NUM_THREADS": "1"}
 
     def start(name: str) -> Program:
-        program = programs.tellwire("run", f"{name}:node", CHAT_LISTEN="tcp://127.0.0.1:0", **env)
+        program = programs.tellwire("run", f"{name}:node", **env)
         program.line("is up", 180)
         return program
 

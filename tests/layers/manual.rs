@@ -59,13 +59,7 @@ fn every_page_is_included_in_the_doctests() {
 /// doctests.
 #[test]
 fn tutorial_listings_equal_the_example() {
-    let mut listings = Page::read(&root().join("docs/tutorial.md")).ignored_examples;
-    // The last listing replaces two lines of `main.rs`, to add PostgreSQL.
-    let replacement = listings.pop().unwrap();
-    let main = listings.last_mut().unwrap();
-    let start = main.find("    let builder =").unwrap();
-    let length: usize = main[start..].split_inclusive('\n').take(2).map(str::len).sum();
-    main.replace_range(start..start + length, &replacement);
+    let listings = Page::read(&root().join("docs/tutorial.md")).ignored_examples;
     let files = ["auction.rs", "http.rs", "main.rs"];
     assert_eq!(listings.len(), files.len());
     for (listing, file) in listings.iter().zip(files) {

@@ -4,12 +4,12 @@ use serde_json::{Value, json};
 use tellwire::testkit::Postgres;
 use tempfile::TempDir;
 
-use crate::tutorial::{Cluster, attributes, wait_for};
+use crate::tutorial::{Cluster, attributes, file_url, wait_for};
 
 #[test]
 fn file_backed_orders_take_effect_once_across_restart() {
     let directory = tempfile::tempdir().unwrap();
-    check_orders(directory.path().join("orders.db").to_str().unwrap());
+    check_orders(&file_url(&directory));
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn stream_follows_several_orders_and_does_not_block_shutdown() {
 
 fn check_orders(store: &str) {
     let mut shop = Cluster::of("orders");
-    shop.start(0, Some(store));
+    shop.start(0, store);
     let cart = "item=tea&quantity=2&card=valid";
     let restock_and_order = |shop: &Cluster| {
         let delivery = shop.post_with_key("/stock/tea", "a", "quantity=5&cents=250");
@@ -101,7 +101,7 @@ fn check_orders(store: &str) {
     assert_eq!(shop.post_with_key("/orders/2", "e", "item=tea&quantity=1&card=slow").0, 202);
     wait_for_stock(&shop, 2);
     shop.kill(0);
-    shop.start(0, Some(store));
+    shop.start(0, store);
     restock_and_order(&shop);
     wait_for_status(&shop, "2", "timed_out");
     assert_eq!(listed(&shop, "?status=timed_out"), ["2"]);
@@ -112,7 +112,7 @@ fn check_orders(store: &str) {
 fn stocked_shop() -> (TempDir, Cluster) {
     let directory = tempfile::tempdir().unwrap();
     let mut shop = Cluster::of("orders");
-    shop.start(0, directory.path().join("orders.db").to_str());
+    shop.start(0, &file_url(&directory));
     assert_eq!(shop.post_with_key("/stock/tea", "a", "quantity=5&cents=250").0, 200);
     (directory, shop)
 }

@@ -16,50 +16,39 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 use tellwire::testkit::Postgres;
-use tempfile::NamedTempFile;
+use tempfile::{NamedTempFile, TempDir};
 use tokio::net::TcpSocket;
 
 use self::client::{EventStream, Response, exchange, request};
 use crate::{TIMEOUT, kill, program};
 
 #[test]
-fn file_backed_auctions_are_unavailable_until_node_restarts() {
+fn file_backed_auctions_survive_a_crash() {
     let directory = tempfile::tempdir().unwrap();
-    let file = directory.path().join("auctions.db");
-    let store = file.to_str();
+    let url = file_url(&directory);
     let mut cluster = Cluster::new();
-    cluster.start(0, store);
-    cluster.wait_for_members(0, 1);
+    cluster.start(0, &url);
     cluster.open(0, "lamp", 3_600);
     assert_eq!(best_bid(&cluster.bid_until_answered(0, "lamp", "ada", 100)), ("ada", 100));
     assert_eq!(cluster.bid(0, "lamp", "bob", 90).unwrap().status, 409);
 
-    cluster.start(1, None);
-    cluster.start(2, None);
-    cluster.wait_for_members(1, 3);
-    cluster.wait_for_members(2, 3);
-    let mut live = cluster.stream(2, "/auctions/lamp/live");
+    let mut live = cluster.stream(0, "/auctions/lamp/live");
     live.until(|lot| lot["bids"][0]["amount"] == 100);
-    let lamp = cluster.bid_until_answered(1, "lamp", "bob", 120);
+    cluster.bid_until_answered(0, "lamp", "bob", 120);
     live.until(|lot| lot["bids"][1]["amount"] == 120);
-    assert!(cluster.page(2, "/auctions").contains("<p>lamp: 120\n"));
-    assert_eq!(lamp["host"], cluster.address(0));
-    assert_eq!(cluster.request(1, "GET", "/events", "").unwrap().status, 501);
+    assert!(cluster.page(0, "/auctions").contains("<p>lamp: 120\n"));
 
     cluster.kill(0);
-    let response = cluster.request(2, "GET", "/auctions/lamp", "").unwrap();
-    assert!([503, 504].contains(&response.status), "{response:?}");
-
-    cluster.start(0, store);
-    assert_eq!(best_bid(&cluster.get(2, "lamp")), ("bob", 120));
+    cluster.start(0, &url);
+    assert_eq!(best_bid(&cluster.get(0, "lamp")), ("bob", 120));
 }
 
 #[test]
 fn late_bid_extends_auction_which_closes_after_restart() {
     let directory = tempfile::tempdir().unwrap();
-    let file = directory.path().join("auctions.db");
+    let url = file_url(&directory);
     let mut cluster = Cluster::new();
-    cluster.start(0, file.to_str());
+    cluster.start(0, &url);
     cluster.open(0, "other", 3_600);
     // On a slow machine, an auction can end before the bid arrives.
     let mut items = (0..).map(|number| format!("vase-{number}"));
@@ -73,7 +62,7 @@ fn late_bid_extends_auction_which_closes_after_restart() {
 
     cluster.kill(0);
     wait_for("the deadline", || (now() >= deadline).then_some(()));
-    cluster.start(0, file.to_str());
+    cluster.start(0, &url);
     cluster.wait_for_members(0, 1);
 
     cluster.stream(0, &format!("/auctions/{item}/live")).until(|lot| lot["closed"] == true);
@@ -104,7 +93,7 @@ fn late_bid_extends_auction_which_closes_after_restart() {
 fn bid_with_repeated_idempotency_key_gets_first_reply() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::new();
-    cluster.start(0, directory.path().join("auctions.db").to_str());
+    cluster.start(0, &file_url(&directory));
     cluster.open(0, "lamp", 3_600);
     let bid = |key, form| cluster.post_with_key("/auctions/lamp", key, form);
     assert_eq!(best_bid(&bid("a", "bidder=ada&amount=100").1), ("ada", 100));
@@ -118,7 +107,7 @@ fn bid_with_repeated_idempotency_key_gets_first_reply() {
 fn list_pages_through_auctions_by_deadline_and_escapes_items() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::new();
-    cluster.start(0, directory.path().join("auctions.db").to_str());
+    cluster.start(0, &file_url(&directory));
     cluster.open(0, "%3Cb%3E%26", u32::MAX);
     for hours in 1..=20 {
         cluster.open(0, &hours.to_string(), hours * 3_600);
@@ -135,7 +124,7 @@ fn list_pages_through_auctions_by_deadline_and_escapes_items() {
 fn invalid_requests_are_client_errors() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::new();
-    cluster.start(0, directory.path().join("auctions.db").to_str());
+    cluster.start(0, &file_url(&directory));
     cluster.open(0, "lamp", u32::MAX);
     let long_item = "x".repeat(513);
     let long_bidder = format!("bidder={}&amount=1", "x".repeat(65));
@@ -174,7 +163,7 @@ fn postgres_backed_auctions_fail_over_when_node_is_killed() {
     let url = server.database().unwrap();
     let mut cluster = Cluster::new();
     for node in 0..NODES {
-        cluster.start(node, Some(&url));
+        cluster.start(node, &url);
     }
     cluster.wait_for_members(0, NODES);
     let items: Vec<_> = (0..30).map(|number| format!("item-{number}")).collect();
@@ -213,9 +202,13 @@ fn postgres_backed_auctions_fail_over_when_node_is_killed() {
     assert_eq!(best_bid(&cluster.bid_until_answered(survivor, item, "bob", 200)), ("bob", 200));
 
     cluster.wait_for_members(survivor, NODES - 1);
-    cluster.start(host, Some(&url));
+    cluster.start(host, &url);
     cluster.wait_for_members(survivor, NODES);
     assert_eq!(best_bid(&cluster.get(host, item)), ("bob", 200));
+}
+
+pub(crate) fn file_url(directory: &TempDir) -> String {
+    format!("file:{}", directory.path().join("store.db").display())
 }
 
 /// Returns the bidder and the amount of the highest bid.
@@ -265,15 +258,14 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn start(&mut self, node: usize, store: Option<&str>) {
-        let seeds: Vec<_> = self.nodes.iter().map(Node::endpoint).collect();
+    pub(crate) fn start(&mut self, node: usize, url: &str) {
         let node = &mut self.nodes[node];
         let prefix = self.example.to_uppercase();
         let child = Command::new(program(self.example))
             .arg(node.http_port.address().to_string())
-            .args(store)
-            .env(format!("{prefix}_LISTEN"), node.endpoint())
-            .env(format!("{prefix}_SEEDS"), seeds.join(","))
+            .arg(url)
+            // A known port lets the test tell which process hosts an entity.
+            .env(format!("{prefix}_LISTEN"), node.cluster_port.address().to_string())
             .env(format!("{prefix}_PRESET"), "local")
             .envs(self.settings.iter().copied())
             .stdout(File::options().append(true).open(&self.log).unwrap())
@@ -319,7 +311,7 @@ impl Cluster {
     }
 
     fn address(&self, node: usize) -> String {
-        format!("tcp://Auction@{}", self.nodes[node].cluster_port.address())
+        format!("tls://Auction@{}", self.nodes[node].cluster_port.address())
     }
 
     /// Returns the node that hosts an item, unless the item is moving.
@@ -393,12 +385,6 @@ impl Drop for Cluster {
             let lines: Vec<_> = log.lines().collect();
             eprintln!("{}", lines[lines.len().saturating_sub(40)..].join("\n"));
         }
-    }
-}
-
-impl Node {
-    fn endpoint(&self) -> String {
-        format!("tcp://{}", self.cluster_port.address())
     }
 }
 

@@ -12,9 +12,8 @@ from messages import Budget, Conversation, Exchange, Prompt, Question, Stop, Tok
 import tellwire
 from tellwire import EntityContext, Err, GaveUp, Ok, Refuse, Result
 
-STORE = os.environ.get("CHAT_DATABASE", "chat.db")
 MAX_EXCHANGES = 50
-node = tellwire.Node("Chat", seeds=["tcp://127.0.0.1:2551"], env="CHAT")
+node = tellwire.Node("Chat", database=os.environ["CHAT_DATABASE"], env="CHAT")
 logging.basicConfig(level="INFO", format="%(process)d %(message)s")
 
 
@@ -90,10 +89,10 @@ class Conversations:
                 cx.cancel_task(exchange.task)
 
 
-node.entities("conversation", store=STORE, readable=True)(Conversations())
+node.entities("conversation", readable=True)(Conversations())
 
 
-@node.entities("budget", store=STORE, readable=True)
+@node.entities("budget", readable=True)
 async def budget(state: Budget, _: Charge) -> bool:
     if state.answers == 0:
         return False
@@ -101,7 +100,7 @@ async def budget(state: Budget, _: Charge) -> bool:
     return True
 
 
-@node.task("answer", store=STORE, concurrency=16, timeout=900, max_attempts=30)
+@node.task("answer", concurrency=16, timeout=900, max_attempts=30)
 async def answer(job: Job) -> str:
     conversation, text = node.entity("conversation", job.conversation), ""
     async for token in node.group("generators").ask_stream(job.prompt, Token, timeout=None):

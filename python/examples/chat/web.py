@@ -1,13 +1,14 @@
 """A chat server in front of a group of model workers.
 
     pip install fastapi uvicorn huggingface_hub numpy 'tokenizers>=1'
+    export CHAT_DATABASE=postgres://chat@localhost/chat # an empty database
     python -m tellwire run worker:node --processes 3    # downloads the 270 MB model on first use
-    python -m tellwire run host:node                    # stores the conversations in `chat.db`
+    python -m tellwire run host:node                    # runs the conversations
     uvicorn web:app --workers 2
 
 Open http://127.0.0.1:8000 for a conversation, whose answers survive a closed tab and the crash of
-any process. To run several hosts, give each the same `postgres://` URL in `CHAT_DATABASE`. The
-example has no authentication, and trusts the user's name.
+any process. The processes find each other through the database, so you can start more of each kind
+on any machine. The example has no authentication, and trusts the user's name.
 
 `curl -N 'http://127.0.0.1:8000/chat?text=Why+is+the+sky+blue'` streams a single answer without a
 host. Closing that connection stops the generation.
@@ -15,6 +16,7 @@ host. Closing that connection stops the generation.
 
 import dataclasses
 import json
+import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -26,7 +28,7 @@ from messages import Budget, Conversation, Prompt, Question, Stop, Token
 
 import tellwire
 
-node = tellwire.Node("Chat", client=True, seeds=["tcp://127.0.0.1:2551"], env="CHAT")
+node = tellwire.Node("Chat", client=True, database=os.environ["CHAT_DATABASE"], env="CHAT")
 ATTEMPTS = 3
 
 

@@ -1,6 +1,7 @@
 """A worker that streams the tokens of a language model. `web.py` explains how to run it."""
 
 import logging
+import os
 from collections.abc import Iterator
 
 from messages import Prompt, Token
@@ -8,8 +9,7 @@ from smollm import SmolLm
 
 import tellwire
 
-SEED = "tcp://127.0.0.1:2551"
-node = tellwire.Node("Chat", listen=SEED, seeds=[SEED], env="CHAT")
+node = tellwire.Node("Chat", database=os.environ["CHAT_DATABASE"], env="CHAT")
 logging.basicConfig(level="INFO", format="%(process)d %(message)s")
 model = SmolLm()
 

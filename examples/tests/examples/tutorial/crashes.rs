@@ -173,7 +173,7 @@ fn kill_all_across_deadline(cluster: &mut Cluster, clients: &Clients, url: &str,
 fn restart(cluster: &mut Cluster, url: &str) {
     for node in 0..NODES {
         if cluster.nodes[node].process.is_none() {
-            cluster.start(node, Some(url));
+            cluster.start(node, url);
         }
     }
     for node in 0..NODES {
