@@ -340,15 +340,13 @@ async fn follower_continues_after_the_database_has_lost_its_registration() {
     node.spawn("/user/listener", async |_: u64, _: &mut Context| {}).unwrap();
     let follower = journal.follow(&node.resolve("/user/listener").unwrap()).start().unwrap();
     assert!(follower.when_confirmed(journal.append(&1).await.unwrap()).await);
-    // The follower renews its lease just before it checks its registration, so the restore must
-    // come between the two. The trigger causes it as the renewal commits.
+    // The trigger delays the renewal of the lease, so that the follower first misses its offset.
     let sql = |statement| server().unwrap().run(&url, statement).unwrap();
-    sql("CREATE FUNCTION public.restore() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
-         DELETE FROM tellwire.confirmed; DELETE FROM tellwire.leases; RETURN NULL; END $$; \
-         CREATE TRIGGER restore AFTER UPDATE ON tellwire.leases \
-         FOR EACH ROW EXECUTE FUNCTION public.restore()");
-    until("the restore", || sql("SELECT count(*) FROM tellwire.confirmed") == "0").await;
-    sql("DROP TRIGGER restore ON tellwire.leases");
+    until("the offset", || sql("SELECT max(number) FROM tellwire.confirmed") == "1").await;
+    sql("CREATE FUNCTION public.delay() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
+         PERFORM pg_sleep(1); RETURN NEW; END $$; CREATE TRIGGER delay BEFORE INSERT \
+         ON tellwire.leases FOR EACH ROW EXECUTE FUNCTION public.delay()");
+    sql("DELETE FROM tellwire.confirmed; DELETE FROM tellwire.leases");
     until("the registration", || sql("SELECT count(*) FROM tellwire.confirmed") == "1").await;
     assert!(follower.when_confirmed(journal.append(&2).await.unwrap()).await);
 }
