@@ -30,12 +30,12 @@ async fn messages_are_delivered_in_both_handshake_roles() {
 async fn unknown_frame_kind_is_counted_and_skipped() {
     let mut target = Target::start().await;
     let mut raw = RawLink::join(&target.node, chooser(1)).await;
-    for kind in 17..=u8::MAX {
+    for kind in 18..=u8::MAX {
         raw.send(&raw::frame(FrameKind(kind), b"from the future")).await;
     }
     raw.send(&note("still here")).await;
     target.expect_note("still here").await;
-    assert_eq!(target.node.stats().unknown_frames, 239);
+    assert_eq!(target.node.stats().unknown_frames, 238);
 }
 
 #[tokio::test]

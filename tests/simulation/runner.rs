@@ -253,12 +253,13 @@ fn wrong_clock_of_a_starting_host_does_not_shift_its_schedules() {
 
 #[test]
 fn rollout_that_settle_completes_does_not_use_up_the_time_limit() {
-    let simulation = Simulation::new(3, start_shop).faults(Faults::DEPLOYS).time_limit(WAIT / 2);
+    let limit = WAIT * 4 / 5;
+    let simulation = Simulation::new(3, start_shop).faults(Faults::DEPLOYS).time_limit(limit);
     passes(&simulation, async |world| {
         let began = Instant::now();
         sleep(WAIT / 10).await;
         world.settle().await;
-        assert!(began.elapsed() > WAIT / 2 || world.scenario().faults() == Faults::NONE);
+        assert!(began.elapsed() > limit || world.scenario().faults() == Faults::NONE);
         Ok(())
     });
 }

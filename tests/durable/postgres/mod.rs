@@ -144,7 +144,8 @@ async fn journal_type_mismatch_is_detected_on_first_use() {
 
 #[tokio::test]
 async fn connect_errors_name_cause_and_hide_password() {
-    let Some(server) = server() else { return };
+    // This test makes the server read-only for a moment, so it cannot share one.
+    let Some(server) = tellwire::testkit::Postgres::start().unwrap() else { return };
     let url = server.database().unwrap();
     let database = url.rsplit('/').next().unwrap();
     server
