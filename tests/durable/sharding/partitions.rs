@@ -126,10 +126,10 @@ async fn shards_waiting_after_power_cut_are_reported_until_assigned() {
     network.members().all_up(2).await;
     sleep(Duration::from_secs(1)).await;
     let all = entity_problems(&network).await;
-    let waits_for_former_member = |problem: &Diagnostic| {
-        problem.code == Code::EntityShardsWaiting && problem.to_string().contains("former member")
+    let waits_for_roster = |problem: &Diagnostic| {
+        problem.code == Code::EntityShardsWaiting && problem.to_string().contains("roster")
     };
-    assert!(all.iter().any(waits_for_former_member), "{all:#?}");
+    assert!(all.iter().any(waits_for_roster), "{all:#?}");
     settle(&hosts, &[32, 32]).await;
     sleep(WAIT).await;
     assert_eq!(entity_problems(&network).await, []);
