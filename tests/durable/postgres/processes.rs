@@ -194,7 +194,12 @@ mod paused {
         first.resume().await.unwrap();
         // The resumed process adds to its stale in-memory states, and the results must not be
         // persisted.
-        let mut lines = [read_line(&mut first, "").await, read_line(&mut first, "").await];
+        // The process may also report dead letters.
+        let is_result = |line: &str| line.starts_with("runs ") || line.starts_with("sums ");
+        let mut lines = [String::new(), String::new()];
+        for line in &mut lines {
+            *line = first.line(is_result, LONG).await.unwrap();
+        }
         lines.sort();
         let [runs, late] = lines;
         assert!(late.split(' ').all(|sum| ["sums", "0", "3"].contains(&sum)), "{late}");
