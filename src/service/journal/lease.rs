@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::receive::JournalReceiver;
@@ -30,6 +31,7 @@ pub(super) struct FollowerLease {
     journal: Arc<str>,
     follower: Arc<str>,
     holder: Holder,
+    last_confirmed: Arc<Mutex<RecordStamp>>,
 }
 
 impl FollowerLease {
@@ -43,7 +45,8 @@ impl FollowerLease {
         let store = store.clone();
         let journal = Arc::clone(journal);
         let follower = Arc::clone(follower);
-        Some(Self { core, store, journal, follower, holder })
+        let last_confirmed = Arc::clone(&source.last_confirmed);
+        Some(Self { core, store, journal, follower, holder, last_confirmed })
     }
 
     /// Runs `scheduler` whenever this node holds the lease, until the scheduler ends or the
@@ -133,7 +136,8 @@ impl FollowerLease {
         was_forgotten
     }
 
-    /// Waits until the follower's offset is missing from the store.
+    /// Waits until the follower's offset is missing from the store, and meanwhile keeps the stored
+    /// offset current.
     async fn wait_until_unregistered(&self) {
         loop {
             sleep(POLL_INTERVAL).await;
@@ -141,10 +145,23 @@ impl FollowerLease {
             let journal = Arc::clone(&self.journal);
             let follower = Arc::clone(&self.follower);
             let read = move || store.backend().read_confirmed(&journal, &follower);
-            // Without a result, the node is stopping.
-            if let None | Some(Ok(None)) = self.store.run_blocking(&self.core, read).await {
-                return;
+            match self.store.run_blocking(&self.core, read).await {
+                // Without a result, the node is stopping.
+                None | Some(Ok(None)) => return,
+                Some(Ok(Some(stored))) => self.advance_offset(stored),
+                Some(Err(_)) => {}
             }
+        }
+    }
+
+    /// Writes the offset if the `stored` one is behind, because a failover may have lost the last
+    /// write. Only the timestamp tells the store whether the record itself has survived.
+    fn advance_offset(&self, stored: u64) {
+        let RecordStamp { time, number } = *self.last_confirmed.lock();
+        if stored < number && time != 0 {
+            let journal = Arc::clone(&self.journal);
+            let follower = Arc::clone(&self.follower);
+            self.store.try_write(WriteOp::Confirm { journal, follower, number, time });
         }
     }
 

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -61,6 +62,9 @@ pub(super) struct Source {
     /// state of the follower may be stale.
     is_standby: bool,
     confirmed: watch::Sender<u64>,
+    /// The record at the offset, if this task has confirmed it. The lease's poll writes the offset
+    /// again if the store has lost it.
+    pub(super) last_confirmed: Arc<Mutex<RecordStamp>>,
     pub(super) status: Arc<DeliveryStatus>,
     /// The offset that was last written to the store, and the time of the write. `None` if the
     /// store does not know the follower yet.
@@ -159,6 +163,7 @@ impl Source {
             generation: 0,
             is_standby: false,
             confirmed: watch::Sender::new(last.unwrap_or(0)),
+            last_confirmed: Arc::default(),
             status,
             saved: last.map(|last| (last, Instant::now())),
             progress: None,
@@ -211,6 +216,7 @@ impl Source {
     pub(super) fn restart_after(&mut self, number: u64) {
         self.generation += 1;
         self.timestamps.clear();
+        *self.last_confirmed.lock() = RecordStamp::default();
         self.parked_retries = ParkedRetries::default();
         (self.progress, self.is_standby) = (None, false);
         self.saved = Some((number, Instant::now()));
@@ -379,6 +385,7 @@ impl Source {
             );
         }
         self.confirmed.send_if_modified(|confirmed| std::mem::replace(confirmed, number) != number);
+        *self.last_confirmed.lock() = RecordStamp { time: self.timestamp_of(number), number };
         self.status.set_delivered(number);
         self.clear_up_to(number);
         if self.saved.is_none_or(|(_, at)| at.elapsed() >= SAVE_INTERVAL) {

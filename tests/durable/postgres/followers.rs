@@ -352,6 +352,21 @@ async fn follower_continues_after_the_database_has_lost_its_registration() {
 }
 
 #[tokio::test]
+async fn idle_follower_writes_its_offset_again_after_the_database_has_lost_it() {
+    let Some(url) = database() else { return };
+    let (node, journal) = numbers(&url).await;
+    node.spawn("/user/listener", async |_: u64, _: &mut Context| {}).unwrap();
+    let follower = journal.follow(&node.resolve("/user/listener").unwrap()).start().unwrap();
+    journal.append_all(&[1, 2, 3]).await.unwrap();
+    assert!(follower.when_confirmed(3).await);
+    let sql = |statement| server().unwrap().run(&url, statement).unwrap();
+    let is_stored = || sql("SELECT max(number) FROM tellwire.confirmed") == "3";
+    until("the offset", is_stored).await;
+    sql("UPDATE tellwire.confirmed SET number = 1");
+    until("the repeated write", is_stored).await;
+}
+
+#[tokio::test]
 async fn idle_node_releases_follower_lease_on_shutdown() {
     let Some(url) = database() else { return };
     let (node, journal) = numbers(&url).await;
