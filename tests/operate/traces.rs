@@ -187,9 +187,9 @@ async fn post_continues_the_trace_of_its_sender() {
     let enter = async |_: &mut u64, _: u64, _: &mut Context| {};
     node.entities_with("ledger", 0, enter).persist_in(&store).start().unwrap();
     let order = node.entity("order", "1");
-    // A tell that is buffered until its entity has a host carries no trace.
-    order.wait_for_location().await.unwrap();
-    order.send(&5_u64).instrument(tracing::info_span!("checkout")).await.unwrap();
+    // The kind has no host yet, so the tell is buffered.
+    assert_eq!(order.location(), None);
+    tracing::info_span!("checkout").in_scope(|| order.tell(&5_u64)).unwrap();
     until("the post", || collector.span_chain("/entity/ledger").len() == 3).await;
     assert_eq!(collector.span_chain("/entity/ledger")[0], "checkout");
 }

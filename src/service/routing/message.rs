@@ -6,6 +6,8 @@ use std::any::Any;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tracing::Span;
+
 use crate::codec::{RemoteMessage, decode_reply, encode_stored};
 use crate::event::{DeadLetter, Reason};
 use crate::node::clock::now;
@@ -57,15 +59,21 @@ pub(in crate::service) struct BufferedTell {
     pub(super) since: Instant,
     /// The sender's rule for choosing among several receivers.
     pub(in crate::service) choice: Option<Box<dyn Any + Send>>,
+    /// The span of the sender, so that the message continues the same trace.
+    span: Span,
     tell: Tell,
 }
 
 type Tell = Box<dyn Fn(&RemoteRef) -> Result<(), TellError> + Send>;
 
 impl BufferedTell {
+    fn new(name: String, size: usize, tell: Tell) -> Self {
+        Self { name, size, since: now(), choice: None, span: Span::current(), tell }
+    }
+
     /// Sends the message, in a format that the receiver accepts.
     pub(super) fn send(&self, to: &RemoteRef) -> Result<(), TellError> {
-        (self.tell)(to)
+        self.span.in_scope(|| (self.tell)(to))
     }
 
     /// Reports the message as a dead letter.
@@ -101,13 +109,7 @@ impl<M: RemoteMessage> Message for M {
                 Err(_) => Err(TellError::UnknownToPeer { manifest: M::MANIFEST }),
             }
         };
-        Ok(BufferedTell {
-            name: M::MANIFEST.to_owned(),
-            size,
-            since: now(),
-            choice: None,
-            tell: Box::new(tell),
-        })
+        Ok(BufferedTell::new(M::MANIFEST.to_owned(), size, Box::new(tell)))
     }
 
     #[cfg(feature = "entities")]
@@ -136,7 +138,7 @@ impl Message for Untyped<'_> {
         let tell = move |to: &RemoteRef| {
             to.tell_encoded_as(sender.as_deref(), (name.as_str(), payload.as_slice()), false)
         };
-        Ok(BufferedTell { name: manifest, size, since: now(), choice: None, tell: Box::new(tell) })
+        Ok(BufferedTell::new(manifest, size, Box::new(tell)))
     }
 
     #[cfg(feature = "entities")]

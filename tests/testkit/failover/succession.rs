@@ -196,3 +196,15 @@ async fn node_has_left_once_a_member_knows_that_it_is_exiting() {
     let (report, ()) = tokio::join!(leaver.shutdown(12 * SECOND), slowdown);
     assert!(report.has_left, "{report}");
 }
+
+#[cfg(feature = "entities")]
+#[tokio::test(start_paused = true)]
+async fn send_waits_for_a_host_that_waits_for_the_first_roster() {
+    let cluster = Cluster::start_idle(3, |_, node| node).await;
+    sleep(5 * SECOND).await;
+    let node = cluster.node(0);
+    let ignore = async |(): &mut (), _: u64, _: &mut Context| {};
+    node.entities_with("cart", (), ignore).start().unwrap();
+    node.entity("cart", "ada").send(&1_u64).await.unwrap();
+    assert!(cluster.status(0).await.is_active());
+}

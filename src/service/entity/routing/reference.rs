@@ -574,9 +574,12 @@ impl EntityRef {
     }
 
     fn awaits_first_host(&self) -> bool {
-        FirstContact::missing(&self.core).is_some()
+        let Ok(router) = self.known_router() else { return false };
+        let has_hosts = router.routes.read().has_hosts();
+        !has_hosts
             && !self.core.tasks.closing.is_cancelled()
-            && self.known_router().is_ok_and(|router| !router.routes.read().has_hosts())
+            && (FirstContact::missing(&self.core).is_some()
+                || router.expects_first_host(&self.core))
     }
 
     #[cold]
