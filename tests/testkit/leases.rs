@@ -222,6 +222,7 @@ async fn only_one_of_two_partitioned_first_seeds_forms_a_cluster() {
         let all = explained(&waiting).await;
         let not_joined = expect_one(&all, Code::NodeNotJoined, waiting.address().as_str());
         assert_eq!(not_joined.cause, Some(Code::ClusterFormationBlocked), "{not_joined}");
+        assert!(!not_joined.message.contains("first seed"), "{not_joined}");
         network.recover();
         let other = network.node(usize::from(members(0) == 0)).unwrap();
         waiting.cluster().join([other.address()]).await.unwrap();

@@ -101,7 +101,10 @@ impl Explanation {
             Some(detail) => format!("{} ({detail})", diagnostic.message),
             None => diagnostic.message.clone(),
         }));
-        let progress = self.progress().filter(|_| self.refused.is_none());
+        // A node that is ready to form a cluster does not wait for the first seed.
+        let is_blocked = matches!(self.joining, Some(super::JoinProgress::Asking { .. }))
+            && problems.iter().any(|problem| problem.code == Code::ClusterFormationBlocked);
+        let progress = self.progress().filter(|_| self.refused.is_none() && !is_blocked);
         reasons.extend(progress.map(|progress| format!("this node {progress}")));
 
         let message = format!("not in a cluster yet: {}", reasons.join("; "));
