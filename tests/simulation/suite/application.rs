@@ -84,6 +84,8 @@ tellwire::remote_messages! {
 pub(super) struct Host {
     pub(super) world: World,
     node: tellwire::node::WeakNode,
+    /// Whether no earlier process has run at this address.
+    is_first_start: bool,
     pub(super) ledger: Arc<Ledger>,
 }
 
@@ -165,7 +167,10 @@ pub(super) fn has_long_work(world: &World) -> bool {
 
 impl Host {
     fn new(node: &Node, world: &World) -> Self {
-        Self { world: world.clone(), node: node.downgrade(), ledger: world.shared() }
+        let ledger = world.shared::<Ledger>();
+        let is_first_start =
+            world.host().is_some_and(|host| !ledger.entries().hosts.contains(&host));
+        Self { world: world.clone(), node: node.downgrade(), is_first_start, ledger }
     }
 
     pub(super) fn factory<E>(
@@ -195,7 +200,28 @@ impl Host {
 
     fn report_poll(&self, name: String, token: u64) {
         let instance = Instance { host: self.world.host().unwrap(), token };
-        self.ledger.add_poll(name, self.cluster(), instance);
+        let cluster = self.cluster();
+        let is_new = |cluster: &_| !self.ledger.entries().formed_by_stranger.contains_key(cluster);
+        if let Some(cluster) = cluster.filter(is_new) {
+            let is_stranger = self.is_stranger();
+            self.ledger.entries().formed_by_stranger.insert(cluster, is_stranger);
+        }
+        self.ledger.add_poll(name, cluster, instance);
+    }
+
+    /// Returns whether this host has never met another, and no other reaches the database.
+    fn is_stranger(&self) -> bool {
+        let Some(node) = self.node.upgrade().filter(|_| self.is_first_start) else { return false };
+        let links = node.associations();
+        let has_met = |other: &Node| {
+            links.iter().any(|link| link.address == other.address() && link.activations > 0)
+        };
+        let mut others = self.world.hosts();
+        others.retain(|host| Some(*host) != self.world.host());
+        others.into_iter().all(|host| {
+            !self.world.reaches_database(host)
+                && !self.world.node(host).is_some_and(|other| has_met(&other))
+        })
     }
 
     pub(super) fn report_turn(&self, cx: &Context) {

@@ -41,6 +41,10 @@ pub(super) struct Entries {
     pub(super) starts: usize,
     /// How long two clusters may run the same work.
     pub(super) allowed_overlap: Duration,
+    /// Whether each cluster was formed by a host that the previous cluster has never heard of.
+    pub(super) formed_by_stranger: BTreeMap<ClusterId, bool>,
+    /// Whether such a cluster may overlap with the previous one, which only exclusive mode prevents.
+    pub(super) tolerates_strangers: bool,
     /// The first and the last time at which two clusters were seen in the latest overlap.
     overlap: Option<(Instant, Instant)>,
     /// Whether an outsider has had the database to itself for long enough to take over.
@@ -114,6 +118,10 @@ impl Ledger {
         let other = std::mem::replace(last, cluster);
         let earlier = before.replace((other, Instant::now()));
         if earlier.is_none_or(|(earlier, at)| earlier != cluster || at.elapsed() >= OVERLAP_TIME) {
+            return;
+        }
+        let is_stranger = |cluster| entries.formed_by_stranger.get(cluster) == Some(&true);
+        if entries.tolerates_strangers && (is_stranger(&cluster) || is_stranger(&other)) {
             return;
         }
         let ongoing = entries.overlap.filter(|(_, last)| last.elapsed() < OVERLAP_TIME);

@@ -22,6 +22,8 @@ use crate::suite::{HEALING_TIME, is_selected, logs};
 pub(super) async fn run(world: &World) -> Result<(), BoxError> {
     let _logs = logs::capture(world);
     let ledger = world.shared::<Ledger>();
+    ledger.entries().tolerates_strangers =
+        !matches!(Settings::of(world.seed()), Settings::Exclusive | Settings::Database);
     let mut tasks = JoinSet::new();
     tasks.spawn(watch_outsiders(world.clone()));
     for target in [Target::Counter(0), Target::QuickSingleton] {

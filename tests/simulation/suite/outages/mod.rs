@@ -32,7 +32,7 @@ fn cluster_serves_while_faults_last() {
 /// node with the database reaches only part of the cluster.
 #[test]
 fn cluster_serves_in_rare_constellations() {
-    run([151, 54, 20, 156, 69, 26, 366, 1295]);
+    run([151, 54, 20, 156, 69, 26, 366, 1295, 2306]);
 }
 
 fn run(seeds: impl IntoIterator<Item = u64>) {
