@@ -636,6 +636,20 @@ BEGIN
     RETURN count;
 END $$;
 
+FUNCTION tellwire.due_buckets_7(of_kind text, most bigint, OUT buckets bigint[], OUT dues bigint[])
+RETURNS record AS $$
+BEGIN
+    WITH RECURSIVE firsts (bucket, due) AS (
+        (SELECT it.bucket, it.due FROM tellwire.pending it WHERE it.kind = of_kind
+            ORDER BY it.bucket, it.due LIMIT 1)
+        UNION ALL SELECT next.bucket, next.due FROM firsts,
+            LATERAL (SELECT it.bucket, it.due FROM tellwire.pending it
+                WHERE it.kind = of_kind AND it.bucket > firsts.bucket
+                ORDER BY it.bucket, it.due LIMIT 1) next)
+    SELECT array_agg(entry.bucket), array_agg(entry.due) INTO buckets, dues
+        FROM (SELECT * FROM firsts LIMIT most) entry;
+END $$;
+
 FUNCTION tellwire.due_keys_3(of_kind text, firsts bigint[], lasts bigint[], most bigint, skipped text[], OUT present bigint, OUT keys text[], OUT dues bigint[])
 RETURNS record AS $$
     SELECT present, keys, dues FROM tellwire.due_keys_4(of_kind, firsts, lasts,
@@ -788,6 +802,22 @@ BEGIN
             WHERE it.ctid = chosen.ctid AND it.tableoid = chosen.tableoid;
     GET DIAGNOSTICS count = ROW_COUNT;
     RETURN count;
+END $$;
+
+FUNCTION tellwire.expire_receipts_7(start bigint, present bigint, most bigint, OUT deleted bigint, OUT reached bigint)
+RETURNS record AS $$
+DECLARE
+    cutoff CONSTANT bigint := least(present, tellwire.now_2() / 1000);
+BEGIN
+    PERFORM tellwire.careful_2('2s');
+    PERFORM set_config('synchronous_commit', 'local', true);
+    WITH chosen AS MATERIALIZED (SELECT expired.tableoid, expired.ctid
+                FROM tellwire.receipts expired WHERE expired.expires BETWEEN start AND cutoff
+                ORDER BY expired.expires LIMIT most FOR UPDATE SKIP LOCKED),
+            gone AS (DELETE FROM tellwire.receipts it USING chosen
+                WHERE it.ctid = chosen.ctid AND it.tableoid = chosen.tableoid RETURNING it.expires)
+        SELECT count(*), CASE WHEN count(*) < most THEN cutoff ELSE max(gone.expires) END
+            INTO deleted, reached FROM gone;
 END $$;
 
 FUNCTION tellwire.fill_index_6(of_kind text, of_name text, of_build bigint, old_cursor text, new_cursor text, slots bigint[], keys text[], versions bigint[], entries text[])
@@ -1814,7 +1844,7 @@ BEGIN
     RETURN outcomes;
 END $$;
 
-FUNCTION tellwire.write_state_6(of_store text, batch bigint, patience text, of_kind text, of_shard bigint, epoch bigint, of_slot bigint, of_key text, base bigint, new_format text, new_hashes text, new_state bytea)
+FUNCTION tellwire.write_state_6(of_store text, batch bigint, patience text, of_kind text, of_shard bigint, epoch bigint, of_slot bigint, of_key text, base bigint, new_format text, new_hashes text, new_state bytea, entries tellwire.entries_6)
 RETURNS bigint[] AS $$
 DECLARE
     unused text := tellwire.careful_2(patience);
@@ -1836,20 +1866,23 @@ BEGIN
     is_written := FOUND;
     IF is_written THEN
         unused := pg_advisory_xact_lock_shared(hashtextextended('tellwire indexes', 0));
-        PERFORM FROM tellwire.indexes it WHERE it.kind = of_kind;
-        IF NOT FOUND THEN
-            RETURN '{0}';
+        IF entries.known IS NULL THEN
+            PERFORM FROM tellwire.indexes it WHERE it.kind = of_kind;
+            IF NOT FOUND THEN
+                RETURN '{0}';
+            END IF;
         END IF;
     END IF;
     part := ROW(ARRAY[1], ARRAY['update'], ARRAY[of_kind], ARRAY[of_shard], ARRAY[epoch],
         ARRAY[of_slot], ARRAY[of_key], ARRAY[base], ARRAY[new_format], ARRAY[new_hashes],
         ARRAY[new_state]);
     IF is_written THEN
-        PERFORM tellwire.write_entries_6(part, NULL, '{0}');
+        PERFORM tellwire.write_entries_6(part, entries, '{0}');
         RETURN '{0}';
     END IF;
     DELETE FROM tellwire.batches it WHERE it.store = of_store AND it.number = batch;
-    RETURN tellwire.write_6(of_store, batch, 1, patience, part, NULL, NULL, NULL, NULL, NULL, NULL);
+    RETURN tellwire.write_6(of_store, batch, 1, patience, part, NULL, NULL, NULL, NULL, NULL,
+        entries);
 END $$;
 
 FUNCTION tellwire.write_steps_3(part tellwire.steps_3, outcomes bigint[])

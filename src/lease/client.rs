@@ -21,19 +21,16 @@ pub(crate) struct LeaseClient {
 #[derive(Default)]
 pub(crate) struct LeaseClients(Mutex<HashMap<Option<String>, Arc<Contact>>>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Contact {
-    #[cfg_attr(not(feature = "entities"), expect(dead_code))]
-    origin: Instant,
     /// The period in which the backend has answered every request.
     answering: Mutex<Option<RangeInclusive<Instant>>>,
 }
 
 impl LeaseClients {
     pub(crate) fn get(&self, backend: Arc<dyn Lease>) -> LeaseClient {
-        let new = || Arc::new(Contact { origin: Instant::now(), answering: Mutex::default() });
         let id = backend.id();
-        let contact = Arc::clone(self.0.lock().entry(id).or_insert_with(new));
+        let contact = Arc::clone(self.0.lock().entry(id).or_default());
         LeaseClient { backend, contact }
     }
 }
@@ -45,15 +42,6 @@ impl LeaseClient {
         self.contact.answering.lock().as_ref().is_some_and(|period| {
             *period.end() >= *period.start() + RENEWAL_GRACE && is_current(period)
         })
-    }
-
-    /// Returns the next time in a series with this interval. Holders that renew at these times
-    /// share a request to a backend that batches its requests.
-    #[cfg(feature = "entities")]
-    pub(crate) fn next_tick(&self, interval: Duration) -> Instant {
-        let now = Instant::now();
-        let since_tick = (now - self.contact.origin).as_nanos() % interval.as_nanos();
-        now + interval - Duration::from_nanos(u64::try_from(since_tick).unwrap_or_default())
     }
 
     /// Extends or ends the period in which the backend has answered.

@@ -4,9 +4,11 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -20,6 +22,8 @@ type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// The owner of all tasks of a node.
 pub(crate) struct Tasks {
+    /// The origin of all [ticks](Self::ticks).
+    created_at: Instant,
     /// Cancelled in the first step of a shutdown. Stops the listener and the admission of new
     /// peers.
     pub(crate) closing: CancellationToken,
@@ -48,6 +52,7 @@ impl Tasks {
     pub(crate) fn new(runtime: Handle) -> Self {
         let cancel = CancellationToken::new();
         Self {
+            created_at: Instant::now(),
             closing: cancel.child_token(),
             interrupted: cancel.child_token(),
             is_interrupted: AtomicBool::new(false),
@@ -67,6 +72,22 @@ impl Tasks {
     #[cfg(feature = "simulation")]
     pub(crate) fn in_process(self, process: Option<Arc<Process>>) -> Self {
         Self { process, ..self }
+    }
+
+    /// Returns an interval that ticks immediately, and then together with all others of the same
+    /// period. Tasks that tick together share a wakeup, and their queries share a round trip.
+    pub(crate) fn ticks(&self, period: Duration) -> Interval {
+        let mut ticks = interval_at(self.created_at, period);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        ticks
+    }
+
+    /// Returns the next time at which the [ticks](Self::ticks) with this period occur.
+    #[cfg(feature = "entities")]
+    pub(crate) fn next_tick(&self, period: Duration) -> Instant {
+        let now = Instant::now();
+        let since_tick = (now - self.created_at).as_nanos() % period.as_nanos();
+        now + period - Duration::from_nanos(u64::try_from(since_tick).unwrap_or_default())
     }
 
     /// Spawns a task that is cancelled when the node stops.

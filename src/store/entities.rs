@@ -195,4 +195,4 @@ impl Store {
     }
 }
 
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -42,6 +42,7 @@ mod shared;
 #[cfg(all(feature = "store", feature = "testkit"))]
 pub(crate) mod simulated;
 pub(crate) mod transfer;
+mod upkeep;
 
 #[cfg(feature = "admin")]
 use std::collections::BTreeSet;
@@ -75,6 +76,7 @@ pub(crate) use self::record::{
 use self::redb::RedbBackend;
 #[cfg(test)]
 pub(crate) use self::redb::excess_positions;
+use self::upkeep::Upkeep;
 use crate::deterministic::watch;
 use crate::files::display_path;
 use crate::lease::{Attempt, Lease, LeaseError, Taken};
@@ -128,6 +130,7 @@ struct Inner {
     committed: watch::Receiver<u64>,
     /// The open journals and running followers, tracked to prevent duplicates.
     journals: Arc<Journals>,
+    upkeep: Upkeep,
 }
 
 /// The error returned when a store cannot be opened, read or written. Previously acknowledged
@@ -293,7 +296,8 @@ impl Store {
         committed: watch::Receiver<u64>,
         journals: Arc<Journals>,
     ) -> Self {
-        Self(Arc::new(Inner { session: Box::new(session), backend, committed, journals }))
+        let session = Box::new(session);
+        Self(Arc::new(Inner { session, backend, committed, journals, upkeep: Upkeep::default() }))
     }
 
     /// Writes a backup of the store to a new file, while the store remains in use.

@@ -103,6 +103,20 @@ pub(crate) struct DueKey {
     pub(crate) id: u64,
 }
 
+/// A query for the first buckets of a kind that have rows. Its cost depends only on their number.
+#[derive(Debug, Clone)]
+pub(crate) struct BucketQuery {
+    pub(crate) kind: Arc<str>,
+    pub(crate) limit: usize,
+}
+
+/// A [bucket](bucket_of) that has rows, with their earliest due time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct DueBucket {
+    pub(crate) bucket: u16,
+    pub(crate) due: u64,
+}
+
 /// The IDs that a later read may skip. A database assigns IDs before the commit, so a row can
 /// appear after rows with higher IDs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

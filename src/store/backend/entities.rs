@@ -6,10 +6,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use crate::store::indexes::{IndexStatus, IndexedState, PageQuery, PageResult};
-use crate::store::pending::{DueKeys, DueRows, DueScan, Timed};
+use crate::store::pending::{BucketQuery, DueBucket, DueKeys, DueRows, DueScan, Timed};
 use crate::store::pending_listing::{Backlog, ListedRow, Selection};
 use crate::store::receipts::{ReceiptQuery, StoredReplies};
-use crate::store::{EncodedState, StoreError};
+use crate::store::{EncodedState, StoreError, Version};
 
 /// Read access to states, stored messages, receipts and indexes.
 ///
@@ -23,6 +23,9 @@ pub(crate) trait EntityStorage: Send + Sync {
         kind: Arc<str>,
         key: Arc<str>,
     ) -> Result<Option<EncodedState>, StoreError>;
+
+    /// Returns the version of an entity's stored state.
+    async fn version(&self, kind: Arc<str>, key: Arc<str>) -> Result<Version, StoreError>;
 
     /// Lists up to `limit` keys of stored entities in a range of slots, ordered by slot and key. In
     /// the first slot, the list starts after the key `after`.
@@ -39,6 +42,9 @@ pub(crate) trait EntityStorage: Send + Sync {
 
     /// Reads the entry of a [layout](crate::store::layouts) in the table `about`.
     async fn layout(&self, name: String) -> Result<Option<String>, StoreError>;
+
+    /// Returns the buckets that have stored messages, in order.
+    async fn due_buckets(&self, query: BucketQuery) -> Result<Timed<Vec<DueBucket>>, StoreError>;
 
     /// Runs a scan of the stored messages.
     async fn due_keys(&self, scan: DueScan) -> Result<Timed<DueKeys>, StoreError>;

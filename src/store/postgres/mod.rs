@@ -45,17 +45,19 @@ use self::connection::pool::{Connection, Pool};
 use self::connection::requests::{self, Queue};
 use self::connection::settings::{QUERY_TIMEOUT, Target};
 use self::entities::pending::ReadDue;
-use self::entities::states::{ListKeys, ReadState};
+use self::entities::receipts::ExpiryCursor;
+use self::entities::states::{ListKeys, ReadState, ReadVersion};
 use self::leases::LeaseQueue;
 use self::log::retention::{self, RetentionState};
 use self::schema::init::About;
 use self::session::PostgresSession;
 use self::writer::Writer;
+use self::writer::calls::Calls;
 use super::Write;
 use super::blocking::{WRITE_QUEUE_CAPACITY, WriterThread, recv_from_thread};
 use super::health::Health;
 use super::identity::{Access, Identity, UNFINISHED_VERSION};
-use super::pending::DueScan;
+use super::pending::{BucketQuery, DueScan};
 use super::receipts::ReceiptQuery;
 use super::shared::{self, MetadataCache};
 use super::{Journals, Store, StoreError};
@@ -76,7 +78,9 @@ pub(super) struct PostgresBackend {
     idle: Mutex<Vec<Connection>>,
     pool: Pool,
     state_reads: Queue<ReadState>,
+    version_reads: Queue<ReadVersion>,
     key_reads: Queue<ListKeys>,
+    bucket_reads: Queue<BucketQuery>,
     due_scans: Queue<DueScan>,
     due_reads: Queue<ReadDue>,
     receipt_reads: Queue<ReceiptQuery>,
@@ -88,6 +92,8 @@ pub(super) struct PostgresBackend {
     /// The event that clears the current error in `health`, if any.
     recovery: Mutex<RecoverySignal>,
     retention: RetentionState,
+    expiry: ExpiryCursor,
+    calls: Calls,
     /// Notified when the write queue is closed, because the last `Store` handle was dropped.
     closed: Notify,
 }
@@ -234,7 +240,9 @@ fn run(
         let backend = Arc::new(PostgresBackend::new(target, about));
         let link = backend.pool.adopt(link);
         backend.runtime.spawn(requests::run::<ReadState>(Arc::clone(&backend)));
+        backend.runtime.spawn(requests::run::<ReadVersion>(Arc::clone(&backend)));
         backend.runtime.spawn(requests::run::<ListKeys>(Arc::clone(&backend)));
+        backend.runtime.spawn(requests::run::<BucketQuery>(Arc::clone(&backend)));
         backend.runtime.spawn(requests::run::<DueScan>(Arc::clone(&backend)));
         backend.runtime.spawn(requests::run::<ReadDue>(Arc::clone(&backend)));
         backend.runtime.spawn(requests::run::<ReceiptQuery>(Arc::clone(&backend)));
@@ -276,7 +284,9 @@ impl PostgresBackend {
             idle: Mutex::default(),
             pool: Pool::default(),
             state_reads: Queue::new(),
+            version_reads: Queue::new(),
             key_reads: Queue::new(),
+            bucket_reads: Queue::new(),
             due_scans: Queue::new(),
             due_reads: Queue::new(),
             receipt_reads: Queue::new(),
@@ -286,6 +296,8 @@ impl PostgresBackend {
             health: Health::default(),
             recovery: Mutex::new(RecoverySignal::Read),
             retention: RetentionState::default(),
+            expiry: ExpiryCursor::default(),
+            calls: Calls::new(),
             closed: Notify::new(),
         }
     }

@@ -10,7 +10,7 @@ use tokio_postgres::Row;
 use super::PostgresBackend;
 use super::connection::link::{Arg, number};
 use super::entities::pending::ReadDue;
-use super::entities::states::{ListKeys, ReadState};
+use super::entities::states::{ListKeys, ReadState, ReadVersion};
 use super::reads::{ABOUT, unescape};
 use super::writer::batch::escape;
 use super::writer::closed_error;
@@ -19,10 +19,10 @@ use crate::store::backend::{EntityStorage, Session};
 use crate::store::blocking::{Readers, WriterThread, recv_from_thread};
 use crate::store::directory::Directory;
 use crate::store::indexes::{IndexStatus, IndexedState, PageQuery, PageResult};
-use crate::store::pending::{DueKeys, DueRows, DueScan, Timed};
+use crate::store::pending::{BucketQuery, DueBucket, DueKeys, DueRows, DueScan, Timed};
 use crate::store::pending_listing::{Backlog, ListedRow, Selection};
 use crate::store::receipts::{ReceiptQuery, StoredReplies};
-use crate::store::{EncodedState, Outcome, StoreError, WriteError, WriteOp};
+use crate::store::{EncodedState, Outcome, StoreError, Version, WriteError, WriteOp};
 
 pub(super) struct PostgresSession {
     backend: Arc<PostgresBackend>,
@@ -78,7 +78,10 @@ impl Session for PostgresSession {
             [WriteOp::Index { kind, name, change }] => {
                 self.backend.write_index(kind, name, change.clone()).await?.into()
             }
-            _ => return self.writer.write(ops).await,
+            _ => {
+                self.backend.expiry.include(&ops);
+                return self.writer.write(ops).await;
+            }
         };
         Ok(Outcome::Written(result))
     }
@@ -110,6 +113,10 @@ impl EntityStorage for PostgresSession {
         self.backend.request(ReadState { kind, key }).await
     }
 
+    async fn version(&self, kind: Arc<str>, key: Arc<str>) -> Result<Version, StoreError> {
+        self.backend.request(ReadVersion(ReadState { kind, key })).await
+    }
+
     async fn keys(
         &self,
         kind: Arc<str>,
@@ -127,6 +134,10 @@ impl EntityStorage for PostgresSession {
     async fn layout(&self, name: String) -> Result<Option<String>, StoreError> {
         let rows = self.call(ABOUT, vec![Arg::text(name)]).await?;
         Ok(rows.first().map(|row| unescape(row.get(0))))
+    }
+
+    async fn due_buckets(&self, query: BucketQuery) -> Result<Timed<Vec<DueBucket>>, StoreError> {
+        self.backend.request(query).await
     }
 
     async fn due_keys(&self, scan: DueScan) -> Result<Timed<DueKeys>, StoreError> {

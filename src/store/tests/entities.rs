@@ -9,8 +9,8 @@ use super::{KEYS, Rules, Stores, Subject};
 use crate::codec::format::layout_hash;
 use crate::store::layouts::StoredLayout;
 use crate::store::pending::{
-    Attributes, BUCKET_SHIFT, DueScan, IMMEDIATE, PARKED, PendingChange, PendingRow, RowStatus,
-    ScanRange,
+    Attributes, BUCKET_SHIFT, BucketQuery, DueBucket, DueScan, IMMEDIATE, PARKED, PendingChange,
+    PendingRow, RowStatus, ScanRange,
 };
 use crate::store::pending_listing::{ListedRow, Selection};
 use crate::store::receipts::{Receipt, ReceiptQuery, StoredReplies};
@@ -27,6 +27,9 @@ pub(super) struct Entity {
     due_rows: Vec<PendingRow>,
     next_due: Option<u64>,
     scanned: Vec<(Arc<str>, u64)>,
+    version: Version,
+    /// The first buckets of the kind.
+    buckets: Vec<DueBucket>,
 }
 
 pub(super) async fn compare_round(left: &mut Subject, right: &mut Subject, place: &str) {
@@ -295,6 +298,9 @@ impl Subject {
         let scanned = session.due_keys(scan).await.unwrap().value;
         let is_settled = rows.iter().all(|row| row.id <= scanned.horizon.settled);
         assert!(is_settled || self.store.capabilities().is_shared);
+        let version = session.version(Arc::clone(&kind), Arc::clone(&key)).await.unwrap();
+        let query = BucketQuery { kind: Arc::clone(&kind), limit: 1 + rows.len() };
+        let buckets = session.due_buckets(query).await.unwrap().value;
         let mut payloads = Vec::new();
         for row in rows.iter().take(2) {
             payloads.push(session.pending_payload(Arc::clone(&kind), row).await.unwrap());
@@ -303,6 +309,8 @@ impl Subject {
         let later = self.list(start.unwrap_or(Selection::After("".into(), 0, 0))).await;
         Entity {
             state: state.unwrap(),
+            version,
+            buckets,
             payloads,
             rows: rows.into_iter().map(|row| (row.name, row.status, row.format)).collect(),
             later: later.into_iter().map(|row| (row.key, row.status.due, row.recurrence)).collect(),

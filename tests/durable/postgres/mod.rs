@@ -4,6 +4,7 @@ mod directory;
 mod entities;
 mod faults;
 mod followers;
+mod idle_cost;
 mod libpq;
 mod pooler;
 mod processes;

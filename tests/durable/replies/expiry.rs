@@ -167,11 +167,4 @@ async fn forward_step_of_a_database_deletes_no_young_record() {
     assert_eq!(expire(1).await, "3");
     set_server_offset(&backend, STEP_MS);
     assert_eq!(expire(2).await, "2");
-
-    backend.sql(
-        "INSERT INTO tellwire.batches (store, number, time) \
-         VALUES ('test', 1, now() - interval '11 min'), ('test', 2, now())",
-    );
-    let batches = "SELECT number FROM tellwire.batches WHERE store = 'test'";
-    eventually(async || backend.sql(batches).filter(|numbers| numbers == "2")).await;
 }

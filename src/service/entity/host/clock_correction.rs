@@ -25,7 +25,7 @@ pub(crate) async fn run(messages: &PendingMessages, clock: &StoreClock, backoff:
     loop {
         if is_needed && clock.skew().is_none() {
             // The store reports its own problems.
-            is_needed = correct(messages, clock, backoff).await.is_err();
+            is_needed = Box::pin(correct(messages, clock, backoff)).await.is_err();
         }
         let (instant, time) = (clock.instant(), clock.now());
         sleep(CHECK_INTERVAL).await;

@@ -48,6 +48,7 @@ pub(crate) async fn run(core: Arc<Core>, kind: Arc<Kind>, runtime: Arc<EntityRun
     let Dispatcher { clock, backoff, keep_replies, .. } = &**dispatcher;
     tokio::select! { biased;
         () = dispatcher.dispatch(&messages.core, store, &runtime) => {}
+        () = dispatcher.poll_buckets(&messages.core, store) => {}
         () = schedules::compare(&kind, dispatcher, &messages) => {}
         () = clock_correction::run(&messages, clock, backoff) => {}
         () = receipts::expire(&messages.store, clock, *keep_replies) => {}

@@ -53,7 +53,8 @@ pub(super) async fn run(states: &States, clock: &StoreClock) {
     let completing = async {
         while !states.runtime.factory.indexes.is_empty() {
             let began = now();
-            indexer.complete_all().await;
+            // Boxed, so that a kind without indexes does not pay for the size of this future.
+            Box::pin(indexer.complete_all()).await;
             // States that keep failing must not occupy the store.
             let rest = if indexer.has_failed { 9 * (now() - began) } else { Duration::ZERO };
             sleep(rest.max(MIN_INTERVAL)).await;
@@ -72,7 +73,7 @@ pub(super) async fn run(states: &States, clock: &StoreClock) {
             sleep(RETIRE_INTERVAL).await;
             let cutoff = guarded_time().saturating_sub(RETIRE_AFTER_MS);
             // The store reports its own problems.
-            if let Err(error) = states.retire_undeclared(cutoff).await {
+            if let Err(error) = Box::pin(states.retire_undeclared(cutoff)).await {
                 tracing::debug!(kind = %states.kind.name, %error, "failed to look for unused indexes");
             }
         }

@@ -132,19 +132,29 @@ impl Call {
         Ok(states.get(&self.key, &self.read.accepted).await?)
     }
 
+    async fn version(&self, states: &States) -> Result<u64, Refusal> {
+        let _permit = self.reader.state_queries.acquire().await;
+        let kind = Arc::clone(&states.kind.name);
+        Ok(states.store.session().version(kind, Arc::clone(&self.key)).await?.0)
+    }
+
     async fn change(&self, states: &States, version: u64) -> Result<ReadAnswer, Refusal> {
         // The subscription precedes the read, so that no commit falls between them.
         let Some(mut watch) = states.runtime.watch_commits(&self.key) else {
             return self.forward().await;
         };
         let deadline = deadline_after(LONG_POLL);
+        // Most polls find the state unchanged, unless a commit has woken them.
+        let mut may_have_changed = self.version(states).await? != version;
         loop {
-            let changed = Some(self.state(states).await?).filter(|state| state.version != version);
-            if let Some(state) = changed {
-                return Ok(ReadAnswer::State(state));
+            if may_have_changed {
+                let state = self.state(states).await?;
+                if state.version != version {
+                    return Ok(ReadAnswer::State(state));
+                }
             }
             match timeout_at(deadline.into(), watch.commits.changed()).await {
-                Ok(Ok(())) => {}
+                Ok(Ok(())) => may_have_changed = true,
                 Ok(Err(_)) => return Ok(ReadAnswer::Moved),
                 Err(_) => return Ok(ReadAnswer::Unchanged),
             }

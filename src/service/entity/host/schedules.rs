@@ -141,14 +141,14 @@ pub(super) async fn compare(kind: &Kind, dispatcher: &Dispatcher, messages: &Pen
     let _problem = ClearOnDrop(core, kind);
     let mut changes = kind.router.changes.subscribe();
     loop {
-        schedules.survey(core, kind).await;
+        Box::pin(schedules.survey(core, kind)).await;
         let difference = schedules.difference(core, kind);
         let mut is_settled = other_hosts(core, kind).len() == schedules.others.lock().len();
         match difference {
             Some(problem) => {
                 core.diagnostics().raise(problem);
-                is_settled &=
-                    schedules.store_missing(kind, messages, dispatcher.clock.now()).await.is_ok();
+                let storing = schedules.store_missing(kind, messages, dispatcher.clock.now());
+                is_settled &= Box::pin(storing).await.is_ok();
             }
             None => drop(ClearOnDrop(core, kind)),
         }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::kind::{Kind, LeaseStatus};
@@ -98,12 +98,12 @@ impl Monitor {
             if Instant::now() < renew_at && self.kind.lease_status() != LeaseStatus::Unknown {
                 continue;
             }
-            renew_at = self.lease.next_tick(CHECK_INTERVAL);
+            renew_at = self.core.tasks.next_tick(CHECK_INTERVAL);
             let holder = Holder::shared(&self.lease, &name, &self.holder_name(cluster));
             // Without an answer, keep the current lease status. The data stays safe even if the
             // lease expires.
             let Some(status) = self.take_leases(&holder, &mut is_owner).await else {
-                renew_at = self.lease.next_tick(RETRY_INTERVAL);
+                renew_at = self.core.tasks.next_tick(RETRY_INTERVAL);
                 continue;
             };
             *held = (status == LeaseStatus::Held).then_some(HeldLease { holder, is_last_host });
@@ -161,19 +161,24 @@ impl Monitor {
     async fn check_store(&self) {
         let mut is_cut_off = false;
         loop {
-            sleep(CHECK_INTERVAL).await;
+            sleep_until(self.core.tasks.next_tick(CHECK_INTERVAL)).await;
             let was_cut_off = is_cut_off;
-            is_cut_off = !self.is_connected().await && (was_cut_off || self.fails_alone().await);
+            let is_connected = self.is_connected(self.passes_shared_probe()).await;
+            is_cut_off = !is_connected && (was_cut_off || self.fails_alone().await);
             if is_cut_off != was_cut_off {
                 self.kind.set_cut_off(&self.core, is_cut_off);
             }
         }
     }
 
-    async fn is_connected(&self) -> bool {
-        self.runtime.take_has_committed()
-            || reaches_store(&self.runtime).await
-            || self.runtime.take_has_committed()
+    async fn is_connected(&self, probe: impl Future<Output = bool>) -> bool {
+        self.runtime.take_has_committed() || probe.await || self.runtime.take_has_committed()
+    }
+
+    /// Probes the store, unless another kind has done so successfully at the same tick.
+    async fn passes_shared_probe(&self) -> bool {
+        let Some(entities) = self.runtime.store() else { return false };
+        entities.store().probe_unless_recent(CHECK_INTERVAL / 2).await
     }
 
     /// Returns whether this host keeps failing right after another host has succeeded.
@@ -183,7 +188,9 @@ impl Monitor {
     /// alone.
     async fn fails_alone(&self) -> bool {
         for _ in 0..CONFIRMATIONS {
-            if !self.another_host_reaches_store().await || self.is_connected().await {
+            if !self.another_host_reaches_store().await
+                || self.is_connected(reaches_store(&self.runtime)).await
+            {
                 return false;
             }
         }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout_at};
+use tokio::time::{sleep, sleep_until, timeout_at};
 
 use super::cancellation::RunningTasks;
 use super::schedules::Schedules;
@@ -53,6 +53,8 @@ pub(crate) struct Dispatcher {
     pub(crate) tasks: Option<RunningTasks>,
     /// Whether `max_in_flight` has been reached since the last check.
     was_saturated: AtomicBool,
+    /// Whether [`poll_buckets`](Self::poll_buckets) currently replaces the scans of all ranges.
+    is_quiet: AtomicBool,
     agenda: Mutex<Agenda>,
     /// Wakes the dispatcher's task when the agenda changes.
     changed: Notify,
@@ -127,6 +129,7 @@ impl Dispatcher {
             keep_replies: options.keep_replies,
             tasks: turns.is_task.then(RunningTasks::default),
             was_saturated: AtomicBool::new(false),
+            is_quiet: AtomicBool::new(false),
             schedules: Schedules::new(options.schedules),
             clock: StoreClock::new(core.clock.clone()),
             counters: DeliveryCounters::default(),
@@ -213,10 +216,12 @@ impl Dispatcher {
             if refresh_at <= now() {
                 refresh_at = deadline_after(REFRESH_INTERVAL);
                 let mut agenda = self.agenda.lock();
-                agenda.refresh();
+                if !self.is_quiet.load(Ordering::Relaxed) {
+                    agenda.refresh();
+                }
                 if reset_at <= now() {
                     reset_at = deadline_after(RESET_INTERVAL);
-                    agenda.reset();
+                    agenda.forget_ids();
                 }
             }
             match self.step(core, store, runtime).await {
@@ -239,6 +244,36 @@ impl Dispatcher {
         }
     }
 
+    /// Looks for messages whose hints were lost, with a query that all quiet kinds share. Never
+    /// returns.
+    ///
+    /// Scanning the hosted ranges is cheaper if more buckets have rows than there are such ranges.
+    /// A busy kind scans too, because only a scan skips the index entries of deleted rows.
+    pub(crate) async fn poll_buckets(&self, core: &Core, store: &EntityStore) {
+        let mut tickets = 0;
+        loop {
+            sleep_until(core.tasks.next_tick(REFRESH_INTERVAL)).await;
+            let hosted = self.agenda.lock().hosted_ranges();
+            let limit = hosted.max(MIN_BUCKET_LIMIT);
+            let issued = self.counters.tickets_issued.load(Ordering::Relaxed);
+            let is_busy = issued - std::mem::replace(&mut tickets, issued) > limit as u64;
+            let buckets = if hosted == 0 || is_busy {
+                None
+            } else {
+                // The store reports its own problems.
+                let buckets = store.due_buckets(limit + 1, &self.clock).await;
+                buckets.ok().filter(|buckets| buckets.len() <= limit)
+            };
+            let was_quiet = self.is_quiet.swap(buckets.is_some(), Ordering::Relaxed);
+            match buckets {
+                Some(buckets) => self.agenda.lock().refresh_from(&buckets, self.clock.now()),
+                None if was_quiet => self.agenda.lock().refresh(),
+                None => continue,
+            }
+            self.changed.notify_one();
+        }
+    }
+
     /// Wakes the queued entities, or those that a scan finds. Returns `false` if nothing is due.
     async fn step(
         self: &Arc<Self>,
@@ -248,7 +283,9 @@ impl Dispatcher {
     ) -> Result<bool, PersistError> {
         store.synchronize(&self.clock).await?;
         // A changed schedule must replace its old row before that row can be delivered.
-        self.store_schedules(core, store).await?;
+        if !self.unstored.lock().is_empty() {
+            Box::pin(self.store_schedules(core, store)).await?;
+        }
         let plan = {
             let mut agenda = self.agenda.lock();
             // Another shard may have opened during the write, with schedules to store first.
@@ -361,11 +398,13 @@ impl Default for DeliveryOptions {
     }
 }
 
-/// The interval at which all ranges are scanned. It bounds the delay of a message whose hint was
+/// The interval at which all ranges are refreshed. It bounds the delay of a message whose hint was
 /// lost, and the time until a step of the clock is noticed.
 pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval at which a scan starts at the first ID. It bounds the delay of posts after a
 /// restore or a failover of the database that this host has not noticed.
 const RESET_INTERVAL: Duration = Duration::from_secs(60);
+/// The number of buckets with rows, or of deliveries per refresh, up to which any kind is quiet.
+const MIN_BUCKET_LIMIT: usize = 64;
 /// The delay after a failure of the store.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

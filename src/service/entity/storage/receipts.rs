@@ -34,7 +34,7 @@ pub(crate) async fn expire(store: &Store, clock: &StoreClock, retention: Duratio
     loop {
         expiry.wait_for_round().await;
         // The store reports its own problems.
-        if let Err(error) = expiry.run_round().await {
+        if let Err(error) = Box::pin(expiry.run_round()).await {
             tracing::debug!(%error, "failed to delete expired receipts");
         }
     }
@@ -43,7 +43,7 @@ pub(crate) async fn expire(store: &Store, clock: &StoreClock, retention: Duratio
 impl Expiry<'_> {
     /// Samples the clock until the next round is due, or until the clock has stepped.
     async fn wait_for_round(&mut self) {
-        let interval = self.retention.clamp(MIN_INTERVAL, MAX_INTERVAL);
+        let interval = self.interval();
         let due = self.clock.instant() + interval;
         self.sample();
         let known = self.guard.step();
@@ -54,6 +54,14 @@ impl Expiry<'_> {
     }
 
     async fn run_round(&mut self) -> Result<(), StoreError> {
+        let Some((uptime, time)) = self.sample() else { return Ok(()) };
+        let may_delete = self.guard.is_settled(uptime, self.retention)
+            && self.store.claim_expiry(time, self.interval() / 2);
+        // In its first minutes, a host may have to learn of a step that preceded its start.
+        let knows_steps = self.guard.is_settled(uptime, Duration::MAX);
+        if !may_delete && knows_steps && self.guard.step().is_none() {
+            return Ok(());
+        }
         let stored = self.read_step().await?;
         let Some((uptime, time)) = self.sample() else { return Ok(()) };
         let applicable = stored.filter(|step| step.applies_at(time));
@@ -64,7 +72,7 @@ impl Expiry<'_> {
         if let Some(step) = self.guard.step().filter(|own| !is_recorded(own)) {
             self.record_step(step, stored).await?;
         }
-        if self.guard.is_settled(uptime, self.retention) {
+        if may_delete && self.guard.is_settled(uptime, self.retention) {
             let cutoff = self.guard.sample(uptime, time, self.hold());
             while self.delete_expired(cutoff).await? >= MAX_EXPIRED as u64 {
                 tokio::task::yield_now().await;
@@ -83,6 +91,10 @@ impl Expiry<'_> {
             self.guard.sample(uptime, time, self.hold());
             (uptime, time)
         })
+    }
+
+    fn interval(&self) -> Duration {
+        self.retention.clamp(MIN_INTERVAL, MAX_INTERVAL)
     }
 
     fn hold(&self) -> Duration {

@@ -1,5 +1,6 @@
 //! A single PostgreSQL connection, and the classification of its errors.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -9,6 +10,7 @@ use tokio_postgres::error::{DbError, Severity, SqlState};
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Config, Error, Row, RowStream, SimpleQueryMessage};
 
+use super::array::Array;
 use super::notices::Notices;
 use super::settings::{Connector, QUERY_TIMEOUT, Target};
 use crate::store::postgres::transfer::presence::MARK_SESSION;
@@ -301,49 +303,68 @@ impl Arg {
         Self(Box::new(index), Type::INT4)
     }
 
-    pub(crate) fn texts(texts: Vec<String>) -> Self {
-        Self(Box::new(texts), Type::TEXT_ARRAY)
-    }
-
-    pub(crate) fn keywords(keywords: Vec<&'static str>) -> Self {
-        Self(Box::new(keywords), Type::TEXT_ARRAY)
-    }
-
-    pub(crate) fn maybe_texts(texts: Vec<Option<String>>) -> Self {
-        Self(Box::new(texts), Type::TEXT_ARRAY)
-    }
-
-    pub(crate) fn indexes(indexes: Vec<i32>) -> Self {
-        Self(Box::new(indexes), Type::INT4_ARRAY)
-    }
-
-    pub(crate) fn numbers(numbers: Vec<u64>) -> Self {
-        Self(Box::new(numbers.into_iter().map(signed).collect::<Vec<_>>()), Type::INT8_ARRAY)
-    }
-
-    pub(crate) fn maybe_numbers(numbers: Vec<Option<u64>>) -> Self {
-        let numbers = numbers.into_iter().map(|number| number.map(signed)).collect::<Vec<_>>();
-        Self(Box::new(numbers), Type::INT8_ARRAY)
-    }
-
     pub(crate) fn flag(flag: bool) -> Self {
         Self(Box::new(flag), Type::BOOL)
-    }
-
-    pub(crate) fn flags(flags: Vec<bool>) -> Self {
-        Self(Box::new(flags), Type::BOOL_ARRAY)
     }
 
     pub(crate) fn message(message: Vec<u8>) -> Self {
         Self(Box::new(message), Type::BYTEA)
     }
 
-    pub(crate) fn messages(messages: Vec<Vec<u8>>) -> Self {
-        Self(Box::new(messages), Type::BYTEA_ARRAY)
+    /// Creates an array of texts that need no escaping, or are escaped already.
+    pub(crate) fn texts(texts: Vec<String>) -> Self {
+        Self::maybe_texts(texts.into_iter().map(Some))
     }
 
-    pub(crate) fn maybe_messages(messages: Vec<Option<Vec<u8>>>) -> Self {
-        Self(Box::new(messages), Type::BYTEA_ARRAY)
+    pub(crate) fn maybe_texts(texts: impl IntoIterator<Item = Option<impl AsRef<[u8]>>>) -> Self {
+        Self(Box::new(Array::new(&Type::TEXT, texts.into_iter())), Type::TEXT_ARRAY)
+    }
+
+    /// Creates an array of texts, and escapes them.
+    pub(crate) fn escaped<'a>(texts: impl Iterator<Item = Option<&'a str>>) -> Self {
+        let to_bytes = |text| match escaped(text) {
+            Cow::Borrowed(text) => Cow::Borrowed(text.as_bytes()),
+            Cow::Owned(text) => Cow::Owned(text.into_bytes()),
+        };
+        Self::maybe_texts(texts.map(|text| text.map(to_bytes)))
+    }
+
+    pub(crate) fn indexes(indexes: Vec<i32>) -> Self {
+        let indexes = indexes.into_iter().map(|index| Some(index.to_be_bytes()));
+        Self(Box::new(Array::new(&Type::INT4, indexes)), Type::INT4_ARRAY)
+    }
+
+    pub(crate) fn numbers(numbers: Vec<u64>) -> Self {
+        Self::maybe_numbers(numbers.into_iter().map(Some))
+    }
+
+    pub(crate) fn maybe_numbers(numbers: impl IntoIterator<Item = Option<u64>>) -> Self {
+        let numbers = numbers.into_iter().map(|number| Some(signed(number?).to_be_bytes()));
+        Self(Box::new(Array::new(&Type::INT8, numbers)), Type::INT8_ARRAY)
+    }
+
+    pub(crate) fn flags(flags: Vec<bool>) -> Self {
+        let flags = flags.into_iter().map(|flag| Some([u8::from(flag)]));
+        Self(Box::new(Array::new(&Type::BOOL, flags)), Type::BOOL_ARRAY)
+    }
+
+    pub(crate) fn messages(messages: Vec<Vec<u8>>) -> Self {
+        Self::maybe_messages(messages.into_iter().map(Some))
+    }
+
+    pub(crate) fn maybe_messages(
+        messages: impl IntoIterator<Item = Option<impl AsRef<[u8]>>>,
+    ) -> Self {
+        Self(Box::new(Array::new(&Type::BYTEA, messages.into_iter())), Type::BYTEA_ARRAY)
+    }
+}
+
+/// Escapes backslashes and NUL characters, because PostgreSQL does not accept NUL in text.
+pub(crate) fn escaped(text: &str) -> Cow<'_, str> {
+    if text.bytes().any(|byte| matches!(byte, b'\\' | 0)) {
+        text.replace('\\', "\\\\").replace('\0', "\\0").into()
+    } else {
+        text.into()
     }
 }
 

@@ -1,5 +1,6 @@
 //! The connections to the server, and their settings.
 
+mod array;
 pub(super) mod link;
 pub(super) mod notices;
 pub(super) mod pool;

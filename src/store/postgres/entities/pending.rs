@@ -6,8 +6,8 @@ use std::sync::Arc;
 use tokio_postgres::Row;
 
 use crate::store::pending::{
-    Attributes, DueKey, DueKeys, DueRows, DueScan, Horizon, MAX_ROW_BYTES, MAX_ROWS, PendingRow,
-    RowStatus, Timed,
+    Attributes, BucketQuery, DueBucket, DueKey, DueKeys, DueRows, DueScan, Horizon, MAX_ROW_BYTES,
+    MAX_ROWS, PendingRow, RowStatus, Timed,
 };
 use crate::store::postgres::PostgresBackend;
 use crate::store::postgres::connection::link::{Arg, number};
@@ -38,6 +38,31 @@ impl Scanned {
     }
 }
 
+impl Request for BucketQuery {
+    type Response = Timed<Vec<DueBucket>>;
+    const SQL: &str = "SELECT tellwire.now_2() / 1000, found.buckets, found.dues \
+        FROM unnest($1, $2) WITH ORDINALITY wanted (kind, most, place), \
+        LATERAL tellwire.due_buckets_7(wanted.kind, wanted.most) found ORDER BY place";
+    const MAX_BATCH: usize = 64;
+
+    fn queue(backend: &PostgresBackend) -> &Queue<Self> {
+        &backend.bucket_reads
+    }
+
+    fn args(batch: &[&Self]) -> Vec<Arg> {
+        vec![
+            Arg::escaped(batch.iter().map(|query| Some(&*query.kind))),
+            Arg::numbers(batch.iter().map(|query| query.limit as u64).collect()),
+        ]
+    }
+
+    fn parse_row(row: &Row) -> Self::Response {
+        let parse = |(bucket, due)| Some(DueBucket { bucket: u16::try_from(bucket).ok()?, due });
+        let value = numbers(row, 1).zip(numbers(row, 2)).filter_map(parse).collect();
+        Timed { value, server_time: Some(number(row, 0)) }
+    }
+}
+
 impl Request for DueScan {
     type Response = Scanned;
     const SQL: &str = "SELECT * FROM tellwire.due_keys_4($1, $2, $3, $4, $5, $6, $7)";
@@ -54,7 +79,7 @@ impl Request for DueScan {
                 Arg::text(escape(&scan.kind)),
                 Arg::numbers(ranges().map(|range| (*range.slots.start()).into()).collect()),
                 Arg::numbers(ranges().map(|range| (*range.slots.end()).into()).collect()),
-                Arg::maybe_numbers(ranges().map(|range| range.posts_after).collect()),
+                Arg::maybe_numbers(ranges().map(|range| range.posts_after)),
                 Arg::flags(ranges().map(|range| range.reads_timed).collect()),
                 Arg::count(scan.limit),
                 Arg::texts(scan.except.iter().map(|key| escape(key)).collect()),
@@ -86,8 +111,8 @@ impl Request for ReadDue {
 
     fn args(batch: &[&Self]) -> Vec<Arg> {
         vec![
-            Arg::texts(batch.iter().map(|read| escape(&read.kind)).collect()),
-            Arg::texts(batch.iter().map(|read| escape(&read.key)).collect()),
+            Arg::escaped(batch.iter().map(|read| Some(&*read.kind))),
+            Arg::escaped(batch.iter().map(|read| Some(&*read.key))),
             Arg::numbers(batch.iter().map(|read| read.posts_after).collect()),
             Arg::count(MAX_ROWS),
             Arg::count(MAX_ROW_BYTES),

@@ -159,17 +159,19 @@ const PARKED_ROWS: &str = "SELECT entry.* FROM (SELECT probe.*, buckets.bucket \
         FROM tellwire.pending it WHERE it.kind = $1 AND it.key = found.key AND it.due = $3 \
             AND it.id = found.id AND it.bucket = found.bucket LIMIT 1) entry ORDER BY entry.id";
 /// Returns the server's time, the number of parked rows, and the earliest due time.
-const BACKLOG: &str = "SELECT tellwire.now_2() / 1000, \
-    (SELECT count(*) FROM (SELECT FROM generate_series(0, 1023) buckets (bucket), \
+const BACKLOG: &str = "WITH buckets AS (SELECT unnest(buckets) AS bucket, unnest(dues) AS due \
+        FROM tellwire.due_buckets_7($1, 1024)) \
+    SELECT tellwire.now_2() / 1000, \
+    (SELECT count(*) FROM (SELECT FROM buckets, \
         LATERAL (SELECT FROM tellwire.pending it \
             WHERE it.kind = $1 AND it.bucket = buckets.bucket AND it.due = $3 \
             ORDER BY it.id LIMIT $2) probe LIMIT $2) parked), \
-    (SELECT min(least(\
+    (SELECT min(CASE WHEN buckets.due > 0 THEN nullif(buckets.due, $3) ELSE least(\
         (SELECT it.scheduled FROM tellwire.pending it \
             WHERE it.kind = $1 AND it.bucket = buckets.bucket AND it.due = 0 \
             ORDER BY it.id LIMIT 1), \
         (SELECT it.due FROM tellwire.pending it \
             WHERE it.kind = $1 AND it.bucket = buckets.bucket AND it.due > 0 AND it.due < $3 \
-            ORDER BY it.due LIMIT 1))) FROM generate_series(0, 1023) buckets (bucket))";
+            ORDER BY it.due LIMIT 1)) END) FROM buckets)";
 /// The largest ID that the column can hold.
 const MAX_ID: u64 = i64::MAX.unsigned_abs();

@@ -16,6 +16,7 @@ use crate::store::postgres::PostgresBackend;
 use crate::store::postgres::connection::link::{Arg, number};
 use crate::store::postgres::transfer::presence::MARK_SESSION;
 use crate::store::postgres::writer::batch::escape;
+use crate::store::postgres::writer::calls::{Cleanup, KEEP_CALLS};
 use crate::store::{Journals, Retention, StoreError};
 
 /// The retention policies set by this process, and the state of the retention task.
@@ -64,13 +65,15 @@ impl ServerClock {
                 self.longest_retention = self.longest_retention.max(*time);
             }
         }
-        let rows = backend.rows("SELECT tellwire.now_2() / 1000", vec![]).await.unwrap_or_default();
+        // A pooler may have replaced the marked session, so each round marks its session again.
+        let sql = format!("SELECT tellwire.now_2() / 1000, {MARK_SESSION}");
+        let rows = backend.rows(&sql, vec![]).await.unwrap_or_default();
         let Some(row) = rows.first() else { return GuardedTimes::default() };
         let uptime = self.began.elapsed();
         let time = number(row, 0);
         GuardedTimes {
             records: 1_000 * self.records.sample(uptime, time, self.longest_retention),
-            batches: 1_000 * self.batches.sample(uptime, time, KEEP_BATCHES),
+            batches: 1_000 * self.batches.sample(uptime, time, KEEP_CALLS),
         }
     }
 }
@@ -98,8 +101,7 @@ fn round_interval(policies: &[(Arc<str>, Retention)]) -> Duration {
 
 /// Runs the retention task until the store is closed.
 pub(crate) async fn run(backend: Arc<PostgresBackend>, journals: Weak<Journals>) {
-    // A pooler may have replaced the marked session, so each round marks its session again.
-    let clean_up = format!("WITH deleted AS ({DELETE_OLD_BATCHES}) SELECT {MARK_SESSION}");
+    let mut cleanup = Cleanup::default();
     let mut next_round = Instant::now();
     let mut clock = ServerClock::new();
     loop {
@@ -135,8 +137,7 @@ pub(crate) async fn run(backend: Arc<PostgresBackend>, journals: Weak<Journals>)
             while backend.trim_positions().await.is_ok_and(|count| count >= CHUNK_ROWS) {}
         }
         if is_round {
-            let cutoff = times.batches.saturating_sub(micros(KEEP_BATCHES));
-            drop(backend.rows(&clean_up, vec![Arg::number(cutoff)]).await);
+            cleanup.run_round(&backend, Instant::now().into_std(), times.batches).await;
             backend.recheck_privileges().await;
             next_round = Instant::now() + interval;
         }
@@ -228,11 +229,6 @@ const BYTES: &str = "r.upto <= ends.upto - $2";
 /// needed.
 const DELETE_RUNS: &str = "DELETE FROM tellwire.runs it USING tellwire.journals j \
     WHERE j.name = $1 AND it.journal = j.id AND it.last + it.shift <= $2";
-/// Deletes old deduplication rows.
-const DELETE_OLD_BATCHES: &str =
-    "DELETE FROM tellwire.batches WHERE time < to_timestamp($1 / 1000000)";
-/// The time within which a writer that lost a response has retried.
-const KEEP_BATCHES: Duration = Duration::from_secs(600);
 /// The maximum number of rows deleted in one transaction.
 const CHUNK_ROWS: u64 = 10_000;
 /// The interval between retention rounds.

@@ -90,7 +90,7 @@ const MIGRATIONS: &[Migration] = &[
     },
     Migration {
         marker: "writes",
-        revision: 6,
+        revision: 7,
         tables: &[],
         sql: concat!(
             include_str!("../writer/writes.sql"),
@@ -113,6 +113,13 @@ const MIGRATIONS: &[Migration] = &[
         tables: &[],
         sql: include_str!("../directory.sql"),
         is_present: "to_regclass('tellwire.nodes') IS NOT NULL",
+    },
+    Migration {
+        marker: "upkeep",
+        revision: 1,
+        tables: &["receipts", "entities"],
+        sql: include_str!("../entities/upkeep.sql"),
+        is_present: "to_regproc('tellwire.due_buckets_7') IS NOT NULL",
     },
 ];
 

@@ -7,6 +7,7 @@ mod outages;
 mod settings;
 mod shortcuts;
 mod standby;
+mod upkeep;
 
 use std::sync::Arc;
 

@@ -2,12 +2,14 @@
 #![expect(clippy::unwrap_used, reason = "a panic in a helper fails the test")]
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use tokio::task::yield_now;
 
 use super::batches::change;
+use crate::store::indexes::Entries;
 use crate::store::postgres::connection::link::{Arg, Link};
 use crate::store::postgres::connection::settings::Target;
 use crate::store::postgres::writer::batch::Batch;
@@ -105,7 +107,13 @@ fn random_writes(rng: &mut Rng) -> Vec<WriteOp> {
     if rng.u8(..3) > 0 {
         let key = rng.choice([KEY, KEY, KEY, "absent"]).unwrap();
         let claim = rng.choice([(0, 2), (0, 2), (0, 2), (0, 1), (0, 3), (1, 2)]).unwrap();
-        return vec![change(key, claim, Some(rng.u8(..2)), Some(rng.u8(..2)))];
+        let mut op = change(key, claim, Some(rng.u8(..2)), Some(rng.u8(..2)));
+        let name = rng.choice([None, Some("name"), Some("name"), Some("unregistered")]).unwrap();
+        if let (WriteOp::WriteEntity { entries, .. }, Some(name)) = (&mut op, name) {
+            let values = Arc::new(vec![(name.into(), vec![rng.u8(..3).to_string()])]);
+            *entries = Some(Entries { values, is_unchanged: rng.bool() });
+        }
+        return vec![op];
     }
     let journal = rng.choice(["kept", "kept", "deleted", "absent"]).unwrap();
     let format =

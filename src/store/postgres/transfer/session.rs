@@ -87,10 +87,10 @@ pub(super) fn column_arg(rows: &[Row], index: usize, column: Column) -> Result<A
     let bytes = |row: &Row| row.get(index).map(<[u8]>::to_vec);
     Ok(match column {
         Column::Number => {
-            Arg::maybe_numbers(rows.map(|row| row.get(index)).collect::<Result<_, _>>()?)
+            Arg::maybe_numbers(rows.map(|row| row.get(index)).collect::<Result<Vec<_>, _>>()?)
         }
         Column::Text | Column::Format => {
-            Arg::maybe_texts(rows.map(text).collect::<Result<_, _>>()?)
+            Arg::maybe_texts(rows.map(text).collect::<Result<Vec<_>, _>>()?)
         }
         Column::Bytes => Arg::messages(rows.map(bytes).collect::<Result<_, _>>()?),
     })

@@ -14,6 +14,7 @@
 //! newer state.
 
 pub(super) mod batch;
+pub(super) mod calls;
 pub(super) mod layouts;
 pub(super) mod queue;
 
@@ -55,10 +56,6 @@ pub(super) struct Writer {
     /// Whether the write queue is still open.
     is_open: bool,
     link: Option<Connection>,
-    /// A random ID, by which the server distinguishes this writer's calls from the calls of other
-    /// writers.
-    id: String,
-    call_number: u64,
     /// The number of an abandoned call, until the server has either executed or revoked the call.
     abandoned: Option<u64>,
     /// Best-effort operations that could not be written yet, coalesced by
@@ -75,7 +72,6 @@ impl Writer {
         journals: Weak<Journals>,
         link: Connection,
     ) -> Self {
-        let id = format!("{:016x}{:016x}", fastrand::u64(..), fastrand::u64(..));
         Self {
             backend,
             writes,
@@ -86,8 +82,6 @@ impl Writer {
             linger_until: Instant::now(),
             is_open: true,
             link: Some(link),
-            id,
-            call_number: 0,
             abandoned: None,
             deferred: HashMap::default(),
             layouts: WrittenLayouts::default(),
@@ -128,7 +122,7 @@ impl Writer {
                 () = sleep_until(retry_at.unwrap_or_else(Instant::now).into()),
                     if retry_at.is_some() => return true,
                 () = sleep(IDLE_RETRY_INTERVAL), if !self.deferred.is_empty() => return true,
-                () = revoke_until_writable(&self.backend, &self.id, self.abandoned) => {
+                () = revoke_until_writable(&self.backend, self.abandoned) => {
                     self.abandoned = None;
                 }
             }
@@ -194,10 +188,10 @@ impl Writer {
 
     /// Sends a batch, and retries transient failures for as long as any caller is waiting.
     async fn write(&mut self, mut batch: Batch) {
-        self.call_number += 1;
         let names = batch.journals();
-        let number = self.call_number;
-        let (sql, args) = batch.take_statement(&self.id, number, self.queue.lock_timeout());
+        let calls = &self.backend.calls;
+        let number = calls.next_number();
+        let (sql, args) = batch.take_statement(&calls.writer, number, self.queue.lock_timeout());
         let mut backoff = BACKOFF;
         let mut may_be_committed = false;
         loop {
@@ -336,7 +330,7 @@ impl Writer {
             self.layouts.doubt();
         }
         let abandoned =
-            self.abandoned.map(|number| [Arg::text(self.id.clone()), Arg::number(number)]);
+            self.abandoned.map(|number| [Arg::text(&backend.calls.writer), Arg::number(number)]);
         let ready = async move {
             let link = match link {
                 Some(link) => link,
@@ -402,10 +396,10 @@ impl Writer {
 /// status current even without new writes.
 ///
 /// Never completes if there is no abandoned call.
-async fn revoke_until_writable(backend: &PostgresBackend, writer_id: &str, abandoned: Option<u64>) {
+async fn revoke_until_writable(backend: &PostgresBackend, abandoned: Option<u64>) {
     let Some(abandoned) = abandoned else { return std::future::pending().await };
     let target = &backend.target;
-    let call = [Arg::text(writer_id.to_owned()), Arg::number(abandoned)];
+    let call = [Arg::text(&backend.calls.writer), Arg::number(abandoned)];
     loop {
         sleep(IDLE_RETRY_INTERVAL).await;
         let result = async { backend.connect().await?.rows(target, REVOKE, &call).await }.await;

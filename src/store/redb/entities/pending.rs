@@ -16,8 +16,8 @@ use redb::{ReadableTable, Table, TableDefinition, WriteTransaction};
 
 use crate::deterministic::HashSet;
 use crate::store::pending::{
-    Attributes, BUCKET_SHIFT, DueKey, DueKeys, DueRows, DueScan, Horizon, IMMEDIATE, PARKED,
-    PendingChange, PendingRow, RowStatus, bucket_of,
+    Attributes, BUCKET_SHIFT, BucketQuery, DueBucket, DueKey, DueKeys, DueRows, DueScan, Horizon,
+    IMMEDIATE, PARKED, PendingChange, PendingRow, RowStatus, bucket_of,
 };
 use crate::store::redb::offsets::parked::open_optional;
 use crate::store::redb::schema::{ABOUT, DbError, RedbBackend, corrupted, raise_format};
@@ -192,6 +192,24 @@ impl PendingTables<'_> {
 }
 
 impl RedbBackend {
+    pub(crate) fn due_buckets(&self, query: &BucketQuery) -> Result<Vec<DueBucket>, StoreError> {
+        let kind = &*query.kind;
+        self.with_database(|database| {
+            let mut buckets = Vec::<DueBucket>::new();
+            let Some(table) = open_optional(&database.begin_read()?, BY_BUCKET)? else {
+                return Ok(buckets);
+            };
+            while buckets.len() < query.limit {
+                let next = buckets.last().map_or(0, |last| last.bucket.saturating_add(1));
+                let mut rows = table.range((kind, next, 0, 0)..(kind, u16::MAX, 0, 0))?;
+                let Some(entry) = rows.next() else { break };
+                let (_, bucket, due, _) = entry?.0.value();
+                buckets.push(DueBucket { bucket, due });
+            }
+            Ok(buckets)
+        })
+    }
+
     /// Runs a scan, and returns the rows that it has found.
     pub(crate) fn due_keys(&self, scan: &DueScan) -> Result<DueKeys, StoreError> {
         let kind = &*scan.kind;

@@ -7,11 +7,11 @@ use async_trait::async_trait;
 
 use crate::store::backend::{Backend, EntityStorage};
 use crate::store::indexes::{IndexStatus, IndexedState, PageQuery, PageResult};
-use crate::store::pending::{DueKeys, DueRows, DueScan, Timed};
+use crate::store::pending::{BucketQuery, DueBucket, DueKeys, DueRows, DueScan, Timed};
 use crate::store::pending_listing::{Backlog, ListedRow, Selection};
 use crate::store::receipts::{ReceiptQuery, StoredReplies};
 use crate::store::redb::schema::RedbBackend;
-use crate::store::{EncodedState, StoreError};
+use crate::store::{EncodedState, StoreError, Version};
 
 /// A way to run a read of the tables.
 pub(crate) trait TableAccess: Send + Sync {
@@ -39,6 +39,11 @@ impl<A: TableAccess> EntityStorage for A {
         self.read_tables(move |tables| tables.entity(&kind, &key)).await
     }
 
+    async fn version(&self, kind: Arc<str>, key: Arc<str>) -> Result<Version, StoreError> {
+        let state = self.entity(kind, key).await?;
+        Ok(state.map_or(Version::NONE, |(format, state)| Version::of(&format, &state)))
+    }
+
     async fn keys(
         &self,
         kind: Arc<str>,
@@ -55,6 +60,10 @@ impl<A: TableAccess> EntityStorage for A {
 
     async fn layout(&self, name: String) -> Result<Option<String>, StoreError> {
         self.read_tables(move |tables| tables.about(&name)).await
+    }
+
+    async fn due_buckets(&self, query: BucketQuery) -> Result<Timed<Vec<DueBucket>>, StoreError> {
+        self.read_timed(move |tables, _| tables.due_buckets(&query)).await
     }
 
     async fn due_keys(&self, scan: DueScan) -> Result<Timed<DueKeys>, StoreError> {

@@ -13,12 +13,13 @@
 //! may leave posts behind moves the cursor back.
 
 use std::collections::VecDeque;
+use std::num::NonZeroU64;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use crate::deterministic::{HashMap, HashSet};
 use crate::store::pending::{
-    BUCKET_SHIFT, DueKey, DueKeys, DueScan, Horizon, IMMEDIATE, ScanRange,
+    BUCKET_SHIFT, DueBucket, DueKey, DueKeys, DueScan, Horizon, IMMEDIATE, PARKED, ScanRange,
 };
 use crate::store::slot_of;
 
@@ -55,7 +56,7 @@ struct RangeState {
     is_stale: bool,
     has_posts: bool,
     /// The earliest due time of the timed rows.
-    due: Option<u64>,
+    due: Option<NonZeroU64>,
     cursor: u64,
 }
 
@@ -162,10 +163,34 @@ impl Agenda {
         }
     }
 
-    /// Like [`refresh`](Self::refresh), and also forgets all IDs, because the database may have
-    /// been restored.
+    /// Has the effect of a [`refresh`](Self::refresh), given all buckets that have rows. Only the
+    /// ranges with due rows are scanned.
+    pub(crate) fn refresh_from(&mut self, buckets: &[DueBucket], now: u64) {
+        let ranges_per_bucket = 1 << (BUCKET_SHIFT - self.shift);
+        for &DueBucket { bucket, due } in buckets.iter().filter(|bucket| bucket.due != PARKED) {
+            let first = usize::from(bucket) * ranges_per_bucket;
+            for index in first..first + ranges_per_bucket {
+                if due > now {
+                    self.lower(index, due);
+                } else if let Some(range) = self.ranges.get_mut(index) {
+                    range.is_stale = range.is_hosted;
+                }
+            }
+        }
+    }
+
+    pub(crate) fn hosted_ranges(&self) -> usize {
+        self.ranges.iter().filter(|range| range.is_hosted).count()
+    }
+
+    /// Refreshes all ranges, and forgets all IDs.
     pub(crate) fn reset(&mut self) {
         self.refresh();
+        self.forget_ids();
+    }
+
+    /// Makes the next scans start at the first ID, because the database may have been restored.
+    pub(crate) fn forget_ids(&mut self) {
         for range in &mut self.ranges {
             range.cursor = 0;
         }
@@ -199,9 +224,8 @@ impl Agenda {
         let mut ranges = Vec::new();
         let count = self.ranges.len();
         for index in (self.next_range..count).chain(0..self.next_range) {
-            let slots = self.slots_of(index);
             let range = &mut self.ranges[index];
-            let reads_timed = range.is_stale || range.due.is_some_and(|due| due <= now);
+            let reads_timed = range.is_stale || range.due.is_some_and(|due| due.get() <= now);
             let reads_posts = range.is_stale || range.has_posts;
             let is_due = due_budget > 0 && !range.is_stale && (reads_timed || reads_posts);
             if (is_due || range.is_stale) && ranges.len() < MAX_RANGES {
@@ -210,7 +234,7 @@ impl Agenda {
                 range.due.take_if(|_| reads_timed);
                 let posts_after =
                     reads_posts.then(|| std::mem::replace(&mut range.cursor, u64::MAX));
-                ranges.push(ScanRange { slots, posts_after, reads_timed });
+                ranges.push(ScanRange { slots: self.slots_of(index), posts_after, reads_timed });
                 selected.insert(index);
                 self.next_range = (index + 1) % count;
             }
@@ -353,7 +377,9 @@ impl Agenda {
 
     /// Returns the time at which [`plan`](Self::plan) will have work without further input.
     pub(crate) fn next_wakeup(&self) -> Option<u64> {
-        let due = |range: &RangeState| range.has_posts.then_some(IMMEDIATE).or(range.due);
+        let due = |range: &RangeState| {
+            range.has_posts.then_some(IMMEDIATE).or(range.due.map(NonZeroU64::get))
+        };
         let due = self.ranges.iter().filter_map(due).filter(|_| self.free() > 0);
         let isolation = self.isolated.as_ref().filter(|_| !self.suspects.is_empty());
         due.chain(self.cooling.front().map(|(_, retry_at)| *retry_at))
@@ -434,9 +460,10 @@ impl Agenda {
         let Some(range) = self.ranges.get_mut(range).filter(|range| range.is_hosted) else {
             return false;
         };
-        if due == IMMEDIATE {
+        // Only `IMMEDIATE` is zero.
+        let Some(due) = NonZeroU64::new(due) else {
             return !std::mem::replace(&mut range.has_posts, true);
-        }
+        };
         let is_earlier = range.due.is_none_or(|known| due < known);
         range.due = if is_earlier { Some(due) } else { range.due };
         is_earlier

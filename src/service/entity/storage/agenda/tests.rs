@@ -67,6 +67,25 @@ fn scan_covers_exactly_the_slots_of_a_hosted_shard() {
 }
 
 #[test]
+fn refresh_from_buckets_scans_only_ranges_with_due_rows() {
+    for shard_count in [16, 16_384] {
+        let mut agenda = Agenda::new("kind".into(), shard_count, 256);
+        let rows = [("ada", IMMEDIATE, 1), ("bob", 100, 2), ("eve", PARKED, 3)];
+        for (key, ..) in rows {
+            agenda.set_hosted(shard_of(key, shard_count), true);
+        }
+        step(&mut agenda, &[], 0);
+        let bucket = |(key, due, _)| DueBucket { bucket: slot_of(key) >> BUCKET_SHIFT, due };
+        agenda.refresh_from(&rows.map(bucket), 50);
+        assert_eq!(agenda.ranges.iter().filter(|range| range.is_stale).count(), 1);
+        assert_eq!(step(&mut agenda, &rows, 50), ["ada"]);
+        assert_eq!(agenda.next_wakeup(), Some(100));
+        assert_eq!(step(&mut agenda, &rows, 100), ["bob"]);
+        assert_eq!(agenda.next_wakeup(), None);
+    }
+}
+
+#[test]
 fn entity_is_woken_when_due_and_reports_its_next_row() {
     let mut agenda = agenda(256);
     agenda.hint(slot_of("ada"), 100);

@@ -18,7 +18,7 @@ use crate::node::{Encoded, EntityId};
 pub(crate) use crate::service::journal::Version;
 use crate::service::journal::{Emitter, JournalError, Store, StoreError};
 pub(crate) use crate::store::indexes::{Entries, IndexValues};
-use crate::store::pending::{DueKeys, DueRows, DueScan};
+use crate::store::pending::{BucketQuery, DueBucket, DueKeys, DueRows, DueScan};
 use crate::store::receipts::{ReceiptQuery, StoredReplies};
 use crate::store::{Outcome, WriteError, WriteOp};
 
@@ -112,6 +112,19 @@ impl EntityStore {
         let scan = async || self.due_keys(nothing, clock).await.map(drop);
         // Boxed, so that this rare read does not enlarge every activation.
         Box::pin(clock.synchronized.get_or_try_init(scan)).await.map(drop)
+    }
+
+    /// Returns up to `limit` buckets that have stored messages. Concurrent calls share round trips.
+    pub(crate) async fn due_buckets(
+        &self,
+        limit: usize,
+        clock: &StoreClock,
+    ) -> Result<Vec<DueBucket>, StoreError> {
+        let requested_at = clock.instant();
+        let query = BucketQuery { kind: Arc::clone(&self.kind), limit };
+        let found = self.store.session().due_buckets(query).await?;
+        clock.observe(requested_at, found.server_time);
+        Ok(found.value)
     }
 
     /// Runs a scan for entities with stored messages.

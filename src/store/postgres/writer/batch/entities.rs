@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use super::escape;
 use crate::deterministic::HashSet;
 use crate::format;
 use crate::store::indexes::Entries;
@@ -32,6 +31,11 @@ struct Row {
 }
 
 impl Entities {
+    pub(super) fn reserve(&mut self, count: usize) {
+        self.rows.reserve(count);
+        self.keys.reserve(count);
+    }
+
     /// Returns whether `op` concerns an entity that is already in the batch.
     pub(super) fn conflicts_with(&self, op: &WriteOp) -> bool {
         entity_of(op).is_some_and(|entity| self.keys.contains(&entity))
@@ -114,31 +118,26 @@ impl Entities {
         vec![Arg::texts(known), Arg::texts(lists), Arg::flags(unchanged)]
     }
 
-    pub(super) fn into_args(mut self) -> Vec<Arg> {
+    pub(super) fn into_args(self) -> Vec<Arg> {
         if self.rows.is_empty() {
             return Vec::new();
         }
-
-        let states = self.rows.iter_mut().map(|row| row.state.take().unzip());
-        let (formats, states): (Vec<_>, Vec<_>) = states.unzip();
-        let formats = formats.iter().map(|format| format.as_deref().map(format::split).unzip());
-        let (wire_names, hashes) = formats
-            .map(|(wire_name, hashes)| (wire_name.map(escape), hashes.flatten().map(escape)))
-            .unzip();
         let rows = || self.rows.iter();
         let keys = || rows().map(|row| row.key.as_deref());
+        let formats = rows().map(|row| Some(format::split(&row.state.as_ref()?.0)));
+        let formats: Vec<_> = formats.collect();
         vec![
             Arg::indexes(rows().map(|row| row.write).collect()),
-            Arg::keywords(rows().map(|row| row.step).collect()),
-            Arg::texts(rows().map(|row| escape(&row.kind)).collect()),
-            Arg::numbers(rows().map(|row| row.shard.into()).collect()),
-            Arg::numbers(rows().map(|row| row.epoch).collect()),
-            Arg::numbers(keys().map(|key| key.map_or(0, slot_of).into()).collect()),
-            Arg::maybe_texts(keys().map(|key| key.map(escape)).collect()),
-            Arg::maybe_numbers(rows().map(|row| row.base.map(|base| base.0)).collect()),
-            Arg::maybe_texts(wire_names),
-            Arg::maybe_texts(hashes),
-            Arg::maybe_messages(states),
+            Arg::maybe_texts(rows().map(|row| Some(row.step))),
+            Arg::escaped(rows().map(|row| Some(&*row.kind))),
+            Arg::maybe_numbers(rows().map(|row| Some(row.shard.into()))),
+            Arg::maybe_numbers(rows().map(|row| Some(row.epoch))),
+            Arg::maybe_numbers(keys().map(|key| Some(key.map_or(0, slot_of).into()))),
+            Arg::escaped(keys()),
+            Arg::maybe_numbers(rows().map(|row| Some(row.base?.0))),
+            Arg::escaped(formats.iter().map(|format| format.map(|(wire_name, _)| wire_name))),
+            Arg::escaped(formats.iter().map(|format| format.and_then(|(_, hashes)| hashes))),
+            Arg::maybe_messages(rows().map(|row| Some(&row.state.as_ref()?.1))),
         ]
     }
 }

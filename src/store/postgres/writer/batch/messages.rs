@@ -7,7 +7,6 @@
 
 use std::sync::Arc;
 
-use super::escape;
 use crate::deterministic::HashSet;
 use crate::store::pending::{PendingChange, RowStatus};
 use crate::store::postgres::connection::link::Arg;
@@ -17,10 +16,10 @@ use crate::store::slot_of;
 pub(super) struct Messages {
     writes: Vec<i32>,
     steps: Vec<&'static str>,
-    kinds: Vec<String>,
-    keys: Vec<String>,
+    kinds: Vec<Arc<str>>,
+    keys: Vec<Arc<str>>,
     slots: Vec<u64>,
-    names: Vec<Option<String>>,
+    names: Vec<Option<Arc<str>>>,
     ids: Vec<u64>,
     old_dues: Vec<u64>,
     dues: Vec<u64>,
@@ -97,18 +96,18 @@ impl Messages {
         };
         self.writes.push(write);
         self.steps.push(step);
-        self.kinds.push(escape(kind));
-        self.keys.push(escape(key));
+        self.kinds.push(Arc::clone(kind));
+        self.keys.push(Arc::clone(key));
         self.slots.push(slot_of(key).into());
-        self.names.push(name.as_deref().map(escape));
+        self.names.push(name);
         self.ids.push(id);
         self.old_dues.push(old_due);
         self.dues.push(status.due);
         self.scheduled.push(status.scheduled);
         self.attempts.push(status.attempts.into());
         self.takeovers.push(status.takeovers.into());
-        self.texts.push(text.as_deref().map(escape));
-        self.formats.push(format.as_deref().map(escape));
+        self.texts.push(text);
+        self.formats.push(format);
         self.messages.push(message);
     }
 
@@ -118,19 +117,19 @@ impl Messages {
         }
         vec![
             Arg::indexes(self.writes),
-            Arg::keywords(self.steps),
-            Arg::texts(self.kinds),
-            Arg::texts(self.keys),
+            Arg::maybe_texts(self.steps.into_iter().map(Some)),
+            Arg::escaped(self.kinds.iter().map(|kind| Some(&**kind))),
+            Arg::escaped(self.keys.iter().map(|key| Some(&**key))),
             Arg::numbers(self.slots),
-            Arg::maybe_texts(self.names),
+            Arg::escaped(self.names.iter().map(Option::as_deref)),
             Arg::numbers(self.ids),
             Arg::numbers(self.old_dues),
             Arg::numbers(self.dues),
             Arg::numbers(self.scheduled),
             Arg::numbers(self.attempts),
             Arg::numbers(self.takeovers),
-            Arg::maybe_texts(self.texts),
-            Arg::maybe_texts(self.formats),
+            Arg::escaped(self.texts.iter().map(Option::as_deref)),
+            Arg::escaped(self.formats.iter().map(Option::as_deref)),
             Arg::maybe_messages(self.messages),
         ]
     }

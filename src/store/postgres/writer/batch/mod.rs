@@ -12,6 +12,7 @@ mod shortcuts;
 mod steps;
 
 use std::collections::VecDeque;
+use std::fmt::Write as _;
 use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,7 +25,7 @@ use self::messages::Messages;
 use self::positions::Positions;
 use self::receipts::Receipts;
 use self::steps::Steps;
-use crate::store::postgres::connection::link::Arg;
+use crate::store::postgres::connection::link::{Arg, escaped};
 use crate::store::postgres::sync::{format_part, merge_args};
 use crate::store::{Outcome, Write, WriteError, WriteOp};
 
@@ -57,8 +58,12 @@ pub(crate) struct Batch {
 impl Batch {
     /// Removes from the front of the queue as many writes as can share a batch, up to `limit`.
     pub(crate) fn take(queue: &mut VecDeque<QueuedWrite>, limit: usize) -> Self {
+        let limit = limit.min(MAX_WRITES);
         let mut batch = Self::default();
-        while batch.callers.len() < limit.min(MAX_WRITES) && batch.bytes < MAX_BYTES {
+        // Most writes concern an entity.
+        let expected = limit.min(queue.len()).min(MAX_RESERVED);
+        batch.entities.reserve(expected);
+        while batch.callers.len() < limit && batch.bytes < MAX_BYTES {
             let Some((write, _)) = queue.front() else { break };
             // An expected record number depends on the preceding writes, and so can the check
             // whether a record was handled. Such a write starts a new batch.
@@ -121,7 +126,7 @@ impl Batch {
                 self.messages.push(write, &kind, &key, change)
             }
             WriteOp::AddReceipt { kind, key, receipt } => {
-                self.receipts.push(write, &kind, &key, receipt);
+                self.receipts.push(write, kind, key, receipt);
             }
             WriteOp::SetPosition { .. } => self.positions.push(write, op),
             WriteOp::Append { journal, format, message } => {
@@ -208,9 +213,10 @@ impl Batch {
                 sql.push_str(", NULL");
                 continue;
             }
-            let numbers = args.len() + 1..=args.len() + fields.len();
-            let placeholders = Vec::from_iter(numbers.map(|number| format!("${number}")));
-            sql.push_str(&format!(", ROW({})::tellwire.{sql_type}", placeholders.join(", ")));
+            for (index, number) in (args.len() + 1..=args.len() + fields.len()).enumerate() {
+                _ = write!(sql, ", {}${number}", if index == 0 { "ROW(" } else { "" });
+            }
+            sql.extend([")::tellwire.", sql_type]);
             args.extend(fields);
         }
         sql.push(')');
@@ -293,12 +299,9 @@ impl WriteOp {
     }
 }
 
-/// Escapes backslashes and NUL characters, because PostgreSQL does not accept NUL in text.
+/// Returns an owned, [escaped] text.
 pub(crate) fn escape(text: &str) -> String {
-    if !text.bytes().any(|byte| matches!(byte, b'\\' | 0)) {
-        return text.to_owned();
-    }
-    text.replace('\\', "\\\\").replace('\0', "\\0")
+    escaped(text).into_owned()
 }
 
 pub(crate) fn sql_index(index: usize) -> i32 {
@@ -309,5 +312,7 @@ const MERGE: &str = "SELECT tellwire.merge_2($1, $2, $3, $4, $5, $6, $7, $8, $9)
 const SPLIT: &str = "SELECT tellwire.split_2($1, $2, $3, $4)";
 /// The maximum number of writes in a batch.
 const MAX_WRITES: usize = 4_096;
+/// The most writes for which a batch reserves room, because the first conflict ends a batch.
+const MAX_RESERVED: usize = 256;
 /// The payload size in bytes after which no further write is added to a batch.
 const MAX_BYTES: usize = 16 << 20;

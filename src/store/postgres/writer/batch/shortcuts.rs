@@ -13,12 +13,16 @@ impl Batch {
             return Some((WRITE_RECORDS, self.appends.take_uniform_args()?));
         }
         let [(ops, _)] = &*self.writes else { return None };
-        Some((WRITE_STATE, state_args(ops)?))
+        let mut args = state_args(ops)?;
+        let entries = self.entities.entry_args();
+        let sql = if entries.is_empty() { WRITE_STATE } else { WRITE_INDEXED_STATE };
+        args.extend(entries);
+        Some((sql, args))
     }
 }
 
 fn state_args(ops: &[WriteOp]) -> Option<Vec<Arg>> {
-    let [WriteOp::WriteEntity { kind, shard, epoch, key, base, state, entries: None }] = ops else {
+    let [WriteOp::WriteEntity { kind, shard, epoch, key, base, state, .. }] = ops else {
         return None;
     };
     let (format, state) = state.as_ref().filter(|_| *base != Version::NONE)?;
@@ -37,5 +41,7 @@ fn state_args(ops: &[WriteOp]) -> Option<Vec<Arg>> {
 }
 
 const WRITE_STATE: &str =
-    "SELECT tellwire.write_state_6($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12)";
+    "SELECT tellwire.write_state_6($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, NULL)";
+const WRITE_INDEXED_STATE: &str = "SELECT tellwire.write_state_6($1, $2, $3, $4, $5, $6, $7, $8, \
+    $9, $10, $11, $12, ROW($13, $14, $15)::tellwire.entries_6)";
 const WRITE_RECORDS: &str = "SELECT tellwire.write_records_6($1, $2, $3, $4, $5, $6, $7)";

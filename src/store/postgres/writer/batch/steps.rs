@@ -65,7 +65,7 @@ impl Steps {
         }
         vec![
             Arg::indexes(self.writes),
-            Arg::keywords(self.op_names),
+            Arg::maybe_texts(self.op_names.into_iter().map(Some)),
             Arg::texts(self.journals),
             Arg::texts(self.subjects),
             Arg::numbers(self.numbers),

@@ -1,10 +1,11 @@
 -- The functions of the migration `writes` for the two simplest batches. They save most of the fixed
 -- cost of `write_6`, have the same results, and call that function outside their common case.
 
--- Commits a batch that only replaces one state, whose writer knows no index.
+-- Commits a batch that only replaces one state. `entries` is NULL if its writer knows no index.
 CREATE OR REPLACE FUNCTION tellwire.write_state_6(
     of_store text, batch bigint, patience text, of_kind text, of_shard bigint, epoch bigint,
-    of_slot bigint, of_key text, base bigint, new_format text, new_hashes text, new_state bytea
+    of_slot bigint, of_key text, base bigint, new_format text, new_hashes text, new_state bytea,
+    entries tellwire.entries_6
 ) RETURNS bigint[] LANGUAGE plpgsql AS $$
 DECLARE
     unused text := tellwire.careful_2(patience);
@@ -26,20 +27,23 @@ BEGIN
     is_written := FOUND;
     IF is_written THEN
         unused := pg_advisory_xact_lock_shared(hashtextextended('tellwire indexes', 0));
-        PERFORM FROM tellwire.indexes it WHERE it.kind = of_kind;
-        IF NOT FOUND THEN
-            RETURN '{0}';
+        IF entries.known IS NULL THEN
+            PERFORM FROM tellwire.indexes it WHERE it.kind = of_kind;
+            IF NOT FOUND THEN
+                RETURN '{0}';
+            END IF;
         END IF;
     END IF;
     part := ROW(ARRAY[1], ARRAY['update'], ARRAY[of_kind], ARRAY[of_shard], ARRAY[epoch],
         ARRAY[of_slot], ARRAY[of_key], ARRAY[base], ARRAY[new_format], ARRAY[new_hashes],
         ARRAY[new_state]);
     IF is_written THEN
-        PERFORM tellwire.write_entries_6(part, NULL, '{0}');
+        PERFORM tellwire.write_entries_6(part, entries, '{0}');
         RETURN '{0}';
     END IF;
     DELETE FROM tellwire.batches it WHERE it.store = of_store AND it.number = batch;
-    RETURN tellwire.write_6(of_store, batch, 1, patience, part, NULL, NULL, NULL, NULL, NULL, NULL);
+    RETURN tellwire.write_6(of_store, batch, 1, patience, part, NULL, NULL, NULL, NULL, NULL,
+        entries);
 END $$;
 
 -- Commits a batch in which each write only appends one record, with the same journal and format.

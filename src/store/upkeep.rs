@@ -1,0 +1,44 @@
+//! Periodic work that any one entity kind does for all kinds in a store.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+
+use super::Store;
+use super::clock::micros;
+use super::entities::PROBE_TIMEOUT;
+
+/// The times at which the work was last done.
+#[derive(Default)]
+pub(super) struct Upkeep {
+    /// The start of the last successful probe. Locked during a probe.
+    probed_at: tokio::sync::Mutex<Option<Instant>>,
+    /// The store's time at the last deletion of expired receipts, in milliseconds.
+    expired_at: AtomicU64,
+}
+
+impl Store {
+    /// Returns whether a [probe](Self::probe_entities) has succeeded within `max_age`, or does so
+    /// now.
+    pub(crate) async fn probe_unless_recent(&self, max_age: Duration) -> bool {
+        let asked_at = Instant::now();
+        let probe = async {
+            let mut probed_at = self.0.upkeep.probed_at.lock().await;
+            if probed_at.is_none_or(|probed_at| probed_at + max_age < asked_at) {
+                let started_at = Instant::now();
+                self.probe_entities().await.ok()?;
+                *probed_at = Some(started_at);
+            }
+            Some(())
+        };
+        timeout(PROBE_TIMEOUT, probe).await == Ok(Some(()))
+    }
+
+    /// Returns whether the caller should delete the expired receipts, because no other caller has
+    /// done so within `max_age` of the store's time `now`.
+    pub(crate) fn claim_expiry(&self, now: u64, max_age: Duration) -> bool {
+        let claim = |last: u64| (last.abs_diff(now) >= micros(max_age) / 1_000).then_some(now);
+        self.0.upkeep.expired_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, claim).is_ok()
+    }
+}

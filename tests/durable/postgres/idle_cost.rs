@@ -1,0 +1,79 @@
+//! Tests of what entities cost the database while nothing happens.
+
+use std::time::Duration;
+
+use tellwire::prelude::*;
+use tellwire::testkit::Postgres;
+use tokio::time::sleep;
+
+use super::relay::Relay;
+use crate::common::{LONG, until};
+use crate::fixtures::single_node;
+use crate::store_fixtures::server;
+
+#[tokio::test]
+async fn idle_kinds_share_their_polls_and_still_find_reminders_without_hints() {
+    const KINDS: u64 = 30;
+    let settings = ["shared_preload_libraries=pg_stat_statements"];
+    let Some(server) = Postgres::start_with(&settings).unwrap() else { return };
+    let url = server.database().unwrap();
+    let run = |sql: &str| server.run(&url, sql).unwrap();
+    run("CREATE EXTENSION pg_stat_statements");
+    let store = Store::connect(&url).await.unwrap();
+    let node = single_node().await;
+    let remind = async |_: &mut u64, is_request: bool, cx: &mut Context| -> Result<(), BoxError> {
+        if is_request {
+            cx.set_reminder("expiry", Schedule::after(Duration::from_secs(86_400)), &false)?;
+            cx.reply(&())?;
+        }
+        Ok(())
+    };
+    let kinds = Vec::from_iter((0..KINDS).map(|number| format!("kind-{number}")));
+    for kind in &kinds {
+        node.entities_with(kind, 0, remind).shards(16).persist_in(&store).start().unwrap();
+    }
+    for kind in &kinds {
+        node.entity(kind, "ada").ask::<_, ()>(&true, LONG).await.unwrap();
+    }
+    let calls = |pattern: &str| -> u64 {
+        let sql = "SELECT coalesce(sum(calls), 0) FROM pg_stat_statements WHERE query LIKE";
+        run(&format!("{sql} '%{pattern}%'")).parse().unwrap()
+    };
+    // After the first poll, each kind knows that it is quiet.
+    sleep(POLL_INTERVAL + Duration::from_secs(2)).await;
+    run("SELECT pg_stat_statements_reset()");
+    sleep(POLL_INTERVAL + Duration::from_secs(1)).await;
+    assert_eq!(calls("due_keys"), 0);
+    for pattern in ["wanted.most", "tellwire.write_6", "tellwire.take_7"] {
+        assert!((1..KINDS).contains(&calls(pattern)), "{} of {pattern}", calls(pattern));
+    }
+
+    run("UPDATE tellwire.pending SET due = 1");
+    until("the reminders", || run("SELECT count(*) FROM tellwire.pending") == "0").await;
+}
+
+#[tokio::test]
+async fn observer_of_an_unchanged_state_reads_only_its_version() {
+    const SIZE: usize = 200_000;
+    let Some(server) = server() else { return };
+    let url = server.database().unwrap();
+    let relay = Relay::start(server.socket(), &url).await;
+    let store = Store::connect(relay.url()).await.unwrap();
+    let node = single_node().await;
+    let replace = async |state: &mut String, new: String, cx: &mut Context| {
+        *state = new;
+        cx.reply(&())
+    };
+    let rooms = node.entities_with("room", String::new(), replace);
+    rooms.persist_in(&store).readable().start().unwrap();
+    let room = node.entity("room", "hall");
+    room.ask::<_, ()>(&"x".repeat(SIZE), LONG).await.unwrap();
+    let before = relay.bytes_from_server();
+    let _observer = room.observe::<String>(LONG).await.unwrap();
+    // The first long poll follows the first read immediately.
+    sleep(Duration::from_secs(2)).await;
+    let bytes = relay.bytes_from_server() - before;
+    assert!((SIZE..2 * SIZE).contains(&bytes), "{bytes} bytes");
+}
+
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
