@@ -419,7 +419,9 @@ impl RemoteRef {
     /// Returns whether the caller is a handler of the target actor.
     #[inline]
     pub(super) fn is_calling_actor(&self) -> bool {
-        self.peer.inputs.is_none() && self.core.directory.is_run_by_caller(self.path.local())
+        self.peer.inputs.is_none()
+            && self.key().is_none()
+            && self.core.directory.is_run_by_caller(self.path.local())
     }
 
     /// Makes the first attempt to queue a message. If the outbox is full, stores the encoded

@@ -57,6 +57,8 @@ use crate::hash;
 #[derive(Debug, Clone)]
 pub struct CodecRegistry {
     entries: Arc<[&'static CodecEntry]>,
+    /// The same entries, ordered by the hashes of their wire names.
+    by_hash: Arc<[(u64, &'static CodecEntry)]>,
     fingerprint: u64,
 }
 
@@ -143,8 +145,13 @@ impl CodecRegistry {
     /// Looks up the entry for a wire name of the form `codec:manifest`.
     #[must_use]
     pub fn find(&self, wire_name: &str) -> Option<&'static CodecEntry> {
-        let (codec, manifest) = wire_name.split_once(':')?;
-        self.find_parts(codec, manifest)
+        let hash = hash::add(hash::EMPTY, wire_name.as_bytes());
+        let first = self.by_hash.partition_point(|(other, _)| *other < hash);
+        let same_hash = self.by_hash.get(first..)?.iter().take_while(|(other, _)| *other == hash);
+        same_hash.map(|(_, entry)| *entry).find(|entry| {
+            let rest = wire_name.strip_prefix(entry.codec());
+            rest.and_then(|rest| rest.strip_prefix(':')) == Some(entry.manifest())
+        })
     }
 
     /// Looks up the entry for a codec name and a manifest.
@@ -239,7 +246,13 @@ impl CodecRegistry {
         }
         entries.dedup_by_key(|entry| entry.key());
         let fingerprint = fingerprint(&entries);
-        Ok(Self { entries: entries.into(), fingerprint })
+        let with_hash = |entry: &&'static CodecEntry| {
+            let parts = [entry.codec(), ":", entry.manifest()];
+            (hash::fnv1a(parts.into_iter().flat_map(str::bytes)), *entry)
+        };
+        let mut by_hash: Vec<_> = entries.iter().map(with_hash).collect();
+        by_hash.sort_unstable_by_key(|(hash, _)| *hash);
+        Ok(Self { entries: entries.into(), by_hash: by_hash.into(), fingerprint })
     }
 }
 

@@ -41,6 +41,8 @@ pub struct Coordinator {
     /// The end of the roster's current hold.
     hold_until: Option<Instant>,
     vacancies: Vacancies,
+    /// The offer whose shards all have an owner, according to the current answers.
+    placed: Option<Offer>,
     /// The query numbers that may be used.
     allowed_numbers: Range<u64>,
     absent: TakeoverTracker,
@@ -122,6 +124,7 @@ impl Coordinator {
             view: View::default(),
             hold_until: None,
             vacancies: Vacancies::default(),
+            placed: None,
             allowed_numbers: 0..u64::MAX,
             absent: TakeoverTracker::default(),
             conflict_backoff: Duration::ZERO,
@@ -264,6 +267,7 @@ impl Coordinator {
         self.highest_epoch = self.query_number;
         (self.next_query_at, self.last_handoff_at) = (None, None);
         self.members.clear();
+        self.placed = None;
         self.pending_commands.clear();
     }
 
@@ -355,6 +359,7 @@ impl Coordinator {
             handing_off: holdings.giving.into_iter().map(|(shard, ..)| shard).collect(),
             pinned: holdings.staying.into_iter().collect(),
         });
+        self.placed = None;
         self.discard_stale_epochs();
     }
 

@@ -341,8 +341,9 @@ impl Host {
             return;
         }
         self.cancel_handoffs(&shards.iter().map(|(shard, _)| *shard).collect::<Vec<_>>());
-        self.epochs.extend(shards.iter().copied());
-        self.highest_epochs.extend(shards.iter().copied());
+        // Unlike insertions in ascending order, `append` leaves the nodes of a map full.
+        self.epochs.append(&mut shards.iter().copied().collect());
+        self.highest_epochs.append(&mut shards.iter().copied().collect());
         self.foreign_epochs.retain(|shard, _| !self.epochs.contains_key(shard));
         steps.push(HostStep::Open(shards));
     }

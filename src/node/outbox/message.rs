@@ -197,7 +197,8 @@ impl Message for Outgoing<'_> {
             (None, None, None) => Extensions::NONE,
             (None, None, Some(deadline)) if formats.is_none() => Extensions::spelt(deadline),
             (_, _, deadline) => {
-                records.extend(deadline.iter().flatten());
+                records.reserve(USUAL_EXTENSIONS_BYTES);
+                records.extend_from_slice(deadline.as_ref().map_or(&[], |record| record));
                 self.append_extensions(&mut records).map_err(|_| OfferError::Unframeable)?;
                 Extensions::parse(&records).map_err(|_| OfferError::Unframeable)?
             }
@@ -503,3 +504,6 @@ impl Hasher for IdHasher {
 fn text_ref(text: &str, id: Option<TextId>) -> TextRef<'_> {
     id.map_or(TextRef::Literal(text), TextRef::Id)
 }
+
+/// Room for a deadline, a trace and the key of an entity.
+const USUAL_EXTENSIONS_BYTES: usize = 112;

@@ -11,7 +11,6 @@ use litemap::LiteMap;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
 
@@ -289,8 +288,7 @@ impl Singletons {
 impl Task {
     async fn run(mut self, mut claims: mpsc::Receiver<IncomingClaim>) {
         let mut view = self.singletons.cluster.view();
-        let mut tick = interval(TICK_INTERVAL);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut tick = self.core.tasks.ticks(TICK_INTERVAL);
         let mut has_cluster = true;
         let gate = Arc::clone(&self.core.gate);
         let mut is_suspended = false;

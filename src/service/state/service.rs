@@ -402,12 +402,19 @@ impl StateService {
         let mut view = self.cluster.view();
         let mut is_member = false;
         let mut recent = RecentWrites::default();
+        let mut paused_until = None;
         view.mark_changed();
         loop {
+            let written = async {
+                if let Some(until) = paused_until.filter(|until| now() < *until) {
+                    tokio::time::sleep_until(tokio::time::Instant::from_std(until)).await;
+                }
+                self.written.notified().await;
+            };
             let (mut is_round, has_changed) = tokio::select! { biased;
                 _ = round.tick() => (true, false),
                 Ok(()) = view.changed() => (false, true),
-                () = self.written.notified() => (false, false),
+                () = written => (false, false),
             };
             let Some(core) = self.core.upgrade() else { return };
             if has_changed {
@@ -422,6 +429,9 @@ impl StateService {
             if !pushes.is_empty() {
                 let mut targets = self.choose_targets(&core, self.settings.push_to);
                 targets.extend(self.linked_leavers(&core));
+                // In a large cluster, the writes that closely follow each other share a message.
+                let pause = (targets.len() / TARGETS_PER_PAUSE_MS).min(MAX_PAUSE_MS);
+                paused_until = Some(now() + Duration::from_millis(pause as u64));
                 for pdu in &pushes {
                     for member in &targets {
                         tell(&core, member.address(), pdu);
@@ -573,6 +583,9 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before the initial sync also tries a second member. The delay is below the 0.5 s for
 /// which `/readyz` waits.
 const HEDGE_DELAY: Duration = Duration::from_millis(200);
+/// The number of targets of a push for which the next push waits one millisecond.
+const TARGETS_PER_PAUSE_MS: usize = 5;
+const MAX_PAUSE_MS: usize = 20;
 /// The delay before retrying a request to members.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// How long after joining a node fetches the entries for its first tells, and how often it checks

@@ -19,7 +19,7 @@ impl Coordinator {
         self.drain_leaving_hosts(now);
         let has_all_answers = self.waits_for().next().is_none();
         let Some(offer) = self.offer().filter(|_| has_all_answers) else { return };
-        if !self.view.is_within_removal_margin(now, self.margin) {
+        if self.placed != Some(offer) && !self.view.is_within_removal_margin(now, self.margin) {
             self.place(now, offer);
         }
         if !self.is_held(now) {
@@ -86,6 +86,7 @@ impl Coordinator {
     fn place(&mut self, now: Instant, offer: Offer) {
         let owned: BTreeSet<u16> =
             self.answers().flat_map(|(_, answer)| answer.shards.keys()).copied().collect();
+        self.placed = (0..offer.of).all(|shard| owned.contains(&shard)).then_some(offer);
         let handing_off: BTreeSet<u16> =
             self.answers().flat_map(|(_, answer)| &answer.handing_off).copied().collect();
         let vacant =
@@ -119,7 +120,7 @@ impl Coordinator {
         }
         for (to, shards) in assigned {
             let Some(answer) = self.answer_of(&to) else { continue };
-            answer.shards.extend(shards.iter().copied());
+            answer.shards.append(&mut shards.iter().copied().collect());
             self.pending_commands.push(PendingCommand {
                 to,
                 command: Order::Take { shards },
@@ -182,7 +183,7 @@ impl Coordinator {
     /// Returns whether any move was ordered.
     fn raise_low_epochs(&mut self, now: Instant, loads: &Loads, offer: Offer) -> bool {
         let merged_epoch = self.view.former_highest;
-        for from in loads.keys() {
+        for from in loads.keys().filter(|_| merged_epoch > 0) {
             let Some(answer) = self.answer_of(from) else { continue };
             let low = answer.shards.iter().filter(|(_, epoch)| **epoch < merged_epoch);
             let (pinned, low): (Vec<u16>, Vec<u16>) =
@@ -225,6 +226,12 @@ impl Coordinator {
             }
             *loads.entry(from).or_default() -= 1;
             *loads.entry(to).or_default() += 1;
+        }
+        // Every member takes part in every handoff, so pair each host with few others.
+        let mut targets = Vec::from_iter(moves.values().flatten().map(|(_, to)| to.clone()));
+        targets.sort_unstable();
+        for ((_, to), target) in moves.values_mut().flatten().zip(targets) {
+            *to = target;
         }
         moves
     }

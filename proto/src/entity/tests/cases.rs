@@ -172,6 +172,20 @@ fn initial_and_new_hosts_get_even_shares() {
 }
 
 #[test]
+fn rebalancing_pairs_each_host_with_few_others() {
+    let mut cluster = Cluster::with_shards(10, 1_024);
+    cluster.run_for(2_000);
+    for host in 10..30 {
+        cluster.join(host, "1", Some(1_024));
+    }
+    let before = cluster.commands;
+    cluster.run_for(5_000);
+    assert!(cluster.counts().iter().all(|count| (34..=35).contains(count)));
+    // Two queries go to each member, and the handoffs are fewer than the hosts.
+    assert!(cluster.commands - before < 3 * 30, "{} commands", cluster.commands - before);
+}
+
+#[test]
 fn rebalancing_moves_one_tenth_of_active_shards_per_round() {
     let mut cluster = Cluster::new(3);
     cluster.active = 100;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::kind::{Kind, OrphanEntries};
@@ -79,8 +78,7 @@ async fn coordinate(
 ) {
     let mut answers = JoinSet::new();
     let mut changes = kind.router.changes.subscribe();
-    let mut tick = interval(TICK_INTERVAL);
-    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut tick = core.tasks.ticks(TICK_INTERVAL);
     let mut orphans = OrphanEntries::default();
     let mut snapshots = kinds.members.subscribe();
     loop {

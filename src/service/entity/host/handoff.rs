@@ -25,6 +25,12 @@ use crate::sharding::pdu::{Body, Cargo, EntityAnswer, EntityPdu, Shards};
 /// The key, wire name and encoded state of an entity.
 type StateEntry = (String, String, Bytes);
 
+/// A request to members to stop sending to shards.
+pub(super) struct HoldRequest {
+    to: Vec<UniqueAddress>,
+    shards: Shards,
+}
+
 /// The reason why a shard transfer got no answer.
 enum TransferError {
     /// The last part was not accepted, so the next owner has not opened the shards.
@@ -99,7 +105,9 @@ impl Kind {
                 watches::resume(core, &self.router.path, &runtime, watches);
             }
             HostStep::End(shards) => hosting.end(shards),
-            HostStep::Hold { to, shards } => self.hold(core, to, shards),
+            HostStep::Hold { to, shards } => {
+                self.request_hold(core, hosting, HoldRequest { to, shards });
+            }
             HostStep::Finish(shards) => {
                 for shard in &shards {
                     // A later step of the same batch may have reopened the shard.
@@ -126,8 +134,33 @@ impl Kind {
         }
     }
 
-    /// Asks the members `to` to stop sending to shards.
-    fn hold(self: &Arc<Self>, core: &Arc<Core>, to: Vec<UniqueAddress>, shards: Shards) {
+    /// Sends a request, or combines it with the others that closely follow an earlier request. A
+    /// rebalance begins a handoff to each host, and every member confirms every request.
+    fn request_hold(self: &Arc<Self>, core: &Arc<Core>, hosting: &mut Hosting, new: HoldRequest) {
+        if let Some(waiting) = &mut hosting.next_holds {
+            let has_room = |other: &&mut HoldRequest| {
+                other.to == new.to && other.shards.len() + new.shards.len() <= MAX_COMBINED_SHARDS
+            };
+            match waiting.last_mut().filter(has_room) {
+                Some(other) => other.shards.extend(new.shards),
+                None => waiting.push(new),
+            }
+            return;
+        }
+        hosting.next_holds = Some(Vec::new());
+        self.hold(core, new);
+        let kind = Arc::clone(self);
+        let task_core = Arc::clone(core);
+        core.tasks.spawn(async move {
+            sleep(HOLD_DELAY).await;
+            let mut hosting = kind.hosting.lock();
+            for request in hosting.next_holds.take().unwrap_or_default() {
+                kind.hold(&task_core, request);
+            }
+        });
+    }
+
+    fn hold(self: &Arc<Self>, core: &Arc<Core>, HoldRequest { to, shards }: HoldRequest) {
         let tell = |member: &UniqueAddress| {
             self.tell(core, SERVICE_PATH, member, Body::Hold(shards.clone()))
         };
@@ -330,6 +363,10 @@ fn split_into_parts(states: Vec<StateEntry>, max_message: usize) -> Vec<Vec<Stat
 
 /// The maximum size in bytes of a part with several states.
 const PART_BYTES: usize = 1024 * 1024;
+/// How long requests to hold shards are collected.
+const HOLD_DELAY: Duration = Duration::from_millis(5);
+/// The most shards in a combined request, which then fits into a message of 4 KiB.
+const MAX_COMBINED_SHARDS: usize = 256;
 /// The final portion of a leaving host's time limit, during which running turns are cancelled.
 const URGENT_PERIOD: Duration = Duration::from_secs(2);
 /// How often a leaving host checks whether its shards have moved and all senders have finished.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout_at};
+use tokio::time::{Interval, sleep, timeout_at};
 
 use super::confirmation::is_member;
 use super::diagnostics::unresponsive_hosts;
@@ -277,15 +277,14 @@ impl KindRegistry {
             // node had no shards that other members could have taken over.
             self.membership.confirm();
             self.states.ensure_started(core);
-            core.tasks.spawn(Arc::clone(self).run());
+            core.tasks.spawn(Arc::clone(self).run(core.tasks.ticks(TICK_INTERVAL)));
         }
     }
 
-    async fn run(self: Arc<Self>) {
+    async fn run(self: Arc<Self>, mut tick: Interval) {
         let mut view = self.cluster.view();
         let mut has_cluster = true;
-        let mut tick = interval(TICK_INTERVAL);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut recheck_at = now();
         let mut failovers = HashMap::<Arc<str>, FailoverLog>::default();
         loop {
             tokio::select! { biased;
@@ -294,6 +293,12 @@ impl KindRegistry {
                 _ = tick.tick() => {}
             }
             let Some(core) = self.core.upgrade() else { return };
+            if recheck_at <= now() {
+                recheck_at = core.tasks.next_tick(RECHECK_INTERVAL).into_std();
+                for kind in self.all() {
+                    kind.router.signal_unreachable_hosts();
+                }
+            }
             if self.catalog.is_some() {
                 // The link to a gateway may have broken.
                 self.choose_gateways();
@@ -437,6 +442,8 @@ const MAX_KINDS: usize = 1_024;
 /// The period of the tick that drives timeouts, maintenance and pause detection. Changes of the
 /// membership or of the hosts wake the task immediately.
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
+/// How often asks that wait for an unreachable host check whether their entity has moved.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The grace period for messages that peers sent before learning that this node has closed its
 /// shards.
 const CLOSE_GRACE: Duration = Duration::from_millis(100);

@@ -13,6 +13,7 @@ use super::routing_table::{HostRoute, RoutingTable};
 use crate::address::Address;
 use crate::backoff::Backoff;
 use crate::codec::RemoteMessage;
+use crate::deterministic::watch;
 use crate::event::Reason;
 use crate::node::clock::{deadline_after, now, sleep_until};
 use crate::node::core::Core;
@@ -358,6 +359,8 @@ impl EntityRef {
         let mut last_error = None;
         let mut lost = IndeterminateAsk::default();
         loop {
+            // Subscribe first, so that no change after the choice of the route is missed.
+            let changes = self.router.as_ref().map(|router| router.changes.subscribe());
             let Some(route) = self.wait_for_route(deadline).await? else {
                 return Err(lost.or(last_error.map_or_else(|| self.no_owner(), RouteAskError::Ask)));
             };
@@ -371,7 +374,7 @@ impl EntityRef {
             let answer = tokio::select! { biased;
                 answer = message.ask(&route, remaining) => answer,
                 // The entity has a new owner, and the old owner will never fail the ask.
-                () = self.moved_from(&route) => Err(AskError::Failed(Reason::LinkLost)),
+                () = self.moved_from(&route, changes) => Err(AskError::Failed(Reason::LinkLost)),
             };
             match answer {
                 Ok(reply) => return Ok(reply),
@@ -489,20 +492,19 @@ impl EntityRef {
     }
 
     /// Waits until the entity is owned by a node other than the target of `route`.
-    async fn moved_from(&self, route: &RemoteRef) {
-        let Some(router) = self.router.as_ref().filter(|_| self.via.is_none()) else {
-            return std::future::pending().await;
-        };
-        let mut changes = router.changes.subscribe();
-        // A reachable host that is still in the table will either reply or fail the ask.
-        let is_live_host = |address: &Address| {
-            !route.is_unreachable() && router.routes.read().host(address).is_some()
-        };
-        while route.path().address().is_none_or(is_live_host)
-            || self.next_hop().is_none_or(|owner| Some(&owner) == route.path().address())
+    async fn moved_from(&self, route: &RemoteRef, changes: Option<watch::Receiver<()>>) {
+        let router = self.router.as_ref().filter(|_| self.via.is_none());
+        if let Some(((router, mut changes), host)) = router.zip(changes).zip(route.path().address())
         {
-            drop(timeout(Duration::from_secs(1), changes.changed()).await);
+            while changes.changed().await.is_ok() {
+                // A reachable host that is still in the table will either reply or fail the ask.
+                let is_live = !route.is_unreachable() && router.routes.read().host(host).is_some();
+                if !is_live && self.next_hop().is_some_and(|owner| owner != *host) {
+                    return;
+                }
+            }
         }
+        std::future::pending().await
     }
 
     async fn changed(&self) {

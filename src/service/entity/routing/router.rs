@@ -83,6 +83,13 @@ impl Router {
                 && self.states.entries(&self.state).iter().any(is_host)
     }
 
+    /// Signals a change if a host is unreachable, because the loss of a link signals none.
+    pub(crate) fn signal_unreachable_hosts(&self) {
+        if self.routes.read().has_unreachable_host() {
+            self.changes.send_replace(());
+        }
+    }
+
     /// Returns the route to this node if a key's shard still accepts messages here, as a shard does
     /// early in its handoff.
     pub(crate) fn local_route(&self, core: &Core, key: &str) -> Option<Arc<HostRoute>> {

@@ -181,6 +181,10 @@ impl RoutingTable {
         !self.hosts.is_empty() || self.file.is_some()
     }
 
+    pub(crate) fn has_unreachable_host(&self) -> bool {
+        self.hosts.values().any(|host| host.route.is_unreachable())
+    }
+
     /// Records which hosts are unreachable from this node.
     pub(crate) fn mark_lost_hosts(&self, is_lost: impl Fn(&UniqueAddress) -> bool) {
         let routes = self.hosts.values().map(|host| &host.route);
@@ -407,6 +411,12 @@ impl HostStatus {
         self.shards = by_epoch.into_iter().collect();
         self.shards.sort_unstable();
         self
+    }
+
+    pub(crate) fn eq_except_shards(&self, other: &Self) -> bool {
+        let Self { uid, of, store, is_leaving, shards: _, overtaken } = other;
+        (self.uid, self.of, self.store, self.is_leaving) == (*uid, *of, *store, *is_leaving)
+            && self.overtaken == *overtaken
     }
 
     pub(crate) fn offer(&self) -> Offer {

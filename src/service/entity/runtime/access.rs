@@ -27,7 +27,7 @@ impl Access {
     /// Runs `action` on the shard, unless this node has released the shard since the task began.
     pub(super) fn with_shard<R>(&self, action: impl FnOnce(&mut Shard) -> R) -> Option<R> {
         let mut guard = self.runtime.lock_shard(self.shard);
-        guard.as_mut().filter(|local| local.instance == self.instance).map(action)
+        guard.as_deref_mut().filter(|local| local.instance == self.instance).map(action)
     }
 
     pub(super) async fn read(&self) -> Result<Stored, PersistError> {

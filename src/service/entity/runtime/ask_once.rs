@@ -5,6 +5,7 @@
 //! Only the entity adds its receipts, so it can keep the result current until a commit fails or the
 //! epoch changes. As a backstop, the store refuses a commit whose receipt exists.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -16,7 +17,6 @@ use super::dispatcher::Dispatcher;
 use super::message::AnySlot;
 use super::task::Task;
 use super::turn::{Input, TurnEnd};
-use crate::deterministic::HashMap;
 use crate::event::Reason;
 use crate::node::{Context, Envelope, ReplyTo};
 use crate::service::entity::pdu::{Answer, Fingerprint, Payload};
@@ -27,7 +27,7 @@ use crate::store::receipts::{Receipt, StoredReplies, join_fingerprint, split_fin
 /// The result of an entity's latest lookup, and the receipts of its turns since then.
 pub(super) struct KnownReceipts {
     /// `None` for an ID without a receipt. A receipt may still be uncommitted.
-    by_id: HashMap<Arc<str>, Option<KnownReceipt>>,
+    by_id: BTreeMap<Arc<str>, Option<KnownReceipt>>,
     /// The size of the replies that were added after the lookup.
     added_bytes: usize,
 }
@@ -162,7 +162,9 @@ impl Task {
         let read = self.cancel.run_until_cancelled(self.access.read_receipts(&ids)).await;
         let read = read.ok_or(ActivationError::Interrupted)?;
         let receipts = read?.into_iter().map(|stored| stored.map(KnownReceipt::parse));
-        let by_id: HashMap<_, _> = ids.into_iter().zip(receipts).collect();
+        // Collecting would sort the IDs in a buffer first.
+        let mut by_id = BTreeMap::new();
+        by_id.extend(ids.into_iter().zip(receipts));
         let stored = by_id.get(id).cloned().flatten();
         self.receipts = Some(Box::new(KnownReceipts { by_id, added_bytes: 0 }));
         Ok(stored)

@@ -177,10 +177,11 @@ impl EntityRuntime {
     /// epoch in which the shard is known to have been open on any node.
     pub(crate) fn end(&self, shards: &[(u16, u64)]) {
         for (shard, last_epoch) in shards {
-            let Some(mut ended) = self.lock_shard(*shard).take() else { continue };
+            let ended = self.take_shard(*shard);
             if let Some(dispatcher) = &self.dispatcher {
                 dispatcher.end(*shard);
             }
+            let Some(mut ended) = ended else { continue };
             ended.cancel.cancel();
             ended.wake.cancel();
             // Active entities are subtracted from the count by their own tasks.
@@ -203,7 +204,7 @@ impl EntityRuntime {
     #[cfg(feature = "admin")]
     pub(crate) fn oldest_backlog(&self) -> Option<(Instant, Arc<str>)> {
         let shard_backlog = |shard| {
-            self.lock_shard(shard).as_mut().filter(|local| local.tasks > 0)?.oldest_backlog()
+            self.lock_used_shard(shard).as_mut().filter(|local| local.tasks > 0)?.oldest_backlog()
         };
         (0..self.shard_count()).filter_map(shard_backlog).min()
     }
@@ -211,7 +212,7 @@ impl EntityRuntime {
     /// Returns the number of entities in each shard that has any, as [`Holdings::active`].
     pub(crate) fn entities_per_shard(&self) -> Vec<(u16, u32)> {
         let count = |shard: u16| {
-            let guard = self.lock_shard(shard);
+            let guard = self.lock_used_shard(shard);
             let local = guard.as_ref().filter(|local| !local.rows.is_empty())?;
             let count = u32::try_from(local.rows.len()).ok();
             let count = count.filter(|_| !local.has_turn_older_than(LONG_TURN));
@@ -225,7 +226,7 @@ impl EntityRuntime {
     pub(crate) fn active_keys(&self) -> Vec<Arc<str>> {
         let mut keys = Vec::new();
         for shard in 0..self.shard_count() {
-            let guard = self.lock_shard(shard);
+            let guard = self.lock_used_shard(shard);
             let rows = guard.iter().filter(|local| local.tasks > 0).flat_map(|local| &local.rows);
             let active = rows.filter(|(_, row)| matches!(row, super::shard::Row::Active(_)));
             keys.extend(active.map(|(key, _)| Arc::clone(key)));
@@ -312,7 +313,7 @@ impl EntityRuntime {
         let guard = self.lock_shard(shard_of(&key, self.shard_count()));
         // A persistent entity exists even while passivated.
         let exists = |local: &Shard| self.store.is_some() || local.rows.contains_key(&key);
-        if guard.as_ref().is_some_and(exists) {
+        if guard.as_deref().is_some_and(exists) {
             self.watchers.add(key, asker);
         } else {
             asker.reply_from_service(&NOT_HERE);
@@ -374,21 +375,16 @@ impl EntityRuntime {
             let unpack = |(key, tell)| Some((key, self.unpack_tell(core, &arrival.from, &tell)?));
             (arrival.actors, arrival.tells.into_iter().filter_map(unpack).collect::<Vec<_>>())
         });
-        let mut guard = self.lock_shard(shard);
-        if let Some(local) = guard.as_mut() {
-            self.reopen(core, local);
+        let is_new = self.open_unused(core, shard, epoch);
+        let has_timers = timers.as_ref().is_some_and(|timers| !timers.is_empty());
+        if is_new && !has_timers && actors.is_empty() && tells.is_empty() {
+            return;
         }
-        let local = guard.get_or_insert_with(|| {
-            let instance = self.instances.fetch_add(1, Ordering::Relaxed);
-            Shard::new(
-                instance,
-                core.gate.pass(),
-                &core.tasks.interrupted,
-                Arc::clone(&self.queued_bytes),
-            )
-        });
-        local.epoch = epoch;
-        {
+        let mut guard = self.lock_shard(shard);
+        let Some(local) = guard.as_mut() else { return };
+        if !is_new {
+            self.reopen(core, local);
+            local.epoch = epoch;
             local.opened_at = now();
         }
         for (key, moved) in timers.into_iter().flatten() {

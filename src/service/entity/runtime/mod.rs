@@ -39,6 +39,7 @@ mod remember;
 mod rows;
 pub(super) mod schedules;
 mod shard;
+mod shard_slot;
 pub(super) mod suspension;
 mod task;
 #[cfg(test)]
@@ -55,8 +56,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::actor::{ActorVtable, AnyActor, BoxFuture};
 use self::decoders::Decoders;
@@ -69,6 +71,7 @@ pub(crate) use self::message::reject;
 pub(crate) use self::message::{Message, Slot, Wrap, WrapBoxed};
 use self::remember::Remembered;
 use self::shard::{Row, Shard, Step};
+use self::shard_slot::{ShardGuard, ShardSlot};
 use self::suspension::MembershipGuard;
 use self::task::Task;
 use self::timers::Alarm;
@@ -111,7 +114,9 @@ pub(crate) struct EntityRuntime {
     membership: Arc<MembershipGuard>,
     limits: QueueLimits,
     /// One slot for each shard of the kind, empty unless this node owns the shard.
-    shards: Box<[ShardSlot]>,
+    shards: Box<[Mutex<ShardSlot>]>,
+    /// The parent of the shards' tokens.
+    interrupted: CancellationToken,
     /// The counter that assigns [`Shard::instance`].
     instances: AtomicU64,
     idle: IdleTracker,
@@ -130,8 +135,6 @@ pub(crate) struct EntityRuntime {
     /// Present if the entities accept `Terminated` notifications.
     wrap_terminated: OnceLock<WrapBoxed<Terminated>>,
 }
-
-type ShardSlot = Mutex<Option<Shard>>;
 
 /// The configuration of an [`EntityRuntime`].
 pub(crate) struct RuntimeConfig {
@@ -211,7 +214,8 @@ impl EntityRuntime {
             overtaken: Mutex::default(),
             membership,
             limits,
-            shards: (0..shard_count).map(|_| Mutex::new(None)).collect(),
+            shards: (0..shard_count).map(|_| Mutex::default()).collect(),
+            interrupted: core.tasks.interrupted.clone(),
             instances: AtomicU64::new(0),
             idle,
             watchers: Watchers::default(),
@@ -258,7 +262,7 @@ impl EntityRuntime {
         let Some(local) = guard.as_ref().filter(|local| !local.gate.is_closed()) else {
             return Admission::NotOwner;
         };
-        match local.rows.get(key) {
+        match (local.tasks > 0).then(|| local.rows.get(key)).flatten() {
             Some(Row::Active(active))
                 if active.queue.len() >= self.limits.messages
                     || active.queue.bytes() + size > self.limits.bytes =>
@@ -277,7 +281,7 @@ impl EntityRuntime {
 
     fn push_to(
         &self,
-        mut guard: MutexGuard<'_, Option<Shard>>,
+        mut guard: ShardGuard<'_>,
         shard: u16,
         key: &Arc<str>,
         slot: &mut dyn AnySlot,
@@ -329,11 +333,6 @@ impl EntityRuntime {
     /// Returns whether actors are copies of a stored state, which another owner may change.
     fn caches_stored_state(&self) -> bool {
         self.store.is_some() && self.factory.codec.is_some()
-    }
-
-    fn lock_shard(&self, shard: u16) -> MutexGuard<'_, Option<Shard>> {
-        let slot = self.shards.get(usize::from(shard));
-        slot.unwrap_or_else(|| unreachable!("a host opens only shards of its kind")).lock()
     }
 }
 

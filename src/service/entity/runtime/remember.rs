@@ -101,7 +101,7 @@ impl EntityRuntime {
 
     /// Removes the idle actors of other frameworks that have stopped on their own.
     fn stop_ended_actors(&self, shard: u16, has_stopped: &dyn Fn(&AnyActor) -> bool) {
-        let mut guard = self.lock_shard(shard);
+        let mut guard = self.lock_used_shard(shard);
         let Some(local) = guard.as_mut().filter(|local| local.gate.is_open()) else { return };
         for key in local.idle_keys(has_stopped) {
             if let Some(task) = Task::new(self, local, shard, &key, Some(Step::Stop)) {

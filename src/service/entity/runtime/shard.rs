@@ -19,6 +19,7 @@ use super::gate::Gate;
 use super::message::{AnySlot, BoxedMessage};
 use super::observers::Observed;
 use super::queue::{Queue, Select};
+use super::shard_slot::UnusedShard;
 use super::timers::ShardTimers;
 use super::watch_list::Watchlist;
 use crate::deterministic::HashMap;
@@ -153,15 +154,15 @@ pub(super) enum Step {
 impl Shard {
     pub(super) fn new(
         instance: u64,
-        pass: Pass,
+        UnusedShard { epoch, pass, opened_at }: UnusedShard,
         parent: &CancellationToken,
         queued_bytes: Arc<AtomicUsize>,
     ) -> Self {
         Self {
             instance,
-            created_at: now(),
+            created_at: opened_at,
             pass,
-            epoch: 0,
+            epoch,
             gate: Gate::default(),
             cancel: parent.child_token(),
             wake: parent.child_token(),
@@ -172,25 +173,34 @@ impl Shard {
             watches: HashMap::default(),
             timers: ShardTimers::default(),
             observed: HashMap::default(),
-            opened_at: now(),
+            opened_at,
             backlog_since: HashMap::default(),
         }
     }
 
-    /// Makes an idle or absent entity active, and parks its actor. Returns whether the entity was
-    /// absent.
-    pub(super) fn activate(&mut self, key: &Arc<str>, active: Box<Active>) -> bool {
+    /// Makes an idle or absent entity active. Returns its actor if `begins_turn` is set, and parks
+    /// the actor otherwise. Also returns whether the entity was absent.
+    pub(super) fn activate(
+        &mut self,
+        key: &Arc<str>,
+        mut active: Box<Active>,
+        begins_turn: bool,
+    ) -> (Option<Cached>, bool) {
         self.tasks += 1;
+        if begins_turn {
+            active.turn_began = Some(now());
+            self.gate.turn_began();
+        }
         let Some(row) = self.rows.get_mut(key) else {
             self.rows.insert(Arc::clone(key), Row::Active(active));
-            return true;
+            return (None, true);
         };
-        let parked = mem::replace(row, Row::Active(active)).into_cached();
-        if let Some(active) = row.active() {
-            active.parked = parked;
-            active.is_listed = true;
+        active.is_listed = true;
+        let mut cached = mem::replace(row, Row::Active(active)).into_cached();
+        if let Some(active) = row.active().filter(|_| !begins_turn) {
+            active.parked = cached.take();
         }
-        false
+        (cached, false)
     }
 
     /// Adds an entity that has been idle since the given time.
@@ -216,14 +226,6 @@ impl Shard {
         let is_selected = |row: &Row| matches!(row, Row::Idle(idle) if select(&idle.actor));
         let selected = self.rows.iter().filter(|(_, row)| is_selected(row));
         selected.map(|(key, _)| Arc::clone(key)).collect()
-    }
-
-    /// Begins a turn of an active entity, and returns its parked actor.
-    pub(super) fn begin_turn(&mut self, key: &str) -> Option<Cached> {
-        let active = self.rows.get_mut(key)?.active()?;
-        active.turn_began = Some(now());
-        self.gate.turn_began();
-        active.parked.take()
     }
 
     /// Ends the current turn of an entity, if any, and returns the next step.
@@ -318,6 +320,9 @@ impl Shard {
 
     /// Returns the queue of an active entity, with the counter of all queued bytes.
     pub(super) fn queue(&mut self, key: &str) -> Option<(&mut dyn Queue, &AtomicUsize)> {
+        if self.tasks == 0 {
+            return None;
+        }
         Some((&mut self.rows.get_mut(key)?.active()?.queue, &self.queued_bytes))
     }
 

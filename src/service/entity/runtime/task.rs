@@ -71,7 +71,9 @@ impl Task {
         let core = runtime.core.upgrade()?;
         let runtime = runtime.this.upgrade()?;
         runtime.tasks.fetch_add(1, Ordering::Relaxed);
-        if local.activate(key, (runtime.factory.vtable.new_active)()) {
+        let active = (runtime.factory.vtable.new_active)();
+        let (cached, was_absent) = local.activate(key, active, first.is_some());
+        if was_absent {
             runtime.idle.increment();
         }
         let entity = EntityId::new(Arc::clone(&runtime.kind), Arc::clone(key), local.epoch);
@@ -79,7 +81,7 @@ impl Task {
             access: Access { runtime, core, shard, instance: local.instance, entity },
             cancel: local.cancel.clone(),
             pass: local.pass,
-            cached: first.as_ref().and_then(|_| local.begin_turn(key)),
+            cached,
             snapshot: None,
             indexed: None,
             pipeline: None,

@@ -17,6 +17,7 @@ use tokio_util::sync::DropGuard;
 use self::incoming::{IncomingTransfer, TransferId};
 pub(crate) use self::readiness::LeaseStatus;
 use self::readiness::Readiness;
+use super::handoff::HoldRequest;
 use crate::address::UniqueAddress;
 use crate::deterministic::{HashMap, HashSet};
 use crate::node::ReplyTo;
@@ -25,6 +26,7 @@ use crate::node::core::Core;
 use crate::service::entity::routing::router::Router;
 use crate::service::entity::routing::routing_table::HostStatus;
 use crate::service::entity::runtime::EntityRuntime;
+use crate::service::state::pdu::Entry;
 use crate::service::state::service::StateService;
 use crate::service::takeover::Takeover;
 use crate::sharding::pdu::{EntityAnswer, Order};
@@ -70,6 +72,13 @@ pub(crate) struct Hosting {
     pub(crate) outgoing: HashSet<(u16, u64)>,
     /// The status that this node last published.
     published: Option<HostStatus>,
+    /// The entry of this node in the shared state, as of the last poll.
+    entry: Option<Arc<Entry>>,
+    /// Whether `published` is known to list the shards that are served. Each change of those shards
+    /// comes with a step of the state machine.
+    has_published_shards: bool,
+    /// The requests to hold shards that wait to be sent together, if a request was just sent.
+    pub(super) next_holds: Option<Vec<HoldRequest>>,
     /// Whether this node has stopped publishing its shards, so that other nodes buffer the messages
     /// for them.
     is_closed: bool,
@@ -117,6 +126,9 @@ impl Kind {
             incoming: HashMap::default(),
             outgoing: HashSet::default(),
             published: None,
+            entry: None,
+            has_published_shards: false,
+            next_holds: None,
             is_closed: false,
             synchronized_uid: Arc::default(),
             is_synchronizing: Arc::default(),
@@ -210,6 +222,7 @@ impl Kind {
     pub(crate) fn close(self: &Arc<Self>, core: &Arc<Core>) -> bool {
         let mut hosting = self.hosting.lock();
         hosting.is_closed = true;
+        hosting.has_published_shards = false;
         self.publish(core, &mut hosting);
         !hosting.machine.stays().is_empty()
     }
@@ -248,6 +261,7 @@ impl Kind {
                 self.pause_requested(core, hosting);
                 return result;
             }
+            hosting.has_published_shards = false;
             for step in std::mem::take(&mut steps) {
                 tracing::trace!(kind = %self.name, ?step, "executing shard host step");
                 self.execute(core, hosting, step);
@@ -299,6 +313,7 @@ impl Hosting {
         self.end(self.machine.stays().keys().copied());
         self.machine = Host::new(local).pausing_first();
         self.is_closed = false;
+        self.has_published_shards = false;
     }
 
     /// Resets the hosting state for a new incarnation, which has no shards yet.
@@ -306,6 +321,7 @@ impl Hosting {
         self.reset(local.clone());
         self.local = local;
         self.published = None;
+        self.entry = None;
         self.commands.clear();
         if let Some(hosted) = &mut self.hosted {
             hosted.set_leaving(false);

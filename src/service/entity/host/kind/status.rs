@@ -5,21 +5,21 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::{Hosting, Kind, OrphanEntries};
-use crate::address::{Address, UniqueAddress};
+use crate::address::UniqueAddress;
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::service::entity::routing::members::Members;
 use crate::service::entity::routing::routing_table::{
     Database, FileStore, FormerHighestEpoch, HostStatus, KindProperty,
 };
-use crate::service::state::pdu::Content;
-use crate::sharding::View;
+use crate::service::state::pdu::{Content, Entry};
 use crate::sharding::pdu::Shards;
+use crate::sharding::{Duty, View};
 
 /// What a poll has found in the shared state.
 struct Statuses {
-    /// The status that the entry of this node holds.
-    published: Option<HostStatus>,
+    /// The entry of this node.
+    own: Option<Arc<Entry>>,
     /// The hosts whose status has changed, each with its shards.
     updates: Vec<(UniqueAddress, Shards)>,
 }
@@ -29,7 +29,7 @@ impl Kind {
     /// hosts have published.
     pub(crate) fn poll(self: &Arc<Self>, core: &Arc<Core>, members: &Members) {
         let local = core.local();
-        let Statuses { published, updates } = self.update_routes(core, &local, members);
+        let Statuses { own, updates } = self.update_routes(core, &local, members);
         let former = self.router.routes.read().former_highest();
         if let Some(former) = former.filter(|epoch| Some(*epoch) > self.property()) {
             self.announce(core, &former);
@@ -41,7 +41,7 @@ impl Kind {
         if hosting.local != local {
             hosting.rejoin(local.clone());
         }
-        hosting.published = published;
+        hosting.observe_entry(own);
         if view.members.contains_key(&local) {
             self.select_store(core, &mut hosting);
         } else if let Some(hosted) = &hosting.hosted {
@@ -79,7 +79,7 @@ impl Kind {
         members: &Members,
     ) -> Statuses {
         let mut updates = Vec::new();
-        let mut published = None;
+        let mut own = None;
         let has_changed = {
             let mut routes = self.router.routes.write();
             let hosting = self.hosting.lock();
@@ -93,14 +93,13 @@ impl Kind {
                 } else if entry.key == Database::KEY {
                     routes.database = Database::read(&entry);
                 }
-                let Ok(address) = entry.key.parse::<Address>() else { continue };
-                if address == *local.address() {
-                    // Other members may have changed this node's entry, or may have lacked the
-                    // entry when they joined.
-                    published = HostStatus::read(&entry);
+                if entry.key == local.address().as_str() {
+                    own = Some(Arc::clone(&entry));
                 }
-                let node = members.view.members.keys().find(|node| *node.address() == address);
-                let Some(node) = node else { continue };
+                let mut nodes = members.view.members.keys();
+                let Some(node) = nodes.find(|node| entry.key == node.address().as_str()) else {
+                    continue;
+                };
                 if let Some(shards) = routes.apply_status(core, &self.router.path, node, &entry) {
                     has_changed = true;
                     updates.push((node.clone(), shards));
@@ -118,7 +117,7 @@ impl Kind {
         if has_changed {
             self.router.changes.send_replace(());
         }
-        Statuses { published, updates }
+        Statuses { own, updates }
     }
 
     /// Returns the membership view, extended with each member's duty and the epoch information of
@@ -156,10 +155,12 @@ impl Kind {
         let now = now();
         let known = std::mem::take(orphans);
         for entry in self.router.states.entries(&self.router.state) {
+            // The routes spare decoding the status of each host.
             let owns_entry = |node: &UniqueAddress| {
-                let is_current =
-                    HostStatus::read(&entry).is_some_and(|status| status.uid == node.uid().get());
-                is_current && entry.key == node.address().as_str()
+                let is_current = |status: HostStatus| status.uid == node.uid().get();
+                entry.key == node.address().as_str()
+                    && (self.router.routes.read().duty(node) != Duty::None
+                        || HostStatus::read(&entry).is_some_and(is_current))
             };
             if [FileStore::KEY, Database::KEY, FormerHighestEpoch::KEY].contains(&&*entry.key)
                 || matches!(entry.content, Content::Removed { .. })
@@ -190,10 +191,20 @@ impl Kind {
         let status = hosted.map(|hosted| {
             let is_leaving = !hosted.accepts_shards() || hosting.machine.gives_way();
             let status = HostStatus::new(hosting.local.uid().get(), hosted.offer, is_leaving);
-            let status = status.with_overtaken(hosting.machine.overtaken());
-            status.with_shards(hosting.machine.served_shards().filter(|_| !hosting.is_closed))
+            status.with_overtaken(hosting.machine.overtaken())
         });
-        if status == hosting.published {
+        let with_shards = |status: HostStatus| {
+            status.with_shards(hosting.machine.served_shards().filter(|_| !hosting.is_closed))
+        };
+        let both = status.as_ref().zip(hosting.published.as_ref());
+        if hosting.has_published_shards && both.is_some_and(|(new, old)| new.eq_except_shards(old))
+        {
+            debug_assert_eq!(status.map(with_shards), hosting.published);
+            return;
+        }
+        let status = status.map(with_shards);
+        hosting.has_published_shards = status == hosting.published;
+        if hosting.has_published_shards {
             return;
         }
         let content = status.as_ref().map_or(Content::TOMBSTONE, HostStatus::content);
@@ -208,6 +219,20 @@ impl Kind {
             Err(error) => {
                 tracing::debug!(kind = %self.name, %error, "failed to publish host status")
             }
+        }
+    }
+}
+
+impl Hosting {
+    /// Records this node's entry in the shared state. Other members may have changed the entry, or
+    /// may have lacked it when they joined.
+    fn observe_entry(&mut self, entry: Option<Arc<Entry>>) {
+        let is_known =
+            entry.as_ref().zip(self.entry.as_ref()).is_some_and(|(a, b)| Arc::ptr_eq(a, b));
+        if !is_known {
+            self.published = entry.as_deref().and_then(HostStatus::read);
+            self.entry = entry;
+            self.has_published_shards = false;
         }
     }
 }
