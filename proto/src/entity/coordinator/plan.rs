@@ -146,6 +146,10 @@ impl Coordinator {
             return;
         }
         let loads = self.known_loads(offer);
+        // Each further host would cancel the handoffs, and add a source for the next round.
+        if loads.len() > FEW_HOSTS && now < self.hosts_changed_at + MANY_HOSTS_DELAY {
+            return;
+        }
         if self.raise_low_epochs(now, &loads, offer) {
             return;
         }
@@ -342,3 +346,7 @@ const ACTIVE_MOVES_DIVISOR: u16 = 10;
 const MOVE_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How long hosts with different versions must be unchanged before they are rebalanced.
 const MIXED_VERSIONS_DELAY: Duration = Duration::from_secs(20);
+/// The number of hosts up to which a rebalance begins immediately.
+const FEW_HOSTS: usize = 10;
+/// How long more hosts must be unchanged before they are rebalanced.
+const MANY_HOSTS_DELAY: Duration = Duration::from_secs(1);
