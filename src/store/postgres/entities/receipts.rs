@@ -107,6 +107,6 @@ impl PostgresBackend {
 const EXPIRE: &str = "SELECT * FROM tellwire.expire_receipts_7($1, $2, $3)";
 /// The number of rounds after which a deletion starts from the beginning, to find the receipts that
 /// a late commit, a failover or a restore has put behind the cursor.
-const MAX_ROUNDS: u32 = 10;
+const MAX_ROUNDS: u32 = 20;
 /// The number of IDs after which the remaining requests wait for the next query.
 const MAX_IDS: usize = 4_096;
