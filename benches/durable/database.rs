@@ -1,12 +1,13 @@
 //! Direct access to the store's tables, to fill them quickly and to check results.
 
+use std::fs::read_to_string;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tellwire::Store;
 use tellwire::testkit::Postgres;
 use tellwire_proto::hash::{fnv1a, spread};
-use tokio_postgres::{Client, NoTls};
+use tokio_postgres::{Client, NoTls, Row};
 
 use crate::common::BoxError;
 use crate::counter::{self, Command, HOUR, key};
@@ -26,6 +27,25 @@ impl Database {
 
     pub(crate) async fn store(&self) -> Result<Store, BoxError> {
         Ok(Store::connect(&self.url).await?)
+    }
+
+    pub(crate) async fn execute(&self, sql: &str) -> Result<(), BoxError> {
+        Ok(self.client.batch_execute(sql).await?)
+    }
+
+    /// Returns the bytes that the server has written to its log.
+    pub(crate) async fn log_bytes(&self) -> Result<u64, BoxError> {
+        self.number("SELECT (pg_current_wal_insert_lsn() - '0/0')::bigint").await
+    }
+
+    /// Returns the CPU time of each open connection of a store, on Linux.
+    pub(crate) async fn cpu_times(&self) -> Result<Vec<Duration>, BoxError> {
+        let cpu_time = |session: &Row| {
+            let times = read_to_string(format!("/proc/{}/schedstat", session.get::<_, i32>(0)));
+            Some(Duration::from_nanos(times.ok()?.split(' ').next()?.parse().ok()?))
+        };
+        let sessions = self.client.query(SESSIONS, &[]).await?;
+        Ok(sessions.iter().map(|session| cpu_time(session).unwrap_or_default()).collect())
     }
 
     /// Returns the number of reminders and posts in the store.
@@ -71,7 +91,8 @@ impl Database {
         check("the computed slot", slot_of(&key(0)), i64::try_from(slot)?)
     }
 
-    async fn number(&self, query: &str) -> Result<u64, BoxError> {
+    /// Runs a query whose result is one `bigint`.
+    pub(crate) async fn number(&self, query: &str) -> Result<u64, BoxError> {
         Ok(self.client.query_one(query, &[]).await?.get::<_, i64>(0).try_into()?)
     }
 }
@@ -90,6 +111,8 @@ fn slot_of(key: &str) -> i64 {
 
 /// The number of keys per statement.
 const CHUNK: u64 = 100_000;
+const SESSIONS: &str = "SELECT pid FROM pg_stat_activity \
+    WHERE application_name = 'tellwire' AND datname = current_database()";
 const SECONDARY_INDEXES: &str = "SELECT 'DROP INDEX ' || indexrelid::regclass AS drop, \
     pg_get_indexdef(indexrelid) AS create FROM pg_index \
     WHERE indrelid = 'tellwire.pending'::regclass AND NOT indisprimary";

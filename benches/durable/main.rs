@@ -16,6 +16,8 @@
 //! | `observe`  | Commits with 1,000 observers against none    | Milliseconds per round: 1,000 |
 //! | `pages`    | A page among many states, and an index build | States: 1,000,000             |
 //! | `copy`     | Time and memory of `verify` and `copy_to`    | States: 1,000,000             |
+//! | `idle`     | Cost of idle kinds for a node and a database | Kinds: 100                    |
+//! | `capacity` | Server time, log and space per commit        | Entities: 20,000              |
 //!
 //! Without a scenario, all scenarios run. Two further arguments modify a scenario:
 //!
@@ -30,12 +32,14 @@
 #[path = "../common/mod.rs"]
 mod common;
 
+mod capacity;
 mod commit;
 mod copy;
 mod counter;
 mod database;
 mod drain;
 mod future;
+mod idle;
 mod indexes;
 mod lateness;
 mod load;
@@ -65,16 +69,20 @@ async fn main() -> Result<(), BoxError> {
     let arguments = Arguments::read();
     let scenarios = [
         "commit", "drain", "lateness", "future", "timers", "sql", "once", "tasks", "copy",
-        "indexes", "observe", "pages",
+        "indexes", "observe", "pages", "idle", "capacity",
     ];
     let wants_all = !scenarios.iter().any(|name| arguments.contains(name));
     let wants = |name| wants_all || arguments.contains(name);
     let size = |default, smoke_test| arguments.workload_size(default, smoke_test).max(1);
-    // This scenario runs first, because earlier nodes could free memory during its measurements.
+    // These scenarios run first, because earlier nodes would affect their measurements of memory.
+    if wants("idle") {
+        idle::run(size(100, 2), Duration::from_millis(15_000 / arguments.divisor())).await?;
+    }
     if wants("timers") {
         timers::run(size(1_000_000, 1_000)).await?;
     }
-    if !wants_all && !scenarios.iter().any(|name| *name != "timers" && wants(name)) {
+    if !wants_all && !scenarios.iter().any(|name| !["idle", "timers"].contains(name) && wants(name))
+    {
         return Ok(());
     }
     // The buffer size is PostgreSQL's default, which the test server would otherwise reduce.
@@ -84,6 +92,9 @@ async fn main() -> Result<(), BoxError> {
     };
     if wants("commit") {
         commit::run(&server, Duration::from_millis(size(1_500, 20))).await?;
+    }
+    if wants("capacity") {
+        capacity::run(&server, size(20_000, 100)).await?;
     }
     if wants("lateness") {
         lateness::run(&server, size(2_500, 50)).await?;
