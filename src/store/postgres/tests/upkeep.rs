@@ -1,5 +1,4 @@
 //! Tests that the periodic cleanups delete the right rows, and read few others.
-#![expect(clippy::unwrap_used, reason = "a panic in a helper fails the test")]
 
 use std::time::{Duration, Instant, SystemTime};
 
