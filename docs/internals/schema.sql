@@ -1844,7 +1844,14 @@ BEGIN
     RETURN outcomes;
 END $$;
 
-FUNCTION tellwire.write_state_6(of_store text, batch bigint, patience text, of_kind text, of_shard bigint, epoch bigint, of_slot bigint, of_key text, base bigint, new_format text, new_hashes text, new_state bytea, entries tellwire.entries_6)
+FUNCTION tellwire.write_state_6(of_store text, batch bigint, patience text, of_kind text, of_shard bigint, epoch bigint, of_slot bigint, of_key text, base bigint, new_format text, new_hashes text, new_state bytea)
+RETURNS bigint[] AS $$
+BEGIN
+    RETURN tellwire.write_state_7(of_store, batch, patience, of_kind, of_shard, epoch, of_slot,
+        of_key, base, new_format, new_hashes, new_state, NULL);
+END $$;
+
+FUNCTION tellwire.write_state_7(of_store text, batch bigint, patience text, of_kind text, of_shard bigint, epoch bigint, of_slot bigint, of_key text, base bigint, new_format text, new_hashes text, new_state bytea, entries tellwire.entries_6)
 RETURNS bigint[] AS $$
 DECLARE
     unused text := tellwire.careful_2(patience);

@@ -40,14 +40,17 @@ impl Calls {
 }
 
 impl Cleanup {
-    /// Deletes old calls. `server_time` is in microseconds since the Unix epoch. After a failure,
-    /// a later round deletes the rows.
+    /// Deletes old calls. `server_time` is in microseconds since the Unix epoch, or 0 if it is
+    /// unknown. After a failure, a later round deletes the rows.
     pub(crate) async fn run_round(
         &mut self,
         backend: &PostgresBackend,
         now: Instant,
         server_time: u64,
     ) {
+        if server_time == 0 {
+            return;
+        }
         let cutoff = || Arg::number(server_time.saturating_sub(micros(KEEP_CALLS)));
         if self.swept_at.is_none_or(|swept_at| swept_at + SWEEP_INTERVAL <= now) {
             self.swept_at = backend.rows(SWEEP, vec![cutoff()]).await.ok().map(|_| now);

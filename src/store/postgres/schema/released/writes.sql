@@ -29,3 +29,12 @@ BEGIN
     RETURN tellwire.write_6(of_store, batch, writes, patience, entities, messages, positions,
         appends, steps, receipts, NULL);
 END $$;
+
+CREATE OR REPLACE FUNCTION tellwire.write_state_6(
+    of_store text, batch bigint, patience text, of_kind text, of_shard bigint, epoch bigint,
+    of_slot bigint, of_key text, base bigint, new_format text, new_hashes text, new_state bytea
+) RETURNS bigint[] LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN tellwire.write_state_7(of_store, batch, patience, of_kind, of_shard, epoch, of_slot,
+        of_key, base, new_format, new_hashes, new_state, NULL);
+END $$;

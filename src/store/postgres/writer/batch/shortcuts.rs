@@ -41,7 +41,7 @@ fn state_args(ops: &[WriteOp]) -> Option<Vec<Arg>> {
 }
 
 const WRITE_STATE: &str =
-    "SELECT tellwire.write_state_6($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, NULL)";
-const WRITE_INDEXED_STATE: &str = "SELECT tellwire.write_state_6($1, $2, $3, $4, $5, $6, $7, $8, \
+    "SELECT tellwire.write_state_7($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, NULL)";
+const WRITE_INDEXED_STATE: &str = "SELECT tellwire.write_state_7($1, $2, $3, $4, $5, $6, $7, $8, \
     $9, $10, $11, $12, ROW($13, $14, $15)::tellwire.entries_6)";
 const WRITE_RECORDS: &str = "SELECT tellwire.write_records_6($1, $2, $3, $4, $5, $6, $7)";

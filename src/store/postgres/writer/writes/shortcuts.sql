@@ -2,7 +2,7 @@
 -- cost of `write_6`, have the same results, and call that function outside their common case.
 
 -- Commits a batch that only replaces one state. `entries` is NULL if its writer knows no index.
-CREATE OR REPLACE FUNCTION tellwire.write_state_6(
+CREATE OR REPLACE FUNCTION tellwire.write_state_7(
     of_store text, batch bigint, patience text, of_kind text, of_shard bigint, epoch bigint,
     of_slot bigint, of_key text, base bigint, new_format text, new_hashes text, new_state bytea,
     entries tellwire.entries_6
