@@ -287,6 +287,8 @@ mod manual {
     struct GuidesPythonEntities;
     #[doc = include_str!("../docs/guides/streams.md")]
     struct GuidesStreams;
+    #[doc = include_str!("../docs/operations/capacity.md")]
+    struct OperationsCapacity;
     #[cfg(all(feature = "page", feature = "postgres"))]
     #[doc = include_str!("../docs/operations/deployment.md")]
     struct OperationsDeployment;
