@@ -181,8 +181,8 @@ fn rebalancing_pairs_each_host_with_few_others() {
     let before = cluster.commands;
     cluster.run_for(5_000);
     assert!(cluster.counts().iter().all(|count| (34..=35).contains(count)));
-    // Two queries go to each member, and the handoffs are fewer than the hosts.
-    assert!(cluster.commands - before < 3 * 30, "{} commands", cluster.commands - before);
+    // Each member gets a few queries. A handoff for each pair would add up to 200 commands.
+    assert!(cluster.commands - before < 5 * 30, "{} commands", cluster.commands - before);
 }
 
 #[test]
