@@ -175,14 +175,14 @@ fn initial_and_new_hosts_get_even_shares() {
 fn rebalancing_pairs_each_host_with_few_others() {
     let mut cluster = Cluster::with_shards(10, 1_024);
     cluster.run_for(2_000);
-    for host in 10..30 {
+    for host in 10..31 {
         cluster.join(host, "1", Some(1_024));
     }
     let before = cluster.commands;
     cluster.run_for(5_000);
-    assert!(cluster.counts().iter().all(|count| (34..=35).contains(count)));
-    // Each member gets a few queries. A handoff for each pair would add up to 200 commands.
-    assert!(cluster.commands - before < 5 * 30, "{} commands", cluster.commands - before);
+    assert!(cluster.counts().iter().all(|count| (33..=34).contains(count)));
+    // Each member gets a few queries. A handoff for each pair would add up to 210 commands.
+    assert!(cluster.commands - before < 5 * 31, "{} commands", cluster.commands - before);
 }
 
 #[test]
