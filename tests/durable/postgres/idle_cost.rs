@@ -1,9 +1,11 @@
 //! Tests of what entities cost the database while nothing happens.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tellwire::prelude::*;
+use tellwire::settings::Preset;
 use tellwire::testkit::Postgres;
+use tellwire::transport::InProcessNetwork;
 use tokio::time::sleep;
 
 use super::relay::Relay;
@@ -50,6 +52,43 @@ async fn idle_kinds_share_their_polls_and_still_find_reminders_without_hints() {
 
     run("UPDATE tellwire.pending SET due = 1");
     until("the reminders", || run("SELECT count(*) FROM tellwire.pending") == "0").await;
+}
+
+#[tokio::test]
+async fn few_of_many_hosts_keep_the_lease_of_a_kind_alive() {
+    const HOSTS: usize = 15;
+    let Some(server) = server() else { return };
+    let url = server.database().unwrap();
+    let run = |sql: &str| server.run(&url, sql).unwrap();
+    let store = Store::connect(&url).await.unwrap();
+    let network = InProcessNetwork::new();
+    let mut nodes = Vec::<Node>::new();
+    let mut hosts = Vec::new();
+    for number in 0..HOSTS {
+        let builder = Node::builder("Test").preset(Preset::Local).transport(network.clone());
+        let node = builder.listen(format!("mem://node-{number:02}:1")).start().await.unwrap();
+        node.cluster().join([nodes.first().unwrap_or(&node).address()]).await.unwrap();
+        let counters = node.entities_with("counter", 0, async |_: &mut u64, (): (), _: &mut _| {});
+        hosts.push(counters.shards(16).persist_in(&store).start().unwrap());
+        nodes.push(node);
+    }
+    until("the rebalance", || hosts.iter().all(|host| !host.shards().is_empty())).await;
+    run("CREATE TABLE renewals (was_expired boolean); \
+         CREATE FUNCTION record() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
+         INSERT INTO renewals VALUES (OLD.until < clock_timestamp()); RETURN NULL; END $$; \
+         CREATE TRIGGER record AFTER UPDATE ON tellwire.leases FOR EACH ROW \
+         WHEN (OLD.name = 'tellwire/entities/counter') EXECUTE FUNCTION record()");
+
+    // The hosts that keep the lease alive leave, and the next ones take their place.
+    for node in nodes.drain(..2) {
+        node.shutdown(LONG).await;
+    }
+    run("DELETE FROM renewals");
+    let started = Instant::now();
+    sleep(Duration::from_secs(16)).await;
+    let renewals: u64 = run("SELECT count(*) FROM renewals").parse().unwrap();
+    assert!((8..4 * started.elapsed().as_secs()).contains(&renewals), "{renewals} renewals");
+    assert_eq!(run("SELECT count(*) FROM renewals WHERE was_expired"), "0");
 }
 
 #[tokio::test]

@@ -72,7 +72,7 @@ impl Monitor {
     }
 
     /// Renews the lease periodically. All hosts renew in the name of their cluster, so the lease
-    /// survives the loss of any one host.
+    /// survives the loss of any one host, and each host notices another holder.
     async fn renew_lease(&self, held: &mut Option<HeldLease>) {
         let name = format!("tellwire/entities/{}", self.kind.name);
         let mut changes = self.kind.router.changes.subscribe();
@@ -84,10 +84,11 @@ impl Monitor {
                 () = sleep_until(renew_at) => {}
             }
             let local = self.core.local();
-            let (is_member, is_last_host) = {
+            let (is_member, (rank, hosts)) = {
                 let routes = self.kind.router.routes.read();
-                (routes.host(local.address()).is_some(), !routes.has_other_hosts(local.address()))
+                (routes.host(local.address()).is_some(), routes.rank(local.address()))
             };
+            let is_last_host = hosts == 1;
             let Some(cluster) = self.cluster.state().cluster().filter(|_| is_member) else {
                 renew_at = Instant::now() + CHECK_INTERVAL;
                 continue;
@@ -95,6 +96,8 @@ impl Monitor {
             if let Some(held) = held {
                 held.is_last_host = is_last_host;
             }
+            let interval = renewal_interval(rank, hosts);
+            renew_at = renew_at.min(self.core.tasks.next_tick(interval));
             if Instant::now() < renew_at && self.kind.lease_status() != LeaseStatus::Unknown {
                 continue;
             }
@@ -106,6 +109,9 @@ impl Monitor {
                 renew_at = self.core.tasks.next_tick(RETRY_INTERVAL);
                 continue;
             };
+            if status == LeaseStatus::Held && interval > CHECK_INTERVAL {
+                renew_at = self.core.tasks.next_tick(interval);
+            }
             *held = (status == LeaseStatus::Held).then_some(HeldLease { holder, is_last_host });
             self.kind.set_lease_status(&self.core, &local, status);
         }
@@ -218,6 +224,14 @@ impl Monitor {
     }
 }
 
+/// Returns the time between the renewals of the host with this rank among `hosts`. Each renewal
+/// changes a row, so only the first hosts keep the lease alive, and the others renew less often the
+/// more they are.
+fn renewal_interval(rank: usize, hosts: usize) -> Duration {
+    let factor = if rank < KEEPERS { 1 } else { (hosts / OTHERS_PER_INTERVAL).max(1) };
+    (CHECK_INTERVAL * u32::try_from(factor).unwrap_or(u32::MAX)).min(MAX_RENEWAL_INTERVAL)
+}
+
 /// Returns the other holder as the error, or `None` if the database has not answered.
 async fn take(holder: &Holder, time: Duration) -> Option<Result<(), String>> {
     match holder.acquire_for_until(time, Instant::now() + CHECK_TIMEOUT).await.ok()? {
@@ -234,6 +248,12 @@ pub(crate) async fn reaches_store(runtime: &EntityRuntime) -> bool {
 
 /// The time between two renewals of the lease, and between two checks of the store.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// The number of hosts that renew the lease at every [`CHECK_INTERVAL`].
+const KEEPERS: usize = 2;
+/// The approximate number of other hosts that renew the lease in a [`CHECK_INTERVAL`].
+const OTHERS_PER_INTERVAL: usize = 3;
+/// The longest time until a host notices that another cluster has the lease.
+const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 /// The lease duration. The duration is short, because a cluster that restarts after a crash of all
 /// its hosts waits this long.
 const LEASE_DURATION: Duration = Duration::from_secs(6);

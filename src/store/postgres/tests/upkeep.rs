@@ -5,6 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 use crate::store::clock::micros;
 use crate::store::postgres::PostgresBackend;
 use crate::store::postgres::connection::settings::Target;
+use crate::store::postgres::log::retention::ServerClock;
 use crate::store::postgres::writer::calls::Cleanup;
 use crate::store::receipts::Receipt;
 use crate::store::{Store, WriteOp};
@@ -46,6 +47,26 @@ async fn writer_deletes_its_own_old_calls_and_rarely_those_of_others() {
     assert_eq!(remaining_after(20).await, "2 9");
     insert("running", 8, 55);
     assert_eq!(remaining_after(60).await, "8");
+}
+
+#[tokio::test]
+async fn sweep_spares_young_calls_after_the_clock_steps_forward() {
+    let Some(server) = Postgres::start().unwrap() else { return };
+    let url = server.database().unwrap();
+    let target = Target::parse(&url).unwrap();
+    let (_, about, _) = target.open().await.unwrap();
+    let backend = PostgresBackend::new(target, about);
+    let run = |sql: &str| server.run(&url, sql).unwrap();
+    run("INSERT INTO tellwire.batches VALUES \
+         ('young', 1, NULL, now()), ('old', 1, NULL, now() - interval '1 hour')");
+    let mut clock = ServerClock::new();
+    clock.read(&backend, &[]).await;
+
+    run("CREATE OR REPLACE FUNCTION tellwire.now_2() RETURNS bigint LANGUAGE sql AS \
+         $$ SELECT (extract(epoch FROM clock_timestamp() + '1 day') * 1000000)::bigint $$");
+    let time = clock.read(&backend, &[]).await.batches;
+    Cleanup::default().run_round(&backend, Instant::now(), time).await;
+    assert_eq!(run("SELECT store FROM tellwire.batches"), "young");
 }
 
 #[tokio::test]
