@@ -98,7 +98,10 @@ impl Store {
     }
 
     /// Adds the texts of their layouts to stored formats.
-    async fn add_layouts(&self, mut formats: Vec<&mut String>) -> Result<(), StoreError> {
+    pub(super) async fn add_layouts(
+        &self,
+        mut formats: Vec<&mut String>,
+    ) -> Result<(), StoreError> {
         let layouts = self.backend().layouts();
         let mut unknown = BTreeSet::new();
         for format in &mut formats {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
 
+use super::collections::RowChange;
 use super::pending::PendingChange;
 use super::{Backend, StoreError, WriteOp};
 use crate::codec::format::{add_layout_texts, layout_hash, remove_layout_texts};
@@ -66,6 +67,9 @@ impl Layouts {
                 }
                 WriteOp::Merge { formats, .. } => &mut formats[..],
                 WriteOp::Snapshot { format, .. }
+                | WriteOp::Rows {
+                    change: RowChange::Set { value: Some((format, _)), .. }, ..
+                }
                 | WriteOp::WriteEntity { state: Some((format, _)), .. } => {
                     std::slice::from_mut(format)
                 }

@@ -19,6 +19,7 @@ mod backend;
 mod blocking;
 mod clock;
 pub(crate) mod clock_steps;
+pub(crate) mod collections;
 mod delta;
 pub(crate) mod directory;
 mod entities;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
+use super::collections::{RowChange, SweepScope};
 use super::indexes::{Entries, IndexChange};
 use super::layouts::StoredLayout;
 use super::pending::PendingChange;
@@ -35,8 +36,8 @@ impl From<StoreError> for WriteError {
 
 /// A single operation within a write.
 ///
-/// `RegisterFollower`, `AddFollower`, `Delete`, `ExpireReceipts` and `Index` must be the only
-/// operation of their write.
+/// `RegisterFollower`, `AddFollower`, `Delete`, `ExpireReceipts`, `SweepRows` and `Index` must be
+/// the only operation of their write.
 #[derive(Clone)]
 pub(crate) enum WriteOp {
     /// Appends a message.
@@ -139,6 +140,11 @@ pub(crate) enum WriteOp {
     ExpireReceipts { now: u64 },
     /// Deletes a bounded number of the receipts of an entity.
     DeleteReceipts { kind: Arc<str>, key: Arc<str> },
+    /// Changes the rows of an entity's [collections](super::collections).
+    Rows { kind: Arc<str>, key: Arc<str>, change: RowChange },
+    /// Deletes a bounded number of the rows of dropped generations, and each generation that has no
+    /// rows left. The outcome is the count of both.
+    SweepRows { scope: SweepScope },
     /// Changes an index. The outcome is 1 if the change has applied.
     Index { kind: Arc<str>, name: Arc<str>, change: IndexChange },
     /// Stores a [layout](super::layouts), unless it is already stored.
@@ -176,8 +182,8 @@ pub(crate) enum Outcome {
     /// Nothing was written, because the next record would not have had the expected number, or the
     /// shard has a different epoch. `highest` is the last record or the current epoch.
     Refused { highest: u64 },
-    /// Nothing was written, because the state of an entity or a stored message changed since it
-    /// was read, because a receipt exists, or because a journal was deleted.
+    /// Nothing was written, because the state or the rows of an entity or a stored message changed
+    /// since they were read, because a receipt exists, or because a journal was deleted.
     Stale,
     /// A merge added `new` records from other stores. `has_conflict` is set if records were skipped
     /// because they conflict with local records.
@@ -203,6 +209,7 @@ impl Write {
             | WriteOp::AddReceipt { .. }
             | WriteOp::Index { .. }
             | WriteOp::WriteEntity { state: Some(_), .. }
+            | WriteOp::Rows { change: RowChange::Set { value: Some(_), .. }, .. }
             | WriteOp::Pending { change: PendingChange::Put(_), .. } => true,
             WriteOp::Expect { .. }
             | WriteOp::CheckEntity { .. }
@@ -218,6 +225,8 @@ impl Write {
             | WriteOp::SaveProgress { .. }
             | WriteOp::SetPosition { .. }
             | WriteOp::WriteEntity { state: None, .. }
+            | WriteOp::Rows { .. }
+            | WriteOp::SweepRows { .. }
             | WriteOp::DeleteReceipts { .. }
             | WriteOp::ExpireReceipts { .. }
             | WriteOp::Probe
@@ -243,11 +252,14 @@ impl Write {
             | WriteOp::DeleteReceipts { .. }
             | WriteOp::AddReceipt { .. }
             | WriteOp::Index { .. }
+            | WriteOp::Rows { change: RowChange::Set { .. }, .. }
+            | WriteOp::SweepRows { .. }
             | WriteOp::Pending { .. } => true,
             // These operations either concern records, or store data that is written again if lost.
             WriteOp::Append { .. }
             | WriteOp::AddLayout(_)
             | WriteOp::CheckEntity { .. }
+            | WriteOp::Rows { .. }
             | WriteOp::Expect { .. }
             | WriteOp::Merge { .. }
             | WriteOp::Split { .. }
@@ -307,6 +319,9 @@ impl WriteOp {
             }
             Self::Pending { change: PendingChange::Put(row), .. } => row.message.len(),
             Self::AddReceipt { receipt, .. } => receipt.reply.len(),
+            Self::Rows { change: RowChange::Set { id, value, .. }, .. } => {
+                id.len() + value.as_ref().map_or(0, |(_, bytes)| bytes.len())
+            }
             Self::Park { record, .. } => record.message.0.len(),
             _ => 0,
         }

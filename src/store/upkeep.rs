@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use super::Store;
 use super::clock::micros;
 use super::entities::PROBE_TIMEOUT;
+use super::{Store, StoreError};
 
 /// The times at which the work was last done.
 #[derive(Default)]
@@ -16,6 +16,8 @@ pub(super) struct Upkeep {
     probed_at: tokio::sync::Mutex<Option<Instant>>,
     /// The store's time at the last deletion of expired receipts, in milliseconds.
     expired_at: AtomicU64,
+    /// Locked during a sweep of dropped rows. Holds the end of the last sweep.
+    swept_at: tokio::sync::Mutex<Option<std::time::Instant>>,
 }
 
 impl Store {
@@ -33,6 +35,22 @@ impl Store {
             Some(())
         };
         timeout(PROBE_TIMEOUT, probe).await == Ok(Some(()))
+    }
+
+    /// Deletes all dropped rows, unless another caller is doing so, or has done so within `max_age`.
+    pub(crate) async fn sweep_unless_recent(
+        &self,
+        now: impl Fn() -> std::time::Instant,
+        max_age: Duration,
+    ) -> Result<(), StoreError> {
+        let Ok(mut swept_at) = self.0.upkeep.swept_at.try_lock() else { return Ok(()) };
+        if swept_at.is_none_or(|swept_at| swept_at + max_age <= now()) {
+            while self.sweep_rows(None).await? {
+                tokio::task::yield_now().await;
+            }
+            *swept_at = Some(now());
+        }
+        Ok(())
     }
 
     /// Returns whether the caller should delete the expired receipts, because no other caller has

@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
+use crate::store::collections::{Revision, RowQuery, StoredRows, SweepScope};
 use crate::store::indexes::{IndexStatus, IndexedState, PageQuery, PageResult};
 use crate::store::pending::{BucketQuery, DueBucket, DueKeys, DueRows, DueScan, Timed};
 use crate::store::pending_listing::{Backlog, ListedRow, Selection};
 use crate::store::receipts::{ReceiptQuery, StoredReplies};
 use crate::store::{EncodedState, StoreError, Version};
 
-/// Read access to states, stored messages, receipts and indexes.
+/// Read access to states, rows, stored messages, receipts and indexes.
 ///
 /// Formats are returned as stored. The methods of the same names on [`Store`](crate::store::Store)
 /// add the texts of their layouts.
@@ -23,6 +24,19 @@ pub(crate) trait EntityStorage: Send + Sync {
         kind: Arc<str>,
         key: Arc<str>,
     ) -> Result<Option<EncodedState>, StoreError>;
+
+    /// Returns the stored state of an entity and the revision of its rows, from one snapshot.
+    async fn entity_with_revision(
+        &self,
+        kind: Arc<str>,
+        key: Arc<str>,
+    ) -> Result<(Option<EncodedState>, Revision), StoreError>;
+
+    /// Reads rows of an entity's current generation.
+    async fn rows(&self, query: RowQuery) -> Result<StoredRows, StoreError>;
+
+    /// Returns whether any dropped generation waits for a sweep.
+    async fn has_dropped_rows(&self, scope: SweepScope) -> Result<bool, StoreError>;
 
     /// Returns the version of an entity's stored state.
     async fn version(&self, kind: Arc<str>, key: Arc<str>) -> Result<Version, StoreError>;

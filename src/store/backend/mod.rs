@@ -3,7 +3,7 @@
 //! | Trait | Content | Calls |
 //! |---|---|---|
 //! | [`Session`] | Writes, leases and the directory | Async |
-//! | [`EntityStorage`] | Reads of states, stored messages, receipts and indexes | Async |
+//! | [`EntityStorage`] | Reads of states, rows, stored messages, receipts and indexes | Async |
 //! | [`Backend`] and its supertraits | Reads of journals, offsets and syncs; copies | Blocking |
 //!
 //! Every change is a [`WriteOp`]. Services never ask which backend they have: where backends really

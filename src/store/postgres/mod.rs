@@ -44,6 +44,7 @@ use self::connection::link::{Arg, Failure};
 use self::connection::pool::{Connection, Pool};
 use self::connection::requests::{self, Queue};
 use self::connection::settings::{QUERY_TIMEOUT, Target};
+use self::entities::collections::{ReadRevisedState, SweepCursor};
 use self::entities::pending::ReadDue;
 use self::entities::receipts::ExpiryCursor;
 use self::entities::states::{ListKeys, ReadState, ReadVersion};
@@ -55,6 +56,7 @@ use self::writer::Writer;
 use self::writer::calls::Calls;
 use super::Write;
 use super::blocking::{WRITE_QUEUE_CAPACITY, WriterThread, recv_from_thread};
+use super::collections::RowQuery;
 use super::health::Health;
 use super::identity::{Access, Identity, UNFINISHED_VERSION};
 use super::pending::{BucketQuery, DueScan};
@@ -84,6 +86,9 @@ pub(super) struct PostgresBackend {
     due_scans: Queue<DueScan>,
     due_reads: Queue<ReadDue>,
     receipt_reads: Queue<ReceiptQuery>,
+    revised_state_reads: Queue<ReadRevisedState>,
+    row_reads: Queue<RowQuery>,
+    sweep: SweepCursor,
     lease_queue: LeaseQueue,
     /// Limits the number of concurrent read queries to `MAX_READERS`.
     read_permits: Semaphore,
@@ -246,6 +251,8 @@ fn run(
         backend.runtime.spawn(requests::run::<DueScan>(Arc::clone(&backend)));
         backend.runtime.spawn(requests::run::<ReadDue>(Arc::clone(&backend)));
         backend.runtime.spawn(requests::run::<ReceiptQuery>(Arc::clone(&backend)));
+        backend.runtime.spawn(requests::run::<ReadRevisedState>(Arc::clone(&backend)));
+        backend.runtime.spawn(requests::run::<RowQuery>(Arc::clone(&backend)));
         if backend.target.access == Access::ReadWrite {
             backend.runtime.spawn(retention::run(Arc::clone(&backend), Weak::clone(&journals)));
         }
@@ -290,6 +297,9 @@ impl PostgresBackend {
             due_scans: Queue::new(),
             due_reads: Queue::new(),
             receipt_reads: Queue::new(),
+            revised_state_reads: Queue::new(),
+            row_reads: Queue::new(),
+            sweep: SweepCursor::default(),
             lease_queue: LeaseQueue::default(),
             read_permits: Semaphore::new(MAX_READERS),
             cache: MetadataCache::default(),

@@ -9,6 +9,7 @@ use tokio_postgres::Row;
 
 use super::PostgresBackend;
 use super::connection::link::{Arg, number};
+use super::entities::collections::ReadRevisedState;
 use super::entities::pending::ReadDue;
 use super::entities::states::{ListKeys, ReadState, ReadVersion};
 use super::reads::{ABOUT, unescape};
@@ -17,6 +18,7 @@ use super::writer::closed_error;
 use crate::lease::Lease;
 use crate::store::backend::{EntityStorage, Session};
 use crate::store::blocking::{Readers, WriterThread, recv_from_thread};
+use crate::store::collections::{Revision, RowQuery, StoredRows, SweepScope};
 use crate::store::directory::Directory;
 use crate::store::indexes::{IndexStatus, IndexedState, PageQuery, PageResult};
 use crate::store::pending::{BucketQuery, DueBucket, DueKeys, DueRows, DueScan, Timed};
@@ -75,6 +77,7 @@ impl Session for PostgresSession {
             }
             [WriteOp::Delete { journal }] => self.delete_chunk(journal).await?,
             [WriteOp::ExpireReceipts { now }] => self.backend.delete_expired_receipts(*now).await?,
+            [WriteOp::SweepRows { scope }] => self.backend.sweep_rows(scope).await?,
             [WriteOp::Index { kind, name, change }] => {
                 self.backend.write_index(kind, name, change.clone()).await?.into()
             }
@@ -111,6 +114,22 @@ impl EntityStorage for PostgresSession {
         key: Arc<str>,
     ) -> Result<Option<EncodedState>, StoreError> {
         self.backend.request(ReadState { kind, key }).await
+    }
+
+    async fn entity_with_revision(
+        &self,
+        kind: Arc<str>,
+        key: Arc<str>,
+    ) -> Result<(Option<EncodedState>, Revision), StoreError> {
+        self.backend.request(ReadRevisedState(ReadState { kind, key })).await
+    }
+
+    async fn rows(&self, query: RowQuery) -> Result<StoredRows, StoreError> {
+        self.backend.request(query).await
+    }
+
+    async fn has_dropped_rows(&self, scope: SweepScope) -> Result<bool, StoreError> {
+        self.backend.read_has_dropped(scope).await
     }
 
     async fn version(&self, kind: Arc<str>, key: Arc<str>) -> Result<Version, StoreError> {

@@ -93,6 +93,8 @@ impl RedbBackend {
                 | WriteOp::AddReceipt { .. }
                 | WriteOp::ExpireReceipts { .. }
                 | WriteOp::DeleteReceipts { .. }
+                | WriteOp::Rows { .. }
+                | WriteOp::SweepRows { .. }
                 | WriteOp::Index { .. }
                 | WriteOp::SetRetention { .. }
                 | WriteOp::AddLayout(_)

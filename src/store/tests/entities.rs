@@ -37,7 +37,9 @@ pub(super) async fn compare_round(left: &mut Subject, right: &mut Subject, place
     for key in KEYS {
         assert_eq!(left.entity(key).await, right.entity(key).await, "{place}");
         assert_eq!(left.receipts(key).await, right.receipts(key).await, "{place}");
+        assert_eq!(left.collection(key).await, right.collection(key).await, "{place}");
     }
+    assert_eq!(left.sweep().await, right.sweep().await, "{place}");
     assert_eq!(left.change_index().await, right.change_index().await, "{place}");
     assert_eq!(left.pages().await, right.pages().await, "{place}");
     assert_eq!(left.keys().await, right.keys().await, "{place}");
@@ -132,6 +134,10 @@ impl Subject {
                 state,
             }],
         };
+        // Changes of rows depend on the state.
+        if !matches!(ops[..], [WriteOp::CheckEntity { base: None, .. }]) {
+            ops.extend(self.change_rows(key).await);
+        }
         let rows = self.list(Selection::Entity(key.into())).await;
         let mut effects = Vec::new();
         for _ in 0..self.pick([0, 1, 1, 2]) {

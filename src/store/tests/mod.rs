@@ -7,6 +7,7 @@
 #![expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
 mod background;
+mod collections;
 mod directory;
 mod entities;
 mod indexes;
@@ -178,11 +179,13 @@ fn index_of(op: &WriteOp) -> usize {
         WriteOp::DeleteReceipts { .. } => 24,
         WriteOp::Index { .. } => 25,
         WriteOp::AddLayout(_) => 26,
+        WriteOp::Rows { .. } => 27,
+        WriteOp::SweepRows { .. } => 28,
         WriteOp::Probe => OPERATIONS - 1,
     }
 }
 
-const OPERATIONS: usize = 28;
+const OPERATIONS: usize = 30;
 const ROUNDS: usize = 100;
 /// The keys of entities, and the names of followers.
 const KEYS: [&str; 4] = ["ada", "bob", "o'neil\\", "züri\0"];

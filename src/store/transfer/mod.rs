@@ -55,6 +55,8 @@ pub(crate) trait Exporter {
     fn read(&self, table: Table, sink: Sink<'_>) -> Result<(), StoreError>;
     /// Reads the rows of [`Table::States`] that belong to a kind.
     fn read_states(&self, kind: &str, sink: Sink<'_>) -> Result<(), StoreError>;
+    /// Reads the rows of [`Table::Rows`] that belong to a kind.
+    fn read_rows(&self, kind: &str, sink: Sink<'_>) -> Result<(), StoreError>;
     /// Returns the first `limit` kinds that have states, in the order of their names.
     fn kinds_with_states(&self, limit: usize) -> Result<Vec<String>, StoreError>;
     fn layouts(&self) -> Result<Vec<StoredLayout>, StoreError>;

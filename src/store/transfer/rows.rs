@@ -36,8 +36,10 @@ pub(crate) enum Table {
     Gaps,
     /// Kind, shard, epoch.
     Epochs,
-    /// Kind, slot, key, wire name, hashes?, state.
+    /// Kind, slot, key, wire name, hashes?, state, generation?, revision?
     States,
+    /// Kind, key, generation, collection, ID, format, value. Exporters omit dropped generations.
+    Rows,
     /// Kind, slot, key, due time, ID, name?, scheduled time, recurrence?, attempts, takeovers,
     /// error?, format with attributes, message.
     Messages,
@@ -91,6 +93,7 @@ impl Table {
         Self::Gaps,
         Self::Epochs,
         Self::States,
+        Self::Rows,
         Self::Messages,
         Self::Receipts,
         Self::Indexes,
@@ -114,6 +117,7 @@ impl Table {
             Self::Gaps => "position gaps",
             Self::Epochs => "shard epochs",
             Self::States => "states",
+            Self::Rows => "rows",
             Self::Messages => "stored messages",
             Self::Receipts => "receipts",
             Self::Indexes => "indexes",

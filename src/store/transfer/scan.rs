@@ -1,4 +1,4 @@
-//! A scan of entity states and stored messages that needs no node.
+//! A scan of entity states, rows and stored messages that needs no node.
 
 use super::{InvalidColumn, Row, Scope, Table};
 use crate::format;
@@ -16,15 +16,25 @@ pub(crate) struct ScannedMessage<'a> {
     pub(crate) bytes: &'a [u8],
 }
 
+/// A row of a collection.
+pub(crate) struct ScannedRow<'a> {
+    pub(crate) key: &'a str,
+    pub(crate) collection: &'a str,
+    pub(crate) id: &'a [u8],
+    pub(crate) format: &'a str,
+    pub(crate) bytes: &'a [u8],
+}
+
 pub(crate) trait Visitor: Send + 'static {
     fn state(&mut self, key: &str, format: &str, bytes: &[u8]);
+    fn row(&mut self, row: &ScannedRow<'_>);
     fn message(&mut self, message: &ScannedMessage<'_>);
     /// Receives a kind that has states, if the scanned kind has none.
     fn other_kind(&mut self, kind: &str);
 }
 
 impl Store {
-    /// Visits the states of one kind and the stored messages of all kinds, in one snapshot.
+    /// Visits the states and rows of one kind and the stored messages of all kinds, in one snapshot.
     pub(crate) async fn scan<V: Visitor>(
         &self,
         kind: String,
@@ -44,6 +54,8 @@ impl Store {
                 has_states = true;
                 proceed(visit_state(&mut visitor, &layouts, &row))
             })?;
+            snapshot
+                .read_rows(&kind, &mut |row| proceed(visit_row(&mut visitor, &layouts, &row)))?;
             if !has_states {
                 for other in snapshot.kinds_with_states(MAX_OTHER_KINDS)? {
                     visitor.other_kind(&other);
@@ -65,6 +77,21 @@ fn visit_state(
 ) -> Result<(), InvalidColumn> {
     let format = layouts.with_known(format::join(row.get(3)?, row.get(4)?));
     visitor.state(row.get(2)?, &format, row.get(5)?);
+    Ok(())
+}
+
+fn visit_row(
+    visitor: &mut impl Visitor,
+    layouts: &Layouts,
+    row: &Row,
+) -> Result<(), InvalidColumn> {
+    visitor.row(&ScannedRow {
+        key: row.get(1)?,
+        collection: row.get(3)?,
+        id: row.get(4)?,
+        format: &layouts.with_known(row.get::<&str>(5)?.to_owned()),
+        bytes: row.get(6)?,
+    });
     Ok(())
 }
 

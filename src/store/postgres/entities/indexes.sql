@@ -85,7 +85,7 @@ BEGIN
     RETURN FOUND;
 END $$;
 
--- Covers the writers other than `write_6`: older releases, and SQL statements of operators.
+-- Covers the writers other than `write_7`: older releases, and SQL statements of operators.
 CREATE OR REPLACE FUNCTION tellwire.unindex_6() RETURNS trigger LANGUAGE plpgsql
 SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
 BEGIN

@@ -1,5 +1,6 @@
-//! The queries of states, stored messages, receipts and indexes.
+//! The queries of states, rows, stored messages, receipts and indexes.
 
+pub(super) mod collections;
 pub(super) mod indexes;
 pub(super) mod pending;
 pub(super) mod pending_listing;

@@ -110,4 +110,4 @@ fn entity_args<'a>(reads: impl Iterator<Item = &'a ReadState> + Clone) -> Vec<Ar
 
 /// The total size of states, in bytes, after which a query returns no further rows. At 1 Mbit/s,
 /// this amount still arrives within the query timeout.
-const MAX_STATE_BYTES: usize = 1 << 20;
+pub(super) const MAX_STATE_BYTES: usize = 1 << 20;

@@ -29,7 +29,7 @@ pub(crate) struct RetentionState {
 }
 
 /// The server's clock, without the forward steps that this process has observed.
-struct ServerClock {
+pub(crate) struct ServerClock {
     began: Instant,
     /// The longest retention of any journal so far.
     longest_retention: Duration,
@@ -40,13 +40,13 @@ struct ServerClock {
 /// The times that deletions may assume, in microseconds since the Unix epoch. The default lets
 /// nothing expire.
 #[derive(Default)]
-struct GuardedTimes {
+pub(crate) struct GuardedTimes {
     records: u64,
-    batches: u64,
+    pub(crate) batches: u64,
 }
 
 impl ServerClock {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             began: Instant::now(),
             longest_retention: Duration::ZERO,
@@ -55,7 +55,7 @@ impl ServerClock {
         }
     }
 
-    async fn read(
+    pub(crate) async fn read(
         &mut self,
         backend: &PostgresBackend,
         policies: &[(Arc<str>, Retention)],

@@ -89,6 +89,16 @@ const MIGRATIONS: &[Migration] = &[
         is_present: "to_regclass('tellwire.terms') IS NOT NULL",
     },
     Migration {
+        marker: "collections",
+        revision: 1,
+        tables: &["entities", "rows", "dropped"],
+        sql: include_str!("../entities/collections.sql"),
+        is_present: "to_regclass('tellwire.rows') IS NOT NULL \
+            AND to_regclass('tellwire.dropped') IS NOT NULL \
+            AND EXISTS (SELECT FROM pg_trigger WHERE tgfoid = to_regproc('tellwire.drop_rows_7') \
+                AND tgrelid = to_regclass('tellwire.entities'))",
+    },
+    Migration {
         marker: "writes",
         revision: 7,
         tables: &[],
@@ -98,7 +108,7 @@ const MIGRATIONS: &[Migration] = &[
             include_str!("../writer/writes/shortcuts.sql"),
             include_str!("released/writes.sql")
         ),
-        is_present: "to_regproc('tellwire.write_6') IS NOT NULL",
+        is_present: "to_regproc('tellwire.write_7') IS NOT NULL",
     },
     Migration {
         marker: "leases",

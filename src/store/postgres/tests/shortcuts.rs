@@ -114,7 +114,7 @@ fn batch(ops: &[WriteOp]) -> Batch {
 
 fn shortcut(ops: &[WriteOp], call: u64) -> (String, Vec<Arg>) {
     let statement = batch(ops).take_statement("test", call, Duration::from_secs(5));
-    assert!(!statement.0.contains("write_6"), "the batch has no shortcut");
+    assert!(!statement.0.contains("write_7"), "the batch has no shortcut");
     statement
 }
 

@@ -114,6 +114,12 @@ impl Exporter for Transaction<'_> {
         self.session.stream(&states, source, &[Arg::text(escape(kind))], sink)
     }
 
+    fn read_rows(&self, kind: &str, sink: Sink<'_>) -> Result<(), StoreError> {
+        let Some(rows) = self.schema.mapping(Table::Rows) else { return Ok(()) };
+        let source = format!("{} AND it.kind = $1", rows.source(Table::Rows, self.scope));
+        self.session.stream(&rows, &source, &[Arg::text(escape(kind))], sink)
+    }
+
     fn kinds_with_states(&self, limit: usize) -> Result<Vec<String>, StoreError> {
         if self.schema.mapping(Table::States).is_none() {
             return Ok(Vec::new());

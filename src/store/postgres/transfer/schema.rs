@@ -28,11 +28,12 @@ impl Schema {
             Table::Messages => Some("pending"),
             Table::Receipts => Some("receipts"),
             Table::Indexes | Table::IndexEntries => Some("indexes"),
+            Table::Rows => Some("collections"),
             Table::Terms => Some("terms"),
             _ => None,
         };
         let mapping = Mapping::of(table).filter(|_| migration.is_none_or(|name| self.has(name)))?;
-        Some(if self.has("schema_hashes") { mapping } else { mapping.without_hashes() })
+        Some(mapping.with_columns(self.has("schema_hashes"), self.has("collections")))
     }
 
     /// Returns a query for the last ID of a stored message, if the database stores messages.

@@ -27,6 +27,8 @@ pub(super) struct Mapping {
     writes: &'static [(&'static str, &'static str)],
     /// Whether the database has the columns of the migration `schema_hashes`.
     has_hashes: bool,
+    /// Whether the database has the columns of the migration `collections`.
+    has_revisions: bool,
 }
 
 impl Mapping {
@@ -45,6 +47,7 @@ impl Mapping {
             Table::Positions => POSITIONS,
             Table::Epochs => EPOCHS,
             Table::States => STATES,
+            Table::Rows => ROWS,
             Table::Messages => MESSAGES,
             Table::Receipts => RECEIPTS,
             Table::Indexes => INDEXES,
@@ -58,12 +61,20 @@ impl Mapping {
         sorted_by: usize,
         columns: &'static [(Column, &'static str)],
     ) -> Self {
-        Self { name, columns, sorted_by, reads: &[], writes: &[], has_hashes: true }
+        Self {
+            name,
+            columns,
+            sorted_by,
+            reads: &[],
+            writes: &[],
+            has_hashes: true,
+            has_revisions: true,
+        }
     }
 
-    /// Adapts the reads to a database that lacks the migration `schema_hashes`.
-    pub(super) fn without_hashes(self) -> Self {
-        Self { has_hashes: false, ..self }
+    /// Adapts the reads to a database that may lack the migrations that add columns.
+    pub(super) fn with_columns(self, has_hashes: bool, has_revisions: bool) -> Self {
+        Self { has_hashes, has_revisions, ..self }
     }
 
     /// Returns a query for the neutral rows of `source`, in which the table is named `it`.
@@ -72,6 +83,8 @@ impl Mapping {
         let values = self.columns.iter().map(|(column, name)| {
             if !self.has_hashes && HASH_COLUMNS.contains(&(self.name, *name)) {
                 return "NULL::text".to_owned();
+            } else if !self.has_revisions && matches!(*name, "generation" | "revision") {
+                return "NULL::int8".to_owned();
             }
             let value = self.read(name).map_or_else(|| format!("it.{name}"), str::to_owned);
             match column {
@@ -104,6 +117,7 @@ impl Mapping {
             ),
             Table::Parts => format!("{live} AND it.covered IS DISTINCT FROM 0"),
             Table::Positions if scope == Scope::Portable => FILE_POSITIONS.to_owned(),
+            Table::Rows => format!("{all} WHERE {IS_CURRENT_ROW}"),
             _ if table.belongs_to_journal() => live,
             _ => all,
         }
@@ -142,6 +156,11 @@ fn list(items: impl Iterator<Item = String>) -> String {
 
 /// The columns that the migration `schema_hashes` adds to the copied tables.
 const HASH_COLUMNS: [(&str, &str); 2] = [("entities", "hashes"), ("snapshots", "format")];
+/// The condition that a row's generation is not dropped, as `sweep_rows_7` decides it.
+const IS_CURRENT_ROW: &str = "NOT EXISTS (SELECT FROM tellwire.dropped d \
+    WHERE (d.kind, d.key, d.generation) = (it.kind, it.key, it.generation) AND NOT EXISTS \
+    (SELECT FROM tellwire.entities e \
+        WHERE (e.kind, e.slot, e.key, e.generation) = (d.kind, d.slot, d.key, d.generation)))";
 const HAS_RECORDS: &str =
     "(SELECT min(r.number) FROM tellwire.records r WHERE r.journal = j.id) IS NOT NULL";
 /// The positions as a file keys them: without the escaped NUL and the owner that follow the actor's
@@ -196,8 +215,10 @@ const POSITIONS: Mapping = Mapping {
     ..table!(handled[key: Text] time: Number, number: Number, is_exact: Number)
 };
 const EPOCHS: Mapping = table!(shards[kind: Text, shard: Number] number: Number);
-const STATES: Mapping =
-    table!(entities[kind: Text, slot: Number, key: Text] format: Text, hashes: Text, state: Bytes);
+const STATES: Mapping = table!(entities[kind: Text, slot: Number, key: Text]
+    format: Text, hashes: Text, state: Bytes, generation: Number, revision: Number);
+const ROWS: Mapping = table!(rows[kind: Text, key: Text, generation: Number, name: Text, id: Bytes]
+    format: Text, value: Bytes);
 const MESSAGES: Mapping = Mapping {
     writes: &[("bucket", "new.slot >> 6")],
     ..table!(pending[kind: Text, slot: Number, key: Text, due: Number, id: Number]

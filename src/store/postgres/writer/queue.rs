@@ -153,6 +153,7 @@ fn lane_of(write: &Write) -> Lane {
             | WriteOp::CheckEntity { kind, key, .. }
             | WriteOp::BeginEpoch { kind, key: Some(key), .. }
             | WriteOp::Pending { kind, key, .. }
+            | WriteOp::Rows { kind, key, .. }
             | WriteOp::AddReceipt { kind, key, .. }
             | WriteOp::DeleteReceipts { kind, key }
             | WriteOp::Index { kind, name: key, .. },
@@ -182,7 +183,11 @@ fn lane_of(write: &Write) -> Lane {
         ) => (journal, None),
         Some(WriteOp::SetPosition { key, .. }) => (key, None),
         Some(
-            WriteOp::AddLayout(_) | WriteOp::Probe | WriteOp::Trim | WriteOp::ExpireReceipts { .. },
+            WriteOp::AddLayout(_)
+            | WriteOp::Probe
+            | WriteOp::Trim
+            | WriteOp::ExpireReceipts { .. }
+            | WriteOp::SweepRows { .. },
         )
         | None => {
             return Lane::default();

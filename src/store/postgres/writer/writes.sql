@@ -1,7 +1,7 @@
--- The migration `writes`: the function `write_6`, which commits a batch of writes. The files in
+-- The migration `writes`: the function `write_7`, which commits a batch of writes. The files in
 -- `writes/` continue the migration.
 --
--- A batch is divided by table into six parts. Each part is a set of parallel arrays with one
+-- A batch is divided by table into parts. Each part is a set of parallel arrays with one
 -- element per operation, and `write` is the index of the operation's write. A part that the batch
 -- does not use is NULL, and is skipped. The functions for the parts take and return the outcomes
 -- of the writes, and skip every write whose outcome is negative.
@@ -375,7 +375,7 @@ BEGIN
     RETURN outcomes;
 END $$;
 
--- Commits a batch of writes. Nodes of earlier releases call `write_2` to `write_5`, which are in
+-- Commits a batch of writes. Nodes of earlier releases call `write_2` to `write_6`, which are in
 -- `released/`. All conditions of a write are evaluated before any of its steps is applied, and
 -- a refused write does not affect the others. Rows are locked in the order of the parts, and
 -- `patience` is the lock timeout.
@@ -385,15 +385,15 @@ END $$;
 --             or the number of privileges that a probe lacks
 --   -1        the record was handled before
 --   -2 - n    refused, because the journal's last record or the shard's epoch is n
---   -2^63     refused, because a state or a stored message has changed, a receipt exists, or a
---             journal was deleted
+--   -2^63     refused, because a state, its rows or a stored message have changed, a receipt
+--             exists, or a journal was deleted
 -- If the batch appends, the result continues as `append_3` describes. Returns NULL if a journal or
 -- a format does not exist yet. Only the claims have then been applied, which can be repeated.
-CREATE OR REPLACE FUNCTION tellwire.write_6(
+CREATE OR REPLACE FUNCTION tellwire.write_7(
     of_store text, batch bigint, writes integer, patience text,
     entities tellwire.entities_3, messages tellwire.messages_3, positions tellwire.positions_3,
     appends tellwire.appends_3, steps tellwire.steps_3, receipts tellwire.receipts_5,
-    entries tellwire.entries_6
+    entries tellwire.entries_6, changes tellwire.rows_7
 ) RETURNS bigint[] LANGUAGE plpgsql AS $$
 DECLARE
     successes CONSTANT bigint[] := array_fill(0::bigint, ARRAY[writes]);
@@ -412,6 +412,9 @@ BEGIN
     IF entities.write IS NOT NULL THEN
         checked := tellwire.check_entities_3(entities, outcomes);
         outcomes := checked.outcomes;
+    END IF;
+    IF changes.write IS NOT NULL THEN
+        outcomes := tellwire.check_rows_7(changes, outcomes);
     END IF;
     IF messages.write IS NOT NULL THEN
         settled := tellwire.check_messages_6(messages, outcomes);
@@ -435,6 +438,9 @@ BEGIN
         -- The setting turns off the trigger in `indexes.sql`.
         unused := set_config('tellwire.writes_entries', 'on', true);
         outcomes := tellwire.write_entities_3(entities, outcomes, checked.locations);
+    END IF;
+    IF changes.write IS NOT NULL THEN
+        outcomes := tellwire.write_rows_7(changes, outcomes);
     END IF;
     IF messages.write IS NOT NULL THEN
         outcomes := tellwire.write_messages_6(messages, outcomes, settled.locations);

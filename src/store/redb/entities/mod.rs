@@ -1,5 +1,6 @@
-//! The tables of states, stored messages, receipts and indexes.
+//! The tables of states, rows, stored messages, receipts and indexes.
 
+pub(super) mod collections;
 pub(super) mod indexes;
 pub(super) mod pending;
 pub(super) mod pending_listing;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use crate::store::backend::{Backend, EntityStorage};
+use crate::store::collections::{Revision, RowQuery, StoredRows, SweepScope};
 use crate::store::indexes::{IndexStatus, IndexedState, PageQuery, PageResult};
 use crate::store::pending::{BucketQuery, DueBucket, DueKeys, DueRows, DueScan, Timed};
 use crate::store::pending_listing::{Backlog, ListedRow, Selection};
@@ -37,6 +38,22 @@ impl<A: TableAccess> EntityStorage for A {
         key: Arc<str>,
     ) -> Result<Option<EncodedState>, StoreError> {
         self.read_tables(move |tables| tables.entity(&kind, &key)).await
+    }
+
+    async fn entity_with_revision(
+        &self,
+        kind: Arc<str>,
+        key: Arc<str>,
+    ) -> Result<(Option<EncodedState>, Revision), StoreError> {
+        self.read_tables(move |tables| tables.entity_with_revision(&kind, &key)).await
+    }
+
+    async fn rows(&self, query: RowQuery) -> Result<StoredRows, StoreError> {
+        self.read_tables(move |tables| tables.rows(&query)).await
+    }
+
+    async fn has_dropped_rows(&self, scope: SweepScope) -> Result<bool, StoreError> {
+        self.read_tables(move |tables| tables.has_dropped_rows(&scope)).await
     }
 
     async fn version(&self, kind: Arc<str>, key: Arc<str>) -> Result<Version, StoreError> {

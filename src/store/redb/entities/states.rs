@@ -89,6 +89,10 @@ impl<'a> WriteTables<'a> {
         }))
     }
 
+    pub(super) fn has_state(&mut self, kind: &str, key: &str) -> Result<bool, DbError> {
+        Ok(self.entity_tables()?.states.get((kind, slot_of(key), key))?.is_some())
+    }
+
     /// Stores a shard's epoch, or writes or deletes an entity's state. For a new epoch, the outcome
     /// is the version of the entity that the operation names.
     pub(crate) fn write_entity(&mut self, op: &WriteOp) -> Result<Outcome, DbError> {
@@ -185,7 +189,7 @@ pub(crate) fn read_state(
     Ok(Some((format::join(wire_name, hashes.as_deref()), bytes.to_vec())))
 }
 
-fn size(state: &[u8]) -> i64 {
+pub(super) fn size(state: &[u8]) -> i64 {
     i64::try_from(state.len()).unwrap_or(i64::MAX)
 }
 

@@ -115,7 +115,7 @@ impl Writer {
 
 impl CompactionState {
     /// Records a commit that may have removed data other than records, and that has changed the
-    /// total size of the entity states by `state_growth` bytes.
+    /// total size of the states and rows by `state_growth` bytes.
     pub(crate) fn record_commit(&mut self, state_growth: i64) {
         self.unchecked_commits += 1;
         self.size.record_growth(state_growth);

@@ -17,8 +17,8 @@ pub(crate) struct DataSize {
     records: TableSize,
     /// The tables other than the records, by name.
     tables: HashMap<String, TableSize>,
-    /// The change in the size of the entity states since the tables were measured, in bytes. The
-    /// row counts do not show states that have shrunk.
+    /// The change in the size of the states and rows since the tables were measured, in bytes. The
+    /// row counts do not show values that have shrunk.
     state_growth: i64,
 }
 

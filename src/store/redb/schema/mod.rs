@@ -1,5 +1,6 @@
-//! Database schema of store format 5. Format 4 lacks indexes, format 3 also receipts, format 2 also
-//! stored messages, and format 1 also lacks the tables `snapshots`, `parts` and `runs`.
+//! Database schema of store format 6. Format 5 lacks collections, format 4 also indexes, format 3
+//! also receipts, format 2 also stored messages, and format 1 also lacks the tables `snapshots`,
+//! `parts` and `runs`.
 //!
 //! | table | key | value |
 //! |---|---|---|
@@ -20,6 +21,7 @@
 //! | `pending`, `pending by bucket`, `reminders` | | stored messages: [`pending`](super::entities::pending) |
 //! | `receipts`, `receipts by expiry` | | the replies to idempotent asks: [`receipts`](super::entities::receipts) |
 //! | `indexes`, `index entries`, `index entries by key` | | [`indexes`](super::entities::indexes) over states |
+//! | `revisions`, `rows`, `dropped` | | the [`collections`](super::entities::collections) of entities |
 //! | `terms` | | the program run that appended each record: [`terms`](super::log::terms) |
 //! | `state schemas`, `snapshot schemas` | | schema hashes: [`schema_hashes`](self::hashes) |
 //!
@@ -271,7 +273,7 @@ impl fmt::Display for RedbBackend {
 }
 
 /// The current store format version.
-pub(super) const FORMAT_VERSION: u32 = 5;
-/// The format version of a file that has never held a stored message, a receipt or an index.
-/// Earlier releases can open such a file.
+pub(super) const FORMAT_VERSION: u32 = 6;
+/// The format version of a file that has never held a stored message, a receipt, an index or a
+/// row. Earlier releases can open such a file.
 pub(super) const BASE_FORMAT_VERSION: u32 = 2;

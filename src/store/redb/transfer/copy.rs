@@ -10,6 +10,7 @@ use redb::{Key, ReadTransaction, ReadableTable, TableDefinition, Value, WriteTra
 
 use crate::deterministic::HashMap;
 use crate::store::StoreError;
+use crate::store::redb::entities::collections::{DROPPED, REVISIONS, ROWS};
 use crate::store::redb::entities::indexes::{ENTRIES, ENTRIES_BY_KEY, INDEXES};
 use crate::store::redb::entities::pending::{BY_BUCKET, PENDING, REMINDERS};
 use crate::store::redb::entities::receipts::{BY_EXPIRY, RECEIPTS};
@@ -113,6 +114,9 @@ fn copy_other_tables(old: &ReadTransaction, new: &WriteTransaction) -> Result<()
     copy_table(old, new, INDEXES)?;
     copy_table(old, new, ENTRIES)?;
     copy_table(old, new, ENTRIES_BY_KEY)?;
+    copy_table(old, new, REVISIONS)?;
+    copy_table(old, new, ROWS)?;
+    copy_table(old, new, DROPPED)?;
     let table = old.open_table(RECORDS)?;
     let mut copied = new.open_table(RECORDS)?;
     for journal in old.open_table(JOURNALS)?.iter()? {

@@ -6,6 +6,7 @@ use redb::{
 
 use crate::deterministic::HashMap;
 use crate::store::layouts::StoredLayout;
+use crate::store::redb::entities::collections::{ROWS, RowKey, read_stamp};
 use crate::store::redb::entities::indexes::{ENTRIES_BY_KEY, INDEXES};
 use crate::store::redb::entities::pending::{PENDING, read_last_id};
 use crate::store::redb::entities::receipts::RECEIPTS;
@@ -71,6 +72,17 @@ impl Exporter for FileExporter<'_> {
         Ok(())
     }
 
+    fn read_rows(&self, kind: &str, sink: Sink<'_>) -> Result<(), StoreError> {
+        let Some(table) = self.check(open_optional(&self.read, ROWS))? else { return Ok(()) };
+        let next_kind = format!("{kind}\0");
+        let [start, end] = [kind, &next_kind].map(|kind| (kind, "", 0, "", &[][..]));
+        for entry in self.check(table.range(start..end))? {
+            let (key, value) = self.check(entry)?;
+            self.check(self.row(key.value(), value.value()))?.map_or(Ok(()), &mut *sink)?;
+        }
+        Ok(())
+    }
+
     fn kinds_with_states(&self, limit: usize) -> Result<Vec<String>, StoreError> {
         let mut kinds = Vec::new();
         let Some(table) = self.check(open_optional(&self.read, ENTITIES))? else {
@@ -125,6 +137,7 @@ impl<'a> FileExporter<'a> {
             }),
             Table::Epochs => self.map(EPOCHS, |(kind, shard), epoch| row![kind, shard, epoch]),
             Table::States => self.map(ENTITIES, |key, value| self.state(key, value)),
+            Table::Rows => self.map(ROWS, |key, value| self.row(key, value)),
             Table::Messages => self.messages(),
             Table::Receipts => self.map(RECEIPTS, |(kind, key, id), (expires, format, reply)| {
                 row![kind, key, id, expires, format, reply]
@@ -205,7 +218,16 @@ impl<'a> FileExporter<'a> {
         let (wire_name, bytes) = value;
         let value = AnnotatedValue { key: (kind, key), header: wire_name.as_bytes(), bytes };
         let hashes = value.annotation(&self.read, STATE_SCHEMAS)?;
-        row![kind, slot, key, wire_name, hashes.as_deref(), bytes]
+        let (generation, revision) = read_stamp(&self.read, kind, key)?.unzip();
+        row![kind, slot, key, wire_name, hashes.as_deref(), bytes, generation, revision]
+    }
+
+    fn row(&self, row_key: RowKey<'_>, (format, bytes): (&str, &[u8])) -> Entry {
+        let (kind, key, generation, collection, id) = row_key;
+        if read_stamp(&self.read, kind, key)?.is_none_or(|(current, _)| current != generation) {
+            return Ok(None);
+        }
+        row![kind, key, generation, collection, id, format, bytes]
     }
 
     fn messages(&self) -> Result<Rows<'_>, DbError> {

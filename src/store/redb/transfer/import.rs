@@ -6,6 +6,7 @@ use redb::{Key, ReadableTable, TableDefinition, Value, WriteTransaction};
 
 use crate::deterministic::HashMap;
 use crate::store::pending::bucket_of;
+use crate::store::redb::entities::collections::{REVISIONS, ROWS};
 use crate::store::redb::entities::indexes::{ENTRIES, ENTRIES_BY_KEY, INDEXES};
 use crate::store::redb::entities::pending::{BY_BUCKET, PENDING, REMINDERS};
 use crate::store::redb::entities::receipts::{BY_EXPIRY, RECEIPTS};
@@ -59,6 +60,10 @@ pub(super) fn insert(
         Table::Gaps => batch.gaps(),
         Table::Epochs => batch.fill(EPOCHS, |row| Ok(((row.get(0)?, row.get(1)?), row.get(2)?))),
         Table::States => batch.states(),
+        Table::Rows => batch.fill(ROWS, |row| {
+            let key = (row.get(0)?, row.get(1)?, row.get(2)?, row.get(3)?, row.get(4)?);
+            Ok((key, (row.get(5)?, row.get(6)?)))
+        }),
         Table::Messages => batch.messages(),
         Table::Receipts => batch.receipts(),
         Table::Indexes => batch.fill(INDEXES, |row| {
@@ -177,6 +182,19 @@ impl<'a> Batch<'a> {
     }
 
     fn states(self) -> Result<(), DbError> {
+        let mut stamps = Vec::new();
+        for row in self.rows {
+            if let Some(generation) = row.get::<Option<u64>>(6)? {
+                stamps.push(((row.get(0)?, row.get(2)?), (generation, row.get(7)?)));
+            }
+        }
+        // The table would make the next commit raise the format version.
+        if !stamps.is_empty() {
+            let mut revisions = self.transaction.open_table(REVISIONS)?;
+            for (key, stamp) in stamps {
+                revisions.insert(key, stamp)?;
+            }
+        }
         let mut schemas = self.transaction.open_table(STATE_SCHEMAS)?;
         self.fill(ENTITIES, |row| {
             let [kind, key, wire_name]: [&str; 3] = [row.get(0)?, row.get(2)?, row.get(3)?];

@@ -12,7 +12,7 @@ use redb::{Database, TableHandle, WriteTransaction};
 use self::export::FileExporter;
 use super::cache::Metadata;
 use super::entities::pending::{self, LAST_ID_KEY};
-use super::entities::{indexes, receipts};
+use super::entities::{collections, indexes, receipts};
 use super::file::recovery::create_base_tables;
 use super::schema::hashes::add_layout;
 use super::schema::{ABOUT, BASE_FORMAT_VERSION, CHANGES_KEY, DbError, RedbBackend};
@@ -68,7 +68,7 @@ impl Transfer for RedbBackend {
 
 impl Importer for FileImporter<'_> {
     fn write(&mut self, table: Table, rows: &[Row]) -> Result<(), StoreError> {
-        self.version = self.version.max(first_version_with(table));
+        self.version = self.version.max(first_version_with(table, rows));
         // The closure owns the transaction, which must end before a failure closes the file.
         let open = self.transaction.take();
         self.transaction = Some(self.backend.write(|database| {
@@ -147,8 +147,11 @@ fn reset(database: &Database) -> Result<(), DbError> {
     Ok(transaction.commit()?)
 }
 
-fn first_version_with(table: Table) -> u32 {
+fn first_version_with(table: Table, rows: &[Row]) -> u32 {
+    let has_generation = |row: &Row| row.get::<u64>(6).is_ok();
     match table {
+        // Each row belongs to a state with a generation.
+        Table::States if rows.iter().any(has_generation) => collections::FORMAT_VERSION,
         Table::Messages => pending::FORMAT_VERSION,
         Table::Receipts => receipts::FORMAT_VERSION,
         Table::Indexes | Table::IndexEntries => indexes::FORMAT_VERSION,

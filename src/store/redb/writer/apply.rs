@@ -34,6 +34,9 @@ impl Writer {
             if tables.is_stale(op)? || tables.is_row_missing(op)? || tables.repeats_receipt(op)? {
                 return Ok(Outcome::Stale);
             }
+            if tables.has_other_revision(op)? {
+                return Ok(Outcome::Stale);
+            }
             if op.appends_to().map_or(Ok(false), |journal| self.is_deleted(tables, journal))? {
                 return Ok(Outcome::Stale);
             }
@@ -85,8 +88,11 @@ impl Writer {
             }
             WriteOp::BeginEpoch { .. } | WriteOp::WriteEntity { .. } => {
                 tables.index_entity(op)?;
+                tables.drop_rows(op)?;
                 return tables.write_entity(op);
             }
+            WriteOp::Rows { kind, key, change } => tables.change_rows(kind, key, change),
+            WriteOp::SweepRows { scope } => return tables.sweep_rows(scope).map(Outcome::Written),
             WriteOp::DeleteReceipts { kind, key } => tables.delete_receipts(kind, key),
             WriteOp::Index { kind, name, change } => {
                 return Ok(Outcome::Written(tables.change_index(kind, name, change)?.into()));

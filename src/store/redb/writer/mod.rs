@@ -18,6 +18,7 @@ use tokio::sync::mpsc;
 
 use self::receive::receive;
 use self::watchdog::StallWatchdog;
+use super::entities::collections::RowTables;
 use super::entities::indexes::IndexTables;
 use super::entities::pending::PendingTables;
 use super::entities::receipts::ReceiptTables;
@@ -145,6 +146,7 @@ pub(super) struct WriteTables<'a> {
     /// Opened on first use.
     pub(super) receipts: Option<ReceiptTables<'a>>,
     pub(super) indexes: IndexTables<'a>,
+    pub(super) rows: RowTables<'a>,
 }
 
 /// Runs the writer loop until all senders are dropped.
@@ -463,6 +465,7 @@ impl Writer {
                 pending: None,
                 receipts: None,
                 indexes: IndexTables::default(),
+                rows: RowTables::default(),
             };
             for op in deferred.values() {
                 self.apply(&mut tables, slice::from_ref(op))?;
@@ -475,8 +478,8 @@ impl Writer {
             self.apply_retention(&mut tables, writes)?;
             tables.finish_pending()?;
             if writes.iter().flat_map(|write| &write.ops).any(|op| op.appends_to().is_none()) {
-                let entities = tables.entities.as_ref();
-                self.compaction.record_commit(entities.map_or(0, |tables| tables.growth));
+                let of_states = tables.entities.as_ref().map_or(0, |tables| tables.growth);
+                self.compaction.record_commit(of_states + tables.rows.growth);
             }
             outcomes
         };

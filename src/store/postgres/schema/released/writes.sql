@@ -30,6 +30,17 @@ BEGIN
         appends, steps, receipts, NULL);
 END $$;
 
+CREATE OR REPLACE FUNCTION tellwire.write_6(
+    of_store text, batch bigint, writes integer, patience text,
+    entities tellwire.entities_3, messages tellwire.messages_3, positions tellwire.positions_3,
+    appends tellwire.appends_3, steps tellwire.steps_3, receipts tellwire.receipts_5,
+    entries tellwire.entries_6
+) RETURNS bigint[] LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN tellwire.write_7(of_store, batch, writes, patience, entities, messages, positions,
+        appends, steps, receipts, entries, NULL);
+END $$;
+
 CREATE OR REPLACE FUNCTION tellwire.write_state_6(
     of_store text, batch bigint, patience text, of_kind text, of_shard bigint, epoch bigint,
     of_slot bigint, of_key text, base bigint, new_format text, new_hashes text, new_state bytea

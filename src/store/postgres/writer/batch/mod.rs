@@ -8,6 +8,7 @@ mod entities;
 mod messages;
 mod positions;
 mod receipts;
+mod rows;
 mod shortcuts;
 mod steps;
 
@@ -24,6 +25,7 @@ use self::entities::Entities;
 use self::messages::Messages;
 use self::positions::Positions;
 use self::receipts::Receipts;
+use self::rows::Rows;
 use self::steps::Steps;
 use crate::store::postgres::connection::link::{Arg, escaped};
 use crate::store::postgres::sync::{format_part, merge_args};
@@ -33,7 +35,7 @@ use crate::store::{Outcome, Write, WriteError, WriteOp};
 pub(crate) type QueuedWrite = (Write, Instant);
 type ReplySender = oneshot::Sender<Result<Outcome, WriteError>>;
 
-/// A batch of writes, divided into the parts that `write_6` in `writes.sql` expects.
+/// A batch of writes, divided into the parts that `write_7` in `writes.sql` expects.
 #[derive(Default)]
 pub(crate) struct Batch {
     /// The reply channel and queueing time of each write. The channel is `None` if the caller has
@@ -48,6 +50,7 @@ pub(crate) struct Batch {
     appends: Appends,
     steps: Steps,
     receipts: Receipts,
+    rows: Rows,
     /// The operation of a sync. If set, the batch contains nothing else.
     sync: Option<WriteOp>,
     /// Whether the server's result encodes the outcome of a merge.
@@ -128,6 +131,7 @@ impl Batch {
             WriteOp::AddReceipt { kind, key, receipt } => {
                 self.receipts.push(write, kind, key, receipt);
             }
+            WriteOp::Rows { kind, key, change } => self.rows.push(write, kind, key, change),
             WriteOp::SetPosition { .. } => self.positions.push(write, op),
             WriteOp::Append { journal, format, message } => {
                 self.appends.push(write, &journal, format, message);
@@ -192,7 +196,7 @@ impl Batch {
         }
     }
 
-    /// Returns a call of `write_6`. The server parses each call, so unused parts are left out.
+    /// Returns a call of `write_7`. The server parses each call, so unused parts are left out.
     /// `args` are the writer, the number of the call and the lock timeout.
     pub(crate) fn take_write_call(&mut self, mut args: Vec<Arg>) -> (String, Vec<Arg>) {
         self.entities.sort();
@@ -205,9 +209,10 @@ impl Batch {
             ("steps_3", mem::take(&mut self.steps).into_args()),
             ("receipts_5", mem::take(&mut self.receipts).into_args()),
             ("entries_6", entries),
+            ("rows_7", mem::take(&mut self.rows).into_args()),
         ];
         args.push(Arg::index(sql_index(self.callers.len())));
-        let mut sql = "SELECT tellwire.write_6($1, $2, $4, $3".to_owned();
+        let mut sql = "SELECT tellwire.write_7($1, $2, $4, $3".to_owned();
         for (sql_type, fields) in parts {
             if fields.is_empty() {
                 sql.push_str(", NULL");

@@ -1,5 +1,5 @@
 -- The functions of the migration `writes` for the two simplest batches. They save most of the fixed
--- cost of `write_6`, have the same results, and call that function outside their common case.
+-- cost of `write_7`, have the same results, and call that function outside their common case.
 
 -- Commits a batch that only replaces one state. `entries` is NULL if its writer knows no index.
 CREATE OR REPLACE FUNCTION tellwire.write_state_7(
@@ -42,8 +42,8 @@ BEGIN
         RETURN '{0}';
     END IF;
     DELETE FROM tellwire.batches it WHERE it.store = of_store AND it.number = batch;
-    RETURN tellwire.write_6(of_store, batch, 1, patience, part, NULL, NULL, NULL, NULL, NULL,
-        entries);
+    RETURN tellwire.write_7(of_store, batch, 1, patience, part, NULL, NULL, NULL, NULL, NULL,
+        entries, NULL);
 END $$;
 
 -- Commits a batch in which each write only appends one record, with the same journal and format.
@@ -67,10 +67,10 @@ BEGIN
     SELECT it.number, it.time, it.upto INTO last FROM tellwire.records it
         WHERE it.journal = ids.journal ORDER BY it.number DESC LIMIT 1;
     IF NOT FOUND OR ids.format IS NULL THEN
-        RETURN tellwire.write_6(of_store, batch, writes, patience, NULL, NULL, NULL,
+        RETURN tellwire.write_7(of_store, batch, writes, patience, NULL, NULL, NULL,
             ROW(ARRAY[of_journal], ARRAY[of_format], ARRAY(SELECT generate_series(1, writes)),
                 array_fill(1, ARRAY[writes]), array_fill(1, ARRAY[writes]), messages,
-                '{}', '{}', '{}')::tellwire.appends_3, NULL, NULL, NULL);
+                '{}', '{}', '{}')::tellwire.appends_3, NULL, NULL, NULL, NULL);
     END IF;
     -- The call is registered after the journal's lock, when its result is known. An attempt that
     -- has fallen back locks in the opposite order; the lock timeout resolves that conflict.
