@@ -262,6 +262,9 @@ mod manual {
     #[cfg(all(feature = "entities", feature = "store"))]
     #[doc = include_str!("../docs/guides/reading.md")]
     struct GuidesReading;
+    #[cfg(all(feature = "entities", feature = "store"))]
+    #[doc = include_str!("../docs/guides/collections.md")]
+    struct GuidesCollections;
     #[cfg(all(feature = "derive", feature = "postgres", feature = "simulation"))]
     #[doc = include_str!("../docs/guides/stored-data.md")]
     struct GuidesStoredData;

@@ -2,22 +2,23 @@
 //!
 //! `cargo bench --features entities,postgres,testkit --bench durable [-- SCENARIO… [SIZE]]`
 //!
-//! | Scenario   | Measures                                     | `SIZE` and its default        |
-//! |------------|----------------------------------------------|-------------------------------|
-//! | `commit`   | Commits with and without effects             | Milliseconds per round: 1,500 |
-//! | `drain`    | Delivery of overdue reminders                | Reminders: 100,000            |
-//! | `lateness` | Lateness of reminders, and latency of posts  | Messages: 2,500               |
-//! | `future`   | Memory and startup with future reminders     | Reminders: 1,000,000          |
-//! | `timers`   | Memory of idle entities and their timers     | Entities: 1,000,000           |
-//! | `sql`      | Entities against one statement per request   | Milliseconds per round: 1,000 |
-//! | `once`     | `ask_once` against `ask` and plain SQL       | Milliseconds per round: 1,000 |
-//! | `tasks`    | Tasks against posts, and their round trip    | Tasks per round: 5,000        |
-//! | `indexes`  | Commits with two indexes against none        | Milliseconds per round: 750   |
-//! | `observe`  | Commits with 1,000 observers against none    | Milliseconds per round: 1,000 |
-//! | `pages`    | A page among many states, and an index build | States: 1,000,000             |
-//! | `copy`     | Time and memory of `verify` and `copy_to`    | States: 1,000,000             |
-//! | `idle`     | Cost of idle kinds for a node and a database | Kinds: 100                    |
-//! | `capacity` | Server time, log and space per commit        | Entities: 20,000              |
+//! | Scenario      | Measures                                     | `SIZE` and its default        |
+//! |---------------|----------------------------------------------|-------------------------------|
+//! | `commit`      | Commits with and without effects             | Milliseconds per round: 1,500 |
+//! | `drain`       | Delivery of overdue reminders                | Reminders: 100,000            |
+//! | `lateness`    | Lateness of reminders, and latency of posts  | Messages: 2,500               |
+//! | `future`      | Memory and startup with future reminders     | Reminders: 1,000,000          |
+//! | `timers`      | Memory of idle entities and their timers     | Entities: 1,000,000           |
+//! | `sql`         | Entities against one statement per request   | Milliseconds per round: 1,000 |
+//! | `once`        | `ask_once` against `ask` and plain SQL       | Milliseconds per round: 1,000 |
+//! | `tasks`       | Tasks against posts, and their round trip    | Tasks per round: 5,000        |
+//! | `indexes`     | Commits with two indexes against none        | Milliseconds per round: 750   |
+//! | `observe`     | Commits with 1,000 observers against none    | Milliseconds per round: 1,000 |
+//! | `pages`       | A page among many states, and an index build | States: 1,000,000             |
+//! | `copy`        | Time and memory of `verify` and `copy_to`    | States: 1,000,000             |
+//! | `idle`        | Cost of idle kinds for a node and a database | Kinds: 100                    |
+//! | `capacity`    | Server time, log and space per commit        | Entities: 20,000              |
+//! | `collections` | Rows among many against few, and their log   | Rows: 1,000,000               |
 //!
 //! Without a scenario, all scenarios run. Two further arguments modify a scenario:
 //!
@@ -33,6 +34,7 @@
 mod common;
 
 mod capacity;
+mod collections;
 mod commit;
 mod copy;
 mod counter;
@@ -68,8 +70,21 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 async fn main() -> Result<(), BoxError> {
     let arguments = Arguments::read();
     let scenarios = [
-        "commit", "drain", "lateness", "future", "timers", "sql", "once", "tasks", "copy",
-        "indexes", "observe", "pages", "idle", "capacity",
+        "commit",
+        "drain",
+        "lateness",
+        "future",
+        "timers",
+        "sql",
+        "once",
+        "tasks",
+        "copy",
+        "indexes",
+        "observe",
+        "pages",
+        "idle",
+        "capacity",
+        "collections",
     ];
     let wants_all = !scenarios.iter().any(|name| arguments.contains(name));
     let wants = |name| wants_all || arguments.contains(name);
@@ -119,6 +134,10 @@ async fn main() -> Result<(), BoxError> {
     // The large tables come last, so that their vacuuming does not disturb the other scenarios.
     if wants("pages") {
         pages::run(&server, size(1_000_000, 2_000)).await?;
+    }
+    if wants("collections") {
+        let round = Duration::from_millis(750 / arguments.divisor());
+        collections::run(&server, size(1_000_000, 1_000), round).await?;
     }
     if wants("future") {
         future::run(&server, size(1_000_000, 1_000)).await?;

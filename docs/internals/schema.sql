@@ -40,13 +40,24 @@ TABLE tellwire.done (
     lacks bigint[] NOT NULL
 );
 
+TABLE tellwire.dropped (
+    kind text NOT NULL,
+    key text NOT NULL,
+    generation bigint NOT NULL,
+    slot bigint NOT NULL,
+    name text NOT NULL DEFAULT ''::text,
+    id bytea NOT NULL DEFAULT '\x'::bytea
+);
+
 TABLE tellwire.entities (
     kind text NOT NULL,
     slot bigint NOT NULL,
     key text NOT NULL,
     format text NOT NULL,
     state bytea NOT NULL,
-    hashes text
+    hashes text,
+    generation bigint,
+    revision bigint
 );
 
 TABLE tellwire.formats (
@@ -143,6 +154,16 @@ TABLE tellwire.records (
     written bigint NOT NULL,
     format smallint NOT NULL,
     message bytea NOT NULL
+);
+
+TABLE tellwire.rows (
+    kind text NOT NULL,
+    key text NOT NULL,
+    generation bigint NOT NULL,
+    name text NOT NULL,
+    id bytea NOT NULL,
+    format text NOT NULL,
+    value bytea NOT NULL
 );
 
 TABLE tellwire.runs (
@@ -242,6 +263,22 @@ TYPE tellwire.receipts_5 (
     reply bytea[]
 );
 
+TYPE tellwire.rows_7 (
+    write integer[],
+    kind text[],
+    slot bigint[],
+    key text[],
+    base bigint[],
+    revision bigint[],
+    row_write integer[],
+    row_kind text[],
+    row_key text[],
+    row_name text[],
+    row_id bytea[],
+    row_format text[],
+    row_value bytea[]
+);
+
 TYPE tellwire.steps_3 (
     write integer[],
     step text[],
@@ -278,6 +315,7 @@ UNIQUE INDEX batches_pkey ON tellwire.batches USING btree (store, number);
 INDEX batches_time_idx ON tellwire.batches USING brin ("time") WITH (pages_per_range='8');
 UNIQUE INDEX confirmed_pkey ON tellwire.confirmed USING btree (journal, follower);
 UNIQUE INDEX done_pkey ON tellwire.done USING btree (journal, receiver);
+UNIQUE INDEX dropped_pkey ON tellwire.dropped USING btree (kind, key, generation);
 UNIQUE INDEX entities_pkey ON tellwire.entities USING btree (kind, slot, key);
 UNIQUE INDEX formats_label_key ON tellwire.formats USING btree (label);
 UNIQUE INDEX formats_pkey ON tellwire.formats USING btree (id);
@@ -296,12 +334,15 @@ UNIQUE INDEX pending_pkey ON tellwire.pending USING btree (kind, key, due, id);
 INDEX receipts_expires_idx ON tellwire.receipts USING btree (expires);
 UNIQUE INDEX receipts_pkey ON tellwire.receipts USING btree (kind, key, id);
 UNIQUE INDEX records_pkey ON tellwire.records USING btree (journal, number);
+UNIQUE INDEX rows_pkey ON tellwire.rows USING btree (kind, key, generation, name, id);
 INDEX runs_journal_expr_idx ON tellwire.runs USING btree (journal, ((last + shift)));
 UNIQUE INDEX runs_pkey ON tellwire.runs USING btree (journal, part, last);
 UNIQUE INDEX shards_pkey ON tellwire.shards USING btree (kind, shard);
 UNIQUE INDEX snapshots_pkey ON tellwire.snapshots USING btree (journal, name);
 UNIQUE INDEX terms_pkey ON tellwire.terms USING btree (journal, first);
 
+TRIGGER drop_all_rows BEFORE TRUNCATE ON tellwire.entities FOR EACH STATEMENT EXECUTE FUNCTION tellwire.drop_rows_7();
+TRIGGER drop_rows AFTER DELETE ON tellwire.entities FOR EACH ROW WHEN ((old.generation IS NOT NULL)) EXECUTE FUNCTION tellwire.drop_rows_7();
 TRIGGER refuse_deleted BEFORE INSERT ON tellwire.records FOR EACH ROW WHEN ((new.number = 1)) EXECUTE FUNCTION tellwire.refuse_deleted_3();
 TRIGGER unindex AFTER INSERT OR DELETE OR UPDATE ON tellwire.entities FOR EACH ROW WHEN ((current_setting('tellwire.writes_entries'::text, true) IS DISTINCT FROM 'on'::text)) EXECUTE FUNCTION tellwire.unindex_6();
 TRIGGER unindex_all AFTER TRUNCATE ON tellwire.entities FOR EACH STATEMENT EXECUTE FUNCTION tellwire.unindex_6();
@@ -578,6 +619,23 @@ BEGIN
     RETURN outcomes;
 END $$;
 
+FUNCTION tellwire.check_rows_7(part tellwire.rows_7, outcomes bigint[])
+RETURNS bigint[] AS $$
+DECLARE
+    write integer;
+BEGIN
+    FOR write IN SELECT e.write
+        FROM (SELECT unnest(part.write) AS write, unnest(part.kind) AS kind,
+            unnest(part.slot) AS slot, unnest(part.key) AS key, unnest(part.base) AS base) e
+        WHERE outcomes[e.write] >= 0 AND e.base <> coalesce((SELECT it.revision
+            FROM tellwire.entities it
+            WHERE it.kind = e.kind AND it.slot = e.slot AND it.key = e.key), 0)
+    LOOP
+        outcomes[write] := -9223372036854775808;
+    END LOOP;
+    RETURN outcomes;
+END $$;
+
 FUNCTION tellwire.cover_2(of_name text)
 RETURNS integer AS $$
 DECLARE
@@ -634,6 +692,20 @@ BEGIN
         GET DIAGNOSTICS count = ROW_COUNT;
     END IF;
     RETURN count;
+END $$;
+
+FUNCTION tellwire.drop_rows_7()
+RETURNS trigger AS $$
+BEGIN
+    IF TG_OP = 'TRUNCATE' THEN
+        INSERT INTO tellwire.dropped (kind, key, generation, slot)
+            SELECT it.kind, it.key, it.generation, it.slot FROM tellwire.entities it
+            WHERE it.generation IS NOT NULL ON CONFLICT DO NOTHING;
+    ELSE
+        INSERT INTO tellwire.dropped (kind, key, generation, slot)
+            VALUES (OLD.kind, OLD.key, OLD.generation, OLD.slot) ON CONFLICT DO NOTHING;
+    END IF;
+    RETURN NULL;
 END $$;
 
 FUNCTION tellwire.due_buckets_7(of_kind text, most bigint, OUT buckets bigint[], OUT dues bigint[])
@@ -1035,12 +1107,74 @@ BEGIN
         GROUP BY entry.request ORDER BY entry.request;
 END $$;
 
+FUNCTION tellwire.read_rows_7(kinds text[], slots bigint[], keys text[], names text[], starts bytea[], ends bytea[], reversed boolean[], limits bigint[], page_bytes bigint, most_bytes bigint)
+RETURNS TABLE(id bytea, format text, value bytea, revision bigint, has_more boolean) AS $$
+DECLARE
+    wanted record;
+    count bigint;
+    bytes bigint;
+BEGIN
+    FOR wanted IN SELECT e.*, stored.generation, coalesce(stored.revision, 0) AS revision
+        FROM (SELECT unnest(kinds) AS kind, unnest(slots) AS slot, unnest(keys) AS key,
+            unnest(names) AS name, unnest(starts) AS low, unnest(ends) AS high,
+            unnest(reversed) AS is_reversed, unnest(limits) AS most) e
+        LEFT JOIN LATERAL (SELECT it.generation, it.revision FROM tellwire.entities it
+            WHERE it.kind = e.kind AND it.slot = e.slot AND it.key = e.key LIMIT 1) stored ON true
+    LOOP
+        revision := wanted.revision;
+        has_more := false;
+        count := 0;
+        bytes := 0;
+        FOR id, format, value IN
+            (SELECT it.id, it.format, it.value FROM tellwire.rows it
+                WHERE NOT wanted.is_reversed AND it.kind = wanted.kind AND it.key = wanted.key
+                    AND it.generation = wanted.generation AND it.name = wanted.name
+                    AND it.id >= wanted.low AND it.id < wanted.high
+                ORDER BY it.id LIMIT wanted.most + 1)
+            UNION ALL (SELECT it.id, it.format, it.value FROM tellwire.rows it
+                WHERE wanted.is_reversed AND it.kind = wanted.kind AND it.key = wanted.key
+                    AND it.generation = wanted.generation AND it.name = wanted.name
+                    AND it.id >= wanted.low AND it.id < wanted.high
+                ORDER BY it.id DESC LIMIT wanted.most + 1)
+        LOOP
+            has_more := count >= wanted.most
+                OR count > 0 AND bytes + octet_length(value) > page_bytes;
+            EXIT WHEN has_more;
+            count := count + 1;
+            bytes := bytes + octet_length(value);
+            RETURN NEXT;
+        END LOOP;
+        id := NULL;
+        format := NULL;
+        value := NULL;
+        RETURN NEXT;
+        most_bytes := most_bytes - bytes - 100 * count;
+        EXIT WHEN most_bytes <= 0;
+    END LOOP;
+END $$;
+
 FUNCTION tellwire.read_states_6(kinds text[], slots bigint[], keys text[], most_bytes bigint)
 RETURNS TABLE(format text, state bytea) AS $$
 BEGIN
     FOR format, state IN SELECT stored.format || coalesce(' ' || stored.hashes, ''), stored.state
         FROM (SELECT unnest(kinds) AS kind, unnest(slots) AS slot, unnest(keys) AS key) e
         LEFT JOIN LATERAL (SELECT it.format, it.hashes, it.state FROM tellwire.entities it
+            WHERE it.kind = e.kind AND it.slot = e.slot AND it.key = e.key LIMIT 1) stored ON true
+    LOOP
+        RETURN NEXT;
+        most_bytes := most_bytes - coalesce(octet_length(state), 0);
+        EXIT WHEN most_bytes <= 0;
+    END LOOP;
+END $$;
+
+FUNCTION tellwire.read_states_7(kinds text[], slots bigint[], keys text[], most_bytes bigint)
+RETURNS TABLE(format text, state bytea, revision bigint) AS $$
+BEGIN
+    FOR format, state, revision IN SELECT stored.format || coalesce(' ' || stored.hashes, ''),
+            stored.state, coalesce(stored.revision, 0)
+        FROM (SELECT unnest(kinds) AS kind, unnest(slots) AS slot, unnest(keys) AS key) e
+        LEFT JOIN LATERAL (SELECT it.format, it.hashes, it.state, it.revision
+            FROM tellwire.entities it
             WHERE it.kind = e.kind AND it.slot = e.slot AND it.key = e.key LIMIT 1) stored ON true
     LOOP
         RETURN NEXT;
@@ -1195,6 +1329,56 @@ BEGIN
         most_bytes := most_bytes - octet_length(state);
     END LOOP;
     CLOSE positions;
+END $$;
+
+FUNCTION tellwire.sweep_rows_7(INOUT of_kind text, INOUT of_key text, is_single boolean, most bigint, OUT deleted bigint)
+RETURNS record AS $$
+DECLARE
+    next tellwire.dropped;
+    last record;
+BEGIN
+    PERFORM tellwire.careful_2('2s');
+    deleted := 0;
+    -- One node sweeps at a time, and the others do not wait for it.
+    IF NOT is_single
+        AND NOT pg_try_advisory_xact_lock(hashtextextended('tellwire dropped', 0)) THEN
+        RETURN;
+    END IF;
+    WHILE deleted < most LOOP
+        SELECT * INTO next FROM tellwire.dropped it WHERE (it.kind, it.key) >= (of_kind, of_key)
+            ORDER BY it.kind, it.key, it.generation LIMIT 1;
+        EXIT WHEN NOT FOUND OR is_single AND (next.kind, next.key) <> (of_kind, of_key);
+        of_kind := next.kind;
+        of_key := next.key;
+        SELECT * INTO next FROM tellwire.dropped it WHERE it.kind = of_kind AND it.key = of_key
+            AND it.generation = next.generation FOR UPDATE;
+        CONTINUE WHEN NOT FOUND;
+        -- An operator or a copy may have deleted a state and inserted it again.
+        PERFORM FROM tellwire.entities it WHERE it.kind = of_kind AND it.slot = next.slot
+            AND it.key = of_key AND it.generation = next.generation;
+        IF NOT FOUND THEN
+            WITH chosen AS MATERIALIZED (SELECT old.tableoid, old.ctid FROM tellwire.rows old
+                        WHERE old.kind = of_kind AND old.key = of_key
+                            AND old.generation = next.generation
+                            AND (old.name, old.id) > (next.name, next.id)
+                        ORDER BY old.name, old.id LIMIT most - deleted),
+                    gone AS (DELETE FROM tellwire.rows it USING chosen
+                        WHERE it.ctid = chosen.ctid AND it.tableoid = chosen.tableoid
+                        RETURNING it.name, it.id)
+                SELECT count(*) AS count, max(gone.name) AS name,
+                        (array_agg(gone.id ORDER BY gone.name DESC, gone.id DESC))[1] AS id
+                    INTO last FROM gone;
+            deleted := deleted + last.count;
+        END IF;
+        IF deleted < most THEN
+            DELETE FROM tellwire.dropped it
+                WHERE it.kind = of_kind AND it.key = of_key AND it.generation = next.generation;
+            deleted := deleted + 1;
+        ELSE
+            UPDATE tellwire.dropped it SET name = last.name, id = last.id
+                WHERE it.kind = of_kind AND it.key = of_key AND it.generation = next.generation;
+        END IF;
+    END LOOP;
 END $$;
 
 FUNCTION tellwire.take_2(of_name text, new_holder text, ms bigint)
@@ -1484,6 +1668,13 @@ END $$;
 
 FUNCTION tellwire.write_6(of_store text, batch bigint, writes integer, patience text, entities tellwire.entities_3, messages tellwire.messages_3, positions tellwire.positions_3, appends tellwire.appends_3, steps tellwire.steps_3, receipts tellwire.receipts_5, entries tellwire.entries_6)
 RETURNS bigint[] AS $$
+BEGIN
+    RETURN tellwire.write_7(of_store, batch, writes, patience, entities, messages, positions,
+        appends, steps, receipts, entries, NULL);
+END $$;
+
+FUNCTION tellwire.write_7(of_store text, batch bigint, writes integer, patience text, entities tellwire.entities_3, messages tellwire.messages_3, positions tellwire.positions_3, appends tellwire.appends_3, steps tellwire.steps_3, receipts tellwire.receipts_5, entries tellwire.entries_6, changes tellwire.rows_7)
+RETURNS bigint[] AS $$
 DECLARE
     successes CONSTANT bigint[] := array_fill(0::bigint, ARRAY[writes]);
     outcomes bigint[] := successes;
@@ -1501,6 +1692,9 @@ BEGIN
     IF entities.write IS NOT NULL THEN
         checked := tellwire.check_entities_3(entities, outcomes);
         outcomes := checked.outcomes;
+    END IF;
+    IF changes.write IS NOT NULL THEN
+        outcomes := tellwire.check_rows_7(changes, outcomes);
     END IF;
     IF messages.write IS NOT NULL THEN
         settled := tellwire.check_messages_6(messages, outcomes);
@@ -1524,6 +1718,9 @@ BEGIN
         -- The setting turns off the trigger in `indexes.sql`.
         unused := set_config('tellwire.writes_entries', 'on', true);
         outcomes := tellwire.write_entities_3(entities, outcomes, checked.locations);
+    END IF;
+    IF changes.write IS NOT NULL THEN
+        outcomes := tellwire.write_rows_7(changes, outcomes);
     END IF;
     IF messages.write IS NOT NULL THEN
         outcomes := tellwire.write_messages_6(messages, outcomes, settled.locations);
@@ -1822,10 +2019,10 @@ BEGIN
     SELECT it.number, it.time, it.upto INTO last FROM tellwire.records it
         WHERE it.journal = ids.journal ORDER BY it.number DESC LIMIT 1;
     IF NOT FOUND OR ids.format IS NULL THEN
-        RETURN tellwire.write_6(of_store, batch, writes, patience, NULL, NULL, NULL,
+        RETURN tellwire.write_7(of_store, batch, writes, patience, NULL, NULL, NULL,
             ROW(ARRAY[of_journal], ARRAY[of_format], ARRAY(SELECT generate_series(1, writes)),
                 array_fill(1, ARRAY[writes]), array_fill(1, ARRAY[writes]), messages,
-                '{}', '{}', '{}')::tellwire.appends_3, NULL, NULL, NULL);
+                '{}', '{}', '{}')::tellwire.appends_3, NULL, NULL, NULL, NULL);
     END IF;
     -- The call is registered after the journal's lock, when its result is known. An attempt that
     -- has fallen back locks in the opposite order; the lock timeout resolves that conflict.
@@ -1841,6 +2038,54 @@ BEGIN
             start + a.place, ids.format, a.message
         FROM (SELECT unnest(messages) AS message, unnest(ends) AS bytes,
             generate_series(1, writes) AS place) a;
+    RETURN outcomes;
+END $$;
+
+FUNCTION tellwire.write_rows_7(part tellwire.rows_7, outcomes bigint[])
+RETURNS bigint[] AS $$
+DECLARE
+    -- The generation of each write's entity, or 0 if the write changes no rows.
+    generations bigint[] := array_fill(0::bigint, ARRAY[cardinality(outcomes)]);
+    revised record;
+BEGIN
+    IF part.revision = part.base THEN
+        RETURN outcomes;
+    END IF;
+    FOR revised IN UPDATE tellwire.entities it
+        SET generation = coalesce(it.generation, chosen.revision), revision = chosen.revision
+        FROM (SELECT e.write, e.revision, stored.tableoid, stored.ctid
+            FROM (SELECT unnest(part.write) AS write, unnest(part.kind) AS kind,
+                    unnest(part.slot) AS slot, unnest(part.key) AS key, unnest(part.base) AS base,
+                    unnest(part.revision) AS revision) e,
+                LATERAL (SELECT entity.tableoid, entity.ctid FROM tellwire.entities entity
+                    WHERE entity.kind = e.kind AND entity.slot = e.slot AND entity.key = e.key
+                    LIMIT 1) stored
+            WHERE outcomes[e.write] >= 0 AND e.revision <> e.base OFFSET 0) chosen
+        WHERE it.ctid = chosen.ctid AND it.tableoid = chosen.tableoid
+        RETURNING chosen.write, it.generation
+    LOOP
+        generations[revised.write] := revised.generation;
+    END LOOP;
+    INSERT INTO tellwire.rows (kind, key, generation, name, id, format, value)
+        SELECT r.kind, r.key, generations[r.write], r.name, r.id, r.format, r.value
+        FROM (SELECT unnest(part.row_write) AS write, unnest(part.row_kind) AS kind,
+            unnest(part.row_key) AS key, unnest(part.row_name) AS name, unnest(part.row_id) AS id,
+            unnest(part.row_format) AS format, unnest(part.row_value) AS value) r
+        WHERE r.value IS NOT NULL AND generations[r.write] <> 0
+        ON CONFLICT (kind, key, generation, name, id)
+            DO UPDATE SET format = excluded.format, value = excluded.value;
+    IF array_position(part.row_format, NULL) IS NOT NULL THEN
+        DELETE FROM tellwire.rows it USING (SELECT stored.tableoid, stored.ctid
+                FROM (SELECT unnest(part.row_write) AS write, unnest(part.row_kind) AS kind,
+                        unnest(part.row_key) AS key, unnest(part.row_name) AS name,
+                        unnest(part.row_id) AS id, unnest(part.row_format) AS format) r,
+                    LATERAL (SELECT old.tableoid, old.ctid FROM tellwire.rows old
+                        WHERE old.kind = r.kind AND old.key = r.key
+                            AND old.generation = generations[r.write] AND old.name = r.name
+                            AND old.id = r.id LIMIT 1) stored
+                WHERE r.format IS NULL OFFSET 0) chosen
+            WHERE it.ctid = chosen.ctid AND it.tableoid = chosen.tableoid;
+    END IF;
     RETURN outcomes;
 END $$;
 
@@ -1888,8 +2133,8 @@ BEGIN
         RETURN '{0}';
     END IF;
     DELETE FROM tellwire.batches it WHERE it.store = of_store AND it.number = batch;
-    RETURN tellwire.write_6(of_store, batch, 1, patience, part, NULL, NULL, NULL, NULL, NULL,
-        entries);
+    RETURN tellwire.write_7(of_store, batch, 1, patience, part, NULL, NULL, NULL, NULL, NULL,
+        entries, NULL);
 END $$;
 
 FUNCTION tellwire.write_steps_3(part tellwire.steps_3, outcomes bigint[])

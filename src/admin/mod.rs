@@ -75,7 +75,10 @@ pub use self::report::{
     Counts, DowningReport, EntitiesReport, GroupReport, LinkReport, MemberReport, NodeReport,
     ParkedReport, PendingReport, Recent, RecentEntry, StoredCounts,
 };
-pub use self::states::{ListedState, StateFilter, StateListing, StateReport, StateText};
+pub use self::states::{
+    ListedRow, ListedState, RowFilter, RowListing, StateFilter, StateListing, StateReport,
+    StateText,
+};
 
 use self::forward::forward_query;
 use self::handlers::handle_query;

@@ -105,7 +105,7 @@ async fn replica_without_functions_or_sequence_values_is_repaired_on_connect() {
         post(number).await;
     }
     backend.sql(
-        "DROP FUNCTION tellwire.write_6, tellwire.due_rows_6 CASCADE; \
+        "DROP FUNCTION tellwire.write_7, tellwire.due_rows_6 CASCADE; \
          SELECT setval(pg_get_serial_sequence('tellwire.pending', 'id'), 1)",
     );
     post(4).await;

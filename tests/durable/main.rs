@@ -4,6 +4,8 @@
 mod attempts;
 mod basics;
 mod clock_steps;
+#[expect(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+mod collections;
 mod commit_faults;
 mod commits;
 #[path = "../common/mod.rs"]

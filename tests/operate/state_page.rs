@@ -91,3 +91,23 @@ async fn browser_pages_through_keys_and_shows_html_as_text() {
     click("#filter button").await;
     browser.wait_for_text(&["No state matches"]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn browser_pages_through_the_rows_of_an_entity() {
+    if !browser::is_installed() {
+        return;
+    }
+    let orders = Orders::start(NodeBuilder::dashboard_states).await;
+    orders.add_archive("<b>paid</b>").await;
+    let browser = Browser::open(orders.shop.nodes[1].page_address().unwrap()).await;
+    browser.wait_for_text(&["Stored states", "archive"]).await;
+    browser.evaluate("document.querySelector('#state-kinds a[href*=archive]').click()").await;
+    browser.wait_for_text(&["Page 1"]).await;
+    browser.evaluate("document.querySelector('#keys button').click()").await;
+    browser.wait_for_text(&["Rows", "<b>paid</b>"]).await;
+    assert_eq!(browser.rows("row-list").await.len(), 20);
+    browser.evaluate("byId('next-rows').click()").await;
+    browser.wait_for_text(&["Page 2"]).await;
+    assert_eq!(browser.rows("row-list").await.len(), 5);
+    assert_eq!(browser.evaluate("document.querySelectorAll('b').length").await, 0);
+}

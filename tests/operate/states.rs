@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tellwire::admin::{Admin, StateFilter, StateText};
 use tellwire::codec::{Bincode, RemoteMessage};
-use tellwire::entity::Task;
+use tellwire::entity::{Collection, Task};
 use tellwire::node::{Context, NodeBuilder, Peers};
 use tellwire::settings::{Preset, Settings};
 use tellwire::testkit::Postgres;
@@ -97,6 +97,24 @@ impl Orders {
         self.wait_for_host(kind).await;
     }
 
+    /// Starts the kind `archive`, whose entity `ada` has 25 orders with this status.
+    pub(crate) async fn add_archive(&self, status: &str) {
+        const ORDERS: Collection<u64, Order> = Collection::new("orders");
+        let fill = async |_: &mut u64, status: String, cx: &mut Context| {
+            for id in 0..25 {
+                cx.rows(ORDERS)
+                    .put(id, &Order { status: status.clone(), token: u128::MAX })
+                    .unwrap();
+            }
+            cx.reply(&())
+        };
+        let archives = self.shop.nodes[0].entities_with("archive", 0_u64, fill);
+        archives.persist_in(&self.store).collection(ORDERS).start().unwrap();
+        self.wait_for_host("archive").await;
+        let archive = self.shop.nodes[1].entity("archive", "ada");
+        archive.ask::<_, ()>(&status.to_owned(), LONG).await.unwrap();
+    }
+
     pub(crate) async fn wait_for_host(&self, kind: &str) {
         let admin = self.admin();
         wait_until("a host", async || matches!(admin.location(kind, "a").await, Ok(Some(_)))).await;
@@ -148,6 +166,20 @@ pub(crate) fn arguments<'a>(node: &'a str, command: &'a str) -> Vec<&'a str> {
 
 fn keys(rows: &Value) -> Vec<&str> {
     rows.as_array().unwrap().iter().map(|row| row["key"].as_str().unwrap()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn state_lists_the_rows_of_a_collection() {
+    let orders = Orders::start(|builder| builder).await;
+    orders.add_archive("paid").await;
+    assert_eq!(orders.json("state archive ada").await["collections"], json!(["orders"]));
+    let page = orders.json("state archive ada --rows orders --reverse --limit 2 --after 10").await;
+    assert_eq!((&page["rows"][0]["id"], &page["next"]), (&json!("9"), &json!("8")));
+    assert_eq!(page["rows"][1]["value"]["status"], "paid");
+    let text = orders.text("state archive ada --rows orders").await;
+    assert_eq!(text.matches(&u128::MAX.to_string()).count(), 25, "{text}");
+    assert_eq!(orders.code("state archive ada --rows other").await, 4);
+    assert_eq!(orders.code("state archive ada --rows orders --after x").await, 4);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,6 +6,7 @@ const byId = (id) => document.getElementById(id);
 const kind = new URLSearchParams(location.search).get("kind");
 const PAGE_ROWS = 20;
 const MAX_STATE_CHARACTERS = 200000;
+const MAX_ROW_CHARACTERS = 2000;
 
 // Makes control characters and direction overrides visible.
 const visible = (text) => text.replace(
@@ -88,15 +89,46 @@ function showEntity(key) {
   byId("key").value = key;
   markSelected();
   load("entity", [{ state: { key } }, { pending: { key } }], (report, messages) => {
-    const { version, wire_name, bytes, state, error } = report;
+    const { version, wire_name, bytes, state, error, collections = [] } = report;
     const size = `${bytes.toLocaleString("en")} ${bytes === 1 ? "byte" : "bytes"}${state?.hex ? ", in hex" : ""}`;
     byId("entity-key").textContent = visible(key);
     byId("facts").textContent = state || error ? visible(`Version ${version} · ${wire_name} · ${size}`) : "No state is stored.";
     byId("decode-error").textContent = error ? visible(`The host cannot ${state ? "decode" : "send"} this state: ${error}`) : "";
     byId("state").textContent = state ? formatState(state) : "";
+    showCollections(collections);
     byId("no-messages").hidden = messages.length > 0;
     byId("messages").replaceChildren(...messages.map(messageItem));
     byId("facts").scrollIntoView({ block: "nearest" });
+  });
+}
+
+function showCollections(names) {
+  const selected = byId("collection").value;
+  byId("collections").hidden = names.length === 0;
+  byId("collection").replaceChildren(...names.map((name) => new Option(visible(name), name, false, name === selected)));
+  if (names.length > 0) showRows([]);
+}
+
+function collectionRow({ id, wire_name, value: { json, hex } }) {
+  const text = json ?? `${wire_name} in hex: ${hex}`;
+  const rest = text.length > MAX_ROW_CHARACTERS ? "…" : "";
+  const row = createElement("tr");
+  row.append(createElement("td", id, "text"), createElement("td", text.slice(0, MAX_ROW_CHARACTERS) + rest, "text"));
+  return row;
+}
+
+// Shows the rows after the last of `cursors`, which has one ID for each earlier page.
+function showRows(cursors) {
+  const filter = { is_reversed: Boolean(byId("row-order").value), limit: PAGE_ROWS, after: cursors.at(-1) };
+  load("rows", [{ rows: { key: selectedKey, collection: byId("collection").value, filter } }], ({ rows, next }) => {
+    if (rows.length === 0) setStatus("rows", "None.");
+    byId("rows").hidden = rows.length === 0 && cursors.length === 0;
+    byId("row-list").replaceChildren(...rows.map(collectionRow));
+    byId("row-page").textContent = `Page ${cursors.length + 1}`;
+    byId("previous-rows").disabled = cursors.length === 0;
+    byId("previous-rows").onclick = () => showRows(cursors.slice(0, -1));
+    byId("next-rows").disabled = next === undefined;
+    byId("next-rows").onclick = () => showRows([...cursors, next]);
   });
 }
 
@@ -138,6 +170,7 @@ function applyFilter(event) {
 
 byId("filter").onsubmit = applyFilter;
 for (const id of ["index", "match", "order"]) byId(id).onchange = applyFilter;
+byId("row-filter").onchange = () => showRows([]);
 byId("lookup").onsubmit = (event) => {
   event.preventDefault();
   showEntity(byId("key").value);

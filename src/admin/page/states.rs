@@ -21,7 +21,7 @@ use crate::admin::states::{Operation, Read, StateRequest, execute};
 use crate::node::{Node, NodeBuilder, WeakNode};
 
 impl NodeBuilder {
-    /// Adds a read-only view of the keys, stored states and pending messages of entities to the
+    /// Adds a read-only view of the keys, states, rows and pending messages of entities to the
     /// [dashboard](Self::dashboard).
     ///
     /// **The dashboard has no login, so every user and program on this machine can then read all

@@ -2,7 +2,10 @@
 
 use serde::de::DeserializeOwned;
 
-use super::{Operation, Read, StateFilter, StateListing, StateReport, StateRequest, StateText};
+use super::{
+    Operation, Read, RowFilter, RowListing, StateFilter, StateListing, StateReport, StateRequest,
+    StateText,
+};
 use crate::admin::query::Query;
 use crate::admin::{Admin, AdminError, PendingReport};
 
@@ -29,6 +32,23 @@ impl Admin {
     /// if the query fails.
     pub async fn state(&self, kind: &str, key: &str) -> Result<StateReport, AdminError> {
         self.ask_host(kind, Operation::Read(Read::State { key: key.to_owned() })).await
+    }
+
+    /// Returns a page of the committed rows in a collection of an entity.
+    ///
+    /// # Errors
+    /// Returns [`AdminError::Refused`] if the kind has no persistent host or no such collection, or
+    /// another `AdminError` if the query fails.
+    pub async fn rows(
+        &self,
+        kind: &str,
+        key: &str,
+        collection: &str,
+        filter: RowFilter,
+    ) -> Result<RowListing, AdminError> {
+        let read =
+            Read::Rows { key: key.into(), collection: collection.into(), filter: filter.into() };
+        self.ask_host(kind, Operation::Read(read)).await
     }
 
     /// Like [`state`](Self::state), but first waits up to 3 s while the state has this version. The
@@ -81,7 +101,7 @@ impl Admin {
         Ok(self.ask_host::<u64>(kind, operation).await? > 0)
     }
 
-    /// Purges an entity: deletes its state, index entries, stored messages and stored replies.
+    /// Purges an entity: deletes its state, rows, index entries, stored messages and replies.
     /// Returns `false`, and changes nothing, unless the stored state has this version.
     ///
     /// # Errors

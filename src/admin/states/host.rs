@@ -7,7 +7,10 @@ use std::time::Duration;
 use serde::de::IgnoredAny;
 use tokio::time::{sleep, timeout};
 
-use super::report::{ListedState, StateFilter, StateListing, StateReport, StateText};
+use super::report::{
+    ListedRow, ListedState, RowFilter, RowListing, StateFilter, StateListing, StateReport,
+    StateText,
+};
 use super::{CHANGE_WAIT, Operation, Read, StateRequest};
 use crate::admin::handlers::{NODE_STOPPED, json};
 use crate::admin::ignored_keys;
@@ -18,7 +21,7 @@ use crate::compat::phrase::MAY_BE_TAKEN;
 use crate::node::{Encoded, WeakNode};
 use crate::service::entity::metrics::check_key;
 pub(super) use crate::service::entity::states::other_host;
-use crate::service::entity::states::{Action, Inspector, Row};
+use crate::service::entity::states::{Action, Inspector, PageOptions, Row};
 use crate::service::entity::{Cursor, EditError, Query, ReadError};
 use crate::{format, hex};
 
@@ -38,6 +41,9 @@ pub(in crate::admin) async fn execute(
     match operation {
         Operation::Read(Read::List(filter)) => json(&host()?.list(*filter).await?),
         Operation::Read(Read::State { key }) => json(&host()?.state(&key).await?),
+        Operation::Read(Read::Rows { key, collection, filter }) => {
+            json(&host()?.rows(&key, &collection, &filter).await?)
+        }
         Operation::Read(Read::Pending { key: None }) => {
             json(&stored_messages::oldest(node, &kind).await?)
         }
@@ -100,7 +106,27 @@ impl Host {
             bytes: found.stored_bytes as u64,
             state: Some(text_of(&found.state)),
             error: found.error,
+            collections: self.inspector.collection_names(),
         }))
+    }
+
+    async fn rows(
+        &self,
+        key: &str,
+        collection: &str,
+        filter: &RowFilter,
+    ) -> Result<RowListing, String> {
+        check_key(key).map_err(|error| error.to_string())?;
+        let RowFilter { is_reversed, limit, .. } = *filter;
+        let page = PageOptions { after: filter.after.as_deref(), is_reversed, limit };
+        let (rows, has_more) = in_time(self.inspector.rows(key, collection, page)).await?;
+        let next = rows.last().filter(|_| has_more).map(|(id, _)| id.clone());
+        let listed = |(id, value): (String, Encoded)| ListedRow {
+            id,
+            value: text_of(&value),
+            wire_name: value.wire_name,
+        };
+        Ok(RowListing { rows: rows.into_iter().map(listed).collect(), next })
     }
 
     /// Polls the store, because only the entity's owner learns of its commits.

@@ -16,7 +16,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::host::execute;
-pub use self::report::{ListedState, StateFilter, StateListing, StateReport, StateText};
+pub use self::report::{
+    ListedRow, ListedState, RowFilter, RowListing, StateFilter, StateListing, StateReport,
+    StateText,
+};
 use crate::address::Address;
 use crate::event::OneLine;
 use crate::node::Node;
@@ -65,6 +68,11 @@ pub(super) enum Read {
     List(Box<StateFilter>),
     State {
         key: String,
+    },
+    Rows {
+        key: String,
+        collection: String,
+        filter: Box<RowFilter>,
     },
     /// The stored messages of an entity, or the oldest stored messages of the kind.
     Pending {

@@ -81,6 +81,47 @@ pub struct StateReport {
     /// The reason why the host cannot decode the state, or cannot send it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// The names of the collections that the answering host declares.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub collections: Vec<String>,
+}
+
+/// Selects a page for [`Admin::rows`](crate::admin::Admin::rows). The default selects the first 100
+/// rows.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct RowFilter {
+    /// Whether the order is descending.
+    pub is_reversed: bool,
+    /// The maximum number of rows, from 1 to 1,000. A page also ends at 256 KiB of values.
+    pub limit: Option<usize>,
+    /// The ID after which the page begins, such as the [`next`](RowListing::next) of another page.
+    pub after: Option<String>,
+}
+
+/// A page of the rows in a collection of an entity.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct RowListing {
+    /// The rows.
+    pub rows: Vec<ListedRow>,
+    /// The last ID, if more rows follow.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
+}
+
+/// An entry of a [`RowListing`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ListedRow {
+    /// The ID, in decimal if it is a number.
+    pub id: String,
+    /// The codec and the manifest of `value`.
+    pub wire_name: String,
+    /// The value in the host's version of its type, or as stored if it cannot be converted.
+    pub value: StateText,
 }
 
 /// A state as text. The `Debug` output omits the content.

@@ -7,7 +7,9 @@ use clap::{ArgGroup, Args, value_parser};
 use serde::Serialize;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
-use tellwire::admin::{Admin, AdminError, ListedState, StateFilter, StateReport, StateText};
+use tellwire::admin::{
+    Admin, AdminError, ListedRow, ListedState, RowFilter, StateFilter, StateReport, StateText,
+};
 
 use crate::connection::with_retry;
 use crate::error::CliError;
@@ -56,6 +58,18 @@ pub(crate) struct StateArgs {
     /// Keep printing the latest state when it changes, up to five times a second
     #[arg(short, long, conflicts_with_all = ["edit", "if_version", "hex"])]
     follow: bool,
+    /// List the rows of this collection instead of the state
+    #[arg(long, value_name = "COLLECTION", conflicts_with_all = ["follow", "edit", "if_version"])]
+    rows: Option<String>,
+    /// With --rows, list the highest IDs first
+    #[arg(long, requires = "rows")]
+    reverse: bool,
+    /// With --rows, the maximum number of rows, up to 1,000 [default: 100]
+    #[arg(long, requires = "rows", value_parser = value_parser!(u16).range(1..=1_000))]
+    limit: Option<u16>,
+    /// With --rows, continue after the row with this ID
+    #[arg(long, requires = "rows", value_name = "ID", allow_hyphen_values = true)]
+    after: Option<String>,
     /// Replace or delete only if the state still has this version; 0 stands for no state
     #[arg(long, requires = "edit", value_name = "VERSION")]
     if_version: Option<u64>,
@@ -68,7 +82,7 @@ pub(crate) struct StateArgs {
     /// With --replace, drop the keys that the state's Rust type does not have, instead of refusing
     #[arg(long, requires = "replace", conflicts_with_all = ["delete", "erase"])]
     ignore_unknown_fields: bool,
-    /// Permanently delete the state, its stored replies, and all messages that wait for the entity
+    /// Permanently delete the state, its rows and stored replies, and all messages for the entity
     #[arg(long, group = "edit")]
     delete: bool,
     /// Like --delete, but also cancel the entity's tasks, and drop the outcomes of its requests
@@ -83,6 +97,24 @@ struct Document {
     report: StateReport,
     #[serde(skip_serializing_if = "Option::is_none")]
     state: Option<Box<RawValue>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hex: Option<String>,
+}
+
+/// The JSON output of `state --rows`, in which each value is a nested document.
+#[derive(Serialize)]
+struct RowsDocument {
+    rows: Vec<RowDocument>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+}
+
+#[derive(Serialize)]
+struct RowDocument {
+    id: String,
+    wire_name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<Box<RawValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     hex: Option<String>,
 }
@@ -117,11 +149,18 @@ pub(crate) async fn state(admin: &Admin, args: &StateArgs, as_json: bool) -> Res
     if let Some(version) = args.if_version {
         return edit(admin, args, version, as_json).await;
     }
+    if let Some(collection) = &args.rows {
+        return list_rows(admin, args, collection, as_json).await;
+    }
     let StateArgs { kind, entity, .. } = args;
     let print = if as_json { print_json } else { print_text };
     let first = admin.state(kind, entity).await?;
     let mut version = first.version;
+    let collections = first.collections.join(", ");
     print(first)?;
+    if !as_json && !collections.is_empty() {
+        notice(&format!("collections: {collections}; list their rows with --rows"));
+    }
     if !args.follow {
         return Ok(());
     }
@@ -142,6 +181,40 @@ pub(crate) async fn reindex(admin: &Admin, kind: &str, as_json: bool) -> Result<
         line(&format!("`{kind}` has no indexes"))
     } else {
         line(&format!("rebuilding {}; `tellwire explain` shows the progress", names.join(", ")))
+    }
+}
+
+async fn list_rows(
+    admin: &Admin,
+    args: &StateArgs,
+    collection: &str,
+    as_json: bool,
+) -> Result<(), CliError> {
+    let mut filter = RowFilter::default();
+    filter.is_reversed = args.reverse;
+    filter.limit = args.limit.map(usize::from);
+    filter.after.clone_from(&args.after);
+    let listing = admin.rows(&args.kind, &args.entity, collection, filter).await?;
+    if as_json {
+        let rows = listing.rows.into_iter().map(RowDocument::new).collect::<Result<_, _>>()?;
+        return json(&RowsDocument { rows, next: listing.next });
+    }
+    let row = |ListedRow { id, wire_name, value, .. }| match value {
+        StateText::Json(text) => vec![id, compact(&text)],
+        StateText::Hex(digits) => vec![id, format!("{wire_name} in hex: {digits}")],
+        _ => vec![id, wire_name],
+    };
+    table(&["ID", "VALUE"], &listing.rows.into_iter().map(row).collect::<Vec<_>>())?;
+    if let Some(id) = listing.next {
+        notice(&format!("more rows follow; continue with --after {id}"));
+    }
+    Ok(())
+}
+
+impl RowDocument {
+    fn new(ListedRow { id, wire_name, value, .. }: ListedRow) -> Result<Self, CliError> {
+        let (value, hex) = json_or_hex(Some(value))?;
+        Ok(Self { id, wire_name, value, hex })
     }
 }
 
@@ -232,16 +305,21 @@ fn print_text(report: StateReport) -> Result<(), CliError> {
     }
 }
 
-fn print_json(report: StateReport) -> Result<(), CliError> {
-    let mut document = Document { report, state: None, hex: None };
-    match document.report.state.take() {
+fn print_json(mut report: StateReport) -> Result<(), CliError> {
+    let (state, hex) = json_or_hex(report.state.take())?;
+    json(&Document { report, state, hex })
+}
+
+fn json_or_hex(
+    text: Option<StateText>,
+) -> Result<(Option<Box<RawValue>>, Option<String>), CliError> {
+    Ok(match text {
         Some(StateText::Json(text)) => {
-            document.state = Some(RawValue::from_string(compact(&text)).map_err(CliError::usage)?);
+            (Some(RawValue::from_string(compact(&text)).map_err(CliError::usage)?), None)
         }
-        Some(StateText::Hex(digits)) => document.hex = Some(digits),
-        _ => {}
-    }
-    json(&document)
+        Some(StateText::Hex(digits)) => (None, Some(digits)),
+        _ => (None, None),
+    })
 }
 
 /// The size above which a node refuses a request with a new state.

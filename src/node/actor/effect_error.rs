@@ -1,11 +1,14 @@
-//! The errors and limits of timers, reminders, posts and events.
+//! The errors and limits of timers, reminders, posts, events and rows.
 
 use crate::codec::{CodecError, DecodeError, RemoteMessage};
+use crate::event::OneLine;
 use crate::node::core::Core;
 
-/// The error returned when a handler cannot start a timer, stage an effect, or read an outcome.
+/// The error returned when a handler cannot start a timer, stage an effect, or read an outcome or a
+/// row.
 ///
-/// A call that fails has no effect. The handler may continue, and its other effects still apply.
+/// A call that fails has no effect. The handler may continue, and its other effects still apply,
+/// except after [`RowRead`](Self::RowRead).
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EffectError {
@@ -80,10 +83,38 @@ pub enum EffectError {
     /// The reply to a request, or the output of a task, is not of the expected type.
     #[error("failed to decode the outcome: {0}")]
     Decode(DecodeError),
-    /// The message of a reminder or a continuation can be encoded but not decoded, so the entity
-    /// could never receive it. Examples are a NaN in JSON, and a skipped field in bincode.
+    /// A row, or the message of a reminder or a continuation, can be encoded but not decoded, so
+    /// the entity could never read it. Examples are a NaN in JSON, and a skipped field in bincode.
     #[error("the message could not be decoded again: {0}")]
     Undecodable(CodecError),
+    /// The kind has not declared a collection with this name and these types.
+    #[error(
+        "the kind has no collection `{}` with these types; declare it when starting the kind",
+        OneLine(.name)
+    )]
+    UnknownCollection {
+        /// The name of the collection.
+        name: String,
+    },
+    /// The ID of a row is longer than 512 bytes.
+    #[error("invalid row ID: {length} bytes long, expected at most 512")]
+    RowId {
+        /// The length of the ID in bytes.
+        length: usize,
+    },
+    /// A page has reached rows that were stored with another type of ID.
+    #[error("the collection `{}` has stored rows with another type of ID", OneLine(.name))]
+    RowIdType {
+        /// The name of the collection.
+        name: String,
+    },
+    /// A stored row is not of the collection's type.
+    #[error("failed to decode the row: {0}")]
+    RowDecode(DecodeError),
+    /// The store has failed, or another owner has changed the rows. The turn ends like a failed
+    /// commit, even if the handler ignores this error.
+    #[error("failed to read rows: {0}")]
+    RowRead(String),
 }
 
 debug_in_words!(EffectError);

@@ -73,8 +73,8 @@ impl Context {
         self.entity.as_ref()
     }
 
-    /// Stops the entity after the current message, and deletes its state, its timers, its
-    /// reminders, and the posts that it has sent to itself in earlier turns.
+    /// Stops the entity after the current message, and deletes its state, its rows, its timers,
+    /// its reminders, and the posts that it has sent to itself in earlier turns.
     ///
     /// Posts from other senders remain, and start the entity again with its initial state.
     pub fn forget(&mut self) {

@@ -62,6 +62,8 @@ pub(crate) struct StagedEffects {
     pub(super) timers: Vec<TimerChange>,
     /// The entity service's list of writes to the store.
     pub(crate) writes: Option<Box<dyn Any + Send + Sync>>,
+    /// The entity service's view of the entity's rows, if the kind has collections.
+    pub(crate) rows: Option<Arc<dyn Any + Send + Sync>>,
     pub(crate) stored: Option<Box<StoredMessage>>,
     /// The entity service's outcome of a request, if the message is a continuation.
     pub(crate) outcome: Option<Box<dyn Any + Send + Sync>>,

@@ -29,13 +29,13 @@ pub enum EntitiesError {
         /// The requested shard count.
         shards: u16,
     },
-    /// `tasks_of`, `remembered`, `takes_over_after`, `emits`, `schedule`, `readable`, `index` or
-    /// `max_state_bytes` was used without
+    /// `tasks_of`, `remembered`, `takes_over_after`, `emits`, `schedule`, `readable`, `index`,
+    /// `collection` or `max_state_bytes` was used without
     /// [`persist_in`](crate::entity::EntitiesBuilder::persist_in).
     #[error(
         "entity kind `{kind}` has no store, which tasks, `remembered`, `takes_over_after`, \
-         `emits`, `schedule`, `readable`, `index` and `max_state_bytes` require; call \
-         `persist_in` as well"
+         `emits`, `schedule`, `readable`, `index`, `collection` and `max_state_bytes` require; \
+         call `persist_in` as well"
     )]
     #[doc(alias = "NotPersistent")]
     NotKept {
@@ -82,9 +82,19 @@ pub enum EntitiesError {
         /// The name of the kind.
         kind: String,
     },
+    /// A collection that was passed to `collection` is invalid.
+    #[error("invalid collection `{}` of entity kind `{kind}`: {reason}", OneLine(.name))]
+    Collection {
+        /// The name of the kind.
+        kind: String,
+        /// The name of the collection.
+        name: String,
+        /// What is wrong with the collection.
+        reason: String,
+    },
 }
 
-/// The error returned by `read`, `observe` and `find`.
+/// The error returned by `read`, `read_rows`, `observe` and `find`.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
@@ -92,7 +102,7 @@ pub enum ReadError {
     #[error("the states of this kind are private; call `persist_in` and `readable` on its hosts")]
     NotReadable,
     /// The host, or the gateway of a client, runs an earlier release.
-    #[error("reading states requires hosts whose release supports it")]
+    #[error("this read requires hosts whose release supports it")]
     Unsupported,
     /// No host has declared an index with this name.
     #[error("the kind has no index `{}`; declare it with `index` on the hosts", OneLine(.0))]
@@ -121,6 +131,12 @@ pub enum ReadError {
          the direction for all pages"
     )]
     CursorMismatch,
+    /// The host has not declared a collection with this name.
+    #[error("the kind has no collection `{}`; declare it on the hosts", OneLine(.0))]
+    UnknownCollection(String),
+    /// The collection with this name has rows whose IDs are of another type.
+    #[error("the collection `{}` has stored rows with another type of ID", OneLine(.0))]
+    RowIdType(String),
 }
 
 debug_in_words!(EntitiesError, ReadError);

@@ -30,6 +30,7 @@ mod tests;
 
 pub use self::api::ask_once::AskOnceError;
 pub use self::api::builder::EntitiesBuilder;
+pub use self::api::collections::{Collection, EncodedRows, Row, RowPage, Rows};
 pub use self::api::effects::PostTarget;
 pub use self::api::encoded::{EncodedEntity, EncodedState, LeaseGate};
 pub use self::api::entities::Entities;
@@ -57,6 +58,7 @@ pub(crate) use self::inspect::simulation;
 #[cfg(feature = "admin")]
 pub(crate) use self::inspect::states;
 pub use self::pdu::query::{Cursor, ParseCursorError, Query};
+pub use self::pdu::rows::{RowId, Span};
 pub use self::routing::reference::EntityRef;
 use self::runtime::schedules::ScheduleList;
 use self::runtime::{MovedTimers, QueuedTell};
@@ -134,10 +136,10 @@ pub(super) const CANCELLATION_HINTS: ServicePlan = ServicePlan {
     start: hints::start_cancellations,
 };
 
-/// The messages that read states, which go to the path of a kind.
+/// The messages that read states and rows, which go to the path of a kind.
 pub(super) const STATE_READS: ServicePlan = ServicePlan {
     path: None,
-    codecs: codecs![pdu::states::Read, pdu::states::ReadAnswer],
+    codecs: codecs![pdu::states::Read, pdu::states::ReadAnswer, pdu::rows::ReadRows],
     allowed_senders: Peers::Any,
     start: |_, _| None,
 };

@@ -5,6 +5,7 @@
 
 mod oversized;
 pub(crate) mod query;
+pub(crate) mod rows;
 pub(crate) mod states;
 
 use std::borrow::Cow;

@@ -46,7 +46,7 @@ async fn idle_kinds_share_their_polls_and_still_find_reminders_without_hints() {
     run("SELECT pg_stat_statements_reset()");
     sleep(POLL_INTERVAL + Duration::from_secs(1)).await;
     assert_eq!(calls("due_keys"), 0);
-    for pattern in ["wanted.most", "tellwire.write_6", "tellwire.take_7"] {
+    for pattern in ["wanted.most", "tellwire.write_7", "tellwire.take_7"] {
         assert!((1..KINDS).contains(&calls(pattern)), "{} of {pattern}", calls(pattern));
     }
 

@@ -9,6 +9,7 @@ mod folds;
 mod host;
 mod kept_fields;
 mod named_codecs;
+mod rows;
 mod states;
 mod storage;
 mod without_layout;

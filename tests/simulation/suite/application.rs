@@ -116,6 +116,7 @@ pub(super) fn start(node: &Node, store: &Store, world: &World) -> Result<(), Box
     }
     jobs.schedule("short", Schedule::every(SHORT_JOB_PERIOD), &0_u64).start()?;
     super::billing::start(node, store, &host)?;
+    super::statements::start(node, store, &host)?;
     payments::application::start(node, store, &host)?;
     tickets::application::start(node, store, &host)?;
 

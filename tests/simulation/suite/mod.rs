@@ -15,6 +15,7 @@ mod outages;
 mod payments;
 mod probes;
 mod properties;
+mod statements;
 mod tickets;
 mod workload;
 

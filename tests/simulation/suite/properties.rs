@@ -10,7 +10,7 @@ use super::application::{self, Account, Book, Command, Counter, Job, Order, Orde
 use super::ledger::Ledger;
 use super::probes::{KEYS, Target};
 use super::workload::{MAX_REMINDER_DELAY_MS, WAIT};
-use super::{billing, payments, tickets};
+use super::{billing, payments, statements, tickets};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Property {
@@ -54,6 +54,8 @@ pub(super) enum Property {
     /// A purged entity has no state, stored message or stored reply, and no query returns it. No
     /// outcome brings an erased entity back.
     Erasure,
+    /// The rows of a collection add up to the state, in each turn and in the store.
+    RowsMatchState,
     /// Within 60 s of `settle`, every entity and singleton answers. Without a lease backend, this
     /// needs all hosts to return.
     Healing,
@@ -86,7 +88,7 @@ pub(super) enum Property {
 pub(super) const GRACEFUL: Faults = Faults::ORDINARY.without(Faults::EXPIRED_GRACE_PERIODS);
 
 impl Property {
-    const ALL: [Self; 29] = [
+    const ALL: [Self; 30] = [
         Self::Exclusivity,
         Self::OneCluster,
         Self::Durability,
@@ -104,6 +106,7 @@ impl Property {
         Self::Indexing,
         Self::Observation,
         Self::Erasure,
+        Self::RowsMatchState,
         Self::Healing,
         Self::Liveness,
         Self::Precedence,
@@ -168,6 +171,7 @@ pub(super) async fn check_end(world: &World) {
         check_orders(world, &ledger).await?;
         check_counters(world, &ledger).await?;
         billing::check_end(world).await?;
+        statements::check_end(world).await?;
         payments::properties::check_end(world).await?;
         tickets::properties::check_end(world).await
     };

@@ -37,6 +37,7 @@ pub(super) async fn run(world: &World) {
     requests.spawn(payments::workload::run(world.clone(), rng.fork(), first_wait));
     requests.spawn(billing::run(world.clone()));
     requests.spawn(tickets::workload::run(world.clone(), rng.fork()));
+    requests.spawn(super::statements::run(world.clone(), Rng::with_seed(!world.seed())));
     for id in 0..REQUESTS {
         sleep(INTERVAL).await;
         ledger.entries().has_had_one_host |= world.hosts().len() == 1;

@@ -11,6 +11,7 @@ use crate::node::{Actor, EffectError};
 use crate::service::entity::error::EntitiesError;
 use crate::service::entity::ids::check_key;
 use crate::service::entity::runtime::dispatcher::DeliveryOptions;
+use crate::service::entity::storage::collections::DeclaredCollection;
 use crate::service::entity::storage::declared::Declared;
 use crate::service::journal::{Emitter, Journal, Store};
 use crate::time::Schedule;
@@ -26,6 +27,9 @@ pub(crate) struct DurableOptions {
     invalid_schedule: Option<(String, String)>,
     /// The name of the first invalid index, and the reason.
     pub(super) invalid_index: Option<(String, String)>,
+    pub(super) collections: Vec<DeclaredCollection>,
+    /// The name of the first invalid collection, and the reason.
+    pub(super) invalid_collection: Option<(String, String)>,
     pub(super) is_readable: bool,
 }
 
@@ -138,8 +142,13 @@ impl DurableOptions {
         if let Some((name, reason)) = self.invalid_index.clone() {
             return Err(EntitiesError::Index { kind, name, reason });
         }
-        let is_used =
-            self.is_readable || !self.journals.is_empty() || !self.scheduled_types.is_empty();
+        if let Some((name, reason)) = self.invalid_collection.clone() {
+            return Err(EntitiesError::Collection { kind, name, reason });
+        }
+        let is_used = self.is_readable
+            || !self.collections.is_empty()
+            || !self.journals.is_empty()
+            || !self.scheduled_types.is_empty();
         let Some(store) = store else {
             return if is_used { Err(EntitiesError::NotKept { kind }) } else { Ok(()) };
         };

@@ -249,17 +249,9 @@ impl Context {
         store.filter(|_| self.is_in_turn()).ok_or(EffectError::NotPersistent)
     }
 
-    fn stage(&mut self, op: WriteOp) -> Result<(), EffectError> {
+    pub(super) fn stage(&mut self, op: WriteOp) -> Result<(), EffectError> {
         let writes = self.staged().writes.get_or_insert_with(|| Box::new(Writes::default()));
-        let writes: &mut Writes = writes.downcast_mut().ok_or(EffectError::NotPersistent)?;
-        let size = writes.bytes() + op.size();
-        if writes.len() >= MAX_EFFECTS {
-            return Err(EffectError::TooMany { limit: MAX_EFFECTS });
-        } else if size > MAX_EFFECT_BYTES {
-            return Err(EffectError::TooLarge { size, limit: MAX_EFFECT_BYTES });
-        }
-        writes.push(op);
-        Ok(())
+        push_effect(writes.downcast_mut().ok_or(EffectError::NotPersistent)?, op)
     }
 }
 
@@ -289,6 +281,18 @@ impl Transaction {
         let op = post_op(store.id(), &to, row)?;
         Ok(self.with_op(op, move || hints::notify_owner(to.core(), to.kind(), to.key(), IMMEDIATE)))
     }
+}
+
+/// Adds an effect to those of a turn, unless that would exceed a limit.
+pub(super) fn push_effect(writes: &mut Writes, op: WriteOp) -> Result<(), EffectError> {
+    let size = writes.bytes() + op.size();
+    if writes.len() >= MAX_EFFECTS {
+        return Err(EffectError::TooMany { limit: MAX_EFFECTS });
+    } else if size > MAX_EFFECT_BYTES {
+        return Err(EffectError::TooLarge { size, limit: MAX_EFFECT_BYTES });
+    }
+    writes.push(op);
+    Ok(())
 }
 
 fn post_op(store_id: u128, to: &EntityRef, row: PendingRow) -> Result<WriteOp, EffectError> {

@@ -12,7 +12,7 @@ use crate::node::mailbox::received;
 use crate::node::{Actor, Context, Encoded, Node, Received};
 use crate::service::entity::host::inbox::{Inbox, InboxTarget};
 use crate::service::entity::pdu::to_untyped;
-use crate::service::entity::runtime::conversion::{Convert, Loaded};
+use crate::service::entity::runtime::conversion::{Convert, ConvertRows, Loaded};
 use crate::service::entity::runtime::factory::{EntityFactory, StateCodec};
 use crate::service::entity::runtime::indexes::Index;
 use crate::service::entity::runtime::indexes::MAX_VALUES;
@@ -57,6 +57,18 @@ pub trait EncodedEntity: Send + Sync + 'static {
     ) -> impl Future<Output = Vec<Result<EncodedState, String>>> + Send {
         _ = wire_name;
         async { states.into_iter().map(|state| Ok(state.into())).collect() }
+    }
+
+    /// Converts stored rows of a collection for a reader that accepts other wire names. Returns
+    /// `None` for each row that cannot be converted. By default, rows are never converted.
+    fn convert_rows(
+        &self,
+        collection: &str,
+        rows: Vec<Encoded>,
+        accepted: &[String],
+    ) -> impl Future<Output = Vec<Option<Encoded>>> + Send {
+        _ = (collection, accepted);
+        async move { vec![None; rows.len()] }
     }
 }
 
@@ -139,8 +151,10 @@ impl Node {
         let handler = Arc::new(handler);
         let index_names = handler.index_names();
         let codec = Some(state_codec(&handler, &initial));
+        let convert_rows = Some(row_converter(Arc::clone(&handler)));
         let new = move |_| Hosted::new(&handler, initial.clone());
-        let factory = EntityFactory { codec, ..EntityFactory::new::<Received, _>(new) };
+        let factory =
+            EntityFactory { codec, convert_rows, ..EntityFactory::new::<Received, _>(new) };
         let accept = move |target: &InboxTarget| {
             let wrap: Wrap<Received, Received> = Arc::new(|message| {
                 Message::Native(message, |_, message| {
@@ -216,6 +230,13 @@ fn state_codec<H: EncodedEntity>(handler: &Arc<H>, initial: &Encoded) -> StateCo
 
 fn converter<H: EncodedEntity>(handler: Arc<H>) -> Box<Convert> {
     Box::new(move |core, stored, name| Box::pin(convert(Arc::clone(&handler), core, stored, name)))
+}
+
+fn row_converter<H: EncodedEntity>(handler: Arc<H>) -> Box<ConvertRows> {
+    Box::new(move |collection, rows, accepted| {
+        let handler = Arc::clone(&handler);
+        Box::pin(async move { handler.convert_rows(collection, rows, accepted).await })
+    })
 }
 
 /// Passes the states whose schema hashes match to the handler.

@@ -11,10 +11,10 @@ use crate::service::entity::runtime::indexes::Index;
 impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// Lets other code [`read`](crate::entity::EntityRef::read),
     /// [`observe`](crate::entity::EntityRef::observe) and [`find`](crate::Node::find) the stored
-    /// states.
+    /// states, and [`read_rows`](crate::entity::EntityRef::read_rows) of their collections.
     ///
-    /// This exposes whole states to every node that may send to the kind, including clients.
-    /// [`only_from`](Self::only_from) restricts both.
+    /// This exposes whole states and all rows to every node that may send to the kind, including
+    /// clients. [`only_from`](Self::only_from) restricts both.
     pub fn readable(mut self) -> Self {
         self.options.durable.is_readable = true;
         self

@@ -2,6 +2,7 @@
 
 pub(super) mod ask_once;
 pub(super) mod builder;
+pub(super) mod collections;
 pub(super) mod durable_options;
 mod edits;
 pub(super) mod effects;

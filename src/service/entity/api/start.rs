@@ -27,6 +27,8 @@ use crate::service::entity::host::service::KindRegistry;
 use crate::service::entity::host::timetable;
 use crate::service::entity::host::{delivery, standby};
 use crate::service::entity::ids::MAX_SHARDS;
+use crate::service::entity::pdu::rows::ReadRows;
+use crate::service::entity::pdu::states::Read;
 use crate::service::entity::pdu::{AskOnce, FingerprintedAsk};
 use crate::service::entity::runtime::dispatcher::Dispatcher;
 use crate::service::entity::runtime::factory::EntityFactory;
@@ -215,7 +217,8 @@ impl KindOptions {
         let has_states = store.backend().has_local_states(&kind.name);
         kind.has_used_file.store(has_states, std::sync::atomic::Ordering::Relaxed);
         let journals = mem::take(&mut self.durable.journals);
-        let store = EntityStore::new(Arc::clone(&kind.name), store, journals);
+        let store = EntityStore::new(Arc::clone(&kind.name), store, journals)
+            .with_collections(mem::take(&mut self.durable.collections));
         Storage { store: Some(store), dispatcher: Some(dispatcher), store_id, has_file, idle }
     }
 
@@ -321,7 +324,9 @@ fn acceptors(
     let mut acceptors = Vec::from_iter(accepted.into_iter().map(|(_, accept)| accept(&target)));
     // The registration must still fail for a kind that accepts nothing.
     if !acceptors.is_empty() {
-        acceptors.push(rejecting_acceptor(Arc::new(reads) as Arc<dyn Mailbox<_>>));
+        let reads = Arc::new(reads);
+        acceptors.push(rejecting_acceptor(Arc::clone(&reads) as Arc<dyn Mailbox<Read>>));
+        acceptors.push(rejecting_acceptor(reads as Arc<dyn Mailbox<ReadRows>>));
         let inbox = Arc::new(IdempotentInbox(target));
         acceptors.push(rejecting_acceptor(Arc::clone(&inbox) as Arc<dyn Mailbox<AskOnce>>));
         acceptors.push(rejecting_acceptor(inbox as Arc<dyn Mailbox<FingerprintedAsk>>));

@@ -11,7 +11,7 @@ use crate::address::UniqueAddress;
 use crate::node::core::Core;
 use crate::service::entity::runtime::EntityRuntime;
 use crate::service::entity::runtime::dispatcher::{Dispatcher, Hosts};
-use crate::service::entity::storage::receipts;
+use crate::service::entity::storage::{collections, receipts};
 
 /// The hosts according to this node's routing tables.
 pub(crate) struct KnownHosts;
@@ -52,6 +52,7 @@ pub(crate) async fn run(core: Arc<Core>, kind: Arc<Kind>, runtime: Arc<EntityRun
         () = schedules::compare(&kind, dispatcher, &messages) => {}
         () = clock_correction::run(&messages, clock, backoff) => {}
         () = receipts::expire(&messages.store, clock, *keep_replies) => {}
+        () = collections::sweep(&messages.store, clock, store.collections()) => {}
         () = indexer::run(&states, clock) => {}
     }
 }

@@ -1,4 +1,4 @@
-//! The inbox for reads of states.
+//! The inbox for reads of states and rows.
 
 use std::sync::Arc;
 
@@ -10,15 +10,16 @@ use crate::service::entity::ids::check_key;
 use crate::service::entity::pdu::MAX_FORMS;
 use crate::service::entity::pdu::states::{Read, ReadAnswer, Refusal};
 
-/// The mailbox of a kind for [`Read`].
+/// The mailbox of a kind for [`Read`], and for the messages that convert into it.
 pub(crate) enum ReadInbox {
     Private,
     Readable(Arc<Reader>),
 }
 
-impl Mailbox<Read> for ReadInbox {
-    fn try_deliver(&self, delivery: Delivery<Read>) -> Result<(), Refused<Read>> {
-        let Delivery { message: read, envelope, .. } = delivery;
+impl<M: Into<Read> + Send + 'static> Mailbox<M> for ReadInbox {
+    fn try_deliver(&self, delivery: Delivery<M>) -> Result<(), Refused<M>> {
+        let Delivery { message, envelope, .. } = delivery;
+        let read: Read = message.into();
         let has_key = envelope.key.as_deref().is_some_and(|key| check_key(key).is_ok());
         match self {
             _ if envelope.reply.is_none() || !has_key || read.accepted.len() > MAX_FORMS => {

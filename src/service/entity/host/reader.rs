@@ -13,6 +13,7 @@ use crate::node::clock::deadline_after;
 use crate::node::core::Core;
 use crate::node::{Envelope, ReplyTo};
 use crate::service::entity::error::is_unsupported;
+use crate::service::entity::pdu::rows::{ReadRows, RowSelection};
 use crate::service::entity::pdu::states::{
     LONG_POLL, Read, ReadAnswer, Refusal, Subject, Versioned,
 };
@@ -27,6 +28,7 @@ pub(crate) struct Reader {
     /// Limit the queries that compete with the reads of entities, and the memory for their results.
     state_queries: Semaphore,
     page_queries: Semaphore,
+    row_queries: Semaphore,
 }
 
 struct Call {
@@ -46,6 +48,7 @@ impl Reader {
             poll_budget: Arc::new(Semaphore::new(BUDGET_BYTES)),
             state_queries: Semaphore::new(MAX_STATE_QUERIES),
             page_queries: Semaphore::new(MAX_PAGE_QUERIES),
+            row_queries: Semaphore::new(MAX_ROW_QUERIES),
         })
     }
 
@@ -56,7 +59,7 @@ impl Reader {
             return;
         };
         let (budget, overhead) = match read.subject {
-            Subject::State => (&self.read_budget, TASK_BYTES),
+            Subject::State | Subject::Rows(_) => (&self.read_budget, TASK_BYTES),
             Subject::Change { .. } => (&self.poll_budget, TASK_BYTES),
             Subject::Page { .. } => (&self.read_budget, BUDGET_BYTES / MAX_WAITING_PAGES),
         };
@@ -123,6 +126,13 @@ impl Call {
                     .await
                     .map(ReadAnswer::Page)
             }
+            Subject::Rows(selection) => {
+                let _permit = self.reader.row_queries.acquire().await;
+                self.check_backlog()?;
+                let max_bytes = self.asker.peer().max_message().min(selection.max_bytes);
+                let selection = RowSelection { max_bytes, ..selection.clone() };
+                states.rows(&self.key, selection, &self.read.accepted).await.map(ReadAnswer::Page)
+            }
         }
     }
 
@@ -169,7 +179,14 @@ impl Call {
         let kind = &self.reader.target.kind;
         let owner =
             EntityRef::new(&self.core, Some(Arc::clone(&kind.router)), &kind.name, &self.key);
-        match owner.ask(&self.read, FORWARD_TIMEOUT).await {
+        let answer = if let Subject::Rows(selection) = &self.read.subject {
+            let read =
+                ReadRows { accepted: self.read.accepted.clone(), selection: selection.clone() };
+            owner.ask(&read, FORWARD_TIMEOUT).await
+        } else {
+            owner.ask(&self.read, FORWARD_TIMEOUT).await
+        };
+        match answer {
             Err(error) if is_unsupported(&error) => Err(Refusal::Unsupported),
             answer => Ok(answer.unwrap_or(ReadAnswer::Moved)),
         }
@@ -192,4 +209,5 @@ const MAX_WAITING_PAGES: usize = 1_024;
 
 const MAX_STATE_QUERIES: usize = 256;
 const MAX_PAGE_QUERIES: usize = 2;
+const MAX_ROW_QUERIES: usize = 32;
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(60);

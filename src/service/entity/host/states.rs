@@ -1,13 +1,16 @@
-//! A host's access to the committed states of its kind, from outside their entities.
+//! A host's access to the committed states and rows of its kind, from outside their entities.
 
 use std::sync::Arc;
 
 use super::kind::Kind;
+use crate::event::brief;
 use crate::node::core::Core;
 use crate::service::entity::pdu::Payload;
 use crate::service::entity::pdu::query::{MAX_PAGE_STATES, Selection};
+use crate::service::entity::pdu::rows::RowSelection;
 use crate::service::entity::pdu::states::{Refusal, Row, Rows, Versioned};
 use crate::service::entity::runtime::EntityRuntime;
+use crate::service::entity::storage::collections::{DeclaredCollection, MAX_NAME_BYTES};
 use crate::store::indexes::{IndexGap, IndexRange, PageQuery, Scope, StatePage, StateRow};
 use crate::store::{Store, StoreError, Version};
 
@@ -85,17 +88,45 @@ impl States {
         let mut rows = Vec::from_iter(page.rows.into_iter().map(row));
         let states = rows.iter_mut().map(|row| &mut row.state).collect();
         self.runtime.transcode_states(&self.core, states, accepted).await;
-        let mut bytes = 0;
-        let fitting = rows.iter().take_while(|Row { value, key, state }| {
-            bytes +=
-                value.len() + key.len() + state.format.len() + state.bytes.0.len() + ROW_OVERHEAD;
-            bytes <= max_bytes
-        });
-        let count = fitting.count().max(1);
-        let has_more = page.has_more || count < rows.len();
-        rows.truncate(count);
-        Rows { rows, has_more }
+        fit(Rows { rows, has_more: page.has_more }, max_bytes)
     }
+
+    pub(crate) fn collection(&self, name: &str) -> Result<&DeclaredCollection, Refusal> {
+        let mut declared =
+            self.runtime.store().into_iter().flat_map(|store| store.collections().iter());
+        let collection = declared.find(|collection| *collection.name == *name);
+        collection.ok_or_else(|| Refusal::UnknownCollection(brief(name, MAX_NAME_BYTES)))
+    }
+
+    /// Reads a page of an entity's rows, in one of the `accepted` wire names if possible.
+    pub(crate) async fn rows(
+        &self,
+        key: &Arc<str>,
+        selection: RowSelection,
+        accepted: &[String],
+    ) -> Result<Rows, Refusal> {
+        let collection = self.collection(&selection.collection)?;
+        let query = collection.query(&self.kind.name, key, selection.range.bounded());
+        let stored = self.store.rows(query).await?;
+        let row = |(id, value)| Row { value: id, key: String::new(), state: Payload::from(value) };
+        let mut rows = Vec::from_iter(stored.rows.into_iter().map(row));
+        let values = rows.iter_mut().map(|row| &mut row.state).collect();
+        self.runtime.transcode_rows(&self.core, collection, values, accepted).await;
+        Ok(fit(Rows { rows, has_more: stored.has_more }, selection.max_bytes))
+    }
+}
+
+/// Shortens a page to `max_bytes`, but keeps its first entry.
+fn fit(mut page: Rows, max_bytes: usize) -> Rows {
+    let mut bytes = 0;
+    let fitting = page.rows.iter().take_while(|Row { value, key, state }| {
+        bytes += value.len() + key.len() + state.format.len() + state.bytes.0.len() + ROW_OVERHEAD;
+        bytes <= max_bytes
+    });
+    let count = fitting.count().max(1);
+    page.has_more |= count < page.rows.len();
+    page.rows.truncate(count);
+    page
 }
 
 impl From<StoreError> for Refusal {

@@ -14,6 +14,7 @@ use crate::service::entity::host::edits::EditError;
 use crate::service::entity::host::states::States;
 use crate::service::entity::pdu::Payload;
 use crate::service::entity::pdu::query::{Cursor, Query};
+use crate::service::entity::pdu::rows::{IdType, RowId, RowRange, RowSelection, Span, id_text};
 use crate::service::entity::pdu::states::Versioned;
 pub(crate) use crate::service::entity::pdu::states::{Action, Row};
 use crate::service::entity::runtime::EntityRuntime;
@@ -47,6 +48,22 @@ pub(crate) struct Inspected {
     pub(crate) error: Option<String>,
 }
 
+/// Selects a page of rows.
+#[derive(Clone, Copy)]
+pub(crate) struct PageOptions<'a> {
+    /// The last ID of the previous page, as text.
+    pub(crate) after: Option<&'a str>,
+    pub(crate) is_reversed: bool,
+    pub(crate) limit: Option<usize>,
+}
+
+impl PageOptions<'_> {
+    fn range<I: RowId>(&self, after: Option<I>) -> RowRange {
+        let span = Span::<I>::all().after(after);
+        if self.is_reversed { span.reverse() } else { span }.into_range()
+    }
+}
+
 /// Returns another member that can inspect a kind, unless this node can.
 pub(crate) fn other_host(core: &Arc<Core>, kind: &str) -> Option<Address> {
     remote_reader(core, kind).filter(|_| Inspector::open(core, kind).is_err())
@@ -65,6 +82,43 @@ impl Inspector {
 
     pub(crate) fn index_names(&self) -> Vec<String> {
         self.runtime.factory.indexes.iter().map(|index| index.name.to_string()).collect()
+    }
+
+    pub(crate) fn collection_names(&self) -> Vec<String> {
+        let declared =
+            self.runtime.store().into_iter().flat_map(|store| store.collections().iter());
+        declared.map(|collection| collection.name.to_string()).collect()
+    }
+
+    /// Reads a page of an entity's rows, in JSON if possible. Returns each ID as text, and whether
+    /// more rows follow.
+    pub(crate) async fn rows(
+        &self,
+        key: &str,
+        collection: &str,
+        page: PageOptions<'_>,
+    ) -> Result<(Vec<(String, Encoded)>, bool), String> {
+        let declared = self.states.collection(collection).map_err(|_| {
+            let names = self.collection_names().join(", ");
+            format!("the kind has no collection `{collection}`; its collections are [{names}]")
+        })?;
+        let mut range = match declared.id_type {
+            IdType::Number => {
+                let after = page.after.map(|id| id.trim().parse::<u64>()).transpose();
+                page.range(after.map_err(|_| format!("the IDs of `{collection}` are numbers"))?)
+            }
+            IdType::Text => page.range(page.after.map(str::to_owned)),
+        };
+        range.limit = page.limit.unwrap_or(range.limit);
+        let selection =
+            RowSelection { collection: collection.into(), range, max_bytes: PAGE_BYTES };
+        let rows = self.states.rows(&key.into(), selection, from_ref(&declared.json_name)).await;
+        let rows = rows.map_err(|refusal| ReadError::from(refusal).to_string())?;
+        let listed = |Row { value, state: Payload { format, bytes }, .. }| {
+            let wire_name = format::wire_name(&format).to_owned();
+            (id_text(&value), Encoded { wire_name, payload: bytes.0 })
+        };
+        Ok((rows.rows.into_iter().map(listed).collect(), rows.has_more))
     }
 
     /// Returns the preferred wire name of the state's type.
@@ -184,3 +238,6 @@ impl Inspector {
         (self.runtime.factory.codec.as_ref()?.transcode)(&self.core, state, &[wire_name])
     }
 }
+
+/// The size at which a page of rows ends, in bytes.
+const PAGE_BYTES: usize = 256 << 10;

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Payload;
 use super::query::{Cursor, Fingerprint, Selection};
+use super::rows::{ReadRows, RowSelection};
 use crate::codec::{Bincode, RemoteMessage};
 
 /// A read of committed states. It is sent to the path of a kind, with the key of an entity.
@@ -28,6 +29,9 @@ pub(crate) enum Subject {
         selection: Selection,
         max_bytes: usize,
     },
+    /// Travels as a [`ReadRows`], because an earlier release could not decode another subject.
+    #[serde(skip)]
+    Rows(RowSelection),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -50,6 +54,8 @@ pub(crate) enum Refusal {
     NeedsIndex,
     TooMany,
     Store(String),
+    /// Only a [`ReadRows`] gets this answer.
+    UnknownCollection(String),
 }
 
 /// A state with the version of its stored form. A missing state has the version 0.
@@ -116,6 +122,12 @@ pub(crate) enum EditAnswer {
     Failed(String),
     /// The change may be stored.
     InDoubt(String),
+}
+
+impl From<ReadRows> for Read {
+    fn from(ReadRows { accepted, selection }: ReadRows) -> Self {
+        Self { accepted, subject: Subject::Rows(selection) }
+    }
 }
 
 impl Rows {

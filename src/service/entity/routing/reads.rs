@@ -1,4 +1,4 @@
-//! Reads of committed states, from the caller's side.
+//! Reads of committed states and rows, from the caller's side.
 
 use std::time::Duration;
 
@@ -6,11 +6,13 @@ use tokio::time::sleep;
 
 use super::reference::{EntityRef, MAX_RETRY_DELAY, MIN_RETRY_DELAY};
 use crate::backoff::Backoff;
+use crate::codec::RemoteMessage;
 use crate::event::Reason;
 use crate::node::clock::{deadline_after, now};
 use crate::node::{AskError, TellError};
 use crate::service::entity::error::{ReadError, is_unsupported};
 use crate::service::entity::pdu::query::Query;
+use crate::service::entity::pdu::rows::{ReadRows, RowRange, RowSelection};
 use crate::service::entity::pdu::states::{Read, ReadAnswer, Refusal, Rows, Subject, Versioned};
 
 impl EntityRef {
@@ -45,8 +47,27 @@ impl EntityRef {
         }
     }
 
+    pub(crate) async fn read_row_page(
+        &self,
+        collection: &str,
+        range: RowRange,
+        accepted: Vec<String>,
+        wait: Duration,
+    ) -> Result<Rows, ReadError> {
+        let max_bytes = self.core().settings.inbound.max_message;
+        let selection = RowSelection { collection: collection.to_owned(), range, max_bytes };
+        match self.read_anywhere(&ReadRows { accepted, selection }, wait).await? {
+            ReadAnswer::Page(rows) => Ok(rows),
+            _ => Err(malformed()),
+        }
+    }
+
     /// Asks any host, and retries a failure of the store, or briefly an incomplete index.
-    async fn read_anywhere(&self, read: &Read, wait: Duration) -> Result<ReadAnswer, ReadError> {
+    async fn read_anywhere(
+        &self,
+        read: &(impl RemoteMessage + Sync),
+        wait: Duration,
+    ) -> Result<ReadAnswer, ReadError> {
         let host = self.for_reads();
         let deadline = deadline_after(wait);
         let index_deadline = deadline_after(wait.min(INDEX_PATIENCE));
@@ -83,6 +104,7 @@ impl From<Refusal> for ReadError {
             Refusal::NeedsIndex => Self::NeedsIndex,
             Refusal::TooMany => Self::TooMany,
             Refusal::Store(error) => Self::Store(error),
+            Refusal::UnknownCollection(name) => Self::UnknownCollection(name),
         }
     }
 }

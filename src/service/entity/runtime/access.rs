@@ -10,7 +10,7 @@ use super::EntityRuntime;
 use super::shard::Shard;
 use crate::node::EntityId;
 use crate::node::core::Core;
-use crate::service::entity::storage::persistence::{Commit, PersistError, Stored, Version};
+use crate::service::entity::storage::persistence::{Commit, PersistError, Revision, Stored};
 
 /// The identity of an entity's task. A commit owns a copy, so that it can run beside a handler.
 pub(super) struct Access {
@@ -33,7 +33,7 @@ impl Access {
     pub(super) async fn read(&self) -> Result<Stored, PersistError> {
         let Some(store) = self.runtime.store.as_ref().filter(|_| !self.runtime.turns.is_task)
         else {
-            return Ok(Stored { state: None, version: Version::NONE });
+            return Ok(Stored::new(None, Revision::NONE));
         };
         if let Some(dispatcher) = &self.runtime.dispatcher {
             store.synchronize(&dispatcher.clock).await?;

@@ -101,7 +101,8 @@ impl Task {
             return Ok(());
         }
         access.core.gate.opened(self.pass).await;
-        let actor = runtime.build_actor(&access.core, &access.entity, stored.state.as_ref())?;
+        let mut actor = runtime.build_actor(&access.core, &access.entity, stored.state.as_ref())?;
+        actor.set_revision(stored.revision);
         let version = if stored.state.is_none() && runtime.stores_keys() {
             access.store_initial_state(&actor, stored.version).await?
         } else {

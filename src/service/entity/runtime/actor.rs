@@ -6,6 +6,7 @@
 
 use std::any::Any;
 use std::future::Future;
+use std::mem;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 
@@ -19,15 +20,18 @@ use crate::format::KeptFields;
 use crate::node::actor::entity::Handled;
 use crate::node::{Actor, Context, Envelope};
 use crate::service::entity::ids::HANDLING;
+use crate::service::entity::storage::persistence::Revision;
 
 /// An actor of any type. All actors that a runtime sees have the type of its kind.
 pub(crate) struct AnyActor(Box<dyn Any + Send>);
 
-/// An actor whose stored state has fields that this build does not know. Only such actors pay for
-/// the room.
-struct Keeping {
+/// An actor with more facts about its stored data. Only the actors that have any pay for the room.
+struct Annotated {
     actor: AnyActor,
-    kept: KeptFields,
+    /// The fields of the state that this build does not know.
+    kept: Option<KeptFields>,
+    /// The revision of the rows that belong to the state.
+    revision: Revision,
 }
 
 /// The functions that depend on the types of a kind.
@@ -59,17 +63,32 @@ impl AnyActor {
     /// Attaches the unknown fields of the actor's state, if there are any.
     pub(crate) fn keeping(self, kept: Option<KeptFields>) -> Self {
         match kept {
-            Some(kept) => Self::new(Keeping { actor: self, kept }),
+            Some(kept) => {
+                Self::new(Annotated { actor: self, kept: Some(kept), revision: Revision::NONE })
+            }
             None => self,
         }
     }
 
     pub(crate) fn kept(&self) -> Option<&KeptFields> {
-        self.0.downcast_ref().map(|Keeping { kept, .. }| kept)
+        self.0.downcast_ref::<Annotated>()?.kept.as_ref()
+    }
+
+    pub(super) fn revision(&self) -> Revision {
+        self.0.downcast_ref::<Annotated>().map_or(Revision::NONE, |annotated| annotated.revision)
+    }
+
+    pub(super) fn set_revision(&mut self, revision: Revision) {
+        if let Some(annotated) = self.0.downcast_mut::<Annotated>() {
+            annotated.revision = revision;
+        } else if revision != Revision::NONE {
+            let actor = mem::replace(self, Self::new(()));
+            *self = Self::new(Annotated { actor, kept: None, revision });
+        }
     }
 
     pub(crate) fn get<A: 'static>(&self) -> &A {
-        let inner = || self.0.downcast_ref::<Keeping>()?.actor.0.downcast_ref();
+        let inner = || self.0.downcast_ref::<Annotated>()?.actor.0.downcast_ref();
         self.0.downcast_ref().or_else(inner).unwrap_or_else(|| wrong_type())
     }
 
@@ -78,10 +97,10 @@ impl AnyActor {
     }
 
     fn unwrapped(&mut self) -> &mut (dyn Any + Send) {
-        if !self.0.is::<Keeping>() {
+        if !self.0.is::<Annotated>() {
             return &mut *self.0;
         }
-        &mut *self.0.downcast_mut::<Keeping>().unwrap_or_else(|| wrong_type()).actor.0
+        &mut *self.0.downcast_mut::<Annotated>().unwrap_or_else(|| wrong_type()).actor.0
     }
 
     #[cfg(any(feature = "actix", feature = "kameo", feature = "ractor"))]

@@ -8,7 +8,8 @@
 //! At most one commit is in flight. The turns that end in the meantime form the next batch (group
 //! commit). If a commit fails, all later turns fail too, because they have seen its state.
 //!
-//! Every commit is fenced by the shard's epoch, and is a compare-and-set on the stored state.
+//! Every commit is fenced by the shard's epoch, and is a compare-and-set on the stored state and
+//! on the revision of its rows.
 
 use std::future::{Future, poll_fn};
 use std::mem;
@@ -26,6 +27,7 @@ use crate::node::Encoded;
 use crate::node::actor::staged::HeldTurn;
 use crate::node::actor::timers::TimerChange;
 use crate::node::clock::now;
+use crate::service::entity::storage::collections::RowView;
 use crate::service::entity::storage::persistence::{
     Commit, Entries, PersistError, Version, Writes, version_of,
 };
@@ -50,6 +52,8 @@ pub(super) struct Pipeline {
     cancel: CancellationToken,
     /// The version of the stored state after the last commit, if a turn has depended on it.
     version: Option<Version>,
+    /// Present if the commits may change rows.
+    rows: Option<Arc<RowView>>,
     open: Option<Batch>,
     in_flight: Option<CommitFuture>,
     /// The error of a failed commit.
@@ -94,9 +98,13 @@ pub(super) fn drive<F: Future>(
 }
 
 impl Pipeline {
-    pub(super) fn new(access: Access, cancel: CancellationToken) -> Self {
+    pub(super) fn new(
+        access: Access,
+        cancel: CancellationToken,
+        rows: Option<Arc<RowView>>,
+    ) -> Self {
         let access = Arc::new(access);
-        Self { access, cancel, version: None, open: None, in_flight: None, error: None }
+        Self { access, cancel, version: None, rows, open: None, in_flight: None, error: None }
     }
 
     /// Adds a turn. `version` is that of the state which the entity had when it was last idle.
@@ -108,6 +116,10 @@ impl Pipeline {
             return;
         }
         self.version = self.version.or(version);
+        if let Some(rows) = &self.rows {
+            let stores_state = matches!(change.state, Some(Some(_)));
+            rows.stage(change.writes.ops(), stores_state, || self.access.core.entropy.next_u64());
+        }
         let batch = self.open.get_or_insert_with(Batch::new);
         batch.turns += 1;
         batch.held.extend(change.held);
@@ -129,6 +141,11 @@ impl Pipeline {
             Some(error) => waiter(Err(error)),
             None => self.open.get_or_insert_with(Batch::new).waiters.push(waiter),
         }
+    }
+
+    /// Returns whether a turn of the actor has been added.
+    pub(super) fn has_turns(&self) -> bool {
+        self.version.is_some()
     }
 
     /// Returns whether another turn may be added before [`finish`](Self::finish).
@@ -160,11 +177,21 @@ impl Pipeline {
                 let result = ready!(in_flight.as_mut().poll(cx));
                 self.in_flight = None;
                 match result {
-                    Ok(version) => self.version = version.or(self.version),
+                    Ok(version) => {
+                        self.version = version.or(self.version);
+                        if let Some(rows) = &self.rows {
+                            rows.end_commit();
+                        }
+                    }
                     Err(error) => self.fail(error),
                 }
             }
-            let Some(batch) = self.open.take() else { return Poll::Ready(()) };
+            let Some(mut batch) = self.open.take() else { return Poll::Ready(()) };
+            if let Some(rows) = self.rows.as_ref().filter(|_| self.has_turns()) {
+                if batch.state.is_some() || !batch.writes.is_empty() {
+                    batch.writes.prepend(rows.begin_commit());
+                }
+            }
             let commit = batch.commit(Arc::clone(&self.access), self.version, self.cancel.clone());
             self.in_flight = Some(Box::pin(commit));
         }

@@ -96,7 +96,7 @@ impl Task {
     }
 
     /// Deletes everything that is stored for the entity. The first commit deletes the state, and
-    /// is the only one unless the entity has thousands of messages or receipts.
+    /// is the only one unless the entity has rows, or thousands of messages or receipts.
     async fn purge(&mut self, cx: &mut Context, base: Version) -> Result<(), PersistError> {
         self.unload(cx).await;
         let mut has_more = self.purge_part(base).await?;
@@ -106,6 +106,10 @@ impl Task {
             let part = self.purge_part(Version::NONE).await;
             has_more = part.map_err(|error| PersistError::InDoubt(error.to_string()))?;
         }
+        let swept = self.cancel.run_until_cancelled(self.access.sweep_rows()).await;
+        swept
+            .ok_or(PersistError::Cancelled)?
+            .map_err(|error| PersistError::InDoubt(error.to_string()))?;
         let Access { runtime, entity, .. } = &self.access;
         if let Some(dispatcher) = &runtime.dispatcher {
             dispatcher.marks.retain(&entity.key, |_| false);
@@ -128,7 +132,7 @@ impl Task {
     }
 
     async fn commit_edit(&mut self, base: Version, change: Change) -> Result<(), PersistError> {
-        let mut pipeline = Box::new(Pipeline::new(self.access.clone(), self.cancel.clone()));
+        let mut pipeline = Box::new(Pipeline::new(self.access.clone(), self.cancel.clone(), None));
         pipeline.push(Some(base), change);
         pipeline.finish().await.map(drop)
     }
@@ -177,6 +181,15 @@ impl Access {
         let Some((stored, codec)) = stored else { return Err(error) };
         let previous = runtime.load_state(core, stored).await.map_err(|_| error)?;
         runtime.check_value_counts(entries, |index| index.is_oversized((codec.state)(&previous)))
+    }
+
+    /// Deletes the rows of all dropped generations of the entity, also those of collections that
+    /// this build does not declare.
+    async fn sweep_rows(&self) -> Result<(), StoreError> {
+        let Some(store) = self.runtime.store() else { return Ok(()) };
+        let scope = Some((Arc::clone(&self.entity.kind), Arc::clone(&self.entity.key)));
+        while store.store().sweep_rows(scope.clone()).await? {}
+        Ok(())
     }
 
     async fn next_deletion(&self) -> Result<Deletion, StoreError> {

@@ -27,6 +27,8 @@ pub(crate) struct EntityFactory {
     pub(crate) codec: Option<StateCodec>,
     /// The declared indexes, sorted by name.
     pub(crate) indexes: Vec<Index>,
+    /// Present if the types of rows are defined in another language.
+    pub(crate) convert_rows: Option<Box<super::conversion::ConvertRows>>,
     pub(crate) hooks: Hooks,
     /// Stops an actor for which dropping is not enough.
     pub(crate) stop: Option<StopFn>,
@@ -55,6 +57,7 @@ impl EntityFactory {
             create: Box::new(move |entity| AnyActor::new(create(entity))),
             codec: None,
             indexes: Vec::new(),
+            convert_rows: None,
             hooks: Hooks::None,
             stop: None,
             has_stopped: None,
@@ -209,16 +212,17 @@ pub(crate) fn load_state<S: RemoteMessage>(
 ) -> Result<State<S>, DecodeError> {
     let state = format::decode_state::<S>(&core.registry, format, bytes)?;
     if !state.dropped.is_empty() {
-        report_dropped(core, format, &state.dropped);
+        let message = "a state has fields that this build does not know, and its next commit \
+            deletes them; declare `evolve` to refuse such states, and `ignore` for the fields that \
+            were removed";
+        report_dropped(core, format, &state.dropped, message);
     }
     Ok(state)
 }
 
 #[cold]
-fn report_dropped(core: &Core, format: &str, paths: &BTreeSet<String>) {
+pub(crate) fn report_dropped(core: &Core, format: &str, paths: &BTreeSet<String>, message: &str) {
     let subject = Subject::new(SubjectKind::Message, format::wire_name(format));
-    let message = "a state has fields that this build does not know, and its next commit deletes \
-        them; declare `evolve` to refuse such states, and `ignore` for the fields that were removed";
     let detail =
         brief(format_args!("`{}`", Vec::from_iter(paths.iter().cloned()).join("`, `")), 256);
     let diagnostic = Diagnostic::new(Code::MessageFieldsDropped, subject, message);
@@ -239,7 +243,7 @@ fn with_kept(mut state: Encoded, actor: &AnyActor) -> Encoded {
 }
 
 /// Returns the encodings of a state, which include JSON for a composite whose parts all have JSON.
-fn state_encodings<S: RemoteMessage>() -> impl Iterator<Item = &'static Encoding<S>> {
+pub(crate) fn state_encodings<S: RemoteMessage>() -> impl Iterator<Item = &'static Encoding<S>> {
     let has_json = |codec: &str, manifest: &str, _: Option<u64>| {
         codec == "json" || manifest.starts_with("tellwire.v1.")
     };
@@ -249,7 +253,7 @@ fn state_encodings<S: RemoteMessage>() -> impl Iterator<Item = &'static Encoding
     encodings::<S>().chain(in_json)
 }
 
-fn transcode<S: RemoteMessage>(
+pub(crate) fn transcode<S: RemoteMessage>(
     core: &Core,
     stored: &Payload,
     accepted: &[String],

@@ -17,6 +17,7 @@ mod activation;
 mod actor;
 mod ask_once;
 mod cancellation;
+mod collections;
 mod commit;
 mod control;
 pub(super) mod conversion;

@@ -18,6 +18,7 @@ use crate::event::Reason;
 use crate::node::gate::Pass;
 use crate::node::mailbox::paused::must_wait;
 use crate::node::{Context, Encoded, EntityId};
+use crate::service::entity::storage::collections::RowView;
 use crate::service::entity::storage::persistence::{Cancelled, IndexValues, PersistError};
 
 /// The state of an entity's task.
@@ -43,6 +44,8 @@ pub(super) struct Task {
     pub(super) failed_commit: Option<Box<PersistError>>,
     /// What the entity has learned about its receipts.
     pub(super) receipts: Option<Box<super::ask_once::KnownReceipts>>,
+    /// Present if the kind has collections.
+    pub(super) rows: Option<Arc<RowView>>,
     first: Option<Step>,
 }
 
@@ -78,6 +81,7 @@ impl Task {
         }
         let entity = EntityId::new(Arc::clone(&runtime.kind), Arc::clone(key), local.epoch);
         Some(Self {
+            rows: runtime.row_view(&entity),
             access: Access { runtime, core, shard, instance: local.instance, entity },
             cancel: local.cancel.clone(),
             pass: local.pass,
@@ -187,13 +191,13 @@ impl Task {
         let Access { runtime, core, entity, .. } = &self.access;
         let registration = runtime.registered.get().map_or(0, |registered| registered.number);
         let host = Arc::clone(runtime);
-        Context::for_entity(
-            Arc::clone(core),
-            runtime.path.clone(),
-            registration,
-            entity.clone(),
-            host,
-        )
+        let path = runtime.path.clone();
+        let mut cx =
+            Context::for_entity(Arc::clone(core), path, registration, entity.clone(), host);
+        if let Some(rows) = &self.rows {
+            cx.staged().rows = Some(Arc::clone(rows) as _);
+        }
+        cx
     }
 
     /// Returns a message that can share its commit with the turns in the pipeline.

@@ -23,6 +23,7 @@ use crate::node::actor::entity::Handled;
 use crate::node::actor::staged::{Failure, FinishedTurn};
 use crate::node::{Context, Envelope};
 use crate::service::entity::error::report;
+use crate::service::entity::storage::collections::RowView;
 use crate::service::entity::storage::persistence::{IndexValues, PersistError, Writes};
 
 /// What a turn handles, if that is not a queued message.
@@ -116,6 +117,9 @@ impl Task {
             self.snapshot = state.unwrap_or_default().map(Arc::new);
             self.indexed = self.stored_index_values(&cached);
         }
+        if let Some(rows) = &self.rows {
+            self.align_rows(rows, &cached);
+        }
         let must_succeed = runtime.turns.rolls_back || consume.is_some();
         Some(OpenTurn { cached, consume, must_succeed, call: Call::Handler })
     }
@@ -156,6 +160,11 @@ impl Task {
         handled: Result<Handled, Interruption>,
     ) -> Ending<'a> {
         let OpenTurn { mut cached, mut consume, must_succeed, call } = turn;
+        if let Some(error) = self.rows.as_deref().and_then(RowView::end_turn) {
+            if !matches!(handled, Err(Interruption::Cancelled { .. })) {
+                return Ending::Waiting(self.end_after_failed_read(cx, cached, &handled, error));
+            }
+        }
         let handled = match handled {
             Ok(handled) => handled,
             Err(Interruption::TimedOut) => {
@@ -229,7 +238,10 @@ impl Task {
             self.snapshot = None;
             change.state = Some(None);
         } else if !finished.is_refused {
-            self.add_state(cached, &mut change)
+            let needs_state =
+                |rows: &RowView| rows.needs_state(Writes::ops_in(finished.writes.as_deref()));
+            let is_required = self.rows.as_deref().is_some_and(needs_state);
+            self.add_state(cached, &mut change, is_required)
                 .map_err(|error| self.report_unstorable(&mut finished, &error))?;
         }
         let mut writes = consume.unwrap_or_default();
@@ -243,11 +255,19 @@ impl Task {
         Ok(TurnEnd::Succeeded)
     }
 
-    /// Adds the state and its index entries to a change, if the state differs from the snapshot.
-    fn add_state(&mut self, cached: &Cached, change: &mut Change) -> Result<(), PersistError> {
+    /// Adds the state and its index entries to a change, if the state is required or differs from
+    /// the snapshot.
+    fn add_state(
+        &mut self,
+        cached: &Cached,
+        change: &mut Change,
+        is_required: bool,
+    ) -> Result<(), PersistError> {
         let Access { runtime, core, entity, .. } = &self.access;
         let state = runtime.encode_state(core, &cached.actor)?;
-        let Some(state) = state.filter(|state| Some(state) != self.snapshot.as_deref()) else {
+        let Some(state) =
+            state.filter(|state| is_required || Some(state) != self.snapshot.as_deref())
+        else {
             return Ok(());
         };
         self.access.check_decodes(&state)?;
@@ -306,7 +326,8 @@ impl Task {
             }
             return;
         }
-        let new = || Box::new(Pipeline::new(access.clone(), self.cancel.clone()));
+        let new =
+            || Box::new(Pipeline::new(access.clone(), self.cancel.clone(), self.rows.clone()));
         self.pipeline.get_or_insert_with(new).push(cached.map(|cached| cached.version), change);
     }
 
@@ -368,6 +389,9 @@ impl Task {
             Ok(version) => {
                 if let (Some(cached), Some(version)) = (&mut self.cached, version) {
                     cached.version = version;
+                    if let Some(rows) = &self.rows {
+                        cached.actor.set_revision(rows.committed());
+                    }
                 }
                 Ok(())
             }

@@ -1,6 +1,7 @@
-//! The stored data of entities: states, reminders and posts.
+//! The stored data of entities: states, rows, reminders and posts.
 
 pub(super) mod agenda;
+pub(super) mod collections;
 pub(super) mod declared;
 pub(super) mod lifecycle;
 pub(super) mod marks;

@@ -7,8 +7,9 @@ use super::types::{Problem, Remarks, Types};
 use crate::codec::CodecRegistry;
 use crate::format;
 use crate::service::entity::pdu::Payload;
+use crate::service::entity::pdu::rows::id_text;
 use crate::service::entity::storage::request::{self, CANCEL, OUTCOME, Outcome, Request};
-use crate::store::transfer::scan::{MAX_OTHER_KINDS, ScannedMessage, Visitor};
+use crate::store::transfer::scan::{MAX_OTHER_KINDS, ScannedMessage, ScannedRow, Visitor};
 use crate::time::Recurrence;
 
 pub(super) struct Checker {
@@ -26,6 +27,8 @@ struct Place<'a> {
     role: StoredRole,
     key: &'a str,
     message_id: Option<u64>,
+    /// The collection and the encoded ID of a row.
+    row: Option<(&'a str, &'a [u8])>,
 }
 
 impl Visitor for Checker {
@@ -33,12 +36,23 @@ impl Visitor for Checker {
         self.has_rows = true;
         // A remembered entity without a state stores only its key.
         if !format.is_empty() {
-            self.check(Place { role: StoredRole::State, key, message_id: None }, format, bytes);
+            self.check(
+                Place { role: StoredRole::State, key, message_id: None, row: None },
+                format,
+                bytes,
+            );
         }
     }
 
+    fn row(&mut self, row: &ScannedRow<'_>) {
+        let id = Some((row.collection, row.id));
+        let place = Place { role: StoredRole::Row, key: row.key, message_id: None, row: id };
+        self.record(place, row.format, self.types.check_row(&self.registry, row));
+    }
+
     fn message(&mut self, row: &ScannedMessage<'_>) {
-        let place = Place { role: StoredRole::Message, key: row.key, message_id: Some(row.id) };
+        let place =
+            Place { role: StoredRole::Message, key: row.key, message_id: Some(row.id), row: None };
         let is_own = row.kind == self.report.kind;
         if is_own {
             self.has_rows = true;
@@ -110,7 +124,11 @@ impl Checker {
     }
 
     fn check(&mut self, place: Place<'_>, format: &str, bytes: &[u8]) {
-        match self.types.check(&self.registry, place.role, format, bytes) {
+        self.record(place, format, self.types.check(&self.registry, place.role, format, bytes));
+    }
+
+    fn record(&mut self, place: Place<'_>, format: &str, result: Option<Result<Remarks, Problem>>) {
+        match result {
             Some(Ok(Remarks { undescribed, dropped })) => {
                 let count = self.count(place.role, format);
                 count.decoded += 1;
@@ -126,13 +144,14 @@ impl Checker {
 
     fn fail(&mut self, place: Place<'_>, format: &str, problem: impl Into<Problem>) {
         let Problem { fault, cause } = problem.into();
-        let Place { role, key, message_id } = place;
+        let Place { role, key, message_id, row } = place;
         let count = self.count(role, format);
         count.failed += 1;
         if count.failed <= MAX_FAILURES_PER_TYPE {
             let wire_name = count.wire_name.clone();
             let key = key.to_owned();
-            let failure = VerifyFailure { key, message_id, role, wire_name, fault, cause };
+            let row = row.map(|(collection, id)| (collection.to_owned(), id_text(id)));
+            let failure = VerifyFailure { key, message_id, row, role, wire_name, fault, cause };
             self.report.failures.push(failure);
         }
     }

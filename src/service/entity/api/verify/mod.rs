@@ -10,10 +10,12 @@ use std::pin::Pin;
 use self::checker::Checker;
 pub use self::report::{StoredRole, TypeCount, VerifyFailure, VerifyFault, VerifyReport};
 pub use self::types::Verdict;
-use self::types::{Types, decode};
+use self::types::{CollectionType, Types, check_untyped, decode};
+use super::collections::Collection;
 use super::tasks::Task;
 use super::typed::PersistentEntity;
 use crate::codec::{CodecRegistry, RegistryError, RemoteMessage};
+use crate::service::entity::pdu::rows::RowId;
 use crate::service::entity::runtime::indexes::Index;
 use crate::store::{Store, StoreError};
 
@@ -161,6 +163,38 @@ impl VerifyBuilder {
             self.invalid_index.get_or_insert(error);
         }
         self.types.indexes.push(Index::new(name, values));
+        self
+    }
+
+    /// Adds a collection, as
+    /// [`EntitiesBuilder::collection`](crate::entity::EntitiesBuilder::collection) does. The rows
+    /// of other collections are [unchecked](TypeCount::unchecked).
+    pub fn collection<I: RowId, V: RemoteMessage>(mut self, collection: Collection<I, V>) -> Self {
+        self.types.collections.push(CollectionType {
+            name: collection.name().to_owned(),
+            id_type: I::TYPE,
+            check: Box::new(|registry, format, bytes| {
+                let decoded = decode::<V>(registry, StoredRole::Row, format, bytes);
+                Some(decoded.map(|(_, remarks)| remarks))
+            }),
+        });
+        self
+    }
+
+    /// Like [`collection`](Self::collection), for values without a Rust type. `check` receives the
+    /// wire name and the bytes of each value, and may block.
+    pub fn collection_encoded<I: RowId>(
+        mut self,
+        name: &str,
+        check: impl Fn(&str, &[u8]) -> Verdict + Send + Sync + 'static,
+    ) -> Self {
+        self.types.collections.push(CollectionType {
+            name: name.to_owned(),
+            id_type: I::TYPE,
+            check: Box::new(move |registry, format, bytes| {
+                check_untyped(registry, StoredRole::Row, format, bytes, &check)
+            }),
+        });
         self
     }
 

@@ -45,7 +45,8 @@ pub struct TypeCount {
     pub decoded: u64,
     /// The values that this build cannot decode or index.
     pub failed: u64,
-    /// The replies skipped for lack of an [`outcome`](super::VerifyBuilder::outcome) type.
+    /// The replies skipped for lack of an [`outcome`](super::VerifyBuilder::outcome) type, or the
+    /// rows skipped for lack of their [`collection`](super::VerifyBuilder::collection).
     pub unchecked: u64,
     /// The decoded values that were stored without a layout, and that no `earlier` describes.
     pub without_layout: u64,
@@ -63,8 +64,10 @@ pub struct TypeCount {
 pub struct VerifyFailure {
     /// The key of the entity that would fail.
     pub key: String,
-    /// The ID of the stored message that holds the value, or `None` for a state.
+    /// The ID of the stored message that holds the value, or `None` for a state or a row.
     pub message_id: Option<u64>,
+    /// The collection and the ID of the row that holds the value.
+    pub row: Option<(String, String)>,
     /// What the value is used for.
     pub role: StoredRole,
     /// The stored type, as `codec:manifest`.
@@ -87,6 +90,8 @@ pub enum StoredRole {
     Continuation,
     /// The reply to a request, or the output of a task.
     Outcome,
+    /// A row of a collection.
+    Row,
 }
 
 /// The reason why a stored value cannot be decoded or indexed.
@@ -163,7 +168,8 @@ impl fmt::Display for TypeCount {
             write!(f, ", {} failed", self.failed)?;
         }
         if self.unchecked > 0 {
-            write!(f, ", {} unchecked (name the type with `outcome`)", self.unchecked)?;
+            let method = if self.role == StoredRole::Row { "collection" } else { "outcome" };
+            write!(f, ", {} unchecked (name the type with `{method}`)", self.unchecked)?;
         }
         if self.without_layout > 0 {
             let count = self.without_layout;
@@ -187,6 +193,9 @@ impl fmt::Display for VerifyFailure {
         if let Some(id) = self.message_id {
             write!(f, " (ID {id})")?;
         }
+        if let Some((collection, id)) = &self.row {
+            write!(f, " (`{}`, ID `{}`)", OneLine(collection), OneLine(id))?;
+        }
         write!(f, ": {}", self.fault)?;
         self.cause.iter().try_for_each(|cause| write!(f, ": {}", OneLine(cause)))
     }
@@ -199,6 +208,7 @@ impl fmt::Display for StoredRole {
             Self::Message => "message",
             Self::Continuation => "continuation",
             Self::Outcome => "outcome",
+            Self::Row => "row",
         })
     }
 }

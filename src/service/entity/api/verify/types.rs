@@ -7,7 +7,9 @@ use std::slice;
 use super::report::{StoredRole, VerifyFault};
 use crate::codec::{CodecRegistry, DecodeError, RemoteMessage};
 use crate::format::{self, LocalTypes, Usage};
+use crate::service::entity::pdu::rows::IdType;
 use crate::service::entity::runtime::indexes::{Index, check_values};
+use crate::store::transfer::scan::ScannedRow;
 
 /// The result of checking one value for [`Store::verify_with`](crate::Store::verify_with).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,9 +33,21 @@ pub(super) struct Types {
     pub(super) indexes: Vec<Index>,
     pub(super) messages: Vec<Decode>,
     pub(super) outcomes: Vec<Decode>,
-    /// Replaces the other fields, for a kind without Rust types.
+    pub(super) collections: Vec<CollectionType>,
+    /// Replaces the other fields except `collections`, for a kind without Rust types.
     pub(super) untyped: Option<Box<CheckUntyped>>,
 }
+
+/// The types of a collection.
+pub(super) struct CollectionType {
+    pub(super) name: String,
+    pub(super) id_type: IdType,
+    pub(super) check: Box<CheckRow>,
+}
+
+/// Checks a value, given its format and its bytes.
+type CheckRow =
+    dyn Fn(&CodecRegistry, &str, &[u8]) -> Option<Result<Remarks, Problem>> + Send + Sync;
 
 /// The reason why a value has failed.
 pub(super) struct Problem {
@@ -62,6 +76,7 @@ impl Types {
             indexes: Vec::new(),
             messages: Vec::new(),
             outcomes: Vec::new(),
+            collections: Vec::new(),
             untyped: None,
         }
     }
@@ -75,20 +90,16 @@ impl Types {
         bytes: &[u8],
     ) -> Option<Result<Remarks, Problem>> {
         if let Some(check) = &self.untyped {
-            let usage = if role == StoredRole::State { Usage::State } else { Usage::Stored };
-            return match format::to_local(usage, registry, format, bytes) {
-                Ok(bytes) => {
-                    let result = check(role, format::wire_name(format), &bytes).into_result()?;
-                    Some(result.map(|()| Remarks::default()))
-                }
-                Err(error) => Some(Err(error.into())),
-            };
+            return check_untyped(registry, role, format, bytes, |name, bytes| {
+                check(role, name, bytes)
+            });
         }
         let decoders = match role {
             StoredRole::State => slice::from_ref(&self.state),
             StoredRole::Message | StoredRole::Continuation => &self.messages,
             StoredRole::Outcome if self.outcomes.is_empty() => return None,
             StoredRole::Outcome => &self.outcomes,
+            StoredRole::Row => return None,
         };
         let mut most_specific = Problem::from(VerifyFault::UnknownType);
         for decode in decoders {
@@ -102,6 +113,20 @@ impl Types {
             }
         }
         Some(Err(most_specific))
+    }
+
+    /// Checks a row. Returns `None` if its collection was not named.
+    pub(super) fn check_row(
+        &self,
+        registry: &CodecRegistry,
+        row: &ScannedRow<'_>,
+    ) -> Option<Result<Remarks, Problem>> {
+        let collection = self.collections.iter().find(|known| known.name == row.collection)?;
+        if !collection.id_type.is_type_of(row.id) {
+            let cause = format!("the IDs of the collection are now {}", collection.id_type);
+            return Some(Err(Problem::new(VerifyFault::UnknownType, &cause)));
+        }
+        (collection.check)(registry, row.format, row.bytes)
     }
 
     fn evaluate(&self, state: &dyn Any) -> Result<(), Problem> {
@@ -146,6 +171,28 @@ impl From<DecodeError> for Problem {
     }
 }
 
+/// Passes the wire name and the bytes of a value to a check without Rust types.
+pub(super) fn check_untyped(
+    registry: &CodecRegistry,
+    role: StoredRole,
+    format: &str,
+    bytes: &[u8],
+    check: impl FnOnce(&str, &[u8]) -> Verdict,
+) -> Option<Result<Remarks, Problem>> {
+    let usage = if is_written_back(role) { Usage::State } else { Usage::Stored };
+    match format::to_local(usage, registry, format, bytes) {
+        Ok(bytes) => {
+            let result = check(format::wire_name(format), &bytes).into_result()?;
+            Some(result.map(|()| Remarks::default()))
+        }
+        Err(error) => Some(Err(error.into())),
+    }
+}
+
+fn is_written_back(role: StoredRole) -> bool {
+    matches!(role, StoredRole::State | StoredRole::Row)
+}
+
 /// Decodes an `M`. The fault of a codec names positions and types, but never the content.
 pub(super) fn decode<M: RemoteMessage>(
     registry: &CodecRegistry,
@@ -159,7 +206,7 @@ pub(super) fn decode<M: RemoteMessage>(
     if is_other_type && matches!(role, StoredRole::Message | StoredRole::Continuation) {
         return Err(VerifyFault::UnknownType.into());
     }
-    let decoded = if role == StoredRole::State {
+    let decoded = if is_written_back(role) {
         format::decode_state::<M>(registry, format, bytes).map(|state| (state.value, state.dropped))
     } else {
         format::decode::<M>(registry, format, bytes).map(|value| (value, BTreeSet::new()))

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 pub(crate) use self::writes::{Cancelled, Writes, token_of};
+use super::collections::DeclaredCollection;
 pub(crate) use super::persist_error::PersistError;
 use super::store_clock::StoreClock;
 use crate::deterministic::HashMap;
@@ -17,10 +18,11 @@ use crate::node::core::Core;
 use crate::node::{Encoded, EntityId};
 pub(crate) use crate::service::journal::Version;
 use crate::service::journal::{Emitter, JournalError, Store, StoreError};
+pub(crate) use crate::store::collections::Revision;
 pub(crate) use crate::store::indexes::{Entries, IndexValues};
 use crate::store::pending::{BucketQuery, DueBucket, DueKeys, DueRows, DueScan};
 use crate::store::receipts::{ReceiptQuery, StoredReplies};
-use crate::store::{Outcome, WriteError, WriteOp};
+use crate::store::{EncodedState, Outcome, WriteError, WriteOp};
 
 /// The store of a kind on this node.
 pub(crate) struct EntityStore {
@@ -30,6 +32,7 @@ pub(crate) struct EntityStore {
     claims: Mutex<HashMap<u16, u64>>,
     /// The journals to which the entities emit events.
     journals: Vec<Emitter>,
+    collections: Arc<[DeclaredCollection]>,
 }
 
 /// The content of a commit.
@@ -49,11 +52,21 @@ pub(crate) struct Stored {
     pub(crate) state: Option<Encoded>,
     /// The base for the entity's next write.
     pub(crate) version: Version,
+    /// The revision of the entity's rows. It is read only if the kind has collections.
+    pub(crate) revision: Revision,
 }
 
 impl EntityStore {
     pub(crate) fn new(kind: Arc<str>, store: Store, journals: Vec<Emitter>) -> Self {
-        Self { kind, store, claims: Mutex::default(), journals }
+        Self { kind, store, claims: Mutex::default(), journals, collections: Arc::default() }
+    }
+
+    pub(crate) fn with_collections(self, collections: Vec<DeclaredCollection>) -> Self {
+        Self { collections: collections.into(), ..self }
+    }
+
+    pub(crate) fn collections(&self) -> &Arc<[DeclaredCollection]> {
+        &self.collections
     }
 
     pub(crate) fn id(&self) -> u128 {
@@ -74,6 +87,9 @@ impl EntityStore {
         &self,
         (shard, entity): (u16, &EntityId),
     ) -> Result<Stored, PersistError> {
+        if !self.collections.is_empty() {
+            return Box::pin(self.read_with_revision(shard, entity)).await;
+        }
         if !self.has_claimed(shard, entity.number) {
             // The read runs concurrently with the claim, and may miss a last write by an earlier
             // owner. The versions then differ, and the state is read again.
@@ -98,9 +114,19 @@ impl EntityStore {
 
     async fn read_state(&self, entity: &EntityId) -> Result<Stored, PersistError> {
         let state = self.store.entity(&self.kind, &entity.key).await;
-        let state = state.map_err(PersistError::from_store)?;
-        let state = state.map(|(wire_name, payload)| Encoded { wire_name, payload });
-        Ok(Stored { version: version_of(state.as_ref()), state })
+        Ok(Stored::new(state.map_err(PersistError::from_store)?, Revision::NONE))
+    }
+
+    /// Claims the epoch first, because the version would not reveal a last change of only rows.
+    async fn read_with_revision(
+        &self,
+        shard: u16,
+        entity: &EntityId,
+    ) -> Result<Stored, PersistError> {
+        self.claim(shard, entity.number).await?;
+        let stored = self.store.entity_with_revision(&self.kind, &entity.key).await;
+        let (state, revision) = stored.map_err(PersistError::from_store)?;
+        Ok(Stored::new(state, revision))
     }
 
     /// Reads the database's time, unless `clock` already follows it.
@@ -280,6 +306,13 @@ impl EntityStore {
             self.claims.lock().insert(shard, epoch);
         }
         Ok(())
+    }
+}
+
+impl Stored {
+    pub(crate) fn new(state: Option<EncodedState>, revision: Revision) -> Self {
+        let state = state.map(|(wire_name, payload)| Encoded { wire_name, payload });
+        Self { version: version_of(state.as_ref()), state, revision }
     }
 }
 

@@ -1,5 +1,6 @@
 //! The durable effects of one or more turns, as operations of the store.
 
+use std::any::Any;
 use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
@@ -50,9 +51,19 @@ impl Writes {
         writes.map(|writes| *writes).unwrap_or_default()
     }
 
+    /// Returns the operations among the staged effects of a handler.
+    pub(crate) fn ops_in(staged: Option<&(dyn Any + Send + Sync)>) -> &[WriteOp] {
+        staged.and_then(|writes| writes.downcast_ref()).map_or(&[], Self::ops)
+    }
+
     pub(crate) fn push(&mut self, op: WriteOp) {
         self.bytes += op.size();
         self.ops.push(op);
+    }
+
+    /// Adds a check that must precede the other operations.
+    pub(crate) fn prepend(&mut self, op: WriteOp) {
+        self.ops.insert(0, op);
     }
 
     pub(crate) fn append(&mut self, later: Self) {
@@ -144,6 +155,10 @@ impl Writes {
 
     pub(crate) fn ops(&self) -> &[WriteOp] {
         &self.ops
+    }
+
+    pub(crate) fn into_ops(self) -> Vec<WriteOp> {
+        self.ops
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -1,0 +1,95 @@
+//! The collections of an entity whose handler runs in another language.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::RowPage;
+use super::rows::{declared, set_op};
+use crate::format::Usage;
+use crate::node::core::Core;
+use crate::node::{Context, EffectError, Encoded};
+use crate::service::entity::api::effects::push_effect;
+use crate::service::entity::pdu::rows::sealed::Encode;
+use crate::service::entity::pdu::rows::{RowId, Span};
+use crate::service::entity::pdu::to_untyped;
+use crate::service::entity::storage::collections::RowView;
+use crate::service::entity::storage::persistence::Writes;
+use crate::store::EncodedState;
+
+/// Like [`Rows`](crate::entity::Rows), for the
+/// [encoded collections](crate::entity::EntitiesBuilder::collection_encoded) of one turn. Created
+/// by [`Context::rows_encoded`].
+///
+/// The value does not borrow the context, so code outside the entity's task can use it. It collects
+/// the changes until [`stage`](Self::stage) is called.
+pub struct EncodedRows {
+    core: Arc<Core>,
+    view: Arc<RowView>,
+    turn: u64,
+    changes: Mutex<Writes>,
+}
+
+impl Context {
+    /// Returns the access to this entity's encoded collections, or `None` if the kind has no
+    /// collections.
+    pub fn rows_encoded(&mut self) -> Option<EncodedRows> {
+        let view = self.row_view("").ok()?;
+        let core = Arc::clone(self.core());
+        Some(EncodedRows { core, turn: view.current_turn(), view, changes: Mutex::default() })
+    }
+}
+
+impl EncodedRows {
+    /// Adds or replaces a row, or removes it if `value` is `None`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`Rows::put`](crate::entity::Rows::put), but does not check that the
+    /// value can be decoded.
+    pub fn set<I: RowId>(
+        &self,
+        collection: &str,
+        id: I::Arg<'_>,
+        value: Option<Encoded>,
+    ) -> Result<(), EffectError> {
+        let collection = declared::<I, Encoded>(&self.view, collection)?;
+        let value = value.map(|Encoded { wire_name, payload }| (wire_name, payload));
+        push_effect(&mut self.changes.lock(), set_op(&self.view, collection, id.encode(), value)?)
+    }
+
+    /// Returns a page of rows.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`Rows::list`](crate::entity::Rows::list).
+    pub async fn list<I: RowId>(
+        &self,
+        collection: &str,
+        span: Span<I>,
+    ) -> Result<RowPage<I, Encoded>, EffectError> {
+        let declared = declared::<I, Encoded>(&self.view, collection)?;
+        let read =
+            self.view.read(self.turn, declared, span.into_range(), self.changes.lock().ops());
+        let page = read.await?;
+        let decode = |_: &[u8], (format, bytes): EncodedState| {
+            to_untyped(Usage::State, &self.core, &format, &bytes)
+        };
+        RowPage::decode(page.rows, page.has_more, decode)
+            .ok_or_else(|| EffectError::RowIdType { name: collection.to_owned() })
+    }
+
+    /// Adds the changes to the effects of the turn. If the entity has no stored state yet, the
+    /// turn must also supply the [index values](Context::set_index_values) of its state.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`EffectError`] if the effects of the turn exceed a limit. Some of the changes may
+    /// be staged, so the turn should fail.
+    pub fn stage(&self, cx: &mut Context) -> Result<(), EffectError> {
+        let changes = std::mem::take(&mut *self.changes.lock());
+        changes.into_ops().into_iter().try_for_each(|op| cx.stage(op))
+    }
+}
+
+debug_by!(EncodedRows, |rows| turn: rows.turn);

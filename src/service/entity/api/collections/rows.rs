@@ -1,0 +1,180 @@
+//! The access of a handler to a collection.
+
+use std::any::TypeId;
+use std::sync::Arc;
+
+use super::{Collection, RowPage};
+use crate::codec::{DecodeError, RemoteMessage};
+use crate::format::{self, State};
+use crate::node::actor::effect_error::{check_size, encode_payload};
+use crate::node::core::Core;
+use crate::node::diagnostics::check_round_trip;
+use crate::node::{Context, EffectError};
+use crate::service::entity::pdu::rows::sealed::Encode;
+use crate::service::entity::pdu::rows::{MAX_ID_BYTES, RowId, RowRange, Span};
+use crate::service::entity::runtime::factory::report_dropped;
+use crate::service::entity::storage::collections::{DeclaredCollection, RowView, UnknownFields};
+use crate::service::entity::storage::persistence::Writes;
+use crate::store::collections::RowChange;
+use crate::store::{EncodedState, WriteOp};
+
+/// A [`Collection`] of the entity that handles the current message. Created by [`Context::rows`].
+///
+/// Changes are staged, and committed together with the state. Reads include the changes of this and
+/// all earlier turns, without waiting for their commits.
+///
+/// # Failure behavior
+///
+/// If the store fails during a read, the turn ends like a failed commit, whatever the handler does
+/// with the error: nothing is stored, an ask fails, and a stored message is delivered again without
+/// using an attempt. The same holds for a read that is dropped after waiting for a second.
+pub struct Rows<'a, I, V> {
+    cx: &'a mut Context,
+    collection: Collection<I, V>,
+}
+
+impl Context {
+    /// Returns one of this entity's collections, which the kind must have
+    /// [declared](crate::entity::EntitiesBuilder::collection).
+    pub fn rows<I: RowId, V: RemoteMessage>(
+        &mut self,
+        collection: Collection<I, V>,
+    ) -> Rows<'_, I, V> {
+        Rows { cx: self, collection }
+    }
+
+    /// Returns the view of this entity's rows. `name` is for the error.
+    pub(super) fn row_view(&mut self, name: &str) -> Result<Arc<RowView>, EffectError> {
+        self.entity_store()?;
+        let view = self.staged().rows.clone().and_then(|view| view.downcast().ok());
+        view.ok_or_else(|| EffectError::UnknownCollection { name: name.to_owned() })
+    }
+}
+
+impl<I: RowId, V: RemoteMessage> Rows<'_, I, V> {
+    /// Adds or replaces a row. The first row of an entity also stores its state.
+    ///
+    /// If the turn has read the row, the fields that only another build knows are kept as they are
+    /// for a state.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`EffectError`] if the kind has not declared the collection, if the value cannot be
+    /// encoded and decoded again, or if the ID, the value or the turn exceeds a limit. Nothing is
+    /// staged.
+    pub fn put(&mut self, id: I::Arg<'_>, value: &V) -> Result<(), EffectError> {
+        let view = self.cx.row_view(self.collection.name)?;
+        let collection = declared::<I, V>(&view, self.collection.name)?;
+        let id = id.encode();
+        let value = encode(self.cx.core(), value, view.unknown_fields(&collection.name, &id)?)?;
+        self.cx.stage(set_op(&view, collection, id, Some(value))?)
+    }
+
+    /// Removes a row. Has no effect if there is no such row.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`EffectError`] if the kind has not declared the collection, or if the ID or the
+    /// turn exceeds a limit. Nothing is staged.
+    pub fn remove(&mut self, id: I::Arg<'_>) -> Result<(), EffectError> {
+        let view = self.cx.row_view(self.collection.name)?;
+        let collection = declared::<I, V>(&view, self.collection.name)?;
+        self.cx.stage(set_op(&view, collection, id.encode(), None)?)?;
+        view.forget_fields(&collection.name, &id.encode());
+        Ok(())
+    }
+
+    /// Returns the value of a row, or `None` if there is no such row.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`EffectError::RowDecode`] if the value cannot be decoded, and otherwise the errors
+    /// of [`list`](Self::list).
+    pub async fn get(&mut self, id: I::Arg<'_>) -> Result<Option<V>, EffectError> {
+        let row = self.read(RowRange::single(id.encode())).await?.entries.pop();
+        row.map(|row| row.value).transpose().map_err(EffectError::RowDecode)
+    }
+
+    /// Returns a page of rows.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`EffectError::RowRead`] if the store fails, which [ends the
+    /// turn](Self#failure-behavior). Returns another `EffectError` if the kind has not declared the
+    /// collection, or if the stored IDs are of another type.
+    pub async fn list(&mut self, span: Span<I>) -> Result<RowPage<I, V>, EffectError> {
+        self.read(span.into_range()).await
+    }
+
+    async fn read(&mut self, range: RowRange) -> Result<RowPage<I, V>, EffectError> {
+        let name = self.collection.name;
+        let view = self.cx.row_view(name)?;
+        let collection = declared::<I, V>(&view, name)?;
+        let own = Writes::ops_in(self.cx.staged().writes.as_deref());
+        // Boxed, because the size of a handler's future is paid for with each message.
+        let page = Box::pin(view.read(view.current_turn(), collection, range, own)).await?;
+        let decode = |id: &[u8], (format, bytes): EncodedState| -> Result<V, DecodeError> {
+            let State { value, kept, dropped } =
+                format::decode_state(&self.cx.core().registry, &format, &bytes)?;
+            if kept.is_some() || !dropped.is_empty() {
+                view.remember(&collection.name, id, UnknownFields { kept, dropped });
+            }
+            Ok(value)
+        };
+        RowPage::decode(page.rows, page.has_more, decode)
+            .ok_or_else(|| EffectError::RowIdType { name: name.to_owned() })
+    }
+}
+
+impl<I, V> std::fmt::Debug for Rows<'_, I, V> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Rows").field(&self.collection.name).finish()
+    }
+}
+
+/// Returns the collection with this name, if it has these types.
+pub(super) fn declared<'a, I: RowId, V: 'static>(
+    view: &'a RowView,
+    name: &str,
+) -> Result<&'a DeclaredCollection, EffectError> {
+    let has_types = |collection: &&DeclaredCollection| {
+        collection.id_type == I::TYPE && collection.value_type == TypeId::of::<V>()
+    };
+    let collection = view.collection(name).filter(has_types);
+    collection.ok_or_else(|| EffectError::UnknownCollection { name: name.to_owned() })
+}
+
+/// Checks the limits of a row, and returns its change.
+pub(super) fn set_op(
+    view: &RowView,
+    collection: &DeclaredCollection,
+    id: Vec<u8>,
+    value: Option<EncodedState>,
+) -> Result<WriteOp, EffectError> {
+    // The first byte is the type of the ID.
+    let length = id.len().saturating_sub(1);
+    if length > MAX_ID_BYTES {
+        return Err(EffectError::RowId { length });
+    }
+    if let Some((_, bytes)) = &value {
+        check_size(bytes)?;
+    }
+    Ok(view.op(RowChange::Set { collection: Arc::clone(&collection.name), id, value }))
+}
+
+fn encode<V: RemoteMessage>(
+    core: &Core,
+    value: &V,
+    unknown: Option<UnknownFields>,
+) -> Result<EncodedState, EffectError> {
+    let (codec, bytes) = encode_payload(core, value)?;
+    check_round_trip::<V>(codec, V::MANIFEST, &bytes).map_err(EffectError::Undecodable)?;
+    let kept = unknown.as_ref().and_then(|unknown| unknown.kept.as_ref());
+    let (format, bytes) = format::encode_state::<V>((codec, bytes), kept);
+    if let Some(unknown) = unknown.filter(|unknown| !unknown.dropped.is_empty()) {
+        let message = "a row had fields that this build does not know, and `put` deletes them; \
+            declare `evolve` to refuse such rows, and `ignore` for the fields that were removed";
+        report_dropped(core, &format, &unknown.dropped, message);
+    }
+    Ok((format, bytes))
+}

@@ -1,0 +1,74 @@
+//! The collections of a kind: their declarations, and the deletion of forgotten rows.
+
+mod overlay;
+mod view;
+
+use std::any::TypeId;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(crate) use self::view::{RowView, UnknownFields};
+use super::store_clock::StoreClock;
+use crate::node::core::Core;
+use crate::service::entity::pdu::Payload;
+use crate::service::entity::pdu::rows::{IdType, RowRange};
+use crate::store::collections::RowQuery;
+use crate::store::{EncodedState, Store};
+
+/// A collection that a kind has declared.
+pub(crate) struct DeclaredCollection {
+    pub(crate) name: Arc<str>,
+    pub(crate) id_type: IdType,
+    /// The type of the values, which is `Encoded` for a kind without Rust types.
+    pub(crate) value_type: TypeId,
+    /// Converts a stored value into the first version and encoding that a reader accepts.
+    pub(crate) transcode: fn(&Core, &Payload, &[String]) -> Option<Payload>,
+    /// The wire name of the type's current version in JSON, or `json:` without a Rust type.
+    #[cfg(feature = "admin")]
+    pub(crate) json_name: String,
+}
+
+/// Rows with their encoded IDs, in the order of their range.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct EncodedPage {
+    pub(crate) rows: Vec<(Vec<u8>, EncodedState)>,
+    pub(crate) has_more: bool,
+}
+
+impl DeclaredCollection {
+    pub(crate) fn query(&self, kind: &Arc<str>, key: &Arc<str>, range: RowRange) -> RowQuery {
+        let RowRange { start, end, is_reversed, limit } = range;
+        let collection = Arc::clone(&self.name);
+        RowQuery {
+            kind: Arc::clone(kind),
+            key: Arc::clone(key),
+            collection,
+            start,
+            end,
+            is_reversed,
+            limit,
+        }
+    }
+}
+
+/// Deletes the rows of the forgotten entities of all kinds in a store. Never returns.
+///
+/// A kind without collections also sweeps, rarely, because an earlier build may have had some.
+pub(crate) async fn sweep(store: &Store, clock: &StoreClock, collections: &[DeclaredCollection]) {
+    let interval = if collections.is_empty() { RARE_SWEEP_INTERVAL } else { SWEEP_INTERVAL };
+    let ticker = clock.ticker();
+    loop {
+        ticker.sleep(interval).await;
+        let sweep = store.sweep_unless_recent(|| clock.instant(), interval / 2);
+        // The store reports its own problems.
+        if let Err(error) = Box::pin(sweep).await {
+            tracing::debug!(%error, "failed to delete the rows of forgotten entities");
+        }
+    }
+}
+
+/// The maximum length of the name of a collection, in bytes.
+pub(crate) const MAX_NAME_BYTES: usize = 128;
+
+const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+const RARE_SWEEP_INTERVAL: Duration = Duration::from_secs(3_600);
