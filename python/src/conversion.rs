@@ -1,4 +1,4 @@
-//! Conversions of stored states, which a Python thread performs for the entity service.
+//! Conversions of stored states and rows, which a Python thread performs for the entity service.
 
 use parking_lot::Mutex;
 use pyo3::prelude::*;
@@ -18,7 +18,8 @@ pub(crate) struct Conversions(ProcessLocal<Mutex<mpsc::Receiver<Job>>>);
 
 struct Job {
     states: Vec<Encoded>,
-    wire_name: String,
+    collection: Option<String>,
+    accepted: Vec<String>,
     done: oneshot::Sender<Vec<Converted>>,
 }
 
@@ -29,13 +30,17 @@ enum Converted {
     Error(String),
 }
 
-/// States that wait for their conversion.
+/// States or rows that wait for their conversion.
 #[pyclass(frozen)]
 pub(crate) struct Conversion {
     #[pyo3(get)]
     states: Vec<(String, Vec<u8>)>,
+    /// The collection, if the values are rows.
     #[pyo3(get)]
-    wire_name: String,
+    collection: Option<String>,
+    /// The wire names that may be produced. For states, there is exactly one.
+    #[pyo3(get)]
+    accepted: Vec<String>,
     done: ProcessLocal<Mutex<Option<oneshot::Sender<Vec<Converted>>>>>,
 }
 
@@ -49,11 +54,12 @@ impl Converter {
     pub(crate) async fn convert(
         &self,
         states: Vec<Encoded>,
-        wire_name: &str,
+        collection: Option<String>,
+        accepted: Vec<String>,
     ) -> Vec<Result<EncodedState, String>> {
         let (done, results) = oneshot::channel();
         if states.is_empty()
-            || self.0.send(Job { states, wire_name: wire_name.to_owned(), done }).await.is_err()
+            || self.0.send(Job { states, collection, accepted, done }).await.is_err()
         {
             return Vec::new();
         }
@@ -74,9 +80,10 @@ impl Conversions {
         let jobs = self.0.get()?;
         let job = py.detach(|| jobs.lock().blocking_recv());
         park_if_exiting(py);
-        Ok(job.map(|Job { states, wire_name, done }| Conversion {
+        Ok(job.map(|Job { states, collection, accepted, done }| Conversion {
             states: states.into_iter().map(|state| (state.wire_name, state.payload)).collect(),
-            wire_name,
+            collection,
+            accepted,
             done: ProcessLocal::new(Mutex::new(Some(done))),
         }))
     }

@@ -11,6 +11,7 @@ use crate::effect::Message;
 use crate::failure::{Failure, snake_case_name};
 use crate::port::{Port, Success, run};
 use crate::reads::States;
+use crate::rows::SpanOptions;
 use crate::runtime::{ProcessLocal, runtime};
 use crate::sending::receiver_methods;
 
@@ -71,6 +72,17 @@ receiver_methods! {
         run(py, port, async move {
             Ok(entity.read_encoded(accepted, wait).await?.map_or(Success::Nothing, Success::Reply))
         })
+    }
+
+    fn read_rows(
+        &self,
+        py: Python<'_>,
+        port: Option<&Port>,
+        span: SpanOptions,
+        accepted: Vec<String>,
+        wait: Duration,
+    ) -> PyResult<Py<PyAny>> {
+        run(py, port, span.read(self.0.get()?.clone(), accepted, wait))
     }
 
     fn observe(

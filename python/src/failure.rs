@@ -31,6 +31,10 @@ impl Failure {
     }
 
     /// Creates the Python exception.
+    pub(crate) fn with_reason(self, reason: &str) -> Self {
+        Self { reason: reason.to_owned(), ..self }
+    }
+
     pub(crate) fn into_error(self, py: Python<'_>) -> PyErr {
         let Self { class, text, reason, may_have_run, formats } = self;
         let import_factory = || py.import("tellwire._errors")?.getattr("make");
@@ -152,10 +156,11 @@ impl From<ReadError> for Failure {
             ReadError::CursorMismatch => ("ReadError", "cursor_mismatch"),
             ReadError::TooMany => ("ReadError", "too_many"),
             ReadError::Store(_) => ("ReadError", "store"),
-            ReadError::Decode(_) => ("ReadError", "decode"),
+            ReadError::Decode(_) | ReadError::RowIdType(_) => ("ReadError", "decode"),
+            ReadError::UnknownCollection(_) => ("ReadError", "unknown_collection"),
             _ => ("ReadError", "unsupported"),
         };
-        Self { reason: reason.to_owned(), ..Self::new(class, error) }
+        Self::new(class, error).with_reason(reason)
     }
 }
 

@@ -13,6 +13,7 @@ use crate::actor::Sender;
 use crate::conversion::{Conversions, Converter};
 use crate::failure::{Failure, snake_case_name};
 use crate::port::{Port, Success, run};
+use crate::rows::Declaration;
 use crate::runtime::{ProcessLocal, runtime};
 use crate::store::Store;
 use crate::turn::run_turn;
@@ -25,6 +26,7 @@ pub(crate) struct KindOptions {
     /// The wire names of the state. A task has none.
     state_names: Vec<String>,
     index_names: Vec<String>,
+    collections: Vec<Declaration>,
     store: Option<Py<Store>>,
     readable: bool,
     role: Option<String>,
@@ -101,6 +103,13 @@ fn start(
     }
     set!(role, idle_after, turn_timeout, max_attempts, max_in_flight, keep_replies);
     set!(max_state_bytes);
+    for Declaration(name, has_text_ids) in options.collections {
+        builder = if has_text_ids {
+            builder.collection_encoded::<String>(&name)
+        } else {
+            builder.collection_encoded::<u64>(&name)
+        };
+    }
     if let Some(store) = options.store {
         builder = builder.persist_in(store.get().get()?);
     }
@@ -134,7 +143,18 @@ impl EncodedEntity for Bridge {
         states: Vec<Encoded>,
         wire_name: &str,
     ) -> Vec<Result<EncodedState, String>> {
-        self.converter.convert(states, wire_name).await
+        self.converter.convert(states, None, vec![wire_name.to_owned()]).await
+    }
+
+    async fn convert_rows(
+        &self,
+        collection: &str,
+        rows: Vec<Encoded>,
+        accepted: &[String],
+    ) -> Vec<Option<Encoded>> {
+        let converted =
+            self.converter.convert(rows, Some(collection.to_owned()), accepted.to_vec());
+        converted.await.into_iter().map(|row| Some(row.ok()?.encoded)).collect()
     }
 }
 

@@ -26,6 +26,7 @@ mod plain;
 mod port;
 mod reads;
 mod refs;
+mod rows;
 mod runtime;
 mod sending;
 mod store;

@@ -13,6 +13,7 @@ use tellwire::node::Encoded;
 
 use crate::failure::{Failure, snake_case_name};
 use crate::port::{Port, Success, receive, run};
+use crate::rows::Declaration;
 use crate::runtime::{ProcessLocal, runtime};
 
 /// A store for the states and reminders of entities.
@@ -77,7 +78,8 @@ struct Checked(String, Option<String>, Vec<(String, Option<Vec<String>>)>);
 
 /// What the thread that scans the store passes to the Python thread that has called `verify`.
 enum Scanned {
-    Value(StoredRole, Encoded, SyncSender<Verdict>),
+    /// A value with its role, and with its collection if it is a row.
+    Value(StoredRole, Option<String>, Encoded, SyncSender<Verdict>),
     End(Result<VerifyReport, VerifyError>),
 }
 
@@ -104,25 +106,34 @@ impl Store {
 
 #[pymethods]
 impl Store {
-    /// Calls `check` on this thread with the role and the content of each stored value of a kind.
-    /// The function returns the fields of [`Checked`].
+    /// Calls `check` on this thread with the role, the collection and the content of each stored
+    /// value of a kind. The function returns the fields of [`Checked`].
     fn verify(
         &self,
         kind: &str,
         names: Vec<(String, Option<u64>)>,
+        collections: Vec<Declaration>,
         check: &Bound<'_, PyAny>,
     ) -> PyResult<ReportFields> {
         let registry = CodecRegistry::from_tables(&[]).and_then(|empty| empty.with_names(names));
         let registry = registry.map_err(|error| Failure::new("MessageError", error))?;
         let (sender, mut scanned) = sync_channel(1);
         let values = sender.clone();
-        let scan = self.get()?.verify_with(kind, move |role, wire_name, payload| {
-            let value = Encoded { wire_name: wire_name.to_owned(), payload: payload.to_vec() };
-            let (answer, verdict) = sync_channel(1);
-            // Both channels close if the caller has stopped waiting.
-            drop(values.send(Scanned::Value(role, value, answer)));
-            verdict.recv().unwrap_or(Verdict::Unchecked)
+        let mut scan = self.get()?.verify_with(kind, move |role, wire_name, payload| {
+            ask_python(&values, (role, None), wire_name, payload)
         });
+        for Declaration(name, has_text_ids) in collections {
+            let values = sender.clone();
+            let collection = Some(name.clone());
+            let check = move |wire_name: &str, payload: &[u8]| {
+                ask_python(&values, (StoredRole::Row, collection.clone()), wire_name, payload)
+            };
+            scan = if has_text_ids {
+                scan.collection_encoded::<String>(&name, check)
+            } else {
+                scan.collection_encoded::<u64>(&name, check)
+            };
+        }
         // Dropping the set cancels the scan.
         let mut running = tokio::task::JoinSet::new();
         let scanning =
@@ -131,15 +142,29 @@ impl Store {
         loop {
             match receive(check.py(), &mut scanned)? {
                 Scanned::End(report) => return Ok(report.map_err(Failure::from)?.into()),
-                Scanned::Value(role, value, answer) => {
+                Scanned::Value(role, collection, value, answer) => {
                     let value = (value.wire_name, value.payload);
                     let checked: Checked =
-                        check.call1((snake_case_name(&role), value))?.extract()?;
+                        check.call1((snake_case_name(&role), collection, value))?.extract()?;
                     answer.send(checked.into()).map_err(|error| Failure::new("Error", error))?;
                 }
             }
         }
     }
+}
+
+/// Passes a value to the thread that has called `verify`, and waits for the verdict.
+fn ask_python(
+    values: &SyncSender<Scanned>,
+    (role, collection): (StoredRole, Option<String>),
+    wire_name: &str,
+    payload: &[u8],
+) -> Verdict {
+    let value = Encoded { wire_name: wire_name.to_owned(), payload: payload.to_vec() };
+    let (answer, verdict) = sync_channel(1);
+    // Both channels close if the caller has stopped waiting.
+    drop(values.send(Scanned::Value(role, collection, value, answer)));
+    verdict.recv().unwrap_or(Verdict::Unchecked)
 }
 
 impl From<VerifyReport> for ReportFields {

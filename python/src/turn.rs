@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use parking_lot::Mutex;
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
-use tellwire::entity::{GaveUp, LeaseGate, StoredMessage, TaskIds};
+use tellwire::entity::{EncodedRows, GaveUp, LeaseGate, StoredMessage, TaskIds};
 use tellwire::node::{Context, Delivery, EffectError, Encoded, Envelope, Received};
 use tokio::sync::{oneshot, watch};
 
@@ -18,6 +18,7 @@ use crate::effect::{Effect, Message};
 use crate::failure::Failure;
 use crate::letter::{Letter, WeakLetter};
 use crate::port::{Port, Success, run};
+use crate::rows::{Id, SpanOptions};
 use crate::runtime::ProcessLocal;
 
 /// The handling of one message by an entity. Dropping an unfinished turn rolls it back.
@@ -45,6 +46,8 @@ pub(crate) struct Turn {
 struct OpenTurn {
     done: oneshot::Sender<Result<Commit, String>>,
     task_ids: TaskIds,
+    /// Present if the kind has collections.
+    rows: Option<Arc<EncodedRows>>,
 }
 
 /// What a handler has done.
@@ -52,7 +55,8 @@ struct Commit {
     /// The state, if it has changed.
     state: Option<Encoded>,
     index_values: Vec<Vec<String>>,
-    effects: Vec<Effect>,
+    /// `None` after a refusal, which also discards the changes to rows.
+    effects: Option<Vec<Effect>>,
 }
 
 /// Ends the message of a turn that the entity service drops, for example at its timeout. Python
@@ -82,6 +86,8 @@ pub(crate) async fn run_turn(
 ) -> Result<(), String> {
     let (done, result) = oneshot::channel();
     let (awaiting, is_awaited) = watch::channel(());
+    let rows = cx.rows_encoded().map(Arc::new);
+    let open = OpenTurn { done, task_ids: cx.task_ids(), rows: rows.clone() };
     let turn = Turn {
         key: cx.entity().map(|entity| entity.key.to_string()).unwrap_or_default(),
         number: cx.entity().map_or(0, |entity| entity.number),
@@ -91,7 +97,7 @@ pub(crate) async fn run_turn(
         state: (state.wire_name.clone(), state.payload.clone()),
         stored: cx.stored().cloned(),
         outcome: cx.outcome_encoded(),
-        open: ProcessLocal::new(Mutex::new(Some(OpenTurn { done, task_ids: cx.task_ids() }))),
+        open: ProcessLocal::new(Mutex::new(Some(open))),
     };
     let mut envelope = Envelope::default();
     envelope.sender = cx.sender().cloned().map(Arc::new);
@@ -103,7 +109,10 @@ pub(crate) async fn run_turn(
     let result = result.await;
     guard.letter = None;
     let commit = result.map_err(|_| "the handler was interrupted".to_owned())??;
-    for effect in commit.effects {
+    if let Some(rows) = rows.filter(|_| commit.effects.is_some()) {
+        rows.stage(cx).map_err(|error| error.to_string())?;
+    }
+    for effect in commit.effects.unwrap_or_default() {
         effect.stage(cx).map_err(|error| error.to_string())?;
     }
     if let Some(changed) = commit.state {
@@ -153,6 +162,20 @@ impl Turn {
         Ok(id.ok_or_else(|| Failure::new("Error", "the turn has ended"))?.to_string())
     }
 
+    /// Adds or replaces a row, or removes it without a value.
+    fn set_row(&self, collection: &str, id: Id, value: Option<Message>) -> PyResult<()> {
+        Ok(id.set(&*self.rows()?, collection, value.map(Encoded::from))?)
+    }
+
+    fn list_rows(
+        &self,
+        py: Python<'_>,
+        port: Option<&Port>,
+        span: SpanOptions,
+    ) -> PyResult<Py<PyAny>> {
+        run(py, port, span.list(self.rows()?))
+    }
+
     /// Returns whether the entity still waits for the handler.
     #[getter]
     pub(crate) fn is_awaited(&self) -> bool {
@@ -195,7 +218,7 @@ impl Turn {
         &self,
         state: Option<Message>,
         index_values: Vec<Vec<String>>,
-        effects: Vec<Effect>,
+        effects: Option<Vec<Effect>>,
     ) -> PyResult<()> {
         self.end(Ok(Commit { state: state.map(Encoded::from), index_values, effects }))
     }
@@ -207,6 +230,11 @@ impl Turn {
 }
 
 impl Turn {
+    fn rows(&self) -> PyResult<Arc<EncodedRows>> {
+        let rows = self.open.get()?.lock().as_ref().and_then(|open| open.rows.clone());
+        Ok(rows.ok_or_else(|| Failure::new("Error", "the turn has ended"))?)
+    }
+
     fn end(&self, result: Result<Commit, String>) -> PyResult<()> {
         // The entity may have been interrupted in the meantime, and has then failed its message.
         drop(self.open.get()?.lock().take().map(|open| open.done.send(result)));

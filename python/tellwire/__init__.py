@@ -10,6 +10,7 @@ import os
 
 from tellwire import _native
 from tellwire._cluster import Cluster, ClusterEvent, DeadLetter, Member
+from tellwire._collections import Collection, RowPage
 from tellwire._context import Context
 from tellwire._entity_ref import Entity, PendingMessage
 from tellwire._errors import (
@@ -40,6 +41,7 @@ from tellwire._node import Node, Tls, before_fork, forked
 from tellwire._queries import Page
 from tellwire._refs import Group, GroupChange, Ref, Terminated
 from tellwire._replies import Reply
+from tellwire._rows import Rows
 from tellwire._turn_context import EntityContext, GaveUp, Refuse, Reminder, TaskContext
 from tellwire._values import Err, Ok, Result
 from tellwire._verify import VerifyReport
@@ -50,6 +52,7 @@ __all__ = [
     "AskTimeout",
     "Cluster",
     "ClusterEvent",
+    "Collection",
     "Context",
     "DeadLetter",
     "EmptyGroup",
@@ -80,6 +83,8 @@ __all__ = [
     "Reply",
     "ResolveError",
     "Result",
+    "RowPage",
+    "Rows",
     "StartError",
     "StreamLost",
     "TaskContext",

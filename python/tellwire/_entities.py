@@ -16,13 +16,14 @@ from typing import TYPE_CHECKING, Any
 from tellwire import _native
 from tellwire._actor import Actor, ActorOptions
 from tellwire._calls import Call
+from tellwire._collections import Collection, declaration_of
 from tellwire._errors import Error, MessageError, describe
 from tellwire._gate import Gate
 from tellwire._handlers import Shape, functions_of
 from tellwire._messages import kind_of_value
 from tellwire._replies import GENERATORS
 from tellwire._stalls import WatchedThreads
-from tellwire._states import IndexFunction, StateClass, encode, encode_checked
+from tellwire._states import IndexFunction, StateClass, StoredClass, encode, encode_checked
 from tellwire._times import duration
 from tellwire._trees import Encoded
 from tellwire._turn_context import (
@@ -103,6 +104,7 @@ class HostedKind(Actor):
         options = ActorOptions(f"/entity/{kind.name}", concurrency=concurrency)
         super().__init__(options, handler, local_names, shape)
         self.kind = kind
+        self.collections: dict[Collection[Any, Any], StoredClass] = {}
         self.store: _native.Store | None = None
         self.hosting: _native.Hosting | None = None
         # A turn must not wait behind the stream of another entity.
@@ -130,14 +132,15 @@ class HostedKind(Actor):
             "store": self.store,
             "state_names": states.wire_names if states else [],
             "index_names": list(states.indexes) if states else [],
+            "collections": list(map(declaration_of, self.collections)),
             "max_in_flight": None if states else self.options.concurrency,
         }
         inbox, self.hosting, conversions = native.host(kind, self._names, port, self.options)
         if states is not None and self.store is not None:
             name = f"tellwire {self.path} states"
-            threading.Thread(
-                target=states.serve, args=(conversions, self._state_thread), name=name, daemon=True
-            ).start()
+            rows = {collection.name: values for collection, values in self.collections.items()}
+            arguments = (conversions, rows, self._state_thread)
+            threading.Thread(target=states.serve, args=arguments, name=name, daemon=True).start()
         return inbox
 
     def _prepare(self, call: Call, message: object) -> Call | None:
@@ -181,14 +184,19 @@ class EntityKind(HostedKind):
         local_names: dict[str, Any],
         upgrades: Iterable[Callable[[Any], Any]],
         indexes: Mapping[str, IndexFunction],
+        collections: Iterable[Collection[Any, Any]],
     ) -> None:
-        if kind.store is None and (kind.readable or indexes):
-            raise Error("`readable` and `indexes` require a store; pass `store` as well")
+        upgrades = list(upgrades)
+        collections = [collections] if isinstance(collections, Collection) else list(collections)
+        if kind.store is None and (kind.readable or indexes or collections):
+            raise Error("`readable`, `indexes` and `collections` require a store; pass `store` too")
         super().__init__(kind, handler, local_names, Shape(EntityContext, has_state=True))
         state_type = self.handlers[0].state_type
         if any(each.state_type != state_type for each in self.handlers):
             raise MessageError(f"{self.handler_name}: all handlers must take the same state class")
         self.states = StateClass(state_type, upgrades, indexes, local_names)
+        for collection in collections:
+            self.collections[collection] = StoredClass(collection.value_type, upgrades, local_names)
 
 
 class _TurnCall(Call):
@@ -229,7 +237,7 @@ class _TurnCall(Call):
         # Rust sends the reply after the commit.
         is_stream = super().complete(reply)
         effects, self.context._effects = self.context._effects, None
-        self._turn.commit(state, index_values, effects or [])
+        self._turn.commit(state, index_values, effects)
         return is_stream
 
     def fail(self, error: BaseException) -> None:
@@ -255,15 +263,16 @@ class _TurnCall(Call):
 class _EntityCall(_TurnCall):
     """The turn of an entity."""
 
-    __slots__ = ("_encoded", "_state", "_stored", "_unknown")
+    __slots__ = ("_encoded", "_is_new", "_state", "_stored", "_unknown")
 
     _kind: EntityKind
+    context: EntityContext
     context_type = EntityContext
 
     def load(self, message: object) -> None:
         """Decode the state, and set the arguments."""
         states, stored = self._kind.states, self._turn.state
-        is_new = stored == _NEW_ENTITY
+        is_new = self._is_new = stored == _NEW_ENTITY
         self._state = states.new() if is_new else states.decode(stored)
         self._stored = states.initial if is_new else stored
         self._encoded = encode(self._state)
@@ -280,6 +289,9 @@ class _EntityCall(_TurnCall):
         # An upgrade alone is not stored, so that the previous version can still load the state.
         is_upgraded = self._stored[0] != before[0]
         changed = None if after == (before if is_upgraded else self._stored) else after
+        # The first row needs a stored state, even if that is the initial state.
+        if self._is_new and any(rows._has_put for rows in self.context._rows.values()):
+            changed = after
         is_checked = changed is not None or self._encoded != before
         values = call(states.check, self._state, before, self._encoded) if is_checked else []
         return self._commit(result, changed, values if changed else [])

@@ -9,6 +9,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
 
 from tellwire import _native
+from tellwire._collections import Collection, Id, RowPage, Span, V, decode_page, span_options
 from tellwire._errors import ReadError, UnexpectedReply
 from tellwire._gate import is_handler_of
 from tellwire._messages import kind_of
@@ -20,7 +21,7 @@ from tellwire._trees import Encoded
 from tellwire._values import accepted_names, read_reply
 
 if TYPE_CHECKING:
-    from typing_extensions import TypeForm
+    from typing_extensions import TypeForm, Unpack
 
     from tellwire._node import Node
 
@@ -183,6 +184,24 @@ class Entity(SingleTarget):
         stored = wait_blocking(self._actor.read, accepted_names(state), time_limit(timeout))
         return None if stored is None else read_state(stored, state)
 
+    async def read_rows(
+        self, collection: Collection[Id, V], *, timeout: float | None = 5.0, **span: Unpack[Span]
+    ) -> RowPage[Id, V]:
+        """Return a page of the committed rows of a `readable` entity.
+
+        The rows are selected as in `Rows.list`. The guarantees and the errors are those of `read`.
+        """
+        page = await wait(self._actor.read_rows, *_row_arguments(collection, span, timeout))
+        return decode_page(page, lambda _, stored: read_reply(stored, collection.value_type))
+
+    def read_rows_blocking(
+        self, collection: Collection[Id, V], *, timeout: float | None = 5.0, **span: Unpack[Span]
+    ) -> RowPage[Id, V]:
+        """Return a page like `read_rows`, but block the calling thread."""
+        self._node._check_may_block()
+        page = wait_blocking(self._actor.read_rows, *_row_arguments(collection, span, timeout))
+        return decode_page(page, lambda _, stored: read_reply(stored, collection.value_type))
+
     async def observe(
         self, state: type[R], *, timeout: float | None = 60.0
     ) -> AsyncGenerator[R | None, None]:
@@ -218,7 +237,7 @@ class Entity(SingleTarget):
         return [PendingMessage(**row) for row in rows]
 
     async def purge(self, *, timeout: float | None = 30.0) -> None:
-        """Delete the entity's state, reminders and stored replies, and all posts to the entity.
+        """Delete the entity's state, rows, reminders and stored replies, and all posts to the entity.
 
         The outcome of a task or a request starts the entity again, which `erase` prevents.
 
@@ -250,6 +269,13 @@ def read_state(stored: Any, expected: type[R]) -> R:
         return cast("R", read_reply(stored, expected))
     except UnexpectedReply as error:
         raise ReadError(f"failed to decode the stored state: {error}") from None
+
+
+def _row_arguments(
+    collection: Collection[Any, Any], span: Span, timeout: float | None
+) -> tuple[object, ...]:
+    options = span_options(collection, span)
+    return options, accepted_names(collection.value_type), time_limit(timeout)
 
 
 def _forms(message: object) -> list[Encoded]:

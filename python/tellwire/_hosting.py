@@ -10,6 +10,7 @@ from typing import Any, Literal, TypeVar
 
 from tellwire import _native
 from tellwire._actor import Actor
+from tellwire._collections import Collection
 from tellwire._entities import (
     EntityKind,
     HostedKind,
@@ -49,6 +50,7 @@ class HostingMethods(ABC):
         concurrency: int | None = None,
         readable: bool = False,
         indexes: Mapping[str, IndexFunction] | None = None,
+        collections: Iterable[Collection[Any, Any]] = (),
         upgrades: Iterable[Callable[[Any], Any]] = (),
         timeout: Seconds | None = None,
         max_attempts: int | None = None,
@@ -77,11 +79,13 @@ class HostingMethods(ABC):
             role: The role that a member needs in order to host the entities.
             concurrency: The maximum number of entities that run at once. The default is 1,024 for
                 `async def`, and 8 threads for `def`.
-            readable: Whether members and clients may `read`, `observe` and `find` whole states.
+            readable: Whether members and clients may `read`, `observe` and `find` whole states,
+                and `read_rows`.
             indexes: Pure functions by name, which return the texts under which `find` lists a
                 state: a `str`, several, or `None`. Rename an index when its function changes.
-            upgrades: Pure functions that each convert a state between the two classes in their
-                annotations. They are chained as needed.
+            collections: Up to 16 sorted maps that each entity has besides its state.
+            upgrades: Pure functions that each convert a state or a row between the two classes in
+                their annotations. They are chained as needed.
             timeout: The time, in seconds, after which a turn is rolled back, and its ask fails with
                 the reason `panicked`. By default, there is no limit.
             max_attempts: How often a stored message is attempted. The default is 370.
@@ -111,7 +115,9 @@ class HostingMethods(ABC):
         )
         names = caller_locals()
         return self._host(
-            lambda handler: EntityKind(options, handler, names, upgrades, indexes or {})
+            lambda handler: EntityKind(
+                options, handler, names, upgrades, indexes or {}, collections
+            )
         )
 
     def task(
@@ -141,7 +147,7 @@ class HostingMethods(ABC):
         return self._host(lambda handler: TaskKind(options, handler, names))
 
     def verify(self) -> list[VerifyReport]:
-        """Load all stored states and messages of this node's kinds, and return a report per kind.
+        """Load all states, rows and messages of this node's kinds, and return a report per kind.
 
         The node need not be running. The call blocks, and neither creates nor changes a store. A
         state also fails if it cannot be indexed.

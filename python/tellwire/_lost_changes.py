@@ -14,14 +14,17 @@ from tellwire._parts import field_names, parts_of
 from tellwire._trees import Encoded, decode_tree
 
 
-def find_lost_change(state: object, before: Encoded, after: Encoded, loaded: Encoded) -> str | None:
+def find_lost_change(
+    state: object, before: Encoded | None, after: Encoded, loaded: Encoded
+) -> str | None:
     """Return the location of a lost change, or `None` if there is none.
 
     `before` and `after` encode `state` around the turn, and `loaded` is `after` decoded and encoded.
+    Without `before`, every field counts as changed.
     """
     if loaded == after:
         return None
-    comparison = _Comparison(decode_tree(before))
+    comparison = _Comparison(None if before is None else decode_tree(before))
     return comparison.find(state, decode_tree(after), decode_tree(loaded), type(state).__name__)
 
 

@@ -1,4 +1,4 @@
-"""The state class of an entity kind: its encoding, its older versions and its indexes."""
+"""The classes of states and rows: their encoding, their older versions and their indexes."""
 
 from __future__ import annotations
 
@@ -38,44 +38,36 @@ class _Upgrade(NamedTuple):
     function: Callable[[Any], Any]
 
 
-class StateClass:
-    """Loads and stores the states of a kind."""
+class StoredClass:
+    """Loads and stores the states of a kind, or the rows of a collection."""
+
+    noun = "row"
 
     def __init__(
-        self,
-        annotation: Any,
-        upgrades: Iterable[Callable[[Any], Any]],
-        indexes: Mapping[str, IndexFunction],
-        local_names: dict[str, Any],
+        self, annotation: Any, upgrades: Iterable[Callable[[Any], Any]], local_names: dict[str, Any]
     ) -> None:
-        self._classes = members_of(annotation) or (annotation,)
-        self.indexes = dict(indexes)
+        self.classes = members_of(annotation) or (annotation,)
         self._upgrades = [_inspect_upgrade(each, local_names) for each in upgrades]
         self.formats: dict[str, Format] = {}
         self._class_of: dict[str, type] = {}
-        for cls in (*self._classes, *(each.source for each in self._upgrades)):
+        for cls in (*self.classes, *(each.source for each in self._upgrades)):
             for fmt in kinds_of(cls)[0].formats:
                 self.formats[fmt.wire_name], self._class_of[fmt.wire_name] = fmt, cls
-        for cls in filter(has_excluded_field, self._classes):
-            text = "has a field with `exclude=True`, which an entity's state would lose"
+        for cls in filter(has_excluded_field, self.classes):
+            text = f"has a field with `exclude=True`, which an entity's {self.noun} would lose"
             raise MessageError(f"{type_name(cls)} {text}")
-        self.new = self._classes[0]
         self.wire_names = list(self.formats)
-        try:
-            self.initial = encode(self.new())
-        except (TypeError, ValueError) as error:
-            text = f"{type_name(self.new)} needs a default for each field, to be the state "
-            raise MessageError(f"{text}of a new entity: {error}") from error
 
     def decode(self, encoded: Encoded) -> Any:
         """Decode a state, and upgrade it until it has a class that the handler takes."""
         wire_name, payload = encoded
         if wire_name not in self.formats:
-            text = f"the state is stored as `{wire_name}`, not as `{self.wire_names[0]}`; "
+            text = f"the {self.noun} is stored as `{wire_name}`, not as `{self.wire_names[0]}`; "
             raise MessageError(text + "pass a function that converts it in `upgrades`")
-        state = self._upgrade(self.formats[wire_name].decode(payload), self._classes)
-        if type(state) not in self._classes:
-            raise MessageError(f"no upgrade leads from `{wire_name}` to {type_name(self.new)}")
+        state = self._upgrade(self.formats[wire_name].decode(payload), self.classes)
+        if type(state) not in self.classes:
+            wanted = type_name(self.classes[0])
+            raise MessageError(f"no upgrade leads from `{wire_name}` to {wanted}")
         return state
 
     def _upgrade(self, state: object, wanted: tuple[type, ...]) -> Any:
@@ -93,15 +85,8 @@ class StateClass:
                     classes.append(upgrade.target)
         return state
 
-    def check(self, state: object, before: Encoded, after: Encoded) -> list[list[str]]:
-        """Return the index values of a new state, or raise if it would not load as it is.
-
-        `before` and `after` are the encodings of the state around its turn.
-        """
-        loaded = self._reload(state, before, after)
-        return [self.index_values(name, loaded) for name in self.indexes]
-
-    def _reload(self, state: object, before: Encoded, after: Encoded) -> Any:
+    def reload(self, state: object, before: Encoded | None, after: Encoded) -> Any:
+        """Decode the encoding `after` of a state, or raise if the result would differ."""
         loaded = decode_again(self.formats[after[0]], after[1], state)
         # For the other classes, the field types or the encoder guarantee an equal state.
         if has_load_hook(type(state)) and (
@@ -114,7 +99,7 @@ class StateClass:
     def verify(self, stored: Encoded) -> Any:
         """Return a stored state, or raise if it cannot be loaded or would be misread."""
         fmt, state = self.formats[stored[0]], self.decode(stored)
-        self._reload(state, encoded := encode(state), encoded)
+        self.reload(state, encoded := encode(state), encoded)
         if type(state) is not self._class_of[stored[0]]:
             return state
         unknown = UnknownFields(state, stored, (stored[0], fmt.encode(state)))
@@ -138,18 +123,11 @@ class StateClass:
             return False
         return first_difference(state, loaded, type(state).__name__) is None
 
-    def serve(self, conversions: _native.Conversions, thread: WatchedThreads) -> None:
-        """Convert stored states for index builds, readers and operators, until the kind stops."""
-        failed_indexes: set[str] = set()
-        while (job := conversions.next()) is not None:
-            job.finish(
-                [
-                    thread.call(self._convert, state, job.wire_name, failed_indexes)
-                    for state in job.states
-                ]
-            )
-
-    def _convert(self, stored: Encoded, wire_name: str, failed_indexes: set[str]) -> object:
+    def convert(self, stored: Encoded, accepted: list[str]) -> object:
+        """Return a value in an accepted format with its index values, or the text of an error."""
+        names = (name for name in self.wire_names if {name, f"{name.split(':')[0]}:"} & {*accepted})
+        if (wire_name := next(names, None)) is None:
+            return f"the {self.noun} has none of the accepted formats"
         try:
             state = self.decode(stored)
             converted = self._upgrade(state, (self._class_of[wire_name],))
@@ -164,7 +142,10 @@ class StateClass:
                 encoded = self._with_unknown_fields(state, stored, encoded)
         except Exception as error:
             return safe_str(without_values(error))
-        return encoded, [self._try_values(name, state, failed_indexes) for name in self.indexes]
+        return encoded, self._index_results(state)
+
+    def _index_results(self, state: object) -> list[list[str] | None]:
+        return []
 
     def _with_unknown_fields(self, state: object, stored: Encoded, encoded: Encoded) -> Encoded:
         source = self.formats[stored[0]]
@@ -173,6 +154,51 @@ class StateClass:
         if source.codec == "json" and (names := unknown.names()):
             raise MessageError(f"{type(state).__name__} has no field {names[0]!r} on this host")
         return self.restore(unknown, state, encoded)
+
+
+class StateClass(StoredClass):
+    """Also creates and indexes the states of a kind."""
+
+    noun = "state"
+
+    def __init__(
+        self,
+        annotation: Any,
+        upgrades: Iterable[Callable[[Any], Any]],
+        indexes: Mapping[str, IndexFunction],
+        local_names: dict[str, Any],
+    ) -> None:
+        super().__init__(annotation, upgrades, local_names)
+        self.indexes = dict(indexes)
+        self._failed_indexes: set[str] = set()
+        self.new = self.classes[0]
+        try:
+            self.initial = encode(self.new())
+        except (TypeError, ValueError) as error:
+            text = f"{type_name(self.new)} needs a default for each field, to be the state "
+            raise MessageError(f"{text}of a new entity: {error}") from error
+
+    def check(self, state: object, before: Encoded, after: Encoded) -> list[list[str]]:
+        """Return the index values of a new state, or raise if it would not load as it is.
+
+        `before` and `after` are the encodings of the state around its turn.
+        """
+        loaded = self.reload(state, before, after)
+        return [self.index_values(name, loaded) for name in self.indexes]
+
+    def serve(
+        self,
+        conversions: _native.Conversions,
+        collections: Mapping[str, StoredClass],
+        thread: WatchedThreads,
+    ) -> None:
+        """Convert states and rows for index builds, readers and operators, until the kind stops."""
+        while (job := conversions.next()) is not None:
+            values = self if job.collection is None else collections[job.collection]
+            job.finish([thread.call(values.convert, each, job.accepted) for each in job.states])
+
+    def _index_results(self, state: object) -> list[list[str] | None]:
+        return [self._try_values(name, state, self._failed_indexes) for name in self.indexes]
 
     def _try_values(self, name: str, state: object, failed: set[str]) -> list[str] | None:
         try:

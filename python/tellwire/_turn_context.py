@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn, TypeVar, overload
 
 from tellwire import _native
+from tellwire._collections import Collection, Id, V
 from tellwire._context import MessageContext
 from tellwire._entity_ref import Entity
 from tellwire._errors import Error, MessageError
@@ -16,6 +18,7 @@ from tellwire._gate import checkpoint
 from tellwire._messages import kind_of
 from tellwire._native import Effect
 from tellwire._port import wait
+from tellwire._rows import Rows
 from tellwire._states import encode_checked
 from tellwire._times import EPOCH, duration, since_epoch
 from tellwire._trees import Encoded
@@ -138,6 +141,7 @@ class EntityContext(TurnContext):
     """
 
     _started_tasks: Counter[str] | None = None
+    _rows: Mapping[Collection[Any, Any], Rows[Any, Any]] = MappingProxyType({})
 
     @property
     def key(self) -> str:
@@ -149,6 +153,20 @@ class EntityContext(TurnContext):
         """The details of the current stored message, or `None` for a tell or an ask."""
         stored = self._turn.stored
         return Reminder(*stored) if stored else None
+
+    def rows(self, collection: Collection[Id, V]) -> Rows[Id, V]:
+        """Return one of this entity's collections.
+
+        Raises:
+            Error: The kind has not declared the collection.
+        """
+        if collection not in self._rows:
+            values = self._actor.collections.get(collection)
+            if values is None:
+                text = f"the kind has no collection `{collection.name}` with these types; "
+                raise Error(text + "pass it to `Node.entities` in `collections`")
+            self._rows = {**self._rows, collection: Rows(collection, values, self._open_turn)}
+        return self._rows[collection]
 
     def set_reminder(
         self,
@@ -252,7 +270,7 @@ class EntityContext(TurnContext):
         return read_reply(content, reply) if has_reply else GaveUp(*content)
 
     def forget(self) -> None:
-        """Stop the entity after the current message, and delete its state and reminders.
+        """Stop the entity after the current message, and delete its state, rows and reminders.
 
         This includes the changes and the reminders of the current turn.
         """
@@ -267,6 +285,10 @@ class EntityContext(TurnContext):
         if self._actor.kind.store is None:
             raise Error(f"{name} require a store; pass `store` to `Node.entities`")
         return self._open_effects()
+
+    def _open_turn(self) -> _native.Turn:
+        self._open_effects()
+        return self._turn
 
     def _open_effects(self) -> list[Effect]:
         return reject_late_change() if self._effects is None else self._effects

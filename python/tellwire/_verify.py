@@ -11,6 +11,7 @@ from typing import Literal, NamedTuple
 import msgspec
 
 from tellwire import _native
+from tellwire._collections import declaration_of
 from tellwire._entities import HostedKind
 from tellwire._errors import MessageError, safe_str
 from tellwire._formats import without_values
@@ -36,9 +37,10 @@ class VerifyReport:
 
 
 def verify(kind: HostedKind, store: _native.Store) -> VerifyReport:
-    """Decode all stored states and messages of a kind."""
+    """Decode all stored states, rows and messages of a kind."""
     names = [(fmt.wire_name, each.schema) for each in declared() for fmt in each.formats]
-    return VerifyReport(**store.verify(kind.kind.name, names, partial(_check, kind)))
+    collections = list(map(declaration_of, kind.collections))
+    return VerifyReport(**store.verify(kind.kind.name, names, collections, partial(_check, kind)))
 
 
 class _Checked(NamedTuple):
@@ -47,8 +49,10 @@ class _Checked(NamedTuple):
     index_values: Sequence[tuple[str, list[str]]] = ()
 
 
-def _check(kind: HostedKind, role: str, value: Encoded) -> _Checked:
+def _check(kind: HostedKind, role: str, collection: str | None, value: Encoded) -> _Checked:
     try:
+        if collection is not None:
+            return _check_row(kind, collection, value)
         return _check_state(kind, value) if role == "state" else _check_message(kind, role, value)
     except Exception as error:
         return _Checked("undecodable", _cause(error))
@@ -64,6 +68,14 @@ def _check_state(kind: HostedKind, value: Encoded) -> _Checked:
         except Exception as error:
             return _Checked("unindexable", f"the index `{name}` has raised {type(error).__name__}")
     return _Checked("ok", index_values=values)
+
+
+def _check_row(kind: HostedKind, collection: str, value: Encoded) -> _Checked:
+    values = next(values for each, values in kind.collections.items() if each.name == collection)
+    if value[0] not in values.formats:
+        return _Checked("unknown_type")
+    values.verify(value)
+    return _Checked("ok")
 
 
 def _check_message(kind: HostedKind, role: str, value: Encoded) -> _Checked:

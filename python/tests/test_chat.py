@@ -108,10 +108,10 @@ class Browser:
         ).status_code
 
     def until(self, key: str, condition: Callable[[dict], object]) -> dict:
-        """Open a conversation, and close it as soon as its only exchange meets a condition."""
+        """Open a conversation, and close it as soon as its latest exchange meets a condition."""
         with self.http.stream("GET", f"/conversations/{key}") as response:
             for line in filter(None, response.iter_lines()):
-                (exchange,) = json.loads(line.removeprefix("data: "))["exchanges"]
+                exchange = json.loads(line.removeprefix("data: "))["latest"]
                 if condition(exchange):
                     return exchange
         raise AssertionError("the response ended early")
@@ -156,3 +156,21 @@ def test_conversation_survives_crashes_and_is_charged_once(
     browser.http.post("/conversations/long/stop").raise_for_status()
     assert browser.until_end("long")[0] == "stopped"
     assert browser.http.get("/budgets/ada").json() == 96
+
+
+def test_conversation_continues_after_100_000_exchanges(
+    postgres: Postgres, programs: Programs
+) -> None:
+    port = free_ports(1)
+    env = {"PYTHONPATH": EXAMPLE, "CHAT_DATABASE": postgres.url}
+    history = programs.python("long_chat", "100000", **env)
+    assert history.wait(180) == 0
+    programs.tellwire("run", "host:node", **env).line("is up", 180)
+    web = programs.run(sys.executable, "-m", "uvicorn", "web:app", "--port", str(port), **env)
+    web.line("Uvicorn running")
+    browser = Browser(port)
+    assert browser.ask("long", 5) == 200
+    page = browser.http.get("/conversations/long/earlier", params={"before": 100_001}).json()
+    assert [(number, each["question"]) for number, each in page] == [
+        (number, str(number)) for number in range(99_981, 100_001)
+    ]

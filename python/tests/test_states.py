@@ -212,11 +212,9 @@ async def test_states_are_private_by_default():
 def test_operators_see_unknown_fields_and_cannot_erase_them_by_accident():
     states = StateClass(Chat, (), {}, {})
     binary, text = states.wire_names
-    shown, _ = states._convert(
-        (binary, msgpack.encode({"subject": "a", "credit": 50})), text, set()
-    )
+    shown, _ = states.convert((binary, msgpack.encode({"subject": "a", "credit": 50})), [text])
     assert shown == (text, b'{"subject":"a","credit":50}')
-    assert "no field 'credit'" in states._convert(shown, binary, set())
+    assert "no field 'credit'" in states.convert(shown, [binary])
 
 
 @pytest.mark.parametrize("make", [dataclasses.make_dataclass, msgspec.defstruct, None])

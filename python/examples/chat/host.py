@@ -7,12 +7,11 @@ are committed with the conversation, so no crash charges twice or loses a questi
 import logging
 import os
 
-from messages import Budget, Conversation, Exchange, Prompt, Question, Stop, Token
+from messages import EARLIER, Budget, Conversation, Exchange, Prompt, Question, Stop, Token
 
 import tellwire
 from tellwire import EntityContext, Err, GaveUp, Ok, Refuse, Result
 
-MAX_EXCHANGES = 50
 node = tellwire.Node("Chat", database=os.environ["CHAT_DATABASE"], env="CHAT")
 logging.basicConfig(level="INFO", format="%(process)d %(message)s")
 
@@ -45,36 +44,40 @@ class Conversations:
     async def ask(
         self, state: Conversation, question: Question, cx: EntityContext
     ) -> Result[int, str]:
-        number = len(state.exchanges)
-        if any(exchange.is_open for exchange in state.exchanges):
-            raise Refuse(Err("the previous answer is not finished"))
-        if number == MAX_EXCHANGES:
-            raise Refuse(Err("the conversation is full"))
-        history = [(each.question, each.answer) for each in state.exchanges[-2:] if each.answer]
-        job = Job(cx.key, number, Prompt(question.text, question.max_tokens, history=history))
+        if state.latest is not None:
+            if state.latest.is_open:
+                raise Refuse(Err("the previous answer is not finished"))
+            cx.rows(EARLIER).put(state.number, state.latest)
+            state.number += 1
+        recent = await cx.rows(EARLIER).list(start=state.number - 2)
+        history = [(each.question, each.answer) for _, each in recent.entries if each.answer]
+        job = Job(cx.key, state.number, Prompt(question.text, question.max_tokens, history=history))
         cx.request(node.entity("budget", question.user), Charge(), then=job)
-        state.exchanges.append(Exchange(question.text))
-        return Ok(number)
+        state.latest = Exchange(question.text)
+        return Ok(state.number)
 
     @tellwire.on
     async def charged(self, state: Conversation, job: Job, cx: EntityContext) -> None:
-        exchange = state.exchanges[job.number]
-        if not cx.outcome(bool):
-            exchange.status = "no budget"
-        elif exchange.is_open:
+        if (exchange := open_exchange(state, job.number)) is None:
+            return
+        if cx.outcome(bool):
             exchange.task = cx.start_task("answer", job, then=Answered(job.number))
             exchange.status = "answering"
+        else:
+            exchange.status = "no budget"
 
     @tellwire.on
     async def progress(self, state: Conversation, progress: Progress) -> None:
-        exchange = state.exchanges[progress.number]
+        exchange = open_exchange(state, progress.number)
         # A new attempt starts from the first token.
-        if exchange.is_open and len(progress.answer) > len(exchange.answer):
+        if exchange and len(progress.answer) > len(exchange.answer):
             exchange.answer = progress.answer
 
     @tellwire.on
     async def answered(self, state: Conversation, answered: Answered, cx: EntityContext) -> None:
-        exchange, outcome = state.exchanges[answered.number], cx.outcome(str)
+        if (exchange := open_exchange(state, answered.number)) is None:
+            return
+        outcome = cx.outcome(str)
         if isinstance(outcome, GaveUp):
             exchange.status = "stopped" if outcome.is_cancelled else "failed"
         else:
@@ -82,14 +85,21 @@ class Conversations:
 
     @tellwire.on
     async def stop(self, state: Conversation, _: Stop, cx: EntityContext) -> None:
-        for exchange in state.exchanges:
-            if exchange.status == "charging":
-                exchange.status = "stopped"
-            elif exchange.is_open and exchange.task:
-                cx.cancel_task(exchange.task)
+        if (exchange := open_exchange(state, state.number)) is None:
+            return
+        if exchange.task:
+            cx.cancel_task(exchange.task)
+        else:
+            exchange.status = "stopped"
 
 
-node.entities("conversation", readable=True)(Conversations())
+def open_exchange(state: Conversation, number: int) -> Exchange | None:
+    """Return the exchange with this number, unless it has ended."""
+    latest = state.latest
+    return latest if latest and latest.is_open and number == state.number else None
+
+
+node.entities("conversation", readable=True, collections=[EARLIER])(Conversations())
 
 
 @node.entities("budget", readable=True)

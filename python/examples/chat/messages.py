@@ -1,6 +1,6 @@
 """The messages and states that the processes share."""
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Literal
 
 import tellwire
@@ -21,7 +21,7 @@ class Token:
     text: str
 
 
-@dataclass
+@tellwire.message("chat.v1.Exchange")
 class Exchange:
     question: str
     answer: str = ""
@@ -33,9 +33,15 @@ class Exchange:
         return self.status in ("charging", "answering")
 
 
-@tellwire.message("chat.v1.Conversation")
+@tellwire.message("chat.v2.Conversation")
 class Conversation:
-    exchanges: list[Exchange] = field(default_factory=list)
+    number: int = 0
+    """The number of the latest exchange, and the count of those in `EARLIER`."""
+    latest: Exchange | None = None
+
+
+EARLIER = tellwire.Collection("earlier", int, Exchange)
+"""The exchanges before the latest, by their numbers."""
 
 
 @tellwire.message("chat.v1.Budget")

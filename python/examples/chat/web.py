@@ -24,12 +24,13 @@ from typing import Annotated
 
 from fastapi import Body, FastAPI, Header, HTTPException, Query, Request
 from fastapi.responses import FileResponse, JSONResponse, StreamingResponse
-from messages import Budget, Conversation, Prompt, Question, Stop, Token
+from messages import EARLIER, Budget, Conversation, Exchange, Prompt, Question, Stop, Token
 
 import tellwire
 
 node = tellwire.Node("Chat", client=True, database=os.environ["CHAT_DATABASE"], env="CHAT")
 ATTEMPTS = 3
+PAGE = 20
 
 
 @asynccontextmanager
@@ -76,12 +77,18 @@ async def stop(key: str) -> None:
 
 @app.get("/conversations/{key}")
 async def follow(key: str) -> StreamingResponse:
-    # Each event has the whole conversation, so a browser resumes simply by reconnecting.
+    # Each event has the whole latest exchange, so a browser resumes simply by reconnecting.
     states = node.entity("conversation", key).observe(Conversation)
     texts = (json.dumps(dataclasses.asdict(state or Conversation())) async for state in states)
     return StreamingResponse(
         (f"data: {text}\n\n" async for text in texts), media_type="text/event-stream"
     )
+
+
+@app.get("/conversations/{key}/earlier")
+async def earlier(key: str, before: int) -> list[tuple[int, Exchange]]:
+    conversation = node.entity("conversation", key)
+    return (await conversation.read_rows(EARLIER, start=before - PAGE, before=before)).entries
 
 
 @app.get("/budgets/{user}")

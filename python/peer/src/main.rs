@@ -11,12 +11,14 @@
 //! journal PATH COUNT                  Delivers a journal to an actor, and reports completion.
 //! client SEED                         Calls Python actors and entities, and prints the results.
 //! orders ROLE URL SEED                Hosts `order` or `charge`, or calls both as a `client`.
+//! lines FILE TEXT                     Appends a row to a collection, and prints all rows.
 //! json PATH MANIFEST JSON             Asks as `tellwire ask` does, and prints the reply.
 //! wrong PATH                          Sends incompatible messages, and prints the errors.
 //! ```
 //!
 //! If `ask` or `load` is given a seed, `PATH` is the name of a group.
 
+mod lines;
 mod orders;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -174,6 +176,7 @@ async fn main() -> Result<(), Error> {
         ["journal", path, count] => journal(path, count.parse()?).await,
         ["client", seed] => client(seed).await,
         ["orders", role, url, seed] => orders::run(role, url, seed).await,
+        ["lines", path, text] => lines::run(path, text).await,
         ["json", path, manifest, body] => ask_in_json(path, manifest, body).await,
         ["wrong", path] => wrong(path).await,
         _ => Err("invalid arguments; see the usage in peer/src/main.rs".into()),

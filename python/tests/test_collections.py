@@ -1,0 +1,229 @@
+"""Collections of Python entities."""
+
+import asyncio
+
+import pytest
+from conftest import Programs
+from msgspec import msgpack
+
+import tellwire
+from tellwire import testing
+from tellwire._collections import span_options
+from tellwire._port import wait
+
+
+@tellwire.message("rows.v1.Count")
+class Count:
+    lines: int = 0
+
+
+@tellwire.message("rows.v1.Line")
+class Line:
+    text: str
+
+
+@tellwire.message("rows.v2.Line")
+class SignedLine:
+    text: str
+    author: str
+
+
+@tellwire.message("rows.v1.Item")
+class Item:
+    count: int
+    cents: int = 0
+
+    def __post_init__(self) -> None:
+        self.count = min(self.count, 10)
+        self.cents = 100 * self.count
+
+
+@tellwire.message("rows.v1.Run")
+class Run:
+    pass
+
+
+LINES = tellwire.Collection("lines", int, Line)
+NAMES = tellwire.Collection("names", str, Line)
+
+
+class Host:
+    """A node whose entities run the function that is passed to `run`."""
+
+    def __init__(self, node=None, store=":memory:", collections=(LINES, NAMES), **options):
+        self.node = node or tellwire.Node("Rows")
+
+        @self.node.entities("chat", store=store, collections=collections, readable=True, **options)
+        async def chat(state: Count, _: Run, cx: tellwire.EntityContext) -> None:
+            self.result = await self.function(state, cx)
+
+    async def run(self, function):
+        self.function = function
+        await self.node.entity("chat", "ada").ask(Run(), timeout=60)
+        return self.result
+
+
+async def append(state: Count, cx, text: str = "python") -> list[str]:
+    cx.rows(LINES).put(state.lines, Line(text))
+    state.lines += 1
+    return [line.text for _, line in (await cx.rows(LINES).list()).entries]
+
+
+async def test_turn_and_client_page_through_rows() -> None:
+    async def fill(_, cx) -> None:
+        for number in [0, 1, 2, 256, 2**64 - 1]:
+            cx.rows(LINES).put(number, Line(str(number)))
+        for name in ["", "a", "a\0", "ab", "b"]:
+            cx.rows(NAMES).put(name, Line(name))
+
+    async def change(_, cx) -> None:
+        lines, names = cx.rows(LINES), cx.rows(NAMES)
+        lines.remove(1)
+        found = await asyncio.gather(*map(lines.get, [0, 1, 3, 2**64 - 1]), names.get("a"))
+        assert found == [Line("0"), None, None, Line(str(2**64 - 1)), Line("a")]
+        assert ids(await lines.list(start=-5, before=256)) == [0, 2]
+        assert ids(await names.list(prefix="a", reverse=True)) == ["ab", "a\0", "a"]
+
+    def ids(page: tellwire.RowPage) -> list:
+        return [id for id, _ in page.entries]
+
+    async with testing.cluster(1) as (node,), testing.client(node) as client:
+        host = Host(node, indexes={"lines": lambda count: str(count.lines)})
+        await host.run(fill)
+        await host.run(change)
+        chat = client.entity("chat", "ada")
+        assert await chat.read(Count, timeout=60) == Count()
+        first = await chat.read_rows(LINES, limit=1)
+        assert first == tellwire.RowPage([(0, Line("0"))], {}, 0)
+        rest = await asyncio.to_thread(chat.read_rows_blocking, LINES, after=first.next)
+        assert (ids(rest), rest.next) == ([2, 256, 2**64 - 1], None)
+        with pytest.raises(tellwire.ReadError, match="no collection `other`"):
+            await chat.read_rows(tellwire.Collection("other", int, Line))
+        await node.entity("chat", "ada").purge()
+        assert (await chat.read_rows(NAMES)).entries == []
+
+
+async def test_exception_and_refusal_discard_rows() -> None:
+    def ending_with(error: Exception):
+        async def function(state, cx) -> None:
+            await append(state, cx, "discarded")
+            raise error
+
+        return function
+
+    host = Host()
+    async with host.node:
+        await host.run(append)
+        await host.run(ending_with(tellwire.Refuse()))
+        with pytest.raises(tellwire.ActorFailed):
+            await host.run(ending_with(ValueError()))
+        assert (await host.node.entity("chat", "ada").read_rows(LINES)).entries == [
+            (0, Line("python"))
+        ]
+
+
+async def test_invalid_calls_raise_and_stage_nothing() -> None:
+    async def misuse(_, cx) -> tellwire.Rows:
+        lines, names = cx.rows(LINES), cx.rows(NAMES)
+        for error, call in [
+            (TypeError, lambda: lines.put("1", Line(""))),
+            (TypeError, lambda: lines.put(True, Line(""))),
+            (ValueError, lambda: lines.put(-1, Line(""))),
+            (tellwire.MessageError, lambda: lines.put(1, Count())),
+            (tellwire.MessageError, lambda: lines.put(1, Line(7))),
+            (tellwire.Error, lambda: lines.put(1, Line("x" * 2**20))),
+            (tellwire.Error, lambda: names.put("x" * 513, Line(""))),
+            (tellwire.Error, lambda: cx.rows(tellwire.Collection("lines", str, Line))),
+        ]:
+            with pytest.raises(error):
+                call()
+        with pytest.raises(TypeError, match="unexpected argument `end`"):
+            await lines.list(end=3)
+        return lines
+
+    host = Host()
+    async with host.node:
+        late = await host.run(misuse)
+        assert await host.node.entity("chat", "ada").read(Count) is None
+        with pytest.raises(tellwire.Error, match="after the turn"):
+            late.put(1, Line(""))
+    with pytest.raises(tellwire.Error, match="require a store"):
+        Host(store=False)
+
+
+async def test_rows_of_an_older_class_need_an_upgrade(tmp_path) -> None:
+    signed = tellwire.Collection("lines", int, SignedLine)
+
+    def sign(line: Line) -> SignedLine:
+        return SignedLine(line.text, "unknown")
+
+    async def read(_, cx) -> tellwire.RowPage:
+        return await cx.rows(signed).list()
+
+    old = Host(store=tmp_path / "store")
+    async with old.node:
+        await old.run(append)
+    careless = Host(store=tmp_path / "store", collections=[signed])
+    (report,) = careless.node.verify()
+    assert report.failed == 1
+    assert "`lines`, ID `0`" in report.text
+    async with careless.node:
+        assert list((await careless.run(read)).undecodable) == [0]
+    new = Host(store=tmp_path / "store", collections=[signed], upgrades=[sign])
+    assert [(report.decoded, report.failed) for report in new.node.verify()] == [(2, 0)]
+    async with new.node:
+        page = await new.run(read)
+        assert page.entries == [(0, SignedLine("python", "unknown"))]
+        assert await new.node.entity("chat", "ada").read_rows(signed) == page
+
+
+async def test_put_refuses_a_change_that_the_next_load_would_undo() -> None:
+    items = tellwire.Collection("items", int, Item)
+
+    async def change(_, cx) -> Item:
+        cx.rows(items).put(0, Item(1))
+        item = await cx.rows(items).get(0)
+        item.count = 5
+        cx.rows(items).put(0, item)
+        item.count = 50
+        with pytest.raises(tellwire.MessageError, match=r"Item\.count"):
+            cx.rows(items).put(0, item)
+        return await cx.rows(items).get(0)
+
+    host = Host(collections=[items])
+    async with host.node:
+        assert (await host.run(change)).cents == 500
+
+
+async def test_put_keeps_the_fields_of_a_newer_program() -> None:
+    async def add_field(_, cx) -> None:
+        stored = msgpack.encode({"text": "a", "author": "bob"})
+        cx.rows(LINES).put(0, Line(""))
+        cx._turn.set_row("lines", 0, ("messagepack:rows.v1.Line", stored))
+
+    async def edit(_, cx) -> dict:
+        line = await cx.rows(LINES).get(0)
+        await cx.rows(LINES).list()
+        line.text += "b"
+        cx.rows(LINES).put(0, line)
+        rows, _, _ = await wait(cx._turn.list_rows, span_options(LINES, {}))
+        return msgpack.decode(rows[0][1][1])
+
+    host = Host()
+    async with host.node:
+        await host.run(add_field)
+        assert await host.run(edit) == {"text": "ab", "author": "bob"}
+
+
+async def test_python_and_rust_read_each_others_rows(programs: Programs, tmp_path) -> None:
+    def append_in_rust(text: str) -> str:
+        peer = programs.rust("lines", str(tmp_path / "store"), text)
+        line = peer.line("first")
+        assert peer.wait() == 0
+        return line.strip()
+
+    assert append_in_rust("first") == "first"
+    host = Host(store=tmp_path / "store")
+    async with host.node:
+        assert await host.run(append) == ["first", "python"]
+    assert append_in_rust("last") == "first python last"
