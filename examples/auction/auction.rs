@@ -3,11 +3,14 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
-use tellwire::entity::Task;
+use tellwire::entity::{Collection, Task};
 use tellwire::prelude::*;
 
 /// After a bid, the auction stays open for at least this many seconds.
 const EXTENSION: u64 = 5;
+
+/// The accepted bids of an auction, by amount.
+pub(crate) const BIDS: Collection<u64, Bid> = Collection::new("bids");
 
 pub(crate) struct Auction {
     pub(crate) item: Arc<str>,
@@ -17,7 +20,7 @@ pub(crate) struct Auction {
 pub(crate) struct Lot {
     /// The Unix time in seconds at which bidding ends, or `None` until the auction is opened.
     pub(crate) deadline: Option<u64>,
-    pub(crate) bids: Vec<Bid>,
+    pub(crate) best: Option<Bid>,
     pub(crate) closed: bool,
 }
 
@@ -66,11 +69,11 @@ enum Change {
 
 remote_messages! {
     table MESSAGES, codec = tellwire_json::Json;
-    "auction.v2.Lot" => Lot { evolve },
-    "auction.v2.Bid" => Bid,
-    "auction.v2.Command" => Command,
-    "auction.v2.Reply" => Reply,
-    "auction.v2.Event" => Event,
+    "auction.v3.Lot" => Lot { evolve },
+    "auction.v3.Bid" => Bid,
+    "auction.v3.Command" => Command,
+    "auction.v3.Reply" => Reply,
+    "auction.v3.Event" => Event,
 }
 
 impl PersistentEntity for Auction {
@@ -87,7 +90,7 @@ impl PersistentEntity for Auction {
         cx: &mut Context,
     ) -> Result<Reply, BoxError> {
         let now = cx.now().duration_since(UNIX_EPOCH)?.as_secs();
-        let price = lot.bids.last().map_or(0, |bid| bid.amount);
+        let price = lot.best.as_ref().map_or(0, |bid| bid.amount);
         let reject = |reason: &str| Ok(Reply::Rejected(reason.to_owned()));
         match (command, lot.deadline) {
             (Command::Open { seconds }, None) => {
@@ -97,14 +100,16 @@ impl PersistentEntity for Auction {
             (Command::Open { .. }, _) => return reject("the auction already exists"),
             (Command::Get, _) => {}
             // The retry of an accepted bid succeeds and changes nothing.
-            (Command::Bid(bid), _) if lot.bids.contains(&bid) => {}
+            (Command::Bid(bid), _)
+                if cx.rows(BIDS).get(bid.amount).await?.as_ref() == Some(&bid) => {}
             (Command::Bid(bid), Some(deadline)) => {
                 if lot.closed || now >= deadline {
                     return reject("the auction has ended");
                 } else if bid.amount <= price {
                     return reject(&format!("the amount must exceed {price}"));
                 }
-                lot.bids.push(bid.clone());
+                cx.rows(BIDS).put(bid.amount, &bid)?;
+                lot.best = Some(bid.clone());
                 cx.emit(&self.event(Change::Bid(bid)))?;
                 if now + EXTENSION > deadline {
                     self.set_deadline(lot, now + EXTENSION, cx)?;
@@ -113,7 +118,7 @@ impl PersistentEntity for Auction {
             (Command::Close, _) => {
                 lot.closed = true;
                 cx.emit(&self.event(Change::Closed(now)))?;
-                if let Some(winning_bid) = lot.bids.last() {
+                if let Some(winning_bid) = &lot.best {
                     cx.start_task::<Charge>(winning_bid, &Command::Charged)?;
                 }
             }

@@ -9,10 +9,10 @@ use axum::{Form, Json, Router, routing};
 use futures_util::TryStreamExt;
 use serde::Deserialize;
 use serde_json::json;
-use tellwire::entity::{AskOnceError, Query, ReadError};
+use tellwire::entity::{AskOnceError, Query, ReadError, Span};
 use tellwire::prelude::*;
 
-use crate::auction::{Auction, Bid, Command, Event, Reply};
+use crate::auction::{Auction, BIDS, Bid, Command, Event, Reply};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -22,14 +22,15 @@ struct Terms {
 }
 
 #[derive(Deserialize)]
-struct Paging {
-    after: Option<String>,
+struct Paging<T> {
+    after: Option<T>,
 }
 
 pub(crate) fn router(node: Node, journal: Journal<Event>) -> Router {
     Router::new()
         .route("/auctions", routing::get(list))
         .route("/auctions/{item}", routing::get(get).put(open).post(bid))
+        .route("/auctions/{item}/bids", routing::get(bids))
         .route("/auctions/{item}/live", routing::get(live))
         .route("/events", routing::get(events).with_state(journal))
         .route("/members", routing::get(members))
@@ -93,7 +94,7 @@ fn respond(node: &Node, item: &str, result: Result<Reply, RouteAskError>) -> Res
     }
 }
 
-async fn list(node: State<Node>, paging: Form<Paging>) -> Response {
+async fn list(node: State<Node>, paging: Form<Paging<String>>) -> Response {
     let Ok(cursor) = paging.after.as_deref().map(str::parse).transpose() else {
         return error(StatusCode::BAD_REQUEST, "invalid cursor");
     };
@@ -106,12 +107,22 @@ async fn list(node: State<Node>, paging: Form<Paging>) -> Response {
     for found in page.entries {
         let item = found.key.replace('&', "&amp;").replace('<', "&lt;");
         html += &match found.state {
-            Ok(lot) => format!("<p>{item}: {}\n", lot.bids.last().map_or(0, |bid| bid.amount)),
+            Ok(lot) => format!("<p>{item}: {}\n", lot.best.map_or(0, |bid| bid.amount)),
             Err(_) => format!("<p>{item}: unreadable\n"),
         };
     }
     html.extend(page.next.map(|cursor| format!("<p><a href='?after={cursor}'>Next</a>\n")));
     Html(html).into_response()
+}
+
+async fn bids(node: State<Node>, item: Path<String>, paging: Form<Paging<u64>>) -> Response {
+    let highest = Span::all().reverse().after(paging.after);
+    let page = match node.entity_of::<Auction>(&item).read_rows(BIDS, highest, TIMEOUT).await {
+        Ok(page) => page,
+        Err(failure) => return read_error(failure),
+    };
+    let bids = Vec::from_iter(page.entries.into_iter().map(|row| row.value.ok()));
+    Json(json!({ "bids": bids, "next": page.next })).into_response()
 }
 
 async fn live(node: State<Node>, item: Path<String>) -> Response {

@@ -18,7 +18,7 @@ use std::time::Duration;
 use tellwire::prelude::*;
 use tokio::net::TcpListener;
 
-use crate::auction::{Auction, Charge, PaymentClient, by_deadline};
+use crate::auction::{Auction, BIDS, Charge, PaymentClient, by_deadline};
 
 #[tokio::main]
 async fn main() -> Result<ShutdownReport, BoxError> {
@@ -34,6 +34,7 @@ async fn main() -> Result<ShutdownReport, BoxError> {
     let journal = node.journal("auction-events", &store)?;
     node.entities_of(|entity| Auction { item: entity.key })
         .persist_in(&store)
+        .collection(BIDS)
         .emits(&journal)
         .readable()
         .index("deadline", by_deadline)

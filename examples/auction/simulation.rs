@@ -9,19 +9,21 @@ mod auction;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use tellwire::entity::Query;
+use tellwire::entity::{Query, Span};
 use tellwire::prelude::*;
 use tellwire::testkit::{Faults, Simulation, World};
 use tokio::time::sleep;
 
-use self::auction::{Auction, Bid, Charge, Command, Event, PaymentClient, Reply, by_deadline};
+use self::auction::{
+    Auction, BIDS, Bid, Charge, Command, Event, PaymentClient, Reply, by_deadline,
+};
 
 const DAY: u32 = 86_400;
 
 fn start(node: &Node, store: &Store, _: &World) -> Result<(), BoxError> {
     let events = node.journal::<Event>("auction-events", store)?;
     let auctions = node.entities_of(|entity| Auction { item: entity.key });
-    let auctions = auctions.readable().index("deadline", by_deadline);
+    let auctions = auctions.collection(BIDS).readable().index("deadline", by_deadline);
     auctions.shards(16).persist_in(store).emits(&events).start()?;
     node.tasks_of(Charge { payments: PaymentClient }).shards(16).persist_in(store).start()?;
     Ok(())
@@ -75,7 +77,10 @@ fn accepted_bids_are_kept_and_the_winner_is_invoiced_once() {
         world.settle().await;
 
         let Reply::Lot(lot) = send(&world, Command::Get).await else { panic!("the lot is gone") };
-        assert!(lot.closed && lot.bids.iter().map(|bid| bid.amount).eq(1..=10));
+        assert!(lot.closed && lot.best.is_some_and(|bid| bid.amount == 10));
+        let lamp = world.client().entity_of::<Auction>("lamp");
+        let bids = lamp.read_rows(BIDS, Span::all(), Duration::from_secs(10)).await?;
+        assert!(bids.entries.iter().map(|row| row.id).eq(1..=10));
         assert_eq!(count_events(&world, "bid").await?, 10);
         assert_eq!(count_events(&world, "invoiced").await?, 1);
         assert_eq!(count_open(&world).await?, 0);

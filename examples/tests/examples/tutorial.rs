@@ -33,14 +33,16 @@ fn file_backed_auctions_survive_a_crash() {
     assert_eq!(cluster.bid(0, "lamp", "bob", 90).unwrap().status, 409);
 
     let mut live = cluster.stream(0, "/auctions/lamp/live");
-    live.until(|lot| lot["bids"][0]["amount"] == 100);
+    live.until(|lot| lot["best"]["amount"] == 100);
     cluster.bid_until_answered(0, "lamp", "bob", 120);
-    live.until(|lot| lot["bids"][1]["amount"] == 120);
+    live.until(|lot| lot["best"]["amount"] == 120);
     assert!(cluster.page(0, "/auctions").contains("<p>lamp: 120\n"));
 
     cluster.kill(0);
     cluster.start(0, &url);
-    assert_eq!(best_bid(&cluster.get(0, "lamp")), ("bob", 120));
+    assert_eq!(best_bid(&cluster.bid_until_answered(0, "lamp", "ada", 100)), ("bob", 120));
+    let bid = |bidder, amount| json!({ "bidder": bidder, "amount": amount });
+    assert_eq!(cluster.bids(0, "lamp"), [bid("ada", 100), bid("bob", 120)]);
 }
 
 #[test]
@@ -86,7 +88,7 @@ fn late_bid_extends_auction_which_closes_after_restart() {
     assert_eq!(next(&mut resumed).id, events[3].id);
     assert_eq!(cluster.bid(0, &item, "bob", 200).unwrap().status, 409);
     let retried = cluster.bid_until_answered(0, &item, "ada", 100);
-    assert_eq!(retried["lot"]["bids"], auction["lot"]["bids"]);
+    assert_eq!(retried["lot"]["best"], auction["lot"]["best"]);
 }
 
 #[test]
@@ -154,7 +156,7 @@ fn invalid_requests_are_client_errors() {
             "{last}"
         );
     }
-    assert_eq!(cluster.get(0, "lamp")["lot"]["bids"], json!([]));
+    assert_eq!(cluster.bids(0, "lamp").len(), 0);
 }
 
 #[test]
@@ -213,7 +215,7 @@ pub(crate) fn file_url(directory: &TempDir) -> String {
 
 /// Returns the bidder and the amount of the highest bid.
 fn best_bid(auction: &Value) -> (&str, u64) {
-    let bid = auction["lot"]["bids"].as_array().unwrap().last().unwrap();
+    let bid = &auction["lot"]["best"];
     (bid["bidder"].as_str().unwrap(), bid["amount"].as_u64().unwrap())
 }
 
@@ -331,6 +333,21 @@ impl Cluster {
     fn get(&self, node: usize, item: &str) -> Value {
         let path = format!("/auctions/{item}");
         wait_for(item, || self.request(node, "GET", &path, "").ok()?.auction())
+    }
+
+    /// Returns all bids of an auction, from the first to the last.
+    fn bids(&self, node: usize, item: &str) -> Vec<Value> {
+        let mut bids = Vec::new();
+        let mut query = String::new();
+        loop {
+            let page = self.page(node, &format!("/auctions/{item}/bids{query}"));
+            let page: Value = serde_json::from_str(&page).unwrap();
+            bids.extend_from_slice(page["bids"].as_array().unwrap());
+            let Some(next) = page["next"].as_u64() else { break };
+            query = format!("?after={next}");
+        }
+        bids.reverse();
+        bids
     }
 
     /// Opens an auction. A conflict means that an earlier attempt has succeeded.

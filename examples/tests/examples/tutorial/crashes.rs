@@ -206,8 +206,9 @@ fn check(cluster: &Cluster, clients: &Clients) {
     let mut receipts = BTreeSet::new();
     for item in &opened {
         let lot = check_auction(cluster, clients, item);
+        let bids = cluster.bids(0, item);
         for bid in acknowledged.iter().filter(|bid| bid.item == *item) {
-            assert!(lot["bids"].as_array().unwrap().contains(&bid.bid), "{item}: {}", bid.bid);
+            assert!(bids.contains(&bid.bid), "{item}: {}", bid.bid);
             assert!(lot["deadline"].as_u64().unwrap() >= bid.deadline, "{item}");
         }
         for receipt in clients.changes(0, item, "invoiced") {
@@ -238,7 +239,8 @@ fn check_auction(cluster: &Cluster, clients: &Clients, item: &str) -> Value {
     let lot = cluster.get(fastrand::usize(..NODES), item)["lot"].take();
     let deadline = lot["deadline"].as_u64().unwrap();
     assert_eq!(lot["closed"], true, "{item}");
-    assert_eq!(lot["bids"], json!(changes("bid")), "{item}");
+    assert_eq!(cluster.bids(0, item), changes("bid"), "{item}");
+    assert_eq!(lot["best"], json!(changes("bid").last()), "{item}");
     assert_eq!(changes("deadline").last(), Some(&lot["deadline"]), "{item}");
     assert_eq!(changes("closed").len(), 1, "{item}");
     assert_eq!(changes("invoiced").len(), changes("bid").len().min(1), "{item}");
