@@ -163,7 +163,7 @@ def test_conversation_continues_after_100_000_exchanges(
 ) -> None:
     port = free_ports(1)
     env = {"PYTHONPATH": EXAMPLE, "CHAT_DATABASE": postgres.url}
-    history = programs.python("long_chat", "100000", **env)
+    history = programs.python("long_chat.py", "100000", **env)
     assert history.wait(180) == 0
     programs.tellwire("run", "host:node", **env).line("is up", 180)
     web = programs.run(sys.executable, "-m", "uvicorn", "web:app", "--port", str(port), **env)

@@ -70,7 +70,7 @@ mod storage {
     use tellwire::service::journal::Store;
 
     #[cfg(feature = "testkit")]
-    use super::states::{INDEX, Reader, describe_edit};
+    use super::states::{INDEX, LINES, Reader, describe_edit};
 
     const VERSION: &str = if cfg!(feature = "cron") { "new" } else { "old" };
     pub(super) const KIND: &str = "log";
@@ -102,6 +102,8 @@ mod storage {
         } else {
             entities
         };
+        #[cfg(feature = "testkit")]
+        let entities = entities.collection(LINES);
         #[cfg(feature = "testkit")]
         let mut reader = Reader::default();
         let entities = entities.shards(16).kept_in(&store).start()?;
@@ -212,6 +214,14 @@ mod storage {
             ["outcome"] => {
                 log.push_str(if cx.outcome::<String>()?.is_ok() { " replied" } else { " gave-up" });
             }
+            #[cfg(feature = "testkit")]
+            ["put", id] => cx.rows(LINES).put(id.parse()?, &())?,
+            #[cfg(feature = "testkit")]
+            ["list"] => {
+                let page = cx.rows(LINES).list(tellwire::entity::Span::all()).await?;
+                let ids = String::from_iter(page.entries.iter().map(|row| format!(" {}", row.id)));
+                return Ok(cx.reply(&format!("{VERSION}{ids}"))?);
+            }
             _ => log.push_str(&format!(" {message}")),
         }
         if cx.is_ask() {
@@ -227,10 +237,11 @@ mod states {
     use std::error::Error;
 
     use tellwire::Node;
-    use tellwire::entity::{EditError, Query, ReadError, StateStream};
+    use tellwire::entity::{Collection, EditError, Query, ReadError, Span, StateStream};
 
     use super::storage::{KIND, TIMEOUT};
 
+    pub(super) const LINES: Collection<u64, ()> = Collection::new("lines");
     pub(super) const INDEX: &str = "last";
 
     /// Keeps the stream of the latest `observe` command for the `next` command.
@@ -250,6 +261,10 @@ mod states {
             let result = match command {
                 ["find", prefix @ ..] => find(node, &prefix.concat()).await,
                 ["read", key, gateway @ ..] => entity(key, gateway)?.read(TIMEOUT).await.map(json),
+                ["rows", key, gateway @ ..] => {
+                    let page = entity(key, gateway)?.read_rows(LINES, Span::all(), TIMEOUT).await;
+                    page.map(|page| page.entries.len().to_string())
+                }
                 ["observe", key, gateway @ ..] => {
                     match entity(key, gateway)?.observe(TIMEOUT).await {
                         Ok(stream) => next(self.0.insert(stream)).await,

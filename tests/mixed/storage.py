@@ -156,6 +156,35 @@ class RollbackScenario:
         eventually(check)
 
 
+def check_rows_through_a_rollback(old: Version, new: Version, url: str, cleanup: ExitStack) -> None:
+    """Replaces the only host three times. The old version has no collections."""
+    print("shared database: collections through a deploy, a rollback and a deploy", flush=True)
+
+    def replace(host: Node, version: Version) -> Node:
+        successor = start(version, cleanup, "--host", url, host.address)
+        eventually(partial(require_shards, successor))
+        shut_down(host)
+        return successor
+
+    host = start(old, cleanup, "--host", url)
+    ask(host, "kept", "first")
+    host = replace(host, new)
+    for key in ("kept", "forgotten"):
+        ask(host, key, "put:1")
+    host = replace(host, old)
+    ask(host, "kept", "second")
+    ask(host, "forgotten", "forget")
+    ask(host, "forgotten", "again")
+    client = start(new, cleanup, "--client")
+    require_equal(request(client, f"rows kept {host.address}"), "unsupported")
+    host = replace(host, new)
+    for key, ids in (("kept", ["1", "2"]), ("forgotten", ["2"])):
+        ask(host, key, "put:2")
+        require_equal(list(ask(host, key, "list").received), ids)
+    require_once({"kept": ask(host, "kept", "get")}, "first", "second")
+    shut_down(host)
+
+
 def request(host: Node, command: str) -> str:
     """Sends a command to an entity host, and returns the answer."""
     # If the host has exited, the missing answer is reported.
@@ -203,3 +232,5 @@ def run_storage_scenarios(old: Version, durable: Version, new: Version) -> None:
             StorageScenario(old, new, url, cleanup).run()
             url = start(new, cleanup, "--database").address
             RollbackScenario(durable, new, url, cleanup).run()
+            url = start(new, cleanup, "--database").address
+            check_rows_through_a_rollback(durable, new, url, cleanup)

@@ -1,5 +1,6 @@
 """Stores a conversation of the chat example that already has many exchanges."""
 
+import asyncio
 import os
 import sys
 
@@ -19,6 +20,10 @@ async def extend(state: Conversation, _: Stop, cx: tellwire.EntityContext) -> in
     return state.number
 
 
-with node:
-    while node.entity("conversation", "long").ask_blocking(Stop(), timeout=60) < int(sys.argv[1]):
-        pass
+async def main(count: int) -> None:
+    async with node:
+        while await node.entity("conversation", "long").ask(Stop(), timeout=60) < count:
+            pass
+
+
+asyncio.run(main(int(sys.argv[1])))

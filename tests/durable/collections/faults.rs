@@ -17,7 +17,7 @@ async fn former_owner_neither_writes_nor_reads_newer_rows() {
     host.run(&[put(0, "a")]).await;
     for step in [put(1, "late"), Step::Remove(0), Step::Count, Step::Get(0), Step::TryGet(0)] {
         backend.sql("UPDATE tellwire.entities SET revision = revision + 2");
-        let error = host.try_run(&[step.clone()]).await.unwrap_err();
+        let error = host.try_run(std::slice::from_ref(&step)).await.unwrap_err();
         assert!(error.to_string().contains("changed since"), "{step:?}: {error}");
         assert_eq!(host.run(&[ALL]).await, rows::<1, Vec<_>>([(0, "a")]));
     }
