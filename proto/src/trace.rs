@@ -42,7 +42,10 @@ impl Trace {
 
 #[cfg(feature = "otel")]
 mod parent {
+    use std::cell::Cell;
     use std::fmt;
+    use std::future::{Future, poll_fn};
+    use std::pin::pin;
 
     use opentelemetry::trace::{SpanContext, SpanId, TraceContextExt, TraceFlags, TraceId};
     use tracing::Span;
@@ -69,10 +72,15 @@ mod parent {
     }
 
     impl Trace {
-        /// Returns the trace context of the current span. The result is empty unless an
-        /// OpenTelemetry layer has assigned the span to a trace.
+        /// Returns the trace context of the enclosing [scope](TraceParent::scope), or else of the
+        /// current span, if an OpenTelemetry layer has assigned the span to a trace.
         #[inline]
         pub fn current() -> Self {
+            if let Some(parent) = SCOPE.take() {
+                let current = parent.clone();
+                SCOPE.set(Some(parent));
+                return Self(Some(current));
+            }
             // Skip the span lookup in programs that have tracing turned off.
             let is_off = LevelFilter::current() == LevelFilter::OFF;
             Self(if is_off { None } else { TraceParent::current().map(Box::new) })
@@ -117,7 +125,47 @@ mod parent {
         }
     }
 
+    /// Restores the enclosing scope, also after a panic.
+    struct Entered(Option<Box<TraceParent>>);
+
+    thread_local! {
+        static SCOPE: Cell<Option<Box<TraceParent>>> = const { Cell::new(None) };
+    }
+
+    impl Drop for Entered {
+        fn drop(&mut self) {
+            SCOPE.set(self.0.take());
+        }
+    }
+
     impl TraceParent {
+        /// Reads the values of a `traceparent` and a `tracestate` header. Returns `None` if
+        /// `traceparent` is invalid.
+        #[must_use]
+        pub fn parse(traceparent: &str, tracestate: &str) -> Option<Self> {
+            let mut parts = traceparent.trim().split('-').skip(1);
+            let mut part = |digits| parts.next().filter(|part| part.len() == digits);
+            let trace = TraceId::from_hex(part(32)?).ok()?.to_bytes();
+            let span = SpanId::from_hex(part(16)?).ok()?.to_bytes();
+            let flags = u8::from_str_radix(part(2)?, 16).ok()?;
+            let bytes = [&trace[..], &span, &[flags]].concat().try_into().ok()?;
+            let parent = Self(bytes, TraceState::new(tracestate));
+            parent.context().is_valid().then_some(parent)
+        }
+
+        /// Calls `send`, whose messages carry this context instead of that of the current span. Use
+        /// it for a trace that is not recorded through `tracing`, such as in another language.
+        pub fn in_scope<T>(&self, send: impl FnOnce() -> T) -> T {
+            let _entered = Entered(SCOPE.replace(Some(Box::new(*self))));
+            send()
+        }
+
+        /// Like [`in_scope`](Self::in_scope), for a future.
+        pub async fn scope<F: Future>(self, send: F) -> F::Output {
+            let mut send = pin!(send);
+            poll_fn(|cx| self.in_scope(|| send.as_mut().poll(cx))).await
+        }
+
         /// Sets this span as the parent of `span`.
         ///
         /// `span` must be new: never entered, and without children. Does nothing if no
@@ -202,6 +250,19 @@ mod parent {
     #[cfg(test)]
     mod tests {
         use super::*;
+
+        #[test]
+        fn parsed_context_is_current_only_within_its_scope() {
+            let header = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+            let parent = TraceParent::parse(header, "a=b").unwrap();
+            let current = parent.in_scope(Trace::current);
+            assert_eq!((&*current.parent().unwrap().to_string(), current.state()), (header, "a=b"));
+            assert!(Trace::current().parent().is_none());
+            for invalid in ["", &header[..50], &header.replace("b7ad6b7169203331", &"0".repeat(16))]
+            {
+                assert_eq!(TraceParent::parse(invalid, ""), None, "{invalid}");
+            }
+        }
 
         #[test]
         fn long_tracestate_is_truncated_at_entry_boundary() {

@@ -81,6 +81,9 @@ pub struct Context {
     pub(super) is_unhandled: bool,
     /// The tracing span of the current message.
     span: HandlingSpan,
+    /// The trace context with which the current message was sent.
+    #[cfg(feature = "otel")]
+    trace: crate::trace::Trace,
     /// The message types that an ordinary actor accepts.
     pub(super) accepted: Box<[TypeId]>,
     /// The timers of an ordinary actor.
@@ -130,6 +133,8 @@ impl Context {
             is_stopping: false,
             is_unhandled: false,
             span: HandlingSpan::none(),
+            #[cfg(feature = "otel")]
+            trace: crate::trace::Trace::default(),
             accepted: Box::default(),
             timers: Timers::default(),
             #[cfg(feature = "entities")]
@@ -149,6 +154,14 @@ impl Context {
     #[must_use]
     pub fn sender(&self) -> Option<&ActorPath> {
         self.sender.as_deref()
+    }
+
+    /// Returns the span in which the message was sent, if that span is part of a trace. A Rust
+    /// handler already runs in a child of that span.
+    #[cfg(feature = "otel")]
+    #[must_use]
+    pub fn trace_parent(&self) -> Option<&crate::trace::TraceParent> {
+        self.trace.parent()
     }
 
     /// Returns whether the message is an ask that is still waiting for a reply.
@@ -403,6 +416,10 @@ impl Context {
 
     fn load_envelope(&mut self, envelope: Envelope) {
         self.is_bare = envelope.is_bare();
+        #[cfg(feature = "otel")]
+        {
+            self.trace = envelope.trace;
+        }
         self.source = envelope.source.filter(|_| envelope.reply.is_none());
         (self.sender, self.reply) = (envelope.sender, envelope.reply);
     }
