@@ -30,6 +30,23 @@ async fn timeout_ends_a_busy_handler_of_any_message() {
     assert_eq!(rig.ask(&[Push(4)]).await.unwrap(), [4]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn timeout_starts_after_an_untimed_wait_and_is_named_to_a_taken_reply() {
+    let work = async |_: &mut u64, millis: u64, cx: &mut Context| {
+        let reply = cx.take_reply().unwrap();
+        cx.untimed(tokio::time::sleep(10 * TIMEOUT)).await;
+        tokio::time::sleep(Duration::from_millis(millis)).await;
+        reply.reply(&())
+    };
+    let node = single_node().await;
+    let kind = node.entities_with("work", 0, work).persist_in(&Store::in_memory());
+    kind.turn_timeout(TIMEOUT).start().unwrap();
+    let entity = node.entity("work", KEY);
+    entity.ask::<u64, ()>(&150, WAIT).await.unwrap();
+    let error = entity.ask::<u64, ()>(&250, WAIT).await.unwrap_err().to_string();
+    assert!(error.contains("timed out after"), "{error}");
+}
+
 #[tokio::test]
 async fn timeout_ends_a_busy_start_hook() {
     let rig = Rig::new(single_node().await, &Trace::new());

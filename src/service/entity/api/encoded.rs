@@ -16,7 +16,7 @@ use crate::service::entity::runtime::conversion::{Convert, ConvertRows, Loaded};
 use crate::service::entity::runtime::factory::{EntityFactory, StateCodec};
 use crate::service::entity::runtime::indexes::Index;
 use crate::service::entity::runtime::indexes::MAX_VALUES;
-use crate::service::entity::runtime::{AnyActor, Message, Slot, Wrap};
+use crate::service::entity::runtime::{AnyActor, Message, Slot, Wrap, untimed};
 
 /// The handler of an entity kind whose states and messages have no Rust types.
 ///
@@ -103,6 +103,12 @@ impl Context {
     pub fn lease_gate(&self) -> LeaseGate {
         let gate = Arc::clone(&self.core().gate);
         LeaseGate { pass: gate.pass(), gate }
+    }
+
+    /// Returns a future that waits for a resource, such as a free thread, outside the
+    /// [`turn_timeout`](EntitiesBuilder::turn_timeout). After a wait, the timeout starts anew.
+    pub fn untimed<F: Future>(&self, wait: F) -> impl Future<Output = F::Output> + use<F> {
+        untimed(wait)
     }
 
     /// Supplies the values of the new state, for each of the

@@ -75,6 +75,7 @@ use self::shard::{Row, Shard, Step};
 use self::shard_slot::{ShardGuard, ShardSlot};
 use self::suspension::MembershipGuard;
 use self::task::Task;
+pub(crate) use self::timeout::untimed;
 use self::timers::Alarm;
 pub(crate) use self::timers::MovedTimers;
 use self::transfer::Arrivals;

@@ -5,6 +5,7 @@
 //! cooperative budget, and tokio's timers and channels are never ready without a budget. Whatever
 //! is polled after the application's code must therefore be [unconstrained](poll_unconstrained).
 
+use std::cell::Cell;
 use std::fmt;
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
@@ -69,13 +70,40 @@ pub(super) fn within<F: Future + ?Sized>(
     mut future: Pin<&mut F>,
 ) -> impl Future<Output = Option<F::Output>> {
     let mut timer = None;
-    poll_fn(move |cx| match (future.as_mut().poll(cx), timeout) {
-        (Poll::Pending, Some(timeout)) => {
-            let timer = timer.get_or_insert_with(|| Box::pin(sleep(*timeout)));
-            poll_unconstrained(cx, |cx| timer.as_mut().poll(cx)).map(|()| None)
+    poll_fn(move |cx| {
+        if timeout.is_some() {
+            IS_UNTIMED.set(false);
         }
-        (output, _) => output.map(Some),
+        match (future.as_mut().poll(cx), timeout) {
+            (Poll::Pending, Some(_)) if IS_UNTIMED.get() => {
+                timer = None;
+                Poll::Pending
+            }
+            (Poll::Pending, Some(timeout)) => {
+                let timer = timer.get_or_insert_with(|| Box::pin(sleep(*timeout)));
+                poll_unconstrained(cx, |cx| timer.as_mut().poll(cx)).map(|()| None)
+            }
+            (output, _) => output.map(Some),
+        }
     })
+}
+
+/// Polls a future. While it is pending, an enclosing [`within`] has no timer.
+pub(crate) async fn untimed<F: Future>(future: F) -> F::Output {
+    let mut future = pin!(future);
+    poll_fn(|cx| {
+        let output = future.as_mut().poll(cx);
+        if output.is_pending() {
+            IS_UNTIMED.set(true);
+        }
+        output
+    })
+    .await
+}
+
+thread_local! {
+    /// Whether the latest poll of a handler has ended in [`untimed`].
+    static IS_UNTIMED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Calls `poll` regardless of the task's cooperative budget. `poll` must do bounded work.
