@@ -136,10 +136,15 @@ pub(super) const CANCELLATION_HINTS: ServicePlan = ServicePlan {
     start: hints::start_cancellations,
 };
 
-/// The messages that read states and rows, which go to the path of a kind.
+/// The messages that read states and rows or request edits, which go to the path of a kind.
 pub(super) const STATE_READS: ServicePlan = ServicePlan {
     path: None,
-    codecs: codecs![pdu::states::Read, pdu::states::ReadAnswer, pdu::rows::ReadRows],
+    codecs: codecs![
+        pdu::states::Read,
+        pdu::states::ReadAnswer,
+        pdu::rows::ReadRows,
+        pdu::states::EditRequest
+    ],
     allowed_senders: Peers::Any,
     start: |_, _| None,
 };

@@ -42,6 +42,34 @@ async fn update_reaches_the_entity_its_index_and_its_observers(site: Site) {
     assert_eq!(keys(&bank.node(), Query::index("digit").equals("7")).await, ["ada", "bob", "eve"]);
 }
 
+on_stores!(client_edits_only_an_editable_kind: simulated);
+async fn client_edits_only_an_editable_kind(site: Site) {
+    let bank = Bank::widest(site, Options::default()).await;
+    let add = async |total: &mut u64, (): (), cx: &mut tellwire::node::Context| {
+        *total += 1;
+        cx.reply(total)
+    };
+    let counters = bank.node().entities_with("counter", 0, add).persist_in(&bank.store().await);
+    counters.editable().start().unwrap();
+    let client = super::ask_once::client(&bank, &bank.node()).await;
+    let counter = client.entity("counter", "ada");
+    assert_eq!(counter.update(WAIT, |_: &mut u64| {}).await, Err(EditError::NotFound));
+    assert_eq!(counter.ask::<(), u64>(&(), WAIT).await, Ok(1));
+    counter.update(WAIT, |total: &mut u64| *total += 10).await.unwrap();
+    assert_eq!(counter.ask::<(), u64>(&(), WAIT).await, Ok(12));
+    counter.purge(WAIT).await.unwrap();
+    assert_eq!(counter.ask::<(), u64>(&(), WAIT).await, Ok(1));
+    counter.erase(WAIT).await.unwrap();
+    assert_eq!(counter.read::<u64>(WAIT).await, Ok(None));
+
+    bank.run("ada", &[Add(1)]).await;
+    let account = client.entity_of::<super::account::Account>("ada");
+    assert_eq!(account.update(WAIT, |it| it.balance = 7).await, Err(EditError::NotEditable));
+    assert_eq!(account.purge(WAIT).await, Err(EditError::NotEditable));
+    bank.account("ada").update(WAIT, |it| it.balance += 1).await.unwrap();
+    assert_eq!(bank.run("ada", &[]).await.balance, 2);
+}
+
 on_stores!(updates_of_a_busy_entity_succeed_and_lose_no_turn: simulated, file, postgres);
 async fn updates_of_a_busy_entity_succeed_and_lose_no_turn(site: Site) {
     const MILLION: i64 = 1_000_000;

@@ -31,6 +31,7 @@ pub(crate) struct DurableOptions {
     /// The name of the first invalid collection, and the reason.
     pub(super) invalid_collection: Option<(String, String)>,
     pub(super) is_readable: bool,
+    pub(super) is_editable: bool,
 }
 
 impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {

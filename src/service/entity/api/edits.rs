@@ -6,16 +6,19 @@ use std::time::{Duration, Instant};
 use tokio::time::timeout_at;
 
 use super::entities::Entities;
+use super::typed::{PersistentEntity, TypedEntityRef};
 use crate::codec::RemoteMessage;
-use crate::format::{self, KeptFields};
-use crate::node::AskError;
+use crate::format::{self, KeptFields, Usage};
 use crate::node::clock::{deadline_after, now};
 use crate::node::core::Core;
+use crate::node::{AskError, Encoded};
+use crate::service::entity::error::ReadError;
 use crate::service::entity::host::edits::EditError;
-use crate::service::entity::host::service::entity_ref;
+use crate::service::entity::host::service::{KindRegistry, entity_ref};
 use crate::service::entity::host::states::States;
-use crate::service::entity::pdu::Payload;
 use crate::service::entity::pdu::states::{Action, Versioned};
+use crate::service::entity::pdu::{Payload, to_untyped};
+use crate::service::entity::routing::reference::EntityRef;
 use crate::service::entity::runtime::factory::load_state;
 
 impl Entities {
@@ -36,16 +39,9 @@ impl Entities {
         &self,
         key: &str,
         wait: Duration,
-        mut change: impl FnMut(&mut S),
+        change: impl FnMut(&mut S),
     ) -> Result<(), EditError> {
-        let rewrite = |core: &Core, stored: Option<&Payload>| {
-            let stored = stored.ok_or(EditError::NotFound)?;
-            stored.check_included()?;
-            let mut state = load_state(core, &stored.format, &stored.bytes.0)?;
-            change(&mut state.value);
-            encode(core, &state.value, state.kept.as_ref())
-        };
-        self.rewrite(key, wait, rewrite).await
+        self.editor(key)?.update(wait, change).await
     }
 
     /// Like [`update`](Self::update), but overwrites whatever is stored, even a state that cannot
@@ -60,11 +56,11 @@ impl Entities {
         state: &S,
         wait: Duration,
     ) -> Result<(), EditError> {
-        self.rewrite(key, wait, |core, _| encode(core, state, None)).await
+        self.editor(key)?.rewrite(wait, |core, _| encode(core, state, None)).await
     }
 
-    /// Deletes an entity: its state, index entries, timers, reminders and stored replies, and all
-    /// posts to it, including parked posts. The sender of a deleted request receives
+    /// Deletes an entity: its state, rows, index entries, timers, reminders and stored replies, and
+    /// all posts to it, including parked posts. The sender of a deleted request receives
     /// [`GaveUp`](crate::entity::GaveUp).
     ///
     /// Events in journals, a declared schedule, and the posts, requests and tasks that the entity
@@ -118,33 +114,9 @@ impl Entities {
             .map_err(|error| EditError::Unknown(error.to_string()))
     }
 
-    async fn rewrite(
-        &self,
-        key: &str,
-        wait: Duration,
-        mut rewrite: impl FnMut(&Core, Option<&Payload>) -> Result<Payload, EditError>,
-    ) -> Result<(), EditError> {
-        let deadline = deadline_after(wait);
-        // Until the kind has an owner, the cluster may still choose another store than this node's.
-        let entity = entity_ref(&self.states()?.0, &self.kind.name, key);
-        let route = entity.wait_for_route(deadline).await.map_err(EditError::Route)?;
-        route.ok_or_else(|| EditError::Route(AskError::Timeout(wait).into()))?;
+    fn editor(&self, key: &str) -> Result<Editor, EditError> {
         let (core, states) = self.states()?;
-        let remaining = || deadline.saturating_duration_since(now());
-        loop {
-            let Versioned { version, state: stored } = read(&states, key, deadline, wait).await?;
-            let state = rewrite(&core, stored.as_ref())?;
-            if stored.is_some_and(|stored| {
-                stored.format == state.format && stored.bytes.0 == state.bytes.0
-            }) {
-                return Ok(());
-            }
-            match states.edit(key, Action::Replace { version, state }, remaining()).await {
-                Err(EditError::Conflict) if now() < deadline => {}
-                result => return result,
-            }
-            states.edit(key, Action::Hold, remaining()).await?;
-        }
+        Ok(Editor { entity: entity_ref(&core, &self.kind.name, key), states: Some(states) })
     }
 
     fn states(&self) -> Result<(Arc<Core>, States), EditError> {
@@ -155,15 +127,204 @@ impl Entities {
     }
 }
 
-async fn read(
-    states: &States,
-    key: &str,
-    deadline: Instant,
-    wait: Duration,
-) -> Result<Versioned, EditError> {
-    let read = timeout_at(deadline.into(), states.get(&key.into(), &[])).await;
-    let read = read.map_err(|_| EditError::Route(AskError::Timeout(wait).into()))?;
-    read.map_err(|error| EditError::Failed(error.to_string()))
+impl EntityRef {
+    /// Changes the entity's stored state, like [`Entities::update`].
+    ///
+    /// A host of the kind may always edit its entities. Any other node, including a client, needs
+    /// the kind to be [`editable`](crate::entity::EntitiesBuilder::editable).
+    ///
+    /// # Errors
+    ///
+    /// Returns [`EditError::NotEditable`], or the errors of `Entities::update`.
+    pub async fn update<S: RemoteMessage>(
+        &self,
+        wait: Duration,
+        change: impl FnMut(&mut S),
+    ) -> Result<(), EditError> {
+        self.editor().update(wait, change).await
+    }
+
+    /// Deletes the entity, like [`Entities::purge`]. The rules of [`update`](Self::update) apply.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`EditError::NotEditable`], or the errors of `Entities::purge`.
+    pub async fn purge(&self, wait: Duration) -> Result<(), EditError> {
+        self.editor().edit(Action::Purge { version: None }, wait).await
+    }
+
+    /// Deletes the entity and ends its work, like [`Entities::erase`]. The rules of
+    /// [`update`](Self::update) apply.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`EditError::NotEditable`], or the errors of `Entities::erase`.
+    pub async fn erase(&self, wait: Duration) -> Result<(), EditError> {
+        self.editor().edit(Action::Erase { version: None }, wait).await
+    }
+
+    /// Begins an [`update`](Self::update) of a state without a Rust type. Returns the version for
+    /// [`finish_update_encoded`](Self::finish_update_encoded), and the state as it is stored.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as `update`.
+    pub async fn begin_update_encoded(&self, wait: Duration) -> Result<(u64, Encoded), EditError> {
+        let Versioned { version, state } = self.editor().read(wait).await?;
+        let state = state.ok_or(EditError::NotFound)?;
+        state.check_included()?;
+        Ok((version, to_untyped(Usage::State, self.core(), &state.format, &state.bytes.0)?))
+    }
+
+    /// Replaces the state if it still has this version. Otherwise returns `false`, and briefly holds
+    /// the entity's turns, so that the caller can begin again and succeed.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`update`](Self::update).
+    pub async fn finish_update_encoded(
+        &self,
+        version: u64,
+        state: Encoded,
+        wait: Duration,
+    ) -> Result<bool, EditError> {
+        self.editor().replace(version, state.into(), deadline_after(wait)).await
+    }
+
+    fn editor(&self) -> Editor {
+        let kinds = self.core().slots.get::<KindRegistry>();
+        let kind = kinds.and_then(|kinds| kinds.known_kind(self.kind()));
+        let states = kind.and_then(|kind| States::new(self.core(), &kind, &kind.runtime()?));
+        Editor { entity: self.clone(), states }
+    }
+}
+
+impl<E: PersistentEntity> TypedEntityRef<E> {
+    /// Changes the stored state, like [`EntityRef::update`].
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`EntityRef::update`].
+    pub async fn update(
+        &self,
+        wait: Duration,
+        change: impl FnMut(&mut E::State),
+    ) -> Result<(), EditError> {
+        self.untyped().update(wait, change).await
+    }
+
+    /// Deletes the entity, like [`EntityRef::purge`].
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`EntityRef::purge`].
+    pub async fn purge(&self, wait: Duration) -> Result<(), EditError> {
+        self.untyped().purge(wait).await
+    }
+
+    /// Deletes the entity and ends its work, like [`EntityRef::erase`].
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`EntityRef::erase`].
+    pub async fn erase(&self, wait: Duration) -> Result<(), EditError> {
+        self.untyped().erase(wait).await
+    }
+}
+
+/// The edits of one entity.
+struct Editor {
+    entity: EntityRef,
+    /// Present if this node hosts the kind. Other nodes go through a host.
+    states: Option<States>,
+}
+
+impl Editor {
+    async fn update<S: RemoteMessage>(
+        &self,
+        wait: Duration,
+        mut change: impl FnMut(&mut S),
+    ) -> Result<(), EditError> {
+        let rewrite = |core: &Core, stored: Option<&Payload>| {
+            let stored = stored.ok_or(EditError::NotFound)?;
+            stored.check_included()?;
+            let mut state = load_state(core, &stored.format, &stored.bytes.0)?;
+            change(&mut state.value);
+            encode(core, &state.value, state.kept.as_ref())
+        };
+        self.rewrite(wait, rewrite).await
+    }
+
+    async fn rewrite(
+        &self,
+        wait: Duration,
+        mut rewrite: impl FnMut(&Core, Option<&Payload>) -> Result<Payload, EditError>,
+    ) -> Result<(), EditError> {
+        let deadline = deadline_after(wait);
+        let mut remaining = wait;
+        loop {
+            let Versioned { version, state: stored } = self.read(remaining).await?;
+            let state = rewrite(self.entity.core(), stored.as_ref())?;
+            let is_unchanged =
+                |stored: Payload| stored.format == state.format && stored.bytes.0 == state.bytes.0;
+            if stored.is_some_and(is_unchanged) || self.replace(version, state, deadline).await? {
+                return Ok(());
+            }
+            remaining = deadline.saturating_duration_since(now());
+        }
+    }
+
+    /// Reads the state as it is stored, because a conversion could drop fields.
+    async fn read(&self, wait: Duration) -> Result<Versioned, EditError> {
+        let Some(states) = &self.states else {
+            return self.entity.read_state(Vec::new(), wait).await.map_err(edit_error);
+        };
+        let deadline = deadline_after(wait);
+        let timed_out = || EditError::Route(AskError::Timeout(wait).into());
+        // Until the kind has an owner, the cluster may still choose another store than this node's.
+        self.entity
+            .wait_for_route(deadline)
+            .await
+            .map_err(EditError::Route)?
+            .ok_or_else(timed_out)?;
+        if !states.is_in_use() {
+            return Err(EditError::NotHost);
+        }
+        let read = timeout_at(deadline.into(), states.get(&self.entity.key().into(), &[])).await;
+        read.map_err(|_| timed_out())?.map_err(|error| EditError::Failed(error.to_string()))
+    }
+
+    /// Returns `false` after a conflict, once the entity is held for another attempt.
+    async fn replace(
+        &self,
+        version: u64,
+        state: Payload,
+        deadline: Instant,
+    ) -> Result<bool, EditError> {
+        let remaining = || deadline.saturating_duration_since(now());
+        match self.edit(Action::Replace { version, state }, remaining()).await {
+            Err(EditError::Conflict) if now() < deadline => {
+                self.edit(Action::Hold, remaining()).await.map(|()| false)
+            }
+            result => result.map(|()| true),
+        }
+    }
+
+    async fn edit(&self, action: Action, wait: Duration) -> Result<(), EditError> {
+        match &self.states {
+            Some(states) => states.edit(self.entity.key(), action, wait).await,
+            None => self.entity.request_edit(action, wait).await,
+        }
+    }
+}
+
+fn edit_error(error: ReadError) -> EditError {
+    match error {
+        ReadError::NotReadable => EditError::NotEditable,
+        ReadError::Unsupported => EditError::Unsupported,
+        ReadError::Route(error) => EditError::Route(error),
+        error => EditError::Failed(error.to_string()),
+    }
 }
 
 fn encode<S: RemoteMessage>(

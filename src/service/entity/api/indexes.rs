@@ -20,6 +20,17 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         self
     }
 
+    /// Makes the kind [`readable`](Self::readable), and lets nodes that do not host it
+    /// [`update`](crate::entity::EntityRef::update), [`purge`](crate::entity::EntityRef::purge) and
+    /// [`erase`](crate::entity::EntityRef::erase) its entities, as its hosts always may.
+    ///
+    /// Every node that may send to the kind, including a client, can then overwrite and delete any
+    /// state, bypassing the handler. [`only_from`](Self::only_from) restricts those nodes.
+    pub fn editable(mut self) -> Self {
+        self.options.durable.is_editable = true;
+        self.readable()
+    }
+
     /// Declares an index, by which [`find`](crate::Node::find) selects and sorts states.
     ///
     /// `values` must be a pure function of the state. Its result is committed together with the

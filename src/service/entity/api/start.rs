@@ -17,6 +17,7 @@ use crate::path::ActorPath;
 use crate::service::entity::error::EntitiesError;
 use crate::service::entity::host::coordinator;
 use crate::service::entity::host::delivery::KnownHosts;
+use crate::service::entity::host::edit_inbox::EditInbox;
 use crate::service::entity::host::idempotent_inbox::IdempotentInbox;
 use crate::service::entity::host::inbox::InboxTarget;
 use crate::service::entity::host::kind::Kind;
@@ -190,6 +191,7 @@ impl KindOptions {
             accepted: mem::take(&mut self.accepted),
             from: self.from.take(),
             is_readable: self.durable.is_readable,
+            is_editable: self.durable.is_editable,
         }
     }
 
@@ -270,6 +272,7 @@ struct InboxOptions {
     accepted: Vec<(TypeId, AcceptorFactory)>,
     from: Option<Peers>,
     is_readable: bool,
+    is_editable: bool,
 }
 
 impl InboxOptions {
@@ -291,7 +294,9 @@ impl InboxOptions {
         } else {
             ReadInbox::Private
         };
-        let acceptors = acceptors(self.accepted, target, reads);
+        let edits =
+            if self.is_editable { EditInbox::open(target.clone()) } else { EditInbox::Closed };
+        let acceptors = acceptors(self.accepted, target, reads, edits);
         let registered = core.register(path, acceptors, WhenFull::HoldBack, self.from);
         let (registration, _) = registered.map_err(|error| match error {
             RegisterError::Taken { .. } => EntitiesError::Taken { kind: kind.name.to_string() },
@@ -320,6 +325,7 @@ fn acceptors(
     accepted: Vec<(TypeId, AcceptorFactory)>,
     target: InboxTarget,
     reads: ReadInbox,
+    edits: EditInbox,
 ) -> Vec<Box<dyn Acceptor>> {
     let mut acceptors = Vec::from_iter(accepted.into_iter().map(|(_, accept)| accept(&target)));
     // The registration must still fail for a kind that accepts nothing.
@@ -327,6 +333,7 @@ fn acceptors(
         let reads = Arc::new(reads);
         acceptors.push(rejecting_acceptor(Arc::clone(&reads) as Arc<dyn Mailbox<Read>>));
         acceptors.push(rejecting_acceptor(reads as Arc<dyn Mailbox<ReadRows>>));
+        acceptors.push(rejecting_acceptor(Arc::new(edits) as Arc<dyn Mailbox<_>>));
         let inbox = Arc::new(IdempotentInbox(target));
         acceptors.push(rejecting_acceptor(Arc::clone(&inbox) as Arc<dyn Mailbox<AskOnce>>));
         acceptors.push(rejecting_acceptor(inbox as Arc<dyn Mailbox<FingerprintedAsk>>));

@@ -13,7 +13,7 @@ use crate::node::mailbox::route::Acceptor;
 use crate::node::{AskError, RemoteRef, ReplyTo, hooks};
 use crate::service::entity::error::{is_unsupported, may_have_run};
 use crate::service::entity::ids::check_key;
-use crate::service::entity::pdu::states::{Action, Edit, EditAnswer, Erase};
+use crate::service::entity::pdu::states::{Action, Edit, EditAnswer, EditRequest, Erase};
 use crate::service::entity::routing::reference::EntityRef;
 use crate::service::routing::RouteAskError;
 use crate::service::routing::message::Askable;
@@ -48,6 +48,9 @@ pub enum EditError {
     /// The change may have been stored. Read the state to find out.
     #[error("the change may have been stored: {}", OneLine(.0))]
     Unknown(String),
+    /// This node does not host the kind, and the hosts have started it without `editable`.
+    #[error("only the hosts of this kind may edit its states; call `editable` on its hosts")]
+    NotEditable,
 }
 
 debug_in_words!(EditError);
@@ -94,20 +97,40 @@ impl States {
         let entity =
             EntityRef::new(&self.core, Some(Arc::clone(&self.kind.router)), &self.kind.name, key);
         let is_hold = matches!(action, Action::Hold);
-        let is_repeatable = is_hold
-            || matches!(action, Action::Purge { version: None } | Action::Erase { version: None });
-        let entity = if is_repeatable { entity.repeat_lost_asks() } else { entity };
+        let entity = entity.with_repeats(action.is_repeatable());
         let edit = Edit { kind: self.kind.name.to_string(), key: key.to_owned(), action };
-        Err(match entity.ask_message(&ToService(edit), wait).await {
-            Ok(EditAnswer::Done) => return Ok(()),
-            Ok(EditAnswer::Conflict) => EditError::Conflict,
-            Ok(EditAnswer::Failed(error)) => EditError::Failed(error),
-            Ok(EditAnswer::InDoubt(error)) => EditError::Unknown(error),
-            Err(error) if is_unsupported(&error) => EditError::Unsupported,
-            Err(error) if may_have_run(&error) && !is_hold => EditError::Unknown(error.to_string()),
-            Err(error) => EditError::Route(error),
-        })
+        result_of(entity.ask_message(&ToService(edit), wait).await, is_hold)
     }
+}
+
+impl EntityRef {
+    /// Has a host of an editable kind pass an action on to the owner.
+    pub(crate) async fn request_edit(
+        &self,
+        action: Action,
+        wait: Duration,
+    ) -> Result<(), EditError> {
+        let is_hold = matches!(action, Action::Hold);
+        let entity = self.with_repeats(action.is_repeatable());
+        let request = match action {
+            Action::Erase { .. } => EditRequest::Erase,
+            action => EditRequest::Action(action),
+        };
+        result_of(entity.ask(&request, wait).await, is_hold)
+    }
+}
+
+fn result_of(answer: Result<EditAnswer, RouteAskError>, is_hold: bool) -> Result<(), EditError> {
+    Err(match answer {
+        Ok(EditAnswer::Done) => return Ok(()),
+        Ok(EditAnswer::Conflict) => EditError::Conflict,
+        Ok(EditAnswer::Failed(error)) => EditError::Failed(error),
+        Ok(EditAnswer::InDoubt(error)) => EditError::Unknown(error),
+        Ok(EditAnswer::NotEditable) => EditError::NotEditable,
+        Err(error) if is_unsupported(&error) => EditError::Unsupported,
+        Err(error) if may_have_run(&error) && !is_hold => EditError::Unknown(error.to_string()),
+        Err(error) => EditError::Route(error),
+    })
 }
 
 impl Askable<EditAnswer> for ToService {

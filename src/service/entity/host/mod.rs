@@ -6,6 +6,7 @@ pub(super) mod confirmation;
 pub(super) mod coordinator;
 pub(super) mod delivery;
 pub(super) mod diagnostics;
+pub(super) mod edit_inbox;
 pub(super) mod edits;
 pub(super) mod handoff;
 pub(super) mod hints;

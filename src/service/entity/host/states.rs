@@ -30,13 +30,18 @@ impl States {
         runtime: &Arc<EntityRuntime>,
     ) -> Option<Self> {
         let store = runtime.store()?.store().clone();
-        let is_usable = kind.router.store_in_use().is_none_or(|id| id == store.id());
-        is_usable.then(|| Self {
+        let states = Self {
             core: Arc::clone(core),
             kind: Arc::clone(kind),
             runtime: Arc::clone(runtime),
             store,
-        })
+        };
+        states.is_in_use().then_some(states)
+    }
+
+    /// Returns `false` if the cluster is known to use another store.
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.kind.router.store_in_use().is_none_or(|id| id == self.store.id())
     }
 
     /// Reads a state, in one of the `accepted` wire names if possible.

@@ -113,6 +113,15 @@ pub(crate) struct Erase {
     pub(crate) version: Option<u64>,
 }
 
+/// An edit from a node that does not host the kind. It is sent to the path of the kind, with the key
+/// of an entity, and any host passes it on to the owner.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum EditRequest {
+    Action(Action),
+    /// Stands for [`Action::Erase`], which has no encoding.
+    Erase,
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum EditAnswer {
     Done,
@@ -122,11 +131,20 @@ pub(crate) enum EditAnswer {
     Failed(String),
     /// The change may be stored.
     InDoubt(String),
+    /// Only an [`EditRequest`] gets this answer.
+    NotEditable,
 }
 
 impl From<ReadRows> for Read {
     fn from(ReadRows { accepted, selection }: ReadRows) -> Self {
         Self { accepted, subject: Subject::Rows(selection) }
+    }
+}
+
+impl Action {
+    /// Returns whether the action may be sent again after its answer was lost.
+    pub(crate) fn is_repeatable(&self) -> bool {
+        matches!(self, Self::Hold | Self::Purge { version: None } | Self::Erase { version: None })
     }
 }
 
@@ -155,6 +173,11 @@ impl RemoteMessage for Edit {
 
 impl RemoteMessage for Erase {
     const MANIFEST: &'static str = "tellwire.v1.Erase";
+    type Codec = Bincode;
+}
+
+impl RemoteMessage for EditRequest {
+    const MANIFEST: &'static str = "tellwire.v1.EditRequest";
     type Codec = Bincode;
 }
 

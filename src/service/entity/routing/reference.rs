@@ -157,6 +157,11 @@ impl EntityRef {
         routes.reader(&self.key, self.core.address(), is_capable)
     }
 
+    /// Returns a reference that repeats lost asks or not, whatever this reference does.
+    pub(crate) fn with_repeats(&self, repeats_lost_asks: bool) -> Self {
+        Self { repeats_lost_asks, ..self.clone() }
+    }
+
     /// Returns a reference whose asks go to any host that can read the store, and are repeated.
     pub(crate) fn for_reads(&self) -> Self {
         Self { is_for_reads: true, repeats_lost_asks: true, ..self.clone() }

@@ -65,7 +65,7 @@ pub(in crate::suite) fn start(node: &Node, store: &Store, host: &Host) -> Result
     let Host { world, ledger, .. } = host;
     node.tasks_of(Review(host.clone())).shards(16).persist_in(store).start()?;
     let indexes = choose_indexes(host);
-    let tickets = node.entities_of(host.factory(Ticket)).shards(16).persist_in(store).readable();
+    let tickets = node.entities_of(host.factory(Ticket)).shards(16).persist_in(store).editable();
     let tickets = tickets.max_state_bytes(MAX_STATE_BYTES);
     let mut tickets = if world.seed() % 3 == 2 { tickets.commit_each_turn() } else { tickets };
     for index in indexes.iter().copied() {

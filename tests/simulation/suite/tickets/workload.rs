@@ -206,7 +206,11 @@ impl Caller {
             log.0.push(self.ledger.entries().tickets.next_write(id));
             attempts.push(log.clone());
         };
-        let result = tickets.update(key, WAIT, change).await;
+        let result = if id % 2 == 0 {
+            tickets.update(key, WAIT, change).await
+        } else {
+            self.world.client().entity_of::<Ticket>(key).update(WAIT, change).await
+        };
         result.inspect_err(|error| self.add_edit_error(id, error))?;
         self.add_commit(key, attempts.last().unwrap());
         self.count(if attempts.len() == 1 { Case::Update } else { Case::RepeatedUpdate });
