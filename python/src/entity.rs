@@ -9,7 +9,7 @@ use tellwire::node::Encoded;
 
 use crate::effect::Message;
 use crate::failure::{Failure, snake_case_name};
-use crate::port::{Port, Success, run};
+use crate::port::{Port, Success, run, run_traced};
 use crate::reads::States;
 use crate::rows::SpanOptions;
 use crate::runtime::{ProcessLocal, runtime};
@@ -50,7 +50,7 @@ receiver_methods! {
         let entity = self.0.get()?.clone();
         let (id, fingerprint) = id_and_fingerprint;
         let forms = forms.into_iter().map(Encoded::from).collect();
-        run(py, port, async move {
+        run_traced(py, port, async move {
             let reply = match &fingerprint {
                 Some(bytes) => {
                     entity.ask_once_encoded_with_fingerprint(&id, bytes, forms, accepted, wait).await
@@ -96,6 +96,40 @@ receiver_methods! {
         run(py, port, async move {
             Ok(States::opened(entity.observe_encoded(accepted, wait).await?))
         })
+    }
+
+    /// Returns the version and the stored state.
+    fn begin_update(&self, py: Python<'_>, port: Option<&Port>, wait: Duration) -> PyResult<Py<PyAny>> {
+        let entity = self.0.get()?.clone();
+        run(py, port, async move {
+            let (version, state) = entity.begin_update_encoded(wait).await?;
+            Ok(Success::value((version, (state.wire_name, state.payload))))
+        })
+    }
+
+    /// Returns whether the state still had the version, and was replaced.
+    fn finish_update(
+        &self,
+        py: Python<'_>,
+        port: Option<&Port>,
+        version: u64,
+        state: Message,
+        wait: Duration,
+    ) -> PyResult<Py<PyAny>> {
+        let entity = self.0.get()?.clone();
+        run(py, port, async move {
+            Ok(Success::value(entity.finish_update_encoded(version, state.into(), wait).await?))
+        })
+    }
+
+    fn purge(&self, py: Python<'_>, port: Option<&Port>, wait: Duration) -> PyResult<Py<PyAny>> {
+        let entity = self.0.get()?.clone();
+        run(py, port, async move { Ok(entity.purge(wait).await.map(|()| Success::Nothing)?) })
+    }
+
+    fn erase(&self, py: Python<'_>, port: Option<&Port>, wait: Duration) -> PyResult<Py<PyAny>> {
+        let entity = self.0.get()?.clone();
+        run(py, port, async move { Ok(entity.erase(wait).await.map(|()| Success::Nothing)?) })
     }
 
     /// Waits until the entity terminates on its current host, and returns its path and the cause.

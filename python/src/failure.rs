@@ -30,11 +30,11 @@ impl Failure {
         Self { class, text: error.to_string(), reason, may_have_run: false, formats }
     }
 
-    /// Creates the Python exception.
     pub(crate) fn with_reason(self, reason: &str) -> Self {
         Self { reason: reason.to_owned(), ..self }
     }
 
+    /// Creates the Python exception.
     pub(crate) fn into_error(self, py: Python<'_>) -> PyErr {
         let Self { class, text, reason, may_have_run, formats } = self;
         let import_factory = || py.import("tellwire._errors")?.getattr("make");

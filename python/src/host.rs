@@ -29,6 +29,7 @@ pub(crate) struct KindOptions {
     collections: Vec<Declaration>,
     store: Option<Py<Store>>,
     readable: bool,
+    editable: bool,
     role: Option<String>,
     idle_after: Option<Duration>,
     turn_timeout: Option<Duration>,
@@ -117,6 +118,7 @@ fn start(
         builder = builder.retry_delay(first, max);
     }
     builder = if options.readable { builder.readable() } else { builder };
+    builder = if options.editable { builder.editable() } else { builder };
     Ok(builder.start().map_err(|error| Failure::new("Error", error))?)
 }
 
@@ -166,36 +168,6 @@ impl Hosting {
         run(py, port, async move {
             let messages = entities.pending(&key).await?;
             Ok(Success::value(Vec::from_iter(messages.into_iter().map(PendingFields::from))))
-        })
-    }
-
-    /// Deletes the stored data of an entity.
-    fn purge(
-        &self,
-        py: Python<'_>,
-        port: Option<&Port>,
-        key: String,
-        wait: Duration,
-    ) -> PyResult<Py<PyAny>> {
-        let entities = self.0.get()?.clone();
-        run(py, port, async move {
-            entities.purge(&key, wait).await?;
-            Ok(Success::Nothing)
-        })
-    }
-
-    /// Purges an entity, cancels its tasks, and drops the outcomes of its requests.
-    fn erase(
-        &self,
-        py: Python<'_>,
-        port: Option<&Port>,
-        key: String,
-        wait: Duration,
-    ) -> PyResult<Py<PyAny>> {
-        let entities = self.0.get()?.clone();
-        run(py, port, async move {
-            entities.erase(&key, wait).await?;
-            Ok(Success::Nothing)
         })
     }
 }

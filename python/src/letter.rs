@@ -16,6 +16,7 @@ use crate::node::Node;
 use crate::plain;
 use crate::port::{Port, Success, run};
 use crate::runtime::{ProcessLocal, runtime};
+use crate::trace::{Headers, headers_of};
 use crate::turn::Turn;
 
 /// The envelope of a message.
@@ -171,7 +172,13 @@ impl Letter {
 
     /// Takes the turn, if the message is for an entity.
     fn take_turn(&self) -> PyResult<Option<Turn>> {
-        Ok(self.lock()?.turn.take().map(|turn| *turn))
+        Ok(self.lock()?.turn.take().map(|turn| turn.begin()))
+    }
+
+    /// Returns the trace context of a message to an actor.
+    #[getter]
+    fn trace(&self) -> PyResult<Option<Headers>> {
+        Ok(self.lock()?.delivery.as_ref().and_then(|it| it.envelope.trace_parent()).map(headers_of))
     }
 
     /// Replies with an encoded message.
@@ -251,6 +258,14 @@ impl Letter {
     /// Fails the ask or the stream with the given error message.
     fn fail(&self, message: &str) -> PyResult<()> {
         self.lock()?.fail(message);
+        Ok(())
+    }
+
+    /// Fails the ask, because the handler's result cannot be encoded. A task then gives up.
+    fn fail_to_encode(&self, message: &str) -> PyResult<()> {
+        if let Some(reply) = self.lock()?.take_reply() {
+            reply.fail_to_encode(message);
+        }
         Ok(())
     }
 

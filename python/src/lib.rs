@@ -31,6 +31,7 @@ mod runtime;
 mod sending;
 mod store;
 mod stream;
+mod trace;
 mod turn;
 
 #[pyo3::pymodule(gil_used = false)]
@@ -73,6 +74,8 @@ mod _native {
     use crate::store::{Store, locate_database, open_store, open_store_read_only};
     #[pymodule_export]
     use crate::stream::Stream;
+    #[pymodule_export]
+    use crate::trace::trace_with;
     #[pymodule_export]
     use crate::turn::Turn;
 }

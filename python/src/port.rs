@@ -23,6 +23,7 @@ use tokio::task::AbortHandle;
 use crate::failure::Failure;
 use crate::plain;
 use crate::runtime::{ProcessLocal, park_if_exiting, runtime};
+use crate::trace::CallerTrace;
 
 /// The successful result of an operation. Contains no Python objects.
 pub(crate) enum Success {
@@ -193,6 +194,15 @@ pub(crate) fn run(
     let task = runtime()?.spawn(async move { port.put(number, work.await) });
     let running = Running { number, task: ProcessLocal::new(task.abort_handle()) };
     running.into_py_any(py)
+}
+
+/// Like [`run`], for work whose messages continue the caller's trace.
+pub(crate) fn run_traced(
+    py: Python<'_>,
+    port: Option<&Port>,
+    work: impl Future<Output = Outcome> + Send + 'static,
+) -> PyResult<Py<PyAny>> {
+    run(py, port, CallerTrace::current(py)?.scope(work))
 }
 
 fn wait(

@@ -7,10 +7,11 @@ macro_rules! receiver_methods {
     ($class:ident, $tell:ident, $send:ident, $ask:ident; $($own:tt)*) => {
         #[pymethods]
         impl $class {
-            fn tell(&self, wire_name: &str, payload: &[u8]) -> PyResult<()> {
+            fn tell(&self, py: Python<'_>, wire_name: &str, payload: &[u8]) -> PyResult<()> {
                 let receiver = self.0.get()?;
+                let trace = crate::trace::CallerTrace::current(py)?;
                 let _guard = crate::runtime::runtime()?.enter();
-                Ok(receiver.$tell(wire_name, payload).map_err(Failure::from)?)
+                Ok(trace.in_scope(|| receiver.$tell(wire_name, payload)).map_err(Failure::from)?)
             }
 
             fn send(
@@ -22,7 +23,7 @@ macro_rules! receiver_methods {
             ) -> PyResult<Py<PyAny>> {
                 let receiver = self.0.get()?.clone();
                 let payload = crate::port::Payload::new(payload);
-                run(py, port, async move {
+                crate::port::run_traced(py, port, async move {
                     receiver.$send(&wire_name, &payload).await?;
                     Ok(Success::Nothing)
                 })
@@ -38,7 +39,7 @@ macro_rules! receiver_methods {
             ) -> PyResult<Py<PyAny>> {
                 let receiver = self.0.get()?.clone();
                 let payload = crate::port::Payload::new(payload);
-                run(py, port, async move {
+                crate::port::run_traced(py, port, async move {
                     Ok(Success::Reply(receiver.$ask(&wire_name, &payload, wait).await?))
                 })
             }
@@ -53,7 +54,7 @@ macro_rules! receiver_methods {
             ) -> PyResult<Py<PyAny>> {
                 let receiver = self.0.get()?.clone();
                 let payload = crate::port::Payload::new(payload);
-                run(py, port, async move {
+                crate::port::run_traced(py, port, async move {
                     let stream = receiver.ask_stream_encoded(&wire_name, &payload, wait).await?;
                     Ok(crate::stream::Stream::opened(stream))
                 })

@@ -20,6 +20,7 @@ use crate::letter::{Letter, WeakLetter};
 use crate::port::{Port, Success, run};
 use crate::rows::{Id, SpanOptions};
 use crate::runtime::ProcessLocal;
+use crate::trace::{CallerTrace, Headers, headers_of};
 
 /// The handling of one message by an entity. Dropping an unfinished turn rolls it back.
 #[pyclass(frozen)]
@@ -37,6 +38,11 @@ pub(crate) struct Turn {
     /// The wire name and the payload of the state before the turn.
     #[pyo3(get)]
     state: (String, Vec<u8>),
+    /// The trace context of the message.
+    #[pyo3(get)]
+    trace: Option<Headers>,
+    /// Dropped when Python begins the turn.
+    queued: Option<oneshot::Sender<()>>,
     stored: Option<StoredMessage>,
     outcome: Result<Result<Encoded, GaveUp>, EffectError>,
     open: ProcessLocal<Mutex<Option<OpenTurn>>>,
@@ -57,6 +63,8 @@ struct Commit {
     index_values: Vec<Vec<String>>,
     /// `None` after a refusal, which also discards the changes to rows.
     effects: Option<Vec<Effect>>,
+    /// The trace that the effects continue.
+    trace: Option<Headers>,
 }
 
 /// Ends the message of a turn that the entity service drops, for example at its timeout. Python
@@ -86,6 +94,7 @@ pub(crate) async fn run_turn(
 ) -> Result<(), String> {
     let (done, result) = oneshot::channel();
     let (awaiting, is_awaited) = watch::channel(());
+    let (queued, begun) = oneshot::channel();
     let rows = cx.rows_encoded().map(Arc::new);
     let open = OpenTurn { done, task_ids: cx.task_ids(), rows: rows.clone() };
     let turn = Turn {
@@ -95,6 +104,8 @@ pub(crate) async fn run_turn(
         gate: cx.lease_gate(),
         is_awaited,
         state: (state.wire_name.clone(), state.payload.clone()),
+        trace: cx.trace_parent().map(headers_of),
+        queued: Some(queued),
         stored: cx.stored().cloned(),
         outcome: cx.outcome_encoded(),
         open: ProcessLocal::new(Mutex::new(Some(open))),
@@ -106,15 +117,20 @@ pub(crate) async fn run_turn(
     let mut guard =
         AbandonGuard { mailbox, letter: Some(letter.downgrade()), awaiting: Some(awaiting) };
     mailbox.push(letter);
+    // A stored message must not use up its attempts while other handlers occupy all threads.
+    if cx.stored().is_some() {
+        drop(cx.untimed(begun).await);
+    }
     let result = result.await;
     guard.letter = None;
     let commit = result.map_err(|_| "the handler was interrupted".to_owned())??;
     if let Some(rows) = rows.filter(|_| commit.effects.is_some()) {
         rows.stage(cx).map_err(|error| error.to_string())?;
     }
-    for effect in commit.effects.unwrap_or_default() {
-        effect.stage(cx).map_err(|error| error.to_string())?;
-    }
+    let mut effects = commit.effects.unwrap_or_default().into_iter();
+    let staged =
+        CallerTrace::new(commit.trace).in_scope(|| effects.try_for_each(|it| it.stage(cx)));
+    staged.map_err(|error| error.to_string())?;
     if let Some(changed) = commit.state {
         *state = changed;
         cx.set_index_values(commit.index_values);
@@ -219,8 +235,9 @@ impl Turn {
         state: Option<Message>,
         index_values: Vec<Vec<String>>,
         effects: Option<Vec<Effect>>,
+        trace: Option<Headers>,
     ) -> PyResult<()> {
-        self.end(Ok(Commit { state: state.map(Encoded::from), index_values, effects }))
+        self.end(Ok(Commit { state: state.map(Encoded::from), index_values, effects, trace }))
     }
 
     /// Rolls the turn back.
@@ -230,6 +247,12 @@ impl Turn {
 }
 
 impl Turn {
+    /// Starts the timeout of a stored message.
+    pub(crate) fn begin(mut self) -> Self {
+        drop(self.queued.take());
+        self
+    }
+
     fn rows(&self) -> PyResult<Arc<EncodedRows>> {
         let rows = self.open.get()?.lock().as_ref().and_then(|open| open.rows.clone());
         Ok(rows.ok_or_else(|| Failure::new("Error", "the turn has ended"))?)
@@ -237,7 +260,10 @@ impl Turn {
 
     fn end(&self, result: Result<Commit, String>) -> PyResult<()> {
         // The entity may have been interrupted in the meantime, and has then failed its message.
-        drop(self.open.get()?.lock().take().map(|open| open.done.send(result)));
+        let open = self.open.get()?.lock().take();
+        if let Some(open) = open {
+            drop(open.done.send(result));
+        }
         Ok(())
     }
 }

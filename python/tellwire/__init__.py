@@ -35,6 +35,7 @@ from tellwire._errors import (
     Unreached,
 )
 from tellwire._handlers import on
+from tellwire._handles import EntityType, TaskType
 from tellwire._kubernetes import Kubernetes
 from tellwire._messages import message, model
 from tellwire._node import Node, Tls, before_fork, forked
@@ -58,6 +59,7 @@ __all__ = [
     "EmptyGroup",
     "Entity",
     "EntityContext",
+    "EntityType",
     "Err",
     "Error",
     "FingerprintMismatch",
@@ -88,6 +90,7 @@ __all__ = [
     "StartError",
     "StreamLost",
     "TaskContext",
+    "TaskType",
     "TellError",
     "Terminated",
     "Tls",

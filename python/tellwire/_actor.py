@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING, Any
 from tellwire import _native
 from tellwire._calls import BatchCall, Call
 from tellwire._context import Context
-from tellwire._errors import MessageError, safe_str
+from tellwire._errors import MessageError
+from tellwire._formats import without_values
 from tellwire._gate import current_runner
 from tellwire._handlers import Handler, Shape, functions_of, inspect_handler
 from tellwire._messages import kind_of
@@ -26,6 +27,7 @@ from tellwire._replies import Reply, stream, stream_blocking
 from tellwire._stalls import WatchedThreads
 from tellwire._states import encode_checked
 from tellwire._timers import Tick, Timers
+from tellwire._tracing import within
 
 if TYPE_CHECKING:
     from tellwire._node import Node
@@ -93,6 +95,8 @@ class Actor:
         self._names: list[tuple[str, str]] = []
         self._routes: list[tuple[Callable[[bytes], Any], Handler]] = []
         for each in self.handlers:
+            for name in self.names & {kind.name for kind in each.kinds}:
+                raise MessageError(f"{self.handler_name} has several handlers for `{name}`")
             for kind in each.kinds:
                 self._names += [(fmt.codec, kind.name) for fmt in kind.formats]
                 self._routes += [(fmt.decode, each) for fmt in kind.formats]
@@ -326,7 +330,7 @@ class Actor:
                 try:
                     message = decode(payload)
                 except Exception as error:
-                    letter.undecodable(safe_str(error))
+                    letter.undecodable(without_values(error))
                     continue
                 taken.in_progress.append(letter)
                 if is_single:
@@ -354,6 +358,11 @@ class Actor:
             call.arguments = (message, call.context)
         else:
             call.context, call.arguments = None, (message,)
+        if (tracing := self.node._tracing) and (parent := call.letter.trace):
+            attributes = {"tellwire.path": self.path, "tellwire.manifest": kind_of(message).name}
+            enter = partial(tracing.span, f"receive {self.path}", parent, attributes)
+            function = within(enter, call.handler.function, is_async=self.is_async)
+            call.handler = call.handler._replace(function=function)
         return call
 
 

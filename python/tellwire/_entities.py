@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import inspect
 import logging
 import os
 import threading
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import partial
@@ -20,11 +22,13 @@ from tellwire._collections import Collection, declaration_of
 from tellwire._errors import Error, MessageError, describe
 from tellwire._gate import Gate
 from tellwire._handlers import Shape, functions_of
-from tellwire._messages import kind_of_value
+from tellwire._handles import Types
+from tellwire._messages import kind_of, kind_of_value, kinds_of
 from tellwire._replies import GENERATORS
 from tellwire._stalls import WatchedThreads
 from tellwire._states import IndexFunction, StateClass, StoredClass, encode, encode_checked
 from tellwire._times import duration
+from tellwire._tracing import Headers, Tracing, within
 from tellwire._trees import Encoded
 from tellwire._turn_context import (
     EntityContext,
@@ -34,7 +38,7 @@ from tellwire._turn_context import (
     reject_late_change,
 )
 from tellwire._unknown_fields import UnknownFields
-from tellwire._values import leaves
+from tellwire._values import check_output_type, leaves
 
 if TYPE_CHECKING:
     from tellwire._node import Node
@@ -65,12 +69,9 @@ class KindOptions:
     keep_replies: Seconds | None = None
     readable: bool = False
     max_state_bytes: int | None = None
+    editable: bool = False
 
     def __post_init__(self) -> None:
-        if not isinstance(self.name, str):
-            raise TypeError(
-                'entities require a kind, as in `@node.entities("cart")`, and so do tasks'
-            )
         if self.retry_delay is not None and not isinstance(self.retry_delay, (tuple, list)):
             raise TypeError("`retry_delay` is the first and the longest delay, such as `(1, 60)`")
 
@@ -116,7 +117,18 @@ class HostedKind(Actor):
         self.handler_threads = WatchedThreads(f"the handler of `{kind.name}`", concurrency, timeout)
         self._state_thread = WatchedThreads(f"the indexes and upgrades of `{kind.name}`", 1, 0.0)
         self.watched_threads = [self.handler_threads, self._state_thread]
+        self.variables = contextvars.copy_context()
+        """The context variables with which each turn begins."""
         super().start(node, native)
+
+    def check_handle(self, handle: Types) -> None:
+        """Raise `MessageError` unless the handler has the state and the messages of a handle."""
+        text = f"{self.handler_name} does not match the handle of `{handle.kind}`: "
+        if handle.state is not None and handle.state != self.handlers[0].state_type:
+            raise MessageError(text + "it takes another state")
+        for kind in [] if handle.message is None else kinds_of(handle.message):
+            if kind.name not in self.names:
+                raise MessageError(text + f"it does not accept `{kind.name}`")
 
     def interrupt_streams(self) -> bool:
         """End the open streams for a shutdown, and return whether there were any."""
@@ -148,9 +160,9 @@ class HostedKind(Actor):
         if turn is None:
             return None
         turn_call = (
-            _EntityCall(self, call, turn)
+            _EntityCall(self, call, turn, message)
             if isinstance(self, EntityKind)
-            else _TurnCall(self, call, turn)
+            else _TurnCall(self, call, turn, message)
         )
         try:
             self.handler_threads.call(turn_call.load, message)
@@ -170,6 +182,8 @@ class TaskKind(HostedKind):
             )
         super().__init__(kind, handler, local_names, Shape(TaskContext))
         self.states = None
+        for each in self.handlers:
+            check_output_type(self.handler_name, each.reply_type)
 
 
 class EntityKind(HostedKind):
@@ -188,43 +202,69 @@ class EntityKind(HostedKind):
     ) -> None:
         upgrades = list(upgrades)
         collections = [collections] if isinstance(collections, Collection) else list(collections)
-        if kind.store is None and (kind.readable or indexes or collections):
-            raise Error("`readable`, `indexes` and `collections` require a store; pass `store` too")
+        if kind.store is None and (kind.readable or kind.editable or indexes or collections):
+            names = "`readable`, `editable`, `indexes` and `collections`"
+            raise Error(f"{names} require a store; pass `store` as well")
         super().__init__(kind, handler, local_names, Shape(EntityContext, has_state=True))
         state_type = self.handlers[0].state_type
         if any(each.state_type != state_type for each in self.handlers):
             raise MessageError(f"{self.handler_name}: all handlers must take the same state class")
         self.states = StateClass(state_type, upgrades, indexes, local_names)
         for collection in collections:
-            self.collections[collection] = StoredClass(collection.value_type, upgrades, local_names)
+            self.collections[collection] = StoredClass(
+                collection.value_type, upgrades, local_names, noun="row"
+            )
 
 
 class _TurnCall(Call):
     """A turn without a state, which is an attempt of a task."""
 
-    __slots__ = ("_kind", "_turn")
+    __slots__ = ("_kind", "_message", "_trace", "_turn")
 
     context: TurnContext
     context_type: type[TurnContext] = TaskContext
 
-    def __init__(self, kind: HostedKind, call: Call, turn: _native.Turn) -> None:
+    def __init__(self, kind: HostedKind, call: Call, turn: _native.Turn, message: object) -> None:
         super().__init__(call.node)
-        gate = Gate(turn, (call.node, kind.kind.name, turn.key), is_attempt=kind.states is None)
-        run: Callable[..., Any] = (
-            gate.run
-            if call.handler.is_async
-            else partial(gate.run_blocking, kind.handler_threads.call)
-        )
-        self.handler = call.handler._replace(function=partial(run, call.handler.function))
-        self.letter, self._kind, self._turn = call.letter, kind, turn
+        self.letter, self._kind, self._turn, self._message = call.letter, kind, turn, message
         self.context = self.context_type(kind, call.letter, turn)
+        self._trace = turn.trace
+        function, is_async = call.handler.function, call.handler.is_async
+        if self._trace and (tracing := call.node._tracing):
+            enter = partial(self._span, tracing, self._trace)
+            function = within(enter, function, is_async=is_async)
+        entity, is_attempt = (call.node, kind.kind.name, turn.key), kind.states is None
+        gate = Gate(turn, entity, kind.variables.copy(), is_attempt=is_attempt)
+        run: Callable[..., Any] = (
+            gate.run if is_async else partial(gate.run_blocking, kind.handler_threads.call)
+        )
+        self.handler = call.handler._replace(function=partial(run, function))
+
+    @contextmanager
+    def _span(self, tracing: Tracing, parent: Headers) -> Iterator[None]:
+        """Run the handler in a span, which the effects of the turn then continue."""
+        attributes = {f"tellwire.{name}": value for name, value in self._work().items()}
+        name = f"{'turn' if self._kind.states else 'task'} {self._kind.kind.name}"
+        with tracing.span(name, parent, attributes):
+            self._trace = tracing.current()
+            yield
+
+    def _work(self) -> dict[str, str]:
+        manifest = kind_of(self._message).name
+        return {"kind": self._kind.kind.name, "key": self._turn.key, "manifest": manifest}
 
     def load(self, message: object) -> None:
         """Set the arguments."""
         self.arguments = (message, self.context)[: 1 + self.handler.wants_context]
 
     def complete(self, result: object) -> bool:
-        return self._commit(result, None, [])
+        try:
+            return self._commit(result, None, [])
+        except Exception as error:
+            # The task has done its work, and another attempt would return the same.
+            if error is not result:
+                self.letter.fail_to_encode(describe(error))
+            raise
 
     def _commit(self, reply: object, state: Encoded | None, index_values: list[list[str]]) -> bool:
         limit = max(_MAX_STREAMS, self._kind.options.concurrency)
@@ -237,7 +277,7 @@ class _TurnCall(Call):
         # Rust sends the reply after the commit.
         is_stream = super().complete(reply)
         effects, self.context._effects = self.context._effects, None
-        self._turn.commit(state, index_values, effects)
+        self._turn.commit(state, index_values, effects, self._trace)
         return is_stream
 
     def fail(self, error: BaseException) -> None:
@@ -248,7 +288,12 @@ class _TurnCall(Call):
         elif isinstance(error, asyncio.CancelledError) and is_open and not self._turn.is_awaited:
             pass  # The entity service has ended the turn and its ask, and reports the cause.
         else:
-            super().fail(error)
+            work = self._work()
+            text = "actor handler failed in the %s `%s` with the key %r, on `%s`"
+            noun = "entity" if self._kind.states else "task"
+            extra = {f"tellwire_{name}": value for name, value in work.items()}
+            _logger.error(text, noun, *work.values(), exc_info=error, extra=extra)
+            self.letter.fail(describe(error))
             self._turn.fail(describe(error))
 
     def _refuse(self, reply: object) -> None:

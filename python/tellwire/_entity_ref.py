@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Generator
+import time
+from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import datetime
-from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
 
 from tellwire import _native
 from tellwire._collections import Collection, Id, RowPage, Span, V, decode_page, span_options
 from tellwire._errors import ReadError, UnexpectedReply
 from tellwire._gate import is_handler_of
+from tellwire._handles import M, S, Types
+from tellwire._handles import R as Reply
 from tellwire._messages import kind_of
 from tellwire._port import wait, wait_blocking
 from tellwire._refs import SingleTarget
-from tellwire._states import encode_checked
+from tellwire._states import StoredClass, encode_checked
 from tellwire._times import EPOCH, time_limit
 from tellwire._trees import Encoded
 from tellwire._values import accepted_names, read_reply
@@ -46,7 +49,7 @@ class PendingMessage:
     """The format and the manifest, such as `messagepack:shop.v1.Expire`."""
 
 
-class Entity(SingleTarget):
+class Entity(SingleTarget[M, Reply], Generic[S, M, Reply]):
     """A reference to an entity, returned by `Node.entity`.
 
     An entity is an actor identified by a kind and a key, and started on demand on one of the
@@ -56,11 +59,12 @@ class Entity(SingleTarget):
 
     _actor: _native.Entity
 
-    def __init__(self, node: Node, native: _native.Entity, kind: str, key: str) -> None:
+    def __init__(self, node: Node, native: _native.Entity, types: Types, key: str) -> None:
         super().__init__(node, native.ask_stream)
-        self._actor, self.kind, self.key = native, kind, key
+        self._actor, self.kind, self.key = native, types.kind, key
+        self._types, self._reply_type = types, types.reply
 
-    def via(self, host: str) -> Entity:
+    def via(self, host: str) -> Entity[S, M, Reply]:
         """Return a reference that routes messages through `host`, a node that hosts the kind.
 
         A client without seeds needs this method, because it knows no hosts.
@@ -70,21 +74,30 @@ class Entity(SingleTarget):
         """
         # Resolve a path on the host first, to get a descriptive error for an invalid address.
         self._node.resolve(f"{host.rstrip('/')}/entity")
-        return Entity(self._node, self._actor.via(host), self.kind, self.key)
+        return Entity(self._node, self._actor.via(host), self._types, self.key)
 
-    def repeat_lost_asks(self) -> Entity:
+    def repeat_lost_asks(self) -> Entity[S, M, Reply]:
         """Return a reference that retries an ask if the entity is lost before replying.
 
         The retry goes to the entity's next host. Use this option only for idempotent messages,
         because the entity may already have processed the first attempt.
         """
-        return Entity(self._node, self._actor.repeat_lost_asks(), self.kind, self.key)
+        return Entity(self._node, self._actor.repeat_lost_asks(), self._types, self.key)
 
     @overload
     async def ask_once(
         self,
         id: str,
-        message: object,
+        message: M,
+        *,
+        timeout: float | None = 5.0,
+        fingerprint: bytes | str | None = None,
+    ) -> Reply: ...
+    @overload
+    async def ask_once(
+        self,
+        id: str,
+        message: M,
         reply: TypeForm[R],
         *,
         timeout: float | None = 5.0,
@@ -94,8 +107,8 @@ class Entity(SingleTarget):
     async def ask_once(
         self,
         id: str,
-        message: object,
-        reply: Any = None,
+        message: M,
+        reply: Any,
         *,
         timeout: float | None = 5.0,
         fingerprint: bytes | str | None = None,
@@ -103,7 +116,7 @@ class Entity(SingleTarget):
     async def ask_once(
         self,
         id: str,
-        message: object,
+        message: M,
         reply: Any = None,
         *,
         timeout: float | None = 5.0,
@@ -126,6 +139,7 @@ class Entity(SingleTarget):
             UnexpectedReply: The turn is committed, but its reply does not match `reply`.
             AskError: No attempt has reached the handler, or `id` is not 1 to 255 bytes long.
         """
+        reply = self._reply_type if reply is None else reply
         request = (id, fingerprint.encode() if isinstance(fingerprint, str) else fingerprint)
         arguments = (request, _forms(message), accepted_names(reply), self._ask_limit(timeout))
         return read_reply(await wait(self._actor.ask_once, *arguments), reply)
@@ -134,7 +148,16 @@ class Entity(SingleTarget):
     def ask_once_blocking(
         self,
         id: str,
-        message: object,
+        message: M,
+        *,
+        timeout: float | None = 5.0,
+        fingerprint: bytes | str | None = None,
+    ) -> Reply: ...
+    @overload
+    def ask_once_blocking(
+        self,
+        id: str,
+        message: M,
         reply: TypeForm[R],
         *,
         timeout: float | None = 5.0,
@@ -144,8 +167,8 @@ class Entity(SingleTarget):
     def ask_once_blocking(
         self,
         id: str,
-        message: object,
-        reply: Any = None,
+        message: M,
+        reply: Any,
         *,
         timeout: float | None = 5.0,
         fingerprint: bytes | str | None = None,
@@ -153,7 +176,7 @@ class Entity(SingleTarget):
     def ask_once_blocking(
         self,
         id: str,
-        message: object,
+        message: M,
         reply: Any = None,
         *,
         timeout: float | None = 5.0,
@@ -161,26 +184,38 @@ class Entity(SingleTarget):
     ) -> Any:
         """Ask like `ask_once`, but block the calling thread."""
         self._node._check_may_block()
+        reply = self._reply_type if reply is None else reply
         request = (id, fingerprint.encode() if isinstance(fingerprint, str) else fingerprint)
         arguments = (request, _forms(message), accepted_names(reply), self._ask_limit(timeout))
         return read_reply(wait_blocking(self._actor.ask_once, *arguments), reply)
 
-    async def read(self, state: type[R], *, timeout: float | None = 5.0) -> R | None:
+    @overload
+    async def read(self, *, timeout: float | None = 5.0) -> S | None: ...
+    @overload
+    async def read(self, state: type[R], *, timeout: float | None = 5.0) -> R | None: ...
+    async def read(self, state: Any = None, *, timeout: float | None = 5.0) -> Any | None:
         """Return the committed state of a `readable` entity, or `None` if none is stored.
 
         The result includes every commit that was acknowledged before the call. The call neither
-        activates the entity nor waits for its turns.
+        activates the entity nor waits for its turns. `state` is the state's class, by default that
+        of the entity's handle.
 
         Raises:
             ReadError: The kind is not readable, the store has failed, or decoding has failed.
             AskError: No host has answered in time.
         """
+        state = self._state_type(state)
         stored = await wait(self._actor.read, accepted_names(state), time_limit(timeout))
         return None if stored is None else read_state(stored, state)
 
-    def read_blocking(self, state: type[R], *, timeout: float | None = 5.0) -> R | None:
+    @overload
+    def read_blocking(self, *, timeout: float | None = 5.0) -> S | None: ...
+    @overload
+    def read_blocking(self, state: type[R], *, timeout: float | None = 5.0) -> R | None: ...
+    def read_blocking(self, state: Any = None, *, timeout: float | None = 5.0) -> Any | None:
         """Return the committed state like `read`, but block the calling thread."""
         self._node._check_may_block()
+        state = self._state_type(state)
         stored = wait_blocking(self._actor.read, accepted_names(state), time_limit(timeout))
         return None if stored is None else read_state(stored, state)
 
@@ -202,24 +237,40 @@ class Entity(SingleTarget):
         page = wait_blocking(self._actor.read_rows, *_row_arguments(collection, span, timeout))
         return decode_page(page, lambda _, stored: read_reply(stored, collection.value_type))
 
-    async def observe(
+    @overload
+    def observe(self, *, timeout: float | None = 60.0) -> AsyncGenerator[S | None, None]: ...
+    @overload
+    def observe(
         self, state: type[R], *, timeout: float | None = 60.0
-    ) -> AsyncGenerator[R | None, None]:
+    ) -> AsyncGenerator[R | None, None]: ...
+    async def observe(
+        self, state: Any = None, *, timeout: float | None = 60.0
+    ) -> AsyncGenerator[Any | None, None]:
         """Yield the result of `read`, and then later states in commit order, also across failovers.
 
         A slow consumer skips to the latest state. `timeout` limits how long the state may be
         unreadable, not the time between two changes. The errors are those of `read`.
         """
+        state = self._state_type(state)
         states = await wait(self._actor.observe, accepted_names(state), time_limit(timeout))
         while True:
             stored = await wait(states.next)
             yield None if stored is None else read_state(stored, state)
 
+    @overload
+    def observe_blocking(
+        self, *, timeout: float | None = 60.0
+    ) -> Generator[S | None, None, None]: ...
+    @overload
     def observe_blocking(
         self, state: type[R], *, timeout: float | None = 60.0
-    ) -> Generator[R | None, None, None]:
+    ) -> Generator[R | None, None, None]: ...
+    def observe_blocking(
+        self, state: Any = None, *, timeout: float | None = 60.0
+    ) -> Generator[Any | None, None, None]:
         """Yield the committed states like `observe`, but block the calling thread."""
         self._node._check_may_block()
+        state = self._state_type(state)
         states = wait_blocking(self._actor.observe, accepted_names(state), time_limit(timeout))
         while True:
             stored = wait_blocking(states.next)
@@ -236,15 +287,48 @@ class Entity(SingleTarget):
             row["due"] = None if row["due"] is None else EPOCH + row["due"]
         return [PendingMessage(**row) for row in rows]
 
-    async def purge(self, *, timeout: float | None = 30.0) -> None:
-        """Delete the entity's state, rows, reminders and stored replies, and all posts to the entity.
+    @overload
+    async def update(
+        self, change: Callable[[S], object], *, timeout: float | None = 30.0
+    ) -> None: ...
+    @overload
+    async def update(
+        self, change: Callable[[R], object], state: type[R], *, timeout: float | None = 30.0
+    ) -> None: ...
+    async def update(
+        self, change: Callable[[Any], object], state: Any = None, *, timeout: float | None = 30.0
+    ) -> None:
+        """Change the stored state between two turns, for a repair or to anonymize it.
 
-        The outcome of a task or a request starts the entity again, which `erase` prevents.
+        `change` receives the state, and changes it in place. If a turn changes the state first,
+        `change` runs again on the newer state. Unless this node hosts the kind, the kind must be
+        `editable`.
 
         Raises:
-            Error: This node does not host the kind, or the purge is not known to be complete.
+            MessageError: The state is stored as another class, or would not load again.
+            Error: The entity has no stored state, or the update is not known to be stored.
         """
-        await wait(self._node._hosting(self.kind).purge, self.key, self._ask_limit(timeout))
+        states = StoredClass(self._state_type(state), (), {}, noun="state")
+        limit, started = self._ask_limit(timeout), time.monotonic()
+        while True:
+            remaining = limit - timedelta(seconds=time.monotonic() - started)
+            version, stored = await wait(self._actor.begin_update, max(remaining, timedelta(0)))
+            changed = states.rewrite(stored, change)
+            if changed == stored or await wait(
+                self._actor.finish_update, version, changed, max(remaining, timedelta(0))
+            ):
+                return
+
+    async def purge(self, *, timeout: float | None = 30.0) -> None:
+        """Delete the entity's state, rows, reminders and stored replies, and all posts to it.
+
+        The outcome of a task or a request starts the entity again, which `erase` prevents. Unless
+        this node hosts the kind, the kind must be `editable`.
+
+        Raises:
+            Error: The kind is not editable, or the purge is not known to be complete.
+        """
+        await wait(self._actor.purge, self._ask_limit(timeout))
 
     async def erase(self, *, timeout: float | None = 60.0) -> None:
         """Purge the entity, cancel its tasks, and drop the outcomes of its requests.
@@ -252,9 +336,16 @@ class Entity(SingleTarget):
         Posts and requests that the entity has sent are still delivered.
 
         Raises:
-            Error: This node does not host the kind, or the erasure is not known to be complete.
+            Error: The kind is not editable, or the erasure is not known to be complete.
         """
-        await wait(self._node._hosting(self.kind).erase, self.key, self._ask_limit(timeout))
+        await wait(self._actor.erase, self._ask_limit(timeout))
+
+    def _state_type(self, state: Any) -> Any:
+        if state is None and self._types.state is None:
+            raise TypeError(
+                "pass the class of the state, or use a handle instead of the kind's name"
+            )
+        return self._types.state if state is None else state
 
     def _is_caller(self) -> bool:
         return is_handler_of((self._node, self.kind, self.key))

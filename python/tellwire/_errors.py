@@ -133,7 +133,7 @@ class NoContact(EmptyGroup, NoHost):
 
 def make(name: str, text: str, reason: str, may_have_run: bool, formats: list[str]) -> Error:
     """Create the exception for a Rust error. The extension calls this function by name."""
-    if name in ("StartError", "ReadError"):
+    if name in ("StartError", "ReadError", "Error"):
         for rust_hint, python_hint in _HINTS.items():
             text = text.replace(rust_hint, python_hint)
     error = _CLASSES[name](text)
@@ -165,6 +165,7 @@ _HINTS: Final[dict[str, str]] = {
         "pass `tls=Tls(certificate, key, authorities)`"
     ),
     "call `persist_in` and `readable`": "pass `store` and `readable=True`",
+    "call `editable`": "pass `editable=True`",
     "declare it with `index`": "declare it in `indexes`",
     "call `allow_plaintext`": "pass `allow_plaintext=True`",
     "call `advertise` with a reachable address": (

@@ -10,15 +10,17 @@ import dataclasses
 import enum
 import functools
 import math
+import re
 import sys
 import typing
 from collections.abc import Callable, Iterable, Iterator
+from datetime import datetime, timezone
 from typing import Any, NamedTuple
 
 import msgspec
 from msgspec import inspect as shapes
 
-from tellwire._errors import MessageError
+from tellwire._errors import MessageError, safe_str
 from tellwire._unset_fields import mark_unset, restore_unset
 
 
@@ -296,10 +298,15 @@ def _compared_if_subclassed(fmt: Format, nested: set[type]) -> Format:
 
 
 def without_values(error: Any) -> str:
-    """Describe an error. The text of a pydantic error would include the values of the fields."""
+    """Describe an error. Pydantic would quote the fields, and msgspec an invalid enum member."""
     if not callable(getattr(error, "errors", None)):
-        return str(error)
+        return _INVALID_MEMBER.sub(r"\1\2", safe_str(error))
     return "; ".join(f"{'.'.join(map(str, item['loc']))}: {item['msg']}" for item in error.errors())
+
+
+def quotes_values(error: Exception) -> bool:
+    """Return whether the text of a decoding error differs from that of `without_values`."""
+    return without_values(error) != safe_str(error)
 
 
 def first_difference(sent: Any, received: Any, location: str) -> str | None:
@@ -312,6 +319,12 @@ def first_difference(sent: Any, received: Any, location: str) -> str | None:
             return None
     except ValueError:
         pass  # The values contain arrays, whose comparison has no truth value.
+    if all(
+        isinstance(time, datetime) and time.utcoffset() is not None for time in (sent, received)
+    ):
+        # A time in the repeated hour of a zone is never equal to a time with a fixed offset.
+        is_same = sent.astimezone(timezone.utc) == received.astimezone(timezone.utc)
+        return None if is_same else location
     pairs = _pairs(sent, received)
     if pairs is None:
         is_nan = [isinstance(value, float) and math.isnan(value) for value in (sent, received)]
@@ -355,6 +368,7 @@ _pydantic_typed_dict_keys: Callable[[Any], list[frozenset[str]]] = functools.cac
 )
 MODULES: dict[str, Any] = {"messagepack": msgspec.msgpack, "json": msgspec.json}
 """The codecs by name, in order of preference."""
+_INVALID_MEMBER = re.compile(r"^(Invalid (?:enum )?value) .*?( - at `\$[^`]*`)?$", re.DOTALL)
 _BUFFERS = (bytes, bytearray, memoryview)
 _UNSUPPORTED = (shapes.CustomType, shapes.ExtType, shapes.RawType, shapes.MemoryViewType)
 _DTYPES = frozenset(

@@ -17,11 +17,12 @@ import time
 import types
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import suppress
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from typing import Any
 
 from tellwire import _native
 from tellwire._port import current, wait, wait_blocking
+from tellwire._stalls import suspended
 
 _Coroutine = Coroutine[Any, Any, Any]
 
@@ -29,7 +30,11 @@ _Coroutine = Coroutine[Any, Any, Any]
 class Gate:
     """Lets the code of a turn run only while the node has a lease and still waits for the turn."""
 
-    def __init__(self, turn: _native.Turn, entity: object, *, is_attempt: bool) -> None:
+    def __init__(
+        self, turn: _native.Turn, entity: object, variables: Context, *, is_attempt: bool
+    ) -> None:
+        """`variables` is the turn's own context, which no other turn sees."""
+        self._variables = variables
         self._turn, self._entity, self._is_attempt = turn, entity, is_attempt
         self._runner: object = None
         """The task or the thread of the handler, while the handler is running."""
@@ -49,9 +54,10 @@ class Gate:
         task = self._runner = asyncio.current_task()
         assert task is not None
         self._tasks[task] = 0
-        _current.set(self)
+        self._variables.run(_current.set, self)
         try:
-            return await self._steps(function(*arguments))
+            coroutine = self._variables.run(function, *arguments)
+            return await self._steps(coroutine, self._variables.run)
         except Exception:
             # `gather` leaves the siblings of a failed call running, but the attempt is over.
             if self._is_attempt:
@@ -59,7 +65,6 @@ class Gate:
                 self._interrupt()
             raise
         finally:
-            _current.set(None)
             self._runner = None
             del self._tasks[task]
             if self._watch is not None:
@@ -73,20 +78,19 @@ class Gate:
     def run_blocking(self, function: Callable[..., Any], *arguments: object) -> Any:
         """Run a `def` handler. A thread can be suspended only at a checkpoint."""
         self._runner = current_runner()
-        _current.set(self)
+        self._variables.run(_current.set, self)
         try:
             checkpoint(self._turn)
-            return function(*arguments)
+            return self._variables.run(function, *arguments)
         finally:
-            _current.set(None)
             self._runner = None
 
     async def _run_child(self, coroutine: _Coroutine) -> Any:
-        return await self._steps(coroutine)
+        return await self._steps(coroutine, _call)
 
     @types.coroutine
-    def _steps(self, coroutine: _Coroutine) -> Generator[Any, Any, Any]:
-        """Drive a coroutine, and pass the gate before each of its steps."""
+    def _steps(self, coroutine: _Coroutine, call: Callable[..., Any]) -> Generator[Any, Any, Any]:
+        """Drive a coroutine through `call`, and pass the gate before each of its steps."""
         error: BaseException | None = None
         awaited = None
         while True:
@@ -94,7 +98,7 @@ class Gate:
             if not is_open and not isinstance(error, GeneratorExit):
                 error = yield from self._hold(error, awaited).__await__()
             try:
-                awaited = coroutine.send(None) if error is None else coroutine.throw(error)
+                awaited = call(coroutine.send if error is None else coroutine.throw, error)
             except StopIteration as stop:
                 return stop.value
             finally:
@@ -208,8 +212,13 @@ class _TaskFactory:
 def checkpoint(turn: _native.Turn) -> None:
     """Block until a turn may run, or raise `CancelledError` if it never will."""
     while not turn.may_run:
-        if not wait_blocking(turn.resumed):
-            raise asyncio.CancelledError(_INTERRUPTED)
+        with suspended():
+            if not wait_blocking(turn.resumed):
+                raise asyncio.CancelledError(_INTERRUPTED)
+
+
+def _call(function: Callable[[Any], Any], argument: object) -> Any:
+    return function(argument)
 
 
 def current_runner() -> object:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import inspect
 import sys
 import typing
@@ -10,7 +11,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple, TypeVar
 
 from tellwire._errors import MessageError
-from tellwire._messages import Kind, kinds_of
+from tellwire._messages import Kind, kinds_of, without_alias
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -49,7 +50,7 @@ def on(method: F) -> F:
 
 def functions_of(handler: Any) -> list[Callable[..., Any]]:
     """Return the handler functions: `handler` itself, or the object's marked methods."""
-    if inspect.isroutine(handler) or inspect.isfunction(handler):
+    if inspect.isroutine(handler) or isinstance(handler, functools.partial):
         return [handler]
     if isinstance(handler, type):
         raise MessageError(
@@ -77,9 +78,13 @@ def inspect_handler(
     function: Callable[..., Any], shape: Shape, local_names: dict[str, Any]
 ) -> Handler:
     """Read the signature of a handler, and raise `MessageError` if the signature is invalid."""
-    name = getattr(function, "__name__", repr(function))
+    inner = function
+    while isinstance(inner, functools.partial):
+        inner = inner.func
+    name = getattr(inner, "__name__", repr(inner))
     try:
-        hints = typing.get_type_hints(getattr(function, "__func__", function), localns=local_names)
+        hints = typing.get_type_hints(getattr(inner, "__func__", inner), localns=local_names)
+        hints = {parameter: without_alias(hint) for parameter, hint in hints.items()}
     except NameError as error:
         raise MessageError(f"{name}: {error}") from error
     # Check the outermost signature, because a decorator may supply the remaining arguments.

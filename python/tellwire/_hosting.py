@@ -6,7 +6,7 @@ import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 from tellwire import _native
 from tellwire._actor import Actor
@@ -22,11 +22,20 @@ from tellwire._entities import (
 )
 from tellwire._errors import Error, StartError
 from tellwire._handlers import caller_locals
+from tellwire._handles import (
+    EntityDecorator,
+    EntityType,
+    TaskDecorator,
+    TaskType,
+    Types,
+    as_handle,
+    entity_types,
+    task_types,
+)
 from tellwire._port import wait_blocking
 from tellwire._states import IndexFunction
 from tellwire._verify import VerifyReport, verify
 
-H = TypeVar("H")
 _StoreArguments = tuple[str | None, str | None]
 
 
@@ -42,7 +51,7 @@ class HostingMethods(ABC):
 
     def entities(
         self,
-        kind: str,
+        kind: str | EntityType[Any, Any, Any],
         *,
         store: str | os.PathLike[str] | Literal[False] | None = None,
         idle_after: Seconds | None = None,
@@ -57,7 +66,8 @@ class HostingMethods(ABC):
         retry_delay: tuple[Seconds, Seconds] | None = None,
         keep_replies: Seconds | None = None,
         max_state_bytes: int | None = None,
-    ) -> Callable[[H], H]:
+        editable: bool = False,
+    ) -> EntityDecorator:
         """Return a decorator that makes this node a host of an entity kind.
 
         The handler takes the entity's state, the message, and optionally an `EntityContext`. The
@@ -66,10 +76,11 @@ class HostingMethods(ABC):
         and then the reply is sent. If the handler raises, the changes are discarded.
 
         Each entity handles one message at a time. The decorator also accepts an object whose
-        methods are marked with `tellwire.on`.
+        methods are marked with `tellwire.on`. A decorated function stays callable, and is also an
+        `EntityType` for `entity`.
 
         Args:
-            kind: The name of the kind, as passed to `entity`.
+            kind: The name of the kind, or its `EntityType`.
             store: Where the states and reminders are persisted: a `postgres://` URL, the path of a
                 file on the only host, or `:memory:` for tests. The default is the node's
                 `database`. Without either, or with `False`, the states move between hosts, but
@@ -86,22 +97,25 @@ class HostingMethods(ABC):
             collections: Up to 16 sorted maps that each entity has besides its state.
             upgrades: Pure functions that each convert a state or a row between the two classes in
                 their annotations. They are chained as needed.
-            timeout: The time, in seconds, after which a turn is rolled back, and its ask fails with
-                the reason `panicked`. By default, there is no limit.
+            timeout: The time, in seconds, after which a turn is rolled back, and its ask raises
+                `ActorFailed`. By default, there is no limit.
             max_attempts: How often a stored message is attempted. The default is 370.
             retry_delay: The first and the longest delay between two attempts, in seconds. The
                 default is `(0.1, 10)`.
             keep_replies: How long the replies to `ask_once` are stored. The default is 24 hours.
             max_state_bytes: The encoded size beyond which a turn that grows the state fails. By
                 default, there is no limit.
+            editable: Whether the kind is readable, and members and clients may also `update`,
+                `purge` and `erase` its entities, as its hosts always may.
 
         Raises:
             MessageError: The handler's signature or its state class is invalid.
             StartError: The node is running, and the store cannot be opened.
             Error: The node is a client, or is running and already hosts the kind.
         """
+        declared = entity_types(kind)
         options = KindOptions(
-            kind,
+            declared.kind,
             self._choose_store(store),
             role,
             concurrency,
@@ -112,17 +126,19 @@ class HostingMethods(ABC):
             keep_replies,
             readable,
             max_state_bytes,
+            editable,
         )
         names = caller_locals()
         return self._host(
+            declared,
             lambda handler: EntityKind(
                 options, handler, names, upgrades, indexes or {}, collections
-            )
+            ),
         )
 
     def task(
         self,
-        kind: str,
+        kind: str | TaskType[Any, Any],
         *,
         store: str | os.PathLike[str] | None = None,
         role: str | None = None,
@@ -130,21 +146,25 @@ class HostingMethods(ABC):
         timeout: Seconds = 300.0,
         max_attempts: int | None = None,
         retry_delay: tuple[Seconds, Seconds] | None = None,
-    ) -> Callable[[H], H]:
+    ) -> TaskDecorator:
         """Return a decorator that makes this node run the tasks of a kind.
 
         A task is a slow step that an entity starts with `EntityContext.start_task`. The handler
         takes the input, and optionally a `TaskContext`, and returns the output. An exception or the
-        timeout causes a retry, and so does a crash, so a task may run more than once.
+        timeout causes a retry, and so does a crash, so a task may run more than once. The
+        timeout starts when the handler does. A decorated function stays callable, and is also a
+        `TaskType` for `EntityContext.start_task`.
 
         `store` must be that of the entities, and defaults to the node's `database`. `concurrency`
         is the number of tasks that run at once on this node: by default 256 for `async def`, and 8
         threads for `def`. The other options and the errors are those of `entities`.
         """
-        chosen = self._choose_store(store)
-        options = KindOptions(kind, chosen, role, concurrency, timeout, max_attempts, retry_delay)
+        declared, chosen = task_types(kind), self._choose_store(store)
+        options = KindOptions(
+            declared.kind, chosen, role, concurrency, timeout, max_attempts, retry_delay
+        )
         names = caller_locals()
-        return self._host(lambda handler: TaskKind(options, handler, names))
+        return self._host(declared, lambda handler: TaskKind(options, handler, names))
 
     def verify(self) -> list[VerifyReport]:
         """Load all states, rows and messages of this node's kinds, and return a report per kind.
@@ -166,13 +186,18 @@ class HostingMethods(ABC):
                 reports.append(verify(kind, stores[arguments]))
         return reports
 
-    def _host(self, create: Callable[[Any], HostedKind]) -> Callable[[H], H]:
+    def _host(self, declared: Types, create: Callable[[Any], HostedKind]) -> Callable[[Any], Any]:
         if self._options["client"]:
             raise Error("a client cannot host entities or tasks")
 
-        def decorate(handler: H) -> H:
-            self._add(create(handler))
-            return handler
+        def decorate(handler: Any) -> Any:
+            kind = create(handler)
+            kind.check_handle(declared)
+            self._add(kind)
+            first = kind.handlers[0]
+            return as_handle(
+                handler, declared._replace(state=first.state_type, reply=first.reply_type)
+            )
 
         return decorate
 

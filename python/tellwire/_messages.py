@@ -110,6 +110,7 @@ def kind_of_value(value: object) -> Kind | None:
 
 def kinds_of(annotation: Any) -> list[Kind]:
     """Return the message types in an annotation, or raise `MessageError` if any is undeclared."""
+    annotation = without_alias(annotation)
     if annotation in _by_type:
         return [_by_type[annotation]]
     members = members_of(annotation)
@@ -145,11 +146,19 @@ def _describe_undeclared(annotation: Any) -> str:
 
 def members_of(annotation: Any) -> tuple[Any, ...]:
     """Return the members of a union, or `()` for any other annotation."""
+    annotation = without_alias(annotation)
     return (
         typing.get_args(annotation)
         if typing.get_origin(annotation) in (Union, types.UnionType)
         else ()
     )
+
+
+def without_alias(annotation: Any) -> Any:
+    """Return the value of an alias from a `type` statement, or any other annotation as it is."""
+    while type(annotation).__name__ == "TypeAliasType":
+        annotation = annotation.__value__
+    return annotation
 
 
 def _prepare_class(cls: Any, local_names: dict[str, Any]) -> Any:

@@ -12,15 +12,16 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar, overload
 
-from tellwire import _fork, _native
+from tellwire import _fork, _native, _tracing
 from tellwire._actor import Actor, ActorOptions
 from tellwire._cluster import Cluster, DeadLetter
 from tellwire._entities import HostedKind
 from tellwire._entity_ref import Entity
 from tellwire._errors import Error, MessageError, StartError
 from tellwire._handlers import caller_locals
+from tellwire._handles import EntityType, M, R, S, entity_types
 from tellwire._hosting import HostingMethods
 from tellwire._kubernetes import Kubernetes
 from tellwire._messages import declared
@@ -159,6 +160,7 @@ class Node(HostingMethods, QueryMethods):
         self._notify_stop: Callable[[], None] | None = None
         self._watchdog: Watchdog | None = None
         self._stall_monitor: StallMonitor | None = None
+        self._tracing: _tracing.Tracing | None = None
         self._is_shutdown_requested = self._is_shutting_down = self._has_unfinished_work = False
 
     # Actors
@@ -460,6 +462,11 @@ class Node(HostingMethods, QueryMethods):
             options["heartbeat"],
             self._stall_timeout.total_seconds(),
             lambda: (threads for actor in list(actors) for threads in actor.watched_threads),
+            lambda: [
+                actor.kind
+                for actor in list(actors)
+                if isinstance(actor, HostedKind) and actor.is_async
+            ],
         )
 
     async def _start_all(self, native: _native.Node) -> None:
@@ -471,7 +478,7 @@ class Node(HostingMethods, QueryMethods):
         actors = list(self._actors.values())
         for actor in actors:
             self._start_actor(actor, native)
-        self._native = native
+        self._native, self._tracing = native, _tracing.start()
         _started.add(self)
         for hook in self._start_hooks:
             await _call(hook)
@@ -496,7 +503,7 @@ class Node(HostingMethods, QueryMethods):
         native: _native.Node = wait_blocking(lambda port: _native.start(port, options))
         self._adopt_database(native)
         native.open()
-        self._native = native
+        self._native, self._tracing = native, _tracing.start()
         _started.add(self)
 
     async def shutdown(self, deadline: float = 20.0) -> None:
@@ -691,13 +698,20 @@ class Node(HostingMethods, QueryMethods):
             raise Error(text)
         return Group(self, self._running.group(name), name)
 
-    def entity(self, kind: str, key: str) -> Entity:
+    @overload
+    def entity(self, kind: EntityType[S, M, R], key: str) -> Entity[S, M, R]: ...
+    @overload
+    def entity(self, kind: str, key: str) -> Entity: ...
+    def entity(self, kind: EntityType[Any, Any, Any] | str, key: str) -> Entity:
         """Return a reference to the entity with the given kind and key.
+
+        `kind` is a name, or an `EntityType`, with which type checkers check the reference's calls.
 
         An unknown kind or an invalid key is reported when a message is sent. A client without a
         database or seeds must also call `Entity.via`.
         """
-        return Entity(self, self._running.entity(kind, key), kind, key)
+        types = entity_types(kind)
+        return Entity(self, self._running.entity(types.kind, key), types, key)
 
     @property
     def cluster(self) -> Cluster:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypedDict, TypeVar
 from tellwire import _native
 from tellwire._entity_ref import read_state
 from tellwire._errors import ReadError
+from tellwire._handles import EntityType, entity_types
 from tellwire._port import wait, wait_blocking
 from tellwire._times import time_limit
 from tellwire._values import accepted_names
@@ -55,7 +56,7 @@ class QueryMethods(ABC):
     def _check_may_block(self) -> None: ...
 
     async def find(
-        self, kind: str, state: type[S], **query: Unpack[Query]
+        self, kind: str | EntityType[S, Any, Any], state: type[S], **query: Unpack[Query]
     ) -> AsyncGenerator[tuple[str, S], None]:
         """Yield the keys and the committed states of a `readable` kind, without activating any.
 
@@ -82,7 +83,7 @@ class QueryMethods(ABC):
         _report(undecodable)
 
     def find_blocking(
-        self, kind: str, state: type[S], **query: Unpack[Query]
+        self, kind: str | EntityType[S, Any, Any], state: type[S], **query: Unpack[Query]
     ) -> Generator[tuple[str, S], None, None]:
         """Yield keys and states like `find`, but block the calling thread."""
         page = self.find_page_blocking(kind, state, **query)
@@ -96,7 +97,7 @@ class QueryMethods(ABC):
 
     async def find_page(
         self,
-        kind: str,
+        kind: str | EntityType[S, Any, Any],
         state: type[S],
         *,
         limit: int = 100,
@@ -108,11 +109,11 @@ class QueryMethods(ABC):
         `after` is the `next` of the previous page. An invalid cursor raises `ValueError`.
         """
         arguments = _arguments(state, limit, after, query)
-        return _page(state, *await wait(self._running.find, kind, *arguments))
+        return _page(state, *await wait(self._running.find, entity_types(kind).kind, *arguments))
 
     def find_page_blocking(
         self,
-        kind: str,
+        kind: str | EntityType[S, Any, Any],
         state: type[S],
         *,
         limit: int = 100,
@@ -122,7 +123,7 @@ class QueryMethods(ABC):
         """Return a page like `find_page`, but block the calling thread."""
         self._check_may_block()
         arguments = _arguments(state, limit, after, query)
-        return _page(state, *wait_blocking(self._running.find, kind, *arguments))
+        return _page(state, *wait_blocking(self._running.find, entity_types(kind).kind, *arguments))
 
 
 def _arguments(state: type, limit: int, after: str | None, query: Query) -> tuple[object, ...]:

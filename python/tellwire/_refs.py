@@ -5,11 +5,13 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar, overload
 
 from tellwire import _native
 from tellwire._errors import AskError, TellError, UnexpectedReply, make
 from tellwire._formats import Format
+from tellwire._handles import M
+from tellwire._handles import R as Reply
 from tellwire._messages import Kind, kind_of
 from tellwire._port import wait, wait_blocking
 from tellwire._times import time_limit
@@ -41,7 +43,7 @@ class GroupChange(NamedTuple):
     path: str
 
 
-class _Target:
+class _Target(Generic[M]):
     """The base class of references and groups, which selects and caches the message format."""
 
     def __init__(self, node: Node, ask_stream: _Operation) -> None:
@@ -50,14 +52,14 @@ class _Target:
 
     @overload
     def ask_stream(
-        self, message: object, item: TypeForm[R], *, timeout: float | None = 5.0
+        self, message: M, item: TypeForm[R], *, timeout: float | None = 5.0
     ) -> AsyncGenerator[R, None]: ...
     @overload
     def ask_stream(
-        self, message: object, item: Any = None, *, timeout: float | None = 5.0
+        self, message: M, item: Any = None, *, timeout: float | None = 5.0
     ) -> AsyncGenerator[Any, None]: ...
     async def ask_stream(
-        self, message: object, item: Any = None, *, timeout: float | None = 5.0
+        self, message: M, item: Any = None, *, timeout: float | None = 5.0
     ) -> AsyncGenerator[Any, None]:
         """Send a message, and yield the items with which the actor replies.
 
@@ -89,14 +91,14 @@ class _Target:
 
     @overload
     def ask_stream_blocking(
-        self, message: object, item: TypeForm[R], *, timeout: float | None = 5.0
+        self, message: M, item: TypeForm[R], *, timeout: float | None = 5.0
     ) -> Generator[R, None, None]: ...
     @overload
     def ask_stream_blocking(
-        self, message: object, item: Any = None, *, timeout: float | None = 5.0
+        self, message: M, item: Any = None, *, timeout: float | None = 5.0
     ) -> Generator[Any, None, None]: ...
     def ask_stream_blocking(
-        self, message: object, item: Any = None, *, timeout: float | None = 5.0
+        self, message: M, item: Any = None, *, timeout: float | None = 5.0
     ) -> Generator[Any, None, None]:
         """Yield the items of a streamed reply like `ask_stream`, but block the calling thread.
 
@@ -173,12 +175,14 @@ class _Target:
         return ()
 
 
-class SingleTarget(_Target):
+class SingleTarget(_Target[M], Generic[M, Reply]):
     """The base class of references to a single actor or entity."""
 
     _actor: _native.Ref | _native.Entity
+    _reply_type: Any = None
+    """The type of a reply for which the caller names none."""
 
-    def tell(self, message: object) -> None:
+    def tell(self, message: M) -> None:
         """Queue a message without waiting.
 
         Delivery is at most once. A message that is queued but cannot be delivered becomes a dead
@@ -191,7 +195,7 @@ class SingleTarget(_Target):
         """
         self._tell(self._actor.tell, message)
 
-    async def send(self, message: object) -> None:
+    async def send(self, message: M) -> None:
         """Queue a message like `tell`, but wait for capacity instead of raising `Full`.
 
         Raises:
@@ -200,7 +204,7 @@ class SingleTarget(_Target):
         """
         await self._call(self._actor.send, message)
 
-    def send_blocking(self, message: object) -> None:
+    def send_blocking(self, message: M) -> None:
         """Queue a message like `send`, but block the calling thread.
 
         In addition to the errors of `send`, the method raises `RuntimeError` if called on the
@@ -209,14 +213,12 @@ class SingleTarget(_Target):
         self._call_blocking(self._actor.send, message)
 
     @overload
-    async def ask(
-        self, message: object, reply: TypeForm[R], *, timeout: float | None = 5.0
-    ) -> R: ...
+    async def ask(self, message: M, *, timeout: float | None = 5.0) -> Reply: ...
     @overload
-    async def ask(
-        self, message: object, reply: Any = None, *, timeout: float | None = 5.0
-    ) -> Any: ...
-    async def ask(self, message: object, reply: Any = None, *, timeout: float | None = 5.0) -> Any:
+    async def ask(self, message: M, reply: TypeForm[R], *, timeout: float | None = 5.0) -> R: ...
+    @overload
+    async def ask(self, message: M, reply: Any, *, timeout: float | None = 5.0) -> Any: ...
+    async def ask(self, message: M, reply: Any = None, *, timeout: float | None = 5.0) -> Any:
         """Send a message, and return the reply.
 
         Cancelling the call removes the message from the actor's queue.
@@ -224,7 +226,8 @@ class SingleTarget(_Target):
         Args:
             message: An instance of a declared message class.
             reply: The expected reply type, such as `Text`, `list[Text]` or `Text | None`. By
-                default, any declared message or primitive value is accepted.
+                default, it is that of the entity's handle, or else any declared message or
+                primitive value.
             timeout: The time, in seconds, to wait for the reply, or `None` for no limit.
 
         Raises:
@@ -235,26 +238,22 @@ class SingleTarget(_Target):
             MessageError: `message` is not an instance of a declared message class.
         """
         answer = await self._call(self._actor.ask, message, self._ask_limit(timeout))
-        return read_reply(answer, reply)
+        return read_reply(answer, self._reply_type if reply is None else reply)
 
     @overload
-    def ask_blocking(
-        self, message: object, reply: TypeForm[R], *, timeout: float | None = 5.0
-    ) -> R: ...
+    def ask_blocking(self, message: M, *, timeout: float | None = 5.0) -> Reply: ...
     @overload
-    def ask_blocking(
-        self, message: object, reply: Any = None, *, timeout: float | None = 5.0
-    ) -> Any: ...
-    def ask_blocking(
-        self, message: object, reply: Any = None, *, timeout: float | None = 5.0
-    ) -> Any:
+    def ask_blocking(self, message: M, reply: TypeForm[R], *, timeout: float | None = 5.0) -> R: ...
+    @overload
+    def ask_blocking(self, message: M, reply: Any, *, timeout: float | None = 5.0) -> Any: ...
+    def ask_blocking(self, message: M, reply: Any = None, *, timeout: float | None = 5.0) -> Any:
         """Send a message and return the reply like `ask`, but block the calling thread.
 
         In addition to the errors of `ask`, the method raises `RuntimeError` if called on the node's
         event loop.
         """
         answer = self._call_blocking(self._actor.ask, message, self._ask_limit(timeout))
-        return read_reply(answer, reply)
+        return read_reply(answer, self._reply_type if reply is None else reply)
 
     async def watch(self) -> Terminated:
         """Wait until the actor terminates, and return the notification.
@@ -265,7 +264,7 @@ class SingleTarget(_Target):
         return Terminated(*await wait(self._actor.watch))
 
 
-class Ref(SingleTarget):
+class Ref(SingleTarget[object, Any]):
     """A reference to a local or remote actor, returned by `Node.resolve`.
 
     References with the same path are equal, and `str(ref)` returns the path.
@@ -298,7 +297,7 @@ class Ref(SingleTarget):
         return hash(self.path)
 
 
-class Group(_Target):
+class Group(_Target[object]):
     """A handle to a named set of actors on any nodes of the cluster, returned by `Node.group`.
 
     The sending methods raise `MessageError` if the message is not an instance of a declared message

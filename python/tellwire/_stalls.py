@@ -12,10 +12,15 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Callable, Iterable
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Any
 
 from tellwire import _native
+from tellwire._times import duration
+
+if TYPE_CHECKING:
+    from tellwire._entities import KindOptions
 
 _logger = logging.getLogger("tellwire")
 
@@ -32,16 +37,17 @@ class WatchedThreads:
     def call(self, function: Callable[..., Any], *arguments: object) -> Any:
         """Call a function on the current thread, which counts as busy meanwhile."""
         thread = threading.get_ident()
-        self._started_at[thread] = time.monotonic()
+        self._started_at[thread] = _working_time(thread)
         try:
             return function(*arguments)
         finally:
             del self._started_at[thread]
+            _suspended_for.pop(thread, None)
 
     def check(self, stall_timeout: float) -> str | None:
         """Log once if all threads are stuck, and return the problem if they have a time limit."""
-        limit, now = (self._timeout or 0.0) + stall_timeout, time.monotonic()
-        stuck = [thread for thread, start in self._started_at.copy().items() if now - start > limit]
+        limit, calls = (self._timeout or 0.0) + stall_timeout, self._started_at.copy().items()
+        stuck = [thread for thread, start in calls if _working_time(thread) - start > limit]
         if len(stuck) < self._count:
             self._is_logged = False
             return None
@@ -53,6 +59,35 @@ class WatchedThreads:
         return None if self._timeout is None else problem
 
 
+class _DefaultExecutor:
+    """The event loop's threads for `asyncio.to_thread`, which all handlers share."""
+
+    def __init__(self) -> None:
+        self._probe: asyncio.Future[None] | None = None
+        self._probed_at = 0.0
+        self._is_logged = False
+
+    def check(self, stall_timeout: float, kinds: list[KindOptions]) -> str | None:
+        """Log once if no thread gets free, and return the problem once every time limit has passed."""
+        now = time.monotonic()
+        if kinds and (self._probe is None or self._probe.done()):
+            # The executor refuses work once the loop is shutting down.
+            with suppress(RuntimeError):
+                self._probe = asyncio.get_running_loop().run_in_executor(None, lambda: None)
+            self._probed_at, self._is_logged = now, False
+        if _suspended_since or not kinds:
+            self._probed_at = now
+        timeouts = [duration(kind.timeout).total_seconds() for kind in kinds if kind.timeout]
+        limit = max(timeouts, default=0.0) + stall_timeout
+        if now - self._probed_at > stall_timeout and not self._is_logged:
+            self._is_logged = True
+            text = "all threads for `asyncio.to_thread` have been busy for over %g s, so calls wait"
+            _logger.warning(text, stall_timeout)
+        if timeouts and now - self._probed_at > limit:
+            return f"all threads for `asyncio.to_thread` have been blocked for over {limit:g} s"
+        return None
+
+
 class StallMonitor:
     """Checks threads periodically on the event loop, which also shows that the loop is running."""
 
@@ -61,7 +96,9 @@ class StallMonitor:
         heartbeat: _native.Heartbeat,
         stall_timeout: float,
         threads: Callable[[], Iterable[WatchedThreads]],
+        async_kinds: Callable[[], list[KindOptions]],
     ) -> None:
+        self._async_kinds, self._executor = async_kinds, _DefaultExecutor()
         self._heartbeat, self._stall_timeout, self._threads = heartbeat, stall_timeout, threads
         self._beat()
 
@@ -73,4 +110,26 @@ class StallMonitor:
         delay = min(1.0, self._stall_timeout / 4)
         self._next_beat = asyncio.get_running_loop().call_later(delay, self._beat)
         problems = [each.check(self._stall_timeout) for each in self._threads()]
+        problems.append(self._executor.check(self._stall_timeout, self._async_kinds()))
         self._heartbeat.beat(next(filter(None, problems), None))
+
+
+@contextmanager
+def suspended() -> Iterator[None]:
+    """Keep the current thread from counting as blocked, while it waits for the node's lease."""
+    thread = threading.get_ident()
+    since = _suspended_since[thread] = time.monotonic()
+    try:
+        yield
+    finally:
+        _suspended_for[thread] = _suspended_for.get(thread, 0.0) + time.monotonic() - since
+        del _suspended_since[thread]
+
+
+def _working_time(thread: int) -> float:
+    """Return a monotonic time that stands still while the thread is suspended."""
+    return _suspended_since.get(thread, time.monotonic()) - _suspended_for.get(thread, 0.0)
+
+
+_suspended_since: dict[int, float] = {}
+_suspended_for: dict[int, float] = {}

@@ -19,6 +19,7 @@ from tellwire._formats import (
     has_excluded_field,
     has_load_hook,
     is_pydantic,
+    quotes_values,
     type_name,
     without_values,
 )
@@ -41,11 +42,15 @@ class _Upgrade(NamedTuple):
 class StoredClass:
     """Loads and stores the states of a kind, or the rows of a collection."""
 
-    noun = "row"
-
     def __init__(
-        self, annotation: Any, upgrades: Iterable[Callable[[Any], Any]], local_names: dict[str, Any]
+        self,
+        annotation: Any,
+        upgrades: Iterable[Callable[[Any], Any]],
+        local_names: dict[str, Any],
+        *,
+        noun: str,
     ) -> None:
+        self.noun = noun
         self.classes = members_of(annotation) or (annotation,)
         self._upgrades = [_inspect_upgrade(each, local_names) for each in upgrades]
         self.formats: dict[str, Format] = {}
@@ -64,7 +69,15 @@ class StoredClass:
         if wire_name not in self.formats:
             text = f"the {self.noun} is stored as `{wire_name}`, not as `{self.wire_names[0]}`; "
             raise MessageError(text + "pass a function that converts it in `upgrades`")
-        state = self._upgrade(self.formats[wire_name].decode(payload), self.classes)
+        try:
+            state = self.formats[wire_name].decode(payload)
+        except Exception as error:
+            if not quotes_values(error):
+                raise
+            raise MessageError(
+                f"failed to decode the {self.noun}: {without_values(error)}"
+            ) from None
+        state = self._upgrade(state, self.classes)
         if type(state) not in self.classes:
             wanted = type_name(self.classes[0])
             raise MessageError(f"no upgrade leads from `{wire_name}` to {wanted}")
@@ -95,6 +108,21 @@ class StoredClass:
             text = "would not load as the handler has left it, because a `__post_init__` "
             raise MessageError(f"{lost} {text}changes it at each load")
         return loaded
+
+    def rewrite(self, stored: Encoded, change: Callable[[Any], object]) -> Encoded:
+        """Return a stored value after `change`, with the fields that this program does not know."""
+        value = self.decode(stored)
+        fmt = self.formats[stored[0]]
+        before = stored[0], fmt.encode(value)
+        unknown = UnknownFields(value, stored, before)
+        if inspect.iscoroutine(result := change(value)):
+            result.close()
+            raise TypeError("`change` must be a plain function, not `async def`")
+        if result is not value and type(result) in self.classes:
+            raise TypeError("`change` must change the state in place, instead of returning a copy")
+        after = stored[0], fmt.encode(value)
+        self.reload(value, before, after)
+        return self.restore(unknown, value, after)
 
     def verify(self, stored: Encoded) -> Any:
         """Return a stored state, or raise if it cannot be loaded or would be misread."""
@@ -159,8 +187,6 @@ class StoredClass:
 class StateClass(StoredClass):
     """Also creates and indexes the states of a kind."""
 
-    noun = "state"
-
     def __init__(
         self,
         annotation: Any,
@@ -168,7 +194,7 @@ class StateClass(StoredClass):
         indexes: Mapping[str, IndexFunction],
         local_names: dict[str, Any],
     ) -> None:
-        super().__init__(annotation, upgrades, local_names)
+        super().__init__(annotation, upgrades, local_names, noun="state")
         self.indexes = dict(indexes)
         self._failed_indexes: set[str] = set()
         self.new = self.classes[0]

@@ -15,6 +15,7 @@ from tellwire._context import MessageContext
 from tellwire._entity_ref import Entity
 from tellwire._errors import Error, MessageError
 from tellwire._gate import checkpoint
+from tellwire._handles import EntityType, M, TaskType, reply_type_of, task_types
 from tellwire._messages import kind_of
 from tellwire._native import Effect
 from tellwire._port import wait
@@ -69,6 +70,8 @@ class Refuse(Exception):
     Unlike any other exception, a refusal is final: `ask_once` stores the reply, and a post, a
     reminder or a request is consumed without a retry.
     """
+
+    _is_refusal = True
 
     def __init__(self, reply: object = None) -> None:
         super().__init__()
@@ -214,7 +217,7 @@ class EntityContext(TurnContext):
         """Cancel a reminder, even if it is already due. An unknown name is ignored."""
         self._durable("reminders").append(Effect.cancel_reminder(name))
 
-    def post(self, to: Entity, message: object, *, at: datetime | None = None) -> None:
+    def post(self, to: Entity[Any, M, Any], message: M, *, at: datetime | None = None) -> None:
         """Send a message to an entity in the same store, with exactly-once effect.
 
         The message survives crashes and restarts, and is not delivered before `at`. If its handler
@@ -223,7 +226,7 @@ class EntityContext(TurnContext):
         time = None if at is None else since_epoch(at)
         self._durable("posts").append(Effect.post(*_names(to), encode_checked(message), time))
 
-    def request(self, to: Entity, message: object, *, then: object) -> None:
+    def request(self, to: Entity[Any, M, Any], message: M, *, then: object) -> None:
         """Post a message to an entity, and have the reply posted back.
 
         This entity later receives the continuation `then` exactly once, and reads the reply with
@@ -232,13 +235,15 @@ class EntityContext(TurnContext):
         effect = Effect.request(*_names(to), encode_checked(message), self._own(then))
         self._durable("requests").append(effect)
 
-    def start_task(self, kind: str, message: object, *, then: object) -> str:
+    def start_task(self, kind: TaskType[M, Any] | str, message: M, *, then: object) -> str:
         """Start a task once this turn is committed, and return its ID for `cancel_task`.
+
+        `kind` is a name, or a `TaskType`, with which type checkers check the input.
 
         When the task ends, this entity receives the continuation `then` exactly once, and reads the
         output with `outcome`. The ID is `kind/token`, with the task's token in hexadecimal.
         """
-        effects = self._durable("tasks")
+        effects, kind = self._durable("tasks"), task_types(kind).kind
         started = self._started_tasks = self._started_tasks or Counter()
         task = self._turn.task_id(kind, started[kind])
         effects.append(Effect.start_task(task, encode_checked(message), self._own(then)))
@@ -256,18 +261,22 @@ class EntityContext(TurnContext):
         self._durable("tasks").append(Effect.cancel_task(task))
 
     @overload
+    def outcome(self, reply: TaskType[Any, R] | EntityType[Any, Any, R]) -> R | GaveUp: ...
+    @overload
     def outcome(self, reply: TypeForm[R]) -> R | GaveUp: ...
     @overload
     def outcome(self, reply: Any = None) -> Any: ...
     def outcome(self, reply: Any = None) -> Any:
         """Return the reply to a request, the output of a task, or `GaveUp`, in a continuation.
 
+        `reply` is the type of the reply or the output, or the handle of the kind that produces it.
+
         Raises:
             Error: The current message is not a continuation.
             UnexpectedReply: The outcome does not have the type `reply`.
         """
         has_reply, content = self._turn.outcome()
-        return read_reply(content, reply) if has_reply else GaveUp(*content)
+        return read_reply(content, reply_type_of(reply)) if has_reply else GaveUp(*content)
 
     def forget(self) -> None:
         """Stop the entity after the current message, and delete its state, rows and reminders.

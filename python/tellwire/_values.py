@@ -6,6 +6,7 @@ languages as JSON, and Python nodes use MessagePack among themselves.
 
 from __future__ import annotations
 
+import enum
 import functools
 import typing
 from collections.abc import Iterator
@@ -16,7 +17,7 @@ import msgspec
 
 from tellwire import _native
 from tellwire._errors import MessageError, UnexpectedReply
-from tellwire._formats import MODULES, Format, is_numpy, type_name
+from tellwire._formats import MODULES, Format, is_numpy, quotes_values, type_name, without_values
 from tellwire._messages import (
     Kind,
     declared,
@@ -84,9 +85,7 @@ def read_reply(answer: Any, expected: Any) -> Any:
     match the reply's type.
     """
     if type(answer) is not tuple:
-        if expected is not None and not _is_plain(answer, expected):
-            raise UnexpectedReply(f"expected a reply of type {type_name(expected)}, got {answer!r}")
-        return answer
+        return answer if expected is None else _read_plain(answer, expected)
     wire_name, payload = answer
     try:
         if known := format_named(wire_name):
@@ -96,8 +95,8 @@ def read_reply(answer: Any, expected: Any) -> Any:
         raise
     except Exception as error:
         wanted = "" if expected is None else f" as {type_name(expected)}"
-        text = f"failed to decode the reply `{wire_name}`{wanted}: {error}"
-        raise UnexpectedReply(text) from error
+        text = f"failed to decode the reply `{wire_name}`{wanted}: {without_values(error)}"
+        raise UnexpectedReply(text) from (None if quotes_values(error) else error)
 
 
 def _expected_format(kind: Kind, fmt: Format, expected: Any) -> Format:
@@ -126,11 +125,35 @@ def _read_other(wire_name: str, payload: bytes, expected: Any) -> Any:
     raise UnexpectedReply(f"no message class is declared for the reply `{wire_name}`")
 
 
-def _is_plain(value: object, expected: Any) -> bool:
-    members = members_of(expected) or (expected,)
-    if isinstance(value, int) and not isinstance(value, bool) and float in members:
-        return True
-    return type(value) in members
+def check_output_type(name: str, annotation: Any) -> None:
+    """Raise `MessageError` if a task is declared to return what can never be stored."""
+    origin = typing.get_origin(annotation) or annotation
+    if members_of(annotation) or origin in (list, Ok, Err):
+        for part in members_of(annotation) or typing.get_args(annotation):
+            check_output_type(name, part)
+    elif isinstance(origin, type) and not kind_of_class(origin):
+        is_other_enum = issubclass(origin, enum.Enum) and not issubclass(origin, (int, str))
+        if is_other_enum or issubclass(origin, (dict, tuple, set, frozenset, bytes)):
+            text = f"{name} cannot return {type_name(annotation)}; make it a field of a class, "
+            raise MessageError(text + "and declare that class with `@tellwire.message`")
+
+
+def _read_plain(value: object, expected: Any) -> Any:
+    for member in members_of(expected) or (expected,):
+        if type(value) is member or (type(value) is int and member is float):
+            return value
+        if typing.get_origin(member) is typing.Literal:
+            choices = typing.get_args(member)
+        else:
+            choices = tuple(member) if isinstance(member, enum.EnumMeta) else ()
+        for choice in choices:
+            plain = choice.value if isinstance(choice, enum.Enum) else choice
+            if type(plain) is type(value) and plain == value:
+                return choice
+    found = type(value).__name__
+    raise UnexpectedReply(
+        f"expected a reply of type {type_name(expected)}, got one of type {found}"
+    )
 
 
 def _format(kind: Kind, codec: str) -> Format:
@@ -227,6 +250,8 @@ def _encode(codec: str, value: Any) -> bytes:
 def _to_builtins(codec: str, value: Any) -> Any:
     if type(value) in _PRIMITIVES:
         return value
+    if isinstance(value, enum.Enum) and isinstance(value, (int, str)):
+        return value.value
     if isinstance(value, list):
         names = {kind.name for kind in map(kind_of_value, value) if kind}
         if len(names) > 1:

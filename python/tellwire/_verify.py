@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -95,8 +94,4 @@ def _cause(error: Exception) -> str:
     is_known = isinstance(error, (MessageError, msgspec.DecodeError)) or hasattr(error, "errors")
     if not is_known or error.__cause__ is not None:
         return type(error.__cause__ or error).__name__
-    # msgspec quotes an invalid member of an enum or a `Literal`.
-    return _INVALID_MEMBER.sub(r"\1\2", safe_str(without_values(error)))
-
-
-_INVALID_MEMBER = re.compile(r"^(Invalid (?:enum )?value) .*?( - at `\$[^`]*`)?$", re.DOTALL)
+    return safe_str(without_values(error))

@@ -109,12 +109,14 @@ class Browser:
 
     def until(self, key: str, condition: Callable[[dict], object]) -> dict:
         """Open a conversation, and close it as soon as its latest exchange meets a condition."""
-        with self.http.stream("GET", f"/conversations/{key}") as response:
-            for line in filter(None, response.iter_lines()):
-                exchange = json.loads(line.removeprefix("data: "))["latest"]
-                if condition(exchange):
-                    return exchange
-        raise AssertionError("the response ended early")
+        deadline = time.monotonic() + 180
+        while time.monotonic() < deadline:
+            with self.http.stream("GET", f"/conversations/{key}") as response:
+                for line in filter(None, response.iter_lines()):
+                    exchange = json.loads(line.removeprefix("data: "))["latest"]
+                    if condition(exchange):
+                        return exchange
+        raise AssertionError("the condition was not met")
 
     def until_end(self, key: str) -> tuple[str, str]:
         end = self.until(key, lambda exchange: exchange["status"] not in ("charging", "answering"))
@@ -174,3 +176,11 @@ def test_conversation_continues_after_100_000_exchanges(
     assert [(number, each["question"]) for number, each in page] == [
         (number, str(number)) for number in range(99_981, 100_001)
     ]
+
+    browser.http.delete("/conversations/long").raise_for_status()
+    assert browser.http.get("/conversations/long/earlier", params={"before": 20}).json() == []
+    with browser.http.stream("GET", "/conversations/long") as response:
+        lines = response.iter_lines()
+        assert next(lines) == 'data: {"number": 0, "latest": null}'
+        web.process.send_signal(signal.SIGTERM)
+        web.line("Finished server process")

@@ -155,7 +155,9 @@ async def test_each_task_keeps_its_own_token_across_attempts():
         attempts.setdefault(cx.token, []).append(cx.attempt)
         if cx.attempt == 1:
             await asyncio.Event().wait()
-        return Do(None if cx.attempt == 2 else "output")
+        if cx.attempt == 2:
+            raise ConnectionError
+        return Do("output")
 
     async with testing.isolated(host(work, timeout=2), clock=clock) as node:
         await do(node, "post start 2")

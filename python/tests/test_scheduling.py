@@ -118,7 +118,7 @@ async def test_timeout_ends_running_and_queued_turns_of_a_blocked_thread(store):
         asks = [each.ask(Text("late"), timeout=30) for each in carts]
         for error in await asyncio.gather(*asks, return_exceptions=True):
             assert isinstance(error, tellwire.AskError)
-            assert "panicked" in str(error)
+            assert "timed out after" in str(error)
         await asyncio.sleep(0.5)
         assert len(node._actors["/entity/cart"]._inbox) == 0
         release.set()
@@ -160,7 +160,7 @@ async def test_probes_fail_while_the_event_loop_is_blocked():
 async def test_probes_fail_while_all_threads_of_a_kind_are_stuck(caplog):
     node, release = hanging_node(concurrency=2, timeout=2)
     async with node:
-        with pytest.raises(tellwire.AskError, match="panicked"):
+        with pytest.raises(tellwire.AskError, match="timed out after"):
             await node.entity("cart", "ada").ask(Text(""), timeout=30)
         await asyncio.sleep(2)
         await asyncio.to_thread(wait_for_probes, node, 200)
@@ -227,7 +227,7 @@ async def test_probes_fail_while_a_turn_is_stuck_outside_its_handler(stage, tmp_
     options = {"upgrades": [upgrade], "indexes": {"items": index} if stage == "index" else {}}
     new.entities("cart", store=store, concurrency=1, timeout=2, **options)(cart)
     async with new:
-        with pytest.raises(tellwire.AskError, match="panicked"):
+        with pytest.raises(tellwire.AskError, match="timed out after"):
             await new.entity("cart", "ada").ask(Command("add", "milk"), timeout=30)
         await asyncio.to_thread(wait_for_probes, new, 503, "the handler of `cart`")
         release.set()
@@ -236,7 +236,7 @@ async def test_probes_fail_while_a_turn_is_stuck_outside_its_handler(stage, tmp_
 async def test_restarted_node_ignores_the_stuck_threads_of_its_previous_run():
     node, release = hanging_node(concurrency=1, timeout=2)
     await node.start()
-    with pytest.raises(tellwire.AskError, match="panicked"):
+    with pytest.raises(tellwire.AskError, match="timed out after"):
         await node.entity("cart", "ada").ask(Text(""), timeout=30)
     await asyncio.to_thread(wait_for_probes, node, 503, "the handler of `cart`")
     await node.shutdown(1)

@@ -7,7 +7,21 @@ are committed with the conversation, so no crash charges twice or loses a questi
 import logging
 import os
 
-from messages import EARLIER, Budget, Conversation, Exchange, Prompt, Question, Stop, Token
+from messages import (
+    ANSWERING,
+    BUDGET,
+    CONVERSATION,
+    EARLIER,
+    Budget,
+    Charge,
+    Conversation,
+    Exchange,
+    Progress,
+    Prompt,
+    Question,
+    Stop,
+    Token,
+)
 
 import tellwire
 from tellwire import EntityContext, Err, GaveUp, Ok, Refuse, Result
@@ -16,22 +30,11 @@ node = tellwire.Node("Chat", database=os.environ["CHAT_DATABASE"], env="CHAT")
 logging.basicConfig(level="INFO", format="%(process)d %(message)s")
 
 
-@tellwire.message("chat.v1.Charge")
-class Charge:
-    pass
-
-
 @tellwire.message("chat.v1.Job")
 class Job:
     conversation: str
     number: int
     prompt: Prompt
-
-
-@tellwire.message("chat.v1.Progress")
-class Progress:
-    number: int
-    answer: str
 
 
 @tellwire.message("chat.v1.Answered")
@@ -52,7 +55,7 @@ class Conversations:
         recent = await cx.rows(EARLIER).list(start=state.number - 2)
         history = [(each.question, each.answer) for _, each in recent.entries if each.answer]
         job = Job(cx.key, state.number, Prompt(question.text, question.max_tokens, history=history))
-        cx.request(node.entity("budget", question.user), Charge(), then=job)
+        cx.request(node.entity(BUDGET, question.user), Charge(), then=job)
         state.latest = Exchange(question.text)
         return Ok(state.number)
 
@@ -60,8 +63,8 @@ class Conversations:
     async def charged(self, state: Conversation, job: Job, cx: EntityContext) -> None:
         if (exchange := open_exchange(state, job.number)) is None:
             return
-        if cx.outcome(bool):
-            exchange.task = cx.start_task("answer", job, then=Answered(job.number))
+        if cx.outcome(BUDGET):
+            exchange.task = cx.start_task(answer, job, then=Answered(job.number))
             exchange.status = "answering"
         else:
             exchange.status = "no budget"
@@ -77,7 +80,7 @@ class Conversations:
     async def answered(self, state: Conversation, answered: Answered, cx: EntityContext) -> None:
         if (exchange := open_exchange(state, answered.number)) is None:
             return
-        outcome = cx.outcome(str)
+        outcome = cx.outcome(answer)
         if isinstance(outcome, GaveUp):
             exchange.status = "stopped" if outcome.is_cancelled else "failed"
         else:
@@ -99,10 +102,10 @@ def open_exchange(state: Conversation, number: int) -> Exchange | None:
     return latest if latest and latest.is_open and number == state.number else None
 
 
-node.entities("conversation", readable=True, collections=[EARLIER])(Conversations())
+node.entities(CONVERSATION, editable=True, collections=[EARLIER])(Conversations())
 
 
-@node.entities("budget", readable=True)
+@node.entities(BUDGET, readable=True)
 async def budget(state: Budget, _: Charge) -> bool:
     if state.answers == 0:
         return False
@@ -112,7 +115,7 @@ async def budget(state: Budget, _: Charge) -> bool:
 
 @node.task("answer", concurrency=16, timeout=900, max_attempts=30)
 async def answer(job: Job) -> str:
-    conversation, text = node.entity("conversation", job.conversation), ""
+    conversation, text = node.entity(ANSWERING, job.conversation), ""
     async for token in node.group("generators").ask_stream(job.prompt, Token, timeout=None):
         text += token.text
         await conversation.send(Progress(job.number, text))

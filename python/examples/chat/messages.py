@@ -1,9 +1,10 @@
-"""The messages and states that the processes share."""
+"""The messages, states and handles that the processes share."""
 
 from dataclasses import field
 from typing import Literal
 
 import tellwire
+from tellwire import EntityType, Result
 
 
 @tellwire.message("chat.v1.Prompt")
@@ -59,3 +60,20 @@ class Question:
 @tellwire.message("chat.v1.Stop")
 class Stop:
     pass
+
+
+@tellwire.message("chat.v1.Charge")
+class Charge:
+    pass
+
+
+@tellwire.message("chat.v1.Progress")
+class Progress:
+    number: int
+    answer: str
+
+
+# The handles with which any process reaches the entities of `host.py`.
+CONVERSATION = EntityType[Conversation, Question, Result[int, str]]("conversation")
+ANSWERING = EntityType[Conversation, Progress | Stop, None]("conversation")
+BUDGET = EntityType[Budget, Charge, bool]("budget")

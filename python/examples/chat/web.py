@@ -14,23 +14,38 @@ on any machine. The example has no authentication, and trusts the user's name.
 host. Closing that connection stops the generation.
 """
 
+import asyncio
 import dataclasses
 import json
 import os
+import time
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Annotated
 
 from fastapi import Body, FastAPI, Header, HTTPException, Query, Request
 from fastapi.responses import FileResponse, JSONResponse, StreamingResponse
-from messages import EARLIER, Budget, Conversation, Exchange, Prompt, Question, Stop, Token
+from messages import (
+    ANSWERING,
+    BUDGET,
+    CONVERSATION,
+    EARLIER,
+    Budget,
+    Conversation,
+    Exchange,
+    Prompt,
+    Question,
+    Stop,
+    Token,
+)
 
 import tellwire
 
 node = tellwire.Node("Chat", client=True, database=os.environ["CHAT_DATABASE"], env="CHAT")
 ATTEMPTS = 3
 PAGE = 20
+STREAM_SECONDS = 10
 
 
 @asynccontextmanager
@@ -61,10 +76,8 @@ async def ask(
     text: Annotated[str, Body(min_length=1, max_length=2000)],
     max_tokens: Annotated[int, Body(ge=1, le=1000)] = 200,
 ) -> int:
-    conversation, question = node.entity("conversation", key), Question(user, text, max_tokens)
-    reply = await conversation.ask_once(
-        idempotency_key, question, tellwire.Result[int, str], timeout=30
-    )
+    conversation, question = node.entity(CONVERSATION, key), Question(user, text, max_tokens)
+    reply = await conversation.ask_once(idempotency_key, question, timeout=30)
     if isinstance(reply, tellwire.Err):
         raise HTTPException(409, reply.error)
     return reply.value
@@ -72,28 +85,39 @@ async def ask(
 
 @app.post("/conversations/{key}/stop")
 async def stop(key: str) -> None:
-    await node.entity("conversation", key).repeat_lost_asks().ask(Stop(), timeout=30)
+    await node.entity(ANSWERING, key).repeat_lost_asks().ask(Stop(), timeout=30)
+
+
+@app.delete("/conversations/{key}")
+async def erase(key: str) -> None:
+    await node.entity(CONVERSATION, key).erase()
 
 
 @app.get("/conversations/{key}")
 async def follow(key: str) -> StreamingResponse:
-    # Each event has the whole latest exchange, so a browser resumes simply by reconnecting.
-    states = node.entity("conversation", key).observe(Conversation)
-    texts = (json.dumps(dataclasses.asdict(state or Conversation())) async for state in states)
-    return StreamingResponse(
-        (f"data: {text}\n\n" async for text in texts), media_type="text/event-stream"
-    )
+    return StreamingResponse(changes(key), media_type="text/event-stream")
+
+
+async def changes(key: str) -> AsyncIterator[str]:
+    # Each event has the whole latest exchange, so a browser resumes simply by reconnecting. The
+    # stream ends regularly, because uvicorn waits for all responses before it stops.
+    deadline = time.monotonic() + STREAM_SECONDS
+    async with aclosing(node.entity(CONVERSATION, key).observe()) as states:
+        with suppress(asyncio.TimeoutError):
+            while True:
+                state = await asyncio.wait_for(anext(states), deadline - time.monotonic())
+                yield f"data: {json.dumps(dataclasses.asdict(state or Conversation()))}\n\n"
 
 
 @app.get("/conversations/{key}/earlier")
 async def earlier(key: str, before: int) -> list[tuple[int, Exchange]]:
-    conversation = node.entity("conversation", key)
+    conversation = node.entity(CONVERSATION, key)
     return (await conversation.read_rows(EARLIER, start=before - PAGE, before=before)).entries
 
 
 @app.get("/budgets/{user}")
 async def budget(user: str) -> int:
-    return (await node.entity("budget", user).read(Budget, timeout=30) or Budget()).answers
+    return (await node.entity(BUDGET, user).read(timeout=30) or Budget()).answers
 
 
 @app.get("/chat")

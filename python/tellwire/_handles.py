@@ -1,0 +1,194 @@
+"""Handles: the names of kinds together with their types, which type checkers can check."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import types
+import typing
+from collections.abc import Callable, Coroutine
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    Generic,
+    NamedTuple,
+    ParamSpec,
+    Protocol,
+    TypeVar,
+    overload,
+)
+
+if TYPE_CHECKING:
+    import typing_extensions
+
+    # With defaults, a plain `Entity` remains a complete annotation.
+    S = typing_extensions.TypeVar("S", default=Any)
+    M = typing_extensions.TypeVar("M", default=Any)
+    R = typing_extensions.TypeVar("R", default=Any)
+else:
+    S, M, R = TypeVar("S"), TypeVar("M"), TypeVar("R")
+
+A = TypeVar("A")
+B = TypeVar("B")
+C = TypeVar("C")
+T = TypeVar("T")
+P = ParamSpec("P")
+
+
+class Types(NamedTuple):
+    """What a handle says about its kind. An unknown type is `None`."""
+
+    kind: str
+    is_task: bool = False
+    state: Any = None
+    message: Any = None
+    reply: Any = None
+
+
+class EntityType(Generic[S, M, R]):
+    """A handle for a kind of entities, with its state, its messages and its reply.
+
+    `Node.entities` makes the function that it decorates such a handle. To use a kind without
+    importing its handler, declare the handle next to the messages, and pass it to `Node.entities`
+    in place of the name:
+
+        ORDER = tellwire.EntityType[Order, Pay | Cancel, Result[None, str]]("order")
+
+    Type checkers then check the calls of `node.entity(ORDER, key)`. A kind may have several
+    handles, each for the messages that share a type of reply.
+    """
+
+    def __init__(self, kind: str) -> None:
+        self.kind = kind
+
+    @functools.cached_property
+    def _types(self) -> Types:
+        return Types(self.kind, False, *_arguments_of(self))
+
+    def __repr__(self) -> str:
+        return f"<EntityType {self.kind}>"
+
+
+class TaskType(Generic[M, R]):
+    """A handle for a kind of tasks, with its input and its output.
+
+    `Node.task` makes the function that it decorates such a handle. To start tasks without importing
+    their handler, declare the handle next to the messages, and pass it to `Node.task` in place of
+    the name:
+
+        CHARGE = tellwire.TaskType[Pay, bool]("charge")
+    """
+
+    def __init__(self, kind: str) -> None:
+        self.kind = kind
+
+    @functools.cached_property
+    def _types(self) -> Types:
+        return Types(self.kind, True, None, *_arguments_of(self))
+
+    def __repr__(self) -> str:
+        return f"<TaskType {self.kind}>"
+
+
+if TYPE_CHECKING:
+    # At run time, a decorated function is a function with the attributes of a handle.
+
+    class EntityFunction(EntityType[A, B, C], Generic[A, B, C, P, T]):
+        """The handler of a kind of entities, which is also the kind's handle."""
+
+        def __call__(self, state: A, message: B, /, *args: P.args, **kwargs: P.kwargs) -> T:
+            """Call the handler directly."""
+
+    class TaskFunction(TaskType[B, C], Generic[B, C, P, T]):
+        """The handler of a kind of tasks, which is also the kind's handle."""
+
+        def __call__(self, input: B, /, *args: P.args, **kwargs: P.kwargs) -> T:
+            """Call the handler directly."""
+
+
+class EntityDecorator(Protocol):
+    """The result of `Node.entities`."""
+
+    @overload
+    def __call__(
+        self, handler: Callable[Concatenate[A, B, P], Coroutine[Any, Any, C]], /
+    ) -> EntityFunction[A, B, C, P, Coroutine[Any, Any, C]]: ...
+    @overload
+    def __call__(
+        self, handler: Callable[Concatenate[A, B, P], C], /
+    ) -> EntityFunction[A, B, C, P, C]: ...
+    @overload
+    def __call__(self, handler: T, /) -> T: ...
+
+
+class TaskDecorator(Protocol):
+    """The result of `Node.task`."""
+
+    @overload
+    def __call__(
+        self, handler: Callable[Concatenate[B, P], Coroutine[Any, Any, C]], /
+    ) -> TaskFunction[B, C, P, Coroutine[Any, Any, C]]: ...
+    @overload
+    def __call__(self, handler: Callable[Concatenate[B, P], C], /) -> TaskFunction[B, C, P, C]: ...
+    @overload
+    def __call__(self, handler: T, /) -> T: ...
+
+
+def as_handle(handler: Any, kind: Types) -> Any:
+    """Return a function as a handle, and any other handler as it is.
+
+    The result is a copy, because one function may be the handler of several kinds.
+    """
+    if inspect.isfunction(handler):
+        code, closure = handler.__code__, handler.__closure__
+        copy: Any = types.FunctionType(
+            code, handler.__globals__, None, handler.__defaults__, closure
+        )
+        copy.__kwdefaults__ = handler.__kwdefaults__
+        functools.update_wrapper(copy, handler)
+    elif inspect.ismethod(handler) or isinstance(handler, functools.partial):
+        copy = functools.partial(handler)
+    else:
+        return handler
+    copy.kind, copy._types = kind.kind, kind._replace(reply=known_type(kind.reply))
+    return copy
+
+
+def entity_types(kind: object) -> Types:
+    """Return what a name or a handle says about a kind of entities."""
+    return _types_of(kind, is_task=False)
+
+
+def task_types(kind: object) -> Types:
+    """Return what a name or a handle says about a kind of tasks."""
+    return _types_of(kind, is_task=True)
+
+
+def reply_type_of(annotation: Any) -> Any:
+    """Return the reply type of a handle, or any other annotation as it is."""
+    found = getattr(annotation, "_types", None)
+    return found.reply if isinstance(found, Types) else annotation
+
+
+def known_type(annotation: Any) -> Any:
+    """Return an annotation, or `None` if it does not restrict the value."""
+    is_open = annotation in (Any, object) or isinstance(annotation, TypeVar)
+    return None if is_open else annotation
+
+
+def _types_of(kind: object, *, is_task: bool) -> Types:
+    if isinstance(kind, str):
+        return Types(kind, is_task)
+    found = getattr(kind, "_types", None)
+    if not isinstance(found, Types):
+        text = 'entities require a kind, as in `@node.entities("cart")`, and so do tasks; '
+        raise TypeError(text + f"expected a name or a handle, not {type(kind).__name__}")
+    if found.is_task != is_task:
+        actual, wanted = ("entities", "tasks") if is_task else ("tasks", "entities")
+        raise TypeError(f"`{found.kind}` is a kind of {actual}, not of {wanted}")
+    return found
+
+
+def _arguments_of(handle: object) -> list[Any]:
+    return list(map(known_type, typing.get_args(getattr(handle, "__orig_class__", None))))

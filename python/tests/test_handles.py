@@ -1,0 +1,116 @@
+"""Typed handles, the declarations of handlers, and edits by clients."""
+
+import asyncio
+import functools
+import inspect
+
+import pytest
+from typing_extensions import TypeAliasType
+
+import tellwire
+from tellwire import Ok, Result, testing
+
+
+@tellwire.message("handles.v1.Account")
+class Account:
+    cents: int = 0
+
+
+@tellwire.message("handles.v1.Pay")
+class Pay:
+    cents: int
+
+
+@tellwire.message("handles.v1.Paid")
+class Paid:
+    pass
+
+
+Command = TypeAliasType("Command", Pay | Paid)
+ACCOUNT = tellwire.EntityType[Account, Pay, Result[list[int], str]]("account")
+
+
+async def deposit(state: Account, message: Pay) -> Result[list[int], str]:
+    state.cents += message.cents
+    return Ok([state.cents])
+
+
+async def test_decorated_functions_are_handles_and_stay_callable() -> None:
+    node, clock = tellwire.Node("Handles"), testing.Clock()
+
+    @node.task("double", store=":memory:")
+    def double(pay: Pay) -> list[int]:
+        return [2 * pay.cents]
+
+    @node.entities("account", store=":memory:", readable=True)
+    async def account(state: Account, message: Command, cx: tellwire.EntityContext) -> None:
+        if isinstance(message, Pay):
+            cx.start_task(double, message, then=Paid())
+        else:
+            (state.cents,) = cx.outcome(double)
+
+    first, second = node.entities("first")(deposit), node.entities("second")(deposit)
+    assert (first.kind, second.kind, double(Pay(2))) == ("first", "second", [4])
+    assert inspect.iscoroutinefunction(first)
+    async with testing.isolated(node, clock=clock):
+        assert await node.entity(first, "ada").ask(Pay(1), timeout=60) == Ok([1])
+        await node.entity(account, "ada").ask(Pay(3), timeout=60)
+        await clock.advance()
+        assert await node.entity(account, "ada").read() == Account(6)
+        assert (await node.find_page(account, Account)).entries == [("ada", Account(6))]
+        with pytest.raises(TypeError, match="`double` is a kind of tasks"):
+            node.entity(double, "ada")
+        with pytest.raises(TypeError, match="pass the class of the state"):
+            await node.entity("account", "ada").read()
+
+
+def test_handler_must_match_its_handle() -> None:
+    node = tellwire.Node("Handles")
+    for handle in (tellwire.EntityType[Paid, Pay, None], tellwire.EntityType[Account, Paid, None]):
+        with pytest.raises(tellwire.MessageError, match="does not match the handle"):
+            node.entities(handle("account"))(deposit)
+
+
+async def test_partial_is_a_handler_and_duplicate_handlers_are_refused() -> None:
+    async def add(fee: int, state: Account, pay: Pay, *, factor: int) -> int:
+        return factor * pay.cents + fee
+
+    class Twice:
+        @tellwire.on
+        async def one(self, pay: Pay) -> None: ...
+
+        @tellwire.on
+        async def other(self, message: Pay | Paid) -> None: ...
+
+    async with testing.cluster(1) as (node,):
+        fees = node.entities("fees")(functools.partial(add, 1, factor=10))
+        assert await node.entity(fees, "ada").ask(Pay(2), timeout=60) == 21
+        with pytest.raises(tellwire.MessageError, match=r"several handlers for `handles\.v1\.Pay`"):
+            node.spawn("/user/twice", Twice())
+
+
+async def test_client_edits_only_an_editable_kind() -> None:
+    def add_million(state: Account) -> None:
+        state.cents += 1_000_000
+
+    async with testing.cluster(1) as (node,), testing.client(node) as client:
+        node.entities(ACCOUNT, store=":memory:", editable=True)(deposit)
+        private = node.entities("private", store=":memory:", readable=True)(deposit)
+        ada = client.entity(ACCOUNT, "ada")
+        await ada.ask(Pay(1), timeout=60)
+        deposits = [ada.ask(Pay(1), timeout=60) for _ in range(50)]
+        await asyncio.gather(*deposits[:25], ada.update(add_million), *deposits[25:])
+        assert await ada.read() == Account(1_000_051)
+        with pytest.raises(TypeError, match="in place"):
+            await ada.update(lambda _: Account())
+        await ada.purge()
+        with pytest.raises(tellwire.Error, match="no stored state"):
+            await ada.update(add_million)
+
+        bob = client.entity(private, "bob")
+        await bob.ask(Pay(1), timeout=60)
+        for edit in (bob.update(add_million), bob.purge(), bob.erase()):
+            with pytest.raises(tellwire.Error, match="pass `editable=True`"):
+                await edit
+        await node.entity(private, "bob").update(add_million)
+        assert await bob.read() == Account(1_000_001)
