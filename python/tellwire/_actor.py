@@ -235,7 +235,8 @@ class Actor:
                         if call.complete(result):
                             has_slot = self.streams_take_slots
                             with self._streaming(inbox, call):
-                                await stream(call.letter, result, call.handler.reply_type)
+                                hint = call.handler.reply_type
+                                await stream(call.letter, result, hint, call.in_context)
                     except asyncio.CancelledError as error:
                         if self._is_stopping:
                             raise
@@ -281,7 +282,8 @@ class Actor:
                 result = call.handler.function(*call.arguments)
                 if call.complete(result):
                     with self._streaming(inbox, call):
-                        stream_blocking(call.letter, result, call.handler.reply_type)
+                        hint = call.handler.reply_type
+                        call.in_context(stream_blocking, call.letter, result, hint)
             except BaseException as error:
                 call.fail(error)
         return len(messages)

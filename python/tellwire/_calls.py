@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import types
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from tellwire import _native
@@ -48,6 +49,10 @@ class Call:
             return True
         send_value(self.letter, result, self.handler.reply_type)
         return False
+
+    def in_context(self, function: Callable[..., Any], *arguments: object) -> Any:
+        """Call a function with the handler's context variables, to run or start its stream."""
+        return function(*arguments)
 
     def finish(self) -> None:
         """End the stream after its last item."""

@@ -117,7 +117,8 @@ class HostedKind(Actor):
         self.handler_threads = WatchedThreads(f"the handler of `{kind.name}`", concurrency, timeout)
         self._state_thread = WatchedThreads(f"the indexes and upgrades of `{kind.name}`", 1, 0.0)
         self.watched_threads = [self.handler_threads, self._state_thread]
-        self.variables = contextvars.copy_context()
+        # A thread must not share objects, such as a connection, with the code that starts the node.
+        self.variables = contextvars.copy_context() if self.is_async else contextvars.Context()
         """The context variables with which each turn begins."""
         super().start(node, native)
 
@@ -219,7 +220,7 @@ class EntityKind(HostedKind):
 class _TurnCall(Call):
     """A turn without a state, which is an attempt of a task."""
 
-    __slots__ = ("_kind", "_message", "_trace", "_turn")
+    __slots__ = ("_kind", "_message", "_trace", "_turn", "_variables")
 
     context: TurnContext
     context_type: type[TurnContext] = TaskContext
@@ -234,7 +235,8 @@ class _TurnCall(Call):
             enter = partial(self._span, tracing, self._trace)
             function = within(enter, function, is_async=is_async)
         entity, is_attempt = (call.node, kind.kind.name, turn.key), kind.states is None
-        gate = Gate(turn, entity, kind.variables.copy(), is_attempt=is_attempt)
+        self._variables = kind.variables.copy()
+        gate = Gate(turn, entity, self._variables, is_attempt=is_attempt)
         run: Callable[..., Any] = (
             gate.run if is_async else partial(gate.run_blocking, kind.handler_threads.call)
         )
@@ -248,6 +250,9 @@ class _TurnCall(Call):
         with tracing.span(name, parent, attributes):
             self._trace = tracing.current()
             yield
+
+    def in_context(self, function: Callable[..., Any], *arguments: object) -> Any:
+        return self._variables.run(function, *arguments)
 
     def _work(self) -> dict[str, str]:
         manifest = kind_of(self._message).name

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
 
 from tellwire import _native
 from tellwire._collections import Collection, Id, RowPage, Span, V, decode_page, span_options
-from tellwire._errors import ReadError, UnexpectedReply
+from tellwire._errors import MessageError, ReadError, UnexpectedReply
 from tellwire._gate import is_handler_of
 from tellwire._handles import M, S, Types
 from tellwire._handles import R as Reply
@@ -21,7 +21,7 @@ from tellwire._refs import SingleTarget
 from tellwire._states import StoredClass, encode_checked
 from tellwire._times import EPOCH, time_limit
 from tellwire._trees import Encoded
-from tellwire._values import accepted_names, read_reply
+from tellwire._values import accepted_names, read_declared, read_reply
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm, Unpack
@@ -139,10 +139,10 @@ class Entity(SingleTarget[M, Reply], Generic[S, M, Reply]):
             UnexpectedReply: The turn is committed, but its reply does not match `reply`.
             AskError: No attempt has reached the handler, or `id` is not 1 to 255 bytes long.
         """
-        reply = self._reply_type if reply is None else reply
+        accepted = accepted_names(self._reply_type if reply is None else reply)
         request = (id, fingerprint.encode() if isinstance(fingerprint, str) else fingerprint)
-        arguments = (request, _forms(message), accepted_names(reply), self._ask_limit(timeout))
-        return read_reply(await wait(self._actor.ask_once, *arguments), reply)
+        arguments = (request, _forms(message), accepted, self._ask_limit(timeout))
+        return read_declared(await wait(self._actor.ask_once, *arguments), reply, self._reply_type)
 
     @overload
     def ask_once_blocking(
@@ -184,10 +184,12 @@ class Entity(SingleTarget[M, Reply], Generic[S, M, Reply]):
     ) -> Any:
         """Ask like `ask_once`, but block the calling thread."""
         self._node._check_may_block()
-        reply = self._reply_type if reply is None else reply
+        accepted = accepted_names(self._reply_type if reply is None else reply)
         request = (id, fingerprint.encode() if isinstance(fingerprint, str) else fingerprint)
-        arguments = (request, _forms(message), accepted_names(reply), self._ask_limit(timeout))
-        return read_reply(wait_blocking(self._actor.ask_once, *arguments), reply)
+        arguments = (request, _forms(message), accepted, self._ask_limit(timeout))
+        return read_declared(
+            wait_blocking(self._actor.ask_once, *arguments), reply, self._reply_type
+        )
 
     @overload
     async def read(self, *, timeout: float | None = 5.0) -> S | None: ...
@@ -308,11 +310,18 @@ class Entity(SingleTarget[M, Reply], Generic[S, M, Reply]):
             MessageError: The state is stored as another class, or would not load again.
             Error: The entity has no stored state, or the update is not known to be stored.
         """
-        states = StoredClass(self._state_type(state), (), {}, noun="state")
+        state = self._state_type(state)
+        # Only a host has the kind's upgrades.
+        states = getattr(self._node._actors.get(f"/entity/{self.kind}"), "states", None)
+        if states is None or state not in states.classes:
+            states = StoredClass(state, (), {}, noun="state")
         limit, started = self._ask_limit(timeout), time.monotonic()
         while True:
             remaining = limit - timedelta(seconds=time.monotonic() - started)
             version, stored = await wait(self._actor.begin_update, max(remaining, timedelta(0)))
+            if stored[0] not in states.formats:
+                text = f"the state is stored as `{stored[0]}`; pass that class to `update`, "
+                raise MessageError(text + "or call `update` on a host that has an upgrade from it")
             changed = states.rewrite(stored, change)
             if changed == stored or await wait(
                 self._actor.finish_update, version, changed, max(remaining, timedelta(0))

@@ -7,6 +7,7 @@ import inspect
 import types
 import typing
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -97,11 +98,15 @@ if TYPE_CHECKING:
     class EntityFunction(EntityType[A, B, C], Generic[A, B, C, P, T]):
         """The handler of a kind of entities, which is also the kind's handle."""
 
+        __name__: str
+
         def __call__(self, state: A, message: B, /, *args: P.args, **kwargs: P.kwargs) -> T:
             """Call the handler directly."""
 
     class TaskFunction(TaskType[B, C], Generic[B, C, P, T]):
         """The handler of a kind of tasks, which is also the kind's handle."""
+
+        __name__: str
 
         def __call__(self, input: B, /, *args: P.args, **kwargs: P.kwargs) -> T:
             """Call the handler directly."""
@@ -136,22 +141,26 @@ class TaskDecorator(Protocol):
 
 
 def as_handle(handler: Any, kind: Types) -> Any:
-    """Return a function as a handle, and any other handler as it is.
+    """Make a function or a callable object a handle, and return any other handler as it is.
 
-    The result is a copy, because one function may be the handler of several kinds.
+    A function that is already the handle of another kind is copied.
     """
-    if inspect.isfunction(handler):
+    kind = kind._replace(reply=known_type(kind.reply))
+    if inspect.isfunction(handler) and not hasattr(handler, "_types"):
+        copy: Any = handler
+    elif inspect.isfunction(handler):
         code, closure = handler.__code__, handler.__closure__
-        copy: Any = types.FunctionType(
-            code, handler.__globals__, None, handler.__defaults__, closure
-        )
+        copy = types.FunctionType(code, handler.__globals__, None, handler.__defaults__, closure)
         copy.__kwdefaults__ = handler.__kwdefaults__
         functools.update_wrapper(copy, handler)
     elif inspect.ismethod(handler) or isinstance(handler, functools.partial):
         copy = functools.partial(handler)
     else:
+        if callable(handler) and not hasattr(handler, "_types"):
+            with suppress(AttributeError):
+                handler._types = kind
         return handler
-    copy.kind, copy._types = kind.kind, kind._replace(reply=known_type(kind.reply))
+    copy.kind, copy._types = kind.kind, kind
     return copy
 
 
@@ -165,15 +174,15 @@ def task_types(kind: object) -> Types:
     return _types_of(kind, is_task=True)
 
 
-def reply_type_of(annotation: Any) -> Any:
-    """Return the reply type of a handle, or any other annotation as it is."""
+def split_reply_type(annotation: Any) -> tuple[Any, Any]:
+    """Return the type that a caller has named, and the reply type of a handle in its place."""
     found = getattr(annotation, "_types", None)
-    return found.reply if isinstance(found, Types) else annotation
+    return (None, found.reply) if isinstance(found, Types) else (annotation, None)
 
 
 def known_type(annotation: Any) -> Any:
-    """Return an annotation, or `None` if it does not restrict the value."""
-    is_open = annotation in (Any, object) or isinstance(annotation, TypeVar)
+    """Return an annotation, or `None` if it is quoted or does not restrict the value."""
+    is_open = annotation in (Any, object) or isinstance(annotation, (TypeVar, typing.ForwardRef))
     return None if is_open else annotation
 
 

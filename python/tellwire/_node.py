@@ -462,11 +462,7 @@ class Node(HostingMethods, QueryMethods):
             options["heartbeat"],
             self._stall_timeout.total_seconds(),
             lambda: (threads for actor in list(actors) for threads in actor.watched_threads),
-            lambda: [
-                actor.kind
-                for actor in list(actors)
-                if isinstance(actor, HostedKind) and actor.is_async
-            ],
+            lambda: any(isinstance(each, HostedKind) and each.is_async for each in list(actors)),
         )
 
     async def _start_all(self, native: _native.Node) -> None:

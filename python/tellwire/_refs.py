@@ -15,7 +15,7 @@ from tellwire._handles import R as Reply
 from tellwire._messages import Kind, kind_of
 from tellwire._port import wait, wait_blocking
 from tellwire._times import time_limit
-from tellwire._values import read_reply
+from tellwire._values import read_declared, read_reply
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
@@ -238,7 +238,7 @@ class SingleTarget(_Target[M], Generic[M, Reply]):
             MessageError: `message` is not an instance of a declared message class.
         """
         answer = await self._call(self._actor.ask, message, self._ask_limit(timeout))
-        return read_reply(answer, self._reply_type if reply is None else reply)
+        return read_declared(answer, reply, self._reply_type)
 
     @overload
     def ask_blocking(self, message: M, *, timeout: float | None = 5.0) -> Reply: ...
@@ -253,7 +253,7 @@ class SingleTarget(_Target[M], Generic[M, Reply]):
         event loop.
         """
         answer = self._call_blocking(self._actor.ask, message, self._ask_limit(timeout))
-        return read_reply(answer, self._reply_type if reply is None else reply)
+        return read_declared(answer, reply, self._reply_type)
 
     async def watch(self) -> Terminated:
         """Wait until the actor terminates, and return the notification.

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import time
 import types
-from collections.abc import AsyncGenerator, Generator, Sequence
+from collections.abc import AsyncGenerator, Callable, Generator, Sequence
 from contextlib import aclosing, closing
 from typing import Any
 
@@ -105,12 +105,14 @@ def stream_blocking(letter: _native.Letter, items: Generator[Any, None, None], h
                 return
 
 
-async def stream(letter: _native.Letter, items: Any, hint: Any) -> None:
+async def stream(
+    letter: _native.Letter, items: Any, hint: Any, in_context: Callable[..., Any]
+) -> None:
     """Send the items of a generator or an async generator on the letter's stream.
 
     When the consumer stops, the generator is interrupted at its current `await` or `yield`.
     """
-    sending = asyncio.ensure_future(_send_all(letter, items, hint))
+    sending = in_context(asyncio.ensure_future, _send_all(letter, items, hint))
     closed = asyncio.ensure_future(wait(letter.cancelled))
     try:
         await asyncio.wait((sending, closed), return_when=asyncio.FIRST_COMPLETED)

@@ -14,13 +14,9 @@ import time
 import traceback
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from tellwire import _native
-from tellwire._times import duration
-
-if TYPE_CHECKING:
-    from tellwire._entities import KindOptions
 
 _logger = logging.getLogger("tellwire")
 
@@ -67,25 +63,18 @@ class _DefaultExecutor:
         self._probed_at = 0.0
         self._is_logged = False
 
-    def check(self, stall_timeout: float, kinds: list[KindOptions]) -> str | None:
-        """Log once if no thread gets free, and return the problem once every time limit has passed."""
+    def check(self, stall_timeout: float) -> None:
+        """Log once if calls wait for long. The probes pass, because the calls may be progressing."""
         now = time.monotonic()
-        if kinds and (self._probe is None or self._probe.done()):
+        if self._probe is None or self._probe.done():
             # The executor refuses work once the loop is shutting down.
             with suppress(RuntimeError):
                 self._probe = asyncio.get_running_loop().run_in_executor(None, lambda: None)
             self._probed_at, self._is_logged = now, False
-        if _suspended_since or not kinds:
-            self._probed_at = now
-        timeouts = [duration(kind.timeout).total_seconds() for kind in kinds if kind.timeout]
-        limit = max(timeouts, default=0.0) + stall_timeout
         if now - self._probed_at > stall_timeout and not self._is_logged:
             self._is_logged = True
             text = "all threads for `asyncio.to_thread` have been busy for over %g s, so calls wait"
             _logger.warning(text, stall_timeout)
-        if timeouts and now - self._probed_at > limit:
-            return f"all threads for `asyncio.to_thread` have been blocked for over {limit:g} s"
-        return None
 
 
 class StallMonitor:
@@ -96,9 +85,9 @@ class StallMonitor:
         heartbeat: _native.Heartbeat,
         stall_timeout: float,
         threads: Callable[[], Iterable[WatchedThreads]],
-        async_kinds: Callable[[], list[KindOptions]],
+        has_async_kinds: Callable[[], bool],
     ) -> None:
-        self._async_kinds, self._executor = async_kinds, _DefaultExecutor()
+        self._has_async_kinds, self._executor = has_async_kinds, _DefaultExecutor()
         self._heartbeat, self._stall_timeout, self._threads = heartbeat, stall_timeout, threads
         self._beat()
 
@@ -110,7 +99,8 @@ class StallMonitor:
         delay = min(1.0, self._stall_timeout / 4)
         self._next_beat = asyncio.get_running_loop().call_later(delay, self._beat)
         problems = [each.check(self._stall_timeout) for each in self._threads()]
-        problems.append(self._executor.check(self._stall_timeout, self._async_kinds()))
+        if self._has_async_kinds():
+            self._executor.check(self._stall_timeout)
         self._heartbeat.beat(next(filter(None, problems), None))
 
 

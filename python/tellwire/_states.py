@@ -112,15 +112,16 @@ class StoredClass:
     def rewrite(self, stored: Encoded, change: Callable[[Any], object]) -> Encoded:
         """Return a stored value after `change`, with the fields that this program does not know."""
         value = self.decode(stored)
-        fmt = self.formats[stored[0]]
-        before = stored[0], fmt.encode(value)
-        unknown = UnknownFields(value, stored, before)
+        is_upgraded = type(value) is not self._class_of[stored[0]]
+        fmt = kind_of(value).formats[0] if is_upgraded else self.formats[stored[0]]
+        before = fmt.wire_name, fmt.encode(value)
+        unknown = UnknownFields(value, before if is_upgraded else stored, before)
         if inspect.iscoroutine(result := change(value)):
             result.close()
             raise TypeError("`change` must be a plain function, not `async def`")
         if result is not value and type(result) in self.classes:
             raise TypeError("`change` must change the state in place, instead of returning a copy")
-        after = stored[0], fmt.encode(value)
+        after = fmt.wire_name, fmt.encode(value)
         self.reload(value, before, after)
         return self.restore(unknown, value, after)
 

@@ -15,7 +15,7 @@ from tellwire._context import MessageContext
 from tellwire._entity_ref import Entity
 from tellwire._errors import Error, MessageError
 from tellwire._gate import checkpoint
-from tellwire._handles import EntityType, M, TaskType, reply_type_of, task_types
+from tellwire._handles import EntityType, M, TaskType, split_reply_type, task_types
 from tellwire._messages import kind_of
 from tellwire._native import Effect
 from tellwire._port import wait
@@ -23,7 +23,7 @@ from tellwire._rows import Rows
 from tellwire._states import encode_checked
 from tellwire._times import EPOCH, duration, since_epoch
 from tellwire._trees import Encoded
-from tellwire._values import read_reply
+from tellwire._values import read_declared
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
@@ -276,7 +276,7 @@ class EntityContext(TurnContext):
             UnexpectedReply: The outcome does not have the type `reply`.
         """
         has_reply, content = self._turn.outcome()
-        return read_reply(content, reply_type_of(reply)) if has_reply else GaveUp(*content)
+        return read_declared(content, *split_reply_type(reply)) if has_reply else GaveUp(*content)
 
     def forget(self) -> None:
         """Stop the entity after the current message, and delete its state, rows and reminders.

@@ -9,9 +9,13 @@ from __future__ import annotations
 import enum
 import functools
 import typing
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
+from datetime import date, time, timedelta
+from decimal import Decimal
 from typing import Any, Generic, TypeVar, Union
+from uuid import UUID
 
 import msgspec
 
@@ -99,6 +103,18 @@ def read_reply(answer: Any, expected: Any) -> Any:
         raise UnexpectedReply(text) from (None if quotes_values(error) else error)
 
 
+def read_declared(answer: Any, expected: Any, hint: Any) -> Any:
+    """Decode a reply as `expected`, or else with the help of the type that a handle declares.
+
+    An annotation may say less or more than the reply itself, and a refusal may have any type, so
+    a handle never fails a reply that the name of its kind could read.
+    """
+    if expected is None and hint is not None:
+        with suppress(UnexpectedReply):
+            return read_reply(answer, hint)
+    return read_reply(answer, expected)
+
+
 def _expected_format(kind: Kind, fmt: Format, expected: Any) -> Format:
     if expected is None or kind.type is expected:
         return fmt
@@ -133,7 +149,7 @@ def check_output_type(name: str, annotation: Any) -> None:
             check_output_type(name, part)
     elif isinstance(origin, type) and not kind_of_class(origin):
         is_other_enum = issubclass(origin, enum.Enum) and not issubclass(origin, (int, str))
-        if is_other_enum or issubclass(origin, (dict, tuple, set, frozenset, bytes)):
+        if is_other_enum or issubclass(origin, _ONLY_AS_FIELDS):
             text = f"{name} cannot return {type_name(annotation)}; make it a field of a class, "
             raise MessageError(text + "and declare that class with `@tellwire.message`")
 
@@ -288,6 +304,7 @@ def _decode(codec: str, payload: Any, annotation: Any) -> Any:
     return [_decode(codec, item, item_type) for item in decode(payload, type=list[msgspec.Raw])]
 
 
+_ONLY_AS_FIELDS = (Mapping, tuple, set, frozenset, bytes, date, time, timedelta, Decimal, UUID)
 _PRIMITIVES: dict[Any, str] = {
     int: "i64",
     float: "f64",

@@ -76,7 +76,7 @@ async def test_task_uses_no_attempt_while_it_waits_for_a_thread() -> None:
         assert await run(node, outcomes, "healthy") == "healthy"
 
 
-@pytest.mark.parametrize("output", [dict[str, str], list[tuple], bytes | None, enum.Flag])
+@pytest.mark.parametrize("output", [dict[str, str], list[tuple], bytes | None, enum.Flag, datetime])
 def test_task_with_an_unstorable_output_type_is_refused(output) -> None:
     async def extract(_: Job) -> output: ...
 
@@ -86,7 +86,14 @@ def test_task_with_an_unstorable_output_type_is_refused(output) -> None:
 
 @pytest.mark.parametrize(
     ("output", "value"),
-    [(Color, Color.RED), (Literal["a", "b"], "b"), (list[Color], [Color.RED]), (object, {})],
+    [
+        (Color, Color.RED),
+        (Literal["a", "b"], "b"),
+        (list[Color], [Color.RED]),
+        (tellwire.Result[int, Job | Done], tellwire.Err(Done())),
+        (int, True),
+        (object, {}),
+    ],
 )
 async def test_task_that_has_succeeded_runs_once(output, value) -> None:
     runs = []
@@ -139,6 +146,24 @@ async def test_turns_share_no_context_variables_and_failures_name_their_work(cap
         ("blocking", "ada"),
         ("awaiting", "ada"),
     ]
+
+
+async def test_stream_keeps_the_context_of_its_turn_and_threads_start_without_one() -> None:
+    tenant = contextvars.ContextVar("tenant", default="none")
+    tenant.set("starter")
+
+    def blocking(_: Job, job: Job) -> object:
+        inherited = tenant.get()
+        tenant.set(job.name)
+        return (f"{inherited} {tenant.get()}" for _ in range(1))
+
+    async def awaiting(state: Job, job: Job) -> object:
+        return blocking(state, job)
+
+    async with testing.cluster(1) as (node,):
+        for handler, expected in ((blocking, "none ada"), (awaiting, "starter ada")):
+            entity = node.entity(node.entities(handler.__name__)(handler), "key")
+            assert [item async for item in entity.ask_stream(Job("ada"), timeout=60)] == [expected]
 
 
 async def test_one_trace_has_the_request_the_turn_the_task_and_the_continuation() -> None:

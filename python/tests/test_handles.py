@@ -16,6 +16,11 @@ class Account:
     cents: int = 0
 
 
+@tellwire.message("handles.v0.Account")
+class OldAccount:
+    euros: int = 0
+
+
 @tellwire.message("handles.v1.Pay")
 class Pay:
     cents: int
@@ -114,3 +119,35 @@ async def test_client_edits_only_an_editable_kind() -> None:
                 await edit
         await node.entity(private, "bob").update(add_million)
         assert await bob.read() == Account(1_000_001)
+
+
+async def test_handle_returns_a_refusal_of_another_type() -> None:
+    def refuse(_: Account, pay: Pay) -> int:
+        raise tellwire.Refuse("closed")
+
+    async with testing.cluster(1) as (node,):
+        ada = node.entity(node.entities("closed", store=":memory:")(refuse), "ada")
+        assert await ada.ask(Pay(1), timeout=60) == await ada.ask_once("id", Pay(1)) == "closed"
+        with pytest.raises(tellwire.UnexpectedReply):
+            await ada.ask(Pay(1), int)
+
+
+async def test_host_upgrades_a_state_before_its_update(tmp_path) -> None:
+    async def old(state: OldAccount, pay: Pay) -> None:
+        state.euros += pay.cents
+
+    def upgrade(state: OldAccount) -> Account:
+        return Account(100 * state.euros)
+
+    async with testing.cluster(1) as (node,):
+        await node.entity(node.entities("account", store=tmp_path / "store")(old), "ada").ask(
+            Pay(2), timeout=60
+        )
+    async with testing.cluster(1) as (node,), testing.client(node) as client:
+        node.entities(ACCOUNT, store=tmp_path / "store", editable=True, upgrades=[upgrade])(deposit)
+        with pytest.raises(tellwire.MessageError, match="pass that class to `update`"):
+            await client.entity(ACCOUNT, "ada").update(lambda _: None)
+        await node.entity(ACCOUNT, "ada").update(
+            lambda state: setattr(state, "cents", state.cents + 1)
+        )
+        assert await client.entity(ACCOUNT, "ada").read() == Account(201)
