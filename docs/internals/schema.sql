@@ -627,7 +627,8 @@ BEGIN
     FOR write IN SELECT e.write
         FROM (SELECT unnest(part.write) AS write, unnest(part.kind) AS kind,
             unnest(part.slot) AS slot, unnest(part.key) AS key, unnest(part.base) AS base) e
-        WHERE outcomes[e.write] >= 0 AND e.base <> coalesce((SELECT it.revision
+        WHERE outcomes[e.write] >= 0 AND e.base <> coalesce((SELECT
+                tellwire.revision_7(it.generation, it.revision)
             FROM tellwire.entities it
             WHERE it.kind = e.kind AND it.slot = e.slot AND it.key = e.key), 0)
     LOOP
@@ -1114,7 +1115,8 @@ DECLARE
     count bigint;
     bytes bigint;
 BEGIN
-    FOR wanted IN SELECT e.*, stored.generation, coalesce(stored.revision, 0) AS revision
+    FOR wanted IN SELECT e.*, stored.generation,
+            tellwire.revision_7(stored.generation, stored.revision) AS revision
         FROM (SELECT unnest(kinds) AS kind, unnest(slots) AS slot, unnest(keys) AS key,
             unnest(names) AS name, unnest(starts) AS low, unnest(ends) AS high,
             unnest(reversed) AS is_reversed, unnest(limits) AS most) e
@@ -1171,9 +1173,9 @@ FUNCTION tellwire.read_states_7(kinds text[], slots bigint[], keys text[], most_
 RETURNS TABLE(format text, state bytea, revision bigint) AS $$
 BEGIN
     FOR format, state, revision IN SELECT stored.format || coalesce(' ' || stored.hashes, ''),
-            stored.state, coalesce(stored.revision, 0)
+            stored.state, tellwire.revision_7(stored.generation, stored.revision)
         FROM (SELECT unnest(kinds) AS kind, unnest(slots) AS slot, unnest(keys) AS key) e
-        LEFT JOIN LATERAL (SELECT it.format, it.hashes, it.state, it.revision
+        LEFT JOIN LATERAL (SELECT it.format, it.hashes, it.state, it.generation, it.revision
             FROM tellwire.entities it
             WHERE it.kind = e.kind AND it.slot = e.slot AND it.key = e.key LIMIT 1) stored ON true
     LOOP
@@ -1224,6 +1226,11 @@ BEGIN
         WHERE split_part(e.entry, '=', 1) = ANY (names)
         ON CONFLICT DO NOTHING;
 END $$;
+
+FUNCTION tellwire.revision_7(generation bigint, revision bigint)
+RETURNS bigint AS $$
+    SELECT CASE WHEN generation IS NULL THEN 0 ELSE greatest(revision, 1) END
+$$;
 
 FUNCTION tellwire.run_2(of_journal integer, of_part text, new_first bigint, new_last bigint, new_shift bigint, new_time bigint)
 RETURNS void AS $$

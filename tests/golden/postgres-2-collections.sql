@@ -388,7 +388,8 @@ BEGIN
     FOR write IN SELECT e.write
         FROM (SELECT unnest(part.write) AS write, unnest(part.kind) AS kind,
             unnest(part.slot) AS slot, unnest(part.key) AS key, unnest(part.base) AS base) e
-        WHERE outcomes[e.write] >= 0 AND e.base <> coalesce((SELECT it.revision
+        WHERE outcomes[e.write] >= 0 AND e.base <> coalesce((SELECT
+                tellwire.revision_7(it.generation, it.revision)
             FROM tellwire.entities it
             WHERE it.kind = e.kind AND it.slot = e.slot AND it.key = e.key), 0)
     LOOP
@@ -903,7 +904,8 @@ DECLARE
     count bigint;
     bytes bigint;
 BEGIN
-    FOR wanted IN SELECT e.*, stored.generation, coalesce(stored.revision, 0) AS revision
+    FOR wanted IN SELECT e.*, stored.generation,
+            tellwire.revision_7(stored.generation, stored.revision) AS revision
         FROM (SELECT unnest(kinds) AS kind, unnest(slots) AS slot, unnest(keys) AS key,
             unnest(names) AS name, unnest(starts) AS low, unnest(ends) AS high,
             unnest(reversed) AS is_reversed, unnest(limits) AS most) e
@@ -966,9 +968,9 @@ CREATE FUNCTION tellwire.read_states_7(kinds text[], slots bigint[], keys text[]
     AS $$
 BEGIN
     FOR format, state, revision IN SELECT stored.format || coalesce(' ' || stored.hashes, ''),
-            stored.state, coalesce(stored.revision, 0)
+            stored.state, tellwire.revision_7(stored.generation, stored.revision)
         FROM (SELECT unnest(kinds) AS kind, unnest(slots) AS slot, unnest(keys) AS key) e
-        LEFT JOIN LATERAL (SELECT it.format, it.hashes, it.state, it.revision
+        LEFT JOIN LATERAL (SELECT it.format, it.hashes, it.state, it.generation, it.revision
             FROM tellwire.entities it
             WHERE it.kind = e.kind AND it.slot = e.slot AND it.key = e.key LIMIT 1) stored ON true
     LOOP
@@ -1019,6 +1021,11 @@ BEGIN
         WHERE split_part(e.entry, '=', 1) = ANY (names)
         ON CONFLICT DO NOTHING;
 END $$;
+CREATE FUNCTION tellwire.revision_7(generation bigint, revision bigint) RETURNS bigint
+    LANGUAGE sql IMMUTABLE
+    AS $$
+    SELECT CASE WHEN generation IS NULL THEN 0 ELSE greatest(revision, 1) END
+$$;
 CREATE FUNCTION tellwire.run_2(of_journal integer, of_part text, new_first bigint, new_last bigint, new_shift bigint, new_time bigint) RETURNS void
     LANGUAGE plpgsql
     AS $$
@@ -2258,7 +2265,7 @@ CREATE TABLE tellwire.terms (
     first bigint NOT NULL,
     id text NOT NULL
 );
-INSERT INTO tellwire.about VALUES ('id', 'd71f6c57b8e24fcd914e692fdb80b649');
+INSERT INTO tellwire.about VALUES ('id', '0c37545070ba47af8aad8d3b30662e88');
 INSERT INTO tellwire.about VALUES ('version', '2');
 INSERT INTO tellwire.about VALUES ('schema_hashes', '1');
 INSERT INTO tellwire.about VALUES ('safe_writes', '2');
@@ -2272,17 +2279,17 @@ INSERT INTO tellwire.about VALUES ('writes', '7');
 INSERT INTO tellwire.about VALUES ('leases', '1');
 INSERT INTO tellwire.about VALUES ('directory', '1');
 INSERT INTO tellwire.about VALUES ('upkeep', '1');
-INSERT INTO tellwire.batches VALUES ('496725b3a194686fc9733dfeef2860f3', 1, '{0}', '2027-01-03 06:32:55.151875+00');
-INSERT INTO tellwire.batches VALUES ('496725b3a194686fc9733dfeef2860f3', 2, '{0}', '2027-01-03 06:32:55.180836+00');
-INSERT INTO tellwire.batches VALUES ('496725b3a194686fc9733dfeef2860f3', 3, '{0}', '2027-01-03 06:32:55.192271+00');
-INSERT INTO tellwire.batches VALUES ('496725b3a194686fc9733dfeef2860f3', 4, '{0}', '2027-01-03 06:32:55.217269+00');
-INSERT INTO tellwire.dropped VALUES ('notebook', 'ada', 4020698950949276255, 56774, '', '\x');
-INSERT INTO tellwire.entities VALUES ('notebook', 56774, 'ada', 'bincode:tellwire.v1.u64', '\x00', NULL, 1574208611295872823, 1574208611295872823);
-INSERT INTO tellwire.rows VALUES ('notebook', 'ada', 4020698950949276255, 'lines', '\x000000000000000000', 'bincode:tellwire.v1.String', '\x09666f72676f7474656e');
-INSERT INTO tellwire.rows VALUES ('notebook', 'ada', 1574208611295872823, 'lines', '\x000000000000000001', 'bincode:tellwire.v1.String', '\x0161');
-INSERT INTO tellwire.rows VALUES ('notebook', 'ada', 1574208611295872823, 'lines', '\x00000000000000012c', 'bincode:tellwire.v1.String', '\x0162');
-INSERT INTO tellwire.rows VALUES ('notebook', 'ada', 1574208611295872823, 'names', '\x01c581756b61737a5c', 'bincode:tellwire.v1.u64', '\x00');
-INSERT INTO tellwire.shards VALUES ('notebook', 13, 117896509857968426);
+INSERT INTO tellwire.batches VALUES ('46edcd577fd688d066886a997e7206f9', 1, '{0}', '2027-01-03 08:05:34.542147+00');
+INSERT INTO tellwire.batches VALUES ('46edcd577fd688d066886a997e7206f9', 2, '{0}', '2027-01-03 08:05:34.552667+00');
+INSERT INTO tellwire.batches VALUES ('46edcd577fd688d066886a997e7206f9', 3, '{0}', '2027-01-03 08:05:34.564273+00');
+INSERT INTO tellwire.batches VALUES ('46edcd577fd688d066886a997e7206f9', 4, '{0}', '2027-01-03 08:05:34.57621+00');
+INSERT INTO tellwire.dropped VALUES ('notebook', 'ada', 1031206757174665517, 56774, '', '\x');
+INSERT INTO tellwire.entities VALUES ('notebook', 56774, 'ada', 'bincode:tellwire.v1.u64', '\x00', NULL, 4135499317221427247, 4135499317221427247);
+INSERT INTO tellwire.rows VALUES ('notebook', 'ada', 1031206757174665517, 'lines', '\x000000000000000000', 'bincode:tellwire.v1.String', '\x09666f72676f7474656e');
+INSERT INTO tellwire.rows VALUES ('notebook', 'ada', 4135499317221427247, 'lines', '\x000000000000000001', 'bincode:tellwire.v1.String', '\x0161');
+INSERT INTO tellwire.rows VALUES ('notebook', 'ada', 4135499317221427247, 'lines', '\x00000000000000012c', 'bincode:tellwire.v1.String', '\x0162');
+INSERT INTO tellwire.rows VALUES ('notebook', 'ada', 4135499317221427247, 'names', '\x01c581756b61737a5c', 'bincode:tellwire.v1.u64', '\x00');
+INSERT INTO tellwire.shards VALUES ('notebook', 13, 117896874199394255);
 SELECT pg_catalog.setval('tellwire.journals_id_seq', 1, false);
 SELECT pg_catalog.setval('tellwire.pending_id_seq', 1, false);
 ALTER TABLE ONLY tellwire.about

@@ -482,4 +482,4 @@ async fn records_are_retained_as_soon_as_follower_starts() {
 /// The format of a file that has never held a stored message.
 const BASE_FORMAT: u8 = 2;
 /// The newest store format that this version can open.
-const CURRENT_FORMAT: u8 = 5;
+const CURRENT_FORMAT: u8 = 6;
