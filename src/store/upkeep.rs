@@ -37,7 +37,7 @@ impl Store {
         timeout(PROBE_TIMEOUT, probe).await == Ok(Some(()))
     }
 
-    /// Deletes all dropped rows, unless another caller is doing so, or has done so within `max_age`.
+    /// Deletes all dropped rows, unless another caller is doing so or has done so within `max_age`.
     pub(crate) async fn sweep_unless_recent(
         &self,
         now: impl Fn() -> std::time::Instant,

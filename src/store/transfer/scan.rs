@@ -34,7 +34,7 @@ pub(crate) trait Visitor: Send + 'static {
 }
 
 impl Store {
-    /// Visits the states and rows of one kind and the stored messages of all kinds, in one snapshot.
+    /// Visits one kind's states and rows, and the stored messages of all kinds, in one snapshot.
     pub(crate) async fn scan<V: Visitor>(
         &self,
         kind: String,

@@ -176,8 +176,8 @@ impl EntityRef {
         Ok((version, to_untyped(Usage::State, self.core(), &state.format, &state.bytes.0)?))
     }
 
-    /// Replaces the state if it still has this version. Otherwise returns `false`, and briefly holds
-    /// the entity's turns, so that the caller can begin again and succeed.
+    /// Replaces the state if it still has this version. Otherwise returns `false`, and briefly
+    /// holds the entity's turns, so that the caller can begin again and succeed.
     ///
     /// # Errors
     ///

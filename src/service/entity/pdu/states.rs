@@ -113,8 +113,8 @@ pub(crate) struct Erase {
     pub(crate) version: Option<u64>,
 }
 
-/// An edit from a node that does not host the kind. It is sent to the path of the kind, with the key
-/// of an entity, and any host passes it on to the owner.
+/// An edit from a node that does not host the kind. It is sent to the path of the kind, with the
+/// key of an entity, and any host passes it on to the owner.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum EditRequest {
     Action(Action),

@@ -47,7 +47,11 @@ use crate::service::journal::check_stored_format;
 ///     *count += 1;
 ///     Ok::<_, BoxError>(cx.reply(count)?)
 /// };
-/// node.entities_with("chat", 0_u64, append).persist_in(&store).collection(LINES).readable().start()?;
+/// node.entities_with("chat", 0_u64, append)
+///     .persist_in(&store)
+///     .collection(LINES)
+///     .readable()
+///     .start()?;
 ///
 /// let chat = node.entity("chat", "ada");
 /// chat.ask::<String, u64>(&"hello".to_owned(), timeout).await?;
