@@ -132,5 +132,5 @@ async fn replaced_table_of_states_gets_its_triggers_back() {
     );
     drop(backend.open().await);
     let triggers = "SELECT count(*) FROM pg_trigger WHERE tgrelid = 'tellwire.entities'::regclass";
-    assert_eq!(backend.sql(triggers).unwrap(), "2");
+    assert_eq!(backend.sql(triggers).unwrap(), "4");
 }
