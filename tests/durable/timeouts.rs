@@ -31,12 +31,11 @@ async fn timeout_ends_a_busy_handler_of_any_message() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn timeout_starts_after_an_untimed_wait_and_is_named_to_a_taken_reply() {
+async fn timeout_starts_after_an_untimed_wait_and_replaces_a_staged_reply() {
     let work = async |_: &mut u64, millis: u64, cx: &mut Context| {
-        let reply = cx.take_reply().unwrap();
+        cx.reply(&()).unwrap();
         cx.untimed(tokio::time::sleep(10 * TIMEOUT)).await;
         tokio::time::sleep(Duration::from_millis(millis)).await;
-        reply.reply(&())
     };
     let node = single_node().await;
     let kind = node.entities_with("work", 0, work).persist_in(&Store::in_memory());

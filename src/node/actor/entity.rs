@@ -221,7 +221,7 @@ impl Context {
         if let Some(reply_to) = self.reply.take() {
             reply_to.fail_now(detail);
         }
-        // A reply handle that the handler has taken fails with the same text.
+        // A reply that the handler has already staged is replaced by the same text.
         if let Some(mut open) = self.staged.open.take_if(|open| open.is_ask) {
             open.roll_back(detail);
             open.release(Ok::<_, &str>(()));

@@ -7,8 +7,9 @@ use tellwire::testkit::Postgres;
 
 use crate::fixtures::Backend;
 
-/// The tables of a database that hold no data of their own, or that belong to running nodes.
-const NOT_COPIED: &str = "('about', 'formats', 'batches', 'leases', 'nodes')";
+/// The tables of a database that hold no data of their own, or that belong to running nodes. A copy
+/// omits the rows of dropped generations.
+const NOT_COPIED: &str = "('about', 'formats', 'batches', 'leases', 'nodes', 'dropped')";
 /// A selection, because each round trip creates two databases.
 const GOLDEN: [&str; 6] = [
     "postgres-2.sql",
@@ -41,9 +42,10 @@ pub(super) fn dump(server: &Postgres, url: &str) -> String {
 
 #[test]
 fn copy_knows_every_table_of_a_file() {
-    // Clock samples describe one machine, and `open` converts the legacy table.
+    // Clock samples describe one machine, `open` converts the legacy table, and a copy omits the
+    // rows of dropped generations.
     let known = fs::read_to_string("src/store/redb/transfer/import.rs").unwrap()
-        + "ABOUT CLOCK_SAMPLES LEGACY_ENTITIES";
+        + "ABOUT CLOCK_SAMPLES DROPPED LEGACY_ENTITIES";
     let mut count = 0;
     let mut paths = vec![std::path::PathBuf::from("src/store/redb")];
     while let Some(path) = paths.pop() {
