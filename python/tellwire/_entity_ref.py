@@ -192,7 +192,7 @@ class Entity(SingleTarget[M, Reply], Generic[S, M, Reply]):
         )
 
     @overload
-    async def read(self, *, timeout: float | None = 5.0) -> S | None: ...
+    async def read(self, state: None = None, *, timeout: float | None = 5.0) -> S | None: ...
     @overload
     async def read(self, state: type[R], *, timeout: float | None = 5.0) -> R | None: ...
     async def read(self, state: Any = None, *, timeout: float | None = 5.0) -> Any | None:
@@ -211,7 +211,7 @@ class Entity(SingleTarget[M, Reply], Generic[S, M, Reply]):
         return None if stored is None else read_state(stored, state)
 
     @overload
-    def read_blocking(self, *, timeout: float | None = 5.0) -> S | None: ...
+    def read_blocking(self, state: None = None, *, timeout: float | None = 5.0) -> S | None: ...
     @overload
     def read_blocking(self, state: type[R], *, timeout: float | None = 5.0) -> R | None: ...
     def read_blocking(self, state: Any = None, *, timeout: float | None = 5.0) -> Any | None:
@@ -240,7 +240,9 @@ class Entity(SingleTarget[M, Reply], Generic[S, M, Reply]):
         return decode_page(page, lambda _, stored: read_reply(stored, collection.value_type))
 
     @overload
-    def observe(self, *, timeout: float | None = 60.0) -> AsyncGenerator[S | None, None]: ...
+    def observe(
+        self, state: None = None, *, timeout: float | None = 60.0
+    ) -> AsyncGenerator[S | None, None]: ...
     @overload
     def observe(
         self, state: type[R], *, timeout: float | None = 60.0
@@ -261,7 +263,7 @@ class Entity(SingleTarget[M, Reply], Generic[S, M, Reply]):
 
     @overload
     def observe_blocking(
-        self, *, timeout: float | None = 60.0
+        self, state: None = None, *, timeout: float | None = 60.0
     ) -> Generator[S | None, None, None]: ...
     @overload
     def observe_blocking(
@@ -291,7 +293,7 @@ class Entity(SingleTarget[M, Reply], Generic[S, M, Reply]):
 
     @overload
     async def update(
-        self, change: Callable[[S], object], *, timeout: float | None = 30.0
+        self, change: Callable[[S], object], state: None = None, *, timeout: float | None = 30.0
     ) -> None: ...
     @overload
     async def update(

@@ -95,6 +95,7 @@ class TaskType(Generic[M, R]):
 if TYPE_CHECKING:
     # At run time, a decorated function is a function with the attributes of a handle.
 
+    @typing.type_check_only
     class EntityFunction(EntityType[A, B, C], Generic[A, B, C, P, T]):
         """The handler of a kind of entities, which is also the kind's handle."""
 
@@ -103,6 +104,7 @@ if TYPE_CHECKING:
         def __call__(self, state: A, message: B, /, *args: P.args, **kwargs: P.kwargs) -> T:
             """Call the handler directly."""
 
+    @typing.type_check_only
     class TaskFunction(TaskType[B, C], Generic[B, C, P, T]):
         """The handler of a kind of tasks, which is also the kind's handle."""
 
@@ -112,13 +114,14 @@ if TYPE_CHECKING:
             """Call the handler directly."""
 
 
+# The results contain no `Any`, with which mypy would type `outcome(handle)` as `Any`.
 class EntityDecorator(Protocol):
     """The result of `Node.entities`."""
 
     @overload
     def __call__(
         self, handler: Callable[Concatenate[A, B, P], Coroutine[Any, Any, C]], /
-    ) -> EntityFunction[A, B, C, P, Coroutine[Any, Any, C]]: ...
+    ) -> EntityFunction[A, B, C, P, Coroutine[object, None, C]]: ...
     @overload
     def __call__(
         self, handler: Callable[Concatenate[A, B, P], C], /
@@ -133,7 +136,7 @@ class TaskDecorator(Protocol):
     @overload
     def __call__(
         self, handler: Callable[Concatenate[B, P], Coroutine[Any, Any, C]], /
-    ) -> TaskFunction[B, C, P, Coroutine[Any, Any, C]]: ...
+    ) -> TaskFunction[B, C, P, Coroutine[object, None, C]]: ...
     @overload
     def __call__(self, handler: Callable[Concatenate[B, P], C], /) -> TaskFunction[B, C, P, C]: ...
     @overload
