@@ -6,8 +6,8 @@
 //!
 //! A read copies the uncommitted changes, and then queries the store. The commits continue in the
 //! meantime, so the store may already have some of those changes, which is harmless. The store's
-//! revision must be one of the entity's own. Otherwise another owner has changed the rows, and they
-//! no longer belong to the state in memory.
+//! revision must be one of the entity's own. Otherwise another owner has changed the rows, and the
+//! stored rows do not match the state in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -217,8 +217,8 @@ impl RowView {
         }
     }
 
-    /// Returns the unknown fields with which the current turn has read a row. Fails if the turn has
-    /// read too many such rows to know.
+    /// Returns the unknown fields of a row that the current turn has read. Fails if the turn has
+    /// read more unknown fields than the view can track.
     pub(crate) fn unknown_fields(
         &self,
         collection: &Arc<str>,
