@@ -3,15 +3,35 @@
 //! This module belongs to layer 1. Without the `otel` feature, no trace is looked up and [`Trace`]
 //! is zero-sized.
 
+use std::future::{Future, poll_fn};
+use std::pin::Pin;
+
 #[cfg(feature = "otel")]
 pub use self::parent::TraceParent;
 
 /// The optional trace context of a message.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Trace(#[cfg(feature = "otel")] Option<Box<TraceParent>>);
 
 /// The wire form of a trace context: the trace id, the id of the sending span, and the trace flags.
 pub type TraceBytes = [u8; 25];
+
+impl Trace {
+    /// Calls `send`, whose messages continue this trace unless it is empty.
+    #[inline]
+    pub fn in_scope<T>(&self, send: impl FnOnce() -> T) -> T {
+        #[cfg(feature = "otel")]
+        if let Some(parent) = self.parent() {
+            return parent.in_scope(send);
+        }
+        send()
+    }
+
+    /// Like [`in_scope`](Self::in_scope), for a pinned future.
+    pub async fn scope<F: Future>(&self, mut send: Pin<&mut F>) -> F::Output {
+        poll_fn(|cx| self.in_scope(|| send.as_mut().poll(cx))).await
+    }
+}
 
 #[cfg(not(feature = "otel"))]
 impl Trace {

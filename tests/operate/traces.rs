@@ -193,3 +193,59 @@ async fn post_continues_the_trace_of_its_sender() {
     until("the post", || collector.span_chain("/entity/ledger").len() == 3).await;
     assert_eq!(collector.span_chain("/entity/ledger")[0], "checkout");
 }
+
+#[cfg(feature = "entities")]
+#[tokio::test]
+async fn trace_continues_where_a_host_forwards_to_the_owner() {
+    let collector = Collector::start();
+    let network = InProcessNetwork::new();
+    let node = || Node::builder("Shop").transport(network.clone());
+    let member = |address| node().listen(address).seeds(["mem://owner:1"]).start();
+    let owner = member("mem://owner:1").await.unwrap();
+    let gateway = member("mem://gateway:1").await.unwrap();
+    let count = async |_: &mut u64, number: u64, cx: &mut Context| {
+        tracing::info_span!("count", path = number).in_scope(|| drop(cx.reply(&number)));
+    };
+    for host in [&owner, &gateway] {
+        host.entities_with("stock", 0, count).start().unwrap();
+    }
+    let owner_of = |key: &String| gateway.entity("stock", key).location();
+    let keys = || (0..100).map(|number| number.to_string());
+    let owns_a_key = |node: &Node| keys().any(|key| owner_of(&key) == Some(node.address()));
+    until("the shards to be balanced", || owns_a_key(&owner) && owns_a_key(&gateway)).await;
+    let key = keys().rfind(|key| owner_of(key) == Some(owner.address())).unwrap();
+
+    let client = node().client().start().await.unwrap();
+    let stock = client.entity("stock", &key).via(&gateway.address());
+    let asking = stock.ask::<u64, u64>(&1, TIMEOUT).instrument(tracing::info_span!("ask"));
+    assert_eq!(asking.await, Ok(1));
+    tracing::info_span!("tell").in_scope(|| stock.tell(&2_u64)).unwrap();
+    for (first, last) in [("ask", "count 1"), ("tell", "count 2")] {
+        until("the handler", || !collector.span_chain(last).is_empty()).await;
+        until("the trace to end", || collector.span_chain(last)[0] == first).await;
+    }
+}
+
+#[cfg(all(feature = "entities", feature = "store"))]
+#[tokio::test]
+async fn buffered_and_deferred_tells_keep_the_scope_of_their_sender() {
+    let [node, ..] = three_nodes().await;
+    node.cluster().join([node.address()]).await.unwrap();
+    let (mailbox, mut inbox) = mpsc::channel::<Delivery<u64>>(1);
+    node.register::<u64, _>("/user/shelf", mailbox).unwrap();
+    // Like the handlers of another language, this handler has no `tracing` span.
+    let pay = async |_: &mut u64, cents: u64, cx: &mut Context| {
+        let shelf = cx.resolve("/user/shelf").unwrap();
+        let parent = *cx.trace_parent().unwrap();
+        parent.in_scope(|| cx.tell_after_commit(&shelf, &cents))
+    };
+    let store = tellwire::journal::Store::in_memory();
+    node.entities_with("order", 0, pay).persist_in(&store).start().unwrap();
+    let order = node.entity("order", "1");
+    assert_eq!(order.location(), None);
+    let header = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+    let parent = tellwire::node::TraceParent::parse(header, "").unwrap();
+    parent.in_scope(|| order.tell(&5_u64)).unwrap();
+    let delivery = tokio::time::timeout(TIMEOUT, inbox.recv()).await.unwrap().unwrap();
+    assert_eq!(delivery.envelope.trace_parent(), Some(&parent));
+}

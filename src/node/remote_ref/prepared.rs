@@ -1,7 +1,5 @@
 //! Deferred sends: messages that are encoded now, and sent after a persistent entity's commit.
 
-use tracing::Span;
-
 use super::{EncodedMessage, RemoteRef, may_be_service_manifest};
 use crate::codec::RemoteMessage;
 use crate::event::{DeadLetter, Reason};
@@ -10,6 +8,7 @@ use crate::node::outbox::{AskHeader, Form};
 use crate::node::peer::encode::{SendFailure, encode_forms, encode_within};
 use crate::node::peer::negotiation::ChosenEncoding;
 use crate::node::peer::reply_to::ReplyTo;
+use crate::trace::Trace;
 
 /// An encoded message with its target and its sender.
 pub(crate) struct Prepared {
@@ -17,8 +16,8 @@ pub(crate) struct Prepared {
     sender: String,
     manifest: &'static str,
     body: Body,
-    /// The span in which the message was prepared, so that the message continues the same trace.
-    span: Span,
+    /// The trace in which the message was prepared, and which the message continues.
+    trace: Trace,
 }
 
 enum Body {
@@ -50,7 +49,7 @@ impl RemoteRef {
             sender,
             manifest: M::MANIFEST,
             body,
-            span: Span::current(),
+            trace: Trace::current(),
         })
     }
 }
@@ -81,14 +80,13 @@ impl Prepared {
     }
 
     fn offer(&self, ask: Option<AskHeader<'_>>) -> Result<(), SendFailure> {
-        let _entered = self.span.enter();
         let sender = Some(self.sender.as_str());
-        match &self.body {
+        self.trace.in_scope(|| match &self.body {
             Body::Decided(EncodedMessage { wire_name, bytes }) => {
                 let may_be_service = may_be_service_manifest(self.manifest);
                 self.to.offer_encoded(sender, *wire_name, may_be_service, bytes, ask, false)
             }
             Body::Undecided(forms) => self.to.offer_forms(sender, self.manifest, forms, ask, false),
-        }
+        })
     }
 }

@@ -6,8 +6,6 @@ use std::any::Any;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tracing::Span;
-
 use crate::codec::{RemoteMessage, decode_reply, encode_stored};
 use crate::event::{DeadLetter, Reason};
 use crate::node::clock::now;
@@ -16,6 +14,7 @@ use crate::node::observers::Counters;
 use crate::node::{AskError, Encoded, RemoteRef, TellError};
 #[cfg(feature = "entities")]
 use crate::node::{Received, ReplyTo, mailbox::route::Original, outbox::WireName};
+use crate::trace::Trace;
 
 /// A message that can be sent to a receiver chosen later.
 pub(in crate::service) trait Message {
@@ -59,8 +58,8 @@ pub(in crate::service) struct BufferedTell {
     pub(super) since: Instant,
     /// The sender's rule for choosing among several receivers.
     pub(in crate::service) choice: Option<Box<dyn Any + Send>>,
-    /// The span of the sender, so that the message continues the same trace.
-    span: Span,
+    /// The trace of the sender, which the message continues.
+    trace: Trace,
     tell: Tell,
 }
 
@@ -68,12 +67,12 @@ type Tell = Box<dyn Fn(&RemoteRef) -> Result<(), TellError> + Send>;
 
 impl BufferedTell {
     fn new(name: String, size: usize, tell: Tell) -> Self {
-        Self { name, size, since: now(), choice: None, span: Span::current(), tell }
+        Self { name, size, since: now(), choice: None, trace: Trace::current(), tell }
     }
 
     /// Sends the message, in a format that the receiver accepts.
     pub(super) fn send(&self, to: &RemoteRef) -> Result<(), TellError> {
-        self.span.in_scope(|| (self.tell)(to))
+        self.trace.in_scope(|| (self.tell)(to))
     }
 
     /// Reports the message as a dead letter.

@@ -2,6 +2,7 @@
 //! shard's owner.
 
 use std::mem;
+use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -148,7 +149,7 @@ impl InboxTarget {
         let original = envelope.source.as_ref().and_then(|source| source.original.clone());
         let forwarded = Forwarded { message, original };
         if envelope.reply.is_none() && !is_forwarded {
-            return match entity.forward_tell(&forwarded) {
+            return match envelope.trace.in_scope(|| entity.forward_tell(&forwarded)) {
                 Ok(()) => Ok(()),
                 Err(RouteError::Tell(TellError::Full)) => {
                     Err(Refused::Overflow(Delivery::new(forwarded.message, envelope)))
@@ -168,7 +169,8 @@ impl InboxTarget {
                 // host the owner.
                 sleep(REFORWARD_DELAY).await;
             }
-            entity.forward(&kind.router.path, &forwarded, envelope).await;
+            let trace = envelope.trace.clone();
+            trace.scope(pin!(entity.forward(&kind.router.path, &forwarded, envelope))).await;
         });
         Ok(())
     }
