@@ -165,7 +165,7 @@ _HINTS: Final[dict[str, str]] = {
         "pass `tls=Tls(certificate, key, authorities)`"
     ),
     "call `persist_in` and `readable`": "pass `store` and `readable=True`",
-    "call `editable`": "pass `editable=True`",
+    "call `persist_in` and `editable`": "pass `store` and `editable=True`",
     "declare it with `index`": "declare it in `indexes`",
     "call `allow_plaintext`": "pass `allow_plaintext=True`",
     "call `advertise` with a reachable address": (

@@ -115,7 +115,7 @@ async def test_client_edits_only_an_editable_kind() -> None:
         bob = client.entity(private, "bob")
         await bob.ask(Pay(1), timeout=60)
         for edit in (bob.update(add_million), bob.purge(), bob.erase()):
-            with pytest.raises(tellwire.Error, match="pass `editable=True`"):
+            with pytest.raises(tellwire.Error, match="pass `store` and `editable=True`"):
                 await edit
         await node.entity(private, "bob").update(add_million)
         assert await bob.read() == Account(1_000_001)

@@ -141,7 +141,7 @@ impl EntityRef {
         wait: Duration,
         change: impl FnMut(&mut S),
     ) -> Result<(), EditError> {
-        self.editor().update(wait, change).await
+        self.editor()?.update(wait, change).await
     }
 
     /// Deletes the entity, like [`Entities::purge`]. The rules of [`update`](Self::update) apply.
@@ -150,7 +150,7 @@ impl EntityRef {
     ///
     /// Returns [`EditError::NotEditable`], or the errors of `Entities::purge`.
     pub async fn purge(&self, wait: Duration) -> Result<(), EditError> {
-        self.editor().edit(Action::Purge { version: None }, wait).await
+        self.editor()?.edit(Action::Purge { version: None }, wait).await
     }
 
     /// Deletes the entity and ends its work, like [`Entities::erase`]. The rules of
@@ -160,7 +160,7 @@ impl EntityRef {
     ///
     /// Returns [`EditError::NotEditable`], or the errors of `Entities::erase`.
     pub async fn erase(&self, wait: Duration) -> Result<(), EditError> {
-        self.editor().edit(Action::Erase { version: None }, wait).await
+        self.editor()?.edit(Action::Erase { version: None }, wait).await
     }
 
     /// Begins an [`update`](Self::update) of a state without a Rust type. Returns the version for
@@ -170,7 +170,7 @@ impl EntityRef {
     ///
     /// Returns the same errors as `update`.
     pub async fn begin_update_encoded(&self, wait: Duration) -> Result<(u64, Encoded), EditError> {
-        let Versioned { version, state } = self.editor().read(wait).await?;
+        let Versioned { version, state } = self.editor()?.read(wait).await?;
         let state = state.ok_or(EditError::NotFound)?;
         state.check_included()?;
         Ok((version, to_untyped(Usage::State, self.core(), &state.format, &state.bytes.0)?))
@@ -188,14 +188,19 @@ impl EntityRef {
         state: Encoded,
         wait: Duration,
     ) -> Result<bool, EditError> {
-        self.editor().replace(version, state.into(), deadline_after(wait)).await
+        self.editor()?.replace(version, state.into(), deadline_after(wait)).await
     }
 
-    fn editor(&self) -> Editor {
+    fn editor(&self) -> Result<Editor, EditError> {
         let kinds = self.core().slots.get::<KindRegistry>();
         let kind = kinds.and_then(|kinds| kinds.known_kind(self.kind()));
-        let states = kind.and_then(|kind| States::new(self.core(), &kind, &kind.runtime()?));
-        Editor { entity: self.clone(), states }
+        let Some((runtime, kind)) = kind.as_ref().and_then(|kind| kind.runtime()).zip(kind) else {
+            return Ok(Editor { entity: self.clone(), states: None });
+        };
+        if runtime.store().is_none() {
+            return Err(EditError::NotHost);
+        }
+        Ok(Editor { entity: self.clone(), states: States::new(self.core(), &kind, &runtime) })
     }
 }
 

@@ -23,8 +23,9 @@ use crate::service::routing::message::Askable;
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EditError {
-    /// This node does not host the kind with the store that the cluster uses, or has stopped.
-    #[error("this node is not a running host of the kind with its store")]
+    /// This node does not host the kind with the store that the cluster uses, or has stopped. The
+    /// hosts of a kind without a store also return this error.
+    #[error("this node is not a running host of the kind with its store, or the kind has no store")]
     NotHost,
     /// The entity has no stored state.
     #[error("the entity has no stored state")]
@@ -48,8 +49,8 @@ pub enum EditError {
     /// The change may have been stored. Read the state to find out.
     #[error("the change may have been stored: {}", OneLine(.0))]
     Unknown(String),
-    /// This node does not host the kind, and the hosts have started it without `editable`.
-    #[error("only the hosts of this kind may edit its states; call `editable` on its hosts")]
+    /// This node does not host the kind, and the hosts have no store or lack `editable`.
+    #[error("this node may not edit the kind; call `persist_in` and `editable` on its hosts")]
     NotEditable,
 }
 
