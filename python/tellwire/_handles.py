@@ -6,12 +6,11 @@ import functools
 import inspect
 import types
 import typing
-from collections.abc import Callable, Coroutine
+from collections.abc import Coroutine
 from contextlib import suppress
 from typing import (
     TYPE_CHECKING,
     Any,
-    Concatenate,
     Generic,
     NamedTuple,
     ParamSpec,
@@ -35,6 +34,9 @@ B = TypeVar("B")
 C = TypeVar("C")
 T = TypeVar("T")
 P = ParamSpec("P")
+A_contra = TypeVar("A_contra", contravariant=True)
+B_contra = TypeVar("B_contra", contravariant=True)
+T_co = TypeVar("T_co", covariant=True)
 
 
 class Types(NamedTuple):
@@ -101,7 +103,7 @@ if TYPE_CHECKING:
 
         __name__: str
 
-        def __call__(self, state: A, message: B, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T:
             """Call the handler directly."""
 
     @typing.type_check_only
@@ -110,8 +112,32 @@ if TYPE_CHECKING:
 
         __name__: str
 
-        def __call__(self, input: B, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T:
             """Call the handler directly."""
+
+    # A function must match both overloads of these protocols. The first one yields the types of the
+    # kind, and the second one the whole signature, including the names of the parameters. An object
+    # without `__name__` does not match, and therefore keeps its class.
+
+    @typing.type_check_only
+    class EntityHandler(Protocol[A_contra, B_contra, P, T_co]):
+        __name__: str
+
+        @overload
+        def __call__(
+            self, state: A_contra, message: B_contra, /, *args: Any, **kwargs: Any
+        ) -> T_co: ...
+        @overload
+        def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T_co: ...
+
+    @typing.type_check_only
+    class TaskHandler(Protocol[B_contra, P, T_co]):
+        __name__: str
+
+        @overload
+        def __call__(self, input: B_contra, /, *args: Any, **kwargs: Any) -> T_co: ...
+        @overload
+        def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T_co: ...
 
 
 # The results contain no `Any`, with which mypy would type `outcome(handle)` as `Any`.
@@ -120,12 +146,10 @@ class EntityDecorator(Protocol):
 
     @overload
     def __call__(
-        self, handler: Callable[Concatenate[A, B, P], Coroutine[Any, Any, C]], /
+        self, handler: EntityHandler[A, B, P, Coroutine[Any, Any, C]], /
     ) -> EntityFunction[A, B, C, P, Coroutine[object, None, C]]: ...
     @overload
-    def __call__(
-        self, handler: Callable[Concatenate[A, B, P], C], /
-    ) -> EntityFunction[A, B, C, P, C]: ...
+    def __call__(self, handler: EntityHandler[A, B, P, C], /) -> EntityFunction[A, B, C, P, C]: ...
     @overload
     def __call__(self, handler: T, /) -> T: ...
 
@@ -135,10 +159,10 @@ class TaskDecorator(Protocol):
 
     @overload
     def __call__(
-        self, handler: Callable[Concatenate[B, P], Coroutine[Any, Any, C]], /
+        self, handler: TaskHandler[B, P, Coroutine[Any, Any, C]], /
     ) -> TaskFunction[B, C, P, Coroutine[object, None, C]]: ...
     @overload
-    def __call__(self, handler: Callable[Concatenate[B, P], C], /) -> TaskFunction[B, C, P, C]: ...
+    def __call__(self, handler: TaskHandler[B, P, C], /) -> TaskFunction[B, C, P, C]: ...
     @overload
     def __call__(self, handler: T, /) -> T: ...
 

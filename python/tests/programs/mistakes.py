@@ -49,10 +49,22 @@ def order(state: Order, message: Pay | Charged, cx: EntityContext) -> int:
     return state.cents if is_paid and text else 0
 
 
+class Refunds:
+    def __call__(self, pay: Pay) -> None: ...
+
+    def total(self) -> int:
+        return 0
+
+
+refunds = node.task("refund")(Refunds())
+
+
 async def call(cx: EntityContext) -> None:
     entity = node.entity(order, "1")
     cents: int = await entity.ask(Pay(1)) + await entity.ask_once("id", Charged())
     cents += order(Order(), Pay(1), cx) + await charge(Pay(1))
+    cents += order(state=Order(), message=Pay(1), cx=cx) + await charge(pay=Pay(1))
+    cents += refunds.total()
     state: Order | None = await entity.read()
     await node.entity("order", "1").ask(state)
 
@@ -65,3 +77,4 @@ async def call(cx: EntityContext) -> None:
     await entity.update(lambda state: state.cancel())  # type: ignore
     await node.find_page(ORDER, Pay)  # type: ignore
     order(Order(), Order(), cx)  # type: ignore
+    await charge(payment=Pay(1))  # type: ignore
