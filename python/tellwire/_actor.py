@@ -27,7 +27,6 @@ from tellwire._replies import Reply, stream, stream_blocking
 from tellwire._stalls import WatchedThreads
 from tellwire._states import encode_checked
 from tellwire._timers import Tick, Timers
-from tellwire._tracing import within
 
 if TYPE_CHECKING:
     from tellwire._node import Node
@@ -363,7 +362,7 @@ class Actor:
         if (tracing := self.node._tracing) and (parent := call.letter.trace):
             attributes = {"tellwire.path": self.path, "tellwire.manifest": kind_of(message).name}
             enter = partial(tracing.span, f"receive {self.path}", parent, attributes)
-            function = within(enter, call.handler.function, is_async=self.is_async)
+            function = tracing.within(enter, call.handler.function, is_async=self.is_async)
             call.handler = call.handler._replace(function=function)
         return call
 

@@ -28,7 +28,7 @@ from tellwire._replies import GENERATORS
 from tellwire._stalls import WatchedThreads
 from tellwire._states import IndexFunction, StateClass, StoredClass, encode, encode_checked
 from tellwire._times import duration
-from tellwire._tracing import Headers, Tracing, within
+from tellwire._tracing import Headers, Tracing
 from tellwire._trees import Encoded
 from tellwire._turn_context import (
     EntityContext,
@@ -233,7 +233,7 @@ class _TurnCall(Call):
         function, is_async = call.handler.function, call.handler.is_async
         if self._trace and (tracing := call.node._tracing):
             enter = partial(self._span, tracing, self._trace)
-            function = within(enter, function, is_async=is_async)
+            function = tracing.within(enter, function, is_async=is_async)
         entity, is_attempt = (call.node, kind.kind.name, turn.key), kind.states is None
         self._variables = kind.variables.copy()
         gate = Gate(turn, entity, self._variables, is_attempt=is_attempt)

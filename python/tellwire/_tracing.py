@@ -7,14 +7,17 @@ from __future__ import annotations
 
 import importlib
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import AbstractContextManager, aclosing, contextmanager
+from functools import partial
+from types import AsyncGeneratorType, GeneratorType
 from typing import Any
 
 from tellwire import _native
 
 Headers = tuple[str, str]
 """The values of a `traceparent` and a `tracestate` header."""
+_Enter = Callable[[], AbstractContextManager[None]]
 
 
 class Tracing:
@@ -52,6 +55,27 @@ class Tracing:
                     span.set_status(self._api.StatusCode.ERROR, type(error).__name__)
                 raise
 
+    def within(self, enter: _Enter, function: Callable[..., Any], *, is_async: bool) -> Any:
+        """Return a function that calls a handler in the span that `enter` opens."""
+
+        async def call_async(*arguments: object) -> Any:
+            with enter():
+                return self._trace_stream(await function(*arguments))
+
+        def call(*arguments: object) -> Any:
+            with enter():
+                return self._trace_stream(function(*arguments))
+
+        return call_async if is_async else call
+
+    def _trace_stream(self, result: Any) -> Any:
+        """Give a generator its own span, because it runs after its handler's span has ended."""
+        if isinstance(result, (GeneratorType, AsyncGeneratorType)) and (parent := self.current()):
+            enter = partial(self.span, "stream", parent, {})
+            is_async = isinstance(result, AsyncGeneratorType)
+            return _items_async(enter, result) if is_async else _items(enter, result)
+        return result
+
 
 def start() -> Tracing | None:
     """Make messages carry the sender's trace, if the application has imported OpenTelemetry."""
@@ -62,15 +86,13 @@ def start() -> Tracing | None:
     return tracing
 
 
-def within(enter: Callable[[], Any], function: Callable[..., Any], *, is_async: bool) -> Any:
-    """Return a function that calls `function` within the context manager that `enter` returns."""
+def _items(enter: _Enter, items: Any) -> Iterator[Any]:
+    with enter():
+        yield from items
 
-    async def call_async(*arguments: object) -> Any:
-        with enter():
-            return await function(*arguments)
 
-    def call(*arguments: object) -> Any:
-        with enter():
-            return function(*arguments)
-
-    return call_async if is_async else call
+async def _items_async(enter: _Enter, items: Any) -> AsyncIterator[Any]:
+    with enter():
+        async with aclosing(items):
+            async for item in items:
+                yield item

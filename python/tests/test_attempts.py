@@ -166,10 +166,23 @@ async def test_stream_keeps_the_context_of_its_turn_and_threads_start_without_on
             assert [item async for item in entity.ask_stream(Job("ada"), timeout=60)] == [expected]
 
 
-async def test_one_trace_has_the_request_the_turn_the_task_and_the_continuation() -> None:
-    exporter, provider = InMemorySpanExporter(), TracerProvider()
-    provider.add_span_processor(SimpleSpanProcessor(exporter))
-    trace.set_tracer_provider(provider)
+@pytest.fixture
+def exporter() -> InMemorySpanExporter:
+    # A process can set its provider only once.
+    if not isinstance(trace.get_tracer_provider(), TracerProvider):
+        trace.set_tracer_provider(TracerProvider())
+    exporter = InMemorySpanExporter()
+    trace.get_tracer_provider().add_span_processor(SimpleSpanProcessor(exporter))
+    return exporter
+
+
+def spans_with_parents(exporter: InMemorySpanExporter) -> list[tuple[str, str | None]]:
+    spans = sorted(exporter.get_finished_spans(), key=lambda span: span.start_time)
+    names = {span.context.span_id: span.name for span in spans}
+    return [(span.name, span.parent and names[span.parent.span_id]) for span in spans]
+
+
+async def test_one_trace_has_the_request_the_turn_the_task_and_the_continuation(exporter) -> None:
     async with testing.cluster(1) as (node,), testing.client(node) as client:
 
         @node.actor("/user/model")
@@ -184,14 +197,51 @@ async def test_one_trace_has_the_request_the_turn_the_task_and_the_continuation(
         with trace.get_tracer("test").start_as_current_span("request"):
             await client.entity("jobs", "traced").ask_once("id", Job(), timeout=60)
         await asyncio.wait_for(outcomes.get(), 60)
-    spans = sorted(exporter.get_finished_spans(), key=lambda span: span.start_time)
-    names = {span.context.span_id: span.name for span in spans}
-    assert [(span.name, span.parent and names[span.parent.span_id]) for span in spans] == [
+    assert spans_with_parents(exporter) == [
         ("request", None),
         ("turn jobs", "request"),
         ("task extract", "turn jobs"),
         ("receive /user/model", "task extract"),
         ("turn jobs", "turn jobs"),
+    ]
+
+
+@pytest.mark.parametrize("is_async", [False, True], ids=["def", "async def"])
+@pytest.mark.parametrize("is_entity", [False, True], ids=["actor", "entity"])
+async def test_stream_continues_the_trace(exporter, is_async, is_entity) -> None:
+    tracer = trace.get_tracer("test")
+
+    def words(_: Job):
+        yield "first"
+        tracer.start_span("second item").end()
+        yield "second"
+
+    async def words_async(job: Job):
+        for word in words(job):
+            yield word
+
+    def turn(_: Note, job: Job):
+        return words(job)
+
+    async def turn_async(_: Note, job: Job):
+        return words_async(job)
+
+    async with testing.cluster(1) as (node,):
+        if is_entity:
+            handler = "turn words"
+            target = node.entity(node.entities("words")(turn_async if is_async else turn), "key")
+        else:
+            handler = "receive /user/words"
+            node.actor("/user/words")(words_async if is_async else words)
+            target = node.resolve("/user/words")
+        with tracer.start_as_current_span("request"):
+            items = [item async for item in target.ask_stream(Job(), timeout=60)]
+    assert items == ["first", "second"]
+    assert spans_with_parents(exporter) == [
+        ("request", None),
+        (handler, "request"),
+        ("stream", handler),
+        ("second item", "stream"),
     ]
 
 
