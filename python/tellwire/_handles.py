@@ -115,9 +115,9 @@ if TYPE_CHECKING:
         def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T:
             """Call the handler directly."""
 
-    # A function must match both overloads of these protocols. The first one yields the types of the
-    # kind, and the second one the whole signature, including the names of the parameters. An object
-    # without `__name__` does not match, and therefore keeps its class.
+    # A handler must match both overloads of its protocol. The first overload captures the types of
+    # the kind. The second overload captures the whole signature, including the parameter names. A
+    # callable object has no `__name__`, matches neither protocol, and therefore keeps its class.
 
     @typing.type_check_only
     class EntityHandler(Protocol[A_contra, B_contra, P, T_co]):

@@ -37,7 +37,7 @@ class WheelScenario:
             print(f"wheels: from the {before.name} to the {after.name} version", flush=True)
             successor = self.start(after, self.url, host.address)
             self.check_mixed_cluster({before.name: host, after.name: successor})
-            # The tasks and posts of these payments are pending when their host stops.
+            # The tasks and posts of these payments may still be pending at the shutdown.
             self.pay(successor)
             shut_down(host)
             host = successor
