@@ -10,6 +10,7 @@ use tellwire::transport::Tls;
 use tellwire::{Node, node::Peers};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
+use tokio::sync::Notify;
 
 use crate::common::pki::Authority;
 use crate::common::within;
@@ -165,6 +166,24 @@ async fn tell_and_ask_commands_use_json() {
 
     let letters = run_ok(&["-n", &address, "dead-letters"]).await;
     assert!(letters.contains("/user/nobody: unknown path"), "{letters}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tell_command_reports_undecodable_message_while_actor_is_busy() {
+    static IS_BUSY: Notify = Notify::const_new();
+    let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").start().await.unwrap();
+    node.spawn("/user/cart", async |_: AddItem, _: &mut Context| {
+        IS_BUSY.notify_one();
+        std::future::pending::<()>().await;
+    })
+    .unwrap();
+    let cart = format!("{}/user/cart", node.address());
+    run_ok(&["tell", &cart, "operate.v1.AddItem", r#"{"sku":"tea","count":1}"#]).await;
+    within("the actor to be busy", IS_BUSY.notified()).await;
+
+    let (code, stderr) = run_err(&["tell", &cart, "operate.v1.AddItem", r#"{"sku":"tea"}"#]).await;
+    assert_eq!(code, 4, "{stderr}");
+    assert!(stderr.contains("undecodable"), "{stderr}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -116,7 +116,6 @@ impl RejectedTell {
 
 impl TellSource {
     /// Returns whether the route's messages come from a client.
-    #[cfg(feature = "entities")]
     pub(crate) fn is_from_client(&self) -> bool {
         self.origin
             .peer

@@ -1,8 +1,10 @@
 //! Routes to built-in mailboxes, which queue messages in encoded form for the actor to decode.
 //!
-//! Three kinds of messages are still decoded on the task that reads the link:
+//! Four kinds of messages are still decoded on the task that reads the link:
 //!
 //! - messages with a sender, and asks, so that the caller learns immediately if decoding fails;
+//! - a client's first message on a route, because a client such as the command line may disconnect
+//!   before a busy actor takes the message;
 //! - messages that are expensive to copy;
 //! - messages that have to wait in the backlog.
 
@@ -28,6 +30,8 @@ pub(super) struct EncodedRoute<M, T, F> {
     inbox: Weak<MailboxSender<T>>,
     decoder: Arc<LazyDecoder<T>>,
     batch: MessageQueue<T>,
+    /// Whether the next message is a client's first message on this route.
+    is_first_from_client: bool,
 }
 
 impl<M: RemoteMessage, T: Send + 'static, F: Convert<M, T>> EncodedRoute<M, T, F> {
@@ -41,8 +45,9 @@ impl<M: RemoteMessage, T: Send + 'static, F: Convert<M, T>> EncodedRoute<M, T, F
         let mailbox: Weak<dyn Mailbox<T>> = Weak::<MailboxSender<T>>::clone(&inbox);
         let decoding = convert.clone();
         let typed = TypedRoute::new(source.codec, &source.registered, mailbox, convert)?;
-        let decoder = LazyDecoder::new(typed.decode, decoding, Arc::new(source));
-        Some(Self { typed, inbox, decoder: Arc::new(decoder), batch: MessageQueue::new() })
+        let is_first_from_client = source.is_from_client();
+        let decoder = Arc::new(LazyDecoder::new(typed.decode, decoding, Arc::new(source)));
+        Some(Self { typed, inbox, decoder, batch: MessageQueue::new(), is_first_from_client })
     }
 
     /// Attaches the route to the envelope of a message that is delivered in decoded form.
@@ -77,12 +82,13 @@ impl<M: RemoteMessage, T: Send + 'static, F: Convert<M, T>> EncodedRoute<M, T, F
 impl<M: RemoteMessage, T: Send + 'static, F: Convert<M, T>> Route for EncodedRoute<M, T, F> {
     #[inline]
     fn push(&mut self, payload: &[u8], envelope: Envelope) -> Result<(), Rejected> {
-        if payload.len() <= MAX_ENCODED && envelope.is_bare() {
+        if payload.len() <= MAX_ENCODED && envelope.is_bare() && !self.is_first_from_client {
             // A bare envelope owns no resources, so skip the call to its destructor.
             std::mem::forget(envelope);
             self.batch.push_encoded(&self.decoder, payload);
             return Ok(());
         }
+        self.is_first_from_client = false;
         let envelope = self.attach_source(envelope);
         let TypedRoute { codec, decode, convert, .. } = &self.typed;
         decode_delivery(codec, *decode, convert, payload, envelope, |delivery| {
