@@ -63,15 +63,19 @@ async fn few_of_many_hosts_keep_the_lease_of_a_kind_alive() {
     let store = Store::connect(&url).await.unwrap();
     let network = InProcessNetwork::new();
     let mut nodes = Vec::<Node>::new();
-    let mut hosts = Vec::new();
     for number in 0..HOSTS {
-        let builder = Node::builder("Test").preset(Preset::Local).transport(network.clone());
+        let builder = Node::builder("Test").preset(Preset::Lan).transport(network.clone());
+        // All nodes share one thread, which a roster's traffic would saturate on a busy machine.
+        let builder = builder.setting("failover.enabled", "false").unwrap();
         let node = builder.listen(format!("mem://node-{number:02}:1")).start().await.unwrap();
         node.cluster().join([nodes.first().unwrap_or(&node).address()]).await.unwrap();
-        let counters = node.entities_with("counter", 0, async |_: &mut u64, (): (), _: &mut _| {});
-        hosts.push(counters.shards(16).persist_in(&store).start().unwrap());
         nodes.push(node);
     }
+    until("the cluster", || nodes.iter().all(|node| node.cluster().members().len() == HOSTS)).await;
+    let hosts = Vec::from_iter(nodes.iter().map(|node| {
+        let counters = node.entities_with("counter", 0, async |_: &mut u64, (): (), _: &mut _| {});
+        counters.shards(16).persist_in(&store).start().unwrap()
+    }));
     until("the rebalance", || hosts.iter().all(|host| !host.shards().is_empty())).await;
     run("CREATE TABLE renewals (was_expired boolean); \
          CREATE FUNCTION record() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
