@@ -65,7 +65,7 @@ async fn few_of_many_hosts_keep_the_lease_of_a_kind_alive() {
     let mut nodes = Vec::<Node>::new();
     for number in 0..HOSTS {
         let builder = Node::builder("Test").preset(Preset::Lan).transport(network.clone());
-        // All nodes share one thread, which a roster's traffic would saturate on a busy machine.
+        // All nodes share one thread, so disable the failover traffic that this test does not need.
         let builder = builder.setting("failover.enabled", "false").unwrap();
         let node = builder.listen(format!("mem://node-{number:02}:1")).start().await.unwrap();
         node.cluster().join([nodes.first().unwrap_or(&node).address()]).await.unwrap();
