@@ -161,11 +161,6 @@ impl Context {
         self.staged.stored.as_deref()
     }
 
-    /// Returns the entity service's outcome of a request, if the message is a continuation.
-    pub(crate) fn staged_outcome<T: 'static>(&self) -> Option<&T> {
-        self.staged.outcome.as_ref()?.downcast_ref()
-    }
-
     /// Returns whether a turn is open, which is not the case in a stop hook.
     pub(crate) fn is_in_turn(&self) -> bool {
         self.staged.open.is_some()
@@ -179,6 +174,11 @@ impl Context {
     /// Returns the effects that wait for the commit of the entity's state.
     pub(crate) fn staged(&mut self) -> &mut StagedEffects {
         &mut self.staged
+    }
+
+    /// Returns the [staged effects](Self::staged) for reading.
+    pub(crate) fn staged_ref(&self) -> &StagedEffects {
+        &self.staged
     }
 
     /// Fails the current message of an entity that stops before its handler completes.
@@ -199,15 +199,6 @@ impl Context {
         }
         self.fail_interrupted();
         self.fail_current(Reason::ActorStopped, "the entity stopped while handling this message");
-    }
-
-    /// Rolls the turn back without failing it.
-    pub(crate) fn refuse(&mut self) {
-        self.staged.refuse();
-        if let Some(held_back) = self.staged.outcome.as_ref().and_then(|_| self.core.log.admit()) {
-            let entity = &self.entity;
-            tracing::warn!(?entity, held_back, "a refused continuation discards its outcome");
-        }
     }
 
     /// Returns whether the message is an ask whose reply handle has been used or taken.

@@ -60,13 +60,9 @@ pub(crate) struct StagedEffects {
     pub(super) open: Option<HeldTurn>,
     /// At most one change per name.
     pub(super) timers: Vec<TimerChange>,
-    /// The entity service's list of writes to the store.
-    pub(crate) writes: Option<Box<dyn Any + Send + Sync>>,
-    /// The entity service's view of the entity's rows, if the kind has collections.
-    pub(crate) rows: Option<Arc<dyn Any + Send + Sync>>,
+    /// The entity service's part of the effects, whose types this layer cannot name.
+    pub(crate) extension: Option<Box<dyn Any + Send + Sync>>,
     pub(crate) stored: Option<Box<StoredMessage>>,
-    /// The entity service's outcome of a request, if the message is a continuation.
-    pub(crate) outcome: Option<Box<dyn Any + Send + Sync>>,
     /// The index values that the handler of an untyped entity has supplied.
     pub(crate) index_values: Option<Box<[Vec<String>]>>,
     pub(super) failure: Option<Failure>,
@@ -78,7 +74,6 @@ pub(crate) struct FinishedTurn {
     /// `None` unless the kind is [transactional](EntityHost::is_transactional).
     pub(crate) held: Option<HeldTurn>,
     pub(crate) timers: Vec<TimerChange>,
-    pub(crate) writes: Option<Box<dyn Any + Send + Sync>>,
     pub(crate) failure: Option<Failure>,
     /// Whether the state must be rolled back, although the turn has succeeded.
     pub(crate) is_refused: bool,
@@ -107,25 +102,22 @@ pub(crate) struct HeldTurn {
 }
 
 impl StagedEffects {
-    /// Takes the effects of the handler that has just ended.
+    /// Takes the effects of the handler that has just ended, except for those in the extension.
     pub(crate) fn finish(&mut self) -> FinishedTurn {
         self.stored = None;
-        self.outcome = None;
         self.index_values = None;
         FinishedTurn {
             held: self.open.take(),
             timers: mem::take(&mut self.timers),
-            writes: self.writes.take(),
             failure: self.failure.take(),
             is_refused: mem::take(&mut self.is_refused),
         }
     }
 
-    /// Discards everything that the handler has done so far, without failing the turn.
-    pub(super) fn refuse(&mut self) {
+    /// Discards the effects so far, except for those in the extension, without failing the turn.
+    pub(crate) fn refuse(&mut self) {
         self.is_refused = true;
         self.deletes_state = false;
-        self.writes = None;
         self.timers.clear();
         if let Some(turn) = self.turn() {
             turn.discard_effects(&TurnError::CommitFailed("the turn was rolled back".into()));

@@ -250,8 +250,7 @@ impl Context {
     }
 
     pub(super) fn stage(&mut self, op: WriteOp) -> Result<(), EffectError> {
-        let writes = self.staged().writes.get_or_insert_with(|| Box::new(Writes::default()));
-        push_effect(writes.downcast_mut().ok_or(EffectError::NotPersistent)?, op)
+        push_effect(&mut self.extension_mut().writes, op)
     }
 }
 

@@ -7,7 +7,7 @@ use crate::node::{Context, EffectError, Encoded};
 use crate::service::entity::pdu::Payload;
 use crate::service::entity::routing::reference::EntityRef;
 use crate::service::entity::storage::declared::{encode_message, encode_own_message};
-use crate::service::entity::storage::request::{self, GaveUp, Request, RequestResult, Requester};
+use crate::service::entity::storage::request::{self, GaveUp, Request, Requester};
 use crate::service::journal::check_stored_format;
 
 /// A request, or the input of a task, without Rust types.
@@ -55,7 +55,7 @@ impl Context {
     /// Returns [`EffectError::NoOutcome`] for any other message, and [`EffectError::Decode`] if the
     /// reply is not an `R`. If the handler returns the error, the continuation is retried.
     pub fn outcome<R: RemoteMessage>(&self) -> Result<Result<R, GaveUp>, EffectError> {
-        let outcome: &RequestResult = self.staged_outcome().ok_or(EffectError::NoOutcome)?;
+        let outcome = self.staged_outcome().ok_or(EffectError::NoOutcome)?;
         check_stored_format::<R>(self.core());
         match outcome {
             Ok(reply) => reply.decode(self.core()).map(Ok).map_err(EffectError::Decode),
@@ -83,7 +83,7 @@ impl Context {
     ///
     /// Returns the same errors as [`outcome`](Self::outcome).
     pub fn outcome_encoded(&self) -> Result<Result<Encoded, GaveUp>, EffectError> {
-        match self.staged_outcome::<RequestResult>().ok_or(EffectError::NoOutcome)? {
+        match self.staged_outcome().ok_or(EffectError::NoOutcome)? {
             Ok(reply) => reply.to_encoded(self.core()).map(Ok).map_err(EffectError::Decode),
             Err(gave_up) => Ok(Err(gave_up.clone())),
         }

@@ -15,7 +15,7 @@ use super::typed::PersistentEntity;
 use crate::codec::RemoteMessage;
 use crate::node::core::Core;
 use crate::node::{Actor, Context, EffectError, Encoded, Node, Received};
-use crate::service::entity::storage::persistence::{Writes, token_of};
+use crate::service::entity::storage::persistence::token_of;
 use crate::service::entity::storage::request::{CANCEL, TASK};
 use crate::store::WriteOp;
 use crate::store::pending::PendingChange;
@@ -197,16 +197,14 @@ impl Context {
     }
 
     /// Counts the tasks of a kind that this turn has started.
-    fn started_tasks(&mut self, task_kind: &str) -> u64 {
+    fn started_tasks(&self, task_kind: &str) -> u64 {
         let is_match = |op: &&WriteOp| {
             let WriteOp::Pending { kind, change: PendingChange::Put(row), .. } = op else {
                 return false;
             };
             **kind == *task_kind && row.format == TASK
         };
-        let writes =
-            self.staged().writes.as_ref().and_then(|writes| writes.downcast_ref::<Writes>());
-        writes.map_or(0, |writes| writes.ops().iter().filter(is_match).count() as u64)
+        self.staged_ops().iter().filter(is_match).count() as u64
     }
 }
 

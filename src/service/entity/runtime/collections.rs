@@ -9,6 +9,7 @@ use super::shard::Cached;
 use super::task::{Absence, Task};
 use super::turn::{Interruption, TurnEnd};
 use crate::node::actor::entity::Handled;
+use crate::node::actor::staged::FinishedTurn;
 use crate::node::{Context, EntityId};
 use crate::service::entity::storage::collections::RowView;
 use crate::service::entity::storage::persistence::{PersistError, Version};
@@ -44,7 +45,7 @@ impl Task {
         if handled.is_err() {
             cx.fail_aborted(&error.to_string());
         }
-        let held = cx.staged().finish().held;
+        let (FinishedTurn { held, .. }, _) = cx.finish_turn();
         self.access.log_commit_failure(&error);
         self.cached = Some(cached);
         Box::pin(async move {

@@ -286,7 +286,7 @@ impl Task {
             attempt: row.status.attempts.saturating_add(1),
             token,
         }));
-        cx.staged().outcome = outcome.map(|outcome| Box::new(outcome) as _);
+        cx.extension_mut().outcome = outcome;
         let success = delivery.life(row, due.recurrence()).after(Event::Success, now);
         let mut consume = self.access.finish_row(delivery.dispatcher, row, success);
         consume.set_cause(token);

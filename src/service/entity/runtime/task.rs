@@ -195,7 +195,7 @@ impl Task {
         let mut cx =
             Context::for_entity(Arc::clone(core), path, registration, entity.clone(), host);
         if let Some(rows) = &self.rows {
-            cx.staged().rows = Some(Arc::clone(rows) as _);
+            cx.extension_mut().rows = Some(Arc::clone(rows));
         }
         cx
     }

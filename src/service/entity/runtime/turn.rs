@@ -171,24 +171,24 @@ impl Task {
                 let text = self.access.report_timeout(call);
                 let failure = Failure { reason: Reason::Panicked, text };
                 cx.fail_aborted(&failure.text);
-                drop(cx.staged().finish());
+                drop(cx.finish_turn());
                 self.cached = Some(cached);
                 return Ending::Waiting(Box::pin(self.recover(failure)));
             }
             Err(Interruption::Cancelled { has_begun }) => {
                 cx.fail_unfinished(has_begun);
-                drop((cx.staged().finish(), cached));
+                drop((cx.finish_turn(), cached));
                 return Ending::Waiting(Box::pin(self.abandon()));
             }
         };
-        let mut finished = cx.staged().finish();
+        let (mut finished, effects) = cx.finish_turn();
         let failure =
             finished.failure.take().filter(|_| must_succeed || handled == Handled::Failed);
         let failure = failure.or_else(|| self.prepare_commit(&mut cached, &finished, &mut consume));
         let recorded = match failure {
             Some(failure) if handled == Handled::Failed => Err(self.report_panic(failure)),
             Some(failure) => self.roll_back(&mut cached, finished, failure),
-            None => self.record(&cached, finished, consume, handled),
+            None => self.record(&cached, finished, effects, consume, handled),
         };
         cached.has_current_entries |= self.indexed.is_some();
         self.cached = Some(cached);
@@ -229,6 +229,7 @@ impl Task {
         &mut self,
         cached: &Cached,
         mut finished: FinishedTurn,
+        effects: Writes,
         consume: Option<Writes>,
         handled: Handled,
     ) -> Result<TurnEnd, Failure> {
@@ -238,15 +239,14 @@ impl Task {
             self.snapshot = None;
             change.state = Some(None);
         } else if !finished.is_refused {
-            let needs_state =
-                |rows: &RowView| rows.needs_state(Writes::ops_in(finished.writes.as_deref()));
-            let is_required = self.rows.as_deref().is_some_and(needs_state);
+            let is_required =
+                self.rows.as_ref().is_some_and(|rows| rows.needs_state(effects.ops()));
             self.add_state(cached, &mut change, is_required)
                 .map_err(|error| self.report_unstorable(&mut finished, &error))?;
         }
         let mut writes = consume.unwrap_or_default();
         let forgotten = forgets.then_some(&self.access.entity);
-        writes.append_effects(&self.access.core, Writes::take(&mut finished), forgotten);
+        writes.append_effects(&self.access.core, effects, forgotten);
         self.cancelled = self.cancelled.max(writes.cancelled());
         change.held = finished.held;
         change.writes = writes;

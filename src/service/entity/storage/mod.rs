@@ -10,4 +10,5 @@ pub(super) mod persist_error;
 pub(super) mod persistence;
 pub(super) mod receipts;
 pub(super) mod request;
+mod staged;
 pub(super) mod store_clock;

@@ -14,7 +14,6 @@ use crate::service::entity::pdu::rows::sealed::Encode;
 use crate::service::entity::pdu::rows::{MAX_ID_BYTES, RowId, RowRange, Span};
 use crate::service::entity::runtime::factory::report_dropped;
 use crate::service::entity::storage::collections::{DeclaredCollection, RowView, UnknownFields};
-use crate::service::entity::storage::persistence::Writes;
 use crate::store::collections::RowChange;
 use crate::store::{EncodedState, WriteOp};
 
@@ -46,7 +45,7 @@ impl Context {
     /// Returns the view of this entity's rows. `name` is for the error.
     pub(super) fn row_view(&mut self, name: &str) -> Result<Arc<RowView>, EffectError> {
         self.entity_store()?;
-        let view = self.staged().rows.clone().and_then(|view| view.downcast().ok());
+        let view = self.extension().and_then(|extension| extension.rows.clone());
         view.ok_or_else(|| EffectError::UnknownCollection { name: name.to_owned() })
     }
 }
@@ -110,7 +109,7 @@ impl<I: RowId, V: RemoteMessage> Rows<'_, I, V> {
         let name = self.collection.name;
         let view = self.cx.row_view(name)?;
         let collection = declared::<I, V>(&view, name)?;
-        let own = Writes::ops_in(self.cx.staged().writes.as_deref());
+        let own = self.cx.staged_ops();
         // Boxed, because the size of a handler's future is paid for with each message.
         let page = Box::pin(view.read(view.current_turn(), collection, range, own)).await?;
         let decode = |id: &[u8], (format, bytes): EncodedState| -> Result<V, DecodeError> {

@@ -1,13 +1,11 @@
 //! The durable effects of one or more turns, as operations of the store.
 
-use std::any::Any;
 use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 
 use crate::deterministic::HashMap;
 use crate::node::EntityId;
-use crate::node::actor::staged::FinishedTurn;
 use crate::node::core::Core;
 use crate::node::peer::reply_to::recorded::Recorder;
 use crate::service::entity::pdu::Payload;
@@ -45,17 +43,6 @@ impl Cancelled {
 }
 
 impl Writes {
-    /// Takes the effects that a handler has staged.
-    pub(crate) fn take(finished: &mut FinishedTurn) -> Self {
-        let writes = finished.writes.take().and_then(|writes| writes.downcast().ok());
-        writes.map(|writes| *writes).unwrap_or_default()
-    }
-
-    /// Returns the operations among the staged effects of a handler.
-    pub(crate) fn ops_in(staged: Option<&(dyn Any + Send + Sync)>) -> &[WriteOp] {
-        staged.and_then(|writes| writes.downcast_ref()).map_or(&[], Self::ops)
-    }
-
     pub(crate) fn push(&mut self, op: WriteOp) {
         self.bytes += op.size();
         self.ops.push(op);
