@@ -60,7 +60,7 @@ pub(crate) use self::inspect::states;
 pub use self::pdu::query::{Cursor, ParseCursorError, Query};
 pub use self::pdu::rows::{RowId, Span};
 pub use self::routing::reference::EntityRef;
-use self::runtime::schedules::ScheduleList;
+use self::runtime::stored::schedules::ScheduleList;
 use self::runtime::{MovedTimers, QueuedTell};
 pub use self::storage::request::GaveUp;
 #[doc(hidden)]

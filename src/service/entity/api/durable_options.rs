@@ -10,7 +10,7 @@ use crate::codec::RemoteMessage;
 use crate::node::{Actor, EffectError};
 use crate::service::entity::error::EntitiesError;
 use crate::service::entity::ids::check_key;
-use crate::service::entity::runtime::dispatcher::DeliveryOptions;
+use crate::service::entity::runtime::stored::dispatcher::DeliveryOptions;
 use crate::service::entity::storage::collections::DeclaredCollection;
 use crate::service::entity::storage::declared::Declared;
 use crate::service::journal::{Emitter, Journal, Store};

@@ -14,8 +14,8 @@ use crate::service::entity::host::inbox::{Inbox, InboxTarget};
 use crate::service::entity::pdu::to_untyped;
 use crate::service::entity::runtime::conversion::{Convert, ConvertRows, Loaded};
 use crate::service::entity::runtime::factory::{EntityFactory, StateCodec};
-use crate::service::entity::runtime::indexes::Index;
-use crate::service::entity::runtime::indexes::MAX_VALUES;
+use crate::service::entity::runtime::turns::indexes::Index;
+use crate::service::entity::runtime::turns::indexes::MAX_VALUES;
 use crate::service::entity::runtime::{AnyActor, Message, Slot, Wrap, untimed};
 
 /// The handler of an entity kind whose states and messages have no Rust types.

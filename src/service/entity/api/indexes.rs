@@ -6,7 +6,7 @@ use super::builder::EntitiesBuilder;
 use super::start::KindOptions;
 use crate::codec::RemoteMessage;
 use crate::node::Actor;
-use crate::service::entity::runtime::indexes::Index;
+use crate::service::entity::runtime::turns::indexes::Index;
 
 impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     /// Lets other code [`read`](crate::entity::EntityRef::read),

@@ -10,7 +10,7 @@ use super::{clock_correction, hints, indexer, schedules};
 use crate::address::UniqueAddress;
 use crate::node::core::Core;
 use crate::service::entity::runtime::EntityRuntime;
-use crate::service::entity::runtime::dispatcher::{Dispatcher, Hosts};
+use crate::service::entity::runtime::stored::dispatcher::{Dispatcher, Hosts};
 use crate::service::entity::storage::{collections, receipts};
 
 /// The hosts according to this node's routing tables.

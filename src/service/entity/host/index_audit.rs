@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::states::States;
 use crate::diagnostic::{Code, Diagnostic, Subject};
 use crate::event::OneLine;
-use crate::service::entity::runtime::indexes::Index;
+use crate::service::entity::runtime::turns::indexes::Index;
 use crate::store::StoreError;
 use crate::store::indexes::{IndexRange, IndexStatus, PLACEHOLDER, Scope};
 

@@ -16,7 +16,7 @@ use crate::event::OneLine;
 use crate::node::Encoded;
 use crate::node::clock::now;
 use crate::service::entity::runtime::conversion::{Loaded, NO_STATES};
-use crate::service::entity::runtime::indexes::Index;
+use crate::service::entity::runtime::turns::indexes::Index;
 use crate::service::entity::storage::store_clock::StoreClock;
 use crate::store::clock_steps::StepGuard;
 use crate::store::indexes::{

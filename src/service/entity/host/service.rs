@@ -32,7 +32,7 @@ use crate::service::entity::routing::failover_log::FailoverLog;
 use crate::service::entity::routing::gateway;
 use crate::service::entity::routing::members::{Members, allowed_queries};
 use crate::service::entity::routing::reference::EntityRef;
-use crate::service::entity::runtime::suspension::MembershipGuard;
+use crate::service::entity::runtime::dispatch::suspension::MembershipGuard;
 use crate::service::state::service::StateService;
 use crate::service::watch::entity::EntityWatchesSlot;
 use crate::sharding::View;

@@ -10,11 +10,11 @@ use std::mem;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 
-use super::message::{AnyMessage, AnySlot, Slot, reject};
-use super::queue::TypedQueue;
-use super::shard::Active;
-use super::task::Task;
-use super::turn::Ending;
+use super::dispatch::message::{AnyMessage, AnySlot, Slot, reject};
+use super::dispatch::queue::TypedQueue;
+use super::dispatch::shard::Active;
+use super::dispatch::task::Task;
+use super::turns::turn::Ending;
 use crate::event::Reason;
 use crate::format::KeptFields;
 use crate::node::actor::entity::Handled;

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use tokio::sync::futures::Notified;
 
 use super::EntityRuntime;
-use super::dispatcher::{Dispatcher, Ticket};
-use super::gate::{Poll, Queues, Stage};
-use super::message::{BoxedMessage, record_lost_messages};
-use super::shard::{Cached, Shard, Step, unconfirmed};
-use super::task::Task;
-use super::transfer::Arrival;
+use super::dispatch::message::{BoxedMessage, record_lost_messages};
+use super::dispatch::shard::{Cached, Shard, Step, unconfirmed};
+use super::dispatch::task::Task;
+use super::handoff::gate::{Poll, Queues, Stage};
+use super::handoff::transfer::Arrival;
+use super::stored::dispatcher::{Dispatcher, Ticket};
 use super::watch_list::{Targets, Watchlist};
 use crate::address::Address;
 use crate::codec::DecodeError;
@@ -228,7 +228,8 @@ impl EntityRuntime {
         for shard in 0..self.shard_count() {
             let guard = self.lock_used_shard(shard);
             let rows = guard.iter().filter(|local| local.tasks > 0).flat_map(|local| &local.rows);
-            let active = rows.filter(|(_, row)| matches!(row, super::shard::Row::Active(_)));
+            let active =
+                rows.filter(|(_, row)| matches!(row, super::dispatch::shard::Row::Active(_)));
             keys.extend(active.map(|(key, _)| Arc::clone(key)));
         }
         keys

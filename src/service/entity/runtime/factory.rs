@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::indexes::Index;
+use super::turns::indexes::Index;
 use super::{ActorVtable, AnyActor, BoxFuture};
 use crate::codec::Encoding;
 use crate::codec::{CodecError, DecodeError, RemoteMessage};

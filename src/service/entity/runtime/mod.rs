@@ -12,43 +12,17 @@
 //!
 //! Only [`actor`] and the queue know the types of a kind, so that the rest is compiled once.
 
-mod access;
-mod activation;
 mod actor;
-mod ask_once;
-mod cancellation;
-mod collections;
-mod commit;
 mod control;
 pub(super) mod conversion;
-mod decoders;
-mod delivery;
-pub(super) mod dispatcher;
-mod edit;
-mod edit_queue;
-mod erasure;
+pub(super) mod dispatch;
 pub(super) mod factory;
-mod gate;
-mod growth;
-pub(super) mod idle;
-pub(super) mod indexes;
-mod message;
-mod observers;
-mod passivation;
-mod queue;
-mod remember;
-mod rows;
-pub(super) mod schedules;
-mod shard;
-mod shard_slot;
-pub(super) mod suspension;
-mod task;
+mod handoff;
+pub(super) mod stored;
 #[cfg(test)]
 mod tests;
-mod timeout;
 mod timers;
-mod transfer;
-mod turn;
+pub(super) mod turns;
 pub(super) mod watch_list;
 pub(super) mod watchers;
 
@@ -62,24 +36,24 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::actor::{ActorVtable, AnyActor, BoxFuture};
-use self::decoders::Decoders;
-use self::dispatcher::Dispatcher;
+use self::dispatch::decoders::Decoders;
+use self::dispatch::idle::IdleTracker;
+use self::dispatch::message::AnySlot;
+pub(crate) use self::dispatch::message::reject;
+pub(crate) use self::dispatch::message::{Message, Slot, Wrap, WrapBoxed};
+use self::dispatch::remember::Remembered;
+use self::dispatch::shard::{Row, Shard, Step};
+use self::dispatch::shard_slot::{ShardGuard, ShardSlot};
+use self::dispatch::suspension::MembershipGuard;
+use self::dispatch::task::Task;
 use self::factory::EntityFactory;
-pub(crate) use self::gate::{Queues, Stage};
-use self::idle::IdleTracker;
-use self::message::AnySlot;
-pub(crate) use self::message::reject;
-pub(crate) use self::message::{Message, Slot, Wrap, WrapBoxed};
-use self::remember::Remembered;
-use self::shard::{Row, Shard, Step};
-use self::shard_slot::{ShardGuard, ShardSlot};
-use self::suspension::MembershipGuard;
-use self::task::Task;
-pub(crate) use self::timeout::untimed;
+pub(crate) use self::handoff::gate::{Queues, Stage};
+use self::handoff::transfer::Arrivals;
+pub(crate) use self::handoff::transfer::QueuedTell;
+use self::stored::dispatcher::Dispatcher;
 use self::timers::Alarm;
 pub(crate) use self::timers::MovedTimers;
-use self::transfer::Arrivals;
-pub(crate) use self::transfer::QueuedTell;
+pub(crate) use self::turns::timeout::untimed;
 use self::watchers::Watchers;
 use crate::codec::RemoteMessage;
 use crate::event::Reason;
@@ -123,7 +97,7 @@ pub(crate) struct EntityRuntime {
     instances: AtomicU64,
     idle: IdleTracker,
     watchers: Watchers,
-    pub(crate) observers: observers::Observers,
+    pub(crate) observers: turns::observers::Observers,
     /// The number of entity tasks.
     tasks: AtomicUsize,
     /// The number of bytes queued for all entities of this node, across all kinds.
@@ -221,7 +195,7 @@ impl EntityRuntime {
             instances: AtomicU64::new(0),
             idle,
             watchers: Watchers::default(),
-            observers: observers::Observers::default(),
+            observers: turns::observers::Observers::default(),
             tasks: AtomicUsize::new(0),
             queued_bytes,
             progress: Notify::new(),

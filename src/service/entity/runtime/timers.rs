@@ -17,11 +17,11 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout_at};
 
 use super::EntityRuntime;
-use super::access::Access;
-use super::activation::ActivationError;
-use super::message::AnyMessage;
-use super::task::Task;
-use super::turn::{Input, TurnEnd};
+use super::dispatch::activation::ActivationError;
+use super::dispatch::message::AnyMessage;
+use super::dispatch::task::Task;
+use super::turns::access::Access;
+use super::turns::turn::{Input, TurnEnd};
 use crate::codec::{Bincode, Bytes, RemoteMessage};
 use crate::deterministic::HashMap;
 use crate::event::{DeadLetter, OneLine, Reason};
@@ -34,7 +34,7 @@ use crate::time::Recurrence;
 
 /// The timers of the entities in one shard.
 #[derive(Default)]
-pub(super) struct ShardTimers {
+pub(crate) struct ShardTimers {
     by_key: HashMap<Arc<str>, Timers>,
     /// The next due time of each entity, except for entities that the alarm has woken.
     by_due: BTreeSet<(Instant, Arc<str>)>,

@@ -16,7 +16,7 @@ use super::tasks::Task;
 use super::typed::PersistentEntity;
 use crate::codec::{CodecRegistry, RegistryError, RemoteMessage};
 use crate::service::entity::pdu::rows::RowId;
-use crate::service::entity::runtime::indexes::Index;
+use crate::service::entity::runtime::turns::indexes::Index;
 use crate::store::{Store, StoreError};
 
 /// A check of a kind's stored data, which runs when it is awaited. Created by [`Store::verify`].

@@ -8,7 +8,7 @@ use super::report::{StoredRole, VerifyFault};
 use crate::codec::{CodecRegistry, DecodeError, RemoteMessage};
 use crate::format::{self, LocalTypes, Usage};
 use crate::service::entity::pdu::rows::IdType;
-use crate::service::entity::runtime::indexes::{Index, check_values};
+use crate::service::entity::runtime::turns::indexes::{Index, check_values};
 use crate::store::transfer::scan::ScannedRow;
 
 /// The result of checking one value for [`Store::verify_with`](crate::Store::verify_with).

@@ -4,8 +4,8 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use super::{AnyActor, EntityRuntime};
 use crate::service::entity::pdu::query::MAX_VALUE_BYTES;
+use crate::service::entity::runtime::{AnyActor, EntityRuntime};
 use crate::service::entity::storage::persistence::{Entries, IndexValues, PersistError};
 
 /// An index that this host declares.
@@ -39,7 +39,7 @@ impl Index {
     }
 
     /// Returns whether a state has more than [`MAX_VALUES`], whether or not they are valid.
-    pub(super) fn is_oversized(&self, state: &dyn Any) -> bool {
+    pub(crate) fn is_oversized(&self, state: &dyn Any) -> bool {
         let values = catch_unwind(AssertUnwindSafe(|| (self.values)(state)));
         values.is_ok_and(|values| values.is_some_and(|values| values.len() > MAX_VALUES))
     }
@@ -70,7 +70,7 @@ pub(crate) fn check_values(name: &str, values: Option<Vec<String>>) -> Result<Ve
 impl EntityRuntime {
     /// Returns the entries of an actor's state, or `None` if the kind has no index. `previous` are
     /// the values of the state that it replaces, if known.
-    pub(super) fn entries_of(
+    pub(crate) fn entries_of(
         &self,
         actor: &AnyActor,
         previous: Option<&IndexValues>,
@@ -88,7 +88,7 @@ impl EntityRuntime {
 
     /// Fails if a new state has more than [`MAX_VALUES`] in an index, unless the state that it
     /// replaces had too many as well.
-    pub(super) fn check_value_counts(
+    pub(crate) fn check_value_counts(
         &self,
         entries: Option<&Entries>,
         was_oversized: impl Fn(&Index) -> bool,

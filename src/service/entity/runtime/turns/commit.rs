@@ -34,20 +34,20 @@ use crate::service::entity::storage::persistence::{
 
 /// The result of one turn.
 #[derive(Default)]
-pub(super) struct Change {
-    pub(super) held: Option<HeldTurn>,
+pub(crate) struct Change {
+    pub(crate) held: Option<HeldTurn>,
     /// The new state if it has changed. The inner `None` deletes the state.
-    pub(super) state: Option<Option<Arc<Encoded>>>,
-    pub(super) entries: Option<Entries>,
-    pub(super) writes: Writes,
-    pub(super) timers: Vec<TimerChange>,
+    pub(crate) state: Option<Option<Arc<Encoded>>>,
+    pub(crate) entries: Option<Entries>,
+    pub(crate) writes: Writes,
+    pub(crate) timers: Vec<TimerChange>,
 }
 
 /// A function that receives the result of a commit.
-pub(super) type Waiter = Box<dyn FnOnce(Result<(), &PersistError>) + Send>;
+pub(crate) type Waiter = Box<dyn FnOnce(Result<(), &PersistError>) + Send>;
 
 /// The uncommitted turns of an entity. The pipeline makes progress only while it is polled.
-pub(super) struct Pipeline {
+pub(crate) struct Pipeline {
     access: Arc<Access>,
     cancel: CancellationToken,
     /// The version of the stored state after the last commit, if a turn has depended on it.
@@ -75,14 +75,14 @@ struct Batch {
 type CommitFuture = Pin<Box<dyn Future<Output = Result<Option<Version>, PersistError>> + Send>>;
 
 impl Change {
-    pub(super) fn is_read_only(&self) -> bool {
+    pub(crate) fn is_read_only(&self) -> bool {
         self.state.is_none() && self.writes.is_empty()
     }
 }
 
 /// Awaits a handler. Whenever the handler has to wait, the earlier turns are committed, because
 /// the handler may be waiting for one of their replies.
-pub(super) fn drive<F: Future>(
+pub(crate) fn drive<F: Future>(
     pipeline: &mut Option<Box<Pipeline>>,
     mut handler: Pin<&mut F>,
 ) -> impl Future<Output = F::Output> {
@@ -98,7 +98,7 @@ pub(super) fn drive<F: Future>(
 }
 
 impl Pipeline {
-    pub(super) fn new(
+    pub(crate) fn new(
         access: Access,
         cancel: CancellationToken,
         rows: Option<Arc<RowView>>,
@@ -108,7 +108,7 @@ impl Pipeline {
     }
 
     /// Adds a turn. `version` is that of the state which the entity had when it was last idle.
-    pub(super) fn push(&mut self, version: Option<Version>, change: Change) {
+    pub(crate) fn push(&mut self, version: Option<Version>, change: Change) {
         if let Some(error) = &self.error {
             if let Some(held) = change.held {
                 held.release(Err(error));
@@ -136,7 +136,7 @@ impl Pipeline {
     }
 
     /// Calls `waiter` when all turns so far are committed, or have failed.
-    pub(super) fn push_waiter(&mut self, waiter: Waiter) {
+    pub(crate) fn push_waiter(&mut self, waiter: Waiter) {
         match &self.error {
             Some(error) => waiter(Err(error)),
             None => self.open.get_or_insert_with(Batch::new).waiters.push(waiter),
@@ -144,12 +144,12 @@ impl Pipeline {
     }
 
     /// Returns whether a turn of the actor has been added.
-    pub(super) fn has_turns(&self) -> bool {
+    pub(crate) fn has_turns(&self) -> bool {
         self.version.is_some()
     }
 
     /// Returns whether another turn may be added before [`finish`](Self::finish).
-    pub(super) fn has_capacity(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         let has_capacity = |batch: &Batch| {
             let counts = [batch.turns, batch.waiters.len(), batch.writes.len(), batch.timers.len()];
             counts.iter().all(|count| *count < MAX_BATCH_ITEMS)
@@ -159,7 +159,7 @@ impl Pipeline {
     }
 
     /// Commits all turns. Returns the new version of the stored state, if any turn has used it.
-    pub(super) async fn finish(mut self: Box<Self>) -> Result<Option<Version>, PersistError> {
+    pub(crate) async fn finish(mut self: Box<Self>) -> Result<Option<Version>, PersistError> {
         poll_fn(|cx| self.poll(cx)).await;
         self.error.map_or(Ok(self.version), Err)
     }
@@ -264,7 +264,7 @@ fn release(turns: Vec<HeldTurn>, waiters: Vec<Waiter>, result: Result<(), &Persi
 }
 
 impl Access {
-    pub(super) fn log_commit_failure(&self, error: &PersistError) {
+    pub(crate) fn log_commit_failure(&self, error: &PersistError) {
         let error = error.to_string();
         if let Some(held_back) = self.core.log.admit_once((&self.runtime.kind, &error)) {
             tracing::warn!(entity = ?self.entity, error, held_back, "failed to persist entity state");

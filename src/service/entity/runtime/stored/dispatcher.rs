@@ -19,7 +19,6 @@ use tokio::time::{sleep, sleep_until, timeout_at};
 
 use super::cancellation::RunningTasks;
 use super::schedules::Schedules;
-use super::{EntityRuntime, TurnOptions};
 use crate::address::UniqueAddress;
 use crate::backoff::Backoff;
 use crate::deterministic::HashMap;
@@ -27,6 +26,7 @@ use crate::node::EntityId;
 use crate::node::clock::{deadline_after, now};
 use crate::node::core::Core;
 use crate::service::entity::ids::shard_of;
+use crate::service::entity::runtime::{EntityRuntime, TurnOptions};
 use crate::service::entity::storage::agenda::{Agenda, Plan, Rest, Wakeup};
 use crate::service::entity::storage::declared::Declared;
 use crate::service::entity::storage::marks::Marks;
@@ -41,7 +41,7 @@ use crate::store::{WriteOp, slot_of};
 pub(crate) struct Dispatcher {
     kind: Arc<str>,
     shard_count: u16,
-    pub(super) hosts: &'static dyn Hosts,
+    pub(crate) hosts: &'static dyn Hosts,
     pub(crate) max_attempts: u32,
     pub(crate) backoff: Backoff,
     pub(crate) keep_replies: Duration,
@@ -400,7 +400,7 @@ impl Default for DeliveryOptions {
 
 /// The interval at which all ranges are refreshed. It bounds the delay of a message whose hint was
 /// lost, and the time until a step of the clock is noticed.
-pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval at which a scan starts at the first ID. It bounds the delay of posts after a
 /// restore or a failover of the database that this host has not noticed.
 const RESET_INTERVAL: Duration = Duration::from_secs(60);

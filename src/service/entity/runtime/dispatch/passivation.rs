@@ -3,21 +3,21 @@
 
 use std::time::Instant;
 
-use super::EntityRuntime;
 use super::shard::Step;
 use super::task::Task;
-use crate::service::entity::runtime::idle::IdleEntry;
+use crate::service::entity::runtime::EntityRuntime;
+use crate::service::entity::runtime::dispatch::idle::IdleEntry;
 
 impl EntityRuntime {
     /// Passivates the entities whose idle timeout has expired by `time`.
-    pub(super) fn passivate_due(&self, time: Instant) {
+    pub(crate) fn passivate_due(&self, time: Instant) {
         while let Some(entry) = self.idle.pop_expired(time) {
             self.passivate(entry);
         }
     }
 
     /// Passivates the least recently used entities while the entity limit is exceeded.
-    pub(super) fn passivate_surplus(&self) {
+    pub(crate) fn passivate_surplus(&self) {
         while let Some(entry) = self.idle.pop_surplus() {
             self.passivate(entry);
         }

@@ -15,7 +15,7 @@ use crate::node::mailbox::paused::Paused;
 ///
 /// Messages enter and leave the queue through a slot. The methods that take a message return
 /// whether they have filled the slot.
-pub(super) trait Queue: Send {
+pub(crate) trait Queue: Send {
     fn len(&self) -> usize;
     fn is_empty(&self) -> bool;
     fn bytes(&self) -> usize;
@@ -38,10 +38,10 @@ pub(super) trait Queue: Send {
 }
 
 /// A filter for queued messages.
-pub(super) type Select<'a> = &'a mut dyn FnMut(&mut dyn AnySlot) -> bool;
+pub(crate) type Select<'a> = &'a mut dyn FnMut(&mut dyn AnySlot) -> bool;
 
 /// The queue of an entity that handles `T`.
-pub(super) struct TypedQueue<T> {
+pub(crate) struct TypedQueue<T> {
     messages: VecDeque<Queued<T>>,
     bytes: usize,
     /// The messages from peers that have too many unread replies. These messages are older than
@@ -134,7 +134,7 @@ impl<T: Send + 'static> Queue for TypedQueue<T> {
 }
 
 impl<T: Send + 'static> TypedQueue<T> {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { messages: VecDeque::new(), bytes: 0, paused: Paused::new(), changed: None }
     }
 

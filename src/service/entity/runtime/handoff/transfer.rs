@@ -11,12 +11,6 @@ use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize};
 
-use super::actor::AnyActor;
-use super::message::{AnySlot, BoxedMessage, reject};
-use super::shard::{Shard, Transfer};
-use super::timers::{MovedTimers, ShardTimers, TIMERS};
-use super::watch_list::Targets;
-use super::{EntityRuntime, watch_list};
 use crate::address::Address;
 use crate::codec::format::{add_layout_texts, parse, remove_layout_texts};
 use crate::codec::{Bincode, Bytes, DecodeError, RemoteMessage, decode_reply};
@@ -32,6 +26,12 @@ use crate::node::mailbox::sink::DeliverError;
 use crate::node::{Encoded, Envelope, RemoteRef, TellError};
 use crate::service::entity::error::report;
 use crate::service::entity::ids::shard_of;
+use crate::service::entity::runtime::actor::AnyActor;
+use crate::service::entity::runtime::dispatch::message::{AnySlot, BoxedMessage, reject};
+use crate::service::entity::runtime::dispatch::shard::{Shard, Transfer};
+use crate::service::entity::runtime::timers::{MovedTimers, ShardTimers, TIMERS};
+use crate::service::entity::runtime::watch_list::Targets;
+use crate::service::entity::runtime::{EntityRuntime, watch_list};
 
 /// A tell that was queued for an entity when its shard moved. Sent only to peers that list this
 /// manifest.
@@ -47,16 +47,16 @@ pub(crate) struct QueuedTell {
 }
 
 /// The received data of shards that have not opened yet.
-pub(super) type Arrivals = HashMap<u16, Arrival>;
+pub(crate) type Arrivals = HashMap<u16, Arrival>;
 
 /// The received data of one shard, by entity key.
-pub(super) struct Arrival {
+pub(crate) struct Arrival {
     /// The old owner.
-    pub(super) from: Address,
-    pub(super) actors: Vec<(Arc<str>, AnyActor)>,
-    pub(super) watches: Vec<(Arc<str>, Targets)>,
-    pub(super) timers: Vec<(Arc<str>, Vec<Timer>)>,
-    pub(super) tells: Vec<(Arc<str>, QueuedTell)>,
+    pub(crate) from: Address,
+    pub(crate) actors: Vec<(Arc<str>, AnyActor)>,
+    pub(in crate::service) watches: Vec<(Arc<str>, Targets)>,
+    pub(crate) timers: Vec<(Arc<str>, Vec<Timer>)>,
+    pub(crate) tells: Vec<(Arc<str>, QueuedTell)>,
 }
 
 impl RemoteMessage for QueuedTell {
@@ -71,13 +71,13 @@ const LAST_ATTEMPT: &str = "bincode:tellwire.v1.LastAttempt";
 
 impl EntityRuntime {
     /// Returns whether queues can be transferred between this node and `node`.
-    pub(super) fn exchanges_queues_with(&self, core: &Core, node: &Address) -> bool {
+    pub(crate) fn exchanges_queues_with(&self, core: &Core, node: &Address) -> bool {
         let lists = core.peers.view(node, |peer| peer.negotiation.lists::<QueuedTell>());
         lists == Some(Some(true)) && self.admits(core, node)
     }
 
     /// Encodes a closed shard for its next owner.
-    pub(super) fn pack_shard(
+    pub(crate) fn pack_shard(
         &self,
         local: &mut Shard,
         next_epoch: u64,
@@ -162,7 +162,7 @@ impl EntityRuntime {
     }
 
     /// Decodes the entries of a shard transfer.
-    pub(super) fn unpack_entries(
+    pub(crate) fn unpack_entries(
         &self,
         core: &Core,
         from: &Address,
@@ -210,7 +210,7 @@ impl EntityRuntime {
 
     /// Decodes a tell that has arrived from the old owner `from`. A tell that the kind does not
     /// accept becomes a dead letter.
-    pub(super) fn unpack_tell(
+    pub(crate) fn unpack_tell(
         &self,
         core: &Core,
         from: &Address,
@@ -226,7 +226,7 @@ impl EntityRuntime {
     }
 
     /// Turns a tell that has arrived from the old owner `from` into a dead letter.
-    pub(super) fn reject_tell(
+    pub(crate) fn reject_tell(
         &self,
         core: &Core,
         from: &Address,

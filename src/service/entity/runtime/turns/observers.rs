@@ -6,10 +6,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::EntityRuntime;
 use super::access::Access;
 use crate::deterministic::watch;
 use crate::service::entity::ids::shard_of;
+use crate::service::entity::runtime::EntityRuntime;
 
 /// The observers of a kind on this node.
 #[derive(Default)]
@@ -22,7 +22,7 @@ pub(crate) struct Observers {
 
 /// The entry of an observed entity in its shard.
 #[derive(Default)]
-pub(super) struct Observed {
+pub(crate) struct Observed {
     watches: usize,
     commits: watch::Sender<()>,
 }
@@ -50,7 +50,7 @@ impl EntityRuntime {
 }
 
 impl Access {
-    pub(super) fn wake_observers(&self) {
+    pub(crate) fn wake_observers(&self) {
         if self.runtime.observers.waiting.load(Ordering::SeqCst) > 0 {
             self.with_shard(|local| {
                 if let Some(observed) = local.observed.get(&self.entity.key) {

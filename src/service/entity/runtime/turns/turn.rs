@@ -10,12 +10,7 @@ use std::sync::Arc;
 use tokio::task::unconstrained;
 
 use super::access::Access;
-use super::actor::BoxFuture;
 use super::commit::{Change, Pipeline, drive};
-use super::factory::Hooks;
-use super::message::AnyMessage;
-use super::shard::Cached;
-use super::task::{Absence, Task};
 use super::timeout::{Call, within};
 use crate::diagnostic::Code;
 use crate::event::{OneLine, Reason};
@@ -23,24 +18,29 @@ use crate::node::actor::entity::Handled;
 use crate::node::actor::staged::{Failure, FinishedTurn};
 use crate::node::{Context, Envelope};
 use crate::service::entity::error::report;
+use crate::service::entity::runtime::actor::BoxFuture;
+use crate::service::entity::runtime::dispatch::message::AnyMessage;
+use crate::service::entity::runtime::dispatch::shard::Cached;
+use crate::service::entity::runtime::dispatch::task::{Absence, Task};
+use crate::service::entity::runtime::factory::Hooks;
 use crate::service::entity::storage::collections::RowView;
 use crate::service::entity::storage::persistence::{IndexValues, PersistError, Writes};
 
 /// What a turn handles, if that is not a queued message.
-pub(super) struct Input {
+pub(crate) struct Input {
     /// `None` for the start hook.
-    pub(super) message: Option<AnyMessage>,
-    pub(super) envelope: Envelope,
+    pub(crate) message: Option<AnyMessage>,
+    pub(crate) envelope: Envelope,
     /// The writes that consume a stored message or store a reply. They precede the handler's own
     /// effects.
-    pub(super) consume: Option<Writes>,
+    pub(crate) consume: Option<Writes>,
     /// Completes if the handler must be dropped, because its task has been cancelled.
-    pub(super) cancellation: Option<BoxFuture<'static, ()>>,
+    pub(crate) cancellation: Option<BoxFuture<'static, ()>>,
 }
 
 /// A turn whose handler is about to run, or is running.
-pub(super) struct OpenTurn {
-    pub(super) cached: Cached,
+pub(crate) struct OpenTurn {
+    pub(crate) cached: Cached,
     consume: Option<Writes>,
     /// Whether an error from the handler discards the turn.
     must_succeed: bool,
@@ -48,7 +48,7 @@ pub(super) struct OpenTurn {
 }
 
 /// The reason why a handler was dropped.
-pub(super) enum Interruption {
+pub(crate) enum Interruption {
     /// A handoff, a shutdown, or the cancellation of a task.
     Cancelled {
         has_begun: bool,
@@ -57,7 +57,7 @@ pub(super) enum Interruption {
 }
 
 /// The outcome of a turn. Its commit may still be in flight.
-pub(super) enum TurnEnd {
+pub(crate) enum TurnEnd {
     Succeeded,
     /// The handler failed, and its effects were discarded.
     Failed(Failure),
@@ -69,24 +69,24 @@ pub(super) enum TurnEnd {
 
 /// The end of a turn. Only the cases that are rare or wait for the store need a future.
 #[must_use]
-pub(super) enum Ending<'a> {
+pub(crate) enum Ending<'a> {
     Done(TurnEnd),
     Waiting(BoxFuture<'a, TurnEnd>),
 }
 
 impl Input {
-    pub(super) fn start() -> Self {
+    pub(crate) fn start() -> Self {
         Self { message: None, envelope: Envelope::default(), consume: None, cancellation: None }
     }
 
-    pub(super) fn new(message: AnyMessage, envelope: Envelope) -> Self {
+    pub(crate) fn new(message: AnyMessage, envelope: Envelope) -> Self {
         Self { message: Some(message), envelope, consume: None, cancellation: None }
     }
 }
 
 impl Task {
     /// Runs a turn of an entity that has been activated.
-    pub(super) async fn turn(&mut self, cx: &mut Context, input: Input) -> TurnEnd {
+    pub(crate) async fn turn(&mut self, cx: &mut Context, input: Input) -> TurnEnd {
         let Input { message, envelope, consume, cancellation } = input;
         let Some(mut turn) = self.begin_turn(consume) else { return TurnEnd::Interrupted };
         if message.is_none() {
@@ -109,7 +109,7 @@ impl Task {
     }
 
     /// Takes the actor for a turn, and records the state to which a rollback returns.
-    pub(super) fn begin_turn(&mut self, consume: Option<Writes>) -> Option<OpenTurn> {
+    pub(crate) fn begin_turn(&mut self, consume: Option<Writes>) -> Option<OpenTurn> {
         let cached = self.cached.take()?;
         let runtime = &self.access.runtime;
         if self.snapshot.is_none() {
@@ -134,7 +134,7 @@ impl Task {
     }
 
     /// Polls a handler while the node has a lease, until the handler ends or is cancelled.
-    pub(super) async fn run_handler(
+    pub(crate) async fn run_handler(
         &mut self,
         handling: Pin<&mut (dyn Future<Output = Handled> + Send + '_)>,
     ) -> Result<Handled, Interruption> {
@@ -153,7 +153,7 @@ impl Task {
     }
 
     /// Commits or rolls back what a handler has done.
-    pub(super) fn end_turn<'a>(
+    pub(crate) fn end_turn<'a>(
         &'a mut self,
         cx: &'a mut Context,
         turn: OpenTurn,
@@ -317,7 +317,7 @@ impl Task {
     }
 
     /// Passes a change to the pipeline, or applies it immediately if it has nothing to wait for.
-    pub(super) fn stage(&mut self, cached: Option<&Cached>, change: Change) {
+    pub(crate) fn stage(&mut self, cached: Option<&Cached>, change: Change) {
         let access = &self.access;
         if self.pipeline.is_none() && (access.runtime.store.is_none() || change.is_read_only()) {
             access.change_timers(change.timers);
@@ -378,12 +378,12 @@ impl Task {
     }
 
     /// Waits until all turns are committed. After a failed commit, the actor is dropped.
-    pub(super) async fn flush(&mut self) {
+    pub(crate) async fn flush(&mut self) {
         // The senders of the affected messages have been notified.
         drop(self.try_flush().await);
     }
 
-    pub(super) async fn try_flush(&mut self) -> Result<(), PersistError> {
+    pub(crate) async fn try_flush(&mut self) -> Result<(), PersistError> {
         let Some(pipeline) = self.pipeline.take() else { return Ok(()) };
         match pipeline.finish().await {
             Ok(version) => {

@@ -11,17 +11,9 @@ use std::time::{Duration, Instant};
 
 use tokio_util::sync::CancellationToken;
 
-use super::actor::AnyActor;
-use super::dispatcher::Ticket;
-use super::edit_queue::QueuedEdit;
-use super::factory::EntityFactory;
-use super::gate::Gate;
 use super::message::{AnySlot, BoxedMessage};
-use super::observers::Observed;
 use super::queue::{Queue, Select};
 use super::shard_slot::UnusedShard;
-use super::timers::ShardTimers;
-use super::watch_list::Watchlist;
 use crate::deterministic::HashMap;
 use crate::event::Reason;
 use crate::node::clock::now;
@@ -29,51 +21,59 @@ use crate::node::core::Core;
 use crate::node::gate::Pass;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::{EntityId, Room};
+use crate::service::entity::runtime::actor::AnyActor;
+use crate::service::entity::runtime::factory::EntityFactory;
+use crate::service::entity::runtime::handoff::gate::Gate;
+use crate::service::entity::runtime::stored::dispatcher::Ticket;
+use crate::service::entity::runtime::timers::ShardTimers;
+use crate::service::entity::runtime::turns::edit_queue::QueuedEdit;
+use crate::service::entity::runtime::turns::observers::Observed;
+use crate::service::entity::runtime::watch_list::Watchlist;
 use crate::service::entity::storage::persistence::Version;
 
 /// A shard that this node owns.
-pub(super) struct Shard {
+pub(crate) struct Shard {
     /// Distinguishes this value from earlier instances of the same shard, whose tasks may still be
     /// running.
-    pub(super) instance: u64,
+    pub(crate) instance: u64,
     created_at: Instant,
-    pub(super) epoch: u64,
-    pub(super) gate: Gate,
+    pub(crate) epoch: u64,
+    pub(crate) gate: Gate,
     /// The permission to pass the node's gate, from the membership in which the shard opened.
-    pub(super) pass: Pass,
+    pub(crate) pass: Pass,
     /// Cancels the running turns. Replaced after use.
-    pub(super) cancel: CancellationToken,
+    pub(crate) cancel: CancellationToken,
     /// Wakes the tasks that wait for the gate. Replaced after use.
-    pub(super) wake: CancellationToken,
+    pub(crate) wake: CancellationToken,
     /// The number of active entities, each of which has a task.
-    pub(super) tasks: usize,
-    pub(super) rows: HashMap<Arc<str>, Row>,
+    pub(crate) tasks: usize,
+    pub(crate) rows: HashMap<Arc<str>, Row>,
     /// The number of bytes queued for all entities of the node.
-    pub(super) queued_bytes: Arc<AtomicUsize>,
+    pub(crate) queued_bytes: Arc<AtomicUsize>,
     /// The state of the queue transfer, after the first attempt.
-    pub(super) transfer: Option<Transfer>,
+    pub(crate) transfer: Option<Transfer>,
     /// The watches of the shard's entities, including passivated persistent entities.
-    pub(super) watches: HashMap<Arc<str>, Watchlist>,
+    pub(crate) watches: HashMap<Arc<str>, Watchlist>,
     /// The timers of the shard's entities, which have the same lifetime as their watches.
-    pub(super) timers: ShardTimers,
+    pub(crate) timers: ShardTimers,
     /// The entities for whose next commit observers are waiting.
-    pub(super) observed: HashMap<Arc<str>, Observed>,
+    pub(crate) observed: HashMap<Arc<str>, Observed>,
     /// The time at which the current epoch began.
-    pub(super) opened_at: Instant,
+    pub(crate) opened_at: Instant,
     /// The time at which diagnostics first saw a backlog for an entity. The entry is removed when
     /// the entity takes a message.
-    pub(super) backlog_since: HashMap<Arc<str>, Instant>,
+    pub(crate) backlog_since: HashMap<Arc<str>, Instant>,
 }
 
 /// The attempts to send a closed shard to its next owner.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Transfer {
-    pub(super) next_epoch: u64,
+pub(crate) struct Transfer {
+    pub(crate) next_epoch: u64,
     /// The number of attempts that the next owner may have accepted.
-    pub(super) in_doubt: u32,
+    pub(crate) in_doubt: u32,
 }
 
-pub(super) enum Row {
+pub(crate) enum Row {
     /// An idle entity is always in the list of candidates for passivation.
     Idle(Idle),
     /// Boxed, so that the rows of millions of idle entities stay small.
@@ -81,7 +81,7 @@ pub(super) enum Row {
 }
 
 /// The [`Cached`] actor of an idle entity, packed into four words.
-pub(super) struct Idle {
+pub(crate) struct Idle {
     actor: AnyActor,
     version: Version,
     /// The nanoseconds from the shard's [`created_at`](Shard::created_at) until the entity became
@@ -91,41 +91,41 @@ pub(super) struct Idle {
 }
 
 /// An actor in memory.
-pub(super) struct Cached {
-    pub(super) actor: AnyActor,
+pub(crate) struct Cached {
+    pub(crate) actor: AnyActor,
     /// The version of the stored state that the actor was last known to match.
-    pub(super) version: Version,
+    pub(crate) version: Version,
     /// Whether this activation has written the state's index entries. Earlier entries may come from
     /// another index function, so the actor's values say nothing about them.
-    pub(super) has_current_entries: bool,
+    pub(crate) has_current_entries: bool,
 }
 
 impl Cached {
-    pub(super) fn new(actor: AnyActor, version: Version) -> Self {
+    pub(crate) fn new(actor: AnyActor, version: Version) -> Self {
         Self { actor, version, has_current_entries: false }
     }
 }
 
 /// An entity that has a task.
-pub(super) struct Active<Q: ?Sized = dyn Queue> {
+pub(crate) struct Active<Q: ?Sized = dyn Queue> {
     /// The start time of the running turn. Activating or stopping the actor also counts as a turn.
-    pub(super) turn_began: Option<Instant>,
+    pub(crate) turn_began: Option<Instant>,
     /// Holds the actor between turns, so that a handoff can access the actor. During a turn, the
     /// task owns the actor.
-    pub(super) parked: Option<Cached>,
+    pub(crate) parked: Option<Cached>,
     /// Present if the entity has due reminders or posts.
-    pub(super) ticket: Option<Ticket>,
+    pub(crate) ticket: Option<Ticket>,
     /// A change of the state that waits for the end of the current turn.
-    pub(super) edit: Option<Box<QueuedEdit>>,
+    pub(crate) edit: Option<Box<QueuedEdit>>,
     /// Whether the last step was a timer or a stored message. Those alternate with the queue.
     is_queue_next: bool,
     /// Whether the entity is in the list of candidates for passivation.
-    pub(super) is_listed: bool,
-    pub(super) queue: Q,
+    pub(crate) is_listed: bool,
+    pub(crate) queue: Q,
 }
 
 /// The next step of an entity's task.
-pub(super) enum Step {
+pub(crate) enum Step {
     /// Handle the message that has been put into the task's slot.
     Handle,
     /// Handle a timer that is due.
@@ -152,7 +152,7 @@ pub(super) enum Step {
 }
 
 impl Shard {
-    pub(super) fn new(
+    pub(crate) fn new(
         instance: u64,
         UnusedShard { epoch, pass, opened_at }: UnusedShard,
         parent: &CancellationToken,
@@ -180,7 +180,7 @@ impl Shard {
 
     /// Makes an idle or absent entity active. Returns its actor if `begins_turn` is set, and parks
     /// the actor otherwise. Also returns whether the entity was absent.
-    pub(super) fn activate(
+    pub(crate) fn activate(
         &mut self,
         key: &Arc<str>,
         mut active: Box<Active>,
@@ -204,25 +204,25 @@ impl Shard {
     }
 
     /// Adds an entity that has been idle since the given time.
-    pub(super) fn insert_idle(&mut self, key: Arc<str>, cached: Cached, since: Instant) {
+    pub(crate) fn insert_idle(&mut self, key: Arc<str>, cached: Cached, since: Instant) {
         self.rows.insert(key, Row::idle(cached, since - self.created_at));
     }
 
     /// Returns the time at which an entity became idle, or `None` if it is active or absent.
-    pub(super) fn idle_since(&self, key: &str) -> Option<Instant> {
+    pub(crate) fn idle_since(&self, key: &str) -> Option<Instant> {
         let Row::Idle(idle) = self.rows.get(key)? else { return None };
         Some(self.created_at + Duration::from_nanos(idle.stamp >> 1))
     }
 
     /// Records that an active entity is no longer in the list of candidates for passivation.
-    pub(super) fn unlist(&mut self, key: &str) {
+    pub(crate) fn unlist(&mut self, key: &str) {
         if let Some(active) = self.rows.get_mut(key).and_then(Row::active) {
             active.is_listed = false;
         }
     }
 
     /// Returns the keys of the idle entities whose actors `select` picks.
-    pub(super) fn idle_keys(&self, select: impl Fn(&AnyActor) -> bool) -> Vec<Arc<str>> {
+    pub(crate) fn idle_keys(&self, select: impl Fn(&AnyActor) -> bool) -> Vec<Arc<str>> {
         let is_selected = |row: &Row| matches!(row, Row::Idle(idle) if select(&idle.actor));
         let selected = self.rows.iter().filter(|(_, row)| is_selected(row));
         selected.map(|(key, _)| Arc::clone(key)).collect()
@@ -232,7 +232,7 @@ impl Shard {
     ///
     /// `cached` holds the task's actor. The actor is taken out if the task waits or ends, and put
     /// in if a turn begins.
-    pub(super) fn next(
+    pub(crate) fn next(
         &mut self,
         core: &Core,
         key: &Arc<str>,
@@ -290,7 +290,7 @@ impl Shard {
 
     /// Continues the running turn of an entity with its next message, unless a handoff, a timer or
     /// a stored message is waiting for the turn to end.
-    pub(super) fn next_in_group(
+    pub(crate) fn next_in_group(
         &mut self,
         core: &Core,
         entity: &EntityId,
@@ -308,18 +308,18 @@ impl Shard {
     }
 
     /// Returns whether the shard is in the given epoch, and is not being handed off or cancelled.
-    pub(super) fn is_open_in(&self, epoch: u64) -> bool {
+    pub(crate) fn is_open_in(&self, epoch: u64) -> bool {
         self.gate.is_open() && self.epoch == epoch && !self.cancel.is_cancelled()
     }
 
     /// Removes the timers and watches of an entity, and returns the watches for the caller to drop.
-    pub(super) fn end_subscriptions(&mut self, key: &Arc<str>) -> Option<Watchlist> {
+    pub(crate) fn end_subscriptions(&mut self, key: &Arc<str>) -> Option<Watchlist> {
         self.timers.remove(key);
         self.watches.remove(key)
     }
 
     /// Returns the queue of an active entity, with the counter of all queued bytes.
-    pub(super) fn queue(&mut self, key: &str) -> Option<(&mut dyn Queue, &AtomicUsize)> {
+    pub(crate) fn queue(&mut self, key: &str) -> Option<(&mut dyn Queue, &AtomicUsize)> {
         if self.tasks == 0 {
             return None;
         }
@@ -327,7 +327,7 @@ impl Shard {
     }
 
     /// Removes all messages of an active entity.
-    pub(super) fn take_queue(&mut self, key: &str) -> Vec<BoxedMessage> {
+    pub(crate) fn take_queue(&mut self, key: &str) -> Vec<BoxedMessage> {
         let mut removed = Vec::new();
         if let Some((queue, total)) = self.queue(key) {
             queue.extract(&mut removed, total, &mut |_| true);
@@ -336,16 +336,16 @@ impl Shard {
     }
 
     /// Wakes the tasks that wait for the gate.
-    pub(super) fn wake_tasks(&mut self, parent: &CancellationToken) {
+    pub(crate) fn wake_tasks(&mut self, parent: &CancellationToken) {
         mem::replace(&mut self.wake, parent.child_token()).cancel();
     }
 
-    pub(super) fn cancel_turns(&mut self, parent: &CancellationToken) {
+    pub(crate) fn cancel_turns(&mut self, parent: &CancellationToken) {
         mem::replace(&mut self.cancel, parent.child_token()).cancel();
     }
 
     /// Removes the queued messages that `select` picks.
-    pub(super) fn extract(&mut self, select: Select<'_>) -> Vec<BoxedMessage> {
+    pub(crate) fn extract(&mut self, select: Select<'_>) -> Vec<BoxedMessage> {
         let mut removed = Vec::new();
         if self.tasks > 0 {
             for active in self.rows.values_mut().filter_map(Row::active) {
@@ -356,7 +356,7 @@ impl Shard {
     }
 
     /// Removes the actors that no task is using, and returns them with the number of removed rows.
-    pub(super) fn evict(&mut self) -> (Vec<Cached>, usize) {
+    pub(crate) fn evict(&mut self) -> (Vec<Cached>, usize) {
         let mut evicted = Vec::new();
         let before = self.rows.len();
         for (key, mut row) in mem::take(&mut self.rows) {
@@ -371,7 +371,7 @@ impl Shard {
     }
 
     /// Returns whether actors must still be stopped, or queues drained, before the shard is closed.
-    pub(super) fn has_work(&self, factory: &EntityFactory) -> bool {
+    pub(crate) fn has_work(&self, factory: &EntityFactory) -> bool {
         let has_work = |row: &Row| {
             let has_queue = matches!(row, Row::Active(active) if !active.queue.is_empty());
             has_queue && self.gate.is_draining()
@@ -381,7 +381,7 @@ impl Shard {
     }
 
     /// Returns whether a turn has been running for `duration` or longer.
-    pub(super) fn has_turn_older_than(&self, duration: Duration) -> bool {
+    pub(crate) fn has_turn_older_than(&self, duration: Duration) -> bool {
         let now = now();
         let is_old = |row: &Row| match row {
             Row::Active(active) => active.turn_began.is_some_and(|began| began + duration <= now),
@@ -391,18 +391,18 @@ impl Shard {
     }
 
     /// Returns whether the next owner may have received the queued tells.
-    pub(super) fn is_in_doubt(&self) -> bool {
+    pub(crate) fn is_in_doubt(&self) -> bool {
         self.transfer.is_some_and(|transfer| transfer.in_doubt > 0)
     }
 
     /// Returns the error for queued messages that this node will not handle.
-    pub(super) fn loss_error(&self) -> DeliverError {
+    pub(crate) fn loss_error(&self) -> DeliverError {
         if self.is_in_doubt() { unconfirmed() } else { Reason::ActorStopped.into() }
     }
 
     /// Returns the entity whose queued messages have waited longest, as observed by repeated calls.
     #[cfg(feature = "admin")]
-    pub(super) fn oldest_backlog(&mut self) -> Option<(Instant, Arc<str>)> {
+    pub(crate) fn oldest_backlog(&mut self) -> Option<(Instant, Arc<str>)> {
         for (key, row) in &self.rows {
             if matches!(row, Row::Active(active) if !active.queue.is_empty()) {
                 self.backlog_since.entry(Arc::clone(key)).or_insert_with(now);
@@ -413,7 +413,7 @@ impl Shard {
 }
 
 impl<Q> Active<Q> {
-    pub(super) fn new(queue: Q) -> Self {
+    pub(crate) fn new(queue: Q) -> Self {
         Self {
             turn_began: None,
             parked: None,
@@ -450,7 +450,7 @@ impl Row {
         Self::Idle(Idle { actor, version, stamp: (nanos << 1) | u64::from(has_current_entries) })
     }
 
-    pub(super) fn active(&mut self) -> Option<&mut Active> {
+    pub(crate) fn active(&mut self) -> Option<&mut Active> {
         match self {
             Self::Active(active) => Some(active),
             Self::Idle(_) => None,
@@ -458,7 +458,7 @@ impl Row {
     }
 
     /// Returns the actor, unless a turn is in progress.
-    pub(super) fn actor(&self) -> Option<&AnyActor> {
+    pub(crate) fn actor(&self) -> Option<&AnyActor> {
         match self {
             Self::Idle(idle) => Some(&idle.actor),
             Self::Active(active) => active.parked.as_ref().map(|cached| &cached.actor),
@@ -477,7 +477,7 @@ impl Row {
 
 /// Returns the error for a tell whose transfer has an unknown outcome. Such a tell is not retried,
 /// because a tell must not be handled twice.
-pub(super) fn unconfirmed() -> DeliverError {
+pub(crate) fn unconfirmed() -> DeliverError {
     let detail =
         "its transfer to the entity's next owner was not confirmed; it may have been handled";
     DeliverError { reason: Reason::LinkLost, detail: Some(detail.to_owned()) }

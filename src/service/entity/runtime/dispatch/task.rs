@@ -5,53 +5,54 @@ use std::sync::atomic::Ordering;
 
 use tokio_util::sync::CancellationToken;
 
-use super::EntityRuntime;
-use super::access::Access;
 use super::activation::ActivationError;
-use super::actor::BoxFuture;
-use super::commit::Pipeline;
-use super::factory::Hooks;
 use super::message::{AnySlot, record_lost_messages};
 use super::shard::{Cached, Shard, Step};
-use super::timeout::Call;
 use crate::event::Reason;
 use crate::node::gate::Pass;
 use crate::node::mailbox::paused::must_wait;
 use crate::node::{Context, Encoded, EntityId};
+use crate::service::entity::runtime::EntityRuntime;
+use crate::service::entity::runtime::actor::BoxFuture;
+use crate::service::entity::runtime::factory::Hooks;
+use crate::service::entity::runtime::turns::access::Access;
+use crate::service::entity::runtime::turns::commit::Pipeline;
+use crate::service::entity::runtime::turns::timeout::Call;
 use crate::service::entity::storage::collections::RowView;
 use crate::service::entity::storage::persistence::{Cancelled, IndexValues, PersistError};
 
 /// The state of an entity's task.
-pub(super) struct Task {
-    pub(super) access: Access,
+pub(crate) struct Task {
+    pub(crate) access: Access,
     /// Cancels the current turn.
-    pub(super) cancel: CancellationToken,
+    pub(crate) cancel: CancellationToken,
     /// The application's code runs only while the node's gate is open for this pass.
-    pub(super) pass: Pass,
-    pub(super) cached: Option<Cached>,
+    pub(crate) pass: Pass,
+    pub(crate) cached: Option<Cached>,
     /// The encoded state of `cached` before the current turn.
-    pub(super) snapshot: Option<Arc<Encoded>>,
+    pub(crate) snapshot: Option<Arc<Encoded>>,
     /// The index values of `snapshot`, if this activation has stored or staged them.
-    pub(super) indexed: Option<Arc<IndexValues>>,
+    pub(crate) indexed: Option<Arc<IndexValues>>,
     /// The turns that have not been committed yet. For the shard, they are part of the running
     /// turn, so a handoff waits for them.
-    pub(super) pipeline: Option<Box<Pipeline>>,
+    pub(crate) pipeline: Option<Box<Pipeline>>,
     /// The reason why the entity has no actor.
-    pub(super) absence: Absence,
+    pub(crate) absence: Absence,
     /// What the turns have cancelled since the due rows were read.
-    pub(super) cancelled: Cancelled,
+    pub(crate) cancelled: Cancelled,
     /// The error of a commit that has failed since the delivery of stored messages began.
-    pub(super) failed_commit: Option<Box<PersistError>>,
+    pub(crate) failed_commit: Option<Box<PersistError>>,
     /// What the entity has learned about its receipts.
-    pub(super) receipts: Option<Box<super::ask_once::KnownReceipts>>,
+    pub(crate) receipts:
+        Option<Box<crate::service::entity::runtime::turns::ask_once::KnownReceipts>>,
     /// Present if the kind has collections.
-    pub(super) rows: Option<Arc<RowView>>,
+    pub(crate) rows: Option<Arc<RowView>>,
     first: Option<Step>,
 }
 
 /// The reason why an entity has no actor in memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Absence {
+pub(crate) enum Absence {
     /// The state has not been loaded, or was dropped with its epoch.
     Unloaded,
     /// The actor has stopped or failed, or could not be created.
@@ -64,7 +65,7 @@ pub(super) enum Absence {
 impl Task {
     /// Makes an idle or absent entity active. A `first` step begins a turn without consulting the
     /// gate. Returns `None` if the node has been dropped.
-    pub(super) fn new(
+    pub(crate) fn new(
         runtime: &EntityRuntime,
         local: &mut Shard,
         shard: u16,
@@ -97,12 +98,12 @@ impl Task {
         })
     }
 
-    pub(super) fn spawn(self) {
+    pub(crate) fn spawn(self) {
         (self.access.runtime.factory.vtable.spawn)(self, None);
     }
 
     /// Spawns the task, which takes the message that is still in the slot, if any.
-    pub(super) fn spawn_with(self, slot: &mut dyn AnySlot) {
+    pub(crate) fn spawn_with(self, slot: &mut dyn AnySlot) {
         (self.access.runtime.factory.vtable.spawn)(self, Some(slot));
     }
 
@@ -111,7 +112,7 @@ impl Task {
     ///
     /// Rare steps are boxed, because the size of this future is paid for each time an idle entity
     /// receives a message.
-    pub(super) async fn next_message(&mut self, cx: &mut Context, slot: &mut dyn AnySlot) -> bool {
+    pub(crate) async fn next_message(&mut self, cx: &mut Context, slot: &mut dyn AnySlot) -> bool {
         loop {
             let mut step = self.first.take().or_else(|| self.next_in_group(slot));
             if step.is_none() && self.pipeline.is_some() {
@@ -122,7 +123,9 @@ impl Task {
                 *cx = self.context();
             }
             match step {
-                Step::Handle if super::ask_once::is_idempotent(slot) => {
+                Step::Handle
+                    if crate::service::entity::runtime::turns::ask_once::is_idempotent(slot) =>
+                {
                     self.handle_idempotent(cx, slot).await;
                 }
                 Step::Handle => {
@@ -187,7 +190,7 @@ impl Task {
         })
     }
 
-    pub(super) fn context(&self) -> Context {
+    pub(crate) fn context(&self) -> Context {
         let Access { runtime, core, entity, .. } = &self.access;
         let registration = runtime.registered.get().map_or(0, |registered| registered.number);
         let host = Arc::clone(runtime);
@@ -248,7 +251,7 @@ impl Task {
     }
 
     /// Returns whether the message in `slot` can be handled now. Otherwise, skips or requeues it.
-    pub(super) fn may_begin(&self, slot: &mut dyn AnySlot) -> bool {
+    pub(crate) fn may_begin(&self, slot: &mut dyn AnySlot) -> bool {
         let Some(envelope) = slot.envelope() else { return false };
         // Other entities may have filled the outbox to the ask's caller since this turn was
         // admitted.
@@ -265,7 +268,7 @@ impl Task {
     }
 
     /// Puts a message whose handler has not started back at the front of the queue.
-    pub(super) fn requeue(&self, slot: &mut dyn AnySlot) {
+    pub(crate) fn requeue(&self, slot: &mut dyn AnySlot) {
         let requeued = self.access.with_shard(|local| {
             let (queue, total) = local.queue(&self.access.entity.key)?;
             queue.push_front(slot, total);
@@ -285,7 +288,7 @@ impl Task {
         }
     }
 
-    pub(super) async fn run_stop_hook(&mut self, cx: &mut Context) {
+    pub(crate) async fn run_stop_hook(&mut self, cx: &mut Context) {
         if let Some(cached) = &mut self.cached {
             let hook = (self.access.runtime.factory.vtable.run_stop_hook)(&mut cached.actor, cx);
             let hook = self.access.within_timeout(Call::StopHook, hook);
@@ -303,7 +306,7 @@ impl Task {
     }
 
     /// Drops the actor. For an actor of another framework, also waits until the actor has stopped.
-    pub(super) async fn stop_actor(&mut self, absence: Absence) {
+    pub(crate) async fn stop_actor(&mut self, absence: Absence) {
         let actor = self.cached.take().map(|cached| cached.actor);
         if let Some((stop, actor)) = self.access.runtime.factory.stop.as_ref().zip(actor) {
             let stopping = self.access.within_timeout(Call::StopHook, stop(actor));
@@ -312,7 +315,7 @@ impl Task {
         self.mark_stopped(absence);
     }
 
-    pub(super) fn mark_stopped(&mut self, absence: Absence) {
+    pub(crate) fn mark_stopped(&mut self, absence: Absence) {
         self.absence = absence;
         self.snapshot = None;
         // A failed commit always stops the actor.
@@ -324,7 +327,7 @@ impl Task {
     }
 
     /// Ends the entity's watches and timers.
-    pub(super) fn end_subscriptions(&self) {
+    pub(crate) fn end_subscriptions(&self) {
         // Drop the watches outside the lock, because dropping them wakes tasks.
         drop(self.access.with_shard(|local| local.end_subscriptions(&self.access.entity.key)));
     }

@@ -8,17 +8,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::activation::ActivationError;
 use super::cancellation::RunningTask;
-use super::commit::Change;
 use super::dispatcher::{Dispatcher, Ticket};
 use super::rows::{Content, Due};
-use super::task::Task;
-use super::turn::{Input, TurnEnd};
 use crate::event::Reason;
 use crate::node::actor::staged::{Failure, StoredMessage};
 use crate::node::clock::now;
 use crate::node::{Context, Envelope};
+use crate::service::entity::runtime::dispatch::activation::ActivationError;
+use crate::service::entity::runtime::dispatch::task::Task;
+use crate::service::entity::runtime::turns::commit::Change;
+use crate::service::entity::runtime::turns::turn::{Input, TurnEnd};
 use crate::service::entity::storage::agenda::Rest;
 use crate::service::entity::storage::lifecycle::{
     Admission, CRASHED, Event, FailureKind, Life, Lineup, Transition, due_since,
@@ -85,7 +85,7 @@ impl Delivery<'_> {
 
 impl Task {
     /// Handles some of the entity's due messages.
-    pub(super) async fn deliver(&mut self, cx: &mut Context, ticket: Ticket) {
+    pub(crate) async fn deliver(&mut self, cx: &mut Context, ticket: Ticket) {
         let Some(dispatcher) = self.access.runtime.dispatcher.clone() else { return };
         let Some(ticket) = ticket.start() else { return };
         let Some(opened_at) = self.access.with_shard(|local| local.opened_at) else { return };

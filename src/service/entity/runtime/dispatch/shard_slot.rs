@@ -7,31 +7,31 @@ use std::time::Instant;
 
 use parking_lot::{MappedMutexGuard, MutexGuard};
 
-use super::EntityRuntime;
 use super::shard::Shard;
 use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::node::gate::Pass;
+use crate::service::entity::runtime::EntityRuntime;
 
 /// A locked shard, or `None` if this node does not own the shard.
-pub(super) type ShardGuard<'a> = MappedMutexGuard<'a, Option<Box<Shard>>>;
+pub(crate) type ShardGuard<'a> = MappedMutexGuard<'a, Option<Box<Shard>>>;
 
 /// At most one of the fields is set.
 #[derive(Default)]
-pub(super) struct ShardSlot {
+pub(crate) struct ShardSlot {
     unused: Option<UnusedShard>,
     used: Option<Box<Shard>>,
 }
 
 /// A shard that is open and empty.
-pub(super) struct UnusedShard {
-    pub(super) epoch: u64,
-    pub(super) pass: Pass,
-    pub(super) opened_at: Instant,
+pub(crate) struct UnusedShard {
+    pub(crate) epoch: u64,
+    pub(crate) pass: Pass,
+    pub(crate) opened_at: Instant,
 }
 
 impl EntityRuntime {
-    pub(super) fn lock_shard(&self, shard: u16) -> ShardGuard<'_> {
+    pub(crate) fn lock_shard(&self, shard: u16) -> ShardGuard<'_> {
         let mut slot = self.lock_slot(shard);
         if slot.unused.is_some() {
             self.begin_use(&mut slot);
@@ -40,12 +40,12 @@ impl EntityRuntime {
     }
 
     /// Like [`lock_shard`](Self::lock_shard), but treats an unused shard as absent.
-    pub(super) fn lock_used_shard(&self, shard: u16) -> ShardGuard<'_> {
+    pub(crate) fn lock_used_shard(&self, shard: u16) -> ShardGuard<'_> {
         MutexGuard::map(self.lock_slot(shard), |slot| &mut slot.used)
     }
 
     /// Opens a shard in an epoch. Returns `false` and does nothing if the shard is in use.
-    pub(super) fn open_unused(&self, core: &Core, shard: u16, epoch: u64) -> bool {
+    pub(crate) fn open_unused(&self, core: &Core, shard: u16, epoch: u64) -> bool {
         let mut slot = self.lock_slot(shard);
         if slot.used.is_none() {
             let pass = slot.unused.as_ref().map_or_else(|| core.gate.pass(), |unused| unused.pass);
@@ -55,7 +55,7 @@ impl EntityRuntime {
     }
 
     /// Empties the slot of a shard, and returns the shard if it was in use.
-    pub(super) fn take_shard(&self, shard: u16) -> Option<Box<Shard>> {
+    pub(crate) fn take_shard(&self, shard: u16) -> Option<Box<Shard>> {
         std::mem::take(&mut *self.lock_slot(shard)).used
     }
 

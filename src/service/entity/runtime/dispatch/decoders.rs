@@ -3,7 +3,6 @@
 
 use std::any::TypeId;
 
-use super::EntityRuntime;
 use super::message::{AnyMessage, BoxedMessage, WrapBoxed};
 use crate::codec::{DecodeError, RemoteMessage};
 use crate::format;
@@ -11,10 +10,11 @@ use crate::node::Received;
 use crate::node::actor::timers::TimerMessage;
 use crate::node::core::Core;
 use crate::service::entity::pdu::Payload;
+use crate::service::entity::runtime::EntityRuntime;
 
 /// One decoder for each accepted message type.
 #[derive(Default)]
-pub(super) struct Decoders(Vec<Decoder>);
+pub(crate) struct Decoders(Vec<Decoder>);
 
 struct Decoder {
     message_type: TypeId,
@@ -29,7 +29,7 @@ struct Decoder {
 type Decode = dyn Fn(&Core, &str, &[u8]) -> Option<Result<BoxedMessage, DecodeError>> + Send + Sync;
 
 impl Decoders {
-    pub(super) fn add<M: RemoteMessage>(&mut self, wrap: WrapBoxed<M>) {
+    pub(crate) fn add<M: RemoteMessage>(&mut self, wrap: WrapBoxed<M>) {
         self.0.push(Decoder {
             message_type: TypeId::of::<M>(),
             manifest: format::without_codec::<M>(),
@@ -43,7 +43,7 @@ impl Decoders {
     }
 
     /// Adds the types with these wire names, whose messages stay encoded.
-    pub(super) fn add_encoded(&mut self, wire_names: Vec<String>, wrap: WrapBoxed<Received>) {
+    pub(crate) fn add_encoded(&mut self, wire_names: Vec<String>, wrap: WrapBoxed<Received>) {
         self.0.push(Decoder {
             message_type: TypeId::of::<Received>(),
             manifest: "",
@@ -60,17 +60,17 @@ impl Decoders {
         });
     }
 
-    pub(super) fn accepts(&self, message_type: TypeId) -> bool {
+    pub(crate) fn accepts(&self, message_type: TypeId) -> bool {
         self.0.iter().any(|decoder| decoder.message_type == message_type)
     }
 
     /// Returns the [format](crate::format) of a timer's message, if the kind accepts its type.
-    pub(super) fn format(&self, tick: &TimerMessage) -> Option<String> {
+    pub(crate) fn format(&self, tick: &TimerMessage) -> Option<String> {
         let decoder = self.0.iter().find(|decoder| decoder.message_type == tick.message_type);
         decoder.map(|decoder| [tick.codec, ":", decoder.manifest].concat())
     }
 
-    pub(super) fn decode(
+    pub(crate) fn decode(
         &self,
         core: &Core,
         format: &str,
@@ -88,7 +88,7 @@ impl Decoders {
     }
 
     /// Converts the message of a timer from another node's format.
-    pub(super) fn transcode(
+    pub(crate) fn transcode(
         &self,
         core: &Core,
         format: &str,
@@ -101,7 +101,7 @@ impl Decoders {
 impl EntityRuntime {
     /// Decodes a message in a stored format, and converts it into the type that the entities
     /// handle.
-    pub(super) fn decode(
+    pub(crate) fn decode(
         &self,
         core: &Core,
         format: &str,
@@ -125,7 +125,7 @@ impl EntityRuntime {
         first.or_else(|error| results.find_map(Result::ok).ok_or(error))
     }
 
-    pub(super) fn decode_tick(
+    pub(crate) fn decode_tick(
         &self,
         core: &Core,
         tick: &TimerMessage,

@@ -9,8 +9,6 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Interval, interval, sleep};
 
-use super::EntityRuntime;
-use super::actor::AnyActor;
 use super::shard::Step;
 use super::task::{Absence, Task};
 use crate::backoff::Backoff;
@@ -20,11 +18,13 @@ use crate::node::clock::now;
 use crate::node::core::Core;
 use crate::service::entity::error::report;
 use crate::service::entity::ids::shard_of;
+use crate::service::entity::runtime::EntityRuntime;
+use crate::service::entity::runtime::actor::AnyActor;
 use crate::service::journal::slot_of;
 
 /// The supervision state of a kind whose entities are remembered.
 #[derive(Default)]
-pub(super) struct Remembered {
+pub(crate) struct Remembered {
     /// Held while newly opened shards are activated, so that concurrent openings share one rate
     /// limit.
     activating: tokio::sync::Mutex<()>,
@@ -49,7 +49,7 @@ impl EntityRuntime {
     }
 
     /// Activates the stored entities of shards that have opened.
-    pub(super) fn activate_remembered(&self, core: &Arc<Core>, shards: &[(u16, u64)]) {
+    pub(crate) fn activate_remembered(&self, core: &Arc<Core>, shards: &[(u16, u64)]) {
         if let Some(runtime) = self.remembered.get().and(self.this.upgrade()) {
             core.tasks.spawn(runtime.activate_shards(Arc::clone(core), shards.to_vec()));
         }
@@ -57,7 +57,7 @@ impl EntityRuntime {
 
     /// Schedules the reactivation of an entity that is no longer in memory, if the kind is
     /// remembered.
-    pub(super) fn schedule_restart(&self, core: &Core, key: &Arc<str>, absence: Absence) {
+    pub(crate) fn schedule_restart(&self, core: &Core, key: &Arc<str>, absence: Absence) {
         let Some(remembered) = self.remembered.get() else { return };
         let mut restarts = remembered.restarts.lock();
         let previous = restarts.get(key).map(|restart| restart.delays.clone());
@@ -73,7 +73,7 @@ impl EntityRuntime {
     }
 
     /// Activates the entities whose backoff has expired.
-    pub(super) fn restart_remembered(&self) {
+    pub(crate) fn restart_remembered(&self) {
         let Some(remembered) = self.remembered.get() else { return };
         let now = now();
         let mut due = Vec::new();

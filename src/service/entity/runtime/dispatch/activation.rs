@@ -2,26 +2,26 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::EntityRuntime;
-use super::access::Access;
-use super::actor::AnyActor;
 use super::message::reject;
 use super::shard::Cached;
 use super::task::{Absence, Task};
-use super::turn::{Input, TurnEnd};
 use crate::diagnostic::Code;
 use crate::event::{OneLine, Reason};
 use crate::node::core::Core;
 use crate::node::mailbox::sink::DeliverError;
 use crate::node::{Context, Encoded, EntityId, Envelope};
 use crate::service::entity::error::report;
+use crate::service::entity::runtime::EntityRuntime;
+use crate::service::entity::runtime::actor::AnyActor;
+use crate::service::entity::runtime::turns::access::Access;
+use crate::service::entity::runtime::turns::turn::{Input, TurnEnd};
 use crate::service::entity::storage::persistence::{
     Commit, PersistError, Stored, Version, version_of,
 };
 
 /// The reason why an entity could not be activated.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ActivationError {
+pub(crate) enum ActivationError {
     #[error(transparent)]
     Store(#[from] PersistError),
     #[error("failed to decode the persisted state: {0}")]
@@ -37,7 +37,7 @@ pub(super) enum ActivationError {
 
 impl Task {
     /// Returns whether the entity can handle a message without [`activate`](Self::activate).
-    pub(super) fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         let runtime = &self.access.runtime;
         self.cached
             .as_ref()
@@ -46,12 +46,12 @@ impl Task {
     }
 
     /// Waits until this node may run entities, and creates and starts the actor if necessary.
-    pub(super) async fn activate(&mut self, cx: &mut Context) -> Result<(), ActivationError> {
+    pub(crate) async fn activate(&mut self, cx: &mut Context) -> Result<(), ActivationError> {
         self.activate_if(cx, |_| true).await
     }
 
     /// Activates a remembered entity, unless the entity has been forgotten.
-    pub(super) async fn activate_if_stored(&mut self, cx: &mut Context) {
+    pub(crate) async fn activate_if_stored(&mut self, cx: &mut Context) {
         // No message is waiting for the error. The failure is reported with the restart.
         drop(self.activate_if(cx, |stored| stored.state.is_some()).await);
     }
@@ -148,7 +148,7 @@ impl Access {
     }
 
     /// Fails if a state that is about to be stored could not be loaded again.
-    pub(super) fn check_decodes(&self, state: &Encoded) -> Result<(), PersistError> {
+    pub(crate) fn check_decodes(&self, state: &Encoded) -> Result<(), PersistError> {
         let runtime = &self.runtime;
         let codec = runtime.factory.codec.as_ref().filter(|_| runtime.store.is_some());
         let checked = codec.map_or(Ok(()), |codec| (codec.check_stored)(&self.core, state));
@@ -157,7 +157,7 @@ impl Access {
         })
     }
 
-    pub(super) fn report_unstorable(&self, error: &PersistError) {
+    pub(crate) fn report_unstorable(&self, error: &PersistError) {
         let Self { core, entity, .. } = self;
         let detail = format!("`{}`: {error}", OneLine(&entity.key));
         report(core, &entity.kind, Code::EntityStateFailed, "a state cannot be persisted", detail);
@@ -169,7 +169,7 @@ impl EntityRuntime {
     /// Returns the state of an actor in its stored form, or `None` if the kind neither stores nor
     /// rolls back states. For a custom actor type, the state is empty, because only the key is
     /// stored.
-    pub(super) fn encode_state(
+    pub(crate) fn encode_state(
         &self,
         core: &Core,
         actor: &AnyActor,
@@ -222,7 +222,7 @@ impl EntityRuntime {
 
 impl ActivationError {
     /// Rejects a message for which the entity could not be activated.
-    pub(super) fn refuse(self, mut envelope: Envelope) {
+    pub(crate) fn refuse(self, mut envelope: Envelope) {
         match (envelope.reply.take(), &self) {
             // The caller retries the ask at the new owner.
             (Some(asker), Self::Store(PersistError::Fenced(_))) => asker.fail(Reason::MailboxGone),

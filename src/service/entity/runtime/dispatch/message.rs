@@ -25,7 +25,7 @@ pub(crate) enum Message<T> {
 }
 
 /// A queued message with its envelope.
-pub(super) type Queued<T> = Delivery<Message<T>>;
+pub(crate) type Queued<T> = Delivery<Message<T>>;
 /// Prepares an accepted message `M` for the queue of an entity that handles `T`.
 pub(crate) type Wrap<M, T> = Arc<dyn Fn(M) -> Message<T> + Send + Sync>;
 
@@ -43,7 +43,7 @@ struct Unconverted<M, F> {
 }
 
 /// The place for one message and its envelope.
-pub(crate) struct Slot<T>(pub(super) Option<Queued<T>>);
+pub(crate) struct Slot<T>(pub(crate) Option<Queued<T>>);
 
 /// A [`Slot`] for messages of any type. All slots that a runtime sees have the type of its kind.
 pub(crate) trait AnySlot: Send {
@@ -86,7 +86,7 @@ impl<T: Send + 'static> Message<T> {
 
     /// Converts the message into the type that the entity handles. Returns `None` if the
     /// application's conversion panics.
-    pub(super) fn into_inner(self) -> Option<T> {
+    pub(crate) fn into_inner(self) -> Option<T> {
         match self {
             Self::Native(message, _) => Some(message),
             Self::Convertible(message) => catch_unwind(AssertUnwindSafe(|| message.convert())).ok(),
@@ -123,7 +123,7 @@ impl<T: Send + 'static> Slot<T> {
     }
 
     /// Returns the content of a slot of this type.
-    pub(super) fn of(slot: &mut dyn AnySlot) -> &mut Option<Queued<T>> {
+    pub(crate) fn of(slot: &mut dyn AnySlot) -> &mut Option<Queued<T>> {
         match slot.as_any().downcast_mut::<Self>() {
             Some(slot) => &mut slot.0,
             None => unreachable!("the message was wrapped for this kind"),
@@ -156,7 +156,7 @@ impl<T: Send + 'static> AnySlot for Slot<T> {
 
 impl dyn AnySlot + '_ {
     /// Takes the envelope, and leaves the message in the slot.
-    pub(super) fn take_envelope(&mut self) -> Envelope {
+    pub(crate) fn take_envelope(&mut self) -> Envelope {
         self.envelope().map(mem::take).unwrap_or_default()
     }
 
@@ -167,7 +167,7 @@ impl dyn AnySlot + '_ {
     }
 
     /// Turns the message into a dead letter, and notifies its sender.
-    pub(super) fn reject(&mut self, error: impl Into<DeliverError>) {
+    pub(crate) fn reject(&mut self, error: impl Into<DeliverError>) {
         reject(self.take_envelope(), error);
         self.clear();
     }
@@ -175,7 +175,7 @@ impl dyn AnySlot + '_ {
 
 /// Marks the shutdown report as incomplete if queued messages are lost during a shutdown,
 /// regardless of their dead letter reason.
-pub(super) fn record_lost_messages(core: &Core, lost: &[BoxedMessage]) {
+pub(crate) fn record_lost_messages(core: &Core, lost: &[BoxedMessage]) {
     if !lost.is_empty() && core.is_stopping() {
         hooks::mark_handover_incomplete(core);
     }

@@ -20,7 +20,7 @@ use crate::event::OneLine;
 
 /// A call into the application.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Call {
+pub(crate) enum Call {
     Handler,
     StartHook,
     /// Also the stop of an actor of another framework.
@@ -31,7 +31,7 @@ pub(super) enum Call {
 
 impl Access {
     /// Runs a call other than a turn. Returns the error if the call has timed out.
-    pub(super) async fn within_timeout<F: Future>(
+    pub(crate) async fn within_timeout<F: Future>(
         &self,
         call: Call,
         future: F,
@@ -41,7 +41,7 @@ impl Access {
     }
 
     /// Logs a timeout, and returns its error.
-    pub(super) fn report_timeout(&self, call: Call) -> String {
+    pub(crate) fn report_timeout(&self, call: Call) -> String {
         let timeout = self.runtime.turns.timeout.unwrap_or_default();
         if let Some(held_back) = self.core.log.admit() {
             let entity = &self.entity;
@@ -65,7 +65,7 @@ impl fmt::Display for Call {
 
 /// Polls a future until the timeout, after which the result is `None`. The timer starts when the
 /// future first yields, so most turns need none.
-pub(super) fn within<F: Future + ?Sized>(
+pub(crate) fn within<F: Future + ?Sized>(
     timeout: &Option<Duration>,
     mut future: Pin<&mut F>,
 ) -> impl Future<Output = Option<F::Output>> {
@@ -107,7 +107,7 @@ thread_local! {
 }
 
 /// Calls `poll` regardless of the task's cooperative budget. `poll` must do bounded work.
-pub(super) fn poll_unconstrained<T>(
+pub(crate) fn poll_unconstrained<T>(
     cx: &mut Context<'_>,
     poll: impl FnMut(&mut Context<'_>) -> Poll<T>,
 ) -> Poll<T> {

@@ -6,31 +6,31 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::EntityRuntime;
-use super::shard::Shard;
 use crate::node::EntityId;
 use crate::node::core::Core;
+use crate::service::entity::runtime::EntityRuntime;
+use crate::service::entity::runtime::dispatch::shard::Shard;
 use crate::service::entity::storage::persistence::{Commit, PersistError, Revision, Stored};
 
 /// The identity of an entity's task. A commit owns a copy, so that it can run beside a handler.
-pub(super) struct Access {
-    pub(super) runtime: Arc<EntityRuntime>,
-    pub(super) core: Arc<Core>,
-    pub(super) shard: u16,
+pub(crate) struct Access {
+    pub(crate) runtime: Arc<EntityRuntime>,
+    pub(crate) core: Arc<Core>,
+    pub(crate) shard: u16,
     /// The [`Shard::instance`] to which the task belongs.
-    pub(super) instance: u64,
+    pub(crate) instance: u64,
     /// The entity, with the epoch in which the current turn began.
-    pub(super) entity: EntityId,
+    pub(crate) entity: EntityId,
 }
 
 impl Access {
     /// Runs `action` on the shard, unless this node has released the shard since the task began.
-    pub(super) fn with_shard<R>(&self, action: impl FnOnce(&mut Shard) -> R) -> Option<R> {
+    pub(crate) fn with_shard<R>(&self, action: impl FnOnce(&mut Shard) -> R) -> Option<R> {
         let mut guard = self.runtime.lock_shard(self.shard);
         guard.as_deref_mut().filter(|local| local.instance == self.instance).map(action)
     }
 
-    pub(super) async fn read(&self) -> Result<Stored, PersistError> {
+    pub(crate) async fn read(&self) -> Result<Stored, PersistError> {
         let Some(store) = self.runtime.store.as_ref().filter(|_| !self.runtime.turns.is_task)
         else {
             return Ok(Stored::new(None, Revision::NONE));
@@ -41,7 +41,7 @@ impl Access {
         self.in_current_epoch(|entity| async move { store.read((self.shard, &entity)).await }).await
     }
 
-    pub(super) async fn commit(&self, commit: &Commit<'_>) -> Result<(), PersistError> {
+    pub(crate) async fn commit(&self, commit: &Commit<'_>) -> Result<(), PersistError> {
         let Some(store) = &self.runtime.store else { return Ok(()) };
         let write =
             |entity| async move { store.commit(&self.core, (self.shard, &entity), commit).await };
@@ -55,7 +55,7 @@ impl Access {
     }
 
     /// Calls the store, and repeats the call if this node has begun a later epoch of the shard.
-    pub(super) async fn in_current_epoch<T, F: Future<Output = Result<T, PersistError>>>(
+    pub(crate) async fn in_current_epoch<T, F: Future<Output = Result<T, PersistError>>>(
         &self,
         call: impl Fn(EntityId) -> F,
     ) -> Result<T, PersistError> {

@@ -10,22 +10,22 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::access::Access;
-use super::activation::ActivationError;
-use super::actor::BoxFuture;
 use super::commit::Waiter;
-use super::dispatcher::Dispatcher;
-use super::message::AnySlot;
-use super::task::Task;
 use super::turn::{Input, TurnEnd};
 use crate::event::Reason;
 use crate::node::{Context, Envelope, ReplyTo};
 use crate::service::entity::pdu::{Answer, Fingerprint, Payload};
+use crate::service::entity::runtime::actor::BoxFuture;
+use crate::service::entity::runtime::dispatch::activation::ActivationError;
+use crate::service::entity::runtime::dispatch::message::AnySlot;
+use crate::service::entity::runtime::dispatch::task::Task;
+use crate::service::entity::runtime::stored::dispatcher::Dispatcher;
 use crate::service::entity::storage::persistence::{PersistError, Writes};
 use crate::store::WriteOp;
 use crate::store::receipts::{Receipt, StoredReplies, join_fingerprint, split_fingerprint};
 
 /// The result of an entity's latest lookup, and the receipts of its turns since then.
-pub(super) struct KnownReceipts {
+pub(crate) struct KnownReceipts {
     /// `None` for an ID without a receipt. A receipt may still be uncommitted.
     by_id: BTreeMap<Arc<str>, Option<KnownReceipt>>,
     /// The size of the replies that were added after the lookup.
@@ -54,13 +54,13 @@ impl KnownReceipt {
     }
 }
 
-pub(super) fn is_idempotent(slot: &mut dyn AnySlot) -> bool {
+pub(crate) fn is_idempotent(slot: &mut dyn AnySlot) -> bool {
     slot.envelope().is_some_and(|envelope| id_of(envelope).is_some())
 }
 
 impl Task {
     /// Answers, skips or requeues the idempotent ask in `slot`.
-    pub(super) fn handle_idempotent<'a>(
+    pub(crate) fn handle_idempotent<'a>(
         &'a mut self,
         cx: &'a mut Context,
         slot: &'a mut dyn AnySlot,

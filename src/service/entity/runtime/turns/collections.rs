@@ -2,22 +2,22 @@
 
 use std::sync::Arc;
 
-use super::EntityRuntime;
-use super::actor::BoxFuture;
 use super::commit::Pipeline;
-use super::shard::Cached;
-use super::task::{Absence, Task};
 use super::turn::{Interruption, TurnEnd};
 use crate::node::actor::entity::Handled;
 use crate::node::actor::staged::FinishedTurn;
 use crate::node::{Context, EntityId};
+use crate::service::entity::runtime::EntityRuntime;
+use crate::service::entity::runtime::actor::BoxFuture;
+use crate::service::entity::runtime::dispatch::shard::Cached;
+use crate::service::entity::runtime::dispatch::task::{Absence, Task};
 use crate::service::entity::storage::collections::RowView;
 use crate::service::entity::storage::persistence::{PersistError, Version};
 
 impl EntityRuntime {
     /// Returns a new view if the kind has collections.
     #[inline]
-    pub(super) fn row_view(&self, entity: &EntityId) -> Option<Arc<RowView>> {
+    pub(crate) fn row_view(&self, entity: &EntityId) -> Option<Arc<RowView>> {
         let store = self.store.as_ref().filter(|store| !store.collections().is_empty())?;
         let collections = Arc::clone(store.collections());
         Some(Arc::new(RowView::new(store.store().clone(), entity, collections, self.turns.timeout)))
@@ -26,7 +26,7 @@ impl EntityRuntime {
 
 impl Task {
     /// Makes the view match the actor, unless earlier turns of the actor are still uncommitted.
-    pub(super) fn align_rows(&self, rows: &RowView, cached: &Cached) {
+    pub(crate) fn align_rows(&self, rows: &RowView, cached: &Cached) {
         if !self.pipeline.as_deref().is_some_and(Pipeline::has_turns) {
             rows.reset(cached.actor.revision(), cached.version != Version::NONE);
         }
@@ -35,7 +35,7 @@ impl Task {
     /// Ends a turn like a failed commit, because a read of its rows has failed. The handler may
     /// have drawn wrong conclusions, so none of its results count, and neither does the attempt.
     #[cold]
-    pub(super) fn end_after_failed_read<'a>(
+    pub(crate) fn end_after_failed_read<'a>(
         &'a mut self,
         cx: &mut Context,
         cached: Cached,

@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use super::access::Access;
-use super::actor::BoxFuture;
 use super::dispatcher::{Dispatcher, REFRESH_INTERVAL};
 use crate::deterministic::{HashMap, watch};
+use crate::service::entity::runtime::actor::BoxFuture;
+use crate::service::entity::runtime::turns::access::Access;
 use crate::service::entity::storage::persistence::Writes;
 use crate::service::entity::storage::request::{CANCEL, GaveUp, Requester, outcome_attributes};
 use crate::store::pending::{DueRows, IMMEDIATE, PendingChange};
@@ -32,7 +32,7 @@ struct SlotTasks {
 
 /// A task's entry in [`RunningTasks`]. The entry is created before the task's rows are read, so
 /// that no later hint is missed.
-pub(super) struct RunningTask {
+pub(crate) struct RunningTask {
     access: Access,
     dispatcher: Arc<Dispatcher>,
     hints: watch::Receiver<()>,
@@ -41,7 +41,7 @@ pub(super) struct RunningTask {
 
 impl RunningTasks {
     /// Makes the tasks in a slot look for a cancellation.
-    pub(super) fn hint(&self, slot: u16) {
+    pub(crate) fn hint(&self, slot: u16) {
         if let Some(tasks) = self.0.lock().get(&slot) {
             tasks.hints.send_replace(());
         }
@@ -55,7 +55,7 @@ impl RunningTasks {
 
 impl RunningTask {
     /// Returns `None` if the entity is not a task.
-    pub(super) fn register(access: &Access, dispatcher: &Arc<Dispatcher>) -> Option<Arc<Self>> {
+    pub(crate) fn register(access: &Access, dispatcher: &Arc<Dispatcher>) -> Option<Arc<Self>> {
         let mut by_slot = dispatcher.tasks.as_ref()?.0.lock();
         let tasks = by_slot.entry(slot_of(&access.entity.key)).or_default();
         tasks.count += 1;
@@ -68,7 +68,7 @@ impl RunningTask {
     }
 
     /// Returns a future that completes when the task in the row `id` has a cancellation.
-    pub(super) fn cancelled(self: Arc<Self>, id: u64) -> BoxFuture<'static, ()> {
+    pub(crate) fn cancelled(self: Arc<Self>, id: u64) -> BoxFuture<'static, ()> {
         let mut hints = self.hints.clone();
         Box::pin(async move {
             loop {
@@ -83,13 +83,13 @@ impl RunningTask {
     }
 
     /// Returns whether [`cancelled`](Self::cancelled) has completed.
-    pub(super) fn is_cancelled(&self) -> bool {
+    pub(crate) fn is_cancelled(&self) -> bool {
         self.is_cancelled.load(Ordering::Relaxed)
     }
 
     /// If the task has a cancellation, returns the writes that delete its rows and post its
     /// outcome. A task that has already ended has no second outcome.
-    pub(super) async fn end_if_cancelled(
+    pub(crate) async fn end_if_cancelled(
         &self,
         due: &DueRows,
     ) -> Result<Option<Writes>, StoreError> {

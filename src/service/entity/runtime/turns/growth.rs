@@ -3,15 +3,15 @@
 //! A stored state can be older than a limit. Such a state keeps working, because an entity whose
 //! turns all fail could never be repaired by its own handler.
 
-use super::AnyActor;
 use super::indexes::Index;
-use super::task::Task;
 use crate::node::Encoded;
+use crate::service::entity::runtime::AnyActor;
+use crate::service::entity::runtime::dispatch::task::Task;
 use crate::service::entity::storage::persistence::{Entries, PersistError};
 
 impl Task {
     /// Checks the result of a turn against the state before the turn.
-    pub(super) fn check_growth(
+    pub(crate) fn check_growth(
         &self,
         actor: &AnyActor,
         state: &Encoded,

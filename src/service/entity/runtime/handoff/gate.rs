@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 /// Counts the running turns of a shard, and admits new turns.
 #[derive(Debug, Default)]
-pub(super) struct Gate {
+pub(crate) struct Gate {
     phase: Phase,
     running: usize,
 }
@@ -60,7 +60,7 @@ pub(crate) enum Queues {
 
 /// The result of [`Gate::poll`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Poll {
+pub(crate) enum Poll {
     Reached,
     /// Poll again when a turn ends, or at this time.
     Wait(Option<Instant>),
@@ -73,38 +73,38 @@ pub(super) enum Poll {
 }
 
 impl Gate {
-    pub(super) fn admits_turns(&self) -> bool {
+    pub(crate) fn admits_turns(&self) -> bool {
         matches!(self.phase, Phase::Open | Phase::Yielding { .. } | Phase::Draining)
     }
 
     /// Returns whether timers and stored messages may start turns. They never delay a closing
     /// shard.
-    pub(super) fn admits_wakeups(&self) -> bool {
+    pub(crate) fn admits_wakeups(&self) -> bool {
         matches!(self.phase, Phase::Open | Phase::Yielding { .. })
     }
 
-    pub(super) fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.phase == Phase::Open
     }
 
-    pub(super) fn is_draining(&self) -> bool {
+    pub(crate) fn is_draining(&self) -> bool {
         self.phase == Phase::Draining
     }
 
-    pub(super) fn is_closing(&self) -> bool {
+    pub(crate) fn is_closing(&self) -> bool {
         matches!(self.phase, Phase::Draining | Phase::Closing { .. })
     }
 
-    pub(super) fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.phase == Phase::Closed
     }
 
-    pub(super) fn running(&self) -> usize {
+    pub(crate) fn running(&self) -> usize {
         self.running
     }
 
     /// Returns whether the end of a turn may have advanced a handoff.
-    pub(super) fn needs_poll(&self) -> bool {
+    pub(crate) fn needs_poll(&self) -> bool {
         match self.phase {
             Phase::Pausing { .. } => true,
             Phase::Draining | Phase::Closing { .. } => self.running == 0,
@@ -112,11 +112,11 @@ impl Gate {
         }
     }
 
-    pub(super) fn turn_began(&mut self) {
+    pub(crate) fn turn_began(&mut self) {
         self.running += 1;
     }
 
-    pub(super) fn turn_ended(&mut self, began: Instant, now: Instant) {
+    pub(crate) fn turn_ended(&mut self, began: Instant, now: Instant) {
         self.running -= 1;
         let Phase::Yielding { since, resumed, slow } = &mut self.phase else { return };
         *slow = slow.saturating_sub(usize::from(began < *resumed)).min(self.running);
@@ -127,15 +127,15 @@ impl Gate {
         }
     }
 
-    pub(super) fn reopen(&mut self) {
+    pub(crate) fn reopen(&mut self) {
         self.phase = Phase::Open;
     }
 
-    pub(super) fn pause(&mut self, now: Instant) {
+    pub(crate) fn pause(&mut self, now: Instant) {
         self.phase = Phase::Pausing { since: now, until: now + FIRST_PAUSE };
     }
 
-    pub(super) fn close(&mut self, queues: Queues, now: Instant) {
+    pub(crate) fn close(&mut self, queues: Queues, now: Instant) {
         self.phase = match queues {
             Queues::Move => Phase::Closing { since: now },
             Queues::Drain => Phase::Draining,
@@ -144,7 +144,7 @@ impl Gate {
 
     /// Advances towards `stage`. `has_work` states whether queues must still be drained, or actors
     /// stopped, before the shard is closed.
-    pub(super) fn poll(&mut self, stage: Stage, now: Instant, has_work: bool) -> Poll {
+    pub(crate) fn poll(&mut self, stage: Stage, now: Instant, has_work: bool) -> Poll {
         let is_idle = self.running == 0;
         match (stage, self.phase) {
             (Stage::Paused, Phase::Pausing { .. }) if is_idle => {
@@ -168,7 +168,7 @@ impl Gate {
 
     /// Stops admitting turns for an urgent handoff. Returns the next action if turns are still
     /// running; otherwise, [`poll`](Self::poll) decides.
-    pub(super) fn expedite(&mut self, now: Instant) -> Option<Poll> {
+    pub(crate) fn expedite(&mut self, now: Instant) -> Option<Poll> {
         match self.phase {
             Phase::Yielding { .. } => self.pause(now),
             Phase::Draining => self.close(Queues::Move, now),

@@ -10,14 +10,14 @@ use tokio::time::{sleep, timeout};
 
 use super::access::Access;
 use super::commit::{Change, Pipeline};
-use super::conversion::NO_STATES;
 use super::edit_queue::QueuedEdit;
-use super::task::{Absence, Task};
 use super::timeout::Call;
 use crate::event::{OneLine, Reason};
 use crate::node::{Context, ReplyTo};
 use crate::service::entity::pdu::Payload;
 use crate::service::entity::pdu::states::{Action, EditAnswer};
+use crate::service::entity::runtime::conversion::NO_STATES;
+use crate::service::entity::runtime::dispatch::task::{Absence, Task};
 use crate::service::entity::storage::persistence::{Entries, PersistError, Version, Writes};
 use crate::service::entity::storage::request::{GaveUp, Requester};
 use crate::store::pending::{Attributes, PendingChange, SCHEDULE_NAME};
@@ -32,7 +32,7 @@ struct Deletion {
 }
 
 impl Task {
-    pub(super) async fn edit(&mut self, cx: &mut Context, mut edit: QueuedEdit) {
+    pub(crate) async fn edit(&mut self, cx: &mut Context, mut edit: QueuedEdit) {
         let cancel = self.cancel.clone();
         if let Some((_, asker)) = edit.request.take_if(|(action, _)| matches!(action, Action::Hold))
         {

@@ -5,9 +5,7 @@ use std::sync::atomic::Ordering;
 
 use sha2::{Digest, Sha256};
 
-use super::access::Access;
 use super::dispatcher::Dispatcher;
-use super::message::AnyMessage;
 use crate::diagnostic::Code;
 use crate::event::{DeadLetter, OneLine};
 use crate::format;
@@ -15,6 +13,8 @@ use crate::node::EntityId;
 use crate::node::actor::staged::Failure;
 use crate::node::peer::reply_to::recorded::Recorder;
 use crate::service::entity::error::report;
+use crate::service::entity::runtime::dispatch::message::AnyMessage;
+use crate::service::entity::runtime::turns::access::Access;
 use crate::service::entity::storage::lifecycle::Transition;
 use crate::service::entity::storage::persistence::{PersistError, Writes, token_of};
 use crate::service::entity::storage::request::{
@@ -26,33 +26,33 @@ use crate::store::{WriteOp, slot_of};
 use crate::time::Recurrence;
 
 /// A row with its parsed schedule.
-pub(super) struct Due {
-    pub(super) row: PendingRow,
+pub(crate) struct Due {
+    pub(crate) row: PendingRow,
     recurrence: Result<Option<Recurrence>, String>,
 }
 
 /// The decoded content of a row.
-pub(super) struct Content {
-    pub(super) message: AnyMessage,
+pub(crate) struct Content {
+    pub(crate) message: AnyMessage,
     /// Present if the message is a request or the input of a task.
-    pub(super) requester: Option<Requester>,
+    pub(crate) requester: Option<Requester>,
     /// Present if the message is a continuation.
-    pub(super) outcome: Option<RequestResult>,
+    pub(crate) outcome: Option<RequestResult>,
 }
 
 impl Due {
-    pub(super) fn new(row: PendingRow) -> Self {
+    pub(crate) fn new(row: PendingRow) -> Self {
         Self { recurrence: row.recurrence.as_deref().map(Recurrence::parse).transpose(), row }
     }
 
-    pub(super) fn recurrence(&self) -> Option<&Recurrence> {
+    pub(crate) fn recurrence(&self) -> Option<&Recurrence> {
         self.recurrence.as_ref().ok()?.as_ref()
     }
 }
 
 impl Access {
     /// Tells the dispatchers about the rows that a commit has stored.
-    pub(super) fn announce(&self, writes: Writes) {
+    pub(crate) fn announce(&self, writes: Writes) {
         let Some(dispatcher) = &self.runtime.dispatcher else { return };
         let mut last_post = None;
         for op in writes.ops() {
@@ -77,7 +77,7 @@ impl Access {
         writes.committed();
     }
 
-    pub(super) async fn read_due(
+    pub(crate) async fn read_due(
         &self,
         dispatcher: &Dispatcher,
         posts_after: u64,
@@ -97,7 +97,7 @@ impl Access {
             && !dispatcher.schedules.is_declared(&self.entity.key, &others())
     }
 
-    pub(super) fn decode_row(&self, Due { row, recurrence }: &Due) -> Result<Content, String> {
+    pub(crate) fn decode_row(&self, Due { row, recurrence }: &Due) -> Result<Content, String> {
         let decode = |_| self.decode_content(row);
         recurrence.as_ref().map_err(String::clone).and_then(decode).inspect_err(|error| {
             self.report_failing("a stored message cannot be decoded, and is retried", row, error);
@@ -121,12 +121,12 @@ impl Access {
     }
 
     /// Returns a recorder for a reply whose reader accepts these wire names.
-    pub(super) fn recorder(&self, accepted: Vec<String>) -> Arc<Recorder> {
+    pub(crate) fn recorder(&self, accepted: Vec<String>) -> Arc<Recorder> {
         Recorder::new(!self.core.has_earlier_members(), accepted, Arc::clone(&self.core.observers))
     }
 
     /// Returns the recorder for the reply to a request, which `consume` posts as the outcome.
-    pub(super) fn expect_reply(
+    pub(crate) fn expect_reply(
         &self,
         dispatcher: &Arc<Dispatcher>,
         row: &PendingRow,
@@ -142,7 +142,7 @@ impl Access {
     }
 
     /// If a transition would park a request, returns the writes that end the request instead.
-    pub(super) fn give_up(
+    pub(crate) fn give_up(
         &self,
         dispatcher: &Arc<Dispatcher>,
         row: &PendingRow,
@@ -162,7 +162,7 @@ impl Access {
     }
 
     /// Returns whether a row is to be deleted instead of delivered, and reports the reason.
-    pub(super) fn is_unwanted(&self, dispatcher: &Dispatcher, row: &PendingRow) -> bool {
+    pub(crate) fn is_unwanted(&self, dispatcher: &Dispatcher, row: &PendingRow) -> bool {
         if self.is_undeclared(dispatcher, row) {
             tracing::info!(entity = ?self.entity, "deleting a schedule that no host declares");
             return true;
@@ -177,13 +177,13 @@ impl Access {
         is_orphaned
     }
 
-    pub(super) fn report_failing(&self, message: &str, row: &PendingRow, error: &str) {
+    pub(crate) fn report_failing(&self, message: &str, row: &PendingRow, error: &str) {
         let key = OneLine(&self.entity.key);
         let detail = format!("message {} of `{key}`: {}", row.id, OneLine(error));
         report(&self.core, &self.entity.kind, Code::EntityMessagesFailing, message, detail);
     }
 
-    pub(super) fn dead_letter(
+    pub(crate) fn dead_letter(
         &self,
         row: &PendingRow,
         is_parked: bool,
@@ -200,7 +200,7 @@ impl Access {
     }
 
     /// Returns the write that stores a transition of a row.
-    pub(super) fn settle_row(&self, row: &PendingRow, transition: Transition) -> Writes {
+    pub(crate) fn settle_row(&self, row: &PendingRow, transition: Transition) -> Writes {
         let mut writes = Writes::default();
         if let Some(status) = transition.into_change() {
             let change = PendingChange::Settle { id: row.id, due: row.status.due, status };
@@ -211,7 +211,7 @@ impl Access {
     }
 
     /// Like [`settle_row`](Self::settle_row), for an outcome, which ends the row's mark.
-    pub(super) fn finish_row(
+    pub(crate) fn finish_row(
         &self,
         dispatcher: &Arc<Dispatcher>,
         row: &PendingRow,
@@ -227,7 +227,7 @@ impl Access {
     }
 
     /// Returns the idempotency token of a row.
-    pub(super) fn token(&self, row: &PendingRow) -> u128 {
+    pub(crate) fn token(&self, row: &PendingRow) -> u128 {
         let EntityId { kind, key, .. } = &self.entity;
         row.attributes.token.unwrap_or_else(|| self.default_token(kind, key, row.id, &row.status))
     }
@@ -235,7 +235,7 @@ impl Access {
     /// Returns the token of a row that has none among its attributes. A database can reuse an ID
     /// after a restore or a failover, so the token also depends on the entity and the scheduled
     /// time.
-    pub(super) fn default_token(&self, kind: &str, key: &str, id: u64, status: &RowStatus) -> u128 {
+    pub(crate) fn default_token(&self, kind: &str, key: &str, id: u64, status: &RowStatus) -> u128 {
         let store = self.runtime.store.as_ref().map_or(0, |store| store.id());
         let digest = Sha256::new()
             .chain_update(store.to_le_bytes())

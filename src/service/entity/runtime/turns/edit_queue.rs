@@ -8,17 +8,17 @@ use std::time::{Duration, Instant};
 
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::EntityRuntime;
-use super::shard::{Active, Row};
 use crate::event::Reason;
 use crate::node::ReplyTo;
 use crate::node::clock::{deadline_after, now, sleep_until};
 use crate::service::entity::ids::shard_of;
 use crate::service::entity::pdu::states::{Action, EditAnswer};
+use crate::service::entity::runtime::EntityRuntime;
+use crate::service::entity::runtime::dispatch::shard::{Active, Row};
 
 /// An edit that has not begun. If it is dropped, its caller tries again at the current owner.
-pub(super) struct QueuedEdit {
-    pub(super) request: Option<(Action, ReplyTo)>,
+pub(crate) struct QueuedEdit {
+    pub(crate) request: Option<(Action, ReplyTo)>,
     /// The time at which the edit is refused, if it is still waiting.
     deadline: Instant,
     /// Ends the task that waits for the deadline.

@@ -19,7 +19,7 @@ use crate::store::{Store, WriteOp};
 
 impl Access {
     /// Detaches all requests and tasks of the entity, which must not run a turn in the meantime.
-    pub(super) async fn detach_sent(&self) -> Result<(), PersistError> {
+    pub(crate) async fn detach_sent(&self) -> Result<(), PersistError> {
         let Some(store) = self.runtime.store().map(|store| store.store()) else { return Ok(()) };
         for kind in store.session().pending_kinds().await.map_err(PersistError::from_store)? {
             self.detach_sent_to(store, &kind).await?;
