@@ -4,6 +4,8 @@
 //! The server stops when the [`Postgres`] value is dropped or the test process exits for any
 //! reason.
 
+mod data_directory;
+
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::fs::{MetadataExt, chown};
 use std::os::unix::process::CommandExt;
@@ -64,6 +66,10 @@ impl Postgres {
     /// Searches for `postgres` in `PATH` and in Debian's installation directories. Set the
     /// environment variable `TELLWIRE_POSTGRES` to use the programs in another directory.
     ///
+    /// Most of the time goes into `initdb`. If `TELLWIRE_POSTGRES_CACHE` names a directory, such as
+    /// one under `target`, the first server keeps the result of `initdb` there, and later servers
+    /// start from a copy. Those servers have the same system identifier.
+    ///
     /// # Errors
     /// Returns an error if the server fails to start, or if the directory in `TELLWIRE_POSTGRES`
     /// lacks the programs.
@@ -90,23 +96,14 @@ impl Postgres {
         if let Some(ServerUser { uid, gid }) = user {
             chown(&dir, Some(uid), Some(gid))?;
         }
-        let initialized = run(as_user(&bin_dir.join("initdb"), user).current_dir(&dir).args([
-            "-D",
-            "data",
-            "-U",
-            "postgres",
-            "-E",
-            "UTF8",
-            "--locale=C",
-            "-A",
-            "trust",
-            "-N",
-        ]));
-        initialized.and_then(|_| Self::launch(bin_dir, &dir, user, settings)).map(Some).inspect_err(
-            |_| {
+        let cache = env::var_os(CACHE_VAR).filter(|path| !path.is_empty()).map(PathBuf::from);
+        let initialized = data_directory::create(&bin_dir, &dir, user, cache.as_deref());
+        initialized
+            .and_then(|()| Self::launch(bin_dir, &dir, user, settings))
+            .map(Some)
+            .inspect_err(|_| {
                 drop(fs::remove_dir_all(&dir));
-            },
-        )
+            })
     }
 
     fn launch(
@@ -291,6 +288,8 @@ fn run(command: &mut Command) -> io::Result<String> {
 
 /// The environment variable that specifies the directory of the PostgreSQL programs.
 const BIN_DIR_VAR: &str = "TELLWIRE_POSTGRES";
+/// The environment variable that specifies the directory for initialized data directories.
+const CACHE_VAR: &str = "TELLWIRE_POSTGRES_CACHE";
 /// A shell script that executes `start` and `crash` commands from standard input. At the end of
 /// input, the script stops the server and removes its directory.
 const SUPERVISOR_SCRIPT: &str = r#"
