@@ -96,6 +96,9 @@
 //! | `cli` | The `tellwire` command |
 //! | `testkit` | Simulated networks, fault injection and conformance tests |
 //! | `simulation` | Deterministic simulation of whole applications; enables `testkit`, `entities` and `store` |
+// The examples in the documentation rely on the features that `cargo test` enables in the
+// workspace, and are skipped without those features.
+#![cfg(any(not(doctest), all(feature = "derive", feature = "store", feature = "testkit")))]
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

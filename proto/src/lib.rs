@@ -12,6 +12,8 @@
 //! | Frames | [`frame`] | The frame kinds that an association carries |
 //!
 //! A module imports only from lower layers, which come first in the table.
+// The examples in the documentation import `tellwire`, which only the feature `doctests` provides.
+#![cfg(any(not(doctest), feature = "doctests"))]
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

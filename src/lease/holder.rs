@@ -170,6 +170,7 @@ const RENEW_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The timeout of a release. A lease that is not released expires.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
+#[cfg(all(feature = "store", feature = "testkit"))]
 #[cfg(test)]
 mod tests {
     use std::collections::VecDeque;

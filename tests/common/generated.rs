@@ -5,18 +5,18 @@ use std::{env, fs};
 
 /// Fails if the text between the page's markers differs from `generated`. With the environment
 /// variable `TELLWIRE_UPDATE_DOCS` set, rewrites that text instead.
-pub(crate) fn check_or_update(page: &str, generated: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(page);
-    let current = fs::read_to_string(&path).expect("the page exists").replace("\r\n", "\n");
+pub(crate) fn check_or_update(path: &Path, generated: &str) {
+    let current = fs::read_to_string(path).expect("the page exists").replace("\r\n", "\n");
     let (before, rest) = current.split_once(BEGIN).expect("the page has a begin marker");
     let (_, after) = rest.split_once(END).expect("the page has an end marker");
     let expected = format!("{before}{BEGIN}\n\n{}\n\n{END}{after}", generated.trim());
     if env::var_os("TELLWIRE_UPDATE_DOCS").is_some() {
-        fs::write(&path, expected).expect("the page is writable");
+        fs::write(path, expected).expect("the page is writable");
     } else {
         assert!(
             current == expected,
-            "{page} is stale; rerun this test with TELLWIRE_UPDATE_DOCS=1"
+            "{} is stale; rerun this test with TELLWIRE_UPDATE_DOCS=1",
+            path.display()
         );
     }
 }

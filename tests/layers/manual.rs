@@ -199,7 +199,7 @@ fn markdown_files(directory: &Path) -> Vec<PathBuf> {
 }
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).canonicalize().unwrap()
+    crate::repository()
 }
 
 fn relative(path: &Path) -> String {

@@ -5,7 +5,6 @@
 mod generated;
 
 use std::fs;
-use std::path::Path;
 
 use serde_json::Value;
 use tellwire::Settings;
@@ -23,7 +22,8 @@ fn settings_reference_is_current() {
         sources.section("## Node settings", "Settings", "", node.each_ref()),
         sources.section("## Cluster settings", "ClusterSettings", "", cluster.each_ref()),
     ];
-    generated::check_or_update("docs/reference/settings.md", &page.concat());
+    let path = crate::repository().join("docs/reference/settings.md");
+    generated::check_or_update(&path, &page.concat());
 }
 
 /// The values of a setting, or of a group of settings, in the presets `lan`, `local` and `wan`.
@@ -48,7 +48,7 @@ struct Member {
 
 impl Sources {
     fn read() -> Self {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("proto/src");
+        let root = crate::repository().join("proto/src");
         Self(FILES.iter().map(|file| fs::read_to_string(root.join(file)).unwrap()).collect())
     }
 

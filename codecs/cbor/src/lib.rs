@@ -61,7 +61,7 @@ mod reader;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tellwire::codec::{Codec, CodecFault, Part, guard};
+use tellwire_proto::codec::{Codec, CodecFault, Part, guard};
 
 use crate::reader::Reader;
 

@@ -43,8 +43,8 @@
 
 use serde::Serialize;
 use serde::de::{DeserializeOwned, DeserializeSeed, IgnoredAny};
-use tellwire::codec::guard::{Budget, Guard};
-use tellwire::codec::{Codec, CodecFault, Part};
+use tellwire_proto::codec::guard::{Budget, Guard};
+use tellwire_proto::codec::{Codec, CodecFault, Part};
 
 /// The JSON codec. The output is compact, without whitespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -52,7 +52,7 @@
 use rmp_serde::decode::Error;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
-use tellwire::codec::{Codec, CodecFault, Part, guard};
+use tellwire_proto::codec::{Codec, CodecFault, Part, guard};
 
 /// The MessagePack codec. Struct fields are encoded with their names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

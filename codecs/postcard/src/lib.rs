@@ -47,7 +47,7 @@
 use postcard::ser_flavors::Flavor;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tellwire::codec::{Codec, CodecFault, Part, guard};
+use tellwire_proto::codec::{Codec, CodecFault, Part, guard};
 
 /// The codec for version 1 of the postcard format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -56,7 +56,7 @@
 #![forbid(unsafe_code)]
 
 use prost::{DecodeError, Message};
-use tellwire::codec::{Codec, CodecFault};
+use tellwire_proto::codec::{Codec, CodecFault};
 
 /// The Protocol Buffers codec, for prost messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 #![forbid(unsafe_code)]
 
 use serde::{Deserialize, Serialize};
-use tellwire::codec::Bincode;
+use tellwire_proto::codec::Bincode;
 
 /// An order, the shop's only message.
 #[derive(Debug, Serialize, Deserialize)]
@@ -11,7 +11,7 @@ pub struct Order {
     pub count: u32,
 }
 
-tellwire::remote_messages! {
+tellwire_proto::remote_messages! {
     /// All messages that the shop accepts.
     pub table SHOP, codec = Bincode;
     "shop.v1.Order" => Order,

@@ -19,7 +19,8 @@ fn command_line_reference_is_current() {
     }
     page += "\n## Commands\n\n";
     page.extend(root.get_subcommands().map(section));
-    generated::check_or_update("docs/reference/command-line.md", &page);
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/command-line.md");
+    generated::check_or_update(path.as_ref(), &page);
 }
 
 fn section(command: &Command) -> String {

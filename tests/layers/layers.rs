@@ -13,9 +13,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-#[path = "layers/manual.rs"]
 mod manual;
-#[path = "layers/settings_reference.rs"]
 mod settings_reference;
 
 use std::collections::BTreeMap;
@@ -172,7 +170,7 @@ fn submodules_import_only_from_lower_layers() {
         [("node", NODE_LAYERS), ("service", SERVICE_LAYERS), ("service/entity", ENTITY_LAYERS)];
     for (parent, submodules) in parents {
         let layers: BTreeMap<&str, u8> = submodules.iter().copied().collect();
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src").join(parent);
+        let root = repository().join("src").join(parent);
         for (submodule, file, code) in files_in(&format!("src/{parent}")) {
             let own_layer = *layers
                 .get(submodule.as_str())
@@ -318,6 +316,11 @@ fn messages_contain_no_protocol_internal_terms() {
     assert!(violations.is_empty(), "{violations:#?}");
 }
 
+/// Returns the root of the repository.
+fn repository() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
+}
+
 /// Returns the source files of both library crates.
 fn library() -> Vec<(String, PathBuf, String)> {
     [files_in("proto/src"), files_in("src")].concat()
@@ -326,7 +329,7 @@ fn library() -> Vec<(String, PathBuf, String)> {
 /// Returns the top-level module, the path and the code of each source file under `directory`. The
 /// code excludes tests and comments.
 fn files_in(directory: &str) -> Vec<(String, PathBuf, String)> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join(directory);
+    let root = repository().join(directory);
     let mut files = Vec::new();
     collect(&root, &mut files);
     assert!(files.len() > 20, "{directory} was not found");
