@@ -104,6 +104,7 @@ pub mod mailbox;
 mod members;
 pub mod network;
 mod pace;
+mod ports;
 #[cfg(unix)]
 mod postgres;
 mod probe;
@@ -132,6 +133,8 @@ pub use self::database::{DatabaseConnection, SimulatedDatabase};
 pub use self::leases::Leases;
 pub use self::members::Members;
 pub use self::network::{Network, NetworkError};
+#[doc(hidden)]
+pub use self::ports::{reserve_endpoint, reserve_port};
 #[cfg(unix)]
 pub use self::postgres::Postgres;
 pub use self::probe::{DeadLetters, Probe, eventually};

@@ -139,7 +139,16 @@ impl FaultProxy {
     /// # Errors
     /// Returns an I/O error if no port can be bound.
     pub async fn bind() -> io::Result<Self> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+        Self::bind_port(0).await
+    }
+
+    /// Starts a proxy like [`bind`](Self::bind), on the given loopback port.
+    ///
+    /// # Errors
+    /// Returns an I/O error if the port cannot be bound.
+    #[doc(hidden)]
+    pub async fn bind_port(port: u16) -> io::Result<Self> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
         let address = listener.local_addr()?;
         Ok(Self::start(address, |shared, shutdown| accept(listener, shared, shutdown)))
     }
