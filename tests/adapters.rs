@@ -33,6 +33,7 @@ use serde::{Deserialize, Serialize};
 use tellwire::Store;
 use tellwire::event::Reason;
 use tellwire::node::AskError;
+use tellwire::testkit::reserve_endpoint;
 use tellwire::watch::Cause;
 use tellwire::{ActorPath, Node, RemoteRef, Settings};
 
@@ -197,7 +198,7 @@ async fn queue_sleeps(ada: &Node, path: ActorPath, sleeps: u64, millis: u64) {
 }
 
 async fn start() -> Node {
-    let node = Node::builder("Tills").listen("tcp://127.0.0.1:0").settings(Settings::local());
+    let node = Node::builder("Tills").listen(reserve_endpoint("tcp")).settings(Settings::local());
     node.start().await.unwrap()
 }
 

@@ -9,6 +9,7 @@ use kameo::actor::Spawn;
 use ractor::ActorRuntime;
 use tellwire::adapter::{self, Passed, Resident};
 use tellwire::entity::{EntitiesBuilder, EntityId};
+use tellwire::testkit::reserve_endpoint;
 use tellwire::{Node, Settings};
 use tokio::sync::mpsc;
 
@@ -19,7 +20,7 @@ use crate::singletons::Counters;
 use crate::{Add, Close, Count, Sleep, TIMEOUT, Till, wait_until, with_timeout};
 
 async fn start(seed: Option<&Node>) -> Node {
-    let node = Node::builder("Tills").listen("tcp://127.0.0.1:0").settings(Settings::local());
+    let node = Node::builder("Tills").listen(reserve_endpoint("tcp")).settings(Settings::local());
     let node = node.start().await.unwrap();
     node.cluster().join([seed.unwrap_or(&node).address()]).await.unwrap();
     node

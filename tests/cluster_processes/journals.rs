@@ -7,6 +7,7 @@ use std::time::Duration;
 use tellwire::journal::{Journal, Store, StoreError};
 use tellwire::node::Context;
 use tellwire::testkit::processes::{self, Process, ProcessBuilder};
+use tellwire::testkit::reserve_port;
 use tellwire::{Node, Settings};
 
 use crate::acquire_permit;
@@ -18,7 +19,7 @@ async fn writer_and_ledger_journals_agree_after_random_kills() {
     let _permit = acquire_permit().await;
     let kills: u32 = env::var("KILLS").map_or(KILLS, |kills| kills.parse().unwrap());
     let directory = tempfile::tempdir().unwrap();
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = reserve_port();
     let start = |role: &str| {
         let process: ProcessBuilder = Process::this_test("journal_main", role);
         let process = process.env(ROLE, role).env(DIRECTORY, directory.path());

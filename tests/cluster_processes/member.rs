@@ -97,7 +97,7 @@ async fn start(detours: Detours) -> Node {
         cluster.downing.stable_after = StableAfter::Fixed(Duration::from_millis(wait));
     }
     let node = Node::builder(env::var(SYSTEM).unwrap_or_else(|_| "Test".to_owned()));
-    let node = node.listen("tcp://127.0.0.1:0").advertise(env_var(ENDPOINT)).transport(detours);
+    let node = node.listen(env_var(LISTEN)).advertise(env_var(ENDPOINT)).transport(detours);
     // Without `standalone`, the node would form a cluster as soon as another node uses it as a
     // seed. With an empty seed list, the node waits for the `join` command.
     let node = node.standalone().roles(roles);
@@ -207,6 +207,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The environment variable with the proxy routes through which a member dials the other members.
 pub(crate) const DETOURS: &str = "MEMBER_DETOURS";
+/// The environment variable with the endpoint on which the member listens.
+pub(crate) const LISTEN: &str = "MEMBER_LISTEN";
 /// The environment variable with the member's advertised endpoint.
 pub(crate) const ENDPOINT: &str = "MEMBER_ENDPOINT";
 /// The environment variable with the member's name.

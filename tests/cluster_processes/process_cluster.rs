@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use tellwire::testkit::Process;
 use tellwire::testkit::processes::{ProcessBuilder, ProcessError};
 use tellwire::testkit::proxy::Mesh;
+use tellwire::testkit::{Process, reserve_endpoint};
 use tokio::task::JoinSet;
 
 use crate::member;
@@ -281,7 +281,10 @@ impl ProcessCluster {
     }
 
     fn spawn(&mut self, member: usize, env: &[(&'static str, &str)]) {
+        // The mesh keeps forwarding to the port after the process has exited, so this process holds
+        // the reservation.
         let mut builder = (self.process)(NAMES[member])
+            .env(member::LISTEN, reserve_endpoint("tcp"))
             .env(member::NAME, NAMES[member])
             .env(member::ENDPOINT, self.mesh.endpoint(member))
             .env(member::DETOURS, self.mesh.detours(member).to_string());

@@ -10,7 +10,6 @@ pub(crate) mod pki;
 pub(crate) mod sample_pdus;
 mod wrapped;
 
-use std::any::Any;
 use std::fmt;
 use std::future::Future;
 use std::time::Duration;
@@ -22,9 +21,9 @@ use tellwire::node::{
     AskError, AssociationSnapshot, DeadLetterStream, Encoded, EventStream, NodeBuilder, Observed,
     StartError,
 };
+use tellwire::testkit::{reserve_endpoint, reserve_port};
 use tellwire::transport::{InProcessNetwork, Transport, TransportError};
 use tellwire::{Node, Settings};
-use tokio::net::TcpSocket;
 use tokio::sync::mpsc;
 
 #[allow(unused_imports, reason = "each test binary uses only part of this file")]
@@ -101,9 +100,9 @@ impl Net {
         Self::Quic(tellwire::transport::Quic::new(identity()))
     }
 
-    /// Returns a builder for a node on a free port, with short timeouts.
+    /// Returns a builder for a node on a reserved port, with short timeouts.
     pub(crate) fn builder(&self) -> NodeBuilder {
-        self.builder_at(self.free_port())
+        self.builder_at(self.reserve_endpoint())
     }
 
     /// Returns a builder for a node at an endpoint.
@@ -145,8 +144,8 @@ impl Net {
         (self.node().await, self.node().await)
     }
 
-    /// Starts a node at the address of a node that has just stopped, retrying until the port is
-    /// free.
+    /// Starts a node at the address of a node that has just stopped, retrying until the stopped
+    /// node has closed its socket. The address must be reserved, as those from `builder` are.
     pub(crate) async fn restart(&self, address: &Address) -> Node {
         self.restart_with(address, |builder| builder).await
     }
@@ -170,49 +169,34 @@ impl Net {
         within("the port to be free", starting).await
     }
 
-    /// Returns an address without a listener. The port stays reserved until the returned value is
-    /// dropped.
+    /// Returns an address without a listener. The port stays reserved until the test ends.
     pub(crate) fn unused_address(&self) -> UnusedAddress {
-        match self {
-            Self::Mem(_) => {
-                UnusedAddress { address: "mem://Test@nobody:1".parse().unwrap(), _socket: None }
-            }
-            #[cfg(feature = "quic")]
-            Self::Quic(_) => {
-                let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-                self.unused_address_at(socket.local_addr().unwrap().port(), socket)
-            }
-            _ => {
-                let socket = TcpSocket::new_v4().unwrap();
-                socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-                self.unused_address_at(socket.local_addr().unwrap().port(), socket)
-            }
-        }
+        let is_in_process = matches!(self, Self::Mem(_));
+        let (host, port) =
+            if is_in_process { ("nobody", 1) } else { ("127.0.0.1", reserve_port()) };
+        UnusedAddress { address: Address::new(self.scheme(), SYSTEM, host, port).unwrap() }
     }
 
-    fn unused_address_at(&self, port: u16, socket: impl Any + Send) -> UnusedAddress {
-        let address = Address::new(self.scheme(), SYSTEM, "127.0.0.1", port).unwrap();
-        UnusedAddress { address, _socket: Some(Box::new(socket)) }
-    }
-
-    /// Returns a builder for a node at a free port that uses the given transport.
+    /// Returns a builder for a node on a reserved port that uses the given transport.
     pub(crate) fn builder_over(&self, transport: impl Transport) -> NodeBuilder {
-        let builder = Node::builder(SYSTEM).listen(self.free_port()).settings(Settings::local());
-        builder.transport(transport)
+        let builder = Node::builder(SYSTEM).listen(self.reserve_endpoint());
+        builder.settings(Settings::local()).transport(transport)
     }
 
-    fn scheme(&self) -> &'static str {
-        self.free_port().split(':').next().unwrap()
+    /// Returns an endpoint to listen on. No other test gets the port, even after the node stops.
+    pub(crate) fn reserve_endpoint(&self) -> String {
+        let is_in_process = matches!(self, Self::Mem(_));
+        if is_in_process { "mem://node:0".to_owned() } else { reserve_endpoint(self.scheme()) }
     }
 
-    pub(crate) fn free_port(&self) -> &'static str {
+    pub(crate) fn scheme(&self) -> &'static str {
         match self {
-            Self::Tcp => "tcp://127.0.0.1:0",
+            Self::Tcp => "tcp",
             #[cfg(feature = "tls")]
-            Self::Tls(_) => "tls://127.0.0.1:0",
+            Self::Tls(_) => "tls",
             #[cfg(feature = "quic")]
-            Self::Quic(_) => "quic://127.0.0.1:0",
-            Self::Mem(_) => "mem://node:0",
+            Self::Quic(_) => "quic",
+            Self::Mem(_) => "mem",
         }
     }
 }
@@ -236,7 +220,6 @@ fn identity() -> tellwire::transport::Identity {
 #[derive(Debug)]
 pub(crate) struct UnusedAddress {
     pub(crate) address: Address,
-    _socket: Option<Box<dyn Any + Send>>,
 }
 
 impl UnusedAddress {

@@ -12,6 +12,7 @@ use tellwire::journal::{
     StoreError,
 };
 use tellwire::node::{Context, Delivery, Observed, Peers, ReplyTo};
+use tellwire::testkit::reserve_port;
 use tellwire::{Node, RemoteRef, Terminated};
 use tokio::sync::mpsc;
 
@@ -197,14 +198,13 @@ impl LedgerFixture {
 
     /// Starts the ledger's node. If `positions` is true, the node loads the ledger's offsets from
     /// the store.
-    async fn ledger(&mut self, positions: bool) -> (Node, Journal<u64>) {
+    async fn ledger(&self, positions: bool) -> (Node, Journal<u64>) {
         let store = self.open("ledger").await;
         let mut builder = Net::Tcp.builder_at(format!("tcp://127.0.0.1:{}", self.port)).closed();
         if positions {
             builder = builder.offset_store(&store);
         }
         let node = builder.start().await.unwrap();
-        self.port = node.listens_on().port();
         let entries = node.journal("entries", &store).unwrap();
         let ledger = Ledger { store, entries: entries.clone(), sender: self.sender.clone() };
         let enter = async |ledger: &mut Ledger, number: u64, cx: &mut Context| {
@@ -238,7 +238,8 @@ impl LedgerFixture {
 async fn transaction_is_not_repeated_after_both_nodes_crash() {
     for positions in [false, true] {
         let (sender, mut inbox) = mpsc::unbounded_channel();
-        let mut fixture = LedgerFixture { folder: tempfile::tempdir().unwrap(), sender, port: 0 };
+        let fixture =
+            LedgerFixture { folder: tempfile::tempdir().unwrap(), sender, port: reserve_port() };
         let ledger = fixture.ledger(positions).await;
         for number in 1..=3 {
             let _here = fixture.write(number).await;
@@ -265,7 +266,8 @@ async fn transaction_is_not_repeated_after_both_nodes_crash() {
 #[tokio::test]
 async fn journal_continues_after_restore_from_backup() {
     let (sender, mut inbox) = mpsc::unbounded_channel();
-    let mut fixture = LedgerFixture { folder: tempfile::tempdir().unwrap(), sender, port: 0 };
+    let fixture =
+        LedgerFixture { folder: tempfile::tempdir().unwrap(), sender, port: reserve_port() };
     let _ledger = fixture.ledger(true).await;
     let file = fixture.folder.path().join("numbers");
     let backup = fixture.folder.path().join("backup");
@@ -283,7 +285,8 @@ async fn journal_continues_after_restore_from_backup() {
 #[tokio::test]
 async fn forgotten_follower_receives_only_records_missing_from_its_store() {
     let (sender, mut inbox) = mpsc::unbounded_channel();
-    let mut fixture = LedgerFixture { folder: tempfile::tempdir().unwrap(), sender, port: 0 };
+    let fixture =
+        LedgerFixture { folder: tempfile::tempdir().unwrap(), sender, port: reserve_port() };
     let file = fixture.folder.path().join("ledger");
     let backup = fixture.folder.path().join("backup");
     for (number, from, to) in [(1, &file, &backup), (2, &backup, &file)] {

@@ -279,7 +279,7 @@ fn assert_no_leaks(end: impl AsyncFn(Node)) {
         }
         let tasks = || Handle::current().metrics().num_alive_tasks();
         // All QUIC dials share a socket, whose task runs as long as the transport exists.
-        let socket_tasks = usize::from(net.free_port().starts_with("quic"));
+        let socket_tasks = usize::from(net.scheme() == "quic");
         until("the tasks to end", || tasks() <= socket_tasks).await;
         until("the mailboxes to be dropped", || Arc::strong_count(&token) == 1).await;
     }));
@@ -466,7 +466,7 @@ async fn peer_of_other_system_is_refused_and_both_sides_report_reason() {
     on_each_transport(async |net| {
         let ada = net.node().await;
         let endpoint = ada.address().endpoint();
-        let bob = net.builder_for_system("Other", net.free_port()).start().await.unwrap();
+        let bob = net.builder_for_system("Other", net.reserve_endpoint()).start().await.unwrap();
         let foreign = bob.resolve(ada.path("/user/notes"));
         assert!(matches!(foreign, Err(ResolveError::OtherSystem { .. })), "{foreign:?}");
         let mut here = ada.events();

@@ -14,7 +14,7 @@ use tellwire::membership::settings::ClusterSettings;
 use tellwire::node::{NodeBuilder, SeedError, StartError};
 use tellwire::transport::{InProcessNetwork, Link, Listener, Privacy, Transport, TransportError};
 use tellwire::{Address, Endpoint, Node, Settings};
-use tokio::net::TcpSocket;
+use tokio::net::TcpStream;
 
 #[tokio::test]
 async fn seed_is_found_by_alternative_address() {
@@ -63,10 +63,7 @@ async fn first_seed_with_members_file_forms_no_cluster_alone() {
     let path = |n: usize| {
         std::env::temp_dir().join(format!("tellwire-members-{}-{n}", std::process::id()))
     };
-    let first =
-        [tcp().start().await.unwrap(), tcp().start().await.unwrap(), tcp().start().await.unwrap()];
-    let endpoints: Vec<_> = first.iter().map(|node| format!("tcp://{}", host_port(node))).collect();
-    drop(first);
+    let endpoints: Vec<_> = (0..3).map(|_| Net::Tcp.reserve_endpoint()).collect();
     let start = async |n: usize| {
         start_at(&endpoints[n], |node| node.seeds(&endpoints).members_file(path(n))).await
     };
@@ -76,13 +73,14 @@ async fn first_seed_with_members_file_forms_no_cluster_alone() {
         |n| std::fs::read_to_string(path(n)).is_ok_and(|text| text.lines().count() == 4);
     until("all members files to be written", || (0..3).all(is_written)).await;
     drop(nodes);
+    for endpoint in &endpoints {
+        wait_until_closed(endpoint).await;
+    }
 
     let ada = start(0).await;
-    let reserved = [reserve_port(&endpoints[1]).await, reserve_port(&endpoints[2]).await];
     // Wait much longer than a first seed normally waits before forming a cluster.
     tokio::time::sleep(5 * ClusterSettings::local().join.seed_timeout).await;
     assert_eq!(ada.cluster().phase(), Phase::Joining);
-    drop(reserved);
     let bob = start(1).await;
     wait_for_cluster(&[&ada, &bob]).await;
     for n in 0..3 {
@@ -101,7 +99,7 @@ async fn node_admitted_to_other_cluster_does_not_reform_former_cluster() {
     let bob = slow_downing(tcp()).seeds([ada.address()]).start().await.unwrap();
     wait_for_cluster(&[&ada, &bob]).await;
     // An unreachable member prevents convergence, so no joining node becomes `Up`.
-    let _bob = crash_and_reserve_port(bob).await;
+    crash(bob).await;
     until("bob to become unreachable", || !ada.cluster().state().unreachable().is_empty()).await;
 
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -117,17 +115,17 @@ async fn node_admitted_to_other_cluster_does_not_reform_former_cluster() {
     let names_ada = || std::fs::read_to_string(&file).unwrap().contains(seeds[1].as_str());
     until("the members file to list ada", names_ada).await;
     drop(cy);
-    let _ada = crash_and_reserve_port(ada).await;
+    crash(ada).await;
     let cy = start().await;
     tokio::time::sleep(5 * settings.join.seed_timeout).await;
     assert_eq!(cy.cluster().phase(), Phase::Joining);
 }
 
-/// Simulates a crash of `node`, and reserves its port.
-async fn crash_and_reserve_port(node: Node) -> impl Sized {
+/// Simulates a crash of `node`, and waits until its port refuses connections.
+async fn crash(node: Node) {
     let endpoint = format!("tcp://{}", host_port(&node));
     drop(node);
-    reserve_port(&endpoint).await
+    wait_until_closed(&endpoint).await;
 }
 
 #[tokio::test]
@@ -347,31 +345,22 @@ impl Drop for TempFile {
     }
 }
 
-/// Starts a node at the endpoint of a stopped node, retrying until the port is free.
+/// Starts a node at a reserved endpoint, where another node may just have stopped.
 async fn start_at(endpoint: &str, configure: impl Fn(NodeBuilder) -> NodeBuilder) -> Node {
-    loop {
-        match configure(tcp().listen(endpoint)).start().await {
-            Ok(node) => return node,
-            // The previous node's socket is not closed yet.
-            Err(error) => assert!(error.to_string().contains("in use"), "{error}"),
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    let address = endpoint.parse::<Endpoint>().unwrap().with_system(SYSTEM).unwrap();
+    let configure = |node: NodeBuilder| configure(node.cluster_settings(short_seed_timeout()));
+    Net::Tcp.restart_with(&address, configure).await
 }
 
-/// Reserves the port of a stopped node with a socket that refuses connections. Otherwise, a node of
-/// another test could take the port and answer.
-async fn reserve_port(endpoint: &str) -> TcpSocket {
-    let address = endpoint.trim_start_matches("tcp://").parse().unwrap();
-    loop {
-        let socket = TcpSocket::new_v4().unwrap();
-        // The stopped node's connections may still be closing.
-        socket.set_reuseaddr(true).unwrap();
-        if socket.bind(address).is_ok() {
-            return socket;
+/// Waits until a dropped node has closed its listener.
+async fn wait_until_closed(endpoint: &str) {
+    let address = endpoint.trim_start_matches("tcp://");
+    let closing = async {
+        while TcpStream::connect(address).await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    };
+    within("the listener to close", closing).await;
 }
 
 fn tcp() -> NodeBuilder {

@@ -235,10 +235,10 @@ async fn node_shutdown_terminates_watched_actors() {
 
 /// Starts a node with an idle actor in a dedicated runtime. Shutting down the runtime kills the
 /// node.
-fn killable_node(endpoint: &str) -> (Runtime, Node) {
+fn killable_node() -> (Runtime, Node) {
     let runtime = Runtime::new().unwrap();
     let node = runtime.block_on(async {
-        let node = Net::Tcp.builder_at(endpoint).start().await.unwrap();
+        let node = Net::Tcp.node().await;
         node.spawn("/user/one", async |_: Note, _: &mut Context| {}).unwrap();
         node
     });
@@ -256,7 +256,7 @@ fn watch_on_killed_node_ends_on_restart_or_timeout() {
         survivor.block_on(wait_for_watches(&bob, node));
         termination
     };
-    let (runtime, ada) = killable_node("tcp://127.0.0.1:0");
+    let (runtime, ada) = killable_node();
     let address = ada.address();
     let long_watch = watch(&ada, LONG);
     let short_watch = watch(&ada, Duration::from_millis(10));

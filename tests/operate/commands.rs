@@ -13,6 +13,7 @@ use tellwire::membership::{ClusterSettings, MemberStatus, Phase, StopCause};
 use tellwire::node::{Context, NodeBuilder, Peers};
 use tellwire::settings::{Preset, WhenDowned};
 use tellwire::testkit::proxy::Cut;
+use tellwire::testkit::reserve_endpoint;
 use tellwire::transport::{Identity, InProcessNetwork, Tls};
 use tellwire::{Node, Settings};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
@@ -287,7 +288,7 @@ async fn join_command_is_refused_if_member_leaves_before_merge() {
 async fn join_command_fails_if_node_shuts_down_meanwhile() {
     let (log, _guard) = Log::start();
     let dead_seed = Net::Tcp.unused_address();
-    let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
+    let node = Node::builder("Shop").listen(reserve_endpoint("tcp")).admin(Peers::Trusted);
     let node = node.start().await.unwrap();
     let shutdown = async {
         until("the join command", || !logged_commands(&log, "join").is_empty()).await;

@@ -36,6 +36,7 @@ use tellwire::codec::Bincode;
 use tellwire::node::{NodeBuilder, Peers};
 use tellwire::settings::Preset;
 use tellwire::testkit::proxy::Mesh;
+use tellwire::testkit::reserve_endpoint;
 use tellwire_json::Json;
 use tokio::process::Command;
 
@@ -99,7 +100,7 @@ impl Shop {
         let mesh = &self.mesh;
         let number = self.nodes.len();
         let builder = Node::builder("Shop")
-            .listen("tcp://127.0.0.1:0")
+            .listen(reserve_endpoint("tcp"))
             .advertise(mesh.endpoint(number))
             .transport(mesh.detours(number))
             .preset(Preset::Local)

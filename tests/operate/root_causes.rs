@@ -13,8 +13,8 @@ use tellwire::membership::downing::StableAfter;
 use tellwire::membership::{ClusterSettings, Member, MemberStatus};
 use tellwire::node::{AskError, Context, NodeBuilder, Observed, Peers};
 use tellwire::settings::{Preset, WhenDowned};
-use tellwire::testkit::FaultProxy;
 use tellwire::testkit::raw::RawPeer;
+use tellwire::testkit::{FaultProxy, reserve_endpoint, reserve_port};
 use tellwire::transport::{Identity, Link, Listener, TcpTransport, Tls, Transport, TransportError};
 use tellwire::wire::FrameKind;
 use tellwire::{Address, Endpoint, Node, SharedSecret, Uid, UniqueAddress};
@@ -61,7 +61,7 @@ impl<S: Subscriber> Layer<S> for Log {
 
 /// Starts a node that accepts admin queries and serves the dashboard.
 async fn node() -> Node {
-    let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
+    let builder = Node::builder("Shop").listen(reserve_endpoint("tcp")).admin(Peers::Trusted);
     builder.dashboard("127.0.0.1:0").start().await.unwrap()
 }
 
@@ -102,7 +102,7 @@ async fn refusals_of_other_system_do_not_hide_other_errors_from_host() {
     let endpoint = node.address().endpoint().to_string();
     let mut others = Vec::new();
     for _ in 0..10 {
-        let other = Node::builder("Other").listen("tcp://127.0.0.1:0").seeds([&endpoint]);
+        let other = Node::builder("Other").listen(reserve_endpoint("tcp")).seeds([&endpoint]);
         others.push(other.start().await.unwrap());
     }
     until("the other nodes to be refused", || {
@@ -208,7 +208,7 @@ async fn expired_member(folder: &Path, authority: &Authority, seed: &Node) -> (I
 }
 
 fn over_tls(identity: Identity) -> NodeBuilder {
-    let builder = Node::builder("Shop").listen("tls://127.0.0.1:0").preset(Preset::Local);
+    let builder = Node::builder("Shop").listen(reserve_endpoint("tls")).preset(Preset::Local);
     builder.transport(Tls::new(identity)).admin(Peers::Trusted)
 }
 
@@ -392,7 +392,7 @@ async fn manually_downed_members_are_reported_until_they_return() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn downed_member_is_resolved_by_replacement_on_another_port() {
-    let builder = || Node::builder("Shop").listen("tcp://127.0.0.1:0").preset(Preset::Local);
+    let builder = || Node::builder("Shop").listen(reserve_endpoint("tcp")).preset(Preset::Local);
     let first = builder().admin(Peers::Trusted).start().await.unwrap();
     first.cluster().join([first.address()]).await.unwrap();
     let another = async |role: &str| {
@@ -432,11 +432,12 @@ async fn downed_member_is_resolved_by_restart_under_other_name() {
         let builder = Node::builder("Shop").listen(format!("tcp://127.0.0.1:{port}"));
         builder.preset(Preset::Local).admin(Peers::Trusted)
     };
-    let first = builder(0).start().await.unwrap();
+    let first = builder(reserve_port()).start().await.unwrap();
     first.cluster().join([first.address()]).await.unwrap();
     // Shutting down this runtime closes the node's sockets abruptly, as in a process crash.
     let process = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    let second = process.spawn(builder(0).seeds([first.address()]).start()).await.unwrap().unwrap();
+    let second = builder(reserve_port()).seeds([first.address()]);
+    let second = process.spawn(second.start()).await.unwrap().unwrap();
     let is_up = |member: &Member| member.status() == MemberStatus::Up;
     let up = || first.cluster().state().members().iter().filter(|member| is_up(member)).count();
     until("the second node to be up", || up() == 2).await;
@@ -457,7 +458,7 @@ async fn downed_member_is_resolved_by_restart_under_other_name() {
 async fn downed_member_stays_reported_when_its_address_leads_to_another_member() {
     let builder = || {
         Node::builder("Shop")
-            .listen("tcp://127.0.0.1:0")
+            .listen(reserve_endpoint("tcp"))
             .preset(Preset::Local)
             .admin(Peers::Trusted)
     };
@@ -473,7 +474,7 @@ async fn downed_member_stays_reported_when_its_address_leads_to_another_member()
     drop(first.cluster().down(&lost).await);
     until("the member's removal", || first.cluster().members().len() == 2).await;
 
-    // The stopped runtime may still hold the port, and another test may briefly use it.
+    // The stopped runtime may still hold the port.
     let bind = async {
         loop {
             match TcpListener::bind(("127.0.0.1", lost.port())).await {
@@ -745,7 +746,7 @@ async fn log_names_caller_of_admin_command() {
 #[tokio::test]
 async fn mutual_refusal_is_explained_once() {
     let node = |secret: &str| {
-        let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").preset(Preset::Local);
+        let builder = Node::builder("Shop").listen(reserve_endpoint("tcp")).preset(Preset::Local);
         builder.shared_secret(secret.repeat(20))
     };
     let first = node("first").start().await.unwrap();
@@ -770,7 +771,7 @@ async fn node_claiming_live_address_is_told_it_is_taken() {
     let admin_from = |caller: &Node| Admin::new(caller, &host.address()).unwrap();
     admin_from(&live).ping().await.unwrap();
     let late =
-        Node::builder("Shop").listen("tcp://127.0.0.1:0").advertise(live.address().endpoint());
+        Node::builder("Shop").listen(reserve_endpoint("tcp")).advertise(live.address().endpoint());
     let late = late.start().await.unwrap();
     admin_from(&late).ping().await.unwrap_err();
     let reason =
@@ -780,7 +781,7 @@ async fn node_claiming_live_address_is_told_it_is_taken() {
 
 /// Returns a builder for a node that accepts admin queries. An empty `seed` means no seed.
 fn with_seed(seed: impl ToString) -> NodeBuilder {
-    let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").preset(Preset::Local);
+    let builder = Node::builder("Shop").listen(reserve_endpoint("tcp")).preset(Preset::Local);
     builder.admin(Peers::Trusted).seeds([seed.to_string()])
 }
 
@@ -988,7 +989,7 @@ async fn repeated_refusals_do_not_evict_other_events() {
 
 #[tokio::test]
 async fn query_from_non_member_is_refused_without_dead_letter() {
-    let host = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Members);
+    let host = Node::builder("Shop").listen(reserve_endpoint("tcp")).admin(Peers::Members);
     let host = host.start().await.unwrap();
     let newcomer = node().await;
     Admin::new(&newcomer, &host.address()).unwrap().ping().await.unwrap_err();
@@ -1059,11 +1060,10 @@ async fn resolved_refusal_does_not_return_after_node_leaves() {
             Node::builder("Shop").listen(endpoint).transport(Tls::new(authority.identity(&[name])));
         node.preset(Preset::Local).admin(Peers::Trusted).seeds(seeds).start().await.unwrap()
     };
-    let anywhere = || "tls://127.0.0.1:0".to_owned();
-    let seed = start(anywhere(), "127.0.0.1", Vec::new()).await;
+    let seed = start(reserve_endpoint("tls"), "127.0.0.1", Vec::new()).await;
     seed.cluster().join([seed.address()]).await.unwrap();
     let seeds = vec![seed.address().to_string()];
-    let misnamed = start(anywhere(), "elsewhere.shop", seeds.clone()).await;
+    let misnamed = start(reserve_endpoint("tls"), "elsewhere.shop", seeds.clone()).await;
     let refused = problem(Code::HandshakeRefused).caused_by(Code::TlsNameMismatch);
     refused.mentioning("elsewhere.shop").wait_only(&seed).await;
     misnamed.shutdown(Duration::ZERO).await;
@@ -1077,7 +1077,7 @@ async fn resolved_refusal_does_not_return_after_node_leaves() {
 #[tokio::test]
 async fn node_without_reachable_seeds_reports_each_reason_once() {
     let absent = [Net::Tcp.unused_address(), Net::Tcp.unused_address(), Net::Tcp.unused_address()];
-    let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").preset(Preset::Local);
+    let builder = Node::builder("Shop").listen(reserve_endpoint("tcp")).preset(Preset::Local);
     let node = builder.seeds(absent.each_ref().map(|seed| seed.address.endpoint()));
     let node = node.admin(Peers::Trusted).start().await.unwrap();
     let actor = |_| async |_: u32, _: &mut Context| {};
@@ -1107,7 +1107,7 @@ async fn node_without_reachable_seeds_reports_each_reason_once() {
 #[tokio::test]
 async fn unusable_seed_in_file_is_reported_until_removed() {
     let file = tempfile::NamedTempFile::new().unwrap();
-    let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").preset(Preset::Local);
+    let builder = Node::builder("Shop").listen(reserve_endpoint("tcp")).preset(Preset::Local);
     let node = builder.seeds_file(file.path()).admin(Peers::Trusted).start().await.unwrap();
     std::fs::write(file.path(), "tls://127.0.0.1:1").unwrap();
     let not_joined = problem(Code::NodeNotJoined);
@@ -1230,7 +1230,7 @@ async fn restarted_node_is_reported_with_its_new_fault_only() {
 #[tokio::test(flavor = "multi_thread")]
 async fn downed_newcomers_are_resolved_by_one_replacement() {
     let builder = || {
-        let builder = Node::builder("Shop").listen("tcp://127.0.0.1:0").preset(Preset::Local);
+        let builder = Node::builder("Shop").listen(reserve_endpoint("tcp")).preset(Preset::Local);
         builder.cluster_settings(manual_downing()).admin(Peers::Trusted)
     };
     let first = builder().start().await.unwrap();
@@ -1254,7 +1254,7 @@ async fn peer_limit_is_reported_once() {
     let (log, _guard) = Log::start();
     let mut settings = tellwire::Settings::default();
     settings.inbound.max_peers = 1;
-    let node = Node::builder("Shop").listen("tcp://127.0.0.1:0").admin(Peers::Trusted);
+    let node = Node::builder("Shop").listen(reserve_endpoint("tcp")).admin(Peers::Trusted);
     let node = node.settings(settings).start().await.unwrap();
     let operator = client().await;
     let admin = Admin::new(&operator, &node.address()).unwrap();

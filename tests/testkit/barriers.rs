@@ -8,7 +8,7 @@ use std::time::Duration;
 use tellwire::testkit::barrier::{
     BarrierError, Command, Controller, ControllerSettings, Participant,
 };
-use tellwire::testkit::{FaultProxy, eventually};
+use tellwire::testkit::{FaultProxy, eventually, reserve_port};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Handle};
@@ -271,7 +271,9 @@ async fn commands_reach_the_node_and_its_proxy() {
 
 #[tokio::test]
 async fn controller_shutdown_fails_all_waits_immediately() {
-    let controller = Controller::start(["a", "b", "c"]).await.unwrap();
+    let mut settings = ControllerSettings::default();
+    settings.listen.set_port(reserve_port());
+    let controller = Controller::start_with(["a", "b", "c"], settings).await.unwrap();
     let address = controller.address();
     let mut a = join(&controller, "a").await;
     let waiting = tokio::spawn(async move { a.barrier("up", LONG).await });

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tellwire::event::NodeEvent;
 use tellwire::node::Observed;
 use tellwire::testkit::proxy::{Cut, Detours, Direction, Drip, Flow, Mesh};
-use tellwire::testkit::{FaultProxy, eventually};
+use tellwire::testkit::{FaultProxy, eventually, reserve_port};
 #[cfg(feature = "quic")]
 use tellwire::transport::{Identity, Quic};
 use tellwire::{Node, Settings};
@@ -135,7 +135,7 @@ async fn corruption_changes_bytes_and_neither_adds_nor_drops_any() {
 async fn new_links_are_refused_while_there_is_no_target_or_on_demand() {
     let proxy = FaultProxy::bind().await.unwrap();
     assert_refused(&proxy).await;
-    let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let target = TcpListener::bind(("127.0.0.1", reserve_port())).await.unwrap();
     proxy.handle().set_target(target.local_addr().unwrap());
     let mut near = TcpStream::connect(proxy.address()).await.unwrap();
     let (mut far, _) = with_timeout(target.accept()).await.unwrap();
@@ -305,7 +305,8 @@ fn fast_liveness_settings() -> Settings {
 /// Returns a proxy, its target, and both ends of a connection through the proxy.
 async fn linked() -> (FaultProxy, TcpListener, TcpStream, TcpStream) {
     let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let proxy = FaultProxy::to(target.local_addr().unwrap()).await.unwrap();
+    let proxy = FaultProxy::bind_port(reserve_port()).await.unwrap();
+    proxy.handle().set_target(target.local_addr().unwrap());
     let near = TcpStream::connect(proxy.address()).await.unwrap();
     let (far, _) = with_timeout(target.accept()).await.unwrap();
     (proxy, target, near, far)

@@ -8,6 +8,7 @@ use tellwire::Node;
 use tellwire::diagnostic::Code;
 use tellwire::membership::ClusterSettings;
 use tellwire::seeds::{Seeds, Srv};
+use tellwire::testkit::reserve_port;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket};
 
@@ -22,13 +23,8 @@ type Records = Arc<Mutex<Vec<(u16, u16)>>>;
 
 /// Binds the same port for UDP and TCP.
 async fn bind() -> (UdpSocket, TcpListener) {
-    loop {
-        let udp = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        // Another process may be using this TCP port.
-        if let Ok(tcp) = TcpListener::bind(udp.local_addr().unwrap()).await {
-            return (udp, tcp);
-        }
-    }
+    let address = SocketAddr::from(([127, 0, 0, 1], reserve_port()));
+    (UdpSocket::bind(address).await.unwrap(), TcpListener::bind(address).await.unwrap())
 }
 
 /// Starts a name server for a single name. The server answers over UDP, and over TCP for long
@@ -119,7 +115,7 @@ async fn srv_records_are_limited_by_priority_and_a_failed_lookup_is_reported() {
     assert_eq!((found.len(), found[0].as_str()), (64, "localhost:1000"));
 
     // No name server listens at this address.
-    let unused = UdpSocket::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let unused = SocketAddr::from(([127, 0, 0, 1], reserve_port()));
     let node = node(unused).await;
     wait_for_lookup_failure(&node).await;
 }

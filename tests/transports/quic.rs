@@ -11,6 +11,7 @@ use crate::common::{
 use rcgen::ExtendedKeyUsagePurpose;
 use tellwire::event::NodeEvent;
 use tellwire::node::{AskError, Context, GossipSink, NodeBuilder};
+use tellwire::testkit::reserve_endpoint;
 use tellwire::transport::{Identity, Link, Quic};
 use tellwire::{ActorPath, Address, Node, UniqueAddress};
 use tokio::io::{copy_bidirectional, join, split};
@@ -174,7 +175,7 @@ async fn new_links_use_reloaded_certificate_files() {
 fn killable_node(endpoint: String, identity: Identity) -> (Runtime, Address) {
     let runtime = Runtime::new().unwrap();
     let started = runtime.block_on(async {
-        // Retry, because another test may briefly occupy the port.
+        // Retry, because the previous node on this port may not have closed its socket yet.
         let start = async {
             loop {
                 if let Ok(node) = builder_at(endpoint.clone(), identity.clone()).start().await {
@@ -200,7 +201,7 @@ fn killable_node(endpoint: String, identity: Identity) -> (Runtime, Address) {
 fn killed_node_is_reachable_again_after_restart() {
     let authority = Authority::new("the shop");
     let identity = || authority.identity(&["127.0.0.1"]);
-    let (runtime, ada) = killable_node("quic://127.0.0.1:0".to_owned(), identity());
+    let (runtime, ada) = killable_node(reserve_endpoint("quic"), identity());
     let path = format!("{ada}/user/double");
     let survivor = Runtime::new().unwrap();
     let bob = survivor.block_on(node(identity()));

@@ -20,13 +20,15 @@ use tellwire::diagnostic::Code;
 use tellwire::event::{NodeEvent, Reason};
 use tellwire::node::{AskError, Context, InboundTell, NodeBuilder, RemoteMessageSink};
 use tellwire::settings::Preset;
+use tellwire::testkit::reserve_endpoint;
 use tellwire::transport::{Identity, Tls};
 use tokio::sync::mpsc;
 
 /// Returns a builder for a node on the loopback interface, with timeouts long enough for a busy
 /// machine.
 fn builder(identity: Identity) -> NodeBuilder {
-    let builder = Node::builder(SYSTEM).listen("tls://127.0.0.1:0").settings(long_link_timeouts());
+    let builder =
+        Node::builder(SYSTEM).listen(reserve_endpoint("tls")).settings(long_link_timeouts());
     builder.transport(Tls::new(identity))
 }
 
@@ -176,13 +178,13 @@ async fn cluster_migrates_from_tcp_to_tls_node_by_node() {
     let authority = Authority::new("the shop");
     let tls = || Tls::new(authority.identity(&["127.0.0.1"]));
     let start = async |scheme: &str, seeds: &[&Node]| {
-        let builder = Node::builder(SYSTEM).listen(format!("{scheme}://127.0.0.1:0"));
+        let builder = Node::builder(SYSTEM).listen(reserve_endpoint(scheme));
         let builder = builder.preset(Preset::Local).transport(tls());
         let node = builder.seeds(seeds.iter().map(|seed| seed.address())).start().await.unwrap();
         within("the node to be up", node.cluster().when_up()).await.unwrap();
         node
     };
-    let first = Node::builder(SYSTEM).listen("tcp://127.0.0.1:0").preset(Preset::Local);
+    let first = Node::builder(SYSTEM).listen(reserve_endpoint("tcp")).preset(Preset::Local);
     let mut nodes = vec![first.transport(tls()).start().await.unwrap()];
     for _ in 0..2 {
         let node = start("tcp", &[&nodes[0]]).await;

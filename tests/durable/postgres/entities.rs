@@ -12,7 +12,7 @@ use tellwire::diagnostic::{Code, Subject};
 use tellwire::entity::Entities;
 use tellwire::node::Context;
 use tellwire::settings::Preset;
-use tellwire::testkit::{Postgres, Process, processes};
+use tellwire::testkit::{Postgres, Process, processes, reserve_endpoint};
 use tokio::time::{Instant, sleep};
 
 use super::relay::Relay;
@@ -26,7 +26,7 @@ const SLOW: u64 = 1_000;
 static STARTED: AtomicU64 = AtomicU64::new(0);
 
 async fn start(seed: Option<Address>, url: &str) -> (Node, Entities) {
-    let node = Node::builder("Test").preset(Preset::Local).listen("tcp://127.0.0.1:0");
+    let node = Node::builder("Test").preset(Preset::Local).listen(reserve_endpoint("tcp"));
     #[cfg(feature = "admin")]
     let node = node.admin(tellwire::node::Peers::Trusted);
     let node = node.start().await.unwrap();

@@ -10,7 +10,7 @@ use tellwire::diagnostic::{Code, Diagnostic, Subject};
 use tellwire::journal::{Committed, Journal, JournalError, Store};
 use tellwire::lease::{Lease, Taken};
 use tellwire::node::Context;
-use tellwire::testkit::Postgres;
+use tellwire::testkit::{Postgres, reserve_port};
 use tokio::sync::mpsc;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio_util::sync::CancellationToken;
@@ -32,7 +32,7 @@ struct Ledger {
 /// Starts a node with a `Ledger` actor.
 async fn ledger(url: &str, port: u16, sender: &mpsc::UnboundedSender<Committed>) -> Node {
     let store = Store::connect(url).await.unwrap();
-    // Retry, because another test may briefly occupy the port.
+    // Retry, because the previous node on this port may not have closed its socket yet.
     let start = async {
         loop {
             let builder = Net::Tcp.builder_at(format!("tcp://127.0.0.1:{port}"));
@@ -64,7 +64,8 @@ async fn effects_happen_once_per_node_despite_repeated_crashes() {
     let rounds = rounds(6);
     let last = 70 * u64::from(rounds);
     let (sender, mut inbox) = mpsc::unbounded_channel();
-    let mut ledgers = [ledger(&url, 0, &sender).await, ledger(&url, 0, &sender).await];
+    let mut ledgers =
+        [ledger(&url, reserve_port(), &sender).await, ledger(&url, reserve_port(), &sender).await];
     let ports = ledgers.each_ref().map(|node| node.listens_on().port());
     let (mut here, mut journal) = numbers(&url).await;
     let follow = |here: &Node, journal: &Journal<u64>| {
@@ -109,7 +110,7 @@ async fn repeated_server_crashes_lose_no_record_and_duplicate_no_effect() {
     let server = Arc::new(server);
     let (sender, mut inbox) = mpsc::unbounded_channel();
     let url = server.database().unwrap();
-    let there = ledger(&url, 0, &sender).await;
+    let there = ledger(&url, reserve_port(), &sender).await;
     let (here, journal) = numbers(&url).await;
     let ledger = here.resolve(there.path("/user/ledger").unwrap()).unwrap();
     let follower = journal.follow(&ledger).start().unwrap();
@@ -163,7 +164,7 @@ async fn transactions_lost_in_failover_are_redone_with_or_without_restart() {
         let Some(url) = database() else { return };
         let (sender, _inbox) = mpsc::unbounded_channel();
         let ledger_url = format!("{url}?application_name=ledger");
-        let mut there = ledger(&ledger_url, 0, &sender).await;
+        let mut there = ledger(&ledger_url, reserve_port(), &sender).await;
         let port = there.listens_on().port();
         let (here, journal) = numbers(&url).await;
         let path = format!("tcp://{}@127.0.0.1:{port}/user/ledger", here.address().system());

@@ -13,7 +13,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use tellwire::Store;
-use tellwire::testkit::Postgres;
+use tellwire::testkit::{Postgres, reserve_port};
 use tempfile::TempDir;
 
 use crate::common::until;
@@ -80,7 +80,7 @@ struct Fixture {
 
 impl Fixture {
     async fn start() -> Option<Self> {
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let port = reserve_port();
         let settings = ["listen_addresses=127.0.0.1", &format!("port={port}")];
         let server = Postgres::start_with(&settings).unwrap()?;
         let files = tempfile::tempdir().unwrap();

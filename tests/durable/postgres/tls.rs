@@ -1,9 +1,7 @@
 //! Tests of TLS connections to a PostgreSQL server.
 
-use std::net::TcpListener;
-
 use tellwire::Store;
-use tellwire::testkit::Postgres;
+use tellwire::testkit::{Postgres, reserve_port};
 
 use super::node;
 use crate::common::pki::Authority;
@@ -19,7 +17,7 @@ fn write(server: &Postgres, url: &str, file: &str, text: &str) {
 
 #[tokio::test]
 async fn verify_full_requires_trusted_certificate_for_host_name() {
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = reserve_port();
     let settings = ["listen_addresses=127.0.0.1", &format!("port={port}")];
     let Some(server) = Postgres::start_with(&settings).unwrap() else { return };
     let url = server.database().unwrap();

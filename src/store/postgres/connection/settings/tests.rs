@@ -103,7 +103,7 @@ async fn connect_falls_back_after_timeout_and_prefers_working_address() {
 
     use super::connect::Address;
 
-    let working = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let working = std::net::SocketAddr::from(([127, 0, 0, 1], crate::testkit::reserve_port()));
     let settings = ["listen_addresses=127.0.0.1", &format!("port={}", working.port())];
     let Some(_server) = crate::testkit::Postgres::start_with(&settings).unwrap() else { return };
     // The kernel accepts connections to this listener, but no server responds.
