@@ -54,7 +54,7 @@ async fn run_conductor() -> Result<(), Failure> {
 async fn run_scenario(conductor: &mut Conductor) -> Result<(), Failure> {
     println!("five processes start and join through ada and bob:");
     for name in NAMES {
-        conductor.start(name, "tcp://127.0.0.1:0").await?;
+        conductor.start(name).await?;
     }
     let seeds = [conductor.address("ada")?, conductor.address("bob")?];
     for name in NAMES {
@@ -63,12 +63,12 @@ async fn run_scenario(conductor: &mut Conductor) -> Result<(), Failure> {
     conductor.wait_all_up(&NAMES).await?;
 
     println!("cleo is killed without warning:");
-    let address = conductor.kill("cleo").await?;
+    conductor.kill("cleo").await?;
     conductor.wait_all_up(&["ada", "bob", "dan", "eve"]).await?;
     conductor.expect_events("cleo", &["Unreachable", "Downed", "Removed"])?;
 
     println!("cleo restarts at the same address:");
-    conductor.start("cleo", &address.endpoint().to_string()).await?;
+    conductor.start("cleo").await?;
     conductor.join("cleo", &seeds).await?;
     conductor.wait_all_up(&NAMES).await?;
     conductor.expect_events("cleo", &["Joined", "Up"])?;

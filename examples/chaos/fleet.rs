@@ -7,7 +7,7 @@ use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use tellwire::testkit::processes::ProcessError;
-use tellwire::testkit::{Controller, Process};
+use tellwire::testkit::{Controller, Process, reserve_port};
 
 use crate::event_log;
 use crate::failure::Failure;
@@ -30,6 +30,8 @@ pub(crate) struct Fleet {
 /// The state of a node across process restarts. The node's address stays the same.
 #[derive(Default)]
 struct Slot {
+    /// A reserved port, because the proxies keep dialing the port while the node is down.
+    port: u16,
     process: Option<Running>,
     generation: usize,
     /// The number of active kill faults. The node restarts only at zero.
@@ -50,7 +52,7 @@ impl Fleet {
     pub(crate) async fn new(nodes: usize, directory: &Path, seed: u64) -> Result<Self, Failure> {
         let controller = Controller::start((0..nodes).map(name)).await?;
         controller.put("stage", "run")?;
-        let slots = (0..nodes).map(|_| Slot::default()).collect();
+        let slots = (0..nodes).map(|_| Slot { port: reserve_port(), ..Slot::default() }).collect();
         let started = event_log::elapsed_since(Duration::ZERO);
         let directory = directory.to_owned();
         let monitor = ResourceMonitor::default();
@@ -81,6 +83,7 @@ impl Fleet {
         let log_path = self.directory.join(format!("node-{index}.{:04}", slot.generation));
         let config = MemberConfig {
             index,
+            port: slot.port,
             addresses: (0..nodes).map(|node| network.mesh().endpoint(node)).collect(),
             detours: network.mesh().detours(index),
             seeds,

@@ -27,6 +27,8 @@ use crate::workload::{self, Workload, WorkloadHandle};
 #[derive(Debug, Clone)]
 pub(crate) struct MemberConfig {
     pub(crate) index: usize,
+    /// The loopback port on which the node listens.
+    pub(crate) port: u16,
     /// The advertised endpoint of each node. The scheme is ignored.
     pub(crate) addresses: Vec<String>,
     pub(crate) detours: Detours,
@@ -45,7 +47,7 @@ pub(crate) async fn run(config: MemberConfig) -> Result<ExitCode, Failure> {
     let network = identity::network(config.detours.clone(), directory)?;
     let addresses = config.addresses(network.scheme())?;
     let node = Node::builder(SYSTEM)
-        .listen(format!("{}://127.0.0.1:0", network.scheme()))
+        .listen(format!("{}://127.0.0.1:{}", network.scheme(), config.port))
         .advertise(addresses[config.index].endpoint())
         .transport(network)
         .codecs(workload::CHAOS)
@@ -129,16 +131,18 @@ impl MemberConfig {
         let addresses = join(&self.addresses);
         let seeds = join(&self.seeds);
         let index = self.index.to_string();
+        let port = self.port.to_string();
         let detours = self.detours.to_string();
-        vec![index, addresses, detours, seeds, self.log_path.clone(), started, seed]
+        vec![index, port, addresses, detours, seeds, self.log_path.clone(), started, seed]
     }
 
     pub(crate) fn parse(arguments: &[String]) -> Result<Self, Failure> {
-        let [index, addresses, detours, seeds, log_path, started, seed] = arguments else {
-            return Err(Failure::usage("`--member` requires seven arguments"));
+        let [index, port, addresses, detours, seeds, log_path, started, seed] = arguments else {
+            return Err(Failure::usage("`--member` requires eight arguments"));
         };
         Ok(Self {
             index: index.parse()?,
+            port: port.parse()?,
             addresses: addresses.split(',').map(str::to_owned).collect(),
             detours: detours.parse()?,
             seeds: seeds.split(',').map(str::parse).collect::<Result<_, _>>()?,

@@ -2,11 +2,13 @@
 //! membership views.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::process::Stdio;
 use std::time::Instant;
 
 use tellwire::prelude::*;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpSocket;
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::sync::mpsc;
 
@@ -16,6 +18,8 @@ use crate::failure::Failure;
 pub(crate) struct Conductor {
     started: Instant,
     members: BTreeMap<String, MemberProcess>,
+    /// The socket that reserves each member's port, even while the member is down.
+    ports: BTreeMap<String, TcpSocket>,
     output_sender: mpsc::Sender<OutputLine>,
     /// The output of all members.
     output: mpsc::Receiver<OutputLine>,
@@ -53,15 +57,17 @@ impl Default for Conductor {
         let started = Instant::now();
         let members = BTreeMap::new();
         let (output_sender, output) = mpsc::channel(64);
-        Self { started, members, output_sender, output, events: Vec::new() }
+        Self { started, members, ports: BTreeMap::new(), output_sender, output, events: Vec::new() }
     }
 }
 
 impl Conductor {
-    /// Starts a member, and waits until it prints its address.
-    pub(crate) async fn start(&mut self, name: &str, endpoint: &str) -> Result<(), Failure> {
+    /// Starts a member, and waits until it prints its address. A restarted member gets the same
+    /// address as before.
+    pub(crate) async fn start(&mut self, name: &str) -> Result<(), Failure> {
+        let endpoint = format!("tcp://127.0.0.1:{}", self.port(name)?);
         let mut command = Command::new(std::env::current_exe()?);
-        command.args(["--member", name, "--listen", endpoint]).kill_on_drop(true);
+        command.args(["--member", name, "--listen", endpoint.as_str()]).kill_on_drop(true);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         if let Some(stdout) = child.stdout.take() {
             tokio::spawn(forward_output(name.to_owned(), stdout, self.output_sender.clone()));
@@ -93,14 +99,13 @@ impl Conductor {
         self.wait_for_exit(name).await
     }
 
-    /// Kills a member without warning, and returns its address.
-    pub(crate) async fn kill(&mut self, name: &str) -> Result<Address, Failure> {
+    /// Kills a member without warning.
+    pub(crate) async fn kill(&mut self, name: &str) -> Result<(), Failure> {
         self.events.clear();
-        let address = self.address(name)?;
         if let Some(mut member) = self.members.remove(name) {
             member.child.kill().await?;
         }
-        Ok(address)
+        Ok(())
     }
 
     /// Stops all members, and waits for their processes to exit.
@@ -152,6 +157,21 @@ impl Conductor {
         let tables =
             self.members.iter().map(|(name, member)| format!("\n  {name}: {}", member.table));
         Failure::run(format!("timed out; the members' views are:{}", tables.collect::<String>()))
+    }
+
+    /// Returns the port of a member, and reserves a free port on the first call.
+    fn port(&mut self, name: &str) -> io::Result<u16> {
+        if let Some(socket) = self.ports.get(name) {
+            return Ok(socket.local_addr()?.port());
+        }
+        // The operating system does not assign a bound port to other programs. The member can still
+        // listen on 127.0.0.1, because this socket has the wildcard address and never listens.
+        let socket = TcpSocket::new_v4()?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(([0, 0, 0, 0], 0).into())?;
+        let port = socket.local_addr()?.port();
+        self.ports.insert(name.to_owned(), socket);
+        Ok(port)
     }
 
     fn was_reported(&self, name: &str, event: &str) -> bool {

@@ -9,11 +9,11 @@
 
 #[path = "examples/first_programs.rs"]
 mod first_programs;
-// These tests reserve ports in a way that relies on Linux's rules for `SO_REUSEADDR`.
-#[cfg(all(feature = "tutorial", feature = "testkit", feature = "store", target_os = "linux"))]
+// These tests control processes with Unix signals.
+#[cfg(all(feature = "tutorial", feature = "testkit", feature = "store", unix))]
 #[path = "examples/orders.rs"]
 mod orders;
-#[cfg(all(feature = "tutorial", feature = "testkit", feature = "store", target_os = "linux"))]
+#[cfg(all(feature = "tutorial", feature = "testkit", feature = "store", unix))]
 #[path = "examples/tutorial.rs"]
 mod tutorial;
 

@@ -15,9 +15,8 @@ use std::thread;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use serde_json::{Value, json};
-use tellwire::testkit::Postgres;
+use tellwire::testkit::{Postgres, reserve_port};
 use tempfile::{NamedTempFile, TempDir};
-use tokio::net::TcpSocket;
 
 use self::client::{EventStream, Response, exchange, request};
 use crate::{TIMEOUT, kill, program};
@@ -230,16 +229,12 @@ pub(crate) struct Cluster {
 }
 
 struct Node {
-    cluster_port: ReservedPort,
-    http_port: ReservedPort,
+    cluster_address: SocketAddr,
+    http_address: SocketAddr,
     process: Option<Process>,
 }
 
 struct Process(Child);
-
-/// A bound socket that never listens. The socket keeps the port from being assigned to another test
-/// while the node is down, and `SO_REUSEADDR` lets the node listen on the same port.
-struct ReservedPort(TcpSocket);
 
 impl Cluster {
     fn new() -> Self {
@@ -247,11 +242,8 @@ impl Cluster {
     }
 
     pub(crate) fn of(example: &'static str) -> Self {
-        let node = |_| Node {
-            cluster_port: ReservedPort::new(),
-            http_port: ReservedPort::new(),
-            process: None,
-        };
+        let reserve = || SocketAddr::from(([127, 0, 0, 1], reserve_port()));
+        let node = |_| Node { cluster_address: reserve(), http_address: reserve(), process: None };
         Self {
             example,
             nodes: std::array::from_fn(node),
@@ -264,10 +256,10 @@ impl Cluster {
         let node = &mut self.nodes[node];
         let prefix = self.example.to_uppercase();
         let child = Command::new(program(self.example))
-            .arg(node.http_port.address().to_string())
+            .arg(node.http_address.to_string())
             .arg(url)
             // A known port lets the test tell which process hosts an entity.
-            .env(format!("{prefix}_LISTEN"), node.cluster_port.address().to_string())
+            .env(format!("{prefix}_LISTEN"), node.cluster_address.to_string())
             .env(format!("{prefix}_PRESET"), "local")
             .envs(self.settings.iter().copied())
             .stdout(File::options().append(true).open(&self.log).unwrap())
@@ -309,11 +301,11 @@ impl Cluster {
     }
 
     fn http_address(&self, node: usize) -> SocketAddr {
-        self.nodes[node].http_port.address()
+        self.nodes[node].http_address
     }
 
     fn address(&self, node: usize) -> String {
-        format!("tls://Auction@{}", self.nodes[node].cluster_port.address())
+        format!("tls://Auction@{}", self.nodes[node].cluster_address)
     }
 
     /// Returns the node that hosts an item, unless the item is moving.
@@ -409,19 +401,6 @@ impl Drop for Process {
     fn drop(&mut self) {
         drop(self.0.kill());
         drop(self.0.wait());
-    }
-}
-
-impl ReservedPort {
-    fn new() -> Self {
-        let socket = TcpSocket::new_v4().unwrap();
-        socket.set_reuseaddr(true).unwrap();
-        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-        Self(socket)
-    }
-
-    fn address(&self) -> SocketAddr {
-        self.0.local_addr().unwrap()
     }
 }
 
