@@ -23,9 +23,8 @@ import time
 from collections.abc import Awaitable, Callable, Iterator
 
 import msgspec
-from conftest import HERE, TARGET, Program
+from conftest import HERE, TARGET, Program, reserve_ports
 from programs.shared import Text, Vector
-from test_main import free_ports
 
 import tellwire
 from tellwire import _port
@@ -164,7 +163,7 @@ def asks_over_streams(concurrency: int, count: int) -> float:
 
 @contextlib.contextmanager
 def nats_server() -> Iterator[str]:
-    port = str(free_ports(1))
+    port = str(reserve_ports(1))
     broker = Program("nats-server", "-a", "127.0.0.1", "-p", port)
     try:
         broker.line("Server is ready")

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import atexit
+import contextlib
 import inspect
 import os
 import queue
+import random
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -22,6 +26,11 @@ HERE = Path(__file__).parent
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", HERE.parent.parent / "target" / "python"))
 TIMEOUT = 60.0
 """The time, in seconds, after which a test stops waiting and fails."""
+PORTS = range(26_000, 32_000)
+"""The ports to reserve. They are below the ephemeral range, so the system never assigns them."""
+
+_port_locks = contextlib.ExitStack()
+atexit.register(_port_locks.close)
 
 # If a script starts the tests with `&`, SIGINT is ignored, and subprocesses would inherit the
 # setting. Restore the default handler.
@@ -37,6 +46,26 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     arguments = {name: pyfuncitem.funcargs[name] for name in inspect.signature(test).parameters}
     asyncio.run(asyncio.wait_for(test(**arguments), 2 * TIMEOUT))
     return True
+
+
+def reserve_ports(count: int) -> int:
+    """Reserve `count` consecutive ports until this process exits, and return the first.
+
+    Test processes exclude each other with a lock per port, which is a UDP socket on a second port.
+    The Rust tests use the same locks; see `src/testkit/ports.rs`.
+    """
+    for _ in range(100):
+        first = random.randrange(PORTS.start, PORTS.stop - count)
+        with contextlib.ExitStack() as locks, contextlib.suppress(OSError):
+            for port in range(first, first + count):
+                lock = locks.enter_context(socket.socket(type=socket.SOCK_DGRAM))
+                lock.bind(("127.0.0.1", port - len(PORTS)))
+                # Other programs do not take the lock, so check that the port can be bound.
+                with socket.socket() as probe:
+                    probe.bind(("127.0.0.1", port))
+            _port_locks.push(locks.pop_all())
+            return first
+    raise AssertionError("no free ports found")
 
 
 class Program:

@@ -11,8 +11,7 @@ from contextlib import closing
 
 import httpx
 import pytest
-from conftest import HERE, TIMEOUT, Postgres, Program, Programs
-from test_main import free_ports
+from conftest import HERE, TIMEOUT, Postgres, Program, Programs, reserve_ports
 
 EXAMPLE = str(HERE.parent / "examples" / "chat")
 STORY = "Tell a long story about a fox."
@@ -57,7 +56,7 @@ def test_chat_example_survives_closed_tabs_and_killed_processes(
     download_model()
     env = {"PYTHONPATH": EXAMPLE, "CHAT_DATABASE": postgres.url, "OPENBLAS_NUM_THREADS": "1"}
     workers = [programs.tellwire("run", "worker:node", **env) for _ in range(3)]
-    port = free_ports(2)
+    port = reserve_ports(2)
     doomed_port = port + 1
     uvicorn = (sys.executable, "-m", "uvicorn", "web:app", "--port")
     web = programs.run(*uvicorn, str(port), "--workers", "2", **env)
@@ -127,7 +126,7 @@ def test_conversation_survives_crashes_and_is_charged_once(
     postgres: Postgres, programs: Programs
 ) -> None:
     download_model()
-    port = free_ports(1)
+    port = reserve_ports(1)
     env = {"PYTHONPATH": EXAMPLE, "CHAT_DATABASE": postgres.url, "OPENBLAS_NUM_THREADS": "1"}
 
     def start(name: str) -> Program:
@@ -163,7 +162,7 @@ def test_conversation_survives_crashes_and_is_charged_once(
 def test_conversation_continues_after_100_000_exchanges(
     postgres: Postgres, programs: Programs
 ) -> None:
-    port = free_ports(1)
+    port = reserve_ports(1)
     env = {"PYTHONPATH": EXAMPLE, "CHAT_DATABASE": postgres.url}
     history = programs.python("long_chat.py", "100000", **env)
     assert history.wait(180) == 0

@@ -9,8 +9,7 @@ from pathlib import Path
 
 import httpx
 import pytest
-from conftest import HERE, TIMEOUT, Postgres, Programs
-from test_main import free_ports
+from conftest import HERE, TIMEOUT, Postgres, Programs, reserve_ports
 
 import tellwire
 from tellwire.testing import isolated
@@ -65,7 +64,7 @@ async def test_bare_path_is_refused() -> None:
 def test_three_uvicorn_workers_form_one_cluster(
     postgres: Postgres, programs: Programs, request: pytest.FixtureRequest
 ) -> None:
-    port = free_ports(1)
+    port = reserve_ports(1)
     command = (sys.executable, "-m", "uvicorn", "database_app:app", "--workers", "3", "--port")
     env = {"PYTHONPATH": str(HERE / "programs"), "DATABASE_URL": postgres.url}
     web = programs.run(*command, str(port), **env)

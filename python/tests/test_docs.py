@@ -6,8 +6,7 @@ import sys
 from pathlib import Path
 
 import httpx
-from conftest import HERE, TIMEOUT, Programs
-from test_main import free_ports
+from conftest import HERE, TIMEOUT, Programs, reserve_ports
 
 GUIDE = HERE.parent.parent / "docs" / "guides" / "python.md"
 SERVICES = GUIDE.with_name("python-services.md")
@@ -21,7 +20,7 @@ def guide_programs(port: str) -> tuple[str, str]:
 
 
 def test_guide_worker_answers_guide_client_and_rust(programs: Programs, tmp_path: Path) -> None:
-    port = str(free_ports(1))
+    port = str(reserve_ports(1))
     worker, client = guide_programs(port)
     (tmp_path / "embed.py").write_text(worker)
     (tmp_path / "client.py").write_text(client)
@@ -46,7 +45,7 @@ def write_services(directory: Path, port: int) -> None:
 
 
 def test_guide_web_app_streams_from_guide_worker(programs: Programs, tmp_path: Path) -> None:
-    port = free_ports(2)
+    port = reserve_ports(2)
     write_services(tmp_path, port)
     programs.tellwire("run", "worker:node", PYTHONPATH=str(tmp_path))
     command = (sys.executable, "-m", "uvicorn", "web:app", "--port", str(port + 1))
@@ -58,7 +57,7 @@ def test_guide_web_app_streams_from_guide_worker(programs: Programs, tmp_path: P
 
 
 def test_guide_entity_keeps_its_state_between_runs(programs: Programs, tmp_path: Path) -> None:
-    write_services(tmp_path, free_ports(1))
+    write_services(tmp_path, reserve_ports(1))
     for expected in ("['tea']", "['tea', 'tea']"):
         shop = programs.file(tmp_path / "shop.py")
         assert shop.wait() == 0, shop.seen
@@ -66,7 +65,7 @@ def test_guide_entity_keeps_its_state_between_runs(programs: Programs, tmp_path:
 
 
 def test_guide_order_passes_its_test(programs: Programs, tmp_path: Path) -> None:
-    write_services(tmp_path, free_ports(1))
+    write_services(tmp_path, reserve_ports(1))
     test = programs.file(tmp_path / "payment.py")
     assert test.wait() == 0, test.seen
     assert not (tmp_path / "shop.db").exists()

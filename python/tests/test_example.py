@@ -4,8 +4,7 @@ import signal
 from pathlib import Path
 
 import pytest
-from conftest import HERE, TARGET, Programs
-from test_main import free_ports
+from conftest import HERE, TARGET, Programs, reserve_ports
 
 ANIMALS = ["cat", "dog", "horse", "goat", "owl", "frog", "bee", "trout", "wolf", "snail"]
 PLACES = ["barn", "forest", "river", "garden", "kitchen", "desert"]
@@ -26,7 +25,7 @@ def test_nearest_example_finds_the_most_similar_text(programs: Programs, tmp_pat
         for action in ACTIONS
     ]
     texts.insert(123, TRAIN)
-    file, seed = tmp_path / "texts", f"tcp://127.0.0.1:{free_ports(1)}"
+    file, seed = tmp_path / "texts", f"tcp://127.0.0.1:{reserve_ports(1)}"
     file.write_text("\n\n".join(texts))
     worker = programs.file(HERE.parent / "examples/embed.py", SEARCH_LISTEN=seed, SEARCH_SEEDS=seed)
     question = "When does my train leave for Norway?"

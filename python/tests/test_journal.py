@@ -2,14 +2,13 @@
 
 from pathlib import Path
 
-from conftest import Programs
-from test_main import free_ports
+from conftest import Programs, reserve_ports
 
 
 def test_follower_receives_all_records_in_order_despite_failures_and_a_crash(
     programs: Programs, tmp_path: Path
 ) -> None:
-    port, file = free_ports(1), tmp_path / "texts"
+    port, file = reserve_ports(1), tmp_path / "texts"
     follower = programs.python("follower.py", str(port), str(file))
     path = f"tcp://Search@127.0.0.1:{port}/user/follower"
     journal = programs.rust("journal", path, "20")

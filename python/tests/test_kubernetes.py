@@ -12,9 +12,8 @@ from typing import Any
 
 import httpx
 import pytest
-from conftest import Programs
+from conftest import Programs, reserve_ports
 from programs.shared import Text
-from test_main import free_ports
 
 import tellwire
 
@@ -24,7 +23,7 @@ def server(programs: Programs, tmp_path: Path) -> dict[str, Any]:
     """Start an API server on loopback, and provide the arguments with which a node reaches it."""
     if not (directory := os.environ.get("TELLWIRE_KUBERNETES")):
         pytest.skip("TELLWIRE_KUBERNETES is not set")
-    port, certificate, key = free_ports(3), tmp_path / "server.crt", tmp_path / "server.key"
+    port, certificate, key = reserve_ports(3), tmp_path / "server.crt", tmp_path / "server.key"
     request = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=test"
     request += " -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:false"
     command = [*request.split(), "-out", certificate, "-keyout", key]
@@ -79,7 +78,7 @@ def admin(server: dict[str, Any]) -> Iterator[httpx.Client]:
 def test_members_and_clients_use_pods_and_leases(
     server: dict[str, Any], admin: httpx.Client
 ) -> None:
-    pods, first_port = "/api/v1/namespaces/default/pods", free_ports(2)
+    pods, first_port = "/api/v1/namespaces/default/pods", reserve_ports(2)
     members = []
     for name, port in (("ada", first_port), ("bob", first_port + 1)):
         container = {

@@ -9,10 +9,9 @@ import threading
 from typing import Any
 
 import pytest
-from conftest import Programs
+from conftest import Programs, reserve_ports
 from programs.shared import Raw, Script, Text
 from test_actors import remote_ref, run
-from test_main import free_ports
 
 import tellwire
 
@@ -44,7 +43,7 @@ def test_serve_runs_hooks_and_timers_until_a_signal() -> None:
 
 
 def test_failing_start_hook_releases_the_port() -> None:
-    endpoint = f"tcp://127.0.0.1:{free_ports(1)}"
+    endpoint = f"tcp://127.0.0.1:{reserve_ports(1)}"
     node = tellwire.Node("Search", listen=endpoint)
     node.on_start(lambda: 1 / 0)
     with pytest.raises(ZeroDivisionError):
@@ -164,7 +163,7 @@ def test_forked_child_releases_only_the_sockets_of_the_node(rust: str) -> None:
 
 
 def test_worker_exits_cleanly_after_a_client_was_killed(programs: Programs) -> None:
-    address = f"tcp://127.0.0.1:{free_ports(1)}"
+    address = f"tcp://127.0.0.1:{reserve_ports(1)}"
     worker = programs.python("carts.py", ":memory:", address, SHOP_LISTEN=address)
     worker.line("tcp://")
     client = programs.run(

@@ -1,38 +1,19 @@
 """The command line, node startup and exception classes."""
 
-import contextlib
 import pickle
-import random
 import signal
-import socket
 from pathlib import Path
 
 import pytest
-from conftest import HERE, Program, Programs
+from conftest import HERE, Program, Programs, reserve_ports
 
 import tellwire
 from tellwire import _errors
 
 
-def free_ports(count: int) -> int:
-    """Return the first of `count` consecutive free ports.
-
-    The ports are below the ephemeral range, so that the operating system does not assign them to
-    another program in the meantime.
-    """
-    for _ in range(100):
-        port = random.randrange(20_000, 32_000)
-        with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
-            for number in range(count):
-                probe = stack.enter_context(socket.socket())
-                probe.bind(("127.0.0.1", port + number))
-            return port
-    raise AssertionError("no free ports found")
-
-
 def three_processes(programs: Programs) -> Program:
     """Start `first.py` in three processes, and wait until all three have joined the group."""
-    port = free_ports(3)
+    port = reserve_ports(3)
     parent = programs.tellwire(
         "run", "first:node", "--processes", "3", PYTHONPATH=str(HERE / "programs"),
         FIRST_LISTEN=f"tcp://127.0.0.1:{port}", FIRST_SEEDS=f"127.0.0.1:{port}",

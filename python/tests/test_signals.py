@@ -6,9 +6,9 @@ import signal
 import time
 
 import pytest
-from conftest import HERE, Programs
+from conftest import HERE, Programs, reserve_ports
 from programs.shared import Text
-from test_main import free_ports, three_processes
+from test_main import three_processes
 
 import tellwire
 
@@ -95,7 +95,7 @@ def test_stuck_worker_exits_at_the_deadline_and_senders_get_dead_letters(
 def test_sigterm_during_startup_stops_all_processes_cleanly(programs: Programs, tmp_path) -> None:
     slow = "import time\nprint('loading', flush=True)\ntime.sleep(1)\nfrom first import node\n"
     (tmp_path / "slow.py").write_text(slow)
-    port = free_ports(2)
+    port = reserve_ports(2)
     parent = programs.tellwire(
         "run", "slow", "--processes", "2", PYTHONPATH=f"{tmp_path}:{HERE / 'programs'}",
         FIRST_LISTEN=f"tcp://127.0.0.1:{port}", FIRST_SEEDS=f"127.0.0.1:{port}",

@@ -6,9 +6,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from conftest import TARGET, Programs
+from conftest import TARGET, Programs, reserve_ports
 from test_docs import guide_programs
-from test_main import free_ports
 
 VERSION_PROBE = "import ensurepip, sys, venv; print(sys.implementation.name, *sys.version_info[:2])"
 
@@ -41,7 +40,7 @@ def clean_python(folder: Path, which: int) -> Path:
 def test_guide_worker_runs_in_a_clean_environment(
     programs: Programs, tmp_path: Path, which: int
 ) -> None:
-    python, port = clean_python(tmp_path, which), str(free_ports(1))
+    python, port = clean_python(tmp_path, which), str(reserve_ports(1))
     program = tmp_path / "embed.py"
     program.write_text(guide_programs(port)[0])
     running = programs.run(python, program)
