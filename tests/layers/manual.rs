@@ -1,5 +1,5 @@
-//! Checks the structure of the manual: links, the table of contents, and that every example is
-//! compiled.
+//! Checks the structure of the manual: links, source paths, the table of contents, and that every
+//! example is compiled.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -28,15 +28,32 @@ fn diagnostics_page_lists_every_code() {
     assert!(missing.is_empty(), "{missing:?}");
 }
 
+/// A path that starts with one of the repository's own directories must exist as written. The pages
+/// of the internals also name files relative to a module, so such a name must end an existing path.
 #[test]
-fn test_files_that_pages_name_exist() {
+fn source_paths_that_pages_name_exist() {
+    let files = files(&root());
+    let mut missing = Vec::new();
     for page in book_pages() {
-        let text = read(&root().join(&page));
-        let paths = text.split('`').filter(|part| part.starts_with("tests/"));
-        for path in paths.filter(|path| !path.contains([' ', '*'])) {
-            assert!(root().join(path).exists(), "{page}: {path}");
+        for code in Page::read(&root().join(&page)).inline_code {
+            let is_path = code.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
+            if !is_path || code.starts_with('/') || READERS_FILES.contains(&code.as_str()) {
+                continue;
+            }
+            let is_relative_directory = code.ends_with('/') && page.starts_with("docs/internals/");
+            let exists = if SOURCE_DIRECTORIES.iter().any(|name| code.starts_with(name)) {
+                root().join(&code).exists()
+            } else if code.ends_with(".rs") || is_relative_directory {
+                files.iter().flat_map(|file| file.ancestors()).any(|path| path.ends_with(&code))
+            } else {
+                continue;
+            };
+            if !exists {
+                missing.push(format!("{page}: {code}"));
+            }
         }
     }
+    assert!(missing.is_empty(), "{missing:#?}");
 }
 
 #[test]
@@ -100,6 +117,7 @@ fn only_the_tutorial_has_ignored_examples() {
 struct Page {
     links: Vec<String>,
     anchors: BTreeSet<String>,
+    inline_code: Vec<String>,
     /// The code blocks that rustdoc skips.
     ignored_examples: Vec<String>,
     /// The Rust code blocks that rustdoc compiles.
@@ -127,7 +145,11 @@ impl Page {
                         CodeBlockKind::Indented => String::new(),
                     };
                 }
-                Event::Text(part) | Event::Code(part) => text += &part,
+                Event::Text(part) => text += &part,
+                Event::Code(part) => {
+                    text += &part;
+                    page.inline_code.push(part.into_string());
+                }
                 Event::End(TagEnd::Heading(_)) => page.add_anchor(&text),
                 Event::End(TagEnd::CodeBlock) if info.contains("ignore") => {
                     page.ignored_examples.push(text.clone());
@@ -177,9 +199,15 @@ fn book_pages() -> BTreeSet<String> {
     files.iter().map(|path| relative(path)).filter(|page| page != "docs/SUMMARY.md").collect()
 }
 
-/// Returns the Markdown files in a directory tree, except in hidden and build directories.
 fn markdown_files(directory: &Path) -> Vec<PathBuf> {
-    let mut files = Vec::new();
+    let mut found = files(directory);
+    found.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
+    found
+}
+
+/// Returns the files in a directory tree, except in hidden and build directories.
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
     for entry in fs::read_dir(directory).unwrap() {
         let entry = entry.unwrap();
         let path = entry.path();
@@ -190,12 +218,12 @@ fn markdown_files(directory: &Path) -> Vec<PathBuf> {
             continue;
         }
         if entry.file_type().unwrap().is_dir() {
-            files.extend(markdown_files(&path));
-        } else if name.ends_with(".md") {
-            files.push(path);
+            found.extend(files(&path));
+        } else {
+            found.push(path);
         }
     }
-    files
+    found
 }
 
 fn root() -> PathBuf {
@@ -209,3 +237,9 @@ fn relative(path: &Path) -> String {
 fn read(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
+
+const SOURCE_DIRECTORIES: [&str; 7] =
+    ["benches/", "codecs/", "examples/", "proto/", "python/", "src/", "tests/"];
+/// The files that the quickstart and the tutorial create in the reader's own project.
+const READERS_FILES: [&str; 5] =
+    ["src/auction.rs", "src/bin/client.rs", "src/bin/server.rs", "src/http.rs", "src/main.rs"];
