@@ -287,10 +287,6 @@ mod manual {
     struct GuidesTesting;
     #[doc = include_str!("../docs/guides/python.md")]
     struct GuidesPython;
-    #[doc = include_str!("../docs/guides/python-services.md")]
-    struct GuidesPythonServices;
-    #[doc = include_str!("../docs/guides/python-entities.md")]
-    struct GuidesPythonEntities;
     #[doc = include_str!("../docs/guides/streams.md")]
     struct GuidesStreams;
     #[doc = include_str!("../docs/operations/capacity.md")]

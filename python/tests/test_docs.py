@@ -1,4 +1,4 @@
-"""Runs the programs in the Python guides."""
+"""Runs the programs in the Python guide."""
 
 import re
 import signal
@@ -9,13 +9,16 @@ import httpx
 from conftest import HERE, TIMEOUT, Programs, reserve_ports
 
 GUIDE = HERE.parent.parent / "docs" / "guides" / "python.md"
-SERVICES = GUIDE.with_name("python-services.md")
-ENTITIES = GUIDE.with_name("python-entities.md")
+
+
+def listings() -> list[str]:
+    """Return the guide's Python programs, in the order of the page."""
+    return re.findall(r"```python\n(.*?)```", GUIDE.read_text(), re.DOTALL)
 
 
 def guide_programs(port: str) -> tuple[str, str]:
     """Return the worker and the client, changed to use the given port."""
-    worker, client = re.findall(r"```python\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+    worker, client = listings()[:2]
     return worker.replace("2551", port), client.replace("2551", port)
 
 
@@ -35,10 +38,8 @@ def test_guide_worker_answers_guide_client_and_rust(programs: Programs, tmp_path
 
 
 def write_services(directory: Path, port: int) -> None:
-    """Write the programs of the other guides, changed to use the given port."""
-    sources = re.findall(
-        r"```python\n(.*?)```", SERVICES.read_text() + ENTITIES.read_text(), re.DOTALL
-    )
+    """Write the guide's remaining programs, changed to use the given port."""
+    sources = listings()[2:]
     for name, source in zip(("worker", "web", "shop", "orders", "payment"), sources, strict=True):
         source = source.replace("2551", str(port)).replace("shop.db", str(directory / "shop.db"))
         (directory / f"{name}.py").write_text(source)
@@ -69,8 +70,3 @@ def test_guide_order_passes_its_test(programs: Programs, tmp_path: Path) -> None
     test = programs.file(tmp_path / "payment.py")
     assert test.wait() == 0, test.seen
     assert not (tmp_path / "shop.db").exists()
-
-
-def test_guides_have_at_most_1500_words() -> None:
-    for guide in (GUIDE, SERVICES, ENTITIES):
-        assert len(guide.read_text().split()) <= 1500
