@@ -265,9 +265,6 @@ mod manual {
     #[cfg(all(feature = "entities", feature = "store"))]
     #[doc = include_str!("../docs/guides/reading.md")]
     struct GuidesReading;
-    #[cfg(all(feature = "entities", feature = "store"))]
-    #[doc = include_str!("../docs/guides/collections.md")]
-    struct GuidesCollections;
     #[cfg(all(feature = "derive", feature = "postgres", feature = "simulation"))]
     #[doc = include_str!("../docs/guides/stored-data.md")]
     struct GuidesStoredData;
@@ -277,8 +274,6 @@ mod manual {
     #[cfg(feature = "postgres")]
     #[doc = include_str!("../docs/guides/database.md")]
     struct GuidesDatabase;
-    #[doc = include_str!("../docs/guides/shared-state.md")]
-    struct GuidesSharedState;
     #[cfg(feature = "tls")]
     #[doc = include_str!("../docs/guides/security.md")]
     struct GuidesSecurity;
@@ -287,10 +282,6 @@ mod manual {
     struct GuidesTesting;
     #[doc = include_str!("../docs/guides/python.md")]
     struct GuidesPython;
-    #[doc = include_str!("../docs/guides/streams.md")]
-    struct GuidesStreams;
-    #[doc = include_str!("../docs/operations/capacity.md")]
-    struct OperationsCapacity;
     #[cfg(all(feature = "page", feature = "postgres"))]
     #[doc = include_str!("../docs/operations/deployment.md")]
     struct OperationsDeployment;
@@ -314,10 +305,6 @@ mod manual {
     struct ReferenceLeases;
     #[doc = include_str!("../docs/reference/python.md")]
     struct ReferencePython;
-    #[doc = include_str!("../docs/reference/diagnostics.md")]
-    struct ReferenceDiagnostics;
-    #[doc = include_str!("../docs/reference/metrics.md")]
-    struct ReferenceMetrics;
     #[doc = include_str!("../docs/reference/guarantees.md")]
     struct ReferenceGuarantees;
     #[cfg(feature = "postgres")]

@@ -1,7 +1,7 @@
 //! Node metrics with stable names, for the Prometheus endpoint and for the application's metrics
 //! recorder.
 //!
-//! `docs/reference/metrics.md` lists the metrics. Label values come from closed sets and exist
+//! `docs/operations/monitoring.md` lists the metrics. Label values come from closed sets and exist
 //! from startup. The exceptions are entity kinds, which appear on first use, and the names of a few
 //! actors, which only Prometheus receives.
 

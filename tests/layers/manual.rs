@@ -21,8 +21,8 @@ fn links_and_anchors_resolve() {
 }
 
 #[test]
-fn diagnostics_page_lists_every_code() {
-    let page = read(&root().join("docs/reference/diagnostics.md"));
+fn troubleshooting_page_lists_every_code() {
+    let page = read(&root().join("docs/operations/troubleshooting.md"));
     let codes = tellwire::diagnostic::Code::ALL.iter();
     let missing = Vec::from_iter(codes.filter(|code| !page.contains(&format!("`{code}`"))));
     assert!(missing.is_empty(), "{missing:?}");

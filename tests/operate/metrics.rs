@@ -103,7 +103,7 @@ async fn prometheus_and_recorder_agree_and_recorder_sums_all_nodes() {
     assert_eq!(recorded("tellwire_tells_sent_total"), 4);
 
     // Every metric must be documented in the monitoring guide.
-    let manual = include_str!("../../docs/reference/metrics.md");
+    let manual = include_str!("../../docs/operations/monitoring.md");
     for line in body.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
         let name = line.split(' ').next().unwrap();
         assert!(manual.contains(&format!("`{name}`")), "{name} is not in monitoring.md");
