@@ -301,8 +301,8 @@ mod manual {
     struct ReferenceCommandLine;
     #[doc = include_str!("../docs/reference/entities.md")]
     struct ReferenceEntities;
-    #[doc = include_str!("../docs/reference/leases.md")]
-    struct ReferenceLeases;
+    #[doc = include_str!("../docs/reference/cluster.md")]
+    struct ReferenceCluster;
     #[doc = include_str!("../docs/reference/python.md")]
     struct ReferencePython;
     #[doc = include_str!("../docs/reference/guarantees.md")]
