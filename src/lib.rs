@@ -271,9 +271,6 @@ mod manual {
     #[cfg(feature = "store")]
     #[doc = include_str!("../docs/guides/journals.md")]
     struct GuidesJournals;
-    #[cfg(feature = "postgres")]
-    #[doc = include_str!("../docs/guides/database.md")]
-    struct GuidesDatabase;
     #[cfg(feature = "tls")]
     #[doc = include_str!("../docs/guides/security.md")]
     struct GuidesSecurity;
@@ -285,7 +282,7 @@ mod manual {
     #[cfg(all(feature = "page", feature = "postgres"))]
     #[doc = include_str!("../docs/operations/deployment.md")]
     struct OperationsDeployment;
-    #[cfg(all(feature = "kubernetes", feature = "page"))]
+    #[cfg(all(feature = "page", feature = "postgres"))]
     #[doc = include_str!("../docs/operations/kubernetes.md")]
     struct OperationsKubernetes;
     #[cfg(all(feature = "otel", feature = "page"))]
@@ -301,6 +298,7 @@ mod manual {
     struct ReferenceCommandLine;
     #[doc = include_str!("../docs/reference/entities.md")]
     struct ReferenceEntities;
+    #[cfg(all(feature = "kubernetes", feature = "page", feature = "postgres"))]
     #[doc = include_str!("../docs/reference/cluster.md")]
     struct ReferenceCluster;
     #[doc = include_str!("../docs/reference/python.md")]

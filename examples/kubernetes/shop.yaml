@@ -1,4 +1,4 @@
-# A tellwire cluster as a plain Deployment. docs/operations/kubernetes.md has the program.
+# A tellwire cluster that forms through the Kubernetes API. docs/reference/cluster.md has the program.
 #
 #   kubectl create secret generic shop --from-literal=secret="$(openssl rand -hex 32)"
 #   kubectl apply -f shop.yaml
