@@ -14,6 +14,8 @@ mod deduplication;
 mod diagnostics;
 mod directory;
 mod entities;
+#[cfg(target_os = "linux")]
+mod kubernetes;
 mod log;
 mod metrics;
 mod partitions;
