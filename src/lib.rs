@@ -296,6 +296,8 @@ mod manual {
     struct ReferenceSettings;
     #[doc = include_str!("../docs/reference/command-line.md")]
     struct ReferenceCommandLine;
+    #[doc = include_str!("../docs/reference/messages.md")]
+    struct ReferenceMessages;
     #[doc = include_str!("../docs/reference/entities.md")]
     struct ReferenceEntities;
     #[cfg(all(feature = "kubernetes", feature = "page", feature = "postgres"))]
