@@ -63,6 +63,18 @@ fn every_page_is_in_the_summary() {
     assert_eq!(listed, book_pages());
 }
 
+/// The internals have a single link in the README, and their first page lists the others.
+#[test]
+fn every_page_is_linked_from_the_readme_or_the_architecture() {
+    let readme = Page::read(&root().join("README.md")).links;
+    let architecture = Page::read(&root().join("docs/internals/architecture.md")).links;
+    let mut missing = book_pages();
+    missing.retain(|page| !readme.contains(page));
+    missing
+        .retain(|page| !architecture.iter().any(|link| *page == format!("docs/internals/{link}")));
+    assert!(missing.is_empty(), "{missing:?}");
+}
+
 #[test]
 fn every_page_is_included_in_the_doctests() {
     let library = read(&root().join("src/lib.rs"));
