@@ -55,7 +55,7 @@
 //! | Send messages | [`RemoteRef`] |
 //! | Stream a reply, or notice a cancellation | [`stream`], [`node::Context::cancelled`] |
 //! | Join or leave a cluster, list members | [`node::NodeBuilder::seeds`], [`node::cluster`] |
-//! | Run as a Kubernetes Deployment | `kubernetes` |
+//! | Form a cluster through the Kubernetes API | `kubernetes` |
 //! | Register message types and codecs | [`remote_messages!`], [`codec`] |
 //! | Use existing actors | `adapter` for kameo, ractor, actix and tower; [`node::Mailbox`], [`node::RemoteMessageSink`] |
 //! | Balance load across actors, or broadcast | [`Node::group`], [`group`] |
