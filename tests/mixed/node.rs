@@ -37,7 +37,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     // A killed node must remain a member while the script examines the cluster.
     settings.downing.stable_after = StableAfter::Fixed(Duration::from_secs(600));
 
-    let builder = Node::builder("Mixed").listen("tcp://127.0.0.1:0").cluster_settings(settings);
+    let builder = Node::builder("Mixed").listen(endpoint()).cluster_settings(settings);
     let builder = match std::env::args().nth(1).as_deref() {
         // This node refuses the `join` command, so it needs a seed.
         Some("--no-admin") => builder.admin(Peers::Nobody).seeds(std::env::args().skip(2)),
@@ -52,6 +52,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
     println!("{}", node.address());
     tokio::task::spawn_blocking(|| io::copy(&mut io::stdin(), &mut io::sink())).await??;
     Ok(())
+}
+
+/// Returns the endpoint that the script has reserved for this node.
+fn endpoint() -> String {
+    std::env::var("MIXED_ENDPOINT").unwrap_or_else(|_| "tcp://127.0.0.1:0".to_owned())
 }
 
 /// The modes that share a database. The feature `cron` selects the code for reminders, posts and
@@ -69,6 +74,7 @@ mod storage {
     use tellwire::node::Context;
     use tellwire::service::journal::Store;
 
+    use super::endpoint;
     #[cfg(feature = "testkit")]
     use super::states::{INDEX, LINES, Reader, describe_edit};
 
@@ -89,7 +95,7 @@ mod storage {
     /// Answers each command with one line, and shuts down gracefully when the input closes.
     pub(super) async fn run_host(url: &str, seeds: &[String]) -> Result<(), Box<dyn Error>> {
         let store = Store::connect(url).await?;
-        let builder = Node::builder("Mixed").listen("tcp://127.0.0.1:0");
+        let builder = Node::builder("Mixed").listen(endpoint());
         let node = builder.standalone().start().await?;
         let seed = seeds.first().map_or(Ok(node.address()), |seed| seed.parse())?;
         node.cluster().join([seed]).await?;

@@ -2,6 +2,7 @@
 
 import os
 import select
+import socket
 import subprocess
 import time
 from collections.abc import Callable
@@ -35,22 +36,39 @@ class Node:
     """A running node."""
 
     address: str
+    endpoint: str
     process: subprocess.Popen[str]
 
 
-def start(version: Version, cleanup: ExitStack, *arguments: str) -> Node:
-    """Starts a node. If this script is killed, the node exits because its input closes."""
+def start(version: Version, cleanup: ExitStack, *arguments: str, endpoint: str = "") -> Node:
+    """Starts a node, at a new endpoint or at the `endpoint` of a node that has stopped.
+
+    If this script is killed, the node exits because its input closes.
+    """
+    endpoint = endpoint or reserve_endpoint(cleanup)
     process = subprocess.Popen(
         [str(version.node), *arguments],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
-        env=ENVIRONMENT,
+        env={**ENVIRONMENT, "MIXED_ENDPOINT": endpoint},
     )
     cleanup.callback(stop, process)
     address = read_line(process, "its address")
     print(f"    started {version.name} node {address} {' '.join(arguments)}", flush=True)
-    return Node(address, process)
+    return Node(address, endpoint, process)
+
+
+def reserve_endpoint(cleanup: ExitStack) -> str:
+    """Returns an endpoint whose port the kernel assigns to no other socket until the cleanup.
+
+    The reserving socket does not listen, so connections are refused while no node runs there. Linux
+    lets a node bind the same port, because both sockets set `SO_REUSEADDR`.
+    """
+    reservation = cleanup.enter_context(socket.socket())
+    reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    reservation.bind(("127.0.0.1", 0))
+    return f"tcp://127.0.0.1:{reservation.getsockname()[1]}"
 
 
 def read_line(process: subprocess.Popen[str], expected: str) -> str:
