@@ -1,57 +1,42 @@
 //! The node program for mixed-version tests, started by `tests/mixed/run.py`. This file must
-//! compile against both versions.
+//! compile against the current version, and against each release in `builds.py`.
 //!
-//! The node prints its address, waits for a command to join a cluster, and runs until its standard
-//! input closes. With `--no-admin SEED`, the node joins through `SEED` and refuses admin queries.
+//! For a release, the script sets the configuration option `released`, and `lacks = "…"` for each
+//! capability that the release lacks. The oldest release also lacks the feature `cli`.
 //!
-//! With `--database`, the program runs a PostgreSQL server instead, and prints its URL. With
-//! `--host URL [SEED]`, it hosts persistent entities, and takes commands from its standard input.
-//! `--readable-host` also makes the states readable, and indexes them. With `--client [SEED]`, the
-//! program takes commands as a client of such hosts.
+//! The first argument selects the mode. Each node prints its address, and runs until its standard
+//! input closes.
+//!
+//! - Without arguments, the node waits for the command line to make the node join a cluster.
+//! - `--no-admin SEED` joins through `SEED`, and refuses admin queries.
+//! - `--member [SEED]` uses only remoting and membership, and takes commands from standard input.
+//! - `--host URL [SEED]` hosts persistent entities, and takes commands from standard input.
+//! - `--readable-host URL [SEED]` also makes the states readable, and indexes them.
+//! - `--client [SEED]…` takes commands as a client of such hosts.
+//! - `--database` runs a PostgreSQL server instead of a node, and prints its URL.
 #![expect(clippy::print_stdout, reason = "the script reads the address")]
+#![allow(deprecated, unexpected_cfgs, reason = "earlier releases compile this file too")]
 
 use std::error::Error;
-use std::io;
-use std::time::Duration;
-
-use tellwire::Node;
-use tellwire::membership::ClusterSettings;
-use tellwire::membership::downing::StableAfter;
-use tellwire::node::{Context, Peers};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    #[cfg(feature = "postgres")]
     match &std::env::args().skip(1).collect::<Vec<_>>()[..] {
-        #[cfg(all(feature = "testkit", unix))]
-        [mode] if mode == "--database" => return storage::run_database(),
+        #[cfg(feature = "cli")]
+        [] => operated::run(&[]).await,
+        #[cfg(feature = "cli")]
+        [mode, seeds @ ..] if mode == "--no-admin" => operated::run(seeds).await,
+        [mode, seeds @ ..] if mode == "--member" => member::run(seeds).await,
+        #[cfg(feature = "cli")]
         [mode, url, seeds @ ..] if mode == "--host" || mode == "--readable-host" => {
-            return storage::run_host(url, seeds).await;
+            storage::run_host(url, seeds).await
         }
-        #[cfg(feature = "testkit")]
-        [mode, seeds @ ..] if mode == "--client" => return storage::run_client(seeds).await,
-        _ => {}
+        #[cfg(all(feature = "cli", not(lacks = "receipts")))]
+        [mode, seeds @ ..] if mode == "--client" => storage::run_client(seeds).await,
+        #[cfg(all(feature = "cli", feature = "testkit", unix))]
+        [mode] if mode == "--database" => storage::run_database(),
+        _ => Err("unknown mode".into()),
     }
-
-    let mut settings = ClusterSettings::lan();
-    // A killed node must remain a member while the script examines the cluster.
-    settings.downing.stable_after = StableAfter::Fixed(Duration::from_secs(600));
-
-    let builder = Node::builder("Mixed").listen(endpoint()).cluster_settings(settings);
-    let builder = match std::env::args().nth(1).as_deref() {
-        // This node refuses the `join` command, so it needs a seed.
-        Some("--no-admin") => builder.admin(Peers::Nobody).seeds(std::env::args().skip(2)),
-        _ => builder.admin(Peers::Trusted).standalone(),
-    };
-    let node = builder.start().await?;
-
-    let double = async |number: u64, cx: &mut Context| cx.reply(&(2 * number));
-    let actor = node.spawn("/user/double", double)?;
-    node.group("doublers").join(actor.path())?;
-
-    println!("{}", node.address());
-    tokio::task::spawn_blocking(|| io::copy(&mut io::stdin(), &mut io::sink())).await??;
-    Ok(())
 }
 
 /// Returns the endpoint that the script has reserved for this node.
@@ -59,11 +44,112 @@ fn endpoint() -> String {
     std::env::var("MIXED_ENDPOINT").unwrap_or_else(|_| "tcp://127.0.0.1:0".to_owned())
 }
 
-/// The modes that share a database. The feature `cron` selects the code for reminders, posts and
-/// timers, because the oldest version lacks it. The feature `testkit` selects the code that only
-/// the current version compiles, because the script builds no old version with that feature.
-#[cfg(feature = "postgres")]
-#[allow(deprecated, unexpected_cfgs, reason = "the old version must compile this module")]
+/// The mode that every release supports.
+mod member {
+    use std::error::Error;
+    use std::io;
+    use std::time::Duration;
+
+    use serde::{Deserialize, Serialize};
+    use tellwire::Node;
+    use tellwire::codec::Bincode;
+    use tellwire::node::Context;
+
+    use super::endpoint;
+
+    const TIMEOUT: Duration = Duration::from_secs(60);
+
+    /// The oldest release cannot send a plain `u64`.
+    #[derive(Serialize, Deserialize)]
+    struct Number {
+        value: u64,
+    }
+
+    tellwire::remote_messages! {
+        /// The messages between members.
+        table MESSAGES, codec = Bincode;
+        "mixed.v1.Number" => Number,
+    }
+
+    /// Answers each command with one line, and leaves the cluster when the input closes.
+    pub(super) async fn run(seeds: &[String]) -> Result<(), Box<dyn Error>> {
+        let seed = seeds.first().cloned().unwrap_or_else(endpoint);
+        let node = Node::builder("Mixed").listen(endpoint()).seeds([seed]).start().await?;
+        node.spawn("/user/double", async |number: Number, cx: &mut Context| {
+            cx.reply(&Number { value: 2 * number.value })
+        })?;
+        println!("{}", node.address());
+
+        while let Some(line) = tokio::task::spawn_blocking(|| io::stdin().lines().next()).await? {
+            let answer = match line?.split(' ').collect::<Vec<_>>()[..] {
+                ["members"] => describe_members(&node),
+                ["double", peer, value] => {
+                    let actor = node.resolve(format!("{peer}/user/double"))?;
+                    let number = Number { value: value.parse()? };
+                    let reply: Result<Number, _> = actor.ask(&number, TIMEOUT).await;
+                    match reply {
+                        Ok(doubled) => doubled.value.to_string(),
+                        Err(error) => format!("failed {error:?}"),
+                    }
+                }
+                _ => return Err("unknown command".into()),
+            };
+            println!("{answer}");
+        }
+        let report = node.shutdown(TIMEOUT).await;
+        if report.has_left && report.in_time { Ok(()) } else { Err(format!("{report:?}").into()) }
+    }
+
+    /// Returns the address and the status of each member as JSON.
+    fn describe_members(node: &Node) -> String {
+        let mut rows = Vec::new();
+        for member in node.cluster().members() {
+            rows.push([member.node().address().to_string(), format!("{:?}", member.status())]);
+        }
+        format!("{rows:?}")
+    }
+}
+
+/// The modes that the command line operates.
+#[cfg(feature = "cli")]
+mod operated {
+    use std::error::Error;
+    use std::io;
+    use std::time::Duration;
+
+    use tellwire::Node;
+    use tellwire::membership::ClusterSettings;
+    use tellwire::membership::downing::StableAfter;
+    use tellwire::node::{Context, Peers};
+
+    use super::endpoint;
+
+    /// With seeds, the node refuses admin queries, which include the `join` command.
+    pub(super) async fn run(seeds: &[String]) -> Result<(), Box<dyn Error>> {
+        let mut settings = ClusterSettings::lan();
+        // A killed node must remain a member while the script examines the cluster.
+        settings.downing.stable_after = StableAfter::Fixed(Duration::from_secs(600));
+
+        let builder = Node::builder("Mixed").listen(endpoint()).cluster_settings(settings);
+        let builder = if seeds.is_empty() {
+            builder.admin(Peers::Trusted).standalone()
+        } else {
+            builder.admin(Peers::Nobody).seeds(seeds.to_vec())
+        };
+        let node = builder.start().await?;
+
+        let double = async |number: u64, cx: &mut Context| cx.reply(&(2 * number));
+        let actor = node.spawn("/user/double", double)?;
+        node.group("doublers").join(actor.path())?;
+
+        println!("{}", node.address());
+        tokio::task::spawn_blocking(|| io::copy(&mut io::stdin(), &mut io::sink())).await??;
+        Ok(())
+    }
+}
+
+/// The modes that share a database.
+#[cfg(feature = "cli")]
 mod storage {
     use std::error::Error;
     use std::io;
@@ -75,10 +161,12 @@ mod storage {
     use tellwire::service::journal::Store;
 
     use super::endpoint;
-    #[cfg(feature = "testkit")]
-    use super::states::{INDEX, LINES, Reader, describe_edit};
+    #[cfg(not(lacks = "collections"))]
+    use super::states::LINES;
+    #[cfg(not(lacks = "receipts"))]
+    use super::states::{INDEX, Reader, describe_edit};
 
-    const VERSION: &str = if cfg!(feature = "cron") { "new" } else { "old" };
+    const VERSION: &str = if cfg!(released) { "old" } else { "new" };
     pub(super) const KIND: &str = "log";
     pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -100,7 +188,7 @@ mod storage {
         let seed = seeds.first().map_or(Ok(node.address()), |seed| seed.parse())?;
         node.cluster().join([seed]).await?;
         let entities = node.entities_with(KIND, String::new(), handle);
-        #[cfg(feature = "testkit")]
+        #[cfg(not(lacks = "receipts"))]
         let entities = if std::env::args().any(|argument| argument == "--readable-host") {
             entities
                 .readable()
@@ -108,9 +196,9 @@ mod storage {
         } else {
             entities
         };
-        #[cfg(feature = "testkit")]
+        #[cfg(not(lacks = "collections"))]
         let entities = entities.collection(LINES);
-        #[cfg(feature = "testkit")]
+        #[cfg(not(lacks = "receipts"))]
         let mut reader = Reader::default();
         let entities = entities.shards(16).kept_in(&store).start()?;
         let visits = node.journal::<String>("visits", &Store::in_memory())?;
@@ -121,7 +209,7 @@ mod storage {
             let answer = match line?.split(' ').collect::<Vec<_>>()[..] {
                 ["shards"] => entities.shards().len().to_string(),
                 ["unknown"] => node.stats().unknown_frames.to_string(),
-                #[cfg(feature = "cron")]
+                #[cfg(not(lacks = "posts"))]
                 ["roster"] => node.cluster().explain().await?.failover.is_active().to_string(),
                 ["lost"] => node.stats().dead_letters_for(Reason::UnknownManifest).to_string(),
                 ["sync", peer] => {
@@ -132,26 +220,26 @@ mod storage {
                     let reply = node.entity(KIND, key).ask(&message.to_owned(), TIMEOUT).await;
                     reply.unwrap_or_else(|error| format!("failed {error:?}"))
                 }
-                #[cfg(feature = "cron")]
+                #[cfg(not(lacks = "posts"))]
                 ["owner", key] => {
                     let owner = node.entity(KIND, key).location();
                     owner.map_or("none".to_owned(), |owner| owner.to_string())
                 }
-                #[cfg(feature = "cron")]
+                #[cfg(not(lacks = "posts"))]
                 ["attempts", key] => {
                     let pending = entities.pending(key).await?;
                     format!("{:?}", Vec::from_iter(pending.iter().map(|message| message.attempts)))
                 }
-                #[cfg(feature = "testkit")]
+                #[cfg(not(lacks = "receipts"))]
                 ["once", key, id] => ask_once(&node.entity(KIND, key), id).await,
-                #[cfg(feature = "testkit")]
+                #[cfg(not(lacks = "receipts"))]
                 ["purge", key] => describe_edit(entities.purge(key, TIMEOUT).await),
-                #[cfg(feature = "testkit")]
+                #[cfg(not(lacks = "receipts"))]
                 ["update", key] => {
                     let change = |log: &mut String| log.push_str(" updated");
                     describe_edit(entities.update(key, TIMEOUT, change).await)
                 }
-                #[cfg(feature = "testkit")]
+                #[cfg(not(lacks = "receipts"))]
                 ref command @ ["find" | "read" | "observe" | "next", ..] => {
                     reader.run(&node, command).await?
                 }
@@ -160,13 +248,11 @@ mod storage {
             println!("{answer}");
         }
         let report = node.shutdown(TIMEOUT).await;
-        #[allow(deprecated, reason = "earlier releases build this file too")]
-        let is_clean = report.is_whole();
-        if is_clean { Ok(()) } else { Err(format!("{report:?}").into()) }
+        if report.is_whole() { Ok(()) } else { Err(format!("{report:?}").into()) }
     }
 
     /// Sends each call through the gateway that its command names. Only `find` needs a seed.
-    #[cfg(feature = "testkit")]
+    #[cfg(not(lacks = "receipts"))]
     pub(super) async fn run_client(seeds: &[String]) -> Result<(), Box<dyn Error>> {
         let node = Node::builder("Mixed").client().seeds(seeds).start().await?;
         let mut reader = Reader::default();
@@ -184,7 +270,7 @@ mod storage {
     }
 
     /// Sends an idempotent ask whose message is its ID.
-    #[cfg(feature = "testkit")]
+    #[cfg(not(lacks = "receipts"))]
     async fn ask_once(entity: &tellwire::entity::EntityRef, id: &str) -> String {
         match entity.ask_once(id, &id.to_owned(), TIMEOUT).await {
             Ok(reply) => reply,
@@ -202,27 +288,27 @@ mod storage {
         match message.split(':').collect::<Vec<_>>()[..] {
             ["get"] => {}
             ["forget"] => cx.forget(),
-            #[cfg(feature = "cron")]
+            #[cfg(not(lacks = "posts"))]
             ["schedule"] => {
                 use tellwire::time::Schedule;
                 let second = Duration::from_secs(1);
                 cx.set_reminder("reminder", Schedule::every(second), &"reminder".to_owned())?;
                 cx.start_timer("timer", Schedule::after(3_600 * second), &"timer".to_owned())?;
             }
-            #[cfg(feature = "cron")]
+            #[cfg(not(lacks = "posts"))]
             ["post", key] => cx.post(&cx.resolve_entity(KIND, key), &"posted".to_owned())?,
-            #[cfg(feature = "testkit")]
+            #[cfg(not(lacks = "receipts"))]
             ["request", key] => {
                 let receiver = cx.resolve_entity(KIND, key);
                 cx.request(&receiver, &"requested".to_owned(), &"outcome".to_owned())?;
             }
-            #[cfg(feature = "testkit")]
+            #[cfg(not(lacks = "receipts"))]
             ["outcome"] => {
                 log.push_str(if cx.outcome::<String>()?.is_ok() { " replied" } else { " gave-up" });
             }
-            #[cfg(feature = "testkit")]
+            #[cfg(not(lacks = "collections"))]
             ["put", id] => cx.rows(LINES).put(id.parse()?, &())?,
-            #[cfg(feature = "testkit")]
+            #[cfg(not(lacks = "collections"))]
             ["list"] => {
                 let page = cx.rows(LINES).list(tellwire::entity::Span::all()).await?;
                 let ids = String::from_iter(page.entries.iter().map(|row| format!(" {}", row.id)));
@@ -238,15 +324,18 @@ mod storage {
 }
 
 /// The commands that read and edit stored states. States are printed as JSON.
-#[cfg(all(feature = "postgres", feature = "testkit"))]
+#[cfg(all(feature = "cli", not(lacks = "receipts")))]
 mod states {
     use std::error::Error;
 
     use tellwire::Node;
-    use tellwire::entity::{Collection, EditError, Query, ReadError, Span, StateStream};
+    #[cfg(not(lacks = "collections"))]
+    use tellwire::entity::{Collection, Span};
+    use tellwire::entity::{EditError, Query, ReadError, StateStream};
 
     use super::storage::{KIND, TIMEOUT};
 
+    #[cfg(not(lacks = "collections"))]
     pub(super) const LINES: Collection<u64, ()> = Collection::new("lines");
     pub(super) const INDEX: &str = "last";
 
@@ -267,6 +356,7 @@ mod states {
             let result = match command {
                 ["find", prefix @ ..] => find(node, &prefix.concat()).await,
                 ["read", key, gateway @ ..] => entity(key, gateway)?.read(TIMEOUT).await.map(json),
+                #[cfg(not(lacks = "collections"))]
                 ["rows", key, gateway @ ..] => {
                     let page = entity(key, gateway)?.read_rows(LINES, Span::all(), TIMEOUT).await;
                     page.map(|page| page.entries.len().to_string())

@@ -1,11 +1,12 @@
-"""Tests idempotent asks and requests during an upgrade from a version that has neither."""
+"""Tests idempotent asks and requests during an upgrade, from a version that may lack both."""
 
 import json
 from collections import Counter
+from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
 
-from processes import CheckError, Node, Version, eventually, start
+from processes import Capability, CheckError, Node, Version, eventually, start
 from storage import KEYS, ask, request, require_equal, shut_down
 
 
@@ -16,6 +17,7 @@ class RolloutScenario:
     """
 
     def __init__(self, old: Version, new: Version, url: str, cleanup: ExitStack) -> None:
+        self.old_version = old
         self.old = start(old, cleanup, "--host", url)
         ask(self.old, KEYS[0], "get")
         self.start_new = partial(start, new, cleanup, "--host", url)
@@ -25,9 +27,21 @@ class RolloutScenario:
         self.old_key = key_of(self.old, self.new)
         self.new_key = key_of(self.new, self.new)
 
-    def run(self, *, old_reads_posts: bool) -> None:
+    def run(self) -> None:
         """Runs all checks."""
-        for check in (
+        for check in self.checks():
+            print(f"rollout: {check.__name__}", flush=True)
+            check()
+
+    def checks(self) -> list[Callable[[], None]]:
+        if self.old_version.has(Capability.RECEIPTS):
+            return [
+                self.either_owner_applies_once_through_either_gateway,
+                self.requests_between_versions_have_one_outcome,
+                self.receipts_of_old_owner_apply_after_upgrade,
+            ]
+        old_reads_posts = self.old_version.has(Capability.POSTS)
+        return [
             self.old_owner_is_unsupported,
             self.old_gateway_is_unsupported,
             self.new_owner_applies_once_beside_old_host,
@@ -36,9 +50,31 @@ class RolloutScenario:
             self.old_host_has_applied_nothing,
             self.request_has_one_outcome_after_upgrade,
             self.unsupported_id_applies_once_after_upgrade,
-        ):
-            print(f"rollout: {check.__name__}", flush=True)
-            check()
+        ]
+
+    def either_owner_applies_once_through_either_gateway(self) -> None:
+        for host in (self.old, self.new):
+            require_equal(self.ask_once(self.old_key, "once", host), {"old once"})
+            require_equal(self.ask_once(self.new_key, "once", host), {"new once"})
+        self.require_received(self.old_key, "once")
+        self.require_received(self.new_key, "once")
+
+    def requests_between_versions_have_one_outcome(self) -> None:
+        ask(self.new, self.new_key, f"request:{self.old_key}")
+        ask(self.new, self.old_key, f"request:{self.new_key}")
+        eventually(self.require_requests_finished)
+        require_equal(request(self.old, "unknown"), "0")
+
+    def receipts_of_old_owner_apply_after_upgrade(self) -> None:
+        shut_down(self.old)
+        hosts = (self.new, self.start_new(self.new.address))
+        wait_for_balance(*hosts)
+        for host in hosts:
+            require_equal(self.ask_once(self.old_key, "once", host), {"old once"})
+            require_equal(self.ask_once(self.new_key, "once", host), {"new once"})
+        self.require_requests_finished()
+        for host in hosts:
+            shut_down(host)
 
     def old_owner_is_unsupported(self) -> None:
         require_equal(self.ask_once(self.old_key, "once", self.new), {"unsupported"})
@@ -94,6 +130,11 @@ class RolloutScenario:
         attempts: list[int] = json.loads(request(self.new, f"attempts {key}"))
         return attempts
 
+    def require_requests_finished(self) -> None:
+        for key in (self.old_key, self.new_key):
+            require_equal(self.attempts(key), [])
+            self.require_received(key, "once", "requested", "replied")
+
     def require_received(self, key: str, *messages: str) -> None:
         require_equal(ask(self.new, key, "get").received, Counter(messages))
 
@@ -110,13 +151,3 @@ def key_of(host: Node, observer: Node) -> str:
         if request(observer, f"owner {key}") == host.address:
             return key
     raise CheckError(f"{host.address} owns none of the keys")
-
-
-def run_rollout_scenarios(old: Version, durable: Version, new: Version) -> None:
-    for released in (old, durable):
-        with ExitStack() as cleanup:
-            url = start(new, cleanup, "--database").address
-            if url == "none":
-                print("SKIPPED rollout: PostgreSQL is not installed")
-                return
-            RolloutScenario(released, new, url, cleanup).run(old_reads_posts=released is durable)

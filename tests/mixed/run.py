@@ -1,35 +1,59 @@
 #!/usr/bin/env python3
-"""Tests the command line and nodes of two versions against each other.
+"""Tests the command line and nodes of earlier releases against the current version.
 
-The old version is built from the git history, and the new version from the working tree. Each
-command line then operates a cluster with nodes of both versions. The checks rely on exit codes,
-JSON keys and addresses, not on wording. Finally, entity hosts of both versions share a database.
+Each release in turn is the old version, which is built from the git history. The new version is
+built from the working tree. Each command line operates a cluster with nodes of both versions. The
+checks rely on exit codes, JSON keys and addresses, not on wording. Then entity hosts of both
+versions share a database. The oldest release has neither, and is tested only as a member.
 
-With `--build`, the script only builds the old versions.
+By default, the script uses the oldest release and the two newest. `--all-releases` adds the others.
+With `--build`, the script only builds the releases.
 """
 
+import argparse
 import json
-import os
-import shutil
 import signal
 import socket
 import subprocess
 import sys
+from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass
-from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
-from processes import ENVIRONMENT, TIMEOUT, CheckError, Node, Version, eventually, start, stop
-from rollout import run_rollout_scenarios
-from states import run_states_scenarios
-from storage import run_storage_scenarios
+from builds import DEFAULT_RELEASES, RELEASES, build_new, build_release
+from membership import MembershipScenario
+from processes import (
+    ENVIRONMENT,
+    TIMEOUT,
+    Capability,
+    CheckError,
+    Node,
+    Version,
+    eventually,
+    start,
+    stop,
+)
+from rollout import RolloutScenario
+from states import StatesScenario
+from storage import CollectionsScenario, RollbackScenario, StorageScenario
 
-OLD_COMMIT = "61f13a2"
-# The first release with reminders and posts.
-DURABLE_COMMIT = "650af15"
-ROOT = Path(__file__).resolve().parents[2]
-TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+
+class Runnable(Protocol):
+    def run(self) -> None: ...
+
+
+# The scenarios that get a database of their own, each with the capability that the old version
+# needs. Their arguments are the old version, the new version, the URL and the cleanup.
+DATABASE_SCENARIOS: list[
+    tuple[Capability, Callable[[Version, Version, str, ExitStack], Runnable]]
+] = [
+    (Capability.ENTITIES, StorageScenario),
+    (Capability.POSTS, RollbackScenario),
+    (Capability.POSTS, CollectionsScenario),
+    (Capability.ENTITIES, RolloutScenario),
+    (Capability.ENTITIES, StatesScenario),
+]
 
 # Exit codes of the command line.
 OK = 0
@@ -289,64 +313,45 @@ def address_of(member: dict[str, Any]) -> str:
     return str(member["node"]).partition("#")[0]
 
 
-def extract_old(commit: str, source: Path) -> None:
-    """Writes the files of the old commit to `source`, which appears only when it is complete."""
-    archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True)
-    if archive.returncode != 0:
-        raise CheckError(
-            f"cannot read commit {commit}: {archive.stderr.decode().strip()}\n"
-            "This test needs the git history. In a shallow clone, run `git fetch --unshallow`."
-        )
-    partial = source.with_suffix(".partial")
-    shutil.rmtree(partial, ignore_errors=True)
-    partial.mkdir(parents=True)
-    subprocess.run(["tar", "-x"], cwd=partial, input=archive.stdout, check=True)
-    partial.rename(source)
-
-
-def build_old(commit: str, features: str) -> Version:
-    """Builds an old version in its own target directory.
-
-    Cargo identifies a workspace member by its name, version and relative path, which are the same
-    in both versions. In a shared directory, the two builds would overwrite each other.
-    """
-    source = TARGET / "mixed" / commit
-    if not source.exists():
-        extract_old(commit, source)
-    # The copy keeps the modification time, so cargo does not rebuild an unchanged node.
-    shutil.copy2(ROOT / "tests/mixed/node.rs", source / "src/bin/mixed_node.rs")
-    target = TARGET / "mixed" / f"{commit}-target"
-    programs = ["--bin=tellwire", "--bin=mixed_node"]
-    selection = ["--package=tellwire", f"--features={features}", *programs]
-    command = ["cargo", "build", "--quiet", "--locked", f"--target-dir={target}", *selection]
-    subprocess.run(command, cwd=source, check=True)
-    return Version("old", target / "debug/tellwire", target / "debug/mixed_node")
-
-
-def build_new() -> Version:
-    """Builds the new version with the options of `cargo test-all`, to reuse its artifacts."""
-    options = ["--profile=test-all", "--workspace", "--all-features"]
-    command = ["cargo", "build", "--quiet", *options, "--bin=tellwire", "--example=mixed_node"]
-    subprocess.run(command, cwd=ROOT, check=True)
-    return Version("new", TARGET / "test-all/tellwire", TARGET / "test-all/examples/mixed_node")
-
-
-def main() -> None:
-    if sys.argv[1:] not in ([], ["--build"]):
-        sys.exit("usage: tests/mixed/run.py [--build]")
-    # Unwinding stops the nodes.
-    signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))
-    old = build_old(OLD_COMMIT, "cli,postgres")
-    durable = build_old(DURABLE_COMMIT, "cli,cron,postgres")
-    if sys.argv[1:]:
+def run_scenarios(old: Version, new: Version) -> None:
+    """Runs each scenario that the old version supports."""
+    if not old.has(Capability.ENTITIES):
+        with ExitStack() as cleanup:
+            MembershipScenario(old, new, cleanup).run()
         return
-    new = build_new()
     for own, other in ((old, new), (new, old)):
         with ExitStack() as cleanup:
             Scenario(own, other, cleanup).run()
-    run_storage_scenarios(old, durable, new)
-    run_rollout_scenarios(old, durable, new)
-    run_states_scenarios(old, durable, new)
+    for needed, scenario in DATABASE_SCENARIOS:
+        if not old.has(needed):
+            continue
+        with ExitStack() as cleanup:
+            url = start(new, cleanup, "--database").address
+            if url == "none":
+                print("SKIPPED shared database: PostgreSQL is not installed")
+                return
+            scenario(old, new, url, cleanup).run()
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description="Tests releases against the working tree.")
+    parser.add_argument("--build", action="store_true", help="only build the releases")
+    parser.add_argument(
+        "--all-releases",
+        action="store_true",
+        help="use every release, instead of the oldest and the two newest",
+    )
+    arguments = parser.parse_args()
+    # Unwinding stops the nodes.
+    signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))
+    releases = RELEASES if arguments.all_releases else DEFAULT_RELEASES
+    versions = {release.commit: build_release(release) for release in releases}
+    if arguments.build:
+        return
+    new = build_new()
+    for commit, old in versions.items():
+        print(f"mixed versions: the old version is {commit}", flush=True)
+        run_scenarios(old, new)
     print("mixed versions: ok")
 
 

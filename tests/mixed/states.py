@@ -1,11 +1,11 @@
-"""Tests reads, observers, indexes and edits beside a version that has none of them."""
+"""Tests reads, observers, indexes and edits beside a version that may lack them."""
 
 import json
 import time
 from contextlib import ExitStack
 from functools import partial
 
-from processes import POLL_INTERVAL, TIMEOUT, CheckError, Node, Version, start
+from processes import POLL_INTERVAL, TIMEOUT, Capability, CheckError, Node, Version, start
 from rollout import key_of, wait_for_balance
 from storage import KEYS, ask, request, require_equal, shut_down
 
@@ -21,31 +21,47 @@ class StatesScenario:
         self.start_client = partial(start, new, cleanup, "--client")
         # The expected state of each entity.
         self.states: dict[str, str] = {}
-        self.old = start(old, cleanup, "--host", url)
-        # Only a build can index "untouched".
+        self.old_reads = old.has(Capability.RECEIPTS)
+        self.old_serves_catalog = old.has(Capability.POSTS)
+        self.old = start(old, cleanup, "--readable-host" if self.old_reads else "--host", url)
+        # If the old version lacks indexes, only a build can index "untouched".
         self.write(self.old, "first", *KEYS, "untouched", "forgotten")
         self.client = self.start_client()
 
-    def run(self, *, old_serves_catalog: bool) -> None:
+    def run(self) -> None:
         """Runs all checks. A client's `find` needs the catalog, from which it picks a gateway."""
+        if self.old_reads:
+            read_at_old_gateway = self.old_gateway_reads
+            edit_at_old_owner = self.old_owner_applies_edits
+            find_at_old_gateway = self.find_at_old_gateway_is_exact
+        else:
+            read_at_old_gateway = self.old_gateway_is_unsupported
+            edit_at_old_owner = self.edits_at_old_owner_are_unsupported
+            find_at_old_gateway = self.find_at_old_gateway_is_unsupported
         for check in (
-            self.old_gateway_is_unsupported,
+            read_at_old_gateway,
             self.deploy_completes_index,
-            self.old_gateway_is_unsupported,
+            read_at_old_gateway,
             self.find_includes_writes_of_both_versions,
-            *([self.client_finds_all_or_nothing] if old_serves_catalog else []),
+            *([self.client_finds_all_or_nothing] if self.old_serves_catalog else []),
             self.read_includes_writes_of_both_versions,
             self.observers_follow_owners_of_both_versions,
-            self.edits_at_old_owner_are_unsupported,
+            edit_at_old_owner,
             self.new_owner_purges_beside_old_host,
             self.old_host_writes_alone_after_rollback,
-            *([self.find_at_old_gateway_is_unsupported] if old_serves_catalog else []),
+            *([find_at_old_gateway] if self.old_serves_catalog else []),
             self.deploy_completes_index,
             self.observer_outlasts_old_owner,
             self.index_is_exact_after_upgrade,
         ):
             print(f"states: {check.__name__}", flush=True)
             check()
+
+    def old_gateway_reads(self) -> None:
+        for key in KEYS:
+            for call in ("read", "observe"):
+                answer = request(self.client, f"{call} {key} {self.old.address}")
+                require_equal(answer, json.dumps(self.states[key]))
 
     def old_gateway_is_unsupported(self) -> None:
         for key in KEYS:
@@ -56,17 +72,17 @@ class StatesScenario:
     def deploy_completes_index(self) -> None:
         self.new = self.start_new(self.old.address)
         # Until the new host owns a shard, its queries go to the old host.
-        self.wait_for_index("unsupported")
+        self.wait_for_index(self.new, "unsupported")
         wait_for_balance(self.old, self.new)
         self.old_key = key_of(self.old, self.new)
         self.new_key = key_of(self.new, self.new)
-        self.wait_for_index()
+        self.wait_for_index(self.new)
 
     def find_includes_writes_of_both_versions(self) -> None:
         for number, key in enumerate(KEYS):
             self.write(self.old, f"mixed{number % 3}", key, f"mixed-{key}")
             self.check_index(self.new, "building")
-        self.wait_for_index()
+        self.wait_for_index(self.new)
 
     def client_finds_all_or_nothing(self) -> None:
         for number, seed in enumerate((self.old, self.new)):
@@ -88,6 +104,13 @@ class StatesScenario:
                 self.write(self.old, message, key)
                 self.require_next_state(key)
 
+    def old_owner_applies_edits(self) -> None:
+        require_equal(request(self.new, f"update {self.old_key}"), "done")
+        self.states[self.old_key] += " updated"
+        self.require_state("read", self.old_key)
+        self.wait_for_index(self.new)
+        self.purge(self.old_key)
+
     def edits_at_old_owner_are_unsupported(self) -> None:
         before = ask(self.new, self.old_key, "get")
         require_equal(request(self.new, f"purge {self.old_key}"), "unsupported")
@@ -97,7 +120,7 @@ class StatesScenario:
 
     def new_owner_purges_beside_old_host(self) -> None:
         self.purge(self.new_key)
-        self.wait_for_index()
+        self.wait_for_index(self.new)
 
     def old_host_writes_alone_after_rollback(self) -> None:
         """Changes, creates and deletes states while the store has a complete index."""
@@ -107,6 +130,11 @@ class StatesScenario:
         del self.states["forgotten"]
         self.write(self.old, "alone", *KEYS, "created")
         self.client = self.start_client()
+
+    def find_at_old_gateway_is_exact(self) -> None:
+        client = self.start_client(self.old.address)
+        self.wait_for_index(client)
+        shut_down(client)
 
     def find_at_old_gateway_is_unsupported(self) -> None:
         client = self.start_client(self.old.address)
@@ -122,7 +150,7 @@ class StatesScenario:
         self.require_next_state(self.old_key)
 
     def index_is_exact_after_upgrade(self) -> None:
-        self.wait_for_index()
+        self.wait_for_index(self.new)
         self.write(self.new, "upgraded", *KEYS[::2])
         self.check_index(self.new)
         require_equal(request(self.new, f"update {self.old_key}"), "done")
@@ -164,20 +192,10 @@ class StatesScenario:
             require_equal(answer, json.dumps(expected))
         return True
 
-    def wait_for_index(self, *errors: str) -> None:
+    def wait_for_index(self, node: Node, *errors: str) -> None:
         """Waits for a complete index. Unlike `eventually`, fails on the first wrong result."""
         deadline = time.monotonic() + TIMEOUT
-        while not self.check_index(self.new, "building", *errors):
+        while not self.check_index(node, "building", *errors):
             if time.monotonic() > deadline:
-                raise CheckError(f"the index is not complete: {request(self.new, 'find')}")
+                raise CheckError(f"the index is not complete: {request(node, 'find')}")
             time.sleep(POLL_INTERVAL)
-
-
-def run_states_scenarios(old: Version, durable: Version, new: Version) -> None:
-    for released in (old, durable):
-        with ExitStack() as cleanup:
-            url = start(new, cleanup, "--database").address
-            if url == "none":
-                print("SKIPPED states: PostgreSQL is not installed")
-                return
-            StatesScenario(released, new, url, cleanup).run(old_serves_catalog=released is durable)

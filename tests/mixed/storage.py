@@ -5,7 +5,17 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
 
-from processes import TIMEOUT, CheckError, Node, Version, eventually, read_line, start, stop
+from processes import (
+    TIMEOUT,
+    Capability,
+    CheckError,
+    Node,
+    Version,
+    eventually,
+    read_line,
+    start,
+    stop,
+)
 
 # The entities of the scenario, which are spread over the 16 shards.
 KEYS = [f"key{number}" for number in range(16)]
@@ -22,11 +32,12 @@ class Entity:
 class StorageScenario:
     """Entity hosts of both versions on one PostgreSQL database.
 
-    Only the new version has reminders, posts and timers. Each check continues with the cluster that
+    The old version may lack reminders, posts and timers. Each check continues with the cluster that
     the previous check left.
     """
 
     def __init__(self, old: Version, new: Version, url: str, cleanup: ExitStack) -> None:
+        self.old_has_posts = old.has(Capability.POSTS)
         self.start_old = partial(start, old, cleanup, "--host", url)
         # The old version creates the tables, and keeps running while the new version migrates them.
         self.old = self.start_old()
@@ -38,10 +49,16 @@ class StorageScenario:
 
     def run(self) -> None:
         """Runs all checks."""
+        if self.old_has_posts:
+            at_old_host = [self.timers_move_to_restarted_old_host, self.both_hosts_deliver_rows]
+        else:
+            at_old_host = [
+                self.timers_moving_to_restarted_old_host_become_dead_letters,
+                self.rows_wait_on_old_host,
+            ]
         for check in (
             self.both_hosts_write_after_migration,
-            self.timers_moving_to_restarted_old_host_become_dead_letters,
-            self.rows_wait_on_old_host,
+            *at_old_host,
             self.rows_are_delivered_once_their_shard_moves,
             self.either_version_takes_over_after_a_crash,
         ):
@@ -55,7 +72,29 @@ class StorageScenario:
         require_equal({entity.version for entity in entities.values()}, {"old", "new"})
         require_once(entities, "first", "second", "third")
 
+    def timers_move_to_restarted_old_host(self) -> None:
+        self.restart_old_host_with_timers_set()
+        for host in (self.old, self.new):
+            require_equal(request(host, "lost"), "0")
+        eventually(lambda: require_equal(request(self.new, "roster"), "true"))
+        require_equal(request(self.old, "unknown"), "0")
+
+    def both_hosts_deliver_rows(self) -> None:
+        before = self.ask_all(self.new, "get")
+        sender = next(key for key in KEYS if key not in self.moved)
+        for key in KEYS:
+            ask(self.new, sender, f"post:{key}")
+        eventually(lambda: self.require_deliveries(before, reminders=2))
+
     def timers_moving_to_restarted_old_host_become_dead_letters(self) -> None:
+        self.restart_old_host_with_timers_set()
+        require_equal(request(self.new, "lost"), str(len(self.moved)))
+        require_equal(request(self.old, "lost"), "0")
+        # The old host has closed the roster by joining, and has received none of its frames.
+        require_equal(request(self.new, "roster"), "false")
+        require_equal(request(self.old, "unknown"), "0")
+
+    def restart_old_host_with_timers_set(self) -> None:
         shut_down(self.old)
         self.ask_all(self.new, "schedule")
         require_equal(request(self.new, "lost"), "0")
@@ -67,11 +106,6 @@ class StorageScenario:
         require_equal({entity.version for entity in entities.values()}, {"old", "new"})
         require_once(entities, "first", "second", "third", "fourth")
         self.moved = {key: entity for key, entity in entities.items() if entity.version == "old"}
-        require_equal(request(self.new, "lost"), str(len(self.moved)))
-        require_equal(request(self.old, "lost"), "0")
-        # The old host has closed the roster by joining, and has received none of its frames.
-        require_equal(request(self.new, "roster"), "false")
-        require_equal(request(self.old, "unknown"), "0")
 
     def rows_wait_on_old_host(self) -> None:
         before = self.ask_all(self.new, "get")
@@ -156,33 +190,43 @@ class RollbackScenario:
         eventually(check)
 
 
-def check_rows_through_a_rollback(old: Version, new: Version, url: str, cleanup: ExitStack) -> None:
-    """Replaces the only host three times. The old version has no collections."""
-    print("shared database: collections through a deploy, a rollback and a deploy", flush=True)
+class CollectionsScenario:
+    """A deploy, a rollback and a second deploy. The old version may lack collections."""
 
-    def replace(host: Node, version: Version) -> Node:
-        successor = start(version, cleanup, "--host", url, host.address)
+    def __init__(self, old: Version, new: Version, url: str, cleanup: ExitStack) -> None:
+        self.old = old
+        self.new = new
+        self.cleanup = cleanup
+        # A client can read the rows only if the states are readable.
+        self.arguments = ("--readable-host" if old.has(Capability.COLLECTIONS) else "--host", url)
+
+    def run(self) -> None:
+        """Replaces the only host three times."""
+        print("shared database: collections through a deploy, a rollback and a deploy", flush=True)
+        host = start(self.old, self.cleanup, *self.arguments)
+        ask(host, "kept", "first")
+        host = self.replace(host, self.new)
+        for key in ("kept", "forgotten"):
+            ask(host, key, "put:1")
+        host = self.replace(host, self.old)
+        ask(host, "kept", "second")
+        ask(host, "forgotten", "forget")
+        ask(host, "forgotten", "again")
+        client = start(self.new, self.cleanup, "--client")
+        rows = "1" if self.old.has(Capability.COLLECTIONS) else "unsupported"
+        require_equal(request(client, f"rows kept {host.address}"), rows)
+        host = self.replace(host, self.new)
+        for key, ids in (("kept", ["1", "2"]), ("forgotten", ["2"])):
+            ask(host, key, "put:2")
+            require_equal(list(ask(host, key, "list").received), ids)
+        require_once({"kept": ask(host, "kept", "get")}, "first", "second")
+        shut_down(host)
+
+    def replace(self, host: Node, version: Version) -> Node:
+        successor = start(version, self.cleanup, *self.arguments, host.address)
         eventually(partial(require_shards, successor))
         shut_down(host)
         return successor
-
-    host = start(old, cleanup, "--host", url)
-    ask(host, "kept", "first")
-    host = replace(host, new)
-    for key in ("kept", "forgotten"):
-        ask(host, key, "put:1")
-    host = replace(host, old)
-    ask(host, "kept", "second")
-    ask(host, "forgotten", "forget")
-    ask(host, "forgotten", "again")
-    client = start(new, cleanup, "--client")
-    require_equal(request(client, f"rows kept {host.address}"), "unsupported")
-    host = replace(host, new)
-    for key, ids in (("kept", ["1", "2"]), ("forgotten", ["2"])):
-        ask(host, key, "put:2")
-        require_equal(list(ask(host, key, "list").received), ids)
-    require_once({"kept": ask(host, "kept", "get")}, "first", "second")
-    shut_down(host)
 
 
 def request(host: Node, command: str) -> str:
@@ -221,16 +265,3 @@ def require_once(entities: dict[str, Entity], *messages: str) -> None:
 def require_equal(found: object, expected: object) -> None:
     if found != expected:
         raise CheckError(f"expected {expected!r}, but found {found!r}")
-
-
-def run_storage_scenarios(old: Version, durable: Version, new: Version) -> None:
-    with ExitStack() as cleanup:
-        url = start(new, cleanup, "--database").address
-        if url == "none":
-            print("SKIPPED shared database: PostgreSQL is not installed")
-        else:
-            StorageScenario(old, new, url, cleanup).run()
-            url = start(new, cleanup, "--database").address
-            RollbackScenario(durable, new, url, cleanup).run()
-            url = start(new, cleanup, "--database").address
-            check_rows_through_a_rollback(durable, new, url, cleanup)

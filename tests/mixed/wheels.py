@@ -14,8 +14,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
+from builds import RELEASE_ENVIRONMENT, ROOT, TARGET, build_new, extract
 from processes import CheckError, Node, Version, eventually, start
-from run import ROOT, TARGET, build_new, extract_old
 from storage import KEYS, request, require_equal, shut_down
 
 # The first release with entities and tasks in Python.
@@ -88,20 +88,22 @@ def call(node: Node, command: str) -> Any:
 
 
 def build_old_wheel() -> Path:
-    """Installs the old wheel into its own environment, and returns the interpreter."""
-    source = TARGET / "mixed" / WHEEL_COMMIT
-    target = TARGET / "mixed" / f"{WHEEL_COMMIT}-target"
-    python = target / "environment/bin/python"
-    if not source.exists():
-        extract_old(WHEEL_COMMIT, source)
-    subprocess.run([sys.executable, "-m", "venv", target / "environment"], check=True)
-    options = ["--quiet", "--disable-pip-version-check", "--force-reinstall"]
+    """Installs the old wheel into its own environment once, and returns the interpreter."""
+    environment = TARGET / "mixed" / f"{WHEEL_COMMIT}-environment"
+    python = environment / "bin/python"
+    stamp = environment / "installed"
+    if stamp.exists() and python.exists():
+        return python
+    source = extract(WHEEL_COMMIT)
+    subprocess.run([sys.executable, "-m", "venv", "--clear", environment], check=True)
+    options = ["--quiet", "--disable-pip-version-check"]
     profile = "--config-settings=build-args=--locked --profile=dev"
     subprocess.run(
         [str(python), "-m", "pip", "install", *options, profile, str(source / "python")],
-        env={**os.environ, "CARGO_TARGET_DIR": str(target)},
+        env=RELEASE_ENVIRONMENT,
         check=True,
     )
+    stamp.touch()
     return python
 
 
