@@ -1,8 +1,8 @@
 //! The node program for mixed-version tests, started by `tests/mixed/run.py`. This file must
 //! compile against the current version, and against each release in `builds.py`.
 //!
-//! For a release, the script sets the configuration option `released`, and `lacks = "…"` for each
-//! capability that the release lacks. The oldest release also lacks the feature `cli`.
+//! For each capability that a release lacks, the script sets the configuration option
+//! `lacks = "…"`. The oldest release also lacks the feature `cli`.
 //!
 //! The first argument selects the mode. Each node prints its address, and runs until its standard
 //! input closes.
@@ -166,9 +166,11 @@ mod storage {
     #[cfg(not(lacks = "receipts"))]
     use super::states::{INDEX, Reader, describe_edit};
 
-    const VERSION: &str = if cfg!(released) { "old" } else { "new" };
     pub(super) const KIND: &str = "log";
     pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
+    /// Short, so that a write that a crash has swallowed does not hold up the load for long.
+    #[cfg(not(lacks = "receipts"))]
+    const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
     /// Prints the URL of a new database, or `none` if PostgreSQL is not installed.
     #[cfg(all(feature = "testkit", unix))]
@@ -251,7 +253,7 @@ mod storage {
         if report.is_whole() { Ok(()) } else { Err(format!("{report:?}").into()) }
     }
 
-    /// Sends each call through the gateway that its command names. Only `find` needs a seed.
+    /// Sends each call through the gateway that its command names. `find` and `write` need a seed.
     #[cfg(not(lacks = "receipts"))]
     pub(super) async fn run_client(seeds: &[String]) -> Result<(), Box<dyn Error>> {
         let node = Node::builder("Mixed").client().seeds(seeds).start().await?;
@@ -261,6 +263,9 @@ mod storage {
             let answer = match &line?.split(' ').collect::<Vec<_>>()[..] {
                 ["once", key, id, gateway] => {
                     ask_once(&node.entity(KIND, key).via(&gateway.parse()?), id).await
+                }
+                ["write", key, message, id @ ..] => {
+                    write(&node.entity(KIND, key), message, id.first().copied()).await
                 }
                 command => reader.run(&node, command).await?,
             };
@@ -279,12 +284,30 @@ mod storage {
         }
     }
 
+    /// Sends an idempotent ask if there is an ID, and otherwise a plain ask.
+    #[cfg(not(lacks = "receipts"))]
+    async fn write(
+        entity: &tellwire::entity::EntityRef,
+        message: &str,
+        id: Option<&str>,
+    ) -> String {
+        let message = message.to_owned();
+        if let Some(id) = id {
+            let reply = entity.ask_once(id, &message, WRITE_TIMEOUT).await;
+            reply.unwrap_or_else(|error| format!("failed {error:?}"))
+        } else {
+            let reply = entity.ask(&message, WRITE_TIMEOUT).await;
+            reply.unwrap_or_else(|error| format!("failed {error:?}"))
+        }
+    }
+
     /// Runs a command, or adds the message to the state. Replies with the version and the state.
     async fn handle(
         log: &mut String,
         message: String,
         cx: &mut Context,
     ) -> Result<(), Box<dyn Error + Send + Sync>> {
+        let version = std::env::var("MIXED_VERSION")?;
         match message.split(':').collect::<Vec<_>>()[..] {
             ["get"] => {}
             ["forget"] => cx.forget(),
@@ -297,6 +320,11 @@ mod storage {
             }
             #[cfg(not(lacks = "posts"))]
             ["post", key] => cx.post(&cx.resolve_entity(KIND, key), &"posted".to_owned())?,
+            #[cfg(not(lacks = "posts"))]
+            ["relay", key, label] => {
+                log.push_str(&format!(" {label}"));
+                cx.post(&cx.resolve_entity(KIND, key), &format!("{label}-posted"))?;
+            }
             #[cfg(not(lacks = "receipts"))]
             ["request", key] => {
                 let receiver = cx.resolve_entity(KIND, key);
@@ -312,12 +340,12 @@ mod storage {
             ["list"] => {
                 let page = cx.rows(LINES).list(tellwire::entity::Span::all()).await?;
                 let ids = String::from_iter(page.entries.iter().map(|row| format!(" {}", row.id)));
-                return Ok(cx.reply(&format!("{VERSION}{ids}"))?);
+                return Ok(cx.reply(&format!("{version}{ids}"))?);
             }
             _ => log.push_str(&format!(" {message}")),
         }
         if cx.is_ask() {
-            cx.reply(&format!("{VERSION}{log}"))?;
+            cx.reply(&format!("{version}{log}"))?;
         }
         Ok(())
     }

@@ -68,7 +68,7 @@ def start(version: Version, cleanup: ExitStack, *arguments: str, endpoint: str =
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
-        env={**ENVIRONMENT, "MIXED_ENDPOINT": endpoint},
+        env={**ENVIRONMENT, "MIXED_ENDPOINT": endpoint, "MIXED_VERSION": version.name},
     )
     cleanup.callback(stop, process)
     address = read_line(process, "its address")

@@ -4,7 +4,8 @@
 Each release in turn is the old version, which is built from the git history. The new version is
 built from the working tree. Each command line operates a cluster with nodes of both versions. The
 checks rely on exit codes, JSON keys and addresses, not on wording. Then entity hosts of both
-versions share a database. The oldest release has neither, and is tested only as a member.
+versions share a database, through deploys and rollbacks. The oldest release has neither a command
+line nor entities, and is tested only as a member.
 
 By default, the script uses the oldest release and the two newest. `--all-releases` adds the others.
 With `--build`, the script only builds the releases.
@@ -22,6 +23,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from builds import DEFAULT_RELEASES, RELEASES, build_new, build_release
+from load import LoadScenario
 from membership import MembershipScenario
 from processes import (
     ENVIRONMENT,
@@ -53,6 +55,7 @@ DATABASE_SCENARIOS: list[
     (Capability.POSTS, CollectionsScenario),
     (Capability.ENTITIES, RolloutScenario),
     (Capability.ENTITIES, StatesScenario),
+    (Capability.RECEIPTS, LoadScenario),
 ]
 
 # Exit codes of the command line.
