@@ -9,7 +9,7 @@
 //! macros take names; a generic function is called with the argument types of its release. A list
 //! that ends in `..` may grow, and any other list is exhaustive.
 //!
-//! `released/all_features/` covers the API of commit fb821a0, and is compiled only with all
+//! `released/all_features/` covers the API of commit e091f3e, and is compiled only with all
 //! features.
 
 #![allow(

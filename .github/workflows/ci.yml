@@ -109,5 +109,5 @@ jobs:
       # The baseline is the previous release tag, or else the commit that `tests/released` lists. Public
       # items are never removed, so the rules of a minor release apply to every version.
       - run: |
-          baseline=$(git describe --tags --abbrev=0 --match 'v*' HEAD^ || echo fb821a0)
+          baseline=$(git describe --tags --abbrev=0 --match 'v*' HEAD^ || echo e091f3e)
           cargo semver-checks --workspace --all-features --release-type minor --baseline-rev "$baseline"

@@ -4,18 +4,20 @@
 mod itself {
     use tellwire::admin::{
         Admin, AdminError, AdminErrorKind, AsideReport, Counts, Direction, DowningReport,
-        EntitiesReport, FindError, GroupReport, LinkReport, ListedState, MemberReport, MessageKind,
-        NodeReport, ParkedReport, PendingReport, Recent, RecentEntry, RecordedMessage, Recording,
-        RecordingHead, StateFilter, StateListing, StateReport, StateText, StoredCounts, Way,
-        cause_of, entity_at, find_system, lacks_entity_key, merge_alike, probe_system, say_once,
+        EntitiesReport, FindError, GroupReport, LinkReport, ListedRow, ListedState, MemberReport,
+        MessageKind, NodeReport, ParkedReport, PendingReport, Recent, RecentEntry, RecordedMessage,
+        Recording, RecordingHead, RowFilter, RowListing, StateFilter, StateListing, StateReport,
+        StateText, StoredCounts, Way, cause_of, entity_at, find_system, lacks_entity_key,
+        merge_alike, probe_system, say_once,
     };
 
     associated! { Admin:
         address, associations, counts, dead_letters, delete_state, diagnostics, discard_message,
-        down, down_with_warnings, entities, events, explain, forget, groups, home, leave,
-        link_error, location, messages, new, next_state, node, of, of_no_service, oldest_messages,
-        other_clusters, parked, parked_messages, pending_messages, ping, problems, reindex,
-        replace_state, retry, retry_message, set_aside, state, states, try_again,
+        down, down_with_warnings, entities, erase_state, events, explain, forget, groups, home,
+        ignored_keys, leave, link_error, location, messages, new, next_state, node, of,
+        of_no_service, oldest_messages, other_clusters, parked, parked_messages, pending_messages,
+        ping, problems, reindex, replace_state, replace_state_ignoring_unknown_fields, retry,
+        retry_message, rows, set_aside, state, states, try_again,
     }
     importable! { AdminError: Off, NotAllowed, Refused, Ask, Unknown, Unreadable }
     associated! { AdminError: kind, reason }
@@ -39,6 +41,7 @@ mod itself {
         peer, state, round_trip_ms, sent, received, refused, lost, queued, queued_bytes,
         waiting_asks, last_failure, ..,
     }
+    fields! { ListedRow: id, wire_name, value, .. }
     fields! { ListedState: key, value, wire_name, bytes, .. }
     fields! { MemberReport:
         node, status, is_reachable, unreachable_by, is_oldest, roles, app_version, data_centre, ..,
@@ -47,7 +50,7 @@ mod itself {
     importable! { MessageKind: Tell, Ask, Reply, Failure, Gap }
     fields! { NodeReport:
         node, tellwire, phase, is_ready, cluster, leader, members, problems, diagnostics, downing,
-        ..,
+        missed, ..,
     }
     associated! { NodeReport: address, members_up }
     fields! { PendingReport: id, key, origin, name, due_ms, attempts, error, wire_name, sender, .. }
@@ -60,9 +63,11 @@ mod itself {
     fields! { Recording: messages, missed, last, .. }
     fields! { RecordingHead: recording, node, with, .. }
     associated! { RecordingHead: address }
+    fields! { RowFilter: is_reversed, limit, after, .. }
+    fields! { RowListing: rows, next, .. }
     fields! { StateFilter: index, equals, prefix, from, before, is_reversed, limit, cursor, .. }
     fields! { StateListing: states, next, indexes, .. }
-    fields! { StateReport: version, wire_name, bytes, state, error, .. }
+    fields! { StateReport: version, wire_name, bytes, state, error, collections, .. }
     importable! { StateText: Json, Hex }
     fields! { StoredCounts:
         delivered, lateness_ms, retried, exhausted, parked, given_up, repeated, running_tasks, ..,

@@ -1,14 +1,21 @@
 //! Methods that are generic, or that belong to a type whose parameters have bounds.
 
-use tellwire::RemoteMessage;
+use std::future::Ready;
+use std::time::Duration;
+
 use tellwire::adapter::EntitiesOf;
 use tellwire::adapter::actix::{ActixActor, actix};
 use tellwire::adapter::ractor::{RactorActor, ractor};
-use tellwire::entity::{PersistentEntity, TypedEntityRef};
+use tellwire::codec::format::Descriptor;
+use tellwire::entity::{
+    EncodedRows, EntityRef, PersistentEntity, RowId, Span, TypedEntityRef, Verdict, VerifyBuilder,
+};
 use tellwire::journal::{Fold, Record};
-use tellwire::node::{Actor, ActorBuilder};
+use tellwire::node::{Actor, ActorBuilder, Context, ReplyTo, TraceParent};
 use tellwire::service::entity::EntitiesBuilder;
 use tellwire::service::journal::Journal;
+use tellwire::{NodeBuilder, RemoteMessage, Store};
+use tellwire_proto::trace::Trace;
 
 use crate::exists;
 
@@ -29,6 +36,7 @@ fn actor_builder<T: Send + 'static, A: Actor<T>>() {
 fn entities_builder<T: Send + 'static, A: Actor<T>>() {
     exists(EntitiesBuilder::<T, A>::at_most);
     exists(EntitiesBuilder::<T, A>::commit_each_turn);
+    exists(EntitiesBuilder::<T, A>::editable);
     exists(EntitiesBuilder::<T, A>::group_commit);
     exists(EntitiesBuilder::<T, A>::idle_after);
     exists(EntitiesBuilder::<T, A>::keep_replies);
@@ -37,6 +45,7 @@ fn entities_builder<T: Send + 'static, A: Actor<T>>() {
     exists(EntitiesBuilder::<T, A>::max_active);
     exists(EntitiesBuilder::<T, A>::max_attempts);
     exists(EntitiesBuilder::<T, A>::max_in_flight);
+    exists(EntitiesBuilder::<T, A>::max_state_bytes);
     exists(EntitiesBuilder::<T, A>::only_from);
     exists(EntitiesBuilder::<T, A>::persist_in);
     exists(EntitiesBuilder::<T, A>::queue);
@@ -59,7 +68,10 @@ fn journal_try_again<M>(journal: &Journal<M>) {
 fn typed_entity_ref<E: PersistentEntity>() {
     exists(TypedEntityRef::<E>::ask);
     exists(TypedEntityRef::<E>::ask_once);
+    exists(TypedEntityRef::<E>::ask_once_with_fingerprint);
+    exists(TypedEntityRef::<E>::erase);
     exists(TypedEntityRef::<E>::observe);
+    exists(TypedEntityRef::<E>::purge);
     exists(TypedEntityRef::<E>::read);
     exists(TypedEntityRef::<E>::send);
     exists(TypedEntityRef::<E>::tell);
@@ -77,4 +89,50 @@ where
 fn fold<M: RemoteMessage, S: RemoteMessage, F: FnMut(&mut S, Record<M>)>() {
     exists(Fold::<M, S, F>::named);
     exists(Fold::<M, S, F>::state);
+}
+
+fn collections<I: RowId, V: RemoteMessage, E: PersistentEntity, T: Send + 'static, A: Actor<T>>() {
+    exists(Context::rows::<I, V>);
+    exists(EncodedRows::list::<I>);
+    exists(EncodedRows::set::<I>);
+    exists(EntitiesBuilder::<T, A>::collection::<I, V>);
+    exists(EntitiesBuilder::<T, A>::collection_encoded::<I>);
+    exists(EntityRef::read_rows::<I, V>);
+    exists(EntityRef::read_rows_encoded::<I>);
+    exists(Span::<u64>::range(1..).after(2));
+    exists(TypedEntityRef::<E>::read_rows::<I, V>);
+    exists(VerifyBuilder::collection::<I, V>);
+}
+
+fn entity_calls<E: PersistentEntity>(entity: &EntityRef, typed: &TypedEntityRef<E>) {
+    exists(EntityRef::ask_once_with_fingerprint::<String, String>);
+    exists(entity.update(Duration::ZERO, |_: &mut String| {}));
+    exists(typed.update(Duration::ZERO, |_| {}));
+}
+
+fn stores(builder: NodeBuilder, store: &Store) {
+    exists(builder.database("url"));
+    exists(Store::open_read_only("path"));
+    exists(
+        store
+            .verify_with("kind", |_, _, _| Verdict::Unchecked)
+            .collection_encoded::<u64>("name", |_, _| Verdict::Unchecked)
+            .index("name", |state: &String| [state.clone()]),
+    );
+}
+
+fn turns(reply: ReplyTo) {
+    exists(Context::untimed::<Ready<()>>);
+    reply.fail_to_encode("error");
+}
+
+fn traces(parent: &TraceParent, trace: &Trace) {
+    exists(TraceParent::scope::<Ready<()>>);
+    exists(Trace::scope::<Ready<()>>);
+    parent.in_scope(|| {});
+    trace.in_scope(|| {});
+}
+
+fn descriptor<M: RemoteMessage>() {
+    exists(Descriptor::of::<M>);
 }

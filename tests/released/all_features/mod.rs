@@ -1,4 +1,4 @@
-//! The public API of `tellwire` and `tellwire-proto` at commit fb821a0, including hidden items.
+//! The public API of `tellwire` and `tellwire-proto` at commit e091f3e, including hidden items.
 //!
 //! Every public path is imported. The variants, fields, constants and methods of a type are listed
 //! at one of its paths, and the methods of traits in `traits`. Generic methods cannot be named

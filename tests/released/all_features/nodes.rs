@@ -5,7 +5,7 @@ mod root {
     use tellwire::{
         ActorPath, Address, AssociationState, BoxError, Endpoint, Node, NodeBuilder, RemoteMessage,
         RemoteRef, Settings, SharedSecret, Store, StoreError, Terminated, Uid, UniqueAddress,
-        remote_messages,
+        async_trait, remote_messages,
     };
 
     importable! { AssociationState: Idle, Dialing, Handshaking, Up, Draining, Backoff, Quarantined }
@@ -51,8 +51,9 @@ mod kubernetes {
 
 /// `tellwire::lease`.
 mod lease {
-    use tellwire::lease::{Lease, LeaseError, Taken};
+    use tellwire::lease::{Attempt, Lease, LeaseError, Taken};
 
+    importable! { Attempt: Decided, Expired }
     importable! { Taken: Yours, Others }
 }
 
@@ -87,8 +88,9 @@ mod node {
     associated! { Context:
         cancel_reminder, cancel_task, cancel_timer, cancelled, entity, forget, group, is_ask,
         is_cancelled, lease_gate, now, outcome_encoded, path, post_encoded, request_encoded,
-        resolve_entity, sender, set_index_values, set_reminder_encoded, start_task_encoded, stop,
-        stored, take_reply, task_ids, unwatch, unwatch_entity,
+        resolve_entity, rows_encoded, sender, set_index_values, set_reminder_encoded,
+        start_task_encoded, stop, stored, take_reply, task_ids, trace_parent, unwatch,
+        unwatch_entity,
     }
     associated! { DeadLetterStream: next }
     fields! { DeliverError: reason, detail, .. }
@@ -98,7 +100,8 @@ mod node {
     associated! { Directory: contains, is_empty, len }
     importable! { EffectError:
         NotPersistent, NoJournal, JournalDeleted, NotAccepted, OtherStore, Kind, Key, Name,
-        TooLarge, TooMany, Encode, NoOutcome, Decode,
+        TooLarge, TooMany, Encode, NoOutcome, Decode, Undecodable, UnknownCollection, RowId,
+        RowIdType, RowDecode, RowRead,
     }
     fields! { Encoded: wire_name, payload, .. }
     associated! { Encoded: to_json }
@@ -115,13 +118,13 @@ mod node {
     associated! { Node:
         address, also_listens_on, associations, cluster, dead_letters, directory, downgrade, entity,
         events, find_encoded, gossip, group, groups, listens_on, open, page_address, quarantine,
-        registry, reply_stream_encoded, run_until_signal, shutdown, stats, unique_address,
+        registry, reply_stream_encoded, run_until_signal, shutdown, stats, store, unique_address,
     }
     associated! { NodeBuilder:
         admin, allow_plaintext, client, closed, cluster_settings, codecs, compress,
         dashboard_states, encrypted_only, from_env, metrics, offset_store, positions, preset,
         profile, registry, replies_in_any_format, replies_in_json, require, setting, settings,
-        single_node, standalone, start, wall_clock,
+        single_node, standalone, start, start_in, wall_clock,
     }
     importable! { Observed: Item, Missed }
     importable! { Peers: Any, Members, Authenticated, Local, Trusted, Named, Nobody }
@@ -151,7 +154,7 @@ mod node {
     importable! { StartError:
         NoEndpoint, ClientListens, Address, UnknownScheme, DuplicateScheme, NotDialable, Plaintext,
         Unencrypted, Settings, Secret, Lease, Cluster, Profile, Seed, Join, NoMembership, Registry,
-        Register, Transport, Page, NoRuntime, Exclusive,
+        Register, Transport, Page, NoRuntime, Exclusive, Database,
     }
     fields! { Stats:
         tells_sent, replies_sent, tells_received, replies_received, delivered, gossip_received,
@@ -164,7 +167,7 @@ mod node {
         Full, TooLarge, Codec, UnknownToPeer, SchemaMismatch, OtherFormats, WireName, TooManyNames,
         Stopped,
     }
-    associated! { TraceParent: make_parent_of, state }
+    associated! { TraceParent: make_parent_of, parse, state }
     associated! { TypedRef<String>: path, untyped }
     fields! { UnansweredAsks: late, given_up, actor_failed, failed, .. }
     fields! { VariableError: name, why, .. }
@@ -206,7 +209,7 @@ mod seeds {
 mod time {
     use tellwire::time::{Schedule, ScheduleError};
 
-    associated! { Schedule: after, at, cron, every }
+    associated! { Schedule: after, at, cron, every, occurrences }
     importable! { ScheduleError: Syntax, Zone, Never }
 }
 

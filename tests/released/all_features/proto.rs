@@ -8,8 +8,8 @@ mod root {
 /// `tellwire_proto::__private`.
 mod private {
     use tellwire_proto::__private::{
-        Linked, PartlyHashed, Said, Upgrade, Wordless, assert_manifest, concat, count, inventory,
-        ranked,
+        Evolution, Linked, PartlyHashed, Said, Upgrade, Wordless, assert_manifest, concat, count,
+        inventory, ranked,
     };
 }
 
@@ -99,15 +99,27 @@ mod codec {
     use tellwire_proto::codec::{
         ANY_FORMAT, ANY_FRAMED, ANY_JSON, ANY_REPLY, ANYTHING, Accepted, AreTaken, Bincode, Bytes,
         Codec, CodecEntry, CodecError, CodecFault, CodecRegistry, Decode, DecodeError, Encoding,
-        FRAMED, FRAMED_PARTS, ListFault, MADE, MADE_IN_JSON, MadeOf, Mismatch, Origin, PLAIN, Part,
-        RegistryError, RemoteMessage, RemoteReply, catch_panic, decode_reply, decode_stored,
-        encode, encode_stored, is_wire_name, spelled,
+        FRAMED, FRAMED_PARTS, LAYOUTS, ListFault, MADE, MADE_IN_JSON, MadeOf, Mismatch, Origin,
+        PLAIN, Part, RegistryError, RemoteMessage, RemoteReply, catch_panic, decode_reply,
+        decode_stored, describe_parts, encode, encode_checked, encode_stored, is_wire_name,
+        may_support_layouts, spelled, stored_format,
+    };
+}
+
+/// `tellwire_proto::codec::format`.
+mod codec_format {
+    use tellwire_proto::codec::format::{
+        Conversion, Converted, Descriptor, Evolution, KeptFields, LocalTypes, MAX_LAYOUT_BYTES,
+        Traceable, Traced, Usage, Written, add_layout_texts, fit_format, layout_hash, parse,
+        remove_layout_texts, stored_format, without_layouts,
     };
 }
 
 /// `tellwire_proto::codec::guard`.
 mod codec_guard {
-    use tellwire_proto::codec::guard::{Budget, Guard, deserialize, deserialize_within};
+    use tellwire_proto::codec::guard::{
+        Budget, Guard, deserialize, deserialize_within, watch_ignored,
+    };
 }
 
 /// `tellwire_proto::codec::macros`.
@@ -118,8 +130,8 @@ mod codec_macros {
 /// `tellwire_proto::codec::macros::private`.
 mod codec_macros_private {
     use tellwire_proto::codec::macros::private::{
-        Linked, PartlyHashed, Said, Upgrade, Wordless, assert_manifest, concat, count, inventory,
-        ranked,
+        Evolution, Linked, PartlyHashed, Said, Upgrade, Wordless, assert_manifest, concat, count,
+        inventory, ranked,
     };
 }
 
@@ -183,7 +195,8 @@ mod diagnostic {
         TlsCertificateExpired, TlsNameMismatch, AuthFailed, AuthSecretMismatch, Truncated,
         MessageUndecodable, MessageUnguarded, EntityMessagesFailing, EntitySchedulesDiffer,
         EntityOtherSystem, JournalSyncUnprotected, EntityTasksSaturated, EntityIndexIncomplete,
-        EntityStateLarge,
+        EntityStateLarge, MessageUnreadable, EntityOutcomeDiscarded, EntityIndexStale,
+        MessageFieldsDropped,
     }
     associated! { Code: ALL, as_str, is_absence, is_authentication, title }
     fields! { Diagnostic: code, subject, node, cause, message, detail, .. }
@@ -245,11 +258,12 @@ mod event {
 /// `tellwire_proto::frame`.
 mod frame {
     use tellwire_proto::frame::{
-        ChunkFault, ClusterFrame, FrameFault, LONGEST_REPLY_FORMATS, MAX_REPLY_FORMATS_BYTES,
-        append_key, append_reply_formats, append_trace, cancelled_ask, deadline, deadline_record,
-        encode_bulk, encode_cancel, encode_control, encode_define, encode_failure, encode_gossip,
-        encode_hello, encode_last, encode_packs, encode_proof, encode_roster, key, may_overtake,
-        reply_formats, roster_pdu, trace, versions,
+        ChunkFault, ClusterFrame, Describe, FrameFault, LONGEST_REPLY_FORMATS,
+        MAX_REPLY_FORMATS_BYTES, append_key, append_reply_formats, append_trace, cancelled_ask,
+        deadline, deadline_record, encode_bulk, encode_cancel, encode_control, encode_define,
+        encode_failure, encode_gossip, encode_hello, encode_last, encode_packs, encode_proof,
+        encode_roster, encode_succession, key, may_overtake, reply_formats, roster_pdu, trace,
+        versions,
     };
 
     importable! { ChunkFault: Nested, Unbegun, Kind, TooLarge, Empty, Total }
@@ -258,6 +272,8 @@ mod frame {
         Bulk, Unknown,
     }
     associated! { ClusterFrame: parse }
+    fields! { Describe: id, format, .. }
+    associated! { Describe: MAX_FORMAT_BYTES, MAX_TOTAL_COST, cost, encode, parse }
     importable! { FrameFault: Frame, Pdu, List, OutOfTurn, Chunk }
 }
 
@@ -445,6 +461,11 @@ mod membership_settings {
 /// `tellwire_proto::membership::state`.
 mod membership_state {
     use tellwire_proto::membership::state::{ClusterState, Convergence};
+}
+
+/// `tellwire_proto::membership::succession_pdu`.
+mod membership_succession_pdu {
+    use tellwire_proto::membership::succession_pdu::{LossPdu, MAX_BYTES, SuccessionPdu};
 }
 
 /// `tellwire_proto::membership::summary`.

@@ -3,8 +3,8 @@
 /// `tellwire::__private`.
 mod private {
     use tellwire::__private::{
-        Linked, PartlyHashed, Said, Upgrade, Wordless, assert_manifest, concat, count, inventory,
-        ranked,
+        Evolution, Linked, PartlyHashed, Said, Upgrade, Wordless, assert_manifest, concat, count,
+        inventory, ranked,
     };
 
     associated! { Said<String>: words }
@@ -33,16 +33,17 @@ mod codec {
     use tellwire::codec::{
         ANY_FORMAT, ANY_FRAMED, ANY_JSON, ANY_REPLY, ANYTHING, Accepted, AreTaken, Bincode, Bytes,
         Codec, CodecEntry, CodecError, CodecFault, CodecRegistry, Decode, DecodeError, Encoding,
-        FRAMED, FRAMED_PARTS, ListFault, MADE, MADE_IN_JSON, MadeOf, Mismatch, Origin, PLAIN, Part,
-        RegistryError, RemoteMessage, RemoteReply, catch_panic, decode_reply, decode_stored,
-        encode, encode_stored, is_wire_name, spelled,
+        FRAMED, FRAMED_PARTS, LAYOUTS, ListFault, MADE, MADE_IN_JSON, MadeOf, Mismatch, Origin,
+        PLAIN, Part, RegistryError, RemoteMessage, RemoteReply, catch_panic, decode_reply,
+        decode_stored, describe_parts, encode, encode_checked, encode_stored, is_wire_name,
+        may_support_layouts, spelled, stored_format,
     };
 
-    associated! { Accepted: add, bytes, find, iter }
+    associated! { Accepted: add, bytes, find, iter, may_evolve, supports_layouts }
     associated! { Bincode: MAX_BYTES }
     associated! { CodecEntry:
-        codec, error, is_alike, manifest, origin, rank, schema, type_name, wire_name, with_rank,
-        with_schema,
+        codec, descriptor, error, evolving, is_alike, manifest, origin, rank, reencode_json, schema,
+        type_name, wire_name, with_rank, with_schema,
     }
     associated! { CodecError: codec, fault, manifest }
     importable! { CodecFault:
@@ -54,8 +55,10 @@ mod codec {
         find, find_parts, fingerprint, from_tables, is_empty, iter, len, linked, mismatches, parts,
         require, with_tables,
     }
-    importable! { DecodeError: Unknown, OtherReply, Codec, SchemaMismatch }
-    associated! { Encoding<String>: are_taken, codec, encode, manifest, schema }
+    importable! { DecodeError: Unknown, OtherReply, Codec, SchemaMismatch, TooLarge }
+    associated! { Encoding<String>:
+        are_taken, codec, descriptor, encode, evolving, manifest, schema,
+    }
     importable! { ListFault: Malformed, OutOfOrder, TooLong }
     fields! { MadeOf<String>: in_json, .. }
     fields! { Mismatch: codec, manifest, here, there, .. }
@@ -64,9 +67,34 @@ mod codec {
     importable! { RegistryError: Duplicate, Missing, WireName, TooManyNames }
 }
 
+/// `tellwire::codec::format`.
+mod codec_format {
+    use tellwire::codec::format::{
+        Conversion, Converted, Descriptor, Evolution, KeptFields, LocalTypes, MAX_LAYOUT_BYTES,
+        Traceable, Traced, Usage, Written, add_layout_texts, fit_format, layout_hash, parse,
+        remove_layout_texts, stored_format, without_layouts,
+    };
+
+    associated! { Conversion: apply }
+    fields! { Converted: bytes, kept, has_dropped, .. }
+    fields! { Descriptor: codec, manifest, schema, evolution, .. }
+    associated! { Descriptor:
+        can_evolve, error, format, marked_if, part_descriptors, parts_accepted, traced, untyped,
+        with_schema,
+    }
+    fields! { Evolution: is_marked, ignored, earlier, .. }
+    associated! { Evolution: NONE, earlier, evolve, ignore }
+    fields! { KeptFields: format, bytes, .. }
+    fields! { LocalTypes: registry, own, .. }
+    associated! { LocalTypes: is_evolving, plan, registered, types_of, undescribed }
+    associated! { Traced: hash, opaque_part, text }
+    importable! { Usage: Message, Stored, Shared, State, Snapshot }
+    fields! { Written: codec, manifest, schema, layout_hash, layout_text, is_marked, .. }
+}
+
 /// `tellwire::codec::guard`.
 mod codec_guard {
-    use tellwire::codec::guard::{Budget, Guard, deserialize, deserialize_within};
+    use tellwire::codec::guard::{Budget, Guard, deserialize, deserialize_within, watch_ignored};
 
     fields! { Budget: depth, elements, memory, reserved, reserved_each, .. }
     associated! { Budget: for_input }
@@ -81,8 +109,8 @@ mod codec_macros {
 /// `tellwire::codec::macros::private`.
 mod codec_macros_private {
     use tellwire::codec::macros::private::{
-        Linked, PartlyHashed, Said, Upgrade, Wordless, assert_manifest, concat, count, inventory,
-        ranked,
+        Evolution, Linked, PartlyHashed, Said, Upgrade, Wordless, assert_manifest, concat, count,
+        inventory, ranked,
     };
 }
 
@@ -90,7 +118,9 @@ mod codec_macros_private {
 mod codec_schema {
     use tellwire::codec::schema::{Change, SchemaTable, TableError};
 
-    importable! { Change: Added, Gone, Schema, SchemaAdded, FirstCodec, CodecAdded, CodecGone }
+    importable! { Change:
+        Added, Gone, Schema, SchemaAdded, FirstCodec, CodecAdded, CodecGone, Evolved,
+    }
     associated! { Change: is_incompatible, manifest }
     associated! { SchemaTable: changes_to, of }
     fields! { TableError: line, text, .. }
@@ -123,7 +153,7 @@ mod event {
         PeerStopped, NodeStopped, Malformed, OutboxFull, Quarantined, TooLarge, SchemaMismatch,
         Expired, Cancelled,
     }
-    associated! { Reason: ALL, for_peer, may_have_run, text }
+    associated! { Reason: ALL, for_peer, may_have_run, remedy, text }
     fields! { RegistryDifference: unknown_here, unknown_there, mismatches, more, .. }
     associated! { RegistryDifference: MAX_LISTED }
     fields! { SchemaMismatch: wire_name, here, there, .. }
@@ -171,19 +201,21 @@ mod membership {
     importable! { MemberStatus: Joining, WeaklyUp, Up, Leaving, Exiting, Down, Removed }
     associated! { MemberStatus: ALL, is_ending, is_entering, may_become, successors, takes_part }
     associated! { Membership:
-        ask_first, asks_first, cluster, detection_time, dropped, explain, gives_way_at, gossip,
-        handle_await_seeds, handle_down, handle_down_with_warnings, handle_evicted,
-        handle_exit_done, handle_fenced, handle_goodbye, handle_halves, handle_join,
-        handle_join_as_member, handle_join_by_order, handle_leave, handle_may_form, handle_moved,
-        handle_open, handle_order_lapsed, handle_pdu, handle_quarantined_by, handle_remembered,
-        handle_remembered_in, handle_renewal, handle_replaced, handle_roster_end, handle_seats,
-        handle_seeds, handle_shut_out, handle_succeeded, handle_timeout, handle_traffic,
-        handle_unproven, handle_wake, has_heard, has_left_last, has_met_other_cluster, is_losing,
+        ask_first, asks_first, cluster, detection_time, dropped, explain, form_by_lease_alone,
+        gives_way_at, gossip, handle_await_seeds, handle_dismiss, handle_down,
+        handle_down_with_warnings, handle_evicted, handle_exit_done, handle_fenced, handle_goodbye,
+        handle_halves, handle_join, handle_join_as_member, handle_join_by_order, handle_leave,
+        handle_loss_pdu, handle_may_form, handle_moved, handle_open, handle_order_lapsed,
+        handle_pdu, handle_quarantined_by, handle_remembered, handle_remembered_in, handle_renewal,
+        handle_replaced, handle_roster_end, handle_seats, handle_seeds, handle_shut_out,
+        handle_sole_centre, handle_succeeded, handle_timeout, handle_traffic, handle_unproven,
+        handle_wake, has_heard, has_left_last, has_met_other_cluster, is_exit_known, is_losing,
         is_order_held_up, is_succeeding, joined_at, known_elsewhere, last_stray_formed,
         last_unwarned, may_be_removed, may_be_succeeded, missed_since, new, offer_failover, own,
-        phase, poll_decided, poll_event, poll_forming, poll_futile_order, poll_halves, poll_renewal,
-        poll_timeout, poll_transmit, poll_whole, refusals, seeds_elsewhere, set_lease_instance,
-        stable_after, state, unwarned_until, vote_of, waits_for_proof, would_keep,
+        phase, poll_decided, poll_event, poll_forming, poll_futile_order, poll_halves,
+        poll_loss_pdu, poll_renewal, poll_timeout, poll_transmit, poll_whole, refusals,
+        seeds_elsewhere, set_lease_instance, stable_after, state, unwarned_until, vote_of,
+        waits_for_proof, would_keep,
     }
     importable! { Phase: Idle, Joining, Member, Exiting, Stopped }
     importable! { RequestError: NoMember, NotAMember, HasLeft }
@@ -312,7 +344,7 @@ mod membership_explain {
     fields! { Explanation:
         own, phase, cluster, leader, members, joining, silent, unheard, unproven, refused, islands,
         not_seen, unreachable_data_centres, accusations, turned_away, missing, waiting, downing,
-        refusals, remarks, detection_time, link_errors, failover, ..,
+        refusals, remarks, detection_time, link_errors, failover, missed, cannot_heal, ..,
     }
     associated! { Explanation:
         causes, diagnostics, has_left, is_elsewhere, is_outside, is_turned_away, problems, report,
@@ -441,8 +473,8 @@ mod membership_profile {
 
     associated! { Label: as_str }
     associated! { Profile:
-        app_version, data_centre, has_role, roles, supports_failover, with_app_version,
-        with_data_centre,
+        app_version, data_centre, has_role, roles, shares_losses, supports_failover,
+        supports_succession, with_app_version, with_data_centre,
     }
     importable! { ProfileError: LabelInvalid, TooManyRoles }
 }
@@ -490,6 +522,15 @@ mod membership_state {
     use tellwire::membership::state::{ClusterState, Convergence};
 
     importable! { Convergence: Reached, Pending }
+}
+
+/// `tellwire::membership::succession_pdu`.
+mod membership_succession_pdu {
+    use tellwire::membership::succession_pdu::{LossPdu, MAX_BYTES, SuccessionPdu};
+
+    importable! { LossPdu: Request, Report, Dismiss }
+    importable! { SuccessionPdu: Losses, BreakTie, TieResult }
+    associated! { SuccessionPdu: decode, encode }
 }
 
 /// `tellwire::membership::summary`.
@@ -573,7 +614,7 @@ mod wire {
     fields! { ChunkStart: total, kind, .. }
     fields! { Define: id, text, .. }
     associated! { Define: encode, parse }
-    associated! { Definitions: clear, find, intern, is_empty, len, new, since }
+    associated! { Definitions: clear, define_separately, find, intern, is_empty, len, new, since }
     associated! { Dictionary: clear, define, get, new, resolve }
     associated! { Extensions: NONE, append, get, parse, records }
     fields! { Failure: correlation, text, .. }
@@ -587,8 +628,8 @@ mod wire {
         UnknownId, Redefined, DictionaryFull, BadMagic, VersionRange, ExtensionsLength,
     }
     associated! { FrameKind:
-        BULK, CANCEL, CHUNK, CONTROL, DEFINE, FAILURE, GOSSIP, HELLO, LAST, PACKED, PACKS, PROOF,
-        REPLY, ROSTER, TELL,
+        BULK, CANCEL, CHUNK, CONTROL, DEFINE, DESCRIBE, FAILURE, GOSSIP, HELLO, LAST, PACKED, PACKS,
+        PROOF, REPLY, ROSTER, SUCCESSION, TELL,
     }
     fields! { HelloPrefix: min_version, max_version, .. }
     associated! { HelloPrefix: encode, parse }

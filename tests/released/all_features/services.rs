@@ -1,21 +1,34 @@
 //! The public names of the services, under `tellwire::service` and at their short paths.
 
+/// `tellwire::database`.
+mod database {
+    use tellwire::database::{Location, NoStore, running_nodes};
+
+    importable! { Location: Postgres, File }
+    associated! { Location: parse }
+}
+
 /// `tellwire::entity`.
 mod entity {
     use tellwire::entity::{
-        AskOnceError, Cursor, EditError, EncodedEntity, EncodedRequest, EncodedState, Entities,
-        EntitiesBuilder, EntitiesError, Entity, EntityId, EntityRef, Found, GaveUp, LeaseGate,
-        MessageOrigin, Page, ParseCursorError, PendingError, PendingMessage, PersistentEntity,
-        PostTarget, Query, ReadError, RouteAskError, RouteError, StateStream, StoredMessage,
-        StoredRole, Task, TaskId, TaskIds, TypeCount, TypedEntityRef, VerifyBuilder, VerifyError,
-        VerifyFailure, VerifyFault, VerifyReport,
+        AskOnceError, Collection, Cursor, EditError, EncodedEntity, EncodedRequest, EncodedRows,
+        EncodedState, Entities, EntitiesBuilder, EntitiesError, Entity, EntityId, EntityRef, Found,
+        GaveUp, LeaseGate, MessageOrigin, Page, ParseCursorError, PendingError, PendingMessage,
+        PersistentEntity, PostTarget, Query, ReadError, RouteAskError, RouteError, Row, RowId,
+        RowPage, Rows, Span, StateStream, StoredMessage, StoredRole, Task, TaskId, TaskIds,
+        TypeCount, TypedEntityRef, Verdict, VerifyBuilder, VerifyError, VerifyFailure, VerifyFault,
+        VerifyReport,
     };
 
-    importable! { AskOnceError: Failed, NotHandled, Unsupported, InvalidId, Reply, Unknown }
+    importable! { AskOnceError:
+        Failed, NotHandled, Unsupported, InvalidId, Reply, Unknown, FingerprintMismatch,
+    }
+    associated! { Collection<u64, String>: name, new }
     importable! { EditError:
-        NotHost, NotFound, Conflict, Decode, Unsupported, Failed, Route, Unknown,
+        NotHost, NotFound, Conflict, Decode, Unsupported, Failed, Route, Unknown, NotEditable,
     }
     fields! { EncodedRequest: message, then, accepted }
+    associated! { EncodedRows: stage }
     fields! { EncodedState: encoded, index_values }
     fields! { Found<String>: key, state, .. }
     fields! { GaveUp: attempts, error, is_cancelled, .. }
@@ -27,20 +40,27 @@ mod entity {
     associated! { Query: all, equals, index, limit, prefix, reverse }
     importable! { ReadError:
         NotReadable, Unsupported, UnknownIndex, IndexBuilding, NeedsIndex, TooMany, Store, Decode,
-        Route,
+        Route, CursorMismatch, UnknownCollection, RowIdType,
     }
+    fields! { Row<u64, String>: id, value, .. }
+    fields! { RowPage<u64, String>: entries, next, .. }
+    associated! { Rows<u64, String>: get, list, put, remove }
+    associated! { Span<String>: all, limit, prefix, reverse }
     associated! { StateStream<String>: next }
     fields! { StoredMessage: name, scheduled, missed, attempt, token, .. }
-    importable! { StoredRole: State, Message, Continuation, Outcome }
+    importable! { StoredRole: State, Message, Continuation, Outcome, Row }
     associated! { TaskId: parse, token }
     associated! { TaskIds: nth }
-    fields! { TypeCount: role, wire_name, decoded, failed, unchecked, .. }
+    fields! { TypeCount:
+        role, wire_name, decoded, failed, unchecked, without_layout, earlier, dropped_fields, ..,
+    }
     associated! { TypedEntityRef<String>: location, repeat_lost_asks, untyped, via }
+    importable! { Verdict: Unchecked, Decoded, Indexed, Failed }
     associated! { VerifyBuilder: registry }
-    importable! { VerifyError: Store, Registry }
-    fields! { VerifyFailure: key, message_id, role, wire_name, fault, .. }
-    importable! { VerifyFault: UnknownType, SchemaMismatch, Undecodable, Schedule }
-    fields! { VerifyReport: kind, types, failures, .. }
+    importable! { VerifyError: Store, Registry, Index }
+    fields! { VerifyFailure: key, message_id, role, wire_name, fault, row, cause, .. }
+    importable! { VerifyFault: UnknownType, SchemaMismatch, Undecodable, Schedule, Unindexable }
+    fields! { VerifyReport: kind, types, failures, other_kinds, .. }
     associated! { VerifyReport: decoded, failed, is_ok }
 }
 
@@ -64,34 +84,42 @@ mod journal {
     importable! { CopyError: NotEmpty, InUse, Mismatch, Store }
     importable! { CopyPhase: Copying, Verifying }
     fields! { CopyProgress: phase, rows, total, .. }
-    associated! { CopyReport: counts, rows }
+    associated! { CopyReport: counts, rows, warnings }
     associated! { Fold<String, String, String>: follower }
     associated! { FollowerBuilder: max_attempts, named }
     associated! { StoredState: bytes, delete, wire_name }
     associated! { Tail<String>: next }
 }
 
+/// `tellwire::service::database`.
+mod service_database {
+    use tellwire::service::database::{Location, NoStore, running_nodes};
+}
+
 /// `tellwire::service::entity`.
 mod service_entity {
     use tellwire::service::entity::{
-        AskOnceError, Cursor, EditError, EncodedEntity, EncodedRequest, EncodedState, Entities,
-        EntitiesBuilder, EntitiesError, Entity, EntityId, EntityRef, Found, GaveUp, LeaseGate,
-        MessageOrigin, Page, ParseCursorError, PendingError, PendingMessage, PersistentEntity,
-        PostTarget, Query, ReadError, RouteAskError, RouteError, StateStream, StoredMessage,
-        StoredRole, Task, TaskId, TaskIds, TypeCount, TypedEntityRef, VerifyBuilder, VerifyError,
-        VerifyFailure, VerifyFault, VerifyReport,
+        AskOnceError, Collection, Cursor, EditError, EncodedEntity, EncodedRequest, EncodedRows,
+        EncodedState, Entities, EntitiesBuilder, EntitiesError, Entity, EntityId, EntityRef, Found,
+        GaveUp, LeaseGate, MessageOrigin, Page, ParseCursorError, PendingError, PendingMessage,
+        PersistentEntity, PostTarget, Query, ReadError, RouteAskError, RouteError, Row, RowId,
+        RowPage, Rows, Span, StateStream, StoredMessage, StoredRole, Task, TaskId, TaskIds,
+        TypeCount, TypedEntityRef, Verdict, VerifyBuilder, VerifyError, VerifyFailure, VerifyFault,
+        VerifyReport,
     };
 
     associated! { Entities:
-        discard, here, local_count, parked, pending, purge, reindex, retry, shards, stop,
+        discard, erase, here, local_count, parked, pending, purge, reindex, retry, shards, stop,
     }
     importable! { EntitiesError:
-        Taken, Name, Shards, NotKept, Register, Stopped, OtherStore, Schedule, Index,
+        Taken, Name, Shards, NotKept, Register, Stopped, OtherStore, Schedule, Index, ReadOnlyStore,
+        Collection,
     }
     associated! { EntityRef:
-        ask_encoded, ask_once_encoded, ask_stream_encoded, home, key, kind, location,
-        observe_encoded, read_encoded, repeat_lost_asks, send_encoded, sent_by, tell_encoded, via,
-        wait_for_location, watch, when_home,
+        ask_encoded, ask_once_encoded, ask_once_encoded_with_fingerprint, ask_stream_encoded,
+        begin_update_encoded, erase, finish_update_encoded, home, key, kind, location,
+        observe_encoded, purge, read_encoded, repeat_lost_asks, send_encoded, sent_by, tell_encoded,
+        via, wait_for_location, watch, when_home,
     }
 }
 
@@ -127,7 +155,7 @@ mod service_journal {
 
     importable! { Committed: Now, Before }
     associated! { Follow: start, tries }
-    importable! { FollowError: Twice, Store, Stopped, Name }
+    importable! { FollowError: Twice, Store, Stopped, Name, Unnamed }
     associated! { Follower: confirmed, last_error, name, stop, trouble, when_confirmed }
     associated! { Journal<String>:
         append, append_at, delete, follow, forget, keep, last, newest, open_to, parked, records,
@@ -142,10 +170,12 @@ mod service_journal {
     associated! { Records<String>: next }
     fields! { SetAside<String>: follower, number, time, why, message, .. }
     associated! { Store:
-        connect, connect_for_copy, copy_to, entity_state, in_memory, leases, transaction,
+        connect, connect_for_copy, connect_read_only, copy_to, entity_state, in_memory, leases,
+        transaction,
     }
     importable! { StoreError:
-        InUse, Newer, Damaged, Full, File, Away, Refused, Deleted, UnfinishedCopy,
+        InUse, Newer, Damaged, Full, File, Away, Refused, Deleted, UnfinishedCopy, NotFound,
+        ReadOnly,
     }
     importable! { SyncError: Closed, OtherType, Budget, Failed, Store }
     fields! { Synced: sent, received, bytes_sent, bytes_received, took, is_exhausted, .. }

@@ -19,10 +19,12 @@ mod itself {
     associated! { DeadLetters: expect, expect_none, of }
     associated! { FaultProxy: address, bind, bind_udp, handle, to }
     associated! { Faults:
-        ALL, CLOCK_SKEW, CRASHES, CRASH_LOOPS, DATABASE, DATABASE_OUTAGES, DEGRADATION, DEPLOYS,
-        EXPIRED_GRACE_PERIODS, FAILED_COMMITS, FAILURES, FULL_RESTARTS, NONE, ORDINARY, PARTITIONS,
-        PASSIVATION, PAUSES, RESTARTS, SCALING, SLOW_DATABASE, SLOW_HOSTS, SLOW_NETWORK, contains,
-        without,
+        ALL, CLOCK_SKEW, CLOCK_STEPS, CRASHES, CRASH_LOOPS, DATABASE, DATABASE_FAILOVERS,
+        DATABASE_OUTAGES, DATA_LOSS, DEGRADATION, DEPLOYS, EARLY_FAULTS, EXPIRED_GRACE_PERIODS,
+        FAILED_COMMITS, FAILURES, FULL_RESTARTS, GROUP_OUTAGES, LASTING_FAULTS, LONG_OUTAGES, NONE,
+        ORDINARY, OUTSIDERS, PARTITIONS, PASSIVATION, PAUSES, REFUSED_JOINERS, RESTARTS, RESTORES,
+        SCALING, SECOND_DEPLOYMENTS, SEVERE, SLOW_DATABASE, SLOW_HOSTS, SLOW_NETWORK, STRAYS,
+        contains, without,
     }
     associated! { Leases: another_way, holder, names, new, set_away }
     associated! { Members: all_up, leader_is, reachable, removed, unreachable, watch, within }
@@ -41,8 +43,8 @@ mod itself {
     associated! { RecordingSink: is_empty, len, new, take, wait_for }
     associated! { SimulatedDatabase: connect, latency, new }
     associated! { Simulation:
-        allow_panics, faults, hosts, settle_timeout, time_limit, without_lease_backend,
-        without_operator,
+        allow_panics, faults, hosts, settle_timeout, through_database, time_limit,
+        without_lease_backend, without_operator,
     }
     associated! { Spread:
         agree, bytes, cut, elapsed, kept, new, reach, read, remove, run_for, skew, skew_back,
@@ -51,8 +53,8 @@ mod itself {
     associated! { TestClock: advance, drift, new, set, step_ahead, step_back, time }
     fields! { TooFew: wanted, recorded, deadline, .. }
     associated! { World:
-        advance, client, crash, host, hosts, is_upgraded, node, now, restart, roll_back, scenario,
-        seed, settle, store, trace, upgrade,
+        advance, client, crash, endure, host, hosts, is_upgraded, node, now, outsiders,
+        reaches_database, restart, roll_back, scenario, seed, settle, store, trace, upgrade,
     }
 }
 

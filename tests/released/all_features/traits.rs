@@ -11,13 +11,16 @@ macro_rules! methods {
     };
 }
 
-methods! { tellwire::codec::Codec<String>: encode, decode }
+methods! { tellwire::codec::Codec<String>: encode, decode, encode_checked }
 methods! { tellwire::codec::RemoteReply<String>: remote }
-methods! { tellwire::entity::EncodedEntity: handle, state_names, index_names, convert_states }
+methods! { tellwire::entity::EncodedEntity:
+    handle, state_names, index_names, convert_states, convert_rows,
+}
 methods! { tellwire::entity::PersistentEntity: handle, refusal, on_activate, on_deactivate }
 methods! { tellwire::entity::PostTarget<String>: entity_ref }
+methods! { tellwire::entity::RowId: as_arg }
 methods! { tellwire::entity::Task: run }
-methods! { tellwire::lease::Lease: take, give_back, id, instance_id }
+methods! { tellwire::lease::Lease: take, give_back, id, instance_id, take_unless_expired }
 methods! { tellwire::membership::detector::FailureDetector:
     fresh, heartbeat, traffic, is_monitoring, is_available, suspicion,
 }
@@ -27,7 +30,7 @@ methods! { tellwire::membership::downing::DowningStrategy:
 }
 methods! { tellwire::node::Actor<String>: receive, on_start, on_stop }
 methods! { tellwire::node::GossipSink:
-    receive, is_member, has_member_at, generation, receive_roster,
+    receive, is_member, has_member_at, generation, receive_roster, receive_succession,
 }
 methods! { tellwire::node::Mailbox<String>: try_deliver, try_deliver_batch, is_gone, is_idle, room }
 methods! { tellwire::node::Outcome: failure }
