@@ -70,8 +70,6 @@
 //! | Cut, break or slow down the links of nodes in separate processes | [`proxy`] |
 //! | Synchronize test processes, exchange values and send commands | [`barrier`] |
 //! | Start processes, wait for their output and stop them | [`processes`] |
-//! | Simulate the membership of a cluster of any size, in virtual time, from a random seed | [`cluster`] |
-//! | Simulate the replication of shared state among many members | [`Spread`] |
 //! | Set, step or drift a node's wall clock | [`Network::clock`], [`TestClock`] |
 //! | Share leases among the nodes of a test | [`Leases`] |
 //! | Run a PostgreSQL server for shared [stores](crate::service::journal::Store) | `Postgres`, on Unix |
@@ -94,6 +92,8 @@
 //! failed check.
 
 pub mod barrier;
+// The hidden items serve tellwire's own tests.
+#[doc(hidden)]
 pub mod cluster;
 pub mod codec;
 #[cfg(feature = "store")]
@@ -145,6 +145,7 @@ pub use self::simulation::{Faults, Simulation, World};
 #[doc(hidden)]
 pub use self::skip::report_skipped;
 pub use crate::node::clock::test_clock::{Overdue, TestClock};
+#[doc(hidden)]
 pub use crate::service::state::simulation::Spread;
 
 /// A sink that records a node's incoming tells in encoded form, instead of delivering them to
