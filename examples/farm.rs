@@ -155,10 +155,15 @@ async fn start(seed: Option<Address>) -> Result<Node, StartError> {
 }
 
 fn is_prime(number: u64) -> bool {
+    // A plain loop keeps a debug build fast enough.
+    let (mut divisor, last) = (2, number.isqrt());
+    while divisor <= last {
+        if number % divisor == 0 {
+            return false;
+        }
+        divisor += 1;
+    }
     number > 1
-        && (2..)
-            .take_while(|divisor| divisor * divisor <= number)
-            .all(|divisor| number % divisor != 0)
 }
 
 const JOBS: u64 = 10_000;
