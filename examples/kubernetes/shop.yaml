@@ -1,4 +1,5 @@
 # A tellwire cluster that forms through the Kubernetes API. docs/reference/cluster.md has the program.
+# docs/operations/kubernetes.md has the recommended setup, which uses a database URL.
 #
 #   kubectl create secret generic shop --from-literal=secret="$(openssl rand -hex 32)"
 #   kubectl apply -f shop.yaml

@@ -16,7 +16,7 @@ use crate::address::Address;
 #[non_exhaustive]
 pub struct FailoverSettings {
     /// Whether this node supports a roster. If any member does not, the work of a failed member
-    /// waits for downing, which takes about 20 s.
+    /// waits for downing.
     ///
     /// Default: `true`.
     pub enabled: bool,

@@ -607,7 +607,8 @@ const MAX_LISTED_MEMBERS: usize = 8;
 const MAX_CONSECUTIVE_FAILURES: u32 = 8;
 /// The estimated cost of restarting a member. A singleton restarts after a second.
 const ACTOR_RESTART_COST: Duration = Duration::from_secs(1);
-/// The estimated cost of restarting a member's process. A singleton fails over in about 20 s.
+/// The estimated cost of restarting a member's process. Without a roster, a singleton takes this
+/// long to fail over.
 const PROCESS_RESTART_COST: Duration = Duration::from_secs(20);
 /// The time that a member may spend on a single record before a stall is reported, if other records
 /// are waiting. The limit is longer than for a single follower, because the member does not block

@@ -16,7 +16,7 @@ use crate::shop::Shop;
 use crate::{SECOND, until};
 
 #[tokio::test]
-#[expect(clippy::print_stdout, reason = "prints a figure for the manual")]
+#[expect(clippy::print_stdout, reason = "prints the measured time")]
 async fn five_pods_that_start_at_once_form_one_cluster() {
     let name = "deployments::five_pods_that_start_at_once_form_one_cluster";
     let Some(mut shop) = Shop::start(name).await else { return };
@@ -81,7 +81,7 @@ async fn exactly_one_of_two_pods_continues_after_a_crash_or_a_partition() {
 }
 
 #[tokio::test]
-#[expect(clippy::print_stdout, reason = "prints a figure for the manual")]
+#[expect(clippy::print_stdout, reason = "prints the measured time")]
 async fn replacements_for_two_of_three_pods_serve_without_an_operator() {
     let name = "deployments::replacements_for_two_of_three_pods_serve_without_an_operator";
     let Some(mut shop) = Shop::start(name).await else { return };

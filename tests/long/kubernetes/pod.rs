@@ -1,4 +1,4 @@
-//! The program in each pod: that of the guide, with actors for the tests to ask.
+//! The program in each pod: that of the cluster reference, with actors for the tests to ask.
 
 use tellwire::Node;
 use tellwire::kubernetes::Api;
