@@ -6,18 +6,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use crate::common::log::set_thread_subscriber;
 use crate::common::{
     COMMON, Collected, Double, Doubled, LONG, Net, Note, WrappedTransport, association, collector,
     on_each_transport, until, within,
 };
 use tellwire::event::Reason;
 use tellwire::node::{AskError, Context, RegisterError};
+use tellwire::testkit::Leases;
 use tellwire::transport::{InProcessNetwork, Link};
 use tellwire::{ActorPath, Node};
 use tokio::io::{copy_bidirectional, duplex, join, split};
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
+use tracing_subscriber::layer::{self, Layer, SubscriberExt};
 
 /// A semaphore from which an actor needs a permit for each message.
 type Permits = Arc<Semaphore>;
@@ -527,4 +530,36 @@ async fn on_actor_end_and_before_leaving_hooks_are_called() {
     let report = ada.shutdown(LONG).await;
     assert_eq!(seen.next().await, Note { from: 0, seq: 7 });
     assert!(report.has_left && !report.in_time, "{report}");
+}
+
+/// The shutdown runs on another thread than the membership, which is delayed here just after
+/// announcing that the node has left.
+#[test]
+fn last_member_releases_its_lease_although_its_membership_is_delayed() {
+    struct SlowLog;
+
+    impl<S: tracing::Subscriber> Layer<S> for SlowLog {
+        fn on_event(&self, event: &tracing::Event<'_>, _: layer::Context<'_, S>) {
+            let metadata = event.metadata();
+            if *metadata.level() == tracing::Level::INFO && metadata.target().contains("gossiper") {
+                tokio::task::block_in_place(|| std::thread::sleep(Duration::from_millis(100)));
+            }
+        }
+    }
+
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    runtime.enable_all().on_thread_start(|| {
+        let subscriber = tracing_subscriber::registry().with(SlowLog);
+        std::mem::forget(set_thread_subscriber(subscriber));
+    });
+    runtime.build().unwrap().block_on(async {
+        let leases = Leases::new();
+        let node = Node::builder("Test").listen("127.0.0.1:0").lease(leases.clone());
+        let node = node.start().await.unwrap();
+        node.cluster().join([node.address()]).await.unwrap();
+        until("the cluster has formed", || node.cluster().members().len() == 1).await;
+        assert!(leases.holder("cluster/Test").is_some());
+        assert!(node.shutdown(LONG).await.is_clean());
+        assert_eq!(leases.holder("cluster/Test"), None);
+    });
 }

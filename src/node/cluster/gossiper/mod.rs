@@ -137,9 +137,6 @@ impl Gossiper {
             self.formation_guard.poll(&core, &mut self.machine);
             self.flush_output();
             self.tie_breaker.poll(&core, &mut self.machine);
-            if self.formation_guard.release_if_last(&core, &self.machine) {
-                self.failover.release_anchor();
-            }
             self.failover.set_cluster_lease(self.formation_guard.cluster_lease(&self.machine));
             self.dial_back.poll(&core, &self.machine);
             let deadline = self.next_deadline();

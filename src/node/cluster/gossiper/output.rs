@@ -47,6 +47,11 @@ impl Gossiper {
         if let Some(decided) = self.machine.poll_decided() {
             warn(&decided);
         }
+        // The release must start before the end of the membership is published, because a shutdown
+        // then continues, and waits only for the writes that have started.
+        if self.formation_guard.release_if_last(&self.core, &self.machine) {
+            self.failover.release_anchor();
+        }
         let events: Vec<ClusterEvent> = std::iter::from_fn(|| self.machine.poll_event()).collect();
         self.publish(&events);
         let is_change = |event: &ClusterEvent| {
