@@ -98,7 +98,7 @@
 //! | `simulation` | Deterministic simulation of whole applications; enables `testkit`, `entities` and `store` |
 // The examples in the documentation rely on the features that `cargo test` enables in the
 // workspace, and are skipped without those features.
-#![cfg(any(not(doctest), all(feature = "derive", feature = "store", feature = "testkit")))]
+#![cfg(any(not(doctest), all(feature = "derive", feature = "testkit")))]
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

@@ -47,5 +47,6 @@ mod store;
 #[cfg(feature = "store")]
 #[path = "../common/stores.rs"]
 mod store_fixtures;
+#[cfg(feature = "store")]
 mod sync;
 mod watch;
