@@ -35,6 +35,9 @@ jobs:
       - run: |
           rustup toolchain install 1.95 --profile minimal --component clippy,rustfmt
           rustup default 1.95
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-nextest
       - run: .ci/run
 
   msrv:
