@@ -23,7 +23,7 @@ mod failure;
 use std::collections::BTreeMap;
 use std::process::{ExitCode, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -41,7 +41,7 @@ use crate::failure::Failure;
 /// A job: count the primes among the `RANGE_LENGTH` numbers starting at `begin`.
 #[derive(Serialize, Deserialize)]
 struct Range {
-    begin: u64,
+    begin: u32,
 }
 
 /// The result of a job, with the worker's process ID.
@@ -83,7 +83,7 @@ async fn farm() -> Result<(), Failure> {
     let group = node.group("farm").repeat_lost_asks();
     group.when_members(workers.len()).await?;
 
-    let next = Arc::new(AtomicU64::new(0));
+    let next = Arc::new(AtomicU32::new(0));
     let mut submitters = JoinSet::new();
     for _ in 0..CONCURRENCY {
         submitters.spawn(submit_jobs(group.clone(), Arc::clone(&next)));
@@ -115,7 +115,7 @@ async fn farm() -> Result<(), Failure> {
 }
 
 /// Submits jobs sequentially until none are left.
-async fn submit_jobs(group: Group, next: Arc<AtomicU64>) -> Result<Vec<JobResult>, Failure> {
+async fn submit_jobs(group: Group, next: Arc<AtomicU32>) -> Result<Vec<JobResult>, Failure> {
     let mut results = Vec::new();
     loop {
         let job = next.fetch_add(1, Ordering::Relaxed);
@@ -154,9 +154,10 @@ async fn start(seed: Option<Address>) -> Result<Node, StartError> {
     node.require(FARM).seeds(seed).start().await
 }
 
-fn is_prime(number: u64) -> bool {
-    // A plain loop keeps a debug build fast enough.
-    let (mut divisor, last) = (2, number.isqrt());
+fn is_prime(number: u32) -> bool {
+    // A plain loop and 32-bit divisions keep a debug build fast enough.
+    let last = number.isqrt();
+    let mut divisor = 2;
     while divisor <= last {
         if number % divisor == 0 {
             return false;
@@ -166,9 +167,9 @@ fn is_prime(number: u64) -> bool {
     number > 1
 }
 
-const JOBS: u64 = 10_000;
+const JOBS: u32 = 10_000;
 /// The count of numbers per job.
-const RANGE_LENGTH: u64 = 1_000;
+const RANGE_LENGTH: u32 = 1_000;
 /// The number of concurrent jobs.
 const CONCURRENCY: usize = 16;
 /// A generous timeout for operations that normally complete quickly.
