@@ -64,6 +64,9 @@ struct Totals {
     primes: u64,
 }
 
+/// The tasks that submit jobs concurrently.
+type Submitters = JoinSet<Result<Vec<JobResult>, Failure>>;
+
 #[tokio::main]
 async fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -83,27 +86,16 @@ async fn farm() -> Result<(), Failure> {
     let group = node.group("farm").repeat_lost_asks();
     group.when_members(workers.len()).await?;
 
-    let next = Arc::new(AtomicU32::new(0));
-    let mut submitters = JoinSet::new();
-    for _ in 0..CONCURRENCY {
-        submitters.spawn(submit_jobs(group.clone(), Arc::clone(&next)));
-    }
-    while next.load(Ordering::Relaxed) < JOBS / 3 {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    let mut by_worker = BTreeMap::new();
+    collect(start_jobs(&group, 0, JOBS / 3), &mut by_worker).await?;
+
     println!("adding one worker and killing another");
     workers.push(spawn_worker(&node)?);
     group.when_members(workers.len()).await?;
+    let submitters = start_jobs(&group, JOBS / 3, JOBS);
     workers[0].kill().await?;
+    collect(submitters, &mut by_worker).await?;
 
-    let mut by_worker: BTreeMap<u32, Totals> = BTreeMap::new();
-    while let Some(results) = submitters.join_next().await {
-        for JobResult { primes, worker } in results?? {
-            let totals = by_worker.entry(worker).or_default();
-            totals.jobs += 1;
-            totals.primes += primes;
-        }
-    }
     for (worker, Totals { jobs, primes }) in &by_worker {
         println!("process {worker} did {jobs} jobs and found {primes} prime numbers");
     }
@@ -114,16 +106,41 @@ async fn farm() -> Result<(), Failure> {
     Ok(())
 }
 
+/// Starts the tasks that submit the jobs from `first` up to, but not including, `end`.
+fn start_jobs(group: &Group, first: u32, end: u32) -> Submitters {
+    let next = Arc::new(AtomicU32::new(first));
+    (0..CONCURRENCY).map(|_| submit_jobs(group.clone(), Arc::clone(&next), end)).collect()
+}
+
 /// Submits jobs sequentially until none are left.
-async fn submit_jobs(group: Group, next: Arc<AtomicU32>) -> Result<Vec<JobResult>, Failure> {
+async fn submit_jobs(
+    group: Group,
+    next: Arc<AtomicU32>,
+    end: u32,
+) -> Result<Vec<JobResult>, Failure> {
     let mut results = Vec::new();
     loop {
         let job = next.fetch_add(1, Ordering::Relaxed);
-        if job >= JOBS {
+        if job >= end {
             return Ok(results);
         }
         results.push(group.ask_any(&Range { begin: job * RANGE_LENGTH }, TIMEOUT).await?);
     }
+}
+
+/// Waits for the submitters, and adds their results to each worker's totals.
+async fn collect(
+    mut submitters: Submitters,
+    by_worker: &mut BTreeMap<u32, Totals>,
+) -> Result<(), Failure> {
+    while let Some(results) = submitters.join_next().await {
+        for JobResult { primes, worker } in results?? {
+            let totals = by_worker.entry(worker).or_default();
+            totals.jobs += 1;
+            totals.primes += primes;
+        }
+    }
+    Ok(())
 }
 
 /// Starts a worker process, which exits together with this process.
