@@ -139,6 +139,13 @@ codes! {
     EntityOutcomeDiscarded "entity.outcome_discarded" "outcome of a task's own request or task was discarded",
     EntityIndexStale "entity.index_stale" "entity index holds the values of another function",
     MessageFieldsDropped "message.fields_dropped" "state has fields that this build does not know, and deletes",
+    EntityRowIdsMixed "entity.row_ids_mixed" "collection has rows with IDs of another type",
+    EntityRowsDiscarded "entity.rows_discarded" "rows were written in a turn that forgot the entity",
+    EntityRowsOverlooked "entity.rows_overlooked" "turn ignored the undecodable rows of a page",
+    EntityRebalanceDelayed "entity.rebalance_delayed" "rebalancing of entity shards is delayed",
+    NodeUnauthenticated "node.unauthenticated" "node accepts connections without authentication",
+    MessageInternalTooLarge "message.internal_too_large" "internal message exceeds the limit of a peer",
+    StoreUpkeepFailed "store.upkeep_failed" "background maintenance of the store failed",
 }
 
 impl Code {
