@@ -348,7 +348,8 @@ TRIGGER unindex AFTER INSERT OR DELETE OR UPDATE ON tellwire.entities FOR EACH R
 TRIGGER unindex_all AFTER TRUNCATE ON tellwire.entities FOR EACH STATEMENT EXECUTE FUNCTION tellwire.unindex_6();
 
 FUNCTION tellwire.advance_ids_2()
-RETURNS void AS $$
+RETURNS void SECURITY DEFINER
+SET search_path=pg_catalog, pg_temp AS $$
 DECLARE
     ids CONSTANT regclass := pg_get_serial_sequence('tellwire.journals', 'id');
     highest CONSTANT bigint := (SELECT max(id) FROM tellwire.journals);
@@ -359,7 +360,8 @@ BEGIN
 END $$;
 
 FUNCTION tellwire.advance_ids_3()
-RETURNS void AS $$
+RETURNS void SECURITY DEFINER
+SET search_path=pg_catalog, pg_temp AS $$
 DECLARE
     ids CONSTANT regclass := pg_get_serial_sequence('tellwire.pending', 'id');
 BEGIN
@@ -463,7 +465,8 @@ BEGIN
 END $$;
 
 FUNCTION tellwire.change_index_6(of_kind text, of_name text, step text, new_build bigint, at bigint, most bigint)
-RETURNS boolean AS $$
+RETURNS boolean
+SET enable_sort=off AS $$
 DECLARE
     count bigint;
 BEGIN
@@ -539,7 +542,8 @@ BEGIN
 END $$;
 
 FUNCTION tellwire.check_ids_4()
-RETURNS void AS $$
+RETURNS void SECURITY DEFINER
+SET search_path=pg_catalog, pg_temp SET enable_seqscan=off SET enable_bitmapscan=off SET enable_sort=off SET jit=off AS $$
 DECLARE
     of_kind text COLLATE "C" := '';
     highest bigint;
@@ -696,8 +700,12 @@ BEGIN
 END $$;
 
 FUNCTION tellwire.drop_rows_7()
-RETURNS trigger AS $$
+RETURNS trigger SECURITY DEFINER
+SET search_path=pg_catalog, pg_temp SET jit=off AS $$
 BEGIN
+    IF coalesce(pg_partition_root(TG_RELID), TG_RELID) <> 'tellwire.entities'::regclass THEN
+        RETURN NULL;
+    END IF;
     IF TG_OP = 'TRUNCATE' THEN
         INSERT INTO tellwire.dropped (kind, key, generation, slot)
             SELECT it.kind, it.key, it.generation, it.slot FROM tellwire.entities it
@@ -710,7 +718,8 @@ BEGIN
 END $$;
 
 FUNCTION tellwire.due_buckets_7(of_kind text, most bigint, OUT buckets bigint[], OUT dues bigint[])
-RETURNS record AS $$
+RETURNS record
+SET plan_cache_mode=force_generic_plan SET enable_seqscan=off SET enable_bitmapscan=off SET enable_sort=off SET jit=off AS $$
 BEGIN
     WITH RECURSIVE firsts (bucket, due) AS (
         (SELECT it.bucket, it.due FROM tellwire.pending it WHERE it.kind = of_kind
@@ -731,7 +740,8 @@ RETURNS record AS $$
 $$;
 
 FUNCTION tellwire.due_keys_4(of_kind text, firsts bigint[], lasts bigint[], afters bigint[], timed boolean[], most bigint, skipped text[], OUT present bigint, OUT keys text[], OUT dues bigint[], OUT ids bigint[], OUT last_id bigint, OUT oldest_xid bigint, OUT next_xid bigint)
-RETURNS record AS $$
+RETURNS record
+SET plan_cache_mode=force_generic_plan SET enable_seqscan=off SET enable_bitmapscan=off SET enable_sort=off SET jit=off AS $$
 BEGIN
     present := tellwire.now_2() / 1000;
     last_id := tellwire.last_id_4();
@@ -764,7 +774,8 @@ RETURNS TABLE(present bigint, next_due bigint, ids bigint[], names text[], dues 
 $$;
 
 FUNCTION tellwire.due_rows_4(kinds text[], keys text[], afters bigint[], most bigint, most_bytes bigint, all_bytes bigint)
-RETURNS TABLE(present bigint, next_due bigint, ids bigint[], names text[], dues bigint[], times bigint[], attempts bigint[], takeovers bigint[], errors text[], recurrences text[], formats text[], messages bytea[]) AS $$
+RETURNS TABLE(present bigint, next_due bigint, ids bigint[], names text[], dues bigint[], times bigint[], attempts bigint[], takeovers bigint[], errors text[], recurrences text[], formats text[], messages bytea[])
+SET plan_cache_mode=force_generic_plan SET enable_seqscan=off SET enable_bitmapscan=off SET enable_sort=off SET jit=off AS $$
 DECLARE
     entry tellwire.pending;
     count bigint;
@@ -814,7 +825,8 @@ BEGIN
 END $$;
 
 FUNCTION tellwire.due_rows_6(kinds text[], keys text[], afters bigint[], most bigint, most_bytes bigint, all_bytes bigint)
-RETURNS TABLE(place integer, present bigint, id bigint, name text, due bigint, scheduled bigint, attempts bigint, takeovers bigint, error text, recurrence text, format text, message bytea) AS $$
+RETURNS TABLE(place integer, present bigint, id bigint, name text, due bigint, scheduled bigint, attempts bigint, takeovers bigint, error text, recurrence text, format text, message bytea)
+SET plan_cache_mode=force_generic_plan SET enable_seqscan=off SET enable_bitmapscan=off SET enable_sort=off SET jit=off AS $$
 DECLARE
     -- Each entity has an even number for its new posts, and the next number for its timed rows.
     list integer;
@@ -949,7 +961,8 @@ BEGIN
 END $$;
 
 FUNCTION tellwire.has_placeholder_6(of_kind text, of_name text)
-RETURNS boolean AS $$
+RETURNS boolean
+SET enable_sort=off AS $$
 BEGIN
     PERFORM FROM tellwire.index_entries it WHERE it.kind = of_kind AND it.name = of_name
         AND it.value <= E'\\x00' AND it.value >= E'\\x00' ORDER BY it.value, it.key LIMIT 1;
@@ -957,7 +970,8 @@ BEGIN
 END $$;
 
 FUNCTION tellwire.last_id_4()
-RETURNS bigint AS $$
+RETURNS bigint SECURITY DEFINER
+SET search_path=pg_catalog, pg_temp AS $$
     SELECT coalesce(pg_sequence_last_value(pg_get_serial_sequence('tellwire.pending', 'id')), 0)
 $$;
 
@@ -1092,7 +1106,8 @@ RETURNS text AS $$
 $$;
 
 FUNCTION tellwire.read_receipts_5(queries integer[], kinds text[], keys text[], ids text[], most_bytes bigint)
-RETURNS TABLE(formats text[], replies bytea[]) AS $$
+RETURNS TABLE(formats text[], replies bytea[])
+SET plan_cache_mode=force_generic_plan SET enable_seqscan=off SET jit=off AS $$
 BEGIN
     RETURN QUERY SELECT array_agg(entry.format ORDER BY entry.place),
             array_agg(entry.reply ORDER BY entry.place)
@@ -1109,7 +1124,8 @@ BEGIN
 END $$;
 
 FUNCTION tellwire.read_rows_7(kinds text[], slots bigint[], keys text[], names text[], starts bytea[], ends bytea[], reversed boolean[], limits bigint[], page_bytes bigint, most_bytes bigint)
-RETURNS TABLE(id bytea, format text, value bytea, revision bigint, has_more boolean) AS $$
+RETURNS TABLE(id bytea, format text, value bytea, revision bigint, has_more boolean)
+SET plan_cache_mode=force_generic_plan SET enable_seqscan=off SET enable_bitmapscan=off SET enable_sort=off SET jit=off AS $$
 DECLARE
     wanted record;
     count bigint;
@@ -1156,7 +1172,8 @@ BEGIN
 END $$;
 
 FUNCTION tellwire.read_states_6(kinds text[], slots bigint[], keys text[], most_bytes bigint)
-RETURNS TABLE(format text, state bytea) AS $$
+RETURNS TABLE(format text, state bytea)
+SET plan_cache_mode=force_generic_plan SET enable_seqscan=off SET jit=off AS $$
 BEGIN
     FOR format, state IN SELECT stored.format || coalesce(' ' || stored.hashes, ''), stored.state
         FROM (SELECT unnest(kinds) AS kind, unnest(slots) AS slot, unnest(keys) AS key) e
@@ -1170,7 +1187,8 @@ BEGIN
 END $$;
 
 FUNCTION tellwire.read_states_7(kinds text[], slots bigint[], keys text[], most_bytes bigint)
-RETURNS TABLE(format text, state bytea, revision bigint) AS $$
+RETURNS TABLE(format text, state bytea, revision bigint)
+SET plan_cache_mode=force_generic_plan SET enable_seqscan=off SET jit=off AS $$
 BEGIN
     FOR format, state, revision IN SELECT stored.format || coalesce(' ' || stored.hashes, ''),
             stored.state, tellwire.revision_7(stored.generation, stored.revision)
@@ -1286,7 +1304,8 @@ BEGIN
 END $$;
 
 FUNCTION tellwire.state_page_6(of_kind text, most bigint, most_bytes bigint, of_name text, first_slot bigint, keys text[], bounds bytea[], is_reversed boolean, must_be_complete boolean)
-RETURNS TABLE(remark text, value bytea, key text, format text, state bytea) AS $$
+RETURNS TABLE(remark text, value bytea, key text, format text, state bytea)
+SET plan_cache_mode=force_generic_plan SET enable_seqscan=off SET enable_bitmapscan=off SET enable_sort=off SET jit=off AS $$
 DECLARE
     positions refcursor;
     of_slot bigint;
@@ -1339,7 +1358,8 @@ BEGIN
 END $$;
 
 FUNCTION tellwire.sweep_rows_7(INOUT of_kind text, INOUT of_key text, is_single boolean, most bigint, OUT deleted bigint)
-RETURNS record AS $$
+RETURNS record
+SET enable_bitmapscan=off SET enable_sort=off AS $$
 DECLARE
     next tellwire.dropped;
     last record;
@@ -1440,8 +1460,12 @@ RETURNS bigint AS $$
 $$;
 
 FUNCTION tellwire.unindex_6()
-RETURNS trigger AS $$
+RETURNS trigger SECURITY DEFINER
+SET search_path=pg_catalog, pg_temp SET enable_seqscan=off SET jit=off AS $$
 BEGIN
+    IF coalesce(pg_partition_root(TG_RELID), TG_RELID) <> 'tellwire.entities'::regclass THEN
+        RETURN NULL;
+    END IF;
     PERFORM pg_advisory_xact_lock_shared(hashtextextended('tellwire indexes', 0));
     IF TG_OP = 'TRUNCATE' THEN
         DELETE FROM tellwire.index_entries;
@@ -1830,7 +1854,8 @@ BEGIN
 END $$;
 
 FUNCTION tellwire.write_messages_3(part tellwire.messages_3, outcomes bigint[])
-RETURNS bigint[] AS $$
+RETURNS bigint[]
+SET enable_sort=off AS $$
 DECLARE
     step record;
     stored record;

@@ -254,21 +254,6 @@ BEGIN
     END LOOP;
 END $$;
 
--- Covers every writer, including older releases and the SQL statements of operators.
-CREATE OR REPLACE FUNCTION tellwire.drop_rows_7() RETURNS trigger LANGUAGE plpgsql
-SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
-BEGIN
-    IF TG_OP = 'TRUNCATE' THEN
-        INSERT INTO tellwire.dropped (kind, key, generation, slot)
-            SELECT it.kind, it.key, it.generation, it.slot FROM tellwire.entities it
-            WHERE it.generation IS NOT NULL ON CONFLICT DO NOTHING;
-    ELSE
-        INSERT INTO tellwire.dropped (kind, key, generation, slot)
-            VALUES (OLD.kind, OLD.key, OLD.generation, OLD.slot) ON CONFLICT DO NOTHING;
-    END IF;
-    RETURN NULL;
-END $$;
-
 IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgfoid = 'tellwire.drop_rows_7'::regproc
         AND tgrelid = 'tellwire.entities'::regclass) THEN
     CREATE TRIGGER drop_rows AFTER DELETE ON tellwire.entities FOR EACH ROW

@@ -85,22 +85,6 @@ BEGIN
     RETURN FOUND;
 END $$;
 
--- Covers the writers other than `write_7`: older releases, and SQL statements of operators.
-CREATE OR REPLACE FUNCTION tellwire.unindex_6() RETURNS trigger LANGUAGE plpgsql
-SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
-BEGIN
-    PERFORM pg_advisory_xact_lock_shared(hashtextextended('tellwire indexes', 0));
-    IF TG_OP = 'TRUNCATE' THEN
-        DELETE FROM tellwire.index_entries;
-        RETURN NULL;
-    END IF;
-    DELETE FROM tellwire.index_entries it WHERE it.kind = OLD.kind AND it.key = OLD.key;
-    INSERT INTO tellwire.index_entries (kind, slot, key, name, value)
-        SELECT NEW.kind, NEW.slot, NEW.key, it.name, E'\\x00' FROM tellwire.indexes it
-        WHERE it.kind = NEW.kind ON CONFLICT DO NOTHING;
-    RETURN NULL;
-END $$;
-
 IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgfoid = 'tellwire.unindex_6'::regproc
         AND tgrelid = 'tellwire.entities'::regclass) THEN
     CREATE TRIGGER unindex AFTER INSERT OR UPDATE OR DELETE ON tellwire.entities FOR EACH ROW

@@ -2,7 +2,7 @@
 
 use tokio_postgres::Row;
 
-use super::migrations::cancel_vacuums;
+use super::migrations::{PIN_SEARCH_PATH, cancel_vacuums};
 use crate::store::identity::{Access, UNFINISHED_VERSION};
 use crate::store::postgres::connection::link::{Arg, Failure, Link};
 use crate::store::postgres::connection::settings::Target;
@@ -40,7 +40,8 @@ impl Target {
             warnings.extend(self.check_encoding(settings.get(6), exists)?);
         }
         if !exists {
-            link.execute(self, CREATE_TABLES).await.map_err(to_error)?;
+            let create = format!("DO $make$ BEGIN {PIN_SEARCH_PATH}; {CREATE_TABLES} END $make$");
+            link.execute(self, &create).await.map_err(to_error)?;
         }
         let about = self.read_version(&link).await.map_err(to_error)??;
         self.migrate(&link).await.map_err(to_error)?;
@@ -82,8 +83,10 @@ impl Target {
     /// failure, closing the connection rolls the transaction back.
     async fn upgrade_from_v1(&self, link: &Link) -> Result<(), Failure> {
         let cancel_vacuums = cancel_vacuums(&["entities"]);
-        let begin =
-            format!("{BEGIN_UPGRADE}; DO $$ BEGIN {cancel_vacuums} END $$; {LOCK_ENTITIES}");
+        let begin = format!(
+            "BEGIN; {PIN_SEARCH_PATH}; {LOCK_SCHEMA}; DO $$ BEGIN {cancel_vacuums} END $$; \
+             {LOCK_ENTITIES}"
+        );
         self.change_schema(link, "version 2", &begin).await?;
         if !link.rows(self, ABOUT, &[]).await?.iter().any(is_first_version) {
             return link.execute(self, "COMMIT").await;
@@ -106,7 +109,7 @@ impl Target {
     }
 
     /// Returns an error for server settings that would make the store incorrect, and warnings for
-    /// settings that risk data loss.
+    /// settings that put its data at risk.
     fn check_settings(&self, settings: &Row) -> Result<Vec<&'static str>, StoreError> {
         let text = |column: usize| settings.get::<_, &str>(column);
         let version: i32 = settings.get(0);
@@ -129,7 +132,11 @@ impl Target {
         let no_standby = (text(3).is_empty() && has_standbys).then_some(
             "`synchronous_standby_names` is empty: a failover can lose acknowledged writes",
         );
-        Ok(no_fsync.into_iter().chain(no_standby).collect())
+        let open_path = settings.get::<_, bool>(7).then_some(
+            "every role may create functions in a schema on `search_path`, and can thereby run code \
+             as this user; run `REVOKE CREATE ON SCHEMA public FROM PUBLIC`, or change the path",
+        );
+        Ok([no_fsync, no_standby, open_path].into_iter().flatten().collect())
     }
 
     /// Refuses to create a store in a database that cannot represent every key and name. An
@@ -174,25 +181,26 @@ const SETTINGS: &str = "SELECT current_setting('server_version_num')::int4, \
     current_setting('fsync'), current_setting('default_transaction_isolation'), \
     current_setting('synchronous_standby_names'), \
     (SELECT count(*) FROM pg_stat_replication), current_setting('server_version'), \
-    current_setting('server_encoding')";
+    current_setting('server_encoding'), \
+    EXISTS (SELECT FROM pg_catalog.unnest(current_schemas(false)) name \
+        WHERE pg_catalog.has_schema_privilege('public', name::text, 'CREATE'))";
 /// Checks whether the tables exist. The query fails for a user without access to the schema.
 const TABLES_EXIST: &str = "SELECT to_regclass('tellwire.about') IS NOT NULL";
 const ABOUT: &str = "SELECT name, value FROM tellwire.about WHERE name NOT LIKE 'layout %'";
-/// Creates the tables in a single atomic statement. The advisory lock ensures that only one node
-/// creates the tables if several nodes connect concurrently.
+/// PL/pgSQL statements that create the tables. The advisory lock ensures that only one node creates
+/// the tables if several nodes connect concurrently.
 const CREATE_TABLES: &str = concat!(
-    "DO $make$ BEGIN PERFORM pg_advisory_xact_lock(hashtextextended('tellwire tables', 0)); \
+    "PERFORM pg_advisory_xact_lock(hashtextextended('tellwire tables', 0)); \
      IF NOT EXISTS (SELECT FROM pg_tables WHERE schemaname = 'tellwire' AND tablename = 'about') \
      THEN IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = 'tellwire') THEN CREATE SCHEMA \
      tellwire; END IF;\n",
     include_str!("released/tables.sql"),
     include_str!("released/functions.sql"),
-    "\nEND IF; END $make$"
+    "\nEND IF;"
 );
 /// The current schema version.
 pub(crate) const VERSION: u32 = 2;
-const BEGIN_UPGRADE: &str =
-    "BEGIN; SELECT pg_advisory_xact_lock(hashtextextended('tellwire tables', 0))";
+const LOCK_SCHEMA: &str = "SELECT pg_advisory_xact_lock(hashtextextended('tellwire tables', 0))";
 /// Waits for entity writes in progress to finish.
 const LOCK_ENTITIES: &str =
     "LOCK TABLE tellwire.entities IN ACCESS EXCLUSIVE MODE; SET LOCAL lock_timeout = 0";

@@ -73,6 +73,15 @@ const MIGRATIONS: &[Migration] = &[
                      AND to_regproc('tellwire.write_receipts_5') IS NOT NULL",
     },
     Migration {
+        marker: "triggers",
+        revision: 1,
+        tables: &[],
+        sql: include_str!("../entities/triggers.sql"),
+        // An older release that repeats its migrations restores the functions without their check.
+        is_present: "(SELECT count(*) FROM pg_proc WHERE strpos(prosrc, 'pg_partition_root') > 0 \
+            AND oid IN (to_regproc('tellwire.unindex_6'), to_regproc('tellwire.drop_rows_7'))) = 2",
+    },
+    Migration {
         marker: "indexes",
         revision: 2,
         tables: &["entities", "indexes", "index_entries"],
@@ -211,21 +220,25 @@ impl Migration {
         let is_applied = self.is_applied();
         let cancel_vacuums = cancel_vacuums(tables);
         format!(
-            "DO $migrate$ DECLARE template pg_proc; grantee text; BEGIN
+            "DO $migrate$ DECLARE template pg_proc; grantee text; existing oid[]; added text; BEGIN
+            {PIN_SEARCH_PATH};
             PERFORM pg_advisory_xact_lock(hashtextextended('tellwire tables', 0));
             IF {is_applied} THEN
                 RETURN;
             END IF;
             SELECT * INTO template FROM pg_proc WHERE oid = 'tellwire.careful_2'::regproc;
             PERFORM set_config('role', pg_get_userbyid(template.proowner), true);
+            existing := ARRAY(SELECT oid FROM pg_proc WHERE pronamespace = template.pronamespace);
             {cancel_vacuums}
             {sql}
             -- A role that could call the existing functions can call the new ones.
-            FOR grantee IN SELECT CASE acl.grantee WHEN 0 THEN 'PUBLIC'
-                    ELSE acl.grantee::regrole::text END
-                FROM aclexplode(coalesce(template.proacl, acldefault('f', template.proowner))) acl
+            FOR added, grantee IN SELECT it.oid::regprocedure::text,
+                    CASE acl.grantee WHEN 0 THEN 'PUBLIC' ELSE acl.grantee::regrole::text END
+                FROM pg_proc it,
+                    aclexplode(coalesce(template.proacl, acldefault('f', template.proowner))) acl
+                WHERE it.pronamespace = template.pronamespace AND it.oid <> ALL (existing)
             LOOP
-                EXECUTE 'GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA tellwire TO ' || grantee;
+                EXECUTE 'GRANT EXECUTE ON FUNCTION ' || added || ' TO ' || grantee;
             END LOOP;
             INSERT INTO tellwire.about VALUES ('{marker}', '{revision}')
                 ON CONFLICT (name) DO UPDATE SET value = excluded.value;
@@ -257,18 +270,22 @@ pub(crate) fn cancel_vacuums(tables: &[&str]) -> String {
     )
 }
 
+/// A statement that keeps a change of the schema from calling another role's functions with the
+/// owner's privileges. An overload on the search path is preferred if its argument types fit better.
+pub(super) const PIN_SEARCH_PATH: &str = "SET LOCAL search_path = pg_catalog, pg_temp";
 /// A query that returns a row unless the current role may migrate: the role, the owner, whether the
 /// role may act as the owner, and whether the server has the option `SET` for memberships.
 ///
 /// Since PostgreSQL 16, the creator of a role is its member, but may not act as the role.
-const UNPRIVILEGED: &str = "SELECT quote_ident(current_user), proowner::regrole::text, may_act, \
-    has_set FROM pg_proc, (SELECT current_setting('server_version_num')::int >= 160000) v (has_set), \
+const UNPRIVILEGED: &str = "SELECT pg_catalog.quote_ident(current_user), \
+    proowner::regrole::text, may_act, has_set \
+    FROM pg_proc, (SELECT current_setting('server_version_num')::int >= 160000) v (has_set), \
     pg_has_role(proowner, CASE WHEN has_set THEN 'SET' ELSE 'MEMBER' END) may_act \
     WHERE oid = 'tellwire.careful_2'::regproc \
     AND NOT (may_act AND has_schema_privilege(proowner, 'tellwire', 'CREATE'))";
 const CHECK_IDS: &str = "SELECT tellwire.check_ids_4()";
 /// A query that describes the session which has held a lock in the schema for longest.
-const OLDEST_LOCK_HOLDER: &str = "SELECT format('the session %s (%s)', l.pid, \
+const OLDEST_LOCK_HOLDER: &str = "SELECT pg_catalog.format('the session %s (%s)', l.pid, \
     coalesce(nullif(a.application_name, ''), \
         CASE WHEN a.usesysid IS NULL THEN 'autovacuum' ELSE 'unnamed' END)) \
     FROM pg_locks l JOIN pg_class c ON c.oid = l.relation JOIN pg_stat_activity a USING (pid) \

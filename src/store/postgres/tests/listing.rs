@@ -44,7 +44,9 @@ const QUERIES: [&str; 4] = [
     r"SELECT replace(pg_get_triggerdef(t.oid), 'CREATE ', '') || ';'
     FROM pg_trigger t JOIN pg_class c ON c.oid = t.tgrelid
     WHERE c.relnamespace = 'tellwire'::regnamespace AND NOT t.tgisinternal ORDER BY t.tgname",
-    r"SELECT format(E'FUNCTION tellwire.%s(%s)\nRETURNS %s AS $$%s$$;\n', proname,
-        pg_get_function_arguments(oid), pg_get_function_result(oid), prosrc)
+    r"SELECT format(E'FUNCTION tellwire.%s(%s)\nRETURNS %s%s%s AS $$%s$$;\n', proname,
+        pg_get_function_arguments(oid), pg_get_function_result(oid),
+        CASE WHEN prosecdef THEN ' SECURITY DEFINER' END,
+        E'\nSET ' || array_to_string(proconfig, ' SET '), prosrc)
     FROM pg_proc WHERE pronamespace = 'tellwire'::regnamespace ORDER BY proname, pronargs",
 ];

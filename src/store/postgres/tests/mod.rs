@@ -4,6 +4,7 @@
 mod batches;
 mod listing;
 mod outages;
+mod privileges;
 mod settings;
 mod shortcuts;
 mod standby;

@@ -1,0 +1,42 @@
+-- The migration `triggers`: the functions for the triggers in `indexes.sql` and `collections.sql`.
+--
+-- The functions run as their owner, and any role can attach them to a table of its own. They
+-- therefore ignore every table other than `tellwire.entities` and its partitions. An error instead
+-- would prevent an operator from emptying the renamed table after a partitioning.
+
+-- Covers the writers other than `write_7`: older releases, and SQL statements of operators.
+CREATE OR REPLACE FUNCTION tellwire.unindex_6() RETURNS trigger LANGUAGE plpgsql
+SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+BEGIN
+    IF coalesce(pg_partition_root(TG_RELID), TG_RELID) <> 'tellwire.entities'::regclass THEN
+        RETURN NULL;
+    END IF;
+    PERFORM pg_advisory_xact_lock_shared(hashtextextended('tellwire indexes', 0));
+    IF TG_OP = 'TRUNCATE' THEN
+        DELETE FROM tellwire.index_entries;
+        RETURN NULL;
+    END IF;
+    DELETE FROM tellwire.index_entries it WHERE it.kind = OLD.kind AND it.key = OLD.key;
+    INSERT INTO tellwire.index_entries (kind, slot, key, name, value)
+        SELECT NEW.kind, NEW.slot, NEW.key, it.name, E'\\x00' FROM tellwire.indexes it
+        WHERE it.kind = NEW.kind ON CONFLICT DO NOTHING;
+    RETURN NULL;
+END $$;
+
+-- Covers every writer, including older releases and the SQL statements of operators.
+CREATE OR REPLACE FUNCTION tellwire.drop_rows_7() RETURNS trigger LANGUAGE plpgsql
+SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+BEGIN
+    IF coalesce(pg_partition_root(TG_RELID), TG_RELID) <> 'tellwire.entities'::regclass THEN
+        RETURN NULL;
+    END IF;
+    IF TG_OP = 'TRUNCATE' THEN
+        INSERT INTO tellwire.dropped (kind, key, generation, slot)
+            SELECT it.kind, it.key, it.generation, it.slot FROM tellwire.entities it
+            WHERE it.generation IS NOT NULL ON CONFLICT DO NOTHING;
+    ELSE
+        INSERT INTO tellwire.dropped (kind, key, generation, slot)
+            VALUES (OLD.kind, OLD.key, OLD.generation, OLD.slot) ON CONFLICT DO NOTHING;
+    END IF;
+    RETURN NULL;
+END $$;
