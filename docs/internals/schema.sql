@@ -969,6 +969,22 @@ BEGIN
     RETURN FOUND;
 END $$;
 
+FUNCTION tellwire.is_locked_8(patience text, of_journal text, of_kind text, of_shard bigint)
+RETURNS boolean AS $$
+BEGIN
+    PERFORM tellwire.careful_2(patience);
+    IF of_journal IS NULL THEN
+        PERFORM FROM tellwire.shards it WHERE it.kind = of_kind AND it.shard = of_shard
+            FOR NO KEY UPDATE;
+    ELSE
+        PERFORM FROM tellwire.journals it WHERE it.name = of_journal FOR NO KEY UPDATE;
+        LOCK TABLE tellwire.records IN ROW EXCLUSIVE MODE;
+    END IF;
+    RETURN false;
+EXCEPTION WHEN lock_not_available THEN
+    RETURN true;
+END $$;
+
 FUNCTION tellwire.last_id_4()
 RETURNS bigint SECURITY DEFINER
 SET search_path=pg_catalog, pg_temp AS $$

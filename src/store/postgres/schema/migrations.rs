@@ -140,6 +140,13 @@ const MIGRATIONS: &[Migration] = &[
         sql: include_str!("../entities/upkeep.sql"),
         is_present: "to_regproc('tellwire.due_buckets_7') IS NOT NULL",
     },
+    Migration {
+        marker: "locks",
+        revision: 1,
+        tables: &[],
+        sql: include_str!("../writer/locks.sql"),
+        is_present: "to_regproc('tellwire.is_locked_8') IS NOT NULL",
+    },
 ];
 
 impl Target {

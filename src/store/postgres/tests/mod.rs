@@ -3,6 +3,7 @@
 
 mod batches;
 mod listing;
+mod locks;
 mod outages;
 mod privileges;
 mod settings;

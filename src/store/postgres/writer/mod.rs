@@ -16,6 +16,7 @@
 pub(super) mod batch;
 pub(super) mod calls;
 pub(super) mod layouts;
+pub(super) mod locks;
 pub(super) mod queue;
 
 use std::pin::pin;
@@ -28,6 +29,7 @@ use tokio::time::{sleep, sleep_until, timeout, timeout_at};
 
 use self::batch::Batch;
 use self::layouts::WrittenLayouts;
+use self::locks::SharedRow;
 use self::queue::WriteQueue;
 use super::connection::link::{Arg, Failure};
 use super::connection::pool::Connection;
@@ -208,7 +210,7 @@ impl Writer {
             if is_rolled_back && batch.callers.len() > 1 {
                 return self.queue.split(batch);
             } else if is_rolled_back && is_locked && self.queue.blocked_len() < MAX_BLOCKED {
-                return self.block(batch, &failure);
+                return self.block(batch, failure).await;
             }
             let error = self.backend.target.error(failure.reason());
             self.backend.record_write(Some(&failure));
@@ -251,12 +253,34 @@ impl Writer {
     }
 
     /// Sets aside a write that waits for a lock, so that the other writes can continue.
-    fn block(&mut self, batch: Batch, failure: &Failure) {
+    async fn block(&mut self, mut batch: Batch, failure: Failure) {
+        let row = self.find_locked_row(&mut batch).await;
         if batch.callers.iter().any(|(_, queued_at)| queued_at.elapsed() >= LOCK_REPORT_DELAY) {
-            self.backend.record_write(Some(failure));
+            let name = |row| Failure::Locked(format!("another session has locked the {row}"));
+            self.backend.record_write(Some(&row.as_ref().map_or(failure, name)));
         }
-        self.queue.block(batch, Instant::now());
+        self.queue.block(batch, row.as_ref(), Instant::now());
         self.expire_queued();
+    }
+
+    /// Returns a shared row of the batch that another session keeps locked. If the search fails,
+    /// the next write that meets the lock repeats the search.
+    async fn find_locked_row(&mut self, batch: &mut Batch) -> Option<SharedRow> {
+        let backend = Arc::clone(&self.backend);
+        let patience = self.queue.lock_timeout();
+        let rows = batch.shared_rows();
+        let link = self.ready_connection(batch).await.ok()?;
+        let search = async {
+            for row in rows {
+                if row.is_locked(&backend.target, &link, patience).await? {
+                    return Ok::<_, Failure>(Some(row));
+                }
+            }
+            Ok(None)
+        };
+        let found = self.drive(batch, search).await.ok()?;
+        self.link = Some(link).filter(Connection::is_owned);
+        found
     }
 
     /// Wakes the tails of the journals to which a batch has appended.

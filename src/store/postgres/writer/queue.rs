@@ -2,33 +2,44 @@
 //!
 //! The server fails a call as a whole, but unrelated writes must not share a fate. After a refusal
 //! or a lock timeout, the batch is therefore halved until the responsible write is alone. A write
-//! that waits for a lock is then set aside, and is retried between the other batches.
+//! that waits for a lock is then set aside, and is retried between the other batches. If the lock
+//! is that of a [`SharedRow`], all writes that need the row are set aside behind that write.
 //!
 //! Writes to the same entity, journal or follower form a *lane*, and always keep their order.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::batch::{Batch, QueuedWrite};
+use super::locks::SharedRow;
 use crate::store::{Write, WriteOp};
 
 /// The queue of the writer.
 pub(crate) struct WriteQueue {
     pub(crate) waiting: VecDeque<QueuedWrite>,
-    /// The lanes whose first write waits for a lock.
-    blocked: BTreeMap<Lane, Blocked>,
+    /// The writes that are set aside, by the lock for which they wait.
+    blocked: BTreeMap<Obstacle, Blocked>,
     /// The maximum number of writes in the next batch.
     limit: usize,
-    /// The blocked lane from which the previous batch was taken.
-    retried: Option<Lane>,
+    /// The obstacle of the previous batch, if that batch was a retry.
+    retried: Option<Obstacle>,
     /// A decaying maximum of the duration of successful calls.
     call_time: Duration,
 }
 
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Obstacle {
+    Lane(Lane),
+    Row(SharedRow),
+}
+
+/// The writes behind an obstacle. Only the first write is retried.
 struct Blocked {
     writes: VecDeque<QueuedWrite>,
+    /// The lanes of these writes. The later writes of a lane must wait too, to keep their order.
+    lanes: BTreeSet<Lane>,
     retry_at: Instant,
 }
 
@@ -57,12 +68,12 @@ impl WriteQueue {
 
     /// Removes the next batch, which may be empty. Retries alternate with the other writes.
     pub(crate) fn take(&mut self, now: Instant) -> Batch {
-        self.hold_back_blocked_lanes();
+        self.hold_back();
         let may_retry = self.retried.take().is_none() || self.waiting.is_empty();
         let first = self.blocked.iter_mut().min_by_key(|(_, blocked)| blocked.retry_at);
         match first.filter(|(_, blocked)| may_retry && blocked.retry_at <= now) {
-            Some((lane, blocked)) => {
-                self.retried = Some(lane.clone());
+            Some((obstacle, blocked)) => {
+                self.retried = Some(obstacle.clone());
                 // The store must not write what its caller has abandoned: the caller may already
                 // have read the store again.
                 blocked.writes.retain(|(write, _)| !write.is_abandoned());
@@ -88,10 +99,7 @@ impl WriteQueue {
 
     /// Records that the callers of the previous batch have been answered.
     pub(crate) fn finished(&mut self) {
-        let unblocked = self.retried.as_ref().and_then(|lane| self.blocked.remove(lane));
-        if let Some(blocked) = unblocked {
-            self.put_back(blocked.writes);
-        }
+        self.release_retried();
         if self.waiting.is_empty() {
             self.limit = usize::MAX;
         }
@@ -103,13 +111,19 @@ impl WriteQueue {
         self.put_back(batch.into_writes());
     }
 
-    /// Sets aside the write of a batch that has waited too long for a lock.
-    pub(crate) fn block(&mut self, batch: Batch, now: Instant) {
+    /// Sets aside the write of a batch that has waited too long for a lock. `row` is the shared row
+    /// that is locked, if any.
+    pub(crate) fn block(&mut self, batch: Batch, row: Option<&SharedRow>, now: Instant) {
+        // A retry may have met another lock, for which the writes behind it need not wait.
+        self.release_retried();
         let retry_at = now + RETRY_DELAY;
         for write in batch.into_writes() {
-            let new = || Blocked { writes: VecDeque::new(), retry_at };
-            let blocked = self.blocked.entry(lane_of(&write.0)).or_insert_with(new);
+            let lane = lane_of(&write.0);
+            let obstacle = row.cloned().map_or_else(|| Obstacle::Lane(lane.clone()), Obstacle::Row);
+            let new = || Blocked { writes: VecDeque::new(), lanes: BTreeSet::new(), retry_at };
+            let blocked = self.blocked.entry(obstacle).or_insert_with(new);
             blocked.retry_at = retry_at;
+            blocked.lanes.insert(lane);
             blocked.writes.push_front(write);
         }
     }
@@ -126,17 +140,43 @@ impl WriteQueue {
         expired
     }
 
-    fn hold_back_blocked_lanes(&mut self) {
+    fn release_retried(&mut self) {
+        let released = self.retried.as_ref().and_then(|obstacle| self.blocked.remove(obstacle));
+        if let Some(blocked) = released {
+            self.put_back(blocked.writes);
+        }
+    }
+
+    /// Sets aside the waiting writes that would meet a known obstacle.
+    fn hold_back(&mut self) {
         self.blocked.retain(|_, blocked| !blocked.writes.is_empty());
         if self.blocked.is_empty() {
             return;
         }
         for write in mem::take(&mut self.waiting) {
-            match self.blocked.get_mut(&lane_of(&write.0)) {
-                Some(blocked) => blocked.writes.push_back(write),
+            let lane = lane_of(&write.0);
+            let obstacle = self.obstacle_of(&write.0, &lane);
+            match obstacle.and_then(|obstacle| self.blocked.get_mut(&obstacle)) {
+                Some(blocked) => {
+                    blocked.lanes.insert(lane);
+                    blocked.writes.push_back(write);
+                }
                 None => self.waiting.push_back(write),
             }
         }
+    }
+
+    /// Returns the obstacle of the earlier writes of the lane, or else of a row that `write` needs.
+    fn obstacle_of(&self, write: &Write, lane: &Lane) -> Option<Obstacle> {
+        let own = Obstacle::Lane(lane.clone());
+        if self.blocked.contains_key(&own) {
+            return Some(own);
+        }
+        let rows = self.blocked.iter().rev().take_while(|(key, _)| matches!(key, Obstacle::Row(_)));
+        let of_lane = rows.filter(|(_, blocked)| blocked.lanes.contains(lane));
+        let needed = write.ops.iter().filter_map(SharedRow::of).map(Obstacle::Row);
+        let mut obstacles = of_lane.map(|(obstacle, _)| obstacle.clone()).chain(needed);
+        obstacles.find(|obstacle| self.blocked.contains_key(obstacle))
     }
 
     fn put_back(&mut self, writes: VecDeque<QueuedWrite>) {

@@ -12,7 +12,7 @@ mod rows;
 mod shortcuts;
 mod steps;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Write as _;
 use std::mem;
 use std::sync::Arc;
@@ -27,6 +27,7 @@ use self::positions::Positions;
 use self::receipts::Receipts;
 use self::rows::Rows;
 use self::steps::Steps;
+use super::locks::SharedRow;
 use crate::store::postgres::connection::link::{Arg, escaped};
 use crate::store::postgres::sync::{format_part, merge_args};
 use crate::store::{Outcome, Write, WriteError, WriteOp};
@@ -110,6 +111,11 @@ impl Batch {
             (is_best_effort || done.is_some()).then_some((Write { ops, done }, queued_at))
         };
         self.writes.into_iter().zip(self.callers).filter_map(restore).collect()
+    }
+
+    /// Returns the shared rows that the writes lock.
+    pub(crate) fn shared_rows(&self) -> BTreeSet<SharedRow> {
+        self.writes.iter().flat_map(|(ops, _)| ops).filter_map(SharedRow::of).collect()
     }
 
     /// Returns the best-effort operations that can safely be retried later.
