@@ -211,7 +211,8 @@ impl CopyReport {
     }
 
     /// Returns the reasons why a node may have been using a store unnoticed, such as a database
-    /// connection that could not be identified. The warnings are also logged.
+    /// connection that could not be identified, and names the entities whose rows were skipped
+    /// because an SQL edit has left them without a state. The warnings are also logged.
     pub fn warnings(&self) -> impl Iterator<Item = &str> {
         self.warnings.iter().map(String::as_str)
     }

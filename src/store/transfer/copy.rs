@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use super::{CopyError, CopyPhase, CopyProgress, CopyReport, Exporter, Row, Scope, Table};
+use super::{CopyError, CopyPhase, CopyProgress, CopyReport, Exporter, Orphans, Row, Scope, Table};
+use crate::event::OneLine;
 use crate::store::identity::CopyLock;
 use crate::store::{Backend, StoreError};
 
@@ -41,6 +42,7 @@ pub(super) fn copy(
     let exporter = source.export(if is_native { Scope::Native } else { Scope::Portable })?;
     let tables = Table::ALL.iter().copied().filter(|table| is_native || table.is_portable());
     let total = tables.clone().map(|table| exporter.count(table)).sum::<Result<_, _>>()?;
+    warnings.extend(orphan_warning(source, &*exporter)?);
 
     let mut importer = destination.import()?;
     // A node may have connected before the destination was marked.
@@ -76,6 +78,19 @@ fn check_unused(store: &dyn Backend, warnings: &mut Vec<String>) -> Result<(), C
         warnings.push(warning);
     }
     Ok(())
+}
+
+/// Logs and returns a warning if the copy skips rows that belong to no state.
+fn orphan_warning(store: &dyn Backend, data: &dyn Exporter) -> Result<Option<String>, StoreError> {
+    let Orphans { count, first } = data.orphans(MAX_NAMED_ORPHANS)?;
+    if count == 0 {
+        return Ok(None);
+    }
+    let first = OneLine(&first.join(", ")).to_string();
+    tracing::warn!(%store, entities = count, first, "the copy skips rows that have no state");
+    Ok(Some(format!(
+        "rows without a state were not copied; they belong to {count} entities, including {first}"
+    )))
 }
 
 fn lock(store: &dyn Backend) -> Result<CopyLock<'_>, CopyError> {
@@ -158,5 +173,7 @@ impl Digest {
     }
 }
 
+/// The number of entities that a warning names.
+const MAX_NAMED_ORPHANS: usize = 10;
 /// The size at which a batch ends, in bytes: about 4,000 small rows, which amortize a round trip.
 const BATCH_BYTES: usize = 1 << 20;

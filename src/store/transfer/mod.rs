@@ -57,6 +57,10 @@ pub(crate) trait Exporter {
     fn read_states(&self, kind: &str, sink: Sink<'_>) -> Result<(), StoreError>;
     /// Reads the rows of [`Table::Rows`] that belong to a kind.
     fn read_rows(&self, kind: &str, sink: Sink<'_>) -> Result<(), StoreError>;
+    /// Returns the entities with orphaned rows, which an export omits, and names up to `limit`.
+    fn orphans(&self, _limit: usize) -> Result<Orphans, StoreError> {
+        Ok(Orphans::default())
+    }
     /// Returns the first `limit` kinds that have states, in the order of their names.
     fn kinds_with_states(&self, limit: usize) -> Result<Vec<String>, StoreError>;
     fn layouts(&self) -> Result<Vec<StoredLayout>, StoreError>;
@@ -64,6 +68,14 @@ pub(crate) trait Exporter {
     fn last_message_id(&self) -> Result<u64, StoreError>;
     /// Ends the snapshot. Fails if another process has written to the store meanwhile.
     fn finish(self: Box<Self>) -> Result<(), CopyError>;
+}
+
+/// The entities whose rows have lost their state through an SQL edit.
+#[derive(Default)]
+pub(crate) struct Orphans {
+    pub(crate) count: u64,
+    /// The first entities, each as `kind/key`.
+    pub(crate) first: Vec<String>,
 }
 
 /// A store that is receiving a copy. If the importer is dropped, the store stays unfinished.

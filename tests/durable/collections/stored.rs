@@ -6,10 +6,11 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::{env, fs};
 
+use tellwire::diagnostic::Code;
 use tellwire::entity::{Collection, StoredRole};
 
 use super::{ALL, Host, KEY, LINES, NAMES, Notebook, Span, Step, put, rows};
-use crate::fixtures::{Backend, WAIT, eventually, single_node};
+use crate::fixtures::{Backend, WAIT, eventually, problem, single_node};
 use crate::formats::{dump, format_version, path, unpack};
 use crate::store_copy::{copy, route};
 
@@ -154,6 +155,35 @@ async fn restoring_an_older_dump_does_not_revive_rows() {
     backend.sql("DELETE FROM tellwire.about WHERE name = 'collections'");
     assert_eq!(Host::start(&backend).await.run(&[ALL]).await, []);
     assert_eq!(backend.sql(STORED).unwrap(), "0");
+}
+
+#[tokio::test]
+async fn orphaned_rows_are_skipped_by_a_copy_and_deleted_by_a_purge() {
+    let Some(backend) = Backend::database() else { return };
+    fill(&backend).await;
+    // Neither the rows of `gone` nor the additional generation have a state.
+    backend.sql(
+        "INSERT INTO tellwire.rows SELECT kind, other, generation / 2, name, id, format, value \
+         FROM tellwire.rows, LATERAL (VALUES (key), ('gone')) keys (other)",
+    );
+    for destination in [Backend::file(), Backend::database().unwrap()] {
+        let report = copy(&backend, &destination).await;
+        assert!(report.warnings().any(|warning| warning.contains("/gone")), "{report:?}");
+        check(&destination).await;
+    }
+    let host = Host::start(&backend).await;
+    for key in [KEY, "gone"] {
+        host.entities.purge(key, WAIT).await.unwrap();
+    }
+    assert_eq!(backend.sql(STORED).unwrap(), "0");
+}
+
+#[tokio::test]
+async fn failing_background_work_is_reported() {
+    let Some(backend) = Backend::database() else { return };
+    let host = Host::start(&backend).await;
+    backend.sql("DROP FUNCTION tellwire.sweep_rows_7");
+    eventually(async || problem(&host.node, Code::StoreUpkeepFailed).await).await;
 }
 
 /// Stores rows in two collections, and a dropped generation.

@@ -51,8 +51,8 @@ pub(crate) async fn run(core: Arc<Core>, kind: Arc<Kind>, runtime: Arc<EntityRun
         () = dispatcher.poll_buckets(&messages.core, store) => {}
         () = schedules::compare(&kind, dispatcher, &messages) => {}
         () = clock_correction::run(&messages, clock, backoff) => {}
-        () = receipts::expire(&messages.store, clock, *keep_replies) => {}
-        () = collections::sweep(&messages.store, clock, store.collections()) => {}
+        () = receipts::expire(&messages.core, &messages.store, clock, *keep_replies) => {}
+        () = collections::sweep(&messages.core, &messages.store, clock, store.collections()) => {}
         () = indexer::run(&states, clock) => {}
     }
 }

@@ -18,6 +18,7 @@ use crate::node::clock::now;
 use crate::service::entity::runtime::conversion::{Loaded, NO_STATES};
 use crate::service::entity::runtime::turns::indexes::Index;
 use crate::service::entity::storage::store_clock::StoreClock;
+use crate::service::entity::storage::upkeep;
 use crate::store::clock_steps::StepGuard;
 use crate::store::indexes::{
     Fill, IndexChange, IndexRange, IndexStatus, IndexedState, PLACEHOLDER, PageQuery, Scope,
@@ -72,9 +73,9 @@ pub(super) async fn run(states: &States, clock: &StoreClock) {
         loop {
             sleep(RETIRE_INTERVAL).await;
             let cutoff = guarded_time().saturating_sub(RETIRE_AFTER_MS);
-            // The store reports its own problems.
             if let Err(error) = Box::pin(states.retire_undeclared(cutoff)).await {
-                tracing::debug!(kind = %states.kind.name, %error, "failed to look for unused indexes");
+                let message = "unused indexes cannot be deleted";
+                upkeep::report_failure(&states.core, &states.store, message, &error);
             }
         }
     };

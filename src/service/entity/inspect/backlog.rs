@@ -17,7 +17,7 @@ use crate::service::entity::host::kind::Kind;
 use crate::service::entity::host::service::KindRegistry;
 use crate::service::entity::host::stored::PendingMessages;
 use crate::service::entity::storage::parked::ParkedCounts;
-use crate::service::entity::storage::request;
+use crate::service::entity::storage::{request, upkeep};
 use crate::service::journal::{DeliveryRegistry, Store, StoreError};
 use crate::store::pending_listing::{MAX_COUNTED, Selection};
 
@@ -74,8 +74,10 @@ impl Monitor {
         for store in stores {
             match inspect(core, &store).await {
                 Ok(findings) => drop(self.findings.insert(store.id(), findings)),
-                // The store reports its own problems.
-                Err(error) => tracing::debug!(%error, "failed to inspect stored messages"),
+                Err(error) => {
+                    let message = "stored messages cannot be inspected";
+                    upkeep::report_failure(core, &store, message, &error);
+                }
             }
         }
     }

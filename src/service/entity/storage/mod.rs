@@ -12,3 +12,4 @@ pub(super) mod receipts;
 pub(super) mod request;
 mod staged;
 pub(super) mod store_clock;
+pub(super) mod upkeep;

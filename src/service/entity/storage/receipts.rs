@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use super::request::{decode, encode};
 use super::store_clock::StoreClock;
+use super::upkeep;
 use crate::node::clock::ticker::Ticker;
+use crate::node::core::Core;
 use crate::store::clock_steps::{ClockStep, StepGuard};
 use crate::store::receipts::{MAX_EXPIRED, Receipt, ReceiptQuery};
 use crate::store::{Outcome, Store, StoreError, WriteOp};
@@ -24,7 +26,7 @@ struct Expiry<'a> {
 }
 
 /// Deletes the expired receipts of all kinds in a store. Never returns.
-pub(crate) async fn expire(store: &Store, clock: &StoreClock, retention: Duration) {
+pub(crate) async fn expire(core: &Core, store: &Store, clock: &StoreClock, retention: Duration) {
     // Deletions begin some minutes after the first sample, so take that sample without delay.
     if store.capabilities().has_clock {
         clock.first_answer.cancelled().await;
@@ -33,9 +35,8 @@ pub(crate) async fn expire(store: &Store, clock: &StoreClock, retention: Duratio
     let mut expiry = Expiry { store, clock, ticker, retention, guard: StepGuard::default() };
     loop {
         expiry.wait_for_round().await;
-        // The store reports its own problems.
         if let Err(error) = Box::pin(expiry.run_round()).await {
-            tracing::debug!(%error, "failed to delete expired receipts");
+            upkeep::report_failure(core, store, "expired receipts cannot be deleted", &error);
         }
     }
 }

@@ -97,14 +97,25 @@ impl PostgresBackend {
     ) -> Result<bool, StoreError> {
         // For all entities, the query would cost as much as the sweep.
         let Some((kind, key)) = scope else { return Ok(true) };
-        let args = vec![Arg::text(escape(&kind)), Arg::text(escape(&key))];
-        Ok(!self.inspect(HAS_DROPPED, args).await?.is_empty())
+        Ok(!self.inspect(HAS_DROPPED, entity_args(&kind, &key)).await?.is_empty())
     }
 
+    /// Deletes dropped rows. For a single entity, also deletes the rows that an SQL edit has left
+    /// without a state; finding those of all entities would read the whole table.
     pub(crate) async fn sweep_rows(
         self: &Arc<Self>,
         scope: &SweepScope,
     ) -> Result<u64, StoreError> {
+        let mut deleted = self.sweep_dropped(scope).await?;
+        if let Some((kind, key)) = scope.as_ref().filter(|_| deleted < MAX_SWEPT as u64) {
+            if !self.inspect(DROP_ORPHANS, entity_args(kind, key)).await?.is_empty() {
+                deleted += self.sweep_dropped(scope).await?;
+            }
+        }
+        Ok(deleted)
+    }
+
+    async fn sweep_dropped(self: &Arc<Self>, scope: &SweepScope) -> Result<u64, StoreError> {
         let (kind, key) = match scope {
             Some((kind, key)) => (escape(kind), escape(key)),
             None => mem::take(&mut *self.sweep.0.lock()),
@@ -121,6 +132,28 @@ impl PostgresBackend {
     }
 }
 
-const HAS_DROPPED: &str =
-    "SELECT FROM tellwire.dropped WHERE kind = $1 AND key = $2 ORDER BY generation LIMIT 1";
+fn entity_args(kind: &str, key: &str) -> Vec<Arg> {
+    vec![Arg::text(escape(kind)), Arg::text(escape(key)), Arg::number(slot_of(key).into())]
+}
+
+/// The rows of an entity that do not belong to its state.
+macro_rules! stateless_rows {
+    () => {
+        "tellwire.rows WHERE kind = $1 AND key = $2 AND generation IS DISTINCT FROM \
+         (SELECT generation FROM tellwire.entities WHERE kind = $1 AND slot = $3 AND key = $2)"
+    };
+}
+
+const HAS_DROPPED: &str = concat!(
+    "(SELECT FROM tellwire.dropped WHERE kind = $1 AND key = $2 ORDER BY generation LIMIT 1) \
+     UNION ALL (SELECT FROM ",
+    stateless_rows!(),
+    " ORDER BY generation LIMIT 1) LIMIT 1"
+);
+const DROP_ORPHANS: &str = concat!(
+    "INSERT INTO tellwire.dropped (kind, key, generation, slot) \
+     SELECT DISTINCT kind, key, generation, $3 FROM ",
+    stateless_rows!(),
+    " ON CONFLICT DO NOTHING RETURNING 1"
+);
 const SWEEP: &str = "SELECT * FROM tellwire.sweep_rows_7($1, $2, $3, $4)";

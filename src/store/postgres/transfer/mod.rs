@@ -26,8 +26,8 @@ use crate::store::StoreError;
 use crate::store::identity::{Identity, UNFINISHED_VERSION};
 use crate::store::layouts::StoredLayout;
 use crate::store::transfer::{
-    CopyError, Engine, Exporter, Importer, Row, Scope, Sink, Table, Transfer, USE_CHECK_INTERVAL,
-    USE_CHECKS,
+    CopyError, Engine, Exporter, Importer, Orphans, Row, Scope, Sink, Table, Transfer,
+    USE_CHECK_INTERVAL, USE_CHECKS,
 };
 
 /// An open transaction.
@@ -97,15 +97,35 @@ impl PostgresBackend {
     }
 }
 
+impl Transaction<'_> {
+    /// Runs a query of `table`. No index finds the state of a row without the slot, so a nested loop
+    /// would read all states of the kind for each row.
+    fn planned_for<T>(
+        &self,
+        table: Table,
+        query: impl FnOnce() -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        if table != Table::Rows {
+            return query();
+        }
+        self.session.query(SET_PLAN, &[Arg::text("off"), Arg::text("on")])?;
+        let output = query()?;
+        self.session.query(SET_PLAN, &[Arg::text("on"), Arg::text("off")])?;
+        Ok(output)
+    }
+}
+
 impl Exporter for Transaction<'_> {
     fn count(&self, table: Table) -> Result<u64, StoreError> {
         let Some(mapping) = self.schema.mapping(table) else { return Ok(0) };
-        self.session.number(&format!("SELECT count(*) FROM {}", mapping.source(table, self.scope)))
+        let sql = format!("SELECT count(*) FROM {}", mapping.source(table, self.scope));
+        self.planned_for(table, || self.session.number(&sql))
     }
 
     fn read(&self, table: Table, sink: Sink<'_>) -> Result<(), StoreError> {
         let Some(mapping) = self.schema.mapping(table) else { return Ok(()) };
-        self.session.stream(&mapping, &mapping.source(table, self.scope), &[], sink)
+        let source = mapping.source(table, self.scope);
+        self.planned_for(table, || self.session.stream(&mapping, &source, &[], sink))
     }
 
     fn read_states(&self, kind: &str, sink: Sink<'_>) -> Result<(), StoreError> {
@@ -117,7 +137,20 @@ impl Exporter for Transaction<'_> {
     fn read_rows(&self, kind: &str, sink: Sink<'_>) -> Result<(), StoreError> {
         let Some(rows) = self.schema.mapping(Table::Rows) else { return Ok(()) };
         let source = format!("{} AND it.kind = $1", rows.source(Table::Rows, self.scope));
-        self.session.stream(&rows, &source, &[Arg::text(escape(kind))], sink)
+        let args = [Arg::text(escape(kind))];
+        self.planned_for(Table::Rows, || self.session.stream(&rows, &source, &args, sink))
+    }
+
+    fn orphans(&self, limit: usize) -> Result<Orphans, StoreError> {
+        if self.schema.mapping(Table::Rows).is_none() {
+            return Ok(Orphans::default());
+        }
+        let query = || self.session.query(ORPHANS, &[Arg::count(limit)]);
+        let rows = self.planned_for(Table::Rows, query)?;
+        Ok(Orphans {
+            count: rows.first().map_or(0, |row| number(row, 1)),
+            first: rows.iter().map(|row| unescape(row.get(0))).collect(),
+        })
     }
 
     fn kinds_with_states(&self, limit: usize) -> Result<Vec<String>, StoreError> {
@@ -227,3 +260,10 @@ const ADD_LOCAL_PARTS: &str = "INSERT INTO tellwire.parts (journal, id, last, ti
 const ADD_LAST_MESSAGE: &str = "INSERT INTO tellwire.pending \
     (kind, key, due, id, bucket, slot, scheduled, format, message) \
     VALUES ('/', '', 0, $1, 0, 0, 0, '', '')";
+const SET_PLAN: &str =
+    "SELECT set_config('enable_nestloop', $1, true), set_config('enable_sort', $2, true)";
+const ORPHANS: &str = "SELECT kind || '/' || key, count(*) OVER () \
+    FROM (SELECT kind, key, generation FROM tellwire.rows \
+        EXCEPT SELECT kind, key, generation FROM tellwire.entities \
+        EXCEPT SELECT kind, key, generation FROM tellwire.dropped) it \
+    GROUP BY kind, key ORDER BY kind, key LIMIT $1";

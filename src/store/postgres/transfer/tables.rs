@@ -156,11 +156,9 @@ fn list(items: impl Iterator<Item = String>) -> String {
 
 /// The columns that the migration `schema_hashes` adds to the copied tables.
 const HASH_COLUMNS: [(&str, &str); 2] = [("entities", "hashes"), ("snapshots", "format")];
-/// The condition that a row's generation is not dropped, as `sweep_rows_7` decides it.
-const IS_CURRENT_ROW: &str = "NOT EXISTS (SELECT FROM tellwire.dropped d \
-    WHERE (d.kind, d.key, d.generation) = (it.kind, it.key, it.generation) AND NOT EXISTS \
-    (SELECT FROM tellwire.entities e \
-        WHERE (e.kind, e.slot, e.key, e.generation) = (d.kind, d.slot, d.key, d.generation)))";
+/// The condition that a row belongs to a stored state.
+const IS_CURRENT_ROW: &str = "EXISTS (SELECT FROM tellwire.entities e \
+    WHERE e.kind = it.kind AND e.key = it.key AND e.generation = it.generation)";
 const HAS_RECORDS: &str =
     "(SELECT min(r.number) FROM tellwire.records r WHERE r.journal = j.id) IS NOT NULL";
 /// The positions as a file keys them: without the escaped NUL and the owner that follow the actor's

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 pub(crate) use self::view::{RowView, UnknownFields};
 use super::store_clock::StoreClock;
+use super::upkeep;
 use crate::node::core::Core;
 use crate::service::entity::pdu::Payload;
 use crate::service::entity::pdu::rows::{IdType, RowRange};
@@ -54,15 +55,20 @@ impl DeclaredCollection {
 /// Deletes the rows of the forgotten entities of all kinds in a store. Never returns.
 ///
 /// A kind without collections also sweeps, rarely, because an earlier build may have had some.
-pub(crate) async fn sweep(store: &Store, clock: &StoreClock, collections: &[DeclaredCollection]) {
+pub(crate) async fn sweep(
+    core: &Core,
+    store: &Store,
+    clock: &StoreClock,
+    collections: &[DeclaredCollection],
+) {
     let interval = if collections.is_empty() { RARE_SWEEP_INTERVAL } else { SWEEP_INTERVAL };
     let ticker = clock.ticker();
     loop {
         ticker.sleep(interval).await;
         let sweep = store.sweep_unless_recent(|| clock.instant(), interval / 2);
-        // The store reports its own problems.
         if let Err(error) = Box::pin(sweep).await {
-            tracing::debug!(%error, "failed to delete the rows of forgotten entities");
+            let message = "the rows of forgotten entities cannot be deleted";
+            upkeep::report_failure(core, store, message, &error);
         }
     }
 }
