@@ -1,31 +1,73 @@
-"""Finds the changes of a turn that the next load would undo, such as in a `__post_init__`.
+"""Finds the changes of a turn that the next load would alter, such as in a `__post_init__`.
 
 The encoded forms are compared, so a tuple in a `list` field is no difference. A hook may also
 reorder a list, and derive a field that the handler has not changed.
+
+A hook that trims a list or lowers a text only normalizes a change. The change is lost if each load
+alters the value again, or if the hook overwrites an `init=False` field regardless of its value.
 """
 
 from __future__ import annotations
 
+import dataclasses
 from collections import Counter, defaultdict
-from collections.abc import Hashable
-from typing import Any
+from collections.abc import Callable, Hashable, Iterator
+from typing import Any, NamedTuple
 
 from tellwire._parts import field_names, parts_of
-from tellwire._trees import Encoded, decode_tree
+from tellwire._trees import Encoded, decode_tree, encode_tree
 
 
-def find_lost_change(
+class Alteration(NamedTuple):
+    """A change of the handler that a load alters."""
+
+    location: str
+    """The way from the state to the value, such as `Cart.lines[…].cents`."""
+    field: str
+    """The innermost field, such as `Line.cents`. Unlike locations, fields are finite."""
+    path: tuple[Any, ...] = ()
+    """The keys and indexes that lead to the value in the encoded form."""
+    is_init: bool = True
+    """Whether the value is anything other than an `init=False` field."""
+
+
+def find_alterations(
     state: object, before: Encoded | None, after: Encoded, loaded: Encoded
-) -> str | None:
-    """Return the location of a lost change, or `None` if there is none.
+) -> list[Alteration]:
+    """Return the changes that a load alters.
 
     `before` and `after` encode `state` around the turn, and `loaded` is `after` decoded and encoded.
     Without `before`, every field counts as changed.
     """
     if loaded == after:
-        return None
+        return []
     comparison = _Comparison(None if before is None else decode_tree(before))
-    return comparison.find(state, decode_tree(after), decode_tree(loaded), type(state).__name__)
+    root = Alteration(type(state).__name__, type(state).__name__)
+    return list(comparison.find(state, decode_tree(after), decode_tree(loaded), root))
+
+
+def find_lost_change(
+    alterations: list[Alteration],
+    after: Encoded,
+    loaded: Encoded,
+    load: Callable[[Encoded], Encoded],
+) -> Alteration | None:
+    """Return an alteration that is more than a normalization. `load` decodes and encodes."""
+    first, second = decode_tree(loaded), decode_tree(load(loaded))
+    for alteration in alterations:
+        if not _agree(first, second, alteration.path):
+            return alteration
+    if not (candidates := [each for each in alterations if not each.is_init]):
+        return None
+    # The hook ignores a field if the result is the same without that field.
+    tree = decode_tree(after)
+    for candidate in candidates:
+        del _part_at(tree, candidate.path[:-1])[candidate.path[-1]]
+    try:
+        without = decode_tree(load(encode_tree(after[0], tree)))
+    except Exception:
+        return candidates[0]
+    return next((each for each in candidates if _agree(first, without, each.path)), None)
 
 
 class _Comparison:
@@ -39,25 +81,65 @@ class _Comparison:
                 self._earlier[place].append(part)
                 trees.append(part)
 
-    def find(self, value: object, after: Any, loaded: Any, location: str) -> str | None:
-        if after == loaded or _canonical(after) == _canonical(loaded):
-            return None
-        if type(after) is not type(loaded) or not isinstance(after, (dict, list)):
-            return location
-        if isinstance(after, list) and len(after) != len(loaded):
-            return location
+    def find(
+        self, value: object, after: Any, loaded: Any, here: Alteration
+    ) -> Iterator[Alteration]:
+        if _is_equivalent(after, loaded):
+            return
+        if (
+            type(after) is not type(loaded)
+            or not isinstance(after, (dict, list))
+            or (isinstance(after, list) and len(after) != len(loaded))
+        ):
+            yield here
+            return
         parts, names, found = dict(parts_of(value, after)), field_names(value), _places(loaded)
         for place, part in _places(after).items():
-            inner = location + (f".{names[place]}" if place in names else "[…]")
-            lost = self.find(parts.get(place), part, found.get(place), inner)
-            if lost is not None and not self._is_unchanged(place, part):
-                return lost
-        return None
+            if part == found.get(place) or self._is_unchanged(place, part):
+                continue
+            if (name := names.get(place)) is None:
+                location, field, is_init = f"{here.location}[…]", here.field, True
+            else:
+                location, field = f"{here.location}.{name}", f"{type(value).__name__}.{name}"
+                is_init = _is_init(value, name)
+            inner = Alteration(location, field, (*here.path, place), is_init)
+            yield from self.find(parts.get(place), part, found.get(place), inner)
 
     def _is_unchanged(self, place: Any, part: Any) -> bool:
         if place not in self._canonical:
             self._canonical[place] = set(map(_canonical, self._earlier[place]))
         return _canonical(part) in self._canonical[place]
+
+
+def _is_init(record: Any, name: str) -> bool:
+    is_dataclass = dataclasses.is_dataclass(record)
+    fields = dataclasses.fields(record) if is_dataclass else getattr(record, "__attrs_attrs__", ())
+    return all(field.init for field in fields if field.name == name)
+
+
+def _agree(one: Any, other: Any, path: tuple[Any, ...]) -> bool:
+    """Compare two trees at a path, or at the last container if the path leaves a tree."""
+    for place in path:
+        if not (_has_place(one, place) and _has_place(other, place)):
+            break
+        one, other = one[place], other[place]
+    return _is_equivalent(one, other)
+
+
+def _has_place(tree: Any, place: Any) -> bool:
+    if isinstance(tree, list):
+        return place in range(len(tree))
+    return isinstance(tree, dict) and place in tree
+
+
+def _part_at(tree: Any, path: tuple[Any, ...]) -> Any:
+    for place in path:
+        tree = tree[place]
+    return tree
+
+
+def _is_equivalent(one: Any, other: Any) -> bool:
+    return bool(one == other) or _canonical(one) == _canonical(other)
 
 
 def _places(tree: Any) -> dict[Any, Any]:

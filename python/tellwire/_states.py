@@ -23,7 +23,7 @@ from tellwire._formats import (
     type_name,
     without_values,
 )
-from tellwire._lost_changes import find_lost_change
+from tellwire._lost_changes import find_alterations, find_lost_change
 from tellwire._messages import kind_of, kinds_of, members_of
 from tellwire._stalls import WatchedThreads
 from tellwire._trees import Encoded
@@ -62,6 +62,7 @@ class StoredClass:
             text = f"has a field with `exclude=True`, which an entity's {self.noun} would lose"
             raise MessageError(f"{type_name(cls)} {text}")
         self.wire_names = list(self.formats)
+        self._normalized_fields: set[str] = set()
 
     def decode(self, encoded: Encoded) -> Any:
         """Decode a state, and upgrade it until it has a class that the handler takes."""
@@ -99,15 +100,32 @@ class StoredClass:
         return state
 
     def reload(self, state: object, before: Encoded | None, after: Encoded) -> Any:
-        """Decode the encoding `after` of a state, or raise if the result would differ."""
-        loaded = decode_again(self.formats[after[0]], after[1], state)
+        """Decode the encoding `after` of a state, or raise if that would lose a change."""
+        loaded = self._decode_again(state, after)
         # For the other classes, the field types or the encoder guarantee an equal state.
-        if has_load_hook(type(state)) and (
-            lost := find_lost_change(state, before, after, encode(loaded))
+        if has_load_hook(type(state)):
+            self._check_hook(state, before, after, encode(loaded))
+        return loaded
+
+    def _decode_again(self, state: object, encoded: Encoded) -> Any:
+        return decode_again(self.formats[encoded[0]], encoded[1], state)
+
+    def _check_hook(
+        self, state: object, before: Encoded | None, after: Encoded, loaded: Encoded
+    ) -> None:
+        """Raise if a load hook loses a change, and warn once per field that it normalizes."""
+        if not (alterations := find_alterations(state, before, after, loaded)):
+            return
+        if lost := find_lost_change(
+            alterations, after, loaded, lambda encoded: encode(self._decode_again(state, encoded))
         ):
             text = "would not load as the handler has left it, because a `__post_init__` "
-            raise MessageError(f"{lost} {text}changes it at each load")
-        return loaded
+            raise MessageError(f"{lost.location} {text}changes it at each load")
+        for alteration in alterations:
+            if alteration.field not in self._normalized_fields:
+                self._normalized_fields.add(alteration.field)
+                text = "%s is stored as the handler has left it, but a `__post_init__` changes it "
+                _logger.warning(text + "at the next load", alteration.field)
 
     def rewrite(self, stored: Encoded, change: Callable[[Any], object]) -> Encoded:
         """Return a stored value after `change`, with the fields that this program does not know."""

@@ -177,7 +177,7 @@ async def test_rows_of_an_older_class_need_an_upgrade(tmp_path) -> None:
         assert await new.node.entity("chat", "ada").read_rows(signed) == page
 
 
-async def test_put_refuses_a_change_that_the_next_load_would_undo() -> None:
+async def test_put_accepts_a_change_that_the_next_load_normalizes() -> None:
     items = tellwire.Collection("items", int, Item)
 
     async def change(_, cx) -> Item:
@@ -185,14 +185,14 @@ async def test_put_refuses_a_change_that_the_next_load_would_undo() -> None:
         item = await cx.rows(items).get(0)
         item.count = 5
         cx.rows(items).put(0, item)
+        assert (await cx.rows(items).get(0)).cents == 500
         item.count = 50
-        with pytest.raises(tellwire.MessageError, match=r"Item\.count"):
-            cx.rows(items).put(0, item)
+        cx.rows(items).put(0, item)
         return await cx.rows(items).get(0)
 
     host = Host(collections=[items])
     async with host.node:
-        assert (await host.run(change)).cents == 500
+        assert (await host.run(change)).cents == 1000
 
 
 async def test_put_keeps_the_fields_of_a_newer_program() -> None:

@@ -212,12 +212,68 @@ class Capping(msgspec.Struct):
         self.cents = min(self.cents, 1)
 
 
-@pytest.mark.parametrize("cls", [Resetting, Scaling, Capping])
+@attrs.define
+class ResettingAttrs:
+    cents: int = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.cents = 0
+
+
+@dataclasses.dataclass
+class CappingWithoutInit:
+    cents: int = dataclasses.field(init=False, default=0)
+
+    def __post_init__(self) -> None:
+        self.cents = min(self.cents, 1)
+
+
+@pytest.mark.parametrize("cls", [Resetting, ResettingAttrs, Scaling])
 async def test_change_that_the_next_load_would_undo_fails_its_turn(kind, cls):
     outer = msgspec.defstruct("State", [("lines", list[cls], [])])
     await kind.run(outer, lambda state: state.lines.append(cls()))
     with pytest.raises(tellwire.ActorFailed, match=r"State\.lines\[…\]\.cents"):
         await kind.run(outer, lambda state: setattr(state.lines[0], "cents", 7))
+
+
+@pytest.mark.parametrize("cls", [Capping, CappingWithoutInit])
+async def test_change_that_a_load_normalizes_is_accepted(kind, cls):
+    outer = msgspec.defstruct("State", [("lines", list[cls], [])])
+    await kind.run(outer, lambda state: state.lines.append(cls()))
+    state = await kind.run(outer, lambda state: setattr(state.lines[0], "cents", 7))
+    assert state.lines[0].cents == 1
+
+
+async def test_each_normalized_field_causes_one_warning(kind, caplog):
+    @dataclasses.dataclass
+    class Recent:
+        lines: list[int] = dataclasses.field(default_factory=list)
+        email: str = ""
+        loads: int = 0
+
+        def __post_init__(self) -> None:
+            self.lines, self.email, self.loads = self.lines[-2:], self.email.lower(), next(_numbers)
+
+    def change(state):
+        state.lines.append(max(state.lines, default=0) + 1)
+        state.email = "Ada"
+
+    state = await kind.run(Recent, change, turns=5)
+    assert (state.lines, state.email) == ([4, 5], "ada")
+    warned = [record.args for record in caplog.records if record.name == "tellwire"]
+    assert sorted(warned) == [("State.email",), ("State.lines",)]
+
+
+async def test_normalized_field_does_not_hide_a_lost_change(kind):
+    fields = [("first", Capping | None, None), ("second", Scaling | None, None)]
+    outer = msgspec.defstruct("State", fields)
+
+    def change(state):
+        state.first, state.second = Capping(), Scaling(1)
+        state.first.cents = 7
+
+    with pytest.raises(tellwire.ActorFailed, match=r"State\.second"):
+        await kind.run(outer, change)
 
 
 async def test_derived_fields_and_equivalent_values_are_accepted(kind):
