@@ -20,7 +20,7 @@ from tellwire._context import Context
 from tellwire._errors import MessageError
 from tellwire._formats import without_values
 from tellwire._gate import current_runner
-from tellwire._handlers import Handler, Shape, functions_of, inspect_handler
+from tellwire._handlers import Handler, Shape, choose_handlers, functions_of, inspect_handler
 from tellwire._messages import kind_of
 from tellwire._port import TIME_SLICE, Port, current, wait, wait_blocking
 from tellwire._replies import Reply, stream, stream_blocking
@@ -93,12 +93,9 @@ class Actor:
             raise MessageError(f"{handler!r}: handlers must be all `def` or all `async def`")
         self._names: list[tuple[str, str]] = []
         self._routes: list[tuple[Callable[[bytes], Any], Handler]] = []
-        for each in self.handlers:
-            for name in self.names & {kind.name for kind in each.kinds}:
-                raise MessageError(f"{self.handler_name} has several handlers for `{name}`")
-            for kind in each.kinds:
-                self._names += [(fmt.codec, kind.name) for fmt in kind.formats]
-                self._routes += [(fmt.decode, each) for fmt in kind.formats]
+        for kind, each in choose_handlers(self.handler_name, self.handlers):
+            self._names += [(fmt.codec, kind.name) for fmt in kind.formats]
+            self._routes += [(fmt.decode, each) for fmt in kind.formats]
         self._max_messages = options.batch or (256 if options.concurrency == 1 else 1)
         self._free_slots = options.concurrency
         self._tasks: set[asyncio.Task[None]] = set()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import logging
 import sys
 import typing
 from collections import abc
@@ -14,6 +15,7 @@ from tellwire._errors import MessageError
 from tellwire._messages import Kind, kinds_of, without_alias
 
 F = TypeVar("F", bound=Callable[..., Any])
+_logger = logging.getLogger("tellwire")
 
 
 class Handler(NamedTuple):
@@ -42,7 +44,8 @@ def on(method: F) -> F:
     """Mark a method as a message handler, for an object passed to `Node.spawn`.
 
     The annotation of the first parameter after `self` selects the accepted message types. The
-    marked methods of an object must be all `def` or all `async def`.
+    marked methods of an object must be all `def` or all `async def`. If two methods accept a
+    message, the method whose types are a strict subset of the other's handles it.
     """
     method.__dict__["_tellwire_on"] = True
     return method
@@ -59,10 +62,39 @@ def functions_of(handler: Any) -> list[Callable[..., Any]]:
     names = (name for name in dir(type(handler)) if not name.startswith("__"))
     methods = [getattr(handler, name) for name in names if _is_marked(getattr(type(handler), name))]
     if methods:
-        return methods
+        # A method may have several names.
+        return [method for index, method in enumerate(methods) if method not in methods[:index]]
     if callable(handler):
         return [handler.__call__]
     raise MessageError(f"{handler!r} has no handlers; mark handler methods with `@tellwire.on`")
+
+
+def choose_handlers(owner: str, handlers: list[Handler]) -> list[tuple[Kind, Handler]]:
+    """Return each message type with its handler.
+
+    A handler wins against those that take its types and more. Among the remaining handlers,
+    the first one wins, with a warning.
+    """
+    candidates: dict[str, list[_Candidate]] = {}
+    for handler in handlers:
+        kinds = {kind.name: kind for kind in handler.kinds}
+        for name, kind in kinds.items():
+            candidates.setdefault(name, []).append(_Candidate(kind, handler, frozenset(kinds)))
+    chosen = []
+    for name, rivals in candidates.items():
+        best = [one for one in rivals if not any(other.names < one.names for other in rivals)]
+        if len(best) > 1:
+            text = "%s has several handlers for `%s`; the first in alphabetical order is used"
+            _logger.warning(text, owner, name)
+        chosen.append((best[0].kind, best[0].handler))
+    return chosen
+
+
+class _Candidate(NamedTuple):
+    kind: Kind
+    handler: Handler
+    names: frozenset[str]
+    """The manifests of all messages that the handler takes."""
 
 
 def caller_locals() -> dict[str, Any]:

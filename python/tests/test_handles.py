@@ -76,22 +76,42 @@ def test_handler_must_match_its_handle() -> None:
             node.entities(handle("account"))(deposit)
 
 
-async def test_partial_is_a_handler_and_duplicate_handlers_are_refused() -> None:
+async def test_partial_is_a_handler() -> None:
     async def add(fee: int, state: Account, pay: Pay, *, factor: int) -> int:
         return factor * pay.cents + fee
-
-    class Twice:
-        @tellwire.on
-        async def one(self, pay: Pay) -> None: ...
-
-        @tellwire.on
-        async def other(self, message: Pay | Paid) -> None: ...
 
     async with testing.cluster(1) as (node,):
         fees = node.entities("fees")(functools.partial(add, 1, factor=10))
         assert await node.entity(fees, "ada").ask(Pay(2), timeout=60) == 21
-        with pytest.raises(tellwire.MessageError, match=r"several handlers for `handles\.v1\.Pay`"):
-            node.spawn("/user/twice", Twice())
+
+
+@pytest.mark.parametrize(
+    ("first_types", "second_types", "winner", "warnings"),
+    [
+        (Pay, Pay | Paid, "first", 0),
+        (Pay | Paid, Pay, "second", 0),
+        (Pay, Pay, "first", 1),
+        (Pay | Paid, Pay | Account, "first", 1),
+    ],
+)
+async def test_most_specific_handler_wins_and_then_the_first_name(
+    first_types, second_types, winner, warnings, caplog
+) -> None:
+    class Overlapping:
+        @tellwire.on
+        async def second(self, _: second_types) -> str:
+            return "second"
+
+        @tellwire.on
+        async def first(self, _: first_types) -> str:
+            return "first"
+
+        former_name = first
+
+    async with testing.cluster(1) as (node,):
+        node.spawn("/user/both", Overlapping())
+        assert await node.resolve(f"{node.address}/user/both").ask(Pay(1), timeout=60) == winner
+    assert [record.name for record in caplog.records].count("tellwire") == warnings
 
 
 async def test_client_edits_only_an_editable_kind() -> None:
