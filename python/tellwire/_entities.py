@@ -24,6 +24,7 @@ from tellwire._gate import Gate
 from tellwire._handlers import Shape, functions_of
 from tellwire._handles import Types
 from tellwire._messages import kind_of, kind_of_value, kinds_of
+from tellwire._outputs import check_output_type
 from tellwire._replies import GENERATORS
 from tellwire._stalls import WatchedThreads
 from tellwire._states import IndexFunction, StateClass, StoredClass, encode, encode_checked
@@ -38,7 +39,7 @@ from tellwire._turn_context import (
     reject_late_change,
 )
 from tellwire._unknown_fields import UnknownFields
-from tellwire._values import check_output_type, leaves
+from tellwire._values import leaves
 
 if TYPE_CHECKING:
     from tellwire._node import Node

@@ -9,13 +9,10 @@ from __future__ import annotations
 import enum
 import functools
 import typing
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import date, time, timedelta
-from decimal import Decimal
 from typing import Any, Generic, TypeVar, Union
-from uuid import UUID
 
 import msgspec
 
@@ -139,19 +136,6 @@ def _read_other(wire_name: str, payload: bytes, expected: Any) -> Any:
     if expected is not None:
         raise UnexpectedReply(f"expected a reply of type {type_name(expected)}, got `{wire_name}`")
     raise UnexpectedReply(f"no message class is declared for the reply `{wire_name}`")
-
-
-def check_output_type(name: str, annotation: Any) -> None:
-    """Raise `MessageError` if a task is declared to return what can never be stored."""
-    origin = typing.get_origin(annotation) or annotation
-    if members_of(annotation) or origin in (list, Ok, Err):
-        for part in members_of(annotation) or typing.get_args(annotation):
-            check_output_type(name, part)
-    elif isinstance(origin, type) and not kind_of_class(origin):
-        is_other_enum = issubclass(origin, enum.Enum) and not issubclass(origin, (int, str))
-        if is_other_enum or issubclass(origin, _ONLY_AS_FIELDS):
-            text = f"{name} cannot return {type_name(annotation)}; make it a field of a class, "
-            raise MessageError(text + "and declare that class with `@tellwire.message`")
 
 
 def _read_plain(value: object, expected: Any) -> Any:
@@ -304,7 +288,6 @@ def _decode(codec: str, payload: Any, annotation: Any) -> Any:
     return [_decode(codec, item, item_type) for item in decode(payload, type=list[msgspec.Raw])]
 
 
-_ONLY_AS_FIELDS = (Mapping, tuple, set, frozenset, bytes, date, time, timedelta, Decimal, UUID)
 _PRIMITIVES: dict[Any, str] = {
     int: "i64",
     float: "f64",

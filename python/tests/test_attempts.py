@@ -3,6 +3,7 @@
 import asyncio
 import contextvars
 import enum
+import logging
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -51,7 +52,7 @@ def start_jobs(node: tellwire.Node, task) -> asyncio.Queue:
         if isinstance(message, Job):
             cx.start_task(task, message, then=Done())
         else:
-            outcomes.put_nowait((cx.key, cx.outcome(task)))
+            outcomes.put_nowait((cx.key, cx.outcome(None if isinstance(task, str) else task)))
 
     return outcomes
 
@@ -76,12 +77,36 @@ async def test_task_uses_no_attempt_while_it_waits_for_a_thread() -> None:
         assert await run(node, outcomes, "healthy") == "healthy"
 
 
-@pytest.mark.parametrize("output", [dict[str, str], list[tuple], bytes | None, enum.Flag, datetime])
+@pytest.mark.parametrize("output", [dict[str, str], list[tuple], bytes | set, enum.Flag, datetime])
 def test_task_with_an_unstorable_output_type_is_refused(output) -> None:
     async def extract(_: Job) -> output: ...
 
     with pytest.raises(tellwire.MessageError, match="cannot return"):
         tellwire.Node("Attempts").task("extract", store=":memory:")(extract)
+
+
+def warnings_in(caplog) -> list[logging.LogRecord]:
+    records = [record for record in caplog.records if record.name == "tellwire"]
+    return [record for record in records if record.levelno == logging.WARNING]
+
+
+@pytest.mark.parametrize(
+    ("output", "value"),
+    [
+        (dict | None, None),
+        (list[bytes | int], [1]),
+        (tellwire.Result[dict, str], tellwire.Err("declined")),
+    ],
+)
+async def test_task_with_a_partly_storable_output_type_warns_and_runs(output, value, caplog):
+    async with testing.cluster(1) as (node,):
+
+        @node.task("extract", store=":memory:")
+        async def extract(_: Job) -> output:
+            return value
+
+        assert len(warnings_in(caplog)) == 1
+        assert await run(node, start_jobs(node, "extract")) == value
 
 
 @pytest.mark.parametrize(
