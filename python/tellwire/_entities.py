@@ -24,7 +24,7 @@ from tellwire._gate import Gate
 from tellwire._handlers import Shape, functions_of
 from tellwire._handles import Types
 from tellwire._messages import kind_of, kind_of_value, kinds_of
-from tellwire._outputs import check_output_type
+from tellwire._outputs import check_output_type, warn_if_undeclared
 from tellwire._replies import GENERATORS
 from tellwire._stalls import WatchedThreads
 from tellwire._states import IndexFunction, StateClass, StoredClass, encode, encode_checked
@@ -186,6 +186,15 @@ class TaskKind(HostedKind):
         self.states = None
         for each in self.handlers:
             check_output_type(self.handler_name, each.reply_type)
+        for function in functions_of(handler):
+            if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+                _logger.warning("%s will give up, because %s", self.handler_name, _GENERATOR_TASK)
+
+    def start(self, node: Node, native: _native.Node) -> None:
+        # A class may be declared after the handler, until the node starts.
+        for each in self.handlers:
+            warn_if_undeclared(self.handler_name, each.reply_type)
+        super().start(node, native)
 
 
 class EntityKind(HostedKind):
@@ -265,6 +274,8 @@ class _TurnCall(Call):
 
     def complete(self, result: object) -> bool:
         try:
+            if isinstance(result, GENERATORS) and self._turn.stored:
+                raise MessageError(_GENERATOR_TASK)
             return self._commit(result, None, [])
         except Exception as error:
             # The task has done its work, and another attempt would return the same.
@@ -370,6 +381,7 @@ def _is_connection_string(text: str) -> bool:
 
 _NEW_ENTITY = ("", b"")
 """The state of an entity that has none yet. Python creates the defaults, which may be random."""
+_GENERATOR_TASK = "a task cannot be a generator; return a list instead of using `yield`"
 _ASYNC_ENTITIES = 1024
 _ASYNC_TASKS = 256
 _THREADS = 8

@@ -13,7 +13,7 @@ from uuid import UUID
 
 from tellwire._errors import MessageError
 from tellwire._formats import type_name
-from tellwire._messages import kind_of_class, members_of
+from tellwire._messages import declared, kind_of_class, members_of
 from tellwire._values import Err, Ok
 
 _logger = logging.getLogger("tellwire")
@@ -31,6 +31,13 @@ def check_output_type(name: str, annotation: Any) -> None:
     _logger.warning(text, name, type_name(unstorable[0]))
 
 
+def warn_if_undeclared(name: str, annotation: Any) -> None:
+    """Warn if a task is declared to return a class that is not a message type."""
+    for part in filter(_is_undeclared, _leaf_types(annotation)):
+        text = "%s cannot return %s, and would give up after doing its work; "
+        _logger.warning(text + "declare the class with `@tellwire.message`", name, type_name(part))
+
+
 def _leaf_types(annotation: Any) -> list[Any]:
     """Return the types inside the unions, lists and results of an annotation."""
     is_composite = typing.get_origin(annotation) in (list, Ok, Err)
@@ -46,4 +53,34 @@ def _is_only_a_field(annotation: Any) -> bool:
     return is_other_enum or issubclass(cls, _ONLY_AS_FIELDS)
 
 
+def _is_undeclared(annotation: Any) -> bool:
+    cls = _class_of(annotation)
+    if cls is None or _is_only_a_field(cls):
+        return False
+    if issubclass(cls, _BUILT_IN) or (cls.__module__ == "numpy" and cls.__name__ != "ndarray"):
+        return False
+    # The annotation may be a base class of what the task returns.
+    messages = [each for kind in declared() for each in _leaf_types(kind.type)]
+    classes = filter(None, map(_class_of, [*_BUILT_IN, *messages]))
+    return not any(_may_be_subclass(each, cls) for each in classes)
+
+
+def _class_of(annotation: Any) -> type | None:
+    """Return the class that an annotation requires, or `None` if that is unknown."""
+    origin = typing.get_origin(annotation) or annotation
+    if origin is typing.Annotated:
+        return _class_of(typing.get_args(annotation)[0])
+    is_known = isinstance(origin, type) and origin is not Any and not members_of(annotation)
+    return origin if is_known else None
+
+
+def _may_be_subclass(cls: type, base: type) -> bool:
+    try:
+        return issubclass(cls, base)
+    except TypeError:
+        return True  # Most protocols cannot be checked.
+
+
+_BUILT_IN = (int, float, str, type(None), list, Ok, Err)
+"""The classes other than messages that a task may return."""
 _ONLY_AS_FIELDS = (Mapping, tuple, set, frozenset, bytes, date, time, timedelta, Decimal, UUID)

@@ -6,6 +6,7 @@ import enum
 import logging
 import threading
 import time
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timezone
 from typing import Literal
@@ -144,6 +145,53 @@ async def test_task_with_an_invalid_message_as_output_gives_up() -> None:
         outcome = await run(node, start_jobs(node, extract))
     assert outcome.attempts == 1
     assert "does not match its class" in outcome.error
+
+
+class Undeclared:
+    pass
+
+
+@pytest.mark.parametrize(
+    ("output", "warnings"),
+    [
+        (Undeclared, 1),
+        (list[Undeclared] | None, 1),
+        (pydantic.BaseModel, 0),
+        (Sequence[int], 0),
+        (Color | float | Job | None, 0),
+        (object, 0),
+    ],
+)
+async def test_task_with_an_undeclared_output_class_warns_at_the_start(output, warnings, caplog):
+    async def extract(_: Job) -> output: ...
+
+    async with testing.cluster(1) as (node,):
+        node.task("extract", store=":memory:")(extract)
+    assert len(warnings_in(caplog)) == warnings
+
+
+def yielding(job: Job):
+    yield job.name
+
+
+async def yielding_async(job: Job):
+    yield job.name
+
+
+async def returning_generator(job: Job):
+    return yielding(job)
+
+
+@pytest.mark.parametrize(
+    ("handler", "warnings"), [(yielding, 1), (yielding_async, 1), (returning_generator, 0)]
+)
+async def test_generator_task_gives_up_at_its_first_attempt(handler, warnings, caplog) -> None:
+    async with testing.cluster(1) as (node,):
+        task = node.task("extract", store=":memory:", max_attempts=2)(handler)
+        assert len(warnings_in(caplog)) == warnings
+        outcome = await run(node, start_jobs(node, task))
+    assert outcome.attempts == 1
+    assert "generator" in outcome.error
 
 
 async def test_turns_share_no_context_variables_and_failures_name_their_work(caplog) -> None:
