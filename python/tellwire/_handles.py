@@ -201,10 +201,16 @@ def task_types(kind: object) -> Types:
     return _types_of(kind, is_task=True)
 
 
+def handle_types(value: object) -> Types | None:
+    """Return what a handle says about its kind, or `None` for any other value."""
+    found = getattr(value, "_types", None)
+    return found if isinstance(found, Types) else None
+
+
 def split_reply_type(annotation: Any) -> tuple[Any, Any]:
     """Return the type that a caller has named, and the reply type of a handle in its place."""
-    found = getattr(annotation, "_types", None)
-    return (None, found.reply) if isinstance(found, Types) else (annotation, None)
+    found = handle_types(annotation)
+    return (annotation, None) if found is None else (None, found.reply)
 
 
 def known_type(annotation: Any) -> Any:

@@ -32,6 +32,7 @@ from tellwire._handles import (
     entity_types,
     task_types,
 )
+from tellwire._outputs import OutputChecker
 from tellwire._port import wait_blocking
 from tellwire._states import IndexFunction
 from tellwire._verify import VerifyReport, verify
@@ -45,6 +46,7 @@ class HostingMethods(ABC):
     _options: dict[str, Any]
     _actors: dict[str, Actor]
     _stores: dict[_StoreArguments, _native.Store]
+    _outputs: OutputChecker
 
     @abstractmethod
     def _add(self, actor: Actor) -> None: ...
@@ -193,11 +195,15 @@ class HostingMethods(ABC):
         def decorate(handler: Any) -> Any:
             kind = create(handler)
             kind.check_handle(declared)
+            replies = [each.reply_type for each in kind.handlers]
+            if declared.is_task:
+                for reply in replies:
+                    self._outputs.check_annotation(declared, reply)
             self._add(kind)
-            first = kind.handlers[0]
-            return as_handle(
-                handler, declared._replace(state=first.state_type, reply=first.reply_type)
-            )
+            # The methods of an object may differ in their outputs.
+            is_ambiguous = declared.is_task and any(each != replies[0] for each in replies)
+            state, reply = kind.handlers[0].state_type, None if is_ambiguous else replies[0]
+            return as_handle(handler, declared._replace(state=state, reply=reply))
 
         return decorate
 

@@ -25,6 +25,7 @@ from tellwire._handles import EntityType, M, R, S, entity_types
 from tellwire._hosting import HostingMethods
 from tellwire._kubernetes import Kubernetes
 from tellwire._messages import declared
+from tellwire._outputs import OutputChecker
 from tellwire._port import current, flush_log, start_log, wait, wait_blocking
 from tellwire._queries import QueryMethods
 from tellwire._refs import Group, Ref
@@ -149,6 +150,7 @@ class Node(HostingMethods, QueryMethods):
         self._actors: dict[str, Actor] = {}
         self._actors_lock = threading.RLock()
         self._stores: dict[tuple[str | None, str | None], _native.Store] = {}
+        self._outputs = OutputChecker()
         self._start_hooks: list[Callable[[], Any]] = []
         self._stop_hooks: list[Callable[[], Any]] = []
         self._periodic: dict[str, tuple[Callable[[], Any], float]] = {}

@@ -15,7 +15,7 @@ from tellwire._context import MessageContext
 from tellwire._entity_ref import Entity
 from tellwire._errors import Error, MessageError
 from tellwire._gate import checkpoint
-from tellwire._handles import EntityType, M, TaskType, split_reply_type, task_types
+from tellwire._handles import EntityType, M, TaskType, handle_types, split_reply_type, task_types
 from tellwire._messages import kind_of
 from tellwire._native import Effect
 from tellwire._port import wait
@@ -273,10 +273,15 @@ class EntityContext(TurnContext):
 
         Raises:
             Error: The current message is not a continuation.
-            UnexpectedReply: The outcome does not have the type `reply`.
+            UnexpectedReply: The outcome does not have the type `reply`. With a handle, only a
+                task's `str` in place of a `bool` raises; another wrong output causes a warning.
         """
         has_reply, content = self._turn.outcome()
-        return read_declared(content, *split_reply_type(reply)) if has_reply else GaveUp(*content)
+        if not has_reply:
+            return GaveUp(*content)
+        if (handle := handle_types(reply)) and handle.is_task:
+            return self._actor.node._outputs.read(handle, content)
+        return read_declared(content, *split_reply_type(reply))
 
     def forget(self) -> None:
         """Stop the entity after the current message, and delete its state, rows and reminders.

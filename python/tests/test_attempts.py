@@ -194,6 +194,46 @@ async def test_generator_task_gives_up_at_its_first_attempt(handler, warnings, c
     assert "generator" in outcome.error
 
 
+@pytest.mark.parametrize(
+    ("promised", "declared", "value", "expected", "warnings"),
+    [
+        (bool, str, "declined", tellwire.UnexpectedReply, 1),
+        (bool | None, object, "declined", tellwire.UnexpectedReply, 1),
+        (bool, bool | str, True, True, 1),
+        (bool, object, None, None, 1),
+        (Job, object, Done(), Done(), 1),
+        (list[int], object, ["a"], ["a"], 1),
+        (Literal["paid"], str, "declined", "declined", 1),
+        (bool | str, str, "declined", "declined", 0),
+        (float, bool, True, True, 0),
+        (Sequence[int], list[int], [1], [1], 0),
+        (pydantic.BaseModel, Note, Note(), Note(), 0),
+    ],
+)
+async def test_output_that_contradicts_its_handle_causes_one_warning(
+    promised, declared, value, expected, warnings, caplog
+) -> None:
+    handle, outcomes = tellwire.TaskType[Job, promised]("charge"), asyncio.Queue()
+    async with testing.cluster(1) as (node,):
+
+        @node.task(handle, store=":memory:")
+        async def charge(_: Job) -> declared:
+            return value
+
+        @node.entities("jobs", store=":memory:")
+        async def jobs(_: Job, message: Job | Done, cx: tellwire.EntityContext) -> None:
+            if isinstance(message, Job):
+                cx.start_task(handle, message, then=Done())
+                return
+            try:
+                outcomes.put_nowait((cx.key, cx.outcome(handle)))
+            except tellwire.UnexpectedReply as error:
+                outcomes.put_nowait((cx.key, type(error)))
+
+        assert [await run(node, outcomes) for _ in range(2)] == [expected, expected]
+    assert len(warnings_in(caplog)) == warnings
+
+
 async def test_turns_share_no_context_variables_and_failures_name_their_work(caplog) -> None:
     tenant = contextvars.ContextVar("tenant", default="none")
 
