@@ -11,6 +11,8 @@ from processes import Capability, CheckError, Version
 
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+# The target directory of `python/check`.
+PYTHON_TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target/python")
 NODE_SOURCE = ROOT / "tests/mixed/node.rs"
 
 # The releases share a target directory, so that their common dependencies are compiled once.
@@ -49,6 +51,14 @@ def build_new() -> Version:
     """Builds the working tree. Any other selection of packages would compile the library again."""
     subprocess.run(["cargo", "test-all", "--no-run", "--quiet"], cwd=ROOT, check=True)
     return Version("new", TARGET / "test-all/tellwire", TARGET / "test-all/examples/mixed_node")
+
+
+def current_python() -> Path:
+    """Returns the interpreter for which `python/check --build` has installed the current wheel."""
+    python = PYTHON_TARGET / "python/bin/python"
+    if not python.exists():
+        raise CheckError("the current wheel is not installed; run `python/check --build`")
+    return python
 
 
 def build_release(release: Release) -> Version:

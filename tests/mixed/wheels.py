@@ -6,7 +6,6 @@ has installed. With `--build`, the script only builds the old wheel.
 """
 
 import json
-import os
 import signal
 import subprocess
 import sys
@@ -14,7 +13,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from builds import RELEASE_ENVIRONMENT, ROOT, TARGET, build_new, extract
+from builds import RELEASE_ENVIRONMENT, ROOT, TARGET, build_new, current_python, extract
 from processes import CheckError, Node, Version, eventually, start
 from storage import KEYS, request, require_equal, shut_down
 
@@ -115,9 +114,7 @@ def main() -> None:
     old_python = build_old_wheel()
     if sys.argv[1:]:
         return
-    new_python = ROOT / os.environ.get("CARGO_TARGET_DIR", "target/python") / "python/bin/python"
-    if not new_python.exists():
-        raise CheckError("the current wheel is not installed; run `python/check --build`")
+    new_python = current_python()
     rust = build_new()
     old, new = Version("old", rust.cli, old_python), Version("new", rust.cli, new_python)
     with ExitStack() as cleanup:
