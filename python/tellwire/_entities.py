@@ -340,14 +340,16 @@ class _EntityCall(_TurnCall):
         self._encoded = encode(self._state)
         differs = stored[0] == self._encoded[0] and stored != self._encoded
         self._unknown = UnknownFields(self._state, stored, self._encoded) if differs else None
+        if self._unknown and self._kind.collections:
+            self.context._turn_objects().add(self._unknown)
         self.arguments = (self._state, message, self.context)[: 2 + self.handler.wants_context]
 
     def complete(self, result: object) -> bool:
         states, call = self._kind.states, self._kind.handler_threads.call
         before, self._encoded = self._encoded, encode(self._state)
-        after = self._encoded
-        if self._unknown:
-            after = call(states.restore, self._unknown, self._state, after)
+        after, objects = self._encoded, self.context._objects
+        if self._unknown or (objects and objects.has_unknown_fields):
+            after = call(states.restore, self._unknown, self._state, after, objects)
         # An upgrade alone is not stored, so that the previous version can still load the state.
         is_upgraded = self._stored[0] != before[0]
         changed = None if after == (before if is_upgraded else self._stored) else after

@@ -22,7 +22,7 @@ from tellwire._formats import has_load_hook, type_name
 from tellwire._port import wait
 from tellwire._states import StoredClass, encode
 from tellwire._trees import Encoded
-from tellwire._unknown_fields import UnknownFields
+from tellwire._unknown_fields import TurnObjects, UnknownFields
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -54,9 +54,10 @@ class Rows(Generic[Id, V]):
         collection: Collection[Id, V],
         values: StoredClass,
         open_turn: Callable[[], _native.Turn],
+        objects: TurnObjects,
     ) -> None:
         self._collection: Collection[Id, V] = collection
-        self._values, self._open_turn = values, open_turn
+        self._values, self._open_turn, self._objects = values, open_turn, objects
         self._has_put = False
         self._reads: dict[Id, list[_Read]] = {}
         self._read_bytes = 0
@@ -65,8 +66,8 @@ class Rows(Generic[Id, V]):
     def put(self, id: Id, value: V) -> None:
         """Add or replace a row. The first row of an entity also stores its state.
 
-        If the turn has read the row, the fields that only another version of the program knows are
-        kept as they are for a state.
+        The fields that only another version of the program knows stay with their objects, if the
+        turn has taken those from its state or from any row.
 
         Raises:
             MessageError: The value is of another class, or could not be loaded again.
@@ -81,11 +82,15 @@ class Rows(Generic[Id, V]):
         # A new object counts as a copy of the value that was read last.
         read = next((each for each in reads if each.value is value), reads[-1] if reads else None)
         self._values.reload(value, read.encoded if read else None, encoded)
-        if read and read.unknown:
-            encoded = self._values.restore(read.unknown, value, encoded)
         if self._has_lost_fields and not (read and read.value is value):
             raise Error("the turn has read too many rows with fields of another version to write")
-        self._open_turn().set_row(self._collection.name, id, encoded)
+        name, restored = self._collection.name, encoded
+        if self._objects.has_unknown_fields:
+            self._objects.empty_row(name, id)
+            unknown = read.unknown if read else None
+            restored = self._values.restore(unknown, value, encoded, self._objects)
+        self._open_turn().set_row(name, id, restored)
+        self._objects.fill_row(name, id, value, encoded)
         self._has_put = True
 
     def remove(self, id: Id) -> None:
@@ -93,6 +98,7 @@ class Rows(Generic[Id, V]):
         check_id(self._collection, id)
         self._open_turn().set_row(self._collection.name, id, None)
         self._reads.pop(id, None)
+        self._objects.empty_row(self._collection.name, id)
 
     async def get(self, id: Id) -> V | None:
         """Return the value of a row, or `None` if there is no such row.
@@ -131,6 +137,8 @@ class Rows(Generic[Id, V]):
         elif unknown or has_load_hook(type(value)):
             self._read_bytes += len(stored[1])
             self._reads.setdefault(id, []).append(_Read(value, encoded, unknown))
+            if unknown:
+                self._objects.add(unknown)
         return value
 
 

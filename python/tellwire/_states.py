@@ -27,7 +27,7 @@ from tellwire._lost_changes import find_alterations, find_lost_change
 from tellwire._messages import kind_of, kinds_of, members_of
 from tellwire._stalls import WatchedThreads
 from tellwire._trees import Encoded
-from tellwire._unknown_fields import UnknownFields
+from tellwire._unknown_fields import TurnObjects, UnknownFields
 
 IndexFunction = Callable[[Any], str | Iterable[str] | None]
 _logger = logging.getLogger("tellwire")
@@ -155,9 +155,16 @@ class StoredClass:
             raise MessageError(f"this {type(state).__name__} {text}")
         return state
 
-    def restore(self, unknown: UnknownFields, state: object, encoded: Encoded) -> Encoded:
+    def restore(
+        self,
+        unknown: UnknownFields | None,
+        state: object,
+        encoded: Encoded,
+        turn: TurnObjects | None = None,
+    ) -> Encoded:
         """Add the unknown fields to the encoding of a state, unless they would change the state."""
-        return unknown.restore(state, encoded, partial(self._ignores_additions, state))
+        unknown = unknown or UnknownFields(state, encoded, encoded)
+        return unknown.restore(state, encoded, partial(self._ignores_additions, state), turn)
 
     def _ignores_additions(self, state: object, encoded: Encoded) -> bool:
         # msgspec reads each field under a single name.

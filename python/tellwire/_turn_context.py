@@ -23,6 +23,7 @@ from tellwire._rows import Rows
 from tellwire._states import encode_checked
 from tellwire._times import EPOCH, duration, since_epoch
 from tellwire._trees import Encoded
+from tellwire._unknown_fields import TurnObjects
 from tellwire._values import read_declared
 
 if TYPE_CHECKING:
@@ -145,6 +146,8 @@ class EntityContext(TurnContext):
 
     _started_tasks: Counter[str] | None = None
     _rows: Mapping[Collection[Any, Any], Rows[Any, Any]] = MappingProxyType({})
+    _objects: TurnObjects | None = None
+    """Created on demand, because most turns have neither rows nor unknown fields."""
 
     @property
     def key(self) -> str:
@@ -168,7 +171,8 @@ class EntityContext(TurnContext):
             if values is None:
                 text = f"the kind has no collection `{collection.name}` with these types; "
                 raise Error(text + "pass it to `Node.entities` in `collections`")
-            self._rows = {**self._rows, collection: Rows(collection, values, self._open_turn)}
+            rows = Rows(collection, values, self._open_turn, self._turn_objects())
+            self._rows = {**self._rows, collection: rows}
         return self._rows[collection]
 
     def set_reminder(
@@ -289,6 +293,10 @@ class EntityContext(TurnContext):
         This includes the changes and the reminders of the current turn.
         """
         self._open_effects().append(Effect.forget())
+
+    def _turn_objects(self) -> TurnObjects:
+        self._objects = self._objects or TurnObjects()
+        return self._objects
 
     def _own(self, message: object) -> Encoded:
         if kind_of(message).name not in self._actor.names:

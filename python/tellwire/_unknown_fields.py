@@ -1,8 +1,9 @@
-"""Preserves the fields of an entity's state that a newer version of the program has added.
+"""Preserves the fields of states and rows that a newer version of the program has added.
 
 Such a field belongs to the object that was decoded without it, and follows that object wherever a
-turn moves it. A new object inherits only from an object that is gone, and of which it appears to be
-a copy: it is equal, or it takes the same place and has the same required fields.
+turn moves it, also between the state and rows. A new object inherits only from an object that is
+gone, and of which it appears to be a copy: it is equal, or it takes the same place and has the same
+required fields.
 
 The keys of a `dict` are never fields. A decoder may also read a key that it does not write, through
 an alias or a validator. Such a key would override the handler's changes, and is then dropped.
@@ -10,6 +11,7 @@ an alias or a validator. Such a key would override the handler's changes, and is
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import Any, NamedTuple
@@ -60,14 +62,19 @@ class UnknownFields:
         return [name for owner in self._owners.values() for name in owner.unknown]
 
     def restore(
-        self, state: object, encoded: Encoded, is_faithful: Callable[[Encoded], bool]
+        self,
+        state: object,
+        encoded: Encoded,
+        is_faithful: Callable[[Encoded], bool],
+        turn: TurnObjects | None = None,
     ) -> Encoded:
         """Add the fields to an encoding of the state. An unchanged state keeps its bytes.
 
-        `is_faithful` returns whether an encoding decodes to the state.
+        `is_faithful` returns whether an encoding decodes to the state. `turn` has the objects that
+        may have come from other stored values, or have gone to them.
         """
         tree = decode_tree(encoded)
-        kept = self._kept_fields(state, tree)
+        kept = self._kept_fields(state, tree, turn or TurnObjects())
         for fields in kept.values():
             _add(fields)
         if encoded == self._known and tree == self._tree:
@@ -100,10 +107,14 @@ class UnknownFields:
             del stored[key]
         return encode_tree(self._stored[0], self._tree) if overriding else None
 
-    def _kept_fields(self, state: object, tree: Any) -> dict[tuple[type, Any], list[_Field]]:
+    def _kept_fields(
+        self, state: object, tree: Any, turn: TurnObjects
+    ) -> dict[tuple[type, Any], list[_Field]]:
         """Group the fields by class and name, because a decoder treats those alike."""
         kept: dict[tuple[type, Any], list[_Field]] = {}
-        for record, owner in self._match(list(_records(state, tree))) if self.names() else ():
+        if not turn.has_unknown_fields and not self.names():
+            return kept
+        for record, owner in self._match(list(_records(state, tree)), turn):
             for name, value in owner.unknown.items():
                 if name not in record:
                     field = _Field(record, name, value)
@@ -133,17 +144,17 @@ class UnknownFields:
         """At run time, only its keys distinguish a `TypedDict` from another `dict`."""
         return any(keys.issuperset(known) for keys in self._typed_dicts)
 
-    def _match(self, records: list[_Record]) -> list[tuple[Any, _Owner]]:
+    def _match(self, records: list[_Record], turn: TurnObjects) -> list[tuple[Any, _Owner]]:
         """Pair the encoded records with their originals."""
         present = {id(record.value) for record in records}
         gone: dict[bytes, list[_Owner]] = {}
         for identity, owner in reversed(self._owners.items()):
-            if identity not in present:
+            if identity not in present and not turn.is_in_a_row(identity):
                 gone.setdefault(msgpack.encode(owner.known), []).append(owner)
         pairs, unmatched = [], {}
         for record in records:
-            if id(record.value) in self._owners:
-                pairs.append((record.fields, self._owners[id(record.value)]))
+            if same := turn.owners.get(id(record.value)) or self._owners.get(id(record.value)):
+                pairs.append((record.fields, same))
             elif originals := gone.get(msgpack.encode(record.fields)):
                 pairs.append((record.fields, originals.pop()))
             else:
@@ -152,6 +163,43 @@ class UnknownFields:
             if (copy := unmatched.get(owner.path)) and _is_changed_copy(copy, owner):
                 pairs.append((copy.fields, owner))
         return pairs
+
+
+class TurnObjects:
+    """The objects of a turn's state and rows that have unknown fields, by their identity."""
+
+    def __init__(self) -> None:
+        self.owners: dict[int, _Owner] = {}
+        self._written: dict[str, dict[object, list[int]]] = {}
+        """The objects in each row that the turn has written, by collection and ID."""
+        self._row_counts: Counter[int] = Counter()
+
+    @property
+    def has_unknown_fields(self) -> bool:
+        """Whether the turn has decoded any value with unknown fields."""
+        return bool(self.owners)
+
+    def add(self, unknown: UnknownFields) -> None:
+        """Follow the objects of a decoded value."""
+        if unknown.names():
+            self.owners.update(unknown._owners)
+
+    def is_in_a_row(self, identity: int) -> bool:
+        """Return whether the turn has put an object into a row, so that it is not gone."""
+        return self._row_counts[identity] > 0
+
+    def fill_row(self, collection: str, row: object, value: object, encoded: Encoded) -> None:
+        """Note the objects that an empty row has received."""
+        if self.owners:
+            found = [id(record.value) for record in _records(value, decode_tree(encoded))]
+            held = [identity for identity in found if identity in self.owners]
+            self._written.setdefault(collection, {})[row] = held
+            self._row_counts.update(held)
+
+    def empty_row(self, collection: str, row: object) -> None:
+        """Note that a row is removed or replaced."""
+        if held := self._written.get(collection, {}).pop(row, None):
+            self._row_counts.subtract(held)
 
 
 def _add(fields: list[_Field]) -> None:

@@ -1,6 +1,7 @@
 """Collections of Python entities."""
 
 import asyncio
+from dataclasses import field, replace
 
 import pytest
 from conftest import Programs
@@ -20,6 +21,11 @@ class Count:
 @tellwire.message("rows.v1.Line")
 class Line:
     text: str
+
+
+@tellwire.message("rows.v1.Board")
+class Board:
+    lines: list[Line] = field(default_factory=list)
 
 
 @tellwire.message("rows.v2.Line")
@@ -213,6 +219,77 @@ async def test_put_keeps_the_fields_of_a_newer_program() -> None:
     async with host.node:
         await host.run(add_field)
         assert await host.run(edit) == {"text": "ab", "author": "bob"}
+
+
+async def stored_rows(cx, collection) -> dict:
+    rows, _, _ = await wait(cx._turn.list_rows, span_options(collection, {}))
+    return {id: msgpack.decode(payload) for id, (_, payload) in rows}
+
+
+def signed(text: str) -> dict:
+    """Return a line as a newer program stores it."""
+    return {"text": text, "author": f"author of {text}"}
+
+
+async def after_moves(move, lines_in_state: str) -> tuple[list, dict, dict]:
+    """Run `move` on the data of a newer program, and return the state, `LINES` and `NAMES`."""
+    node, found = tellwire.Node("Rows"), []
+
+    @node.entities("board", store=":memory:", collections=[LINES, NAMES])
+    async def board(state: Board, step: Count, cx: tellwire.EntityContext) -> None:
+        if step.lines == 0:
+            for id, text in enumerate("abc"):
+                row = "messagepack:rows.v1.Line", msgpack.encode(signed(text))
+                cx._turn.set_row("lines", id, row)
+            stored = msgpack.encode({"lines": list(map(signed, lines_in_state))})
+            cx.take_reply().send(None)
+            cx._turn.commit(("messagepack:rows.v1.Board", stored), [], [], None)
+        elif step.lines == 1:
+            await move(state, cx.rows(LINES), cx.rows(NAMES))
+        else:
+            found.append(msgpack.decode(cx._turn.state[1])["lines"])
+            found.extend([await stored_rows(cx, LINES), await stored_rows(cx, NAMES)])
+
+    async with node:
+        for step in range(3):
+            await node.entity(board, "ada").ask(Count(step), timeout=60)
+    return tuple(found)
+
+
+@pytest.mark.parametrize("lines_in_state", ["", "s"])
+async def test_unknown_fields_follow_an_object_between_state_and_rows(lines_in_state) -> None:
+    async def move(state, lines, names) -> None:
+        a, b, c = [line for _, line in (await lines.list()).entries]
+        for id in range(3):
+            lines.remove(id)
+        for line in state.lines:
+            names.put(line.text, line)
+        lines.put(7, a)
+        names.put("b", b)
+        state.lines = [c]
+
+    state, lines, names = await after_moves(move, lines_in_state)
+    assert (state, lines) == ([signed("c")], {7: signed("a")})
+    assert names == {text: signed(text) for text in "b" + lines_in_state}
+
+
+async def test_new_object_inherits_only_from_an_object_that_no_other_row_holds() -> None:
+    async def move(state, lines, names) -> None:
+        a, b, c = [line for _, line in (await lines.list()).entries]
+        names.put("s", state.lines[0])
+        state.lines[0] = Line("s")
+        names.put("a", a)
+        lines.put(0, Line("a"))
+        lines.put(1, b)
+        lines.put(1, replace(b))
+        names.put("c", c)
+        names.remove("c")
+        lines.put(2, replace(c))
+
+    state, lines, names = await after_moves(move, "s")
+    assert state == [{"text": "s"}]
+    assert lines == {0: {"text": "a"}, 1: signed("b"), 2: signed("c")}
+    assert names == {"a": signed("a"), "s": signed("s")}
 
 
 async def test_python_and_rust_read_each_others_rows(programs: Programs, tmp_path) -> None:
