@@ -54,6 +54,8 @@ struct OpenTurn {
     task_ids: TaskIds,
     /// Present if the kind has collections.
     rows: Option<Arc<EncodedRows>>,
+    /// The collections whose undecodable rows the handler has ignored.
+    overlooked: Vec<String>,
 }
 
 /// What a handler has done.
@@ -65,6 +67,8 @@ struct Commit {
     effects: Option<Vec<Effect>>,
     /// The trace that the effects continue.
     trace: Option<Headers>,
+    /// The collections whose undecodable rows the handler has ignored.
+    overlooked: Vec<String>,
 }
 
 /// Ends the message of a turn that the entity service drops, for example at its timeout. Python
@@ -96,7 +100,8 @@ pub(crate) async fn run_turn(
     let (awaiting, is_awaited) = watch::channel(());
     let (queued, begun) = oneshot::channel();
     let rows = cx.rows_encoded().map(Arc::new);
-    let open = OpenTurn { done, task_ids: cx.task_ids(), rows: rows.clone() };
+    let task_ids = cx.task_ids();
+    let open = OpenTurn { done, task_ids, rows: rows.clone(), overlooked: Vec::new() };
     let turn = Turn {
         key: cx.entity().map(|entity| entity.key.to_string()).unwrap_or_default(),
         number: cx.entity().map_or(0, |entity| entity.number),
@@ -124,6 +129,9 @@ pub(crate) async fn run_turn(
     let result = result.await;
     guard.letter = None;
     let commit = result.map_err(|_| "the handler was interrupted".to_owned())??;
+    for collection in &commit.overlooked {
+        cx.report_overlooked_rows(collection);
+    }
     if let Some(rows) = rows.filter(|_| commit.effects.is_some()) {
         rows.stage(cx).map_err(|error| error.to_string())?;
     }
@@ -192,6 +200,14 @@ impl Turn {
         run(py, port, span.list(self.rows()?))
     }
 
+    /// Has the commit raise a diagnostic, because the handler has ignored undecodable rows.
+    fn report_overlooked_rows(&self, collection: String) -> PyResult<()> {
+        if let Some(open) = self.open.get()?.lock().as_mut() {
+            open.overlooked.push(collection);
+        }
+        Ok(())
+    }
+
     /// Returns whether the entity still waits for the handler.
     #[getter]
     pub(crate) fn is_awaited(&self) -> bool {
@@ -237,12 +253,13 @@ impl Turn {
         effects: Option<Vec<Effect>>,
         trace: Option<Headers>,
     ) -> PyResult<()> {
-        self.end(Ok(Commit { state: state.map(Encoded::from), index_values, effects, trace }))
+        let state = state.map(Encoded::from);
+        self.end(|overlooked| Ok(Commit { state, index_values, effects, trace, overlooked }))
     }
 
     /// Rolls the turn back.
     pub(crate) fn fail(&self, error: String) -> PyResult<()> {
-        self.end(Err(error))
+        self.end(|_| Err(error))
     }
 }
 
@@ -258,11 +275,12 @@ impl Turn {
         Ok(rows.ok_or_else(|| Failure::new("Error", "the turn has ended"))?)
     }
 
-    fn end(&self, result: Result<Commit, String>) -> PyResult<()> {
+    /// Sends the result, which is built from the collections with overlooked rows.
+    fn end(&self, result: impl FnOnce(Vec<String>) -> Result<Commit, String>) -> PyResult<()> {
         // The entity may have been interrupted in the meantime, and has then failed its message.
         let open = self.open.get()?.lock().take();
         if let Some(open) = open {
-            drop(open.done.send(result));
+            drop(open.done.send(result(open.overlooked)));
         }
         Ok(())
     }

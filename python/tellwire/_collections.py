@@ -53,6 +53,36 @@ class RowPage(Generic[Id, V]):
     """The ID for `after`, or `None` on the last page. Note that 0 is an ID."""
 
 
+@dataclass
+class Overlooked:
+    """The pages of a turn's collection whose undecodable rows the handler has not looked at."""
+
+    pages: int = 0
+    error: str = ""
+    """The error of an undecodable row."""
+
+
+class WatchedPage(RowPage[Id, V]):
+    """A page with undecodable rows, which counts as overlooked until `undecodable` is read."""
+
+    _overlooked: Overlooked | None = None
+
+    def watch(self, overlooked: Overlooked) -> None:
+        """Count the page in `overlooked`."""
+        overlooked.pages += 1
+        overlooked.error = next(iter(self.undecodable.values()))
+        self._overlooked = overlooked
+
+    def __getattribute__(self, name: str) -> Any:
+        if name == "undecodable" and self._overlooked is not None:
+            self._overlooked.pages -= 1
+            self._overlooked = None
+        return super().__getattribute__(name)
+
+    def __eq__(self, other: object) -> bool:
+        return other == RowPage(self.entries, self.undecodable, self.next)
+
+
 class Span(TypedDict, total=False):
     """The keyword arguments that select rows, as described in `Rows.list`."""
 

@@ -225,6 +225,18 @@ class EntityKind(HostedKind):
             self.collections[collection] = StoredClass(
                 collection.value_type, upgrades, local_names, noun="row"
             )
+        self._overlooked_collections: set[str] = set()
+
+    def warn_of_overlooked_rows(self, collection: str, error: str) -> None:
+        """Log once per collection. The node's diagnostic covers the later turns."""
+        if collection not in self._overlooked_collections:
+            self._overlooked_collections.add(collection)
+            text = (
+                "a turn of `%s` has ignored rows of `%s` that cannot be decoded (%s); "
+                "call `list(strict=True)`, or read the page's `undecodable`"
+            )
+            extra = {"tellwire_kind": self.kind.name, "tellwire_collection": collection}
+            _logger.warning(text, self.kind.name, collection, error, extra=extra)
 
 
 class _TurnCall(Call):
@@ -359,6 +371,13 @@ class _EntityCall(_TurnCall):
         is_checked = changed is not None or self._encoded != before
         values = call(states.check, self._state, before, self._encoded) if is_checked else []
         return self._commit(result, changed, values if changed else [])
+
+    def _commit(self, reply: object, state: Encoded | None, index_values: list[list[str]]) -> bool:
+        for collection, rows in self.context._rows.items():
+            if rows._overlooked.pages:
+                self._kind.warn_of_overlooked_rows(collection.name, rows._overlooked.error)
+                self._turn.report_overlooked_rows(collection.name)
+        return super()._commit(reply, state, index_values)
 
     def finish(self) -> None:
         if encode(self._state) != self._encoded:

@@ -10,9 +10,11 @@ from tellwire._collections import (
     MAX_ID,
     Collection,
     Id,
+    Overlooked,
     RowPage,
     Span,
     V,
+    WatchedPage,
     check_id,
     decode_page,
     span_options,
@@ -59,6 +61,7 @@ class Rows(Generic[Id, V]):
         self._collection: Collection[Id, V] = collection
         self._values, self._open_turn, self._objects = values, open_turn, objects
         self._has_put = False
+        self._overlooked = Overlooked()
         self._reads: dict[Id, list[_Read]] = {}
         self._read_bytes = 0
         self._has_lost_fields = False
@@ -108,23 +111,32 @@ class Rows(Generic[Id, V]):
         """
         check_id(self._collection, id)
         successor = id + "\0" if isinstance(id, str) else None if id == MAX_ID else id + 1
-        page = await self.list(start=id, before=successor, limit=1)
-        for error in page.undecodable.values():
-            raise ReadError(f"failed to decode the row: {error}")
+        page = await self.list(start=id, before=successor, limit=1, strict=True)
         return page.entries[0][1] if page.entries else None
 
-    async def list(self, **span: Unpack[Span]) -> RowPage[Id, V]:
+    async def list(self, *, strict: bool = False, **span: Unpack[Span]) -> RowPage[Id, V]:
         """Return a page of rows, sorted by ID.
 
         Select the rows by `prefix`, or by the range from `start` to `before`; `reverse=True` sorts
         downwards. A page has at most `limit` rows (1 to 1,000, by default 100) or 4 MiB. `after` is
         the `next` of the previous page.
 
+        A row that cannot be decoded is in `undecodable` instead of `entries`, and the node warns
+        if the turn ends without reading `undecodable`. Pass `strict=True` if the turn needs every
+        row, for example for a sum.
+
         Raises:
-            ReadError: The store has failed.
+            ReadError: The store has failed, or `strict` is set and a row cannot be decoded.
         """
         options = span_options(self._collection, span)
-        return decode_page(await wait(self._open_turn().list_rows, options), self._decode)
+        page = decode_page(await wait(self._open_turn().list_rows, options), self._decode)
+        if not page.undecodable:
+            return page
+        if strict:
+            raise ReadError(f"failed to decode the row: {next(iter(page.undecodable.values()))}")
+        watched = WatchedPage(page.entries, page.undecodable, page.next)
+        watched.watch(self._overlooked)
+        return watched
 
     def _decode(self, id: Id, stored: Encoded) -> Any:
         value = self._values.decode(stored)

@@ -164,7 +164,8 @@ async def test_rows_of_an_older_class_need_an_upgrade(tmp_path) -> None:
         return SignedLine(line.text, "unknown")
 
     async def read(_, cx) -> tellwire.RowPage:
-        return await cx.rows(signed).list()
+        page = await cx.rows(signed).list()
+        return tellwire.RowPage(page.entries, page.undecodable, page.next)
 
     old = Host(store=tmp_path / "store")
     async with old.node:
@@ -219,6 +220,61 @@ async def test_put_keeps_the_fields_of_a_newer_program() -> None:
     async with host.node:
         await host.run(add_field)
         assert await host.run(edit) == {"text": "ab", "author": "bob"}
+
+
+async def add_undecodable_row(_, cx) -> None:
+    cx.rows(LINES).put(0, Line("a"))
+    cx._turn.set_row("lines", 1, ("messagepack:rows.v1.Line", msgpack.encode({"text": 7})))
+
+
+async def test_strict_list_fails_the_turn_on_an_undecodable_row() -> None:
+    async def count(state, cx) -> None:
+        assert (await cx.rows(LINES).list(before=1, strict=True)).entries == [(0, Line("a"))]
+        state.lines = len((await cx.rows(LINES).list(strict=True)).entries)
+
+    host = Host()
+    async with host.node:
+        await host.run(add_undecodable_row)
+        with pytest.raises(tellwire.ActorFailed, match="ReadError"):
+            await host.run(count)
+        assert await host.node.entity("chat", "ada").read(Count) == Count(0)
+
+
+async def test_turn_that_handles_undecodable_rows_is_not_reported(caplog) -> None:
+    async def handle(_, cx) -> None:
+        page = await cx.rows(LINES).list()
+        assert page == tellwire.RowPage([(0, Line("a"))], {1: page.undecodable[1]}, None)
+        await cx.rows(LINES).list(before=1)
+        with pytest.raises(tellwire.ReadError):
+            await cx.rows(LINES).get(1)
+        with pytest.raises(tellwire.ReadError):
+            await cx.rows(LINES).list(strict=True)
+
+    host = Host()
+    async with host.node:
+        await host.run(add_undecodable_row)
+        await host.run(handle)
+    assert not [each for each in caplog.records if hasattr(each, "tellwire_collection")]
+    assert "entity.rows_overlooked" not in caplog.text
+
+
+@pytest.mark.parametrize("refuses", [False, True], ids=["commit", "refusal"])
+async def test_turn_that_overlooks_undecodable_rows_is_reported(caplog, refuses) -> None:
+    async def count(state, cx) -> None:
+        state.lines += len((await cx.rows(LINES).list()).entries)
+        if refuses:
+            raise tellwire.Refuse
+
+    host = Host()
+    async with host.node:
+        await host.run(add_undecodable_row)
+        for _ in range(2):
+            await host.run(count)
+        assert await host.node.entity("chat", "ada").read(Count) == Count(0 if refuses else 2)
+        (warning,) = [each for each in caplog.records if hasattr(each, "tellwire_collection")]
+        assert (warning.levelname, warning.tellwire_collection) == ("WARNING", "lines")
+        assert "`lines`" in await host.node.cluster.explain()
+    assert "entity.rows_overlooked" in caplog.text
 
 
 async def stored_rows(cx, collection) -> dict:

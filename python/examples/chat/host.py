@@ -53,6 +53,8 @@ class Conversations:
             cx.rows(EARLIER).put(state.number, state.latest)
             state.number += 1
         recent = await cx.rows(EARLIER).list(start=state.number - 2)
+        if recent.undecodable:
+            logging.warning("the prompt lacks earlier exchanges that cannot be decoded")
         history = [(each.question, each.answer) for _, each in recent.entries if each.answer]
         job = Job(cx.key, state.number, Prompt(question.text, question.max_tokens, history=history))
         cx.request(node.entity(BUDGET, question.user), Charge(), then=job)

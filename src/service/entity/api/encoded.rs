@@ -5,11 +5,13 @@ use std::future::Future;
 use std::sync::Arc;
 
 use super::builder::EntitiesBuilder;
+use crate::diagnostic::Code;
 use crate::format::Usage;
 use crate::node::core::Core;
 use crate::node::gate::{Gate, Pass};
 use crate::node::mailbox::received;
 use crate::node::{Actor, Context, Encoded, Node, Received};
+use crate::service::entity::error::report;
 use crate::service::entity::host::inbox::{Inbox, InboxTarget};
 use crate::service::entity::pdu::to_untyped;
 use crate::service::entity::runtime::conversion::{Convert, ConvertRows, Loaded};
@@ -116,6 +118,16 @@ impl Context {
     /// fails if it changes the state without this call.
     pub fn set_index_values(&mut self, values: Vec<Vec<String>>) {
         self.staged().index_values = Some(values.into());
+    }
+
+    /// Raises the diagnostic `entity.rows_overlooked`, because the handler has listed a page of the
+    /// collection and has ignored the rows that it could not decode.
+    pub fn report_overlooked_rows(&self, collection: &str) {
+        if let Some(entity) = self.entity() {
+            let message = "a turn has ignored the undecodable rows of a page";
+            let detail = format!("collection `{collection}`");
+            report(self.core(), &entity.kind, Code::EntityRowsOverlooked, message, detail);
+        }
     }
 }
 
