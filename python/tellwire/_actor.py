@@ -24,7 +24,7 @@ from tellwire._handlers import Handler, Shape, choose_handlers, functions_of, in
 from tellwire._messages import kind_of
 from tellwire._port import TIME_SLICE, Port, current, wait, wait_blocking
 from tellwire._replies import Reply, stream, stream_blocking
-from tellwire._stalls import WatchedThreads
+from tellwire._stalls import WatchedCoroutines, WatchedThreads
 from tellwire._states import encode_checked
 from tellwire._timers import Tick, Timers
 
@@ -99,13 +99,14 @@ class Actor:
         self._max_messages = options.batch or (256 if options.concurrency == 1 else 1)
         self._free_slots = options.concurrency
         self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks_without_slot: set[object] = set()
         self._in_flight: set[_TakenMessages] = set()
         # Not a `WeakSet`, because another thread may iterate over the set during shutdown.
         self.deferred_replies: set[weakref.ref[Reply]] = set()
         self.timers = Timers()
         self._ticks: deque[Tick] = deque()
         self._threads: set[object] = set()
-        self.watched_threads: list[WatchedThreads] = []
+        self.watched_threads: list[WatchedThreads | WatchedCoroutines] = []
         self.streams: set[Call] = set()
         """The open streams that have given up their slots."""
         self._port: Port | None = None
@@ -212,11 +213,20 @@ class Actor:
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
+    def _free_slot(self, task: asyncio.Task[None]) -> None:
+        """Let another task take over from one whose handler is stuck."""
+        if self._inbox is not None and not self._is_stopping:
+            self._tasks_without_slot.add(task)
+            task.add_done_callback(self._tasks_without_slot.discard)
+            self._free_slots += 1
+            self._wake(self._inbox)
+
     async def _run(self, inbox: _native.Inbox) -> None:
         """Handle queued messages sequentially on the event loop, until the mailbox is empty."""
         handled, yield_at, has_slot = 0, time.monotonic() + TIME_SLICE, True
+        task = asyncio.current_task()
         try:
-            while has_slot and not self._is_stopping:
+            while has_slot and task not in self._tasks_without_slot and not self._is_stopping:
                 if self.options.gather and 0 < len(inbox) < self._max_messages:
                     await wait(inbox.gather, self._max_messages, timedelta(0, self.options.gather))
                 messages = inbox.take(self._max_messages, handled)
@@ -245,7 +255,7 @@ class Actor:
                         await asyncio.sleep(0)
                         yield_at = time.monotonic() + TIME_SLICE
         finally:
-            self._free_slots += has_slot
+            self._free_slots += has_slot and task not in self._tasks_without_slot
             inbox.take(0, handled)
 
     def _run_thread(self, inbox: _native.Inbox) -> None:

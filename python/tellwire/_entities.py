@@ -26,7 +26,7 @@ from tellwire._handles import Types
 from tellwire._messages import kind_of, kind_of_value, kinds_of
 from tellwire._outputs import check_output_type, warn_if_undeclared
 from tellwire._replies import GENERATORS
-from tellwire._stalls import WatchedThreads
+from tellwire._stalls import WatchedCoroutines, WatchedThreads
 from tellwire._states import IndexFunction, StateClass, StoredClass, encode, encode_checked
 from tellwire._times import duration
 from tellwire._tracing import Headers, Tracing
@@ -117,7 +117,10 @@ class HostedKind(Actor):
         timeout = None if kind.timeout is None else duration(kind.timeout).total_seconds()
         self.handler_threads = WatchedThreads(f"the handler of `{kind.name}`", concurrency, timeout)
         self._state_thread = WatchedThreads(f"the indexes and upgrades of `{kind.name}`", 1, 0.0)
-        self.watched_threads = [self.handler_threads, self._state_thread]
+        self.coroutines = WatchedCoroutines(
+            f"the handler of `{kind.name}`", node._stall_timeout.total_seconds(), self._free_slot
+        )
+        self.watched_threads = [self.handler_threads, self._state_thread, self.coroutines]
         # A thread must not share objects, such as a connection, with the code that starts the node.
         self.variables = contextvars.copy_context() if self.is_async else contextvars.Context()
         """The context variables with which each turn begins."""
@@ -260,7 +263,9 @@ class _TurnCall(Call):
         self._variables = kind.variables.copy()
         gate = Gate(turn, entity, self._variables, is_attempt=is_attempt)
         run: Callable[..., Any] = (
-            gate.run if is_async else partial(gate.run_blocking, kind.handler_threads.call)
+            partial(gate.run, kind.coroutines)
+            if is_async
+            else partial(gate.run_blocking, kind.handler_threads.call)
         )
         self.handler = call.handler._replace(function=partial(run, function))
 

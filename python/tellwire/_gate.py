@@ -18,11 +18,12 @@ import types
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import suppress
 from contextvars import Context, ContextVar
+from functools import partial
 from typing import Any
 
 from tellwire import _native
 from tellwire._port import current, wait, wait_blocking
-from tellwire._stalls import suspended
+from tellwire._stalls import WatchedCoroutines, suspended
 
 _Coroutine = Coroutine[Any, Any, Any]
 
@@ -45,8 +46,11 @@ class Gate:
         """The tasks that have received their cancellation, and their new child tasks."""
         self._interrupted_at: float | None = None
         self._watch: _native.Running | None = None
+        self._on_interrupt: Callable[[], None] | None = None
 
-    async def run(self, function: Callable[..., _Coroutine], *arguments: object) -> Any:
+    async def run(
+        self, stalls: WatchedCoroutines, function: Callable[..., _Coroutine], *arguments: object
+    ) -> Any:
         """Run an `async def` handler in the current task."""
         loop, port = asyncio.get_running_loop(), current()
         if not isinstance(factory := loop.get_task_factory(), _TaskFactory):
@@ -57,6 +61,7 @@ class Gate:
         self._variables.run(_current.set, self)
         try:
             coroutine = self._variables.run(function, *arguments)
+            self._on_interrupt = partial(stalls.watch, task, coroutine)
             return await self._steps(coroutine, self._variables.run)
         except Exception:
             # `gather` leaves the siblings of a failed call running, but the attempt is over.
@@ -65,8 +70,9 @@ class Gate:
                 self._interrupt()
             raise
         finally:
-            self._runner = None
+            self._runner = self._on_interrupt = None
             del self._tasks[task]
+            stalls.forget(task)
             if self._watch is not None:
                 port.actors.pop(self._watch.number, None)
                 self._watch.cancel()
@@ -152,6 +158,8 @@ class Gate:
     def _interrupt(self) -> None:
         if self._runner is not None and self._interrupted_at is None:
             self._interrupted_at = time.monotonic()
+            if self._on_interrupt is not None:
+                self._on_interrupt()
             self._cancel_generation()
 
     def _cancel_generation(self) -> None:

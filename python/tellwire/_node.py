@@ -87,7 +87,8 @@ class Node(HostingMethods, QueryMethods):
         stall_timeout: The time, in seconds, for which the event loop may be blocked before
             `/healthz` and `/readyz` fail, or `None` for no limit. Start hooks are exempt.
             The limit also applies to an index or upgrade function outside a turn, and to a kind
-            whose threads have all exceeded its `timeout`.
+            whose threads have all exceeded its `timeout`. An `async def` handler of a kind that
+            still runs this long after its cancellation no longer counts towards `concurrency`.
     """
 
     def __init__(

@@ -1,7 +1,8 @@
-"""Detection of a stalled event loop and of stuck threads, for the log and the health probes.
+"""Detection of a stalled event loop and of stuck handlers, for the log and the health probes.
 
 Python cannot stop a thread, and a replacement would exceed `concurrency`, which may protect a
-resource. Only a restart of the process helps, which a failing liveness probe requests.
+resource. Only a restart of the process helps, which a failing liveness probe requests. A
+stuck coroutine occupies no thread, and may be caused by a single input, so it only loses its slot.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import time
 import traceback
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from types import FrameType
 from typing import Any
 
 from tellwire import _native
@@ -55,6 +57,50 @@ class WatchedThreads:
         return None if self._timeout is None else problem
 
 
+class WatchedCoroutines:
+    """The `async def` handlers of a kind that keep running after their cancellation."""
+
+    def __init__(
+        self, name: str, stall_timeout: float, free_slot: Callable[[asyncio.Task[Any]], None]
+    ) -> None:
+        self._name, self._stall_timeout, self._free_slot = name, stall_timeout, free_slot
+        self._timers: dict[object, asyncio.TimerHandle] = {}
+        self._without_slot: set[object] = set()
+        self._with_slot: set[object] = set()
+        """The stuck handlers beyond the limit."""
+
+    def watch(self, task: asyncio.Task[Any], coroutine: object) -> None:
+        """Start the countdown for a handler that has been cancelled."""
+        loop = task.get_loop()
+        self._timers[task] = loop.call_later(self._stall_timeout, self._give_up, task, coroutine)
+
+    def forget(self, task: asyncio.Task[Any]) -> None:
+        """Note that a handler has ended."""
+        if timer := self._timers.pop(task, None):
+            timer.cancel()
+            self._without_slot.discard(task)
+            self._with_slot.discard(task)
+
+    def check(self, stall_timeout: float) -> str | None:
+        """Return the problem if too many handlers are stuck to free another slot."""
+        if not self._with_slot:
+            return None
+        count = len(self._without_slot) + len(self._with_slot)
+        return f"{count} calls of {self._name} are ignoring their cancellation"
+
+    def _give_up(self, task: asyncio.Task[Any], coroutine: object) -> None:
+        if len(self._without_slot) < _MAX_STUCK_COROUTINES:
+            self._without_slot.add(task)
+            self._free_slot(task)
+            effect = "no longer counts towards `concurrency`"
+        else:
+            self._with_slot.add(task)
+            effect = "fails the probes, because too many others do"
+        stack = "".join(traceback.StackSummary.extract(_frames_of(coroutine)).format()).rstrip()
+        text = "%s still runs %g s after its cancellation, and %s; it is at:\n%s"
+        _logger.warning(text, self._name, self._stall_timeout, effect, stack)
+
+
 class _DefaultExecutor:
     """The event loop's threads for `asyncio.to_thread`, which all handlers share."""
 
@@ -84,7 +130,7 @@ class StallMonitor:
         self,
         heartbeat: _native.Heartbeat,
         stall_timeout: float,
-        threads: Callable[[], Iterable[WatchedThreads]],
+        threads: Callable[[], Iterable[WatchedThreads | WatchedCoroutines]],
         has_async_kinds: Callable[[], bool],
     ) -> None:
         self._has_async_kinds, self._executor = has_async_kinds, _DefaultExecutor()
@@ -116,10 +162,19 @@ def suspended() -> Iterator[None]:
         del _suspended_since[thread]
 
 
+def _frames_of(coroutine: Any) -> Iterator[tuple[FrameType, int]]:
+    """Yield the frames and lines of a suspended coroutine, and of the coroutines that it awaits."""
+    while frame := getattr(coroutine, "cr_frame", None):
+        yield frame, frame.f_lineno
+        coroutine = coroutine.cr_await
+
+
 def _working_time(thread: int) -> float:
     """Return a monotonic time that stands still while the thread is suspended."""
     return _suspended_since.get(thread, time.monotonic()) - _suspended_for.get(thread, 0.0)
 
 
+_MAX_STUCK_COROUTINES = 1024
+"""How many handlers of a kind may run without a slot. Each keeps its message and its connections."""
 _suspended_since: dict[int, float] = {}
 _suspended_for: dict[int, float] = {}
