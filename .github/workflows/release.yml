@@ -25,9 +25,10 @@ jobs:
       # The version is fixed, because `.ci/release` fails on the warnings of a newer compiler.
       - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
       - run: .ci/release
+      # The crate's name has the version as Cargo spells it. Python shortens `-rc.1` to `rc1`.
       - name: Compare the tag with the version
         if: github.ref_type == 'tag'
-        run: ls "target/publish/dist/tellwire-${GITHUB_REF_NAME#v}.tar.gz"
+        run: ls "target/publish/package/tellwire-${GITHUB_REF_NAME#v}.crate"
       - uses: actions/upload-artifact@v4
         with:
           name: dist-source
@@ -48,7 +49,8 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.10"
-      - uses: PyO3/maturin-action@v1
+      # This action builds the published files, so it is pinned to a commit, which cannot move.
+      - uses: PyO3/maturin-action@e83996d129638aa358a18fbd1dfb82f0b0fb5d3b # v1.51.0
         with:
           args: --release --locked --manifest-path python/Cargo.toml --out dist
           manylinux: "2_28"
