@@ -4,6 +4,8 @@ import asyncio
 import os
 import signal
 import time
+from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
 from conftest import HERE, Programs, reserve_ports
@@ -11,6 +13,7 @@ from programs.shared import Text
 from test_main import three_processes
 
 import tellwire
+from tellwire import _shutdown
 
 
 def test_graceful_worker_shutdown_loses_no_asks(programs: Programs) -> None:
@@ -35,6 +38,23 @@ def test_ctrl_c_shuts_down_all_processes_gracefully(programs: Programs) -> None:
     parent.process.send_signal(signal.SIGINT)
     os.killpg(parent.process.pid, signal.SIGINT)
     assert (parent.wait(), parent.seen) == (0, [])
+
+
+@pytest.mark.parametrize("signum", [signal.SIGTERM, signal.SIGINT])
+def test_signals_in_quick_succession_count_as_one(monkeypatch, signum) -> None:
+    requests = []
+
+    def signal_at(seconds: float) -> None:
+        monkeypatch.setattr(_shutdown, "time", SimpleNamespace(monotonic=lambda: seconds))
+        with suppress(KeyboardInterrupt):
+            signal.raise_signal(signum)
+
+    with _shutdown.Signals(lambda: requests.append(signum)) as signals:
+        for seconds in (0, 0.01, 0.09):
+            signal_at(seconds)
+        assert (requests, signals.is_forced) == ([signum], False)
+        signal_at(0.11)
+        assert signals.is_forced
 
 
 def test_second_ctrl_c_interrupts_a_cpu_bound_coroutine(programs: Programs) -> None:
