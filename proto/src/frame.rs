@@ -425,6 +425,19 @@ pub fn append_reply_formats(formats: &str, records: &mut Vec<u8>) -> Result<(), 
     Extensions::append(records, EXT_REPLY_FORMATS, formats.as_bytes())
 }
 
+/// Returns the maximum size in bytes of a reply that can reach the original caller.
+pub fn reply_limit(extensions: Extensions<'_>) -> Option<u32> {
+    extensions.get(EXT_REPLY_LIMIT)?.first_chunk().copied().map(u32::from_be_bytes)
+}
+
+/// Appends the header extension with the maximum size of the reply.
+///
+/// # Errors
+/// Returns [`FrameError::ExtensionsLength`] if the extensions together exceed the size limit.
+pub fn append_reply_limit(bytes: u32, records: &mut Vec<u8>) -> Result<(), FrameError> {
+    Extensions::append(records, EXT_REPLY_LIMIT, &bytes.to_be_bytes())
+}
+
 /// The maximum length of the list of reply formats, in bytes.
 pub const MAX_REPLY_FORMATS_BYTES: usize = 128;
 
@@ -443,6 +456,9 @@ const EXT_KEY: u8 = 4;
 /// Header extension of a forwarded ask: the formats in which the original caller can read replies
 /// of any type, as text.
 const EXT_REPLY_FORMATS: u8 = 5;
+/// Header extension of a forwarded ask: the maximum size in bytes of a reply that can reach the
+/// original caller, as a big-endian u32.
+const EXT_REPLY_LIMIT: u8 = 6;
 
 #[cfg(test)]
 mod tests {

@@ -355,13 +355,17 @@ impl RemoteRef {
     ) -> Result<(), AskError> {
         let wait = reply_to.wait().unwrap_or(DEFAULT_RELAY_TIMEOUT).min(MAX_RELAY_TIMEOUT);
         let formats = reply_to.formats();
+        // The receiver already applies this node's own limit.
+        let limit = reply_to.caller().max_reply();
+        let is_lower = limit < self.core.settings.inbound.max_message;
+        let reply_limit = u32::try_from(limit).ok().filter(|_| is_lower);
         let (from, original) = reply_to.listen_for_cancel();
         let open = self.open_ask(reply_to.into_completion(wait), wait)?;
         from.cancellations.forward(original, &self.peer, open.correlation);
         if from.cancellations.contains(original) {
             return Ok(());
         }
-        let ask = AskHeader { formats: formats.as_deref(), ..open.header(wait) };
+        let ask = AskHeader { formats: formats.as_deref(), reply_limit, ..open.header(wait) };
         offer(ask).map_err(TellError::from)?;
         std::mem::forget(open);
         Ok(())
@@ -687,7 +691,7 @@ pub(super) struct OpenAsk<'a> {
 
 impl OpenAsk<'_> {
     pub(super) fn header(&self, timeout: Duration) -> AskHeader<'static> {
-        AskHeader { correlation: self.correlation, timeout, formats: None }
+        AskHeader { correlation: self.correlation, timeout, formats: None, reply_limit: None }
     }
 }
 

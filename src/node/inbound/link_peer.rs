@@ -10,7 +10,7 @@ use crate::codec::{CodecRegistry, DecodeError};
 use crate::deterministic::HashMap;
 use crate::event::SchemaMismatch;
 use crate::format::Described;
-use crate::frame::{FrameFault, deadline, reply_formats, trace};
+use crate::frame::{FrameFault, deadline, reply_formats, reply_limit, trace};
 use crate::node::core::Core;
 use crate::node::inbound::descriptions::Descriptions;
 use crate::node::inbound::routes::RouteKey;
@@ -116,6 +116,7 @@ impl LinkPeer {
         });
         if let (Some(reply), Some(_)) = (&mut reply, header.sender) {
             reply.set_reply_formats(reply_formats(header.extensions));
+            reply.set_reply_limit(reply_limit(header.extensions));
         }
         Ok(Envelope {
             sender,

@@ -63,6 +63,9 @@ pub(crate) struct AskHeader<'a> {
     /// The reply formats that the original caller accepts, if the ask is forwarded. A forwarded ask
     /// always has a sender.
     pub(crate) formats: Option<&'a str>,
+    /// The maximum size of the reply in bytes, if the ask is forwarded for a caller whose limit is
+    /// below this node's limit.
+    pub(crate) reply_limit: Option<u32>,
 }
 
 /// The dictionary key of a message type.
@@ -192,10 +195,11 @@ impl Message for Outgoing<'_> {
         let manifest = names.manifest(self.manifest, &mut literal);
         let deadline = self.ask.map(|ask| frame::deadline_record(ask.timeout));
         let mut records = Vec::new();
-        let formats = self.ask.and_then(|ask| ask.formats);
+        let constrains_reply =
+            self.ask.is_some_and(|ask| ask.formats.is_some() || ask.reply_limit.is_some());
         let extensions = match (self.trace.bytes(), self.key, &deadline) {
             (None, None, None) => Extensions::NONE,
-            (None, None, Some(deadline)) if formats.is_none() => Extensions::spelt(deadline),
+            (None, None, Some(deadline)) if !constrains_reply => Extensions::spelt(deadline),
             (_, _, deadline) => {
                 records.reserve(USUAL_EXTENSIONS_BYTES);
                 records.extend_from_slice(deadline.as_ref().map_or(&[], |record| record));
@@ -215,13 +219,16 @@ impl Message for Outgoing<'_> {
 }
 
 impl Outgoing<'_> {
-    /// Appends the extension records for the trace, the reply formats and the entity key.
+    /// Appends the extension records for the trace, the reply's formats and limit, and the key.
     fn append_extensions(&self, records: &mut Vec<u8>) -> Result<(), FrameError> {
         if let Some(trace) = self.trace.bytes() {
             frame::append_trace(trace, self.trace.state(), records)?;
         }
         if let Some(formats) = self.ask.and_then(|ask| ask.formats) {
             frame::append_reply_formats(formats, records)?;
+        }
+        if let Some(limit) = self.ask.and_then(|ask| ask.reply_limit) {
+            frame::append_reply_limit(limit, records)?;
         }
         if let Some(key) = self.key {
             frame::append_key(key, records)?;

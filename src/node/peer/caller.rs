@@ -21,13 +21,29 @@ pub(crate) struct Caller {
     pub(crate) correlation: u64,
     /// The reply formats that the original caller accepts, if the peer forwarded the ask.
     pub(super) formats: Option<ReplyFormats>,
+    /// The lowest message limit on the way back to the original caller, in bytes, if the peer
+    /// forwarded the ask and specified a limit.
+    pub(super) limit: Option<u32>,
 }
 
 impl Caller {
     #[inline]
     pub(super) fn new(peer: Arc<Peer>, correlation: u64) -> Self {
         peer.unanswered.fetch_add(1, Ordering::Relaxed);
-        Self { peer, correlation, formats: None }
+        Self { peer, correlation, formats: None, limit: None }
+    }
+
+    /// Returns the maximum size in bytes of a reply that can reach the original caller.
+    #[inline]
+    pub(crate) fn max_reply(&self) -> usize {
+        let forwarded = self.limit.and_then(|limit| usize::try_from(limit).ok());
+        self.peer.max_message().min(forwarded.unwrap_or(usize::MAX))
+    }
+
+    /// Fails if an encoded reply of `size` bytes cannot reach the original caller.
+    pub(super) fn check_size(&self, size: usize) -> Result<(), TellError> {
+        let limit = self.max_reply();
+        if size > limit { Err(TellError::TooLarge { size, limit }) } else { Ok(()) }
     }
 
     /// Returns whether the caller has dropped the ask.
@@ -58,6 +74,7 @@ impl Clone for Caller {
     fn clone(&self) -> Self {
         let mut caller = Self::new(Arc::clone(&self.peer), self.correlation);
         caller.formats.clone_from(&self.formats);
+        caller.limit = self.limit;
         caller
     }
 }

@@ -6,20 +6,19 @@ use crate::codec::RemoteMessage;
 use crate::node::error::TellError;
 use crate::node::outbox::acks::Position;
 use crate::node::outbox::{Form, OfferError, send_budget};
-use crate::node::peer::Peer;
+use crate::node::peer::caller::Caller;
 use crate::node::peer::negotiation::{ChosenEncoding, forms};
 
 /// Encodes a reply and appends the reply to the outbox of the caller's node. Returns the reply's
 /// position in the outbox.
 pub(crate) fn encode_reply<R: RemoteMessage>(
-    peer: &Peer,
-    correlation: u64,
+    caller: &Caller,
     reply: &R,
     chosen: &ChosenEncoding<R>,
 ) -> Result<Option<Position>, TellError> {
     with_scratch(|scratch| {
-        encode_within(reply, chosen, peer.max_message(), scratch)?;
-        let replied = peer.reply(correlation, chosen.wire_name(), scratch);
+        encode_within(reply, chosen, caller.max_reply(), scratch)?;
+        let replied = caller.peer.reply(caller.correlation, chosen.wire_name(), scratch);
         Ok(replied.map_err(|error| SendFailure::from_offer(error, scratch.len()))?)
     })
 }

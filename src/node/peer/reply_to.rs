@@ -174,6 +174,11 @@ impl ReplyTo {
         self.0.caller.formats = formats.map(ReplyFormats::from);
     }
 
+    /// Records the original caller's limit for the reply, if the peer specified a limit.
+    pub(crate) fn set_reply_limit(&mut self, bytes: Option<u32>) {
+        self.0.caller.limit = bytes;
+    }
+
     /// Returns the formats in which the original caller accepts replies of any type, or `None` if
     /// there are no such formats.
     pub(crate) fn formats(&self) -> Option<ReplyFormats> {
@@ -239,7 +244,7 @@ impl ReplyTo {
     /// Returns the maximum size in bytes of a built-in service's encoded reply.
     #[cfg(any(feature = "admin", feature = "entities"))]
     pub(crate) fn max_service_reply(&self) -> usize {
-        self.peer().max_message().min(crate::codec::Bincode::MAX_BYTES)
+        self.0.caller.max_reply().min(crate::codec::Bincode::MAX_BYTES)
     }
 
     /// Returns when the ask expires, if it has a timeout.
@@ -312,9 +317,7 @@ impl ReplyTo {
 
     fn send<R: RemoteMessage>(&mut self, reply: &R) -> Result<Option<Position>, TellError> {
         let chosen = self.0.caller.choose::<R>().map_err(TellError::from);
-        let replied = chosen.and_then(|chosen| {
-            encode_reply(&self.0.caller.peer, self.0.caller.correlation, reply, &chosen)
-        });
+        let replied = chosen.and_then(|chosen| encode_reply(&self.0.caller, reply, &chosen));
         self.record_reply_result(replied.as_ref().map(|_| ()), formats_of::<R>);
         replied
     }
@@ -373,6 +376,7 @@ impl ReplyTo {
         }
         let peer = &self.0.caller.peer;
         let replied = self.0.caller.resolve_name(wire_name).and_then(|name| {
+            self.0.caller.check_size(payload.len())?;
             let replied = peer.reply(self.0.caller.correlation, name, payload);
             Ok(replied.map_err(|error| SendFailure::from_offer(error, payload.len()))?)
         });

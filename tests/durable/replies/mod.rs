@@ -37,6 +37,7 @@ mod erasure;
 mod expiry;
 mod fingerprints;
 mod formats;
+mod forwarded;
 mod index_changes;
 mod indexes;
 mod large_states;

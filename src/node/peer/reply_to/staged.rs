@@ -50,7 +50,7 @@ impl ReplyTo {
         }
         let mut payload = Vec::new();
         let encoded = self.0.caller.choose::<R>().and_then(|chosen| {
-            encode_within(reply, &chosen, self.0.caller.peer.max_message(), &mut payload)?;
+            encode_within(reply, &chosen, self.0.caller.max_reply(), &mut payload)?;
             Ok(chosen.wire_name())
         });
         let name = encoded.map_err(TellError::from);
@@ -75,10 +75,8 @@ impl ReplyTo {
             return Ok(());
         }
         let format = || wire_name.split(':').take(1).collect();
-        let (size, limit) = (payload.len(), self.0.caller.peer.max_message());
-        let name = self.0.caller.resolve_name(wire_name).and_then(|name| {
-            if size > limit { Err(TellError::TooLarge { size, limit }) } else { Ok(name) }
-        });
+        let name = self.0.caller.resolve_name(wire_name);
+        let name = name.and_then(|name| self.0.caller.check_size(payload.len()).map(|()| name));
         let name = name.inspect_err(|error| self.record_reply_result(Err(error), format))?;
         self.stage_payload(name, payload.to_vec());
         Ok(())

@@ -1,0 +1,94 @@
+//! The size limit of a caller whose ask reaches its actor through another node.
+
+use std::time::Duration;
+
+use tellwire::codec::RemoteMessage;
+use tellwire::event::Reason;
+use tellwire::node::{AskError, Context, ReplyTo, TellError};
+use tellwire::transport::InProcessNetwork;
+use tellwire::{Node, RemoteRef, Store};
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+
+const LIMIT: usize = 64 * 1024;
+const WAIT: Duration = Duration::from_secs(60);
+const METHODS: [&str; 2] = ["typed", "encoded"];
+
+type Results = mpsc::Sender<Result<(), TellError>>;
+
+async fn start_node(network: &InProcessNetwork, name: &str) -> Node {
+    let builder = Node::builder("Shop").transport(network.clone()).standalone();
+    builder.listen(format!("mem://{name}:1")).start().await.unwrap()
+}
+
+async fn start_client(network: &InProcessNetwork) -> Node {
+    let builder = Node::builder("Shop").transport(network.clone()).client();
+    builder.setting("inbound.max_message", "64 KiB").unwrap().start().await.unwrap()
+}
+
+fn reply_above_limit(asker: ReplyTo, method: &str) -> Result<(), TellError> {
+    let text = "x".repeat(2 * LIMIT);
+    if method == "typed" {
+        return asker.reply(&text);
+    }
+    let mut payload = Vec::new();
+    tellwire::codec::encode(&text, &mut payload).unwrap();
+    asker.reply_encoded(&format!("bincode:{}", String::MANIFEST), &payload)
+}
+
+#[tokio::test(start_paused = true)]
+async fn turn_rolls_back_if_the_ask_arrived_before_the_shard_had_an_owner() {
+    for method in METHODS {
+        let network = InProcessNetwork::new();
+        let host = start_node(&network, "host").await;
+        let take = async |taken: &mut u64, method: String, cx: &mut Context| {
+            let asker = cx.take_reply().unwrap();
+            if method == "count" {
+                return asker.reply(taken);
+            }
+            *taken += 1;
+            reply_above_limit(asker, &method)
+        };
+        let inboxes = host.entities_with("inbox", 0_u64, take).shards(16);
+        inboxes.persist_in(&Store::in_memory()).rollback_on_error().start().unwrap();
+        let client = start_client(&network).await;
+        let inbox = client.entity("inbox", "a").via(&host.address());
+
+        // Outside a cluster the host owns no shard, so it holds the ask and forwards it to itself.
+        let method = method.to_owned();
+        let (reply, ()) = tokio::join!(inbox.ask::<_, String>(&method, WAIT), async {
+            sleep(Duration::from_secs(1)).await;
+            host.cluster().join([host.address()]).await.unwrap();
+        });
+        assert!(reply.is_err());
+        assert_eq!(inbox.ask::<_, u64>(&"count".to_owned(), WAIT).await, Ok(0), "{method}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn handler_learns_the_limit_of_the_caller_through_two_forwarders() {
+    let network = InProcessNetwork::new();
+    let (results, mut received) = mpsc::channel(1);
+    let last = start_node(&network, "last").await;
+    let answer = async |results: &mut Results, method: String, cx: &mut Context| {
+        results.try_send(reply_above_limit(cx.take_reply().unwrap(), &method)).unwrap();
+    };
+    last.spawn_with("/user/hop", results, answer).unwrap();
+    let middle = start_node(&network, "middle").await;
+    let first = start_node(&network, "first").await;
+    for (node, next) in [(&middle, &last), (&first, &middle)] {
+        let next = node.resolve(next.path("/user/hop")).unwrap();
+        let forward = async |next: &mut RemoteRef, method: String, cx: &mut Context| {
+            cx.forward(next, &method).unwrap();
+        };
+        node.spawn_with("/user/hop", next, forward).unwrap();
+    }
+    let client = start_client(&network).await;
+    let hop = client.resolve(first.path("/user/hop")).unwrap();
+    for method in METHODS {
+        let reply = hop.ask::<_, String>(&method.to_owned(), WAIT).await;
+        assert_eq!(reply, Err(AskError::Failed(Reason::TooLarge)));
+        let result = received.recv().await.unwrap();
+        assert!(matches!(result, Err(TellError::TooLarge { limit: LIMIT, .. })), "{result:?}");
+    }
+}
