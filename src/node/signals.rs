@@ -52,10 +52,11 @@ impl Node {
     /// after this call can exceed the deadline.
     ///
     /// A second signal ends both the wait and the process immediately. The counts in the report are
-    /// then zero, because nothing was counted.
+    /// then zero, because nothing was counted. Signals within 500 ms of the first count as one,
+    /// because tools such as GNU `timeout` signal both the process and its process group.
     pub async fn run_until_signal(&self, deadline: Duration) -> ShutdownReport {
         let mut signals = Signals::new();
-        let watchdog = ExitWatchdog::new(self.core(), deadline);
+        let mut watchdog = ExitWatchdog::new(self.core(), deadline);
         // Biased, because a node that has already stopped needs no shutdown.
         tokio::select! { biased;
             report = shutdown::wait_for_report(self.core()) => return report,
@@ -65,7 +66,9 @@ impl Node {
         // Biased, so that a completed shutdown takes precedence over a second signal.
         let (message, report) = tokio::select! { biased;
             report = self.shutdown(deadline - exit_margin) => (report.to_string(), report),
-            () = signals.next() => (SECOND_SIGNAL_MESSAGE.to_owned(), ShutdownReport::default()),
+            () = watchdog.second_signal(&mut signals) => {
+                (SECOND_SIGNAL_MESSAGE.to_owned(), ShutdownReport::default())
+            }
         };
         log_or_eprint(&message, report.is_clean());
         watchdog.notify_returned(&report);
@@ -87,7 +90,10 @@ fn log_or_eprint(message: &str, is_clean: bool) {
 
 /// A watchdog that terminates the process if the process does not exit on its own after a signal.
 /// Dropping this value before a signal arrives disarms the watchdog.
-struct ExitWatchdog(oneshot::Sender<bool>);
+struct ExitWatchdog {
+    done: oneshot::Sender<bool>,
+    second_signal: oneshot::Receiver<()>,
+}
 
 /// The state of the watchdog thread.
 struct WatchdogThread {
@@ -97,6 +103,8 @@ struct WatchdogThread {
     returned: oneshot::Receiver<bool>,
     /// Fails when the runtime shuts down. From then on, the runtime only waits for blocked threads.
     runtime: oneshot::Receiver<Infallible>,
+    /// Tells `run_until_signal` that a second signal has arrived.
+    on_second_signal: oneshot::Sender<()>,
 }
 
 impl ExitWatchdog {
@@ -108,7 +116,9 @@ impl ExitWatchdog {
         let (mut alive, runtime) = oneshot::channel();
         core.tasks.spawn_detached(async move { alive.closed().await });
         let deadline = deadline.clamp(MIN_DEADLINE, shutdown::MAX_DEADLINE);
-        let watchdog = WatchdogThread { signals: Signals::new(), deadline, returned, runtime };
+        let (on_second_signal, second_signal) = oneshot::channel();
+        let signals = Signals::new();
+        let watchdog = WatchdogThread { signals, deadline, returned, runtime, on_second_signal };
         let builder = thread::Builder::new().name("tellwire-end".to_owned());
         if let Err(error) = builder.spawn(move || watchdog.run()) {
             tracing::warn!(
@@ -117,11 +127,19 @@ impl ExitWatchdog {
                  exiting"
             );
         }
-        Self(done)
+        Self { done, second_signal }
+    }
+
+    /// Waits for a second signal. If the watchdog is running, it alone decides which signal is the
+    /// second, because the program's runtime may notice the first signal at another time.
+    async fn second_signal(&mut self, signals: &mut Signals) {
+        if (&mut self.second_signal).await.is_err() {
+            signals.second().await;
+        }
     }
 
     fn notify_returned(self, report: &ShutdownReport) {
-        if self.0.send(report.is_clean()).is_err() {
+        if self.done.send(report.is_clean()).is_err() {
             tracing::trace!("exit watchdog is not running");
         }
     }
@@ -156,7 +174,7 @@ impl WatchdogThread {
     /// Waits until the process must be terminated, and returns the exit code. Returns `None` if the
     /// `ExitWatchdog` is dropped before a signal arrives.
     async fn exit_code(self) -> Option<i32> {
-        let Self { mut signals, deadline, mut returned, runtime } = self;
+        let Self { mut signals, deadline, mut returned, runtime, on_second_signal } = self;
         tokio::select! { biased;
             () = signals.next() => {}
             _ = &mut returned => return None,
@@ -171,7 +189,9 @@ impl WatchdogThread {
         };
         tokio::select! { biased;
             code = overdue => Some(code),
-            () = signals.next() => {
+            () = signals.second() => {
+                // `run_until_signal` may have returned already.
+                on_second_signal.send(()).unwrap_or_default();
                 sleep(EXIT_GRACE).await;
                 Some(1)
             }
@@ -198,6 +218,20 @@ impl Signals {
             Some(sources) => sources.next().await,
             None => pending().await,
         }
+    }
+
+    /// Waits for a signal that is not a duplicate of the signal that has just arrived.
+    async fn second(&mut self) {
+        let window = sleep(DUPLICATE_WINDOW);
+        tokio::pin!(window);
+        loop {
+            // Biased, so that a pending duplicate is discarded even if this task runs late.
+            tokio::select! { biased;
+                () = self.next() => {}
+                () = &mut window => break,
+            }
+        }
+        self.next().await;
     }
 }
 
@@ -269,6 +303,8 @@ impl Sources {
 
 /// The minimum deadline, which leaves the program time to report the outcome.
 const MIN_DEADLINE: Duration = Duration::from_secs(1);
+/// The time after the first signal during which further signals count as the same signal.
+const DUPLICATE_WINDOW: Duration = Duration::from_millis(500);
 /// The grace period for the program to exit after a second signal, and for the logger to write the
 /// last line.
 const EXIT_GRACE: Duration = Duration::from_millis(100);

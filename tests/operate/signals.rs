@@ -100,7 +100,7 @@ async fn second_signal_terminates_program_immediately() {
         let (mut program, mut stderr) = start_blocked(blocking_site, 3_000).await;
         let exit = async {
             loop {
-                // Repeat the signal, because two simultaneous signals are coalesced.
+                // Repeat the signal, because signals in quick succession count as one.
                 terminate(&program).await;
                 let status = timeout(Duration::from_millis(50), program.wait()).await;
                 if let Ok(status) = status {
@@ -116,6 +116,25 @@ async fn second_signal_terminates_program_immediately() {
         assert!(is_stuck || status.code() == Some(1), "{stderr}");
         assert!(!is_stuck || stderr.contains("second signal received"), "{stderr}");
     }
+}
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread")]
+async fn signals_in_quick_succession_count_as_one() {
+    let assert_graceful = async |blocking_site: &str| {
+        let (mut program, mut stderr) = start_blocked(blocking_site, 2).await;
+        // The signals differ, so that they are not coalesced, and both are pending when the
+        // program resumes.
+        for signal in ["-STOP", "-TERM", "-INT", "-CONT"] {
+            send_signal(&program, signal).await;
+        }
+        let status = within("the program to exit", program.wait()).await.unwrap();
+        let stderr = read_remaining(&mut stderr).await;
+        assert!(!stderr.contains("second signal received"), "{stderr}");
+        assert!(blocking_site == "actor" || status.success(), "{stderr}");
+    };
+    // The shutdown itself waits for the actor, and only the watchdog outlasts the pool's thread.
+    tokio::join!(assert_graceful("actor"), assert_graceful("pool"));
 }
 
 #[cfg(unix)]
