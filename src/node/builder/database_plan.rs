@@ -90,12 +90,13 @@ impl NodeBuilder {
 
     /// Makes the node find its cluster through a directory, and hold its leases in `lease`.
     ///
-    /// `local_ip` returns the address at which other machines are most likely to reach this one.
+    /// `local_ips` returns the addresses at which other machines may reach this one, the most
+    /// likely first.
     pub(crate) fn use_directory(
         mut self,
         seeds: impl Seeds,
         lease: impl Lease,
-        local_ip: impl FnOnce() -> IpAddr,
+        local_ips: impl FnOnce() -> Vec<IpAddr>,
     ) -> Result<Self, StartError> {
         self.cluster.seeds_from = Some(Arc::new(seeds));
         if self.is_client() {
@@ -103,27 +104,74 @@ impl NodeBuilder {
         }
         self.cluster.settings.failover.exclusive = true;
         self.cluster.forms_by_lease_alone = true;
+        Ok(self.complete_endpoints(local_ips)?.lease(lease))
+    }
+
+    /// Chooses whichever of the listening and the advertised endpoint is not given.
+    fn complete_endpoints(
+        mut self,
+        local_ips: impl FnOnce() -> Vec<IpAddr>,
+    ) -> Result<Self, StartError> {
         let scheme = self.listen_plan.default_scheme();
         let parse = |text: &String| with_scheme(&tidy(text), scheme).parse::<Endpoint>();
         let listen = self.listen_plan.listen.as_ref().map(parse).transpose()?;
         let advertise = self.listen_plan.advertise.as_ref().map(parse).transpose()?;
         let at = |scheme: &str, ip, port| format!("{scheme}://{}", SocketAddr::new(ip, port));
-        let ip_of = |endpoint: &Endpoint| endpoint.host().parse::<IpAddr>().ok();
-        let builder = match (listen, advertise) {
-            (None, None) => self.listen(at(scheme, local_ip(), 0)).note_chosen_address(),
+        Ok(match (listen, advertise) {
+            (None, None) => {
+                self.listen(at(scheme, preferred(&local_ips()), 0)).note_chosen_address()
+            }
             (None, Some(advertise)) => {
                 let any = match ip_of(&advertise) {
                     Some(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
                     _ => Ipv4Addr::UNSPECIFIED.into(),
                 };
-                self.listen(at(advertise.scheme(), any, advertise.port()))
+                let listen = at(advertise.scheme(), any, advertise.port());
+                if ip_of(&advertise).is_none() {
+                    // The host name may resolve to an IPv6 address alone.
+                    self.listen_beside(&listen.parse::<Endpoint>()?, preferred(&local_ips()));
+                }
+                self.listen(listen)
             }
             (Some(listen), None) if ip_of(&listen).is_some_and(|ip| ip.is_unspecified()) => {
-                self.advertise(at(listen.scheme(), local_ip(), 0)).note_chosen_address()
+                let ip = self.advertised_ip(&listen, &local_ips());
+                self.listen_beside(&listen, ip);
+                self.advertise(at(listen.scheme(), ip, 0)).note_chosen_address()
             }
             (Some(_), _) => self,
+        })
+    }
+
+    /// Returns the preferred address, unless the node listens only at another routable address.
+    fn advertised_ip(&self, wildcard: &Endpoint, local_ips: &[IpAddr]) -> IpAddr {
+        let preferred = preferred(local_ips);
+        if self.listens_at(wildcard, preferred) {
+            return preferred;
+        }
+        // IPv6 networks may give a host a link-local IPv4 address for outgoing traffic.
+        let is_routable_v4 = |ip: &IpAddr| matches!(ip, IpAddr::V4(ip) if !ip.is_link_local());
+        local_ips.iter().copied().find(is_routable_v4).unwrap_or(preferred)
+    }
+
+    /// Makes the node also accept links at `ip`, on the port of `wildcard`.
+    fn listen_beside(&mut self, wildcard: &Endpoint, ip: IpAddr) {
+        self.listen_plan.additional_ip = (!self.listens_at(wildcard, ip)).then_some(ip);
+    }
+
+    /// Returns whether `wildcard` or an additional endpoint accepts links at `ip`, on the port of
+    /// `wildcard`. The IPv6 wildcard covers IPv4 too.
+    fn listens_at(&self, wildcard: &Endpoint, ip: IpAddr) -> bool {
+        let covers = |endpoint: &Endpoint| {
+            let covers_ip = |bound: IpAddr| bound == ip || bound == Ipv6Addr::UNSPECIFIED;
+            (endpoint.scheme(), endpoint.port()) == (wildcard.scheme(), wildcard.port())
+                && ip_of(endpoint).is_some_and(covers_ip)
         };
-        Ok(builder.lease(lease))
+        let mut additional = self.listen_plan.additional.iter();
+        ip.is_ipv4()
+            || covers(wildcard)
+            || wildcard.port() != 0
+                && additional
+                    .any(|text| tidy(text).parse::<Endpoint>().is_ok_and(|other| covers(&other)))
     }
 
     fn note_chosen_address(self) -> Self {
@@ -131,5 +179,58 @@ impl NodeBuilder {
             node.core().slots.insert(Arc::new(ChosenAddress));
             Ok(())
         }))
+    }
+}
+
+fn preferred(local_ips: &[IpAddr]) -> IpAddr {
+    local_ips.first().copied().unwrap_or(Ipv4Addr::LOCALHOST.into())
+}
+
+fn ip_of(endpoint: &Endpoint) -> Option<IpAddr> {
+    endpoint.host().parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const V4: &str = "192.0.2.1";
+    const V6: &str = "2001:db8::1";
+
+    fn builder() -> NodeBuilder {
+        NodeBuilder::new("Shop".to_owned()).transport(InProcessNetwork::new())
+    }
+
+    /// Returns the advertised host, and the hosts at which the node listens on the advertised port.
+    async fn hosts(builder: NodeBuilder, local_ips: &[&str]) -> (String, Vec<String>) {
+        let local_ips = || local_ips.iter().map(|ip| ip.parse().unwrap()).collect();
+        let node = builder.complete_endpoints(local_ips).unwrap().start_with(&[]).await.unwrap();
+        let address = node.address();
+        let bound = node.core().bound.iter().filter(|endpoint| endpoint.port() == address.port());
+        (address.host().to_owned(), bound.map(|endpoint| endpoint.host().to_owned()).collect())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn node_listens_at_the_address_that_it_advertises() {
+        let any_v4 = || builder().listen("0.0.0.0:2551");
+        let any_v6 = || builder().listen("[::]:2551");
+        let named = || builder().advertise("shop-1:2551");
+        let cases: [(_, &[&str], _, &[&str]); 10] = [
+            (any_v4(), &[], "127.0.0.1", &["0.0.0.0"]),
+            (any_v4(), &[V6, V4], V4, &["0.0.0.0"]),
+            (any_v4(), &[V6], V6, &["0.0.0.0", V6]),
+            (any_v4(), &[V6, "169.254.0.2"], V6, &["0.0.0.0", V6]),
+            (any_v4().also_listen(format!("mem://[{V6}]:2551")), &[V6, V4], V6, &["0.0.0.0", V6]),
+            (any_v6(), &[V6, V4], V6, &["::"]),
+            (any_v6(), &[V4, V6], V4, &["::"]),
+            (builder(), &[V6, V4], V6, &[V6]),
+            (named(), &[V4, V6], "shop-1", &["0.0.0.0"]),
+            (named(), &[V6], "shop-1", &["0.0.0.0", V6]),
+        ];
+        for (case, (builder, local_ips, advertised, bound)) in cases.into_iter().enumerate() {
+            let (actual, actual_bound) = hosts(builder, local_ips).await;
+            assert_eq!(actual, advertised, "case {case}");
+            assert_eq!(actual_bound, bound, "case {case}");
+        }
     }
 }

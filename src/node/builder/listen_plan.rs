@@ -1,7 +1,7 @@
 //! Listener configuration: validates the builder's endpoints, binds the listeners, and determines
 //! the advertised address.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use crate::address::{Address, Endpoint, tidy, with_scheme};
@@ -20,6 +20,8 @@ pub(super) struct ListenPlan {
     pub(super) listen: Option<String>,
     /// The additional endpoints from `also_listen`.
     pub(super) additional: Vec<String>,
+    /// Another local address to listen on, with the scheme and the port of the first listener.
+    pub(super) additional_ip: Option<IpAddr>,
     pub(super) advertise: Option<String>,
     pub(super) is_client: bool,
     pub(super) transports: Vec<Arc<dyn Transport>>,
@@ -67,8 +69,12 @@ impl ListenPlan {
                  can reach its port can connect without a certificate",
             );
         }
+        let first = listener.endpoint();
+        let beside_first =
+            |ip| format!("{}://{}", first.scheme(), SocketAddr::new(ip, first.port()));
+        let beside_first = self.additional_ip.map(beside_first);
         let mut listeners = vec![listener];
-        for endpoint in &self.additional {
+        for endpoint in self.additional.iter().chain(&beside_first) {
             listeners.push(listen_at(&transports, &tidy(endpoint).parse()?, plaintext).await?);
         }
         let can_encrypt =

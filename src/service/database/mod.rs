@@ -151,7 +151,7 @@ async fn start_with_directory(
     let schemes = seeds.schemes();
     let server = directory.server_address();
     let (builder, registration) = Registration::new(builder, directory).map_err(refusal)?;
-    let builder = builder.use_directory(seeds, store.leases(), || local_ip(server))?;
+    let builder = builder.use_directory(seeds, store.leases(), || local_ips(server))?;
     let builder = builder.before_actors(Box::new(move |node| {
         schemes.get_or_init(|| node.core().transports.keys().copied().collect());
         node.core().slots.insert(status);
@@ -170,9 +170,9 @@ async fn start_with_directory(
     Ok(node)
 }
 
-/// Returns the local address that reaches the database, unless the database is on this machine.
-/// Otherwise, returns the address of the default route, or else loopback.
-fn local_ip(server: Option<SocketAddr>) -> IpAddr {
+/// Returns the local addresses that reach the database and the default routes, in this order and
+/// without loopback.
+fn local_ips(server: Option<SocketAddr>) -> Vec<IpAddr> {
     // Connecting a UDP socket selects a route, and sends nothing.
     let source_for = |target: SocketAddr| {
         let any: IpAddr = match target {
@@ -186,7 +186,7 @@ fn local_ip(server: Option<SocketAddr>) -> IpAddr {
         (!ip.is_loopback() && !is_link_local).then_some(ip)
     };
     let targets = server.into_iter().chain(OUTSIDE_ADDRESSES.map(|ip| SocketAddr::new(ip, 9)));
-    targets.filter_map(source_for).next().unwrap_or(Ipv4Addr::LOCALHOST.into())
+    targets.filter_map(source_for).collect()
 }
 
 fn refusal(reason: impl ToString) -> StartError {
