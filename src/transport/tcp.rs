@@ -33,16 +33,16 @@ use crate::address::{Address, Endpoint};
 ///
 /// Traffic is neither encrypted nor authenticated, so a node uses this transport only on loopback
 /// unless you call [`allow_plaintext`](crate::node::NodeBuilder::allow_plaintext). Nodes have this
-/// transport by default. To change the socket options, create the transport with
-/// [`with_settings`](Self::with_settings) and pass it to
-/// [`NodeBuilder::transport`](crate::node::NodeBuilder::transport).
+/// transport by default. To change the socket options, call
+/// [`NodeBuilder::tcp_settings`](crate::node::NodeBuilder::tcp_settings). Do not pass this
+/// transport to a node with a database URL, where it would replace the authenticated transport.
 ///
 /// # Examples
 ///
 /// ```
 /// use std::time::Duration;
 /// use tellwire::Node;
-/// use tellwire::transport::{TcpSettings, TcpTransport};
+/// use tellwire::transport::TcpSettings;
 ///
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -50,7 +50,7 @@ use crate::address::{Address, Endpoint};
 /// settings.connect_timeout = Duration::from_secs(1);
 /// let node = Node::builder("Shop")
 ///     .listen("tcp://127.0.0.1:0")
-///     .transport(TcpTransport::with_settings(settings))
+///     .tcp_settings(settings)
 ///     .start()
 ///     .await?;
 /// assert_ne!(node.address().port(), 0, "the system assigns a free port");

@@ -3,14 +3,17 @@
 
 use std::time::Duration;
 
+use tellwire::diagnostic::Code;
 use tellwire::journal::FollowError;
 use tellwire::membership::downing::DownAll;
 use tellwire::membership::{MemberStatus, Phase};
 use tellwire::node::{Context, StartError};
 use tellwire::testkit::{DatabaseConnection, Leases, SimulatedDatabase};
-use tellwire::transport::InProcessNetwork;
+use tellwire::transport::{InProcessNetwork, TcpTransport};
 use tellwire::{Node, NodeBuilder};
 use tokio::time::{Instant, sleep};
+
+use crate::diagnostics::{explained, has};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -214,6 +217,27 @@ async fn options_that_a_database_replaces_are_refused_before_it_is_opened() {
         assert!(matches!(&error, StartError::Database { why } if why.contains(cause)), "{error}");
     }
     assert!(!file.exists());
+}
+
+#[tokio::test]
+async fn plain_listener_that_replaces_the_keys_is_reported_unless_it_is_intended() {
+    let builder = || Node::builder("Shop").listen("127.0.0.1:0");
+    let plain = || builder().transport(TcpTransport::new());
+    let private = || builder().transport(InProcessNetwork::new()).listen("mem://host:1");
+    for (case, builder, is_reported) in [
+        ("plain", plain(), true),
+        ("second listener", private().also_listen("tcp://127.0.0.1:0"), true),
+        ("secret", plain().shared_secret("a secret that is long enough for a node"), false),
+        ("allowed", plain().allow_plaintext(), false),
+        ("private", private(), false),
+        ("keys", builder(), false),
+    ] {
+        let database = SimulatedDatabase::default();
+        let connection = database.connect();
+        let node = builder.start_in(connection.store()).await.unwrap();
+        node.cluster().when_up().await.unwrap();
+        assert_eq!(has(&explained(&node).await, Code::NodeUnauthenticated), is_reported, "{case}");
+    }
 }
 
 #[tokio::test]

@@ -57,7 +57,8 @@ impl NodeBuilder {
             .map_err(|error| (TLS_VARIABLES[error.file_index(files)], error.to_string()))?;
         // TLS is added before QUIC, because the first transport provides the scheme for endpoints
         // without a scheme.
-        self.replace_transport(Tls::new(identity.clone()));
+        let tls = Tls::new(identity.clone()).tcp_settings(self.listen_plan.tcp_settings.clone());
+        self.replace_transport(tls);
         #[cfg(feature = "quic")]
         self.replace_transport(Quic::new(identity));
         Ok(self)

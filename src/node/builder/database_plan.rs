@@ -8,7 +8,7 @@ use super::{NodeBuilder, StartError, StartupHook};
 use crate::address::{Endpoint, tidy, with_scheme};
 use crate::lease::Lease;
 use crate::seeds::Seeds;
-use crate::transport::InProcessNetwork;
+use crate::transport::{InProcessNetwork, PlaintextPolicy};
 
 /// Present in the slots of a node whose address was chosen for it, and may differ at each start.
 pub(crate) struct ChosenAddress;
@@ -30,10 +30,16 @@ impl NodeBuilder {
     /// Adds the transport that admits peers. Plain TCP would bypass it, and so needs an explicit
     /// `allow_plaintext`, even on this machine.
     #[cfg(feature = "postgres")]
-    pub(crate) fn only_through(self, transport: impl crate::transport::Transport) -> Self {
-        let is_allowed = self.listen_plan.plaintext == crate::transport::PlaintextPolicy::Anywhere;
-        let builder = self.transport(transport);
+    pub(crate) fn only_through(self, tls: crate::transport::Tls) -> Self {
+        let is_allowed = self.listen_plan.plaintext == PlaintextPolicy::Anywhere;
+        let tls = tls.tcp_settings(self.listen_plan.tcp_settings.clone());
+        let builder = self.transport(tls);
         if is_allowed { builder } else { builder.encrypted_only() }
+    }
+
+    /// Returns whether plaintext links are either authenticated by a secret or explicitly allowed.
+    pub(crate) fn expects_plaintext(&self) -> bool {
+        self.secret.is_some() || self.listen_plan.plaintext == PlaintextPolicy::Anywhere
     }
 
     /// Returns the builder of a closed node, and whether the node was meant to stay closed.

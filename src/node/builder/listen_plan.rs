@@ -10,9 +10,9 @@ use crate::node::StartError;
 use crate::node::builder::client::ClientListener;
 use crate::node::core::Entropy;
 use crate::node::observers::log_warning;
-#[cfg(feature = "tcp")]
-use crate::transport::TcpTransport;
 use crate::transport::{Listener, PlaintextPolicy, Privacy, Transport};
+#[cfg(feature = "tcp")]
+use crate::transport::{TcpSettings, TcpTransport};
 
 /// The builder's endpoints and transports. String values are validated when the node starts.
 #[derive(Default)]
@@ -26,6 +26,9 @@ pub(super) struct ListenPlan {
     pub(super) is_client: bool,
     pub(super) transports: Vec<Arc<dyn Transport>>,
     pub(super) plaintext: PlaintextPolicy,
+    /// The socket options of the transports that the node creates itself.
+    #[cfg(feature = "tcp")]
+    pub(super) tcp_settings: TcpSettings,
 }
 
 /// The transports of a node, by scheme.
@@ -47,7 +50,7 @@ impl ListenPlan {
         let (listen, advertise) = self.endpoints(system)?;
         let scheme = self.default_scheme();
         let plaintext = self.plaintext;
-        let transports = by_scheme(self.transports)?;
+        let transports = self.transports_by_scheme()?;
         let listener = match &listen {
             Some(endpoint) => listen_at(&transports, endpoint, plaintext).await?,
             None => Box::new(ClientListener::new(scheme, entropy.next_u64())?),
@@ -111,19 +114,21 @@ impl ListenPlan {
         }
         Ok((listen, advertise))
     }
-}
 
-fn by_scheme(given: Vec<Arc<dyn Transport>>) -> Result<Transports, StartError> {
-    let mut transports = Transports::default();
-    for transport in given {
-        let scheme = transport.scheme();
-        if transports.insert(scheme, transport).is_some() {
-            return Err(StartError::DuplicateScheme { scheme });
+    fn transports_by_scheme(&self) -> Result<Transports, StartError> {
+        let mut transports = Transports::default();
+        for transport in &self.transports {
+            let scheme = transport.scheme();
+            if transports.insert(scheme, Arc::clone(transport)).is_some() {
+                return Err(StartError::DuplicateScheme { scheme });
+            }
         }
+        #[cfg(feature = "tcp")]
+        transports
+            .entry("tcp")
+            .or_insert_with(|| Arc::new(TcpTransport::with_settings(self.tcp_settings.clone())));
+        Ok(transports)
     }
-    #[cfg(feature = "tcp")]
-    transports.entry("tcp").or_insert_with(|| Arc::new(TcpTransport::new()));
-    Ok(transports)
 }
 
 async fn listen_at(

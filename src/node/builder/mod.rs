@@ -245,6 +245,17 @@ impl NodeBuilder {
         self
     }
 
+    /// Sets the socket options of the transports that the node creates itself: the default TCP
+    /// transport, the TLS transport of a node with a database URL, and the TLS transport of a later
+    /// [`from_env`](Self::from_env).
+    ///
+    /// A transport that you pass to [`transport`](Self::transport) keeps its own options.
+    #[cfg(feature = "tcp")]
+    pub fn tcp_settings(mut self, settings: crate::transport::TcpSettings) -> Self {
+        self.listen_plan.tcp_settings = settings;
+        self
+    }
+
     /// Uses the codecs of this table, instead of all codecs linked into the program. Call the
     /// method repeatedly to add more tables.
     pub fn codecs(mut self, table: &'static [CodecEntry]) -> Self {

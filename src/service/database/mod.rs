@@ -20,11 +20,13 @@ use std::time::Duration;
 pub use self::location::Location;
 use self::registration::Registration;
 use self::seeds::DirectorySeeds;
+use crate::diagnostic::{Code, Diagnostic};
 use crate::node::cluster::directory_status::DirectoryStatus;
 use crate::node::hooks::ServicePlan;
 use crate::node::{Node, NodeBuilder, StartError};
 use crate::store::directory::Directory;
 use crate::store::{Store, WeakStore};
+use crate::transport::Privacy;
 
 /// The error returned by [`Node::store`].
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -59,7 +61,8 @@ impl NodeBuilder {
     /// By default, the node listens on a free port of the address from which it reaches the
     /// database. [`listen`](Self::listen) and [`advertise`](Self::advertise) change that. A
     /// [`client`](Self::client) needs no reachable address. A [`transport`](Self::transport)
-    /// replaces the authentication through the database with its own.
+    /// replaces the authentication through the database with its own, and plain TCP has none. To
+    /// change only the socket options, call `tcp_settings`.
     ///
     /// [`start`](Self::start) fails if the database is unreachable, or if the node also has seeds,
     /// a members file, a lease backend, or settings that turn off quick failover.
@@ -150,11 +153,15 @@ async fn start_with_directory(
     let seeds = DirectorySeeds::new(&builder, Arc::clone(&directory), Arc::clone(&status));
     let schemes = seeds.schemes();
     let server = directory.server_address();
+    let expects_plaintext = builder.expects_plaintext();
     let (builder, registration) = Registration::new(builder, directory).map_err(refusal)?;
     let builder = builder.use_directory(seeds, store.leases(), || local_ips(server))?;
     let builder = builder.before_actors(Box::new(move |node| {
         schemes.get_or_init(|| node.core().transports.keys().copied().collect());
         node.core().slots.insert(status);
+        if !expects_plaintext {
+            report_plaintext(node);
+        }
         Ok(())
     }));
     // Peers refuse this node until it has registered.
@@ -168,6 +175,24 @@ async fn start_with_directory(
         node.open();
     }
     Ok(node)
+}
+
+/// Raises a diagnostic if the node uses a plaintext transport, which bypasses the keys in the
+/// directory.
+fn report_plaintext(node: &Node) {
+    let core = node.core();
+    let is_plaintext = |scheme: &str| {
+        let transport = core.transports.get(scheme);
+        transport.is_some_and(|transport| transport.privacy() == Privacy::Plaintext)
+    };
+    let mut schemes = core.bound.iter().map(|endpoint| endpoint.scheme());
+    let Some(scheme) = schemes.find(|scheme| is_plaintext(scheme)) else { return };
+    let message = format!(
+        "the node's own transport replaces the keys in the database, and `{scheme}` authenticates \
+         nobody; remove the transport (`tcp_settings` sets socket options), set a shared secret, \
+         or call `allow_plaintext`"
+    );
+    core.diagnostics().raise(Diagnostic::new(Code::NodeUnauthenticated, core.address(), message));
 }
 
 /// Returns the local addresses that reach the database and the default routes, in this order and
@@ -198,3 +223,25 @@ const OUTSIDE_ADDRESSES: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)),
     IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)),
 ];
+
+#[cfg(all(test, feature = "postgres", feature = "testkit"))]
+mod tests {
+    use super::*;
+    use crate::testkit::SimulatedDatabase;
+    use crate::transport::TcpSettings;
+
+    #[tokio::test]
+    async fn socket_options_apply_and_keep_the_keys() {
+        let settings =
+            TcpSettings { connect_timeout: Duration::from_secs(77), ..TcpSettings::default() };
+        let expected = format!("{settings:?}");
+        let database = SimulatedDatabase::default();
+        let connection = database.connect();
+        let builder = Node::builder("Shop").listen("127.0.0.1:0").tcp_settings(settings);
+        let node = builder.start_in(connection.store()).await.unwrap();
+        assert_eq!(node.address().scheme(), "tls");
+        for scheme in ["tls", "tcp"] {
+            assert!(format!("{:?}", node.core().transports[scheme]).contains(&expected));
+        }
+    }
+}
