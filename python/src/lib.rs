@@ -71,7 +71,7 @@ mod _native {
     #[pymodule_export]
     use crate::runtime::{forked, shutdown_all};
     #[pymodule_export]
-    use crate::store::{Store, locate_database, open_store, open_store_read_only};
+    use crate::store::{Store, locate_database, locate_store, open_store, open_store_read_only};
     #[pymodule_export]
     use crate::stream::Stream;
     #[pymodule_export]

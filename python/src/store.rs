@@ -6,7 +6,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 
 use pyo3::prelude::*;
 use tellwire::codec::CodecRegistry;
-use tellwire::database::Location;
+use tellwire::database::{Location, Resolved};
 use tellwire::entity::{StoredRole, Verdict, VerifyError, VerifyFault, VerifyReport};
 use tellwire::journal;
 use tellwire::node::Encoded;
@@ -49,6 +49,22 @@ pub(crate) fn locate_database(url: &str) -> PyResult<(Option<String>, Option<OsS
             Err(Failure::new("StartError", format!("cannot use the database: {reason}")).into())
         }
     }
+}
+
+/// The connection string or the path of a store, and another file that its location matches.
+#[derive(IntoPyObject)]
+pub(crate) struct Located(Option<String>, Option<OsString>, Option<OsString>);
+
+/// Returns the store that the `store` of a kind names.
+#[pyfunction]
+pub(crate) fn locate_store(store: PathBuf) -> PyResult<Located> {
+    let Some(text) = store.to_str() else { return Ok(Located(None, Some(store.into()), None)) };
+    let Resolved { location, ignored } = Resolved::from_url_or_path(text)
+        .map_err(|reason| Failure::new("StartError", format!("cannot use the store: {reason}")))?;
+    Ok(match location {
+        Location::Postgres(url) => Located(Some(url), None, None),
+        Location::File(path) => Located(None, Some(path.into()), ignored.map(OsString::from)),
+    })
 }
 
 /// Opens the existing store at `url`, or else in the file at `path`, without changing it.

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
-from functools import partial
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any
 
 from tellwire import _native
@@ -396,13 +396,20 @@ def store_arguments(store: str | os.PathLike[str] | NodeDatabase) -> tuple[str |
         return _native.locate_database(store.url)
     if store == ":memory:":
         return None, None
-    if isinstance(store, str) and ("://" in store or _is_connection_string(store)):
-        return store, None
+    if isinstance(store, str):
+        url, path, ignored = _native.locate_store(store)
+        if path is None:
+            return url, None
+        if ignored is not None:
+            _warn_of_other_file(path, ignored)
+        store = path
     return None, os.path.abspath(store)  # noqa: PTH100
 
 
-def _is_connection_string(text: str) -> bool:
-    return any(word.startswith(("host=", "dbname=")) for word in text.split())
+@lru_cache(maxsize=64)
+def _warn_of_other_file(opened: str, ignored: str) -> None:
+    """Warn once, although a store is located for each of its kinds."""
+    _logger.warning("`store` means the file %r, but also matches the file %r", opened, ignored)
 
 
 _NEW_ENTITY = ("", b"")

@@ -20,14 +20,14 @@ class Sum:
     value: int = 0
 
 
-def shop(url: str) -> tellwire.Node:
+def shop(url: str | None, store: str | None = None) -> tellwire.Node:
     node = tellwire.Node("Shop", database=url)
 
     async def add(state: Sum, amount: Sum) -> int:
         state.value += amount.value
         return state.value
 
-    node.entities("stored")(add)
+    node.entities("stored", store=store)(add)
     node.entities("volatile", store=False)(add)
     return node
 
@@ -42,6 +42,26 @@ async def test_kinds_use_the_file_of_their_node_by_default(tmp_path: Path) -> No
         async with node:
             assert (await add(node, "stored"), await add(node, "volatile")) == (runs, 1)
     assert [report.decoded for report in node.verify()] == [1]
+
+
+async def test_store_and_database_name_the_same_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    url = "file:my%20shop.db"
+    nodes = [shop(None, "my shop.db"), shop(None, url), shop(url), shop(url, url)]
+    for runs, node in enumerate(nodes, start=1):
+        async with node:
+            assert await add(node, "stored") == runs
+
+
+async def test_store_keeps_a_file_that_is_named_like_a_url(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    for runs, store in enumerate(["./file:shop.db", "file:shop.db"], start=1):
+        async with shop(None, store) as node:
+            assert await add(node, "stored") == runs
 
 
 async def test_client_reaches_a_host_with_only_the_url(postgres: Postgres) -> None:

@@ -16,6 +16,7 @@ mod directory;
 mod entities;
 #[cfg(target_os = "linux")]
 mod kubernetes;
+mod locations;
 mod log;
 mod metrics;
 mod partitions;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write, stderr};
-use std::path::Path;
 
 use clap::Subcommand;
+use tellwire::database::{Location, Resolved};
 use tellwire::journal::{CopyError, CopyPhase, CopyProgress, CopyReport};
 use tellwire::{Store, StoreError};
 
@@ -15,19 +15,14 @@ use crate::output;
 pub(crate) enum StoreCommand {
     /// Copy a whole store into an empty store, while no node uses either
     Copy {
-        /// The source: the path of a file, or a postgres:// URL
+        /// The source: the path of a file, or a database URL as a node takes it
         from: String,
-        /// The destination: the path of a new file, or a postgres:// URL
+        /// The destination: the path of a new file, or a database URL as a node takes it
         to: String,
         /// Collects surplus arguments, which clap would print although they may hold a password
         #[arg(hide = true)]
         surplus: Vec<String>,
     },
-}
-
-enum Location<'a> {
-    File(&'a Path),
-    Database(&'a str),
 }
 
 /// Shows a bar on a terminal, and otherwise prints a line for every 10%.
@@ -44,9 +39,9 @@ pub(crate) async fn run(command: &StoreCommand, json: bool) -> Result<(), CliErr
     if from.is_empty() {
         return Err(CliError::usage("FROM is empty; expected a path or a postgres:// URL"));
     }
-    let from = Location::parse("FROM", from)?;
-    let to = Location::parse("TO", to)?;
-    if let Location::File(path) = from {
+    let from = locate("FROM", from)?;
+    let to = locate("TO", to)?;
+    if let Location::File(path) = &from {
         // A source that cannot be accessed is a usage error.
         path.metadata().map_err(|error| CliError::in_file(path, error))?;
     }
@@ -64,14 +59,14 @@ pub(crate) async fn run(command: &StoreCommand, json: bool) -> Result<(), CliErr
     output::lines(&report.to_string())
 }
 
-async fn copy(from: Location<'_>, to: Location<'_>) -> Result<CopyReport, CopyError> {
+async fn copy(from: Location, to: Location) -> Result<CopyReport, CopyError> {
     let source = match from {
         Location::File(path) => Store::open_read_only(path)?,
-        Location::Database(url) => Store::connect_read_only(url).await?,
+        Location::Postgres(url) => Store::connect_read_only(&url).await?,
     };
     let destination = match to {
         Location::File(path) => Store::open_for_copy(path)?,
-        Location::Database(url) => Store::connect_for_copy(url).await?,
+        Location::Postgres(url) => Store::connect_for_copy(&url).await?,
     };
     let mut bar = ProgressBar::default();
     source.copy_to(&destination).on_progress(move |progress| bar.show(progress)).await
@@ -85,22 +80,24 @@ fn to_cli_error(error: CopyError) -> CliError {
     }
 }
 
-impl<'a> Location<'a> {
-    fn parse(argument: &str, text: &'a str) -> Result<Self, CliError> {
-        if text.starts_with("postgres://") || text.starts_with("postgresql://") {
-            return Ok(Self::Database(text));
-        }
-        // Errors name a file, so a mistyped connection string must not pass for a path.
-        let has_credentials = text.contains(':') && text.contains('@');
-        if (has_credentials || text.contains("://") || text.contains('='))
-            && !text.starts_with(['/', '.'])
-        {
-            return Err(CliError::usage(format!(
-                "{argument} is ambiguous; start a URL with postgres://, or a path with / or ./"
-            )));
-        }
-        Ok(Self::File(Path::new(text)))
+fn locate(argument: &str, text: &str) -> Result<Location, CliError> {
+    let Resolved { location, ignored } = Resolved::from_url_or_path(text)
+        .map_err(|reason| CliError::usage(format!("{argument}: {reason}")))?;
+    let Location::File(path) = &location else { return Ok(location) };
+    // A mistyped connection string must not become the name of a file.
+    let has_credentials = text.contains(':') && text.contains('@');
+    let is_bare_path = path.as_os_str() == text && !text.starts_with(['/', '.']);
+    if is_bare_path && (has_credentials || text.contains('=')) {
+        return Err(CliError::usage(format!(
+            "{argument} is ambiguous; start a URL with postgres://, or a path with / or ./"
+        )));
     }
+    if let Some(ignored) = ignored {
+        output::notice(&format!(
+            "warning: {argument} means the file {path:?}, but also matches the file {ignored:?}"
+        ));
+    }
+    Ok(location)
 }
 
 impl ProgressBar {

@@ -1,6 +1,10 @@
-//! Database URLs.
+//! The parser of store locations, which the node, the command line and the Python package share.
+//!
+//! A `file:` URL may be read in three ways: percent-decoded, undecoded, or as a file's whole name.
+//! Deployed stores exist under each reading, so an existing file takes precedence over the decoded
+//! path.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The place that a database URL names.
 #[doc(hidden)]
@@ -12,20 +16,88 @@ pub enum Location {
     File(PathBuf),
 }
 
+/// The store that a text names.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Resolved {
+    /// The store to open.
+    pub location: Location,
+    /// An existing file that another reading of the text names. The caller warns about this file.
+    pub ignored: Option<PathBuf>,
+}
+
+/// A location before the file system is consulted.
+enum Syntax<'a> {
+    Postgres(String),
+    /// The undecoded path of a `file:` URL.
+    FileUrl(&'a str),
+}
+
 impl Location {
-    /// Parses a URL as people write it in configuration files.
+    /// Returns the location that [`Resolved::from_url`] selects.
     ///
     /// # Errors
-    /// Returns the reason if the text names neither. The reason never quotes the text, which may
-    /// contain a password.
+    /// Returns the errors of that function.
     pub fn parse(url: &str) -> Result<Self, String> {
+        Resolved::from_url(url).map(|resolved| resolved.location)
+    }
+}
+
+impl Resolved {
+    /// Parses a URL or a connection string, as people write it in configuration files.
+    ///
+    /// # Errors
+    /// Returns the reason if the text names no store. The reason never quotes the text, which may
+    /// contain a password.
+    pub fn from_url(url: &str) -> Result<Self, String> {
+        Ok(match Syntax::parse(url)? {
+            Syntax::Postgres(url) => Self::only(Location::Postgres(url)),
+            Syntax::FileUrl(path) => Self::among_readings(&file_of_url(path), url, path),
+        })
+    }
+
+    /// Like [`from_url`](Self::from_url), but also accepts the path of a file.
+    ///
+    /// # Errors
+    /// Returns the reason if the text is a URL that names no store.
+    pub fn from_url_or_path(text: &str) -> Result<Self, String> {
+        let plain_path = Self::only(Location::File(text.into()));
+        if text.starts_with(['/', '.']) {
+            return Ok(plain_path);
+        }
+        let exists = Path::new(text).is_file();
+        let is_url = text.contains("://") || text.to_ascii_lowercase().starts_with("file:");
+        // A single pair such as `user=ada.db` is more likely the name of a file.
+        let is_file_name = !is_url && !names_server(text) && (exists || !text.contains(' '));
+        match Syntax::parse(text) {
+            Ok(Syntax::FileUrl(path)) if exists => Ok(Self::among_readings(text, text, path)),
+            Ok(Syntax::FileUrl(_)) => Self::from_url(text),
+            Ok(Syntax::Postgres(url)) if !is_file_name => Ok(Self::only(Location::Postgres(url))),
+            Err(reason) if is_url && !exists => Err(reason),
+            Ok(Syntax::Postgres(_)) | Err(_) => Ok(plain_path),
+        }
+    }
+
+    fn only(location: Location) -> Self {
+        Self { location, ignored: None }
+    }
+
+    /// Selects the file `chosen` for `url`, whose undecoded path is `path`.
+    fn among_readings(chosen: &str, url: &str, path: &str) -> Self {
+        let decoded = percent_decode(path);
+        let mut readings = [decoded.as_str(), path, url].into_iter();
+        let ignored = readings.find(|other| *other != chosen && Path::new(other).is_file());
+        Self { location: Location::File(chosen.into()), ignored: ignored.map(PathBuf::from) }
+    }
+}
+
+impl<'a> Syntax<'a> {
+    fn parse(url: &'a str) -> Result<Self, String> {
         let url = unquote(url.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}'));
         let (scheme, rest) = url.split_once(':').unwrap_or_default();
         let scheme = scheme.to_ascii_lowercase();
         // SQLAlchemy appends its driver, as in `postgresql+asyncpg://`.
         let is_postgres = matches!(scheme.split('+').next(), Some("postgres" | "postgresql"));
-        let ends_with_keyword =
-            |text: &str| text.split_whitespace().last().is_some_and(|key| KEYWORDS.contains(&key));
         if is_postgres && rest.starts_with("//") {
             Ok(Self::Postgres(format!("postgres:{rest}")))
         } else if scheme == "file" {
@@ -35,7 +107,7 @@ impl Location {
                 path if path.contains('?') || path == ":memory:" => {
                     Err("a `file:` URL takes only a path, without `?` options or `:memory:`".into())
                 }
-                path => Ok(Self::File(path.into())),
+                path => Ok(Self::FileUrl(path)),
             }
         } else if url.rsplit('=').skip(1).any(ends_with_keyword) {
             Ok(Self::Postgres(url.to_owned()))
@@ -56,13 +128,72 @@ impl std::fmt::Debug for Location {
     }
 }
 
+/// Returns the file for the path of a `file:` URL: the decoded path, unless the undecoded path
+/// exists, or is the only one whose directory exists.
+fn file_of_url(path: &str) -> String {
+    let has_directory = |path: &str| {
+        let parent = Path::new(path).parent();
+        parent.is_some_and(|parent| parent.as_os_str().is_empty() || parent.is_dir())
+    };
+    let decoded = percent_decode(path);
+    if Path::new(path).exists() || (has_directory(path) && !has_directory(&decoded)) {
+        path.to_owned()
+    } else {
+        decoded
+    }
+}
+
+/// Decodes `%XX` escapes. Any other `%` is kept, and so is a path that would not decode to text.
+fn percent_decode(path: &str) -> String {
+    let mut parts = path.split('%');
+    let mut bytes = Vec::from(parts.next().unwrap_or_default());
+    for part in parts {
+        let escape = part.split_at_checked(2).filter(|(digits, _)| !digits.starts_with('+'));
+        let escape =
+            escape.and_then(|(digits, rest)| Some((u8::from_str_radix(digits, 16).ok()?, rest)));
+        let (byte, rest) = escape.unwrap_or((b'%', part));
+        bytes.push(byte);
+        bytes.extend(rest.bytes());
+    }
+    let decoded = String::from_utf8(bytes).ok().filter(|decoded| !decoded.contains('\0'));
+    decoded.unwrap_or_else(|| path.to_owned())
+}
+
+fn names_server(text: &str) -> bool {
+    text.split_whitespace().any(|word| word.starts_with("host=") || word.starts_with("dbname="))
+}
+
+fn ends_with_keyword(text: &str) -> bool {
+    let word = text.split_whitespace().last();
+    word.is_some_and(|word| KEYWORDS.contains(&word))
+}
+
 /// Removes the quotes that env files may leave.
 fn unquote(text: &str) -> &str {
     let strip = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
     strip('"').or_else(|| strip('\'')).unwrap_or(text)
 }
 
-const KEYWORDS: [&str; 4] = ["host", "hostaddr", "dbname", "service"];
+/// The options that mark a text as a connection string. Any of them may stand alone, because the
+/// environment supplies the others.
+const KEYWORDS: &[&str] = &[
+    "host",
+    "hostaddr",
+    "port",
+    "dbname",
+    "service",
+    "user",
+    "password",
+    "passfile",
+    "options",
+    "application_name",
+    "connect_timeout",
+    "target_session_attrs",
+    "sslmode",
+    "sslrootcert",
+    "sslcert",
+    "sslkey",
+];
 const EXPECTED: &str =
     "expected `postgres://USER@HOST/DATABASE`, or `file:PATH` for a single node with a file";
 
@@ -79,12 +210,36 @@ mod tests {
             ("PostgreSQL+asyncpg://db/shop", postgres("postgres://db/shop")),
             ("host=db password=a:b", postgres("host=db password=a:b")),
             ("port = 1 host = db", postgres("port = 1 host = db")),
+            ("user=shop port=5433", postgres("user=shop port=5433")),
+            ("file:my%20l%C3%A4den%25.db", file("my läden%.db")),
+            ("file:100%.db%+1%", file("100%.db%+1%")),
+            ("file:50%ab.db", file("50%ab.db")),
             ("file:shop.db", file("shop.db")),
             ("file://shop.db", file("shop.db")),
             ("file:///var/host=1/shop.db", file("/var/host=1/shop.db")),
         ] {
             assert_eq!(Location::parse(url), expected, "{url}");
         }
+    }
+
+    #[test]
+    fn path_is_accepted_only_where_the_text_is_no_url() {
+        let locate = |text: &str| Resolved::from_url_or_path(text).map(|found| found.location);
+        for url in ["file:a%20b", "file://a", "file:", "user=a port=1", "host=a", "mysql://a/b"] {
+            assert_eq!(locate(url), Location::parse(url), "{url}");
+        }
+        for path in ["shop.db", "a%20b", "user=ada.db", "./file:a", "/a host=b", r"C:\shop.db"] {
+            assert_eq!(locate(path), Ok(Location::File(path.into())), "{path}");
+        }
+    }
+
+    #[test]
+    fn new_file_in_a_directory_with_an_escape_in_its_name_is_not_decoded() {
+        let root = tempfile::tempdir().unwrap();
+        let directory = root.path().join("feature%2Fcart");
+        std::fs::create_dir(&directory).unwrap();
+        let path = directory.join("shop.db");
+        assert_eq!(Location::parse(&format!("file:{}", path.display())), Ok(Location::File(path)));
     }
 
     #[test]

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 #[doc(hidden)]
-pub use self::location::Location;
+pub use self::location::{Location, Resolved};
 use self::registration::Registration;
 use self::seeds::DirectorySeeds;
 use crate::diagnostic::{Code, Diagnostic};
@@ -48,7 +48,8 @@ impl NodeBuilder {
     /// cluster. Singletons and entities run in at most one cluster at a time, and are suspended
     /// during an outage of the database. Whoever can write to the database can join the cluster.
     ///
-    /// With `file:PATH`, the node runs alone and keeps its data in that file.
+    /// With `file:PATH`, the node runs alone and keeps its data in that file. The path is
+    /// percent-decoded, unless a file with the undecoded name exists.
     ///
     /// ```no_run
     /// # async fn start() -> Result<(), Box<dyn std::error::Error>> {
@@ -130,7 +131,11 @@ pub(super) async fn start(
 
 pub(super) async fn open(url: String, is_client: bool) -> Result<Store, StartError> {
     tokio::runtime::Handle::try_current().map_err(|_| StartError::NoRuntime)?;
-    let opened = match Location::parse(&url).map_err(refusal)? {
+    let Resolved { location, ignored } = Resolved::from_url(&url).map_err(refusal)?;
+    if let (Location::File(opened), Some(ignored)) = (&location, ignored) {
+        tracing::warn!(?opened, ?ignored, "database URL also matches another file");
+    }
+    let opened = match location {
         Location::File(_) if is_client => {
             return Err(refusal("only one process can use a file, so a client needs PostgreSQL"));
         }
