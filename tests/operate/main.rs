@@ -20,6 +20,7 @@ mod locations;
 mod log;
 mod metrics;
 mod partitions;
+mod passwords;
 mod recording;
 mod root_causes;
 mod signals;

@@ -10,6 +10,8 @@ use tellwire::admin::lacks_entity_key;
 use tellwire::diagnostic::Code;
 use tellwire::event::Reason;
 
+use crate::error::exit_with;
+
 /// Inspects and manages running tellwire nodes.
 #[derive(Debug, Parser)]
 #[command(version, after_help = EXIT_CODES)]
@@ -27,7 +29,14 @@ pub(crate) struct Arguments {
 #[derive(Debug, Args)]
 pub(crate) struct ConnectOptions {
     /// The node to connect to: HOST:PORT, tls://HOST:PORT, or a full node address
-    #[arg(short, long, global = true, env = "TELLWIRE_NODE", default_value = DEFAULT_NODE)]
+    #[arg(
+        short,
+        long,
+        global = true,
+        env = "TELLWIRE_NODE",
+        hide_env_values = true,
+        default_value = DEFAULT_NODE
+    )]
     pub(crate) node: String,
     /// The URL of the cluster's PostgreSQL database, in which to find and authenticate the nodes
     #[arg(
@@ -309,8 +318,9 @@ impl Arguments {
             Some(value) if value.to_string_lossy().trim().is_empty() => argument.env(None),
             _ => argument,
         };
-        let matches = Self::command().mut_args(without_empty).get_matches();
-        Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+        let matches = Self::command().mut_args(without_empty).try_get_matches();
+        let arguments = matches.and_then(|matches| Self::from_arg_matches(&matches));
+        arguments.unwrap_or_else(|error| exit_with(&error))
     }
 }
 

@@ -8,6 +8,8 @@ use tellwire::admin::{AdminError, AdminErrorKind, FindError};
 use tellwire::event::{OneLine, Reason};
 use tellwire::node::{AskError, TellError};
 
+use crate::passwords::redact;
+
 pub(crate) enum CliError {
     /// The command found a problem, and has already printed the problem.
     ProblemsFound,
@@ -37,7 +39,7 @@ impl CliError {
         };
         if let Some(text) = text {
             // If stderr is closed, the exit code still reports the failure.
-            drop(writeln!(io::stderr(), "tellwire: {:#}", OneLine(text)));
+            drop(writeln!(io::stderr(), "tellwire: {:#}", OneLine(redact(&text))));
         }
         ExitCode::from(code)
     }
@@ -51,6 +53,18 @@ impl CliError {
     pub(crate) fn usage(message: impl std::fmt::Display) -> Self {
         Self::Usage(message.to_string())
     }
+}
+
+/// Prints the help, or an error of the argument parser, and exits the process.
+pub(crate) fn exit_with(error: &clap::Error) -> ! {
+    let text = error.render().to_string();
+    let redacted = redact(&text);
+    if !error.use_stderr() || redacted == text {
+        error.exit();
+    }
+    // If stderr is closed, the exit code still reports the failure.
+    drop(write!(io::stderr(), "{redacted}"));
+    std::process::exit(error.exit_code())
 }
 
 impl From<AdminError> for CliError {

@@ -15,6 +15,7 @@ mod join;
 mod json_text;
 mod leave;
 mod output;
+mod passwords;
 mod query;
 mod query_failure;
 mod record;
