@@ -183,6 +183,20 @@ async fn state_lists_the_rows_of_a_collection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn long_cell_is_printed_whole_and_does_not_widen_its_table() {
+    let orders = Orders::start(|builder| builder).await;
+    let status = "x".repeat(70_000);
+    orders.add_archive(&status).await;
+    assert!(orders.text("state archive ada --rows orders --limit 1").await.contains(&status));
+
+    let key = "k".repeat(500);
+    orders.set(&key, "paid").await;
+    orders.set("a", "paid").await;
+    let table = orders.text("states order").await;
+    assert_eq!(table.lines().filter(|row| row.len() > key.len()).count(), 1, "{table}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn states_are_listed_by_index_and_in_pages() {
     let orders = Orders::start(|builder| builder).await;
     for (key, status) in [("a", "paid"), ("b", "new"), ("c", "packed"), ("d", "paid")] {

@@ -40,6 +40,8 @@ pub(crate) fn json(document: &impl Serialize) -> Result<(), CliError> {
 }
 
 /// Prints a table. A heading that starts with `>` marks a numeric column, which is right-aligned.
+///
+/// A very long cell is printed whole, but does not widen its column.
 pub(crate) fn table(headings: &[&str], rows: &[Vec<String>]) -> Result<(), CliError> {
     let rows: Vec<Vec<String>> =
         rows.iter().map(|row| row.iter().map(|cell| escape(cell)).collect()).collect();
@@ -47,7 +49,8 @@ pub(crate) fn table(headings: &[&str], rows: &[Vec<String>]) -> Result<(), CliEr
     let titles: Vec<String> = headings.iter().map(title).collect();
     let width = |column: usize| {
         let cells = rows.iter().chain([&titles]).filter_map(|row| row.get(column));
-        cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
+        let lengths = cells.map(|cell| cell.chars().count());
+        lengths.filter(|length| *length <= MAX_COLUMN_WIDTH).max().unwrap_or(0)
     };
     let widths: Vec<usize> = (0..headings.len()).map(width).collect();
     for row in [&titles].into_iter().chain(&rows) {
@@ -79,3 +82,7 @@ pub(crate) fn format_time(time_ms: u64) -> String {
     let seconds = seconds % 60;
     format!("{hours:02}:{minutes:02}:{seconds:02}.{ms:03}Z")
 }
+
+/// The width in characters up to which cells are aligned. A width in a format string panics above
+/// 65,535.
+const MAX_COLUMN_WIDTH: usize = 200;
