@@ -38,6 +38,14 @@ async fn start() -> (Shop, Vec<Entities>) {
     (shop, hosts)
 }
 
+/// Returns the key of a cart that `observer` locates on `host`.
+pub(crate) async fn key_on(observer: &Node, host: &Node) -> String {
+    let is_on_host = |key: &String| observer.entity("cart", key).location() == Some(host.address());
+    let find = || (0..100).map(|key| key.to_string()).find(is_on_host);
+    until("a key on the host", || find().is_some()).await;
+    find().unwrap()
+}
+
 /// Returns a node's report on the entity kind `cart`.
 async fn carts(node: &Node) -> EntitiesReport {
     let all = Admin::new(node, &node.address()).unwrap().entities().await.unwrap();
@@ -73,6 +81,28 @@ async fn entity_is_reachable_through_any_host_and_counted_by_its_owner() {
         }]);
         assert_eq!(serde_json::from_str::<Value>(&output).unwrap(), expected);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn entities_command_shows_every_host() {
+    let (shop, _hosts) = start().await;
+    let [idle, busy] = [shop.address(0), shop.address(1)];
+    let key = key_on(&shop.nodes[0], &shop.nodes[1]).await;
+    let tea = AddItem { sku: "tea".to_owned(), count: 1 };
+    shop.nodes[0].entity("cart", &key).ask::<_, Added>(&tea, LONG).await.unwrap();
+
+    let table = run_ok(&["-n", &idle, "entities"]).await;
+    let output = run_ok(&["-n", &idle, "entities", "--json"]).await;
+    let kinds: Value = serde_json::from_str(&output).unwrap();
+    for (node, count) in [(&idle, 0), (&busy, 1)] {
+        let row = table.lines().find(|row| row.ends_with(node.as_str())).unwrap();
+        assert_eq!(row.split_whitespace().nth(1), Some(&*count.to_string()), "{table}");
+        let hosts = kinds[0]["hosts"].as_array().unwrap();
+        assert_eq!(hosts.iter().find(|host| host["node"] == **node).unwrap()["here"], count);
+    }
+    // Scripts rely on a single object per kind, with the numbers of the connected node.
+    assert_eq!(kinds.as_array().unwrap().len(), 1);
+    assert_eq!((&kinds[0]["node"], &kinds[0]["here"]), (&json!(idle), &json!(0)));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -128,9 +128,9 @@ pub(crate) enum Command {
     },
     /// List groups and singletons with their actors
     Groups,
-    /// Show a node's entity count, shards and queued messages for each entity kind
+    /// Show each host's entity count, shards and queued messages for each entity kind
     Entities {
-        /// Query this member instead of the connected node
+        /// Show only this member
         member: Option<String>,
     },
     /// Show the node that hosts an entity

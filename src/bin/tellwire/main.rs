@@ -8,6 +8,7 @@ mod arguments;
 mod comparison;
 mod connection;
 mod directory;
+mod entities;
 mod error;
 mod explain;
 mod input;

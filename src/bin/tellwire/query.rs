@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use tellwire::admin::{
-    Admin, AdminError, EntitiesReport, NodeReport, ParkedReport, Recent, RecentEntry,
-};
+use tellwire::admin::{Admin, AdminError, NodeReport, ParkedReport, Recent, RecentEntry};
 
 use crate::arguments::Command;
 use crate::connection::{Connection, with_retry};
@@ -14,7 +12,7 @@ use crate::join::join;
 use crate::leave::{down, leave};
 use crate::output::{format_time, json, line, lines, table};
 use crate::query_failure::{is_non_member, refused_by_non_member};
-use crate::{states, stored_messages};
+use crate::{entities, states, stored_messages};
 
 pub(crate) async fn run(
     connection: &Connection,
@@ -31,8 +29,9 @@ pub(crate) async fn run(
             associations(&select_admin(connection, member).await?, as_json).await
         }
         Command::Groups => groups(admin, as_json).await,
+        Command::Entities { member: None } => entities::of_cluster(connection, as_json).await,
         Command::Entities { member } => {
-            entities(&select_admin(connection, member).await?, as_json).await
+            entities::of_node(&select_admin(connection, member).await?, as_json).await
         }
         Command::Where { kind, entity } => locate(admin, &kind, &entity, as_json).await,
         Command::DeadLetters { member, follow } => {
@@ -231,20 +230,6 @@ async fn groups(admin: &Admin, as_json: bool) -> Result<(), CliError> {
         vec![group.name.clone(), group.size.to_string(), group.members.join(" ")]
     };
     table(&["GROUP", ">MEMBERS", "ACTORS"], &groups.iter().map(row).collect::<Vec<_>>())
-}
-
-async fn entities(admin: &Admin, as_json: bool) -> Result<(), CliError> {
-    let entities = admin.entities().await?;
-    if as_json {
-        return json(&entities);
-    }
-    let row = |report: &EntitiesReport| {
-        let numbers =
-            [report.here, report.shards, report.all_shards, report.moving, report.waiting];
-        [report.kind.clone()].into_iter().chain(numbers.map(|number| number.to_string())).collect()
-    };
-    let headings = ["KIND", ">ENTITIES", ">SHARDS", ">TOTAL SHARDS", ">HANDING OFF", ">WAITING"];
-    table(&headings, &entities.iter().map(row).collect::<Vec<_>>())
 }
 
 async fn locate(admin: &Admin, kind: &str, key: &str, as_json: bool) -> Result<(), CliError> {
