@@ -28,6 +28,7 @@ mod state_page;
 mod states;
 mod store_copy;
 mod stored_messages;
+mod tell;
 mod traces;
 mod troubleshooting;
 mod typed_input;

@@ -165,6 +165,7 @@ pub(crate) enum Command {
         rounds: Option<u32>,
     },
     /// Send a message to an actor
+    #[command(after_help = TELL_EXIT_CODE)]
     Tell(MessageArgs),
     /// Send a message to an actor and print the reply
     Ask(MessageArgs),
@@ -366,9 +367,13 @@ fn parse_seconds(text: &str) -> Result<Duration, String> {
 
 /// The default for `--node`: a node on this machine.
 const DEFAULT_NODE: &str = "127.0.0.1:2551";
+const TELL_EXIT_CODE: &str = "\
+Exit code 0 means that the connected node has accepted the message, not that the actor has handled \
+it. A Python actor, or an entity on another host, may still fail to decode the message. Use `ask` \
+to learn the outcome, or see `dead-letters` on the actor's host.";
 const EXIT_CODES: &str = "\
 Exit codes:
-  0  success; explain: no problem was found
+  0  success; explain: no problem was found; tell: the connected node accepted the message
   1  explain: a problem was found; replay: a reply differs from the recording
   2  invalid arguments
   3  the node or the database could not be reached or did not answer
