@@ -83,7 +83,7 @@ impl Excerpt {
         Self { bytes, len, input_len: text.len() }
     }
 
-    /// Returns the prefix of `text` before any URL password or query, because both may contain
+    /// Returns the prefix of `text` before any password or URL query, because both may contain
     /// secrets.
     #[doc(hidden)]
     #[must_use]
@@ -113,8 +113,16 @@ impl fmt::Debug for Excerpt {
 }
 
 /// Returns the offset of the password if `text` contains URL credentials of the form
-/// `user:password@`.
+/// `user:password@`, or the option `password` of a connection string.
 fn password_offset(text: &str) -> Option<usize> {
+    let option = text.match_indices("password").find_map(|(start, name)| {
+        let value = text.get(start + name.len()..)?.trim_start().strip_prefix('=')?;
+        Some(text.len() - value.len())
+    });
+    option.into_iter().chain(url_password_offset(text)).min()
+}
+
+fn url_password_offset(text: &str) -> Option<usize> {
     let (front, _) = text.rsplit_once('@')?;
     let user = front.split_once("://").map_or(front, |(_, user)| user);
     let (_, password) = user.split_once(':')?;
@@ -123,3 +131,16 @@ fn password_offset(text: &str) -> Option<usize> {
 
 /// The maximum length of an excerpt in bytes.
 const MAX_EXCERPT_BYTES: usize = 40;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn excerpt_omits_the_password_of_a_connection_string() {
+        for text in ["host=db password=secret", "password = 'a:secret@b'", "user:secret@db"] {
+            assert!(!Excerpt::before_secrets(text).contains("secret"), "{text}");
+        }
+        assert_eq!(Excerpt::before_secrets("/user/password"), "/user/password");
+    }
+}
