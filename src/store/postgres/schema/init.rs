@@ -42,6 +42,7 @@ impl Target {
         if !exists {
             let create = format!("DO $make$ BEGIN {PIN_SEARCH_PATH}; {CREATE_TABLES} END $make$");
             link.execute(self, &create).await.map_err(to_error)?;
+            tracing::info!(store = %self.name, "created a new store");
         }
         let about = self.read_version(&link).await.map_err(to_error)??;
         self.migrate(&link).await.map_err(to_error)?;
