@@ -83,7 +83,7 @@ class HostingMethods(ABC):
 
         Args:
             kind: The name of the kind, or its `EntityType`.
-            store: Where the states and reminders are persisted: a `postgres://` URL, the path of a
+            store: Where the states and reminders are persisted: a URL as for `database`, the path of a
                 file on the only host, or `:memory:` for tests. The default is the node's
                 `database`. Without either, or with `False`, the states move between hosts, but
                 are lost in a crash.
