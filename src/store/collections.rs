@@ -22,6 +22,8 @@ pub(crate) enum RowChange {
     Revise { base: Revision, new: Revision },
     /// Writes or removes a row.
     Set { collection: Arc<str>, id: Vec<u8>, value: Option<EncodedState> },
+    /// Removes rows, like a `Set` for each ID.
+    Remove { collection: Arc<str>, ids: Vec<Vec<u8>> },
 }
 
 /// A range of IDs in one collection of an entity.

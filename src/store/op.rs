@@ -252,7 +252,7 @@ impl Write {
             | WriteOp::DeleteReceipts { .. }
             | WriteOp::AddReceipt { .. }
             | WriteOp::Index { .. }
-            | WriteOp::Rows { change: RowChange::Set { .. }, .. }
+            | WriteOp::Rows { change: RowChange::Set { .. } | RowChange::Remove { .. }, .. }
             | WriteOp::SweepRows { .. }
             | WriteOp::Pending { .. } => true,
             // These operations either concern records, or store data that is written again if lost.
@@ -322,6 +322,9 @@ impl WriteOp {
             Self::Rows { change: RowChange::Set { id, value, .. }, .. } => {
                 id.len() + value.as_ref().map_or(0, |(_, bytes)| bytes.len())
             }
+            Self::Rows { change: RowChange::Remove { ids, .. }, .. } => {
+                ids.iter().map(|id| id.len() + REMOVAL_BYTES).sum()
+            }
             Self::Park { record, .. } => record.message.0.len(),
             _ => 0,
         }
@@ -362,3 +365,6 @@ pub(crate) fn snapshot_follower(name: &str) -> String {
 pub(crate) fn is_snapshot_follower(follower: &str) -> bool {
     follower.starts_with("fold ")
 }
+
+/// The size that each removed row adds to its ID, so that a limit on bytes also bounds the rows.
+const REMOVAL_BYTES: usize = 64;

@@ -108,6 +108,18 @@ pub enum EffectError {
         /// The name of the collection.
         name: String,
     },
+    /// A collection has more rows than `clear` removes in one commit.
+    #[error(
+        "the collection `{}` has more than {limit} rows to clear; remove pages of rows in \
+         several turns first",
+        OneLine(.name)
+    )]
+    TooManyRows {
+        /// The name of the collection.
+        name: String,
+        /// The maximum number of rows.
+        limit: usize,
+    },
     /// A stored row is not of the collection's type.
     #[error("failed to decode the row: {0}")]
     RowDecode(DecodeError),

@@ -28,6 +28,7 @@ enum Step {
         size: usize,
     },
     Remove(u64),
+    Clear,
     Get(u64),
     /// Like `Get`, but ignores an error.
     TryGet(u64),
@@ -88,6 +89,7 @@ impl PersistentEntity for Notebook {
                     ids.try_for_each(|id| lines.put(id, &"x".repeat(size)))?;
                 }
                 Step::Remove(id) => lines.remove(id)?,
+                Step::Clear => lines.clear().await?,
                 Step::Get(id) => seen.extend(lines.get(id).await?.map(|text| (id, text))),
                 Step::TryGet(id) => {
                     seen.extend(lines.get(id).await.ok().flatten().map(|text| (id, text)));

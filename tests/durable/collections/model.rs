@@ -46,6 +46,27 @@ async fn pages_end_at_their_size_and_skip_removed_rows() {
 }
 
 #[tokio::test]
+async fn clear_removes_one_collection_up_to_its_limit() {
+    for backend in Backend::all() {
+        let host = Host::start(&backend).await;
+        host.run(&[Step::Clear, Step::Name("kept".to_owned())]).await;
+        for first in (0..10_000).step_by(1_000) {
+            host.run(&[Step::Fill { ids: first..first + 1_000, size: 1 }]).await;
+        }
+        host.try_run(&[put(10_000, "one too many"), Step::Clear]).await.unwrap_err();
+        assert_eq!(host.run(&[Step::Get(0)]).await.len(), 1);
+
+        let new = [(7, "new".to_owned())];
+        assert_eq!(host.run(&[Step::Clear, Step::Clear, put(7, "new"), ALL]).await, new);
+        assert_eq!(host.lines().await, BTreeMap::from(new));
+        let names = host.notebook().read_rows(NAMES, Span::all(), WAIT).await.unwrap();
+        assert_eq!(names.entries.len(), 1);
+        // The commit itself deletes the rows, so no release can find them.
+        assert!(backend.sql("SELECT count(*) FROM tellwire.rows").is_none_or(|count| count == "2"));
+    }
+}
+
+#[tokio::test]
 async fn string_ids_are_sorted_by_bytes() {
     for backend in Backend::all() {
         let host = Host::start(&backend).await;
@@ -69,11 +90,12 @@ fn random_turn(rng: &mut Rng) -> Vec<Step> {
     let mut steps = Vec::new();
     for _ in 0..rng.u8(1..6) {
         let id = rng.u64(..12) << 6;
-        steps.push(match rng.u8(..10) {
-            0..4 => put(id, &rng.u16(..).to_string()),
-            4..6 => Step::Remove(id),
-            6 => Step::Get(id),
-            7 => Step::Count,
+        steps.push(match rng.u8(..21) {
+            0..8 => put(id, &rng.u16(..).to_string()),
+            8..12 => Step::Remove(id),
+            12..14 => Step::Get(id),
+            14..16 => Step::Count,
+            16 => Step::Clear,
             _ => Step::List {
                 ids: id / 2..rng.u64(..14) << 6,
                 is_reversed: rng.bool(),
@@ -100,7 +122,7 @@ fn apply(model: &mut BTreeMap<u64, String>, steps: &[Step]) -> Option<Vec<(u64, 
                 if is_reversed { seen.extend(rows.rev()) } else { seen.extend(rows) }
             }
             Step::Count => {}
-            Step::Forget => changed.clear(),
+            Step::Clear | Step::Forget => changed.clear(),
             _ => return None,
         }
     }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::{env, fs};
 
+use tellwire::Store;
 use tellwire::diagnostic::Code;
 use tellwire::entity::{Collection, StoredRole};
 
@@ -28,6 +29,19 @@ async fn forgotten_key_starts_empty_and_its_rows_are_swept() {
             .await;
         assert_eq!(host.lines().await, rows([(1, "new")]));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn put_that_forget_discards_is_reported() {
+    let host = Host::on(single_node().await, &Store::in_memory());
+    host.run(&[put(0, "old")]).await;
+    host.run(&[put(1, "removed"), Step::Remove(1), Step::Forget]).await;
+    host.run(&[Step::Forget, put(1, "cleared"), Step::Clear]).await;
+    assert_eq!(problem(&host.node, Code::EntityRowsDiscarded).await, None);
+
+    host.run(&[Step::Forget, put(1, "discarded")]).await;
+    assert!(problem(&host.node, Code::EntityRowsDiscarded).await.is_some());
+    assert_eq!(host.lines().await, BTreeMap::new());
 }
 
 #[tokio::test]

@@ -194,6 +194,11 @@ impl Span<String> {
 }
 
 impl RowRange {
+    /// Returns the range that contains the IDs of all types, with the largest pages.
+    pub(crate) fn all() -> Self {
+        Self { start: Vec::new(), end: vec![ABOVE_ALL], is_reversed: false, limit: MAX_PAGE_ROWS }
+    }
+
     /// Returns the range that contains only this ID.
     pub(crate) fn single(id: Vec<u8>) -> Self {
         Self { start: id.clone(), end: successor(id), is_reversed: false, limit: 1 }.bounded()

@@ -78,6 +78,12 @@ impl<'a> WriteTables<'a> {
                 let growth = previous.map_or(0, |row| size(bytes) - size(row.value().1));
                 self.rows.growth += growth;
             }
+            (RowChange::Remove { collection, ids }, Some(generation)) => {
+                let rows = &mut self.row_tables()?.rows;
+                for id in ids {
+                    rows.remove((kind, key, generation, &**collection, &**id))?;
+                }
+            }
             _ => {}
         }
         Ok(())

@@ -58,6 +58,18 @@ impl EncodedRows {
         push_effect(&mut self.changes.lock(), set_op(&self.view, collection, id.encode(), value)?)
     }
 
+    /// Removes all rows of a collection.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`Rows::clear`](crate::entity::Rows::clear).
+    pub async fn clear<I: RowId>(&self, collection: &str) -> Result<(), EffectError> {
+        let collection = declared::<I, Encoded>(&self.view, collection)?;
+        let removal = self.view.removal_of_all(self.turn, collection, self.changes.lock().ops());
+        let Some(op) = removal.await? else { return Ok(()) };
+        push_effect(&mut self.changes.lock(), op)
+    }
+
     /// Returns a page of rows.
     ///
     /// # Errors

@@ -54,7 +54,8 @@ impl<I: RowId, V: RemoteMessage> Rows<'_, I, V> {
     /// Adds or replaces a row. The first row of an entity also stores its state.
     ///
     /// If the turn has read the row, the fields that only another build knows are kept as they are
-    /// for a state.
+    /// for a state. A turn that [forgets](Context::forget) the entity discards its own rows too; to
+    /// start over with new rows, use [`clear`](Self::clear).
     ///
     /// # Errors
     ///
@@ -80,6 +81,27 @@ impl<I: RowId, V: RemoteMessage> Rows<'_, I, V> {
         let collection = declared::<I, V>(&view, self.collection.name)?;
         self.cx.stage(set_op(&view, collection, id.encode(), None)?)?;
         view.forget_fields(&collection.name, &id.encode());
+        Ok(())
+    }
+
+    /// Removes all rows of this collection, and keeps the state and the other collections.
+    ///
+    /// The call reads the rows, and stages their removal as one effect. Later reads of the turn
+    /// find only the rows that are put after the call.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`EffectError::TooManyRows`] if the collection has more than 10,000 rows, and
+    /// otherwise the errors of [`list`](Self::list) and [`remove`](Self::remove). Nothing is
+    /// staged.
+    pub async fn clear(&mut self) -> Result<(), EffectError> {
+        let view = self.cx.row_view(self.collection.name)?;
+        let collection = declared::<I, V>(&view, self.collection.name)?;
+        let removal = view.removal_of_all(view.current_turn(), collection, self.cx.staged_ops());
+        if let Some(op) = Box::pin(removal).await? {
+            self.cx.stage(op)?;
+        }
+        view.forget_all_fields(&collection.name);
         Ok(())
     }
 

@@ -236,6 +236,7 @@ impl Task {
         let forgets = handled == Handled::Stops { deletes_state: true };
         let mut change = Change::default();
         if forgets {
+            self.report_discarded_rows(&effects);
             self.snapshot = None;
             change.state = Some(None);
         } else if !finished.is_refused {

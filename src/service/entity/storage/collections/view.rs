@@ -22,7 +22,7 @@ use crate::node::clock::now;
 use crate::node::{EffectError, EntityId};
 use crate::service::entity::pdu::rows::RowRange;
 use crate::service::entity::storage::persist_error::PersistError;
-use crate::store::collections::{Revision, RowChange, StoredRows};
+use crate::store::collections::{Revision, RowChange, RowQuery, StoredRows};
 use crate::store::{EncodedState, Store, WriteOp};
 
 /// What the task, the commits and the handler of an entity share about its rows.
@@ -59,6 +59,9 @@ struct Layer {
     revision: Revision,
     changes: BTreeMap<Arc<str>, BTreeMap<Vec<u8>, Option<EncodedState>>>,
 }
+
+/// The ID of a row and its new value, which is `None` for a removal.
+type Change<'a> = (&'a [u8], Option<&'a EncodedState>);
 
 /// What the reads of the current turn have found.
 #[derive(Default)]
@@ -120,6 +123,13 @@ impl RowView {
         !self.layers.lock().has_state && changes_in(ops).any(|(.., value)| value.is_some())
     }
 
+    /// Returns the collection of a row that these writes put, and do not remove again.
+    pub(crate) fn collection_with_put(ops: &[WriteOp]) -> Option<&str> {
+        let mut exists = BTreeMap::new();
+        exists.extend(changes_in(ops).map(|(name, id, value)| ((name, id), value.is_some())));
+        exists.into_iter().find_map(|((name, _), exists)| exists.then_some(&**name))
+    }
+
     /// Adds a turn to the open batch.
     pub(crate) fn stage(&self, ops: &[WriteOp], stores_state: bool, random: impl Fn() -> u64) {
         let mut layers = self.layers.lock();
@@ -176,7 +186,8 @@ impl RowView {
         mut range: RowRange,
         own: &[WriteOp],
     ) -> impl Future<Output = Result<EncodedPage, EffectError>> + Send + use<'a> {
-        let (mut overlay, revisions) = self.capture(collection, &range, own);
+        let (mut overlay, revisions) =
+            self.capture(collection, own, |changes| Overlay::new(changes, &range));
         async move {
             if range.is_single() && !overlay.is_empty() {
                 return Ok(overlay.apply(StoredRows::default(), &range));
@@ -184,16 +195,7 @@ impl RowView {
             loop {
                 let mut query = collection.query(&self.kind, &self.key, range.clone());
                 query.limit += overlay.removals();
-                let mut waiting = Waiting::begin(self, turn);
-                let stored = self.store.rows(query).await.map_err(PersistError::from_store);
-                waiting.is_answered = true;
-                let is_own = |stored: StoredRows| {
-                    revisions
-                        .contains(&stored.revision)
-                        .then_some(stored)
-                        .ok_or(PersistError::Stale)
-                };
-                let stored = stored.and_then(is_own).map_err(|error| self.fail(turn, error))?;
+                let stored = self.read_stored(turn, query, &revisions).await?;
                 let last = stored.rows.last().map(|(id, _)| id.clone());
                 let page = overlay.apply(stored, &range);
                 // A page that has ended at its size may consist of removed rows.
@@ -202,6 +204,43 @@ impl RowView {
                     None => return Ok(page),
                 }
             }
+        }
+    }
+
+    /// Returns the operation that removes all rows of a collection, or `None` if it has no rows.
+    /// `own` are the writes of the turn, which are captured before this call returns.
+    ///
+    /// The operation names each row, so every release finds the collection empty after the commit.
+    pub(crate) fn removal_of_all<'a>(
+        &'a self,
+        turn: u64,
+        collection: &'a DeclaredCollection,
+        own: &[WriteOp],
+    ) -> impl Future<Output = Result<Option<WriteOp>, EffectError>> + Send + use<'a> {
+        let (exists, revisions) = self.capture(collection, own, |changes| {
+            let mut exists = BTreeMap::new();
+            exists.extend(changes.map(|(id, value)| (id.to_vec(), value.is_some())));
+            exists
+        });
+        async move {
+            let uncommitted = exists.iter().filter(|(_, exists)| **exists);
+            let mut ids = Vec::from_iter(uncommitted.map(|(id, _)| id.clone()));
+            let mut range = RowRange::all();
+            loop {
+                let query = collection.query(&self.kind, &self.key, range.clone());
+                let stored = self.read_stored(turn, query, &revisions).await?;
+                let last = stored.rows.last().filter(|_| stored.has_more).map(|(id, _)| id.clone());
+                let stored_ids = stored.rows.into_iter().map(|(id, _)| id);
+                ids.extend(stored_ids.filter(|id| !exists.contains_key(id)));
+                if ids.len() > MAX_CLEARED_ROWS {
+                    let name = collection.name.to_string();
+                    return Err(EffectError::TooManyRows { name, limit: MAX_CLEARED_ROWS });
+                }
+                let Some(last) = last else { break };
+                range.skip_through(last);
+            }
+            let collection = Arc::clone(&collection.name);
+            Ok((!ids.is_empty()).then(|| self.op(RowChange::Remove { collection, ids })))
         }
     }
 
@@ -238,20 +277,42 @@ impl RowView {
         self.turn.lock().unknown.remove(&(Arc::clone(collection), id.to_vec()));
     }
 
-    /// Returns the uncommitted changes in a range, and the revisions that the store may have.
-    fn capture(
+    /// Forgets the unknown fields of all rows of a collection that the current turn has cleared.
+    pub(crate) fn forget_all_fields(&self, collection: &Arc<str>) {
+        self.turn.lock().unknown.retain(|(name, _), _| name != collection);
+    }
+
+    /// Passes the uncommitted changes of a collection to `copy`, from the oldest to the newest.
+    /// Also returns the revisions that the store may have.
+    fn capture<T>(
         &self,
         collection: &DeclaredCollection,
-        range: &RowRange,
         own: &[WriteOp],
-    ) -> (Overlay, Vec<Revision>) {
+        copy: impl for<'c> FnOnce(&mut dyn Iterator<Item = Change<'c>>) -> T,
+    ) -> (T, Vec<Revision>) {
         let layers = self.layers.lock();
         let pending = || layers.in_flight.iter().chain(&layers.open);
         let earlier = pending().filter_map(|layer| layer.changes.get(&collection.name)).flatten();
         let earlier = earlier.map(|(id, value)| (id.as_slice(), value.as_ref()));
         let own = changes_in(own).filter(|(name, ..)| **name == collection.name);
-        let overlay = Overlay::new(earlier.chain(own.map(|(_, id, value)| (id, value))), range);
-        (overlay, pending().map(|layer| layer.revision).chain([layers.committed]).collect())
+        let copied = copy(&mut earlier.chain(own.map(|(_, id, value)| (id, value))));
+        (copied, pending().map(|layer| layer.revision).chain([layers.committed]).collect())
+    }
+
+    /// Queries the store, and fails the turn unless the store answers with one of `revisions`.
+    async fn read_stored(
+        &self,
+        turn: u64,
+        query: RowQuery,
+        revisions: &[Revision],
+    ) -> Result<StoredRows, EffectError> {
+        let mut waiting = Waiting::begin(self, turn);
+        let stored = self.store.rows(query).await.map_err(PersistError::from_store);
+        waiting.is_answered = true;
+        let is_own = |stored: StoredRows| {
+            revisions.contains(&stored.revision).then_some(stored).ok_or(PersistError::Stale)
+        };
+        stored.and_then(is_own).map_err(|error| self.fail(turn, error))
     }
 
     fn fail(&self, number: u64, error: PersistError) -> EffectError {
@@ -295,13 +356,21 @@ impl Drop for Waiting<'_> {
 
 /// Returns the collection, the ID and the new value of each row that the operations change.
 fn changes_in(ops: &[WriteOp]) -> impl Iterator<Item = (&Arc<str>, &[u8], Option<&EncodedState>)> {
-    ops.iter().filter_map(|op| match op {
+    let changes = ops.iter().filter_map(|op| match op {
         WriteOp::Rows { change: RowChange::Set { collection, id, value }, .. } => {
-            Some((collection, id.as_slice(), value.as_ref()))
+            Some((collection, std::slice::from_ref(id), value.as_ref()))
+        }
+        WriteOp::Rows { change: RowChange::Remove { collection, ids }, .. } => {
+            Some((collection, ids.as_slice(), None))
         }
         _ => None,
-    })
+    });
+    changes.flat_map(|(name, ids, value)| ids.iter().map(move |id| (name, id.as_slice(), value)))
 }
+
+/// The number of rows that one `clear` removes at most. Their commit delays the other writes of the
+/// node, and their IDs stay in memory until then.
+const MAX_CLEARED_ROWS: usize = 10_000;
 
 const PATIENCE: Duration = Duration::from_secs(1);
 

@@ -29,11 +29,18 @@ impl Rows {
             RowChange::Revise { base, new } => {
                 self.entities.push(Entity { write, kind, key, base, new });
             }
-            RowChange::Set { collection, id, value } => {
-                if self.entities.last().is_some_and(|entity| entity.write == write) {
-                    self.changes.insert((self.entities.len() - 1, collection, id), value);
+            RowChange::Set { collection, id, value } => self.set(write, collection, id, value),
+            RowChange::Remove { collection, ids } => {
+                for id in ids {
+                    self.set(write, Arc::clone(&collection), id, None);
                 }
             }
+        }
+    }
+
+    fn set(&mut self, write: i32, collection: Arc<str>, id: Vec<u8>, value: Option<EncodedState>) {
+        if self.entities.last().is_some_and(|entity| entity.write == write) {
+            self.changes.insert((self.entities.len() - 1, collection, id), value);
         }
     }
 
