@@ -1,10 +1,10 @@
 //! Invalid declarations, and calls that exceed a limit.
 
 use tellwire::Store;
-use tellwire::entity::{Collection, EntitiesError, ReadError, Span};
+use tellwire::entity::{Collection, EntitiesError, Query, ReadError, Span};
 use tellwire::node::{Context, EffectError};
 
-use super::{Host, KEY, LINES, NAMES, Notebook, notebooks, put};
+use super::{Host, KEY, LINES, NAMES, Notebook, Step, notebooks, put};
 use crate::fixtures::{WAIT, single_node};
 
 #[tokio::test(start_paused = true)]
@@ -74,4 +74,24 @@ async fn reader_needs_a_readable_kind_and_the_types_of_the_collection() {
         .unwrap();
     let private = node.entity_of::<Notebook>(KEY).read_rows(LINES, Span::all(), WAIT).await;
     assert_eq!(private.unwrap_err(), ReadError::NotReadable);
+}
+
+#[tokio::test(start_paused = true)]
+async fn limit_of_zero_gives_an_empty_last_page() {
+    let node = single_node().await;
+    let builder = notebooks(&node, &Store::in_memory());
+    let entities = builder.index("count", |count: &u64| [count.to_string()]).start().unwrap();
+    let host = Host { node, entities };
+    host.run(&[put(0, "a"), put(1, "b")]).await;
+
+    let list = |ids| Step::List { ids, is_reversed: false, limit: 0 };
+    assert_eq!(host.run(&[list(0..9), put(2, "c"), list(2..3)]).await, []);
+    let page = host.notebook().read_rows(LINES, Span::all().limit(0), WAIT).await.unwrap();
+    assert_eq!((page.entries.len(), page.next), (0, None));
+    let find = async |query: Query| host.node.find::<Notebook>(query.limit(0), WAIT).await;
+    for query in [Query::all(), Query::index("count")] {
+        let page = find(query).await.unwrap();
+        assert!(page.entries.is_empty() && page.next.is_none());
+    }
+    assert!(matches!(find(Query::index("other")).await, Err(ReadError::UnknownIndex(_))));
 }

@@ -117,11 +117,11 @@ fn apply(model: &mut BTreeMap<u64, String>, steps: &[Step]) -> Option<Vec<(u64, 
             Step::Put(id, text) => drop(changed.insert(id, text)),
             Step::Remove(id) => drop(changed.remove(&id)),
             Step::Get(id) => seen.extend(changed.get(&id).map(|text| (id, text.clone()))),
+            Step::List { limit: 0, .. } | Step::Count => {}
             Step::List { ids, is_reversed, .. } => {
                 let rows = changed.clone().into_iter().filter(|(id, _)| ids.contains(id));
                 if is_reversed { seen.extend(rows.rev()) } else { seen.extend(rows) }
             }
-            Step::Count => {}
             Step::Clear | Step::Forget => changed.clear(),
             _ => return None,
         }

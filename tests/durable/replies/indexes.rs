@@ -57,7 +57,7 @@ async fn queries_select_sort_and_page(site: Site) {
         (balance().range("9"..="1"), &[]),
         (Query::index("digit").range(..="2"), &["a\\", "c'\0", "e", "ü", "a\\", "c'\0", "ü"]),
     ] {
-        for limit in [0, 2, usize::MAX] {
+        for limit in [1, 2, usize::MAX] {
             let query = query.clone().limit(limit);
             assert_eq!(keys(&node, query.clone()).await, expected, "{query:?}");
             assert!(

@@ -70,16 +70,18 @@ impl States {
         }
         let name = selection.index.clone().unwrap_or_default();
         let max_bytes = max_bytes.min(MAX_PAGE_BYTES);
-        let limit = selection.limit.clamp(1, MAX_PAGE_STATES);
+        let limit = selection.limit;
         let query = PageQuery {
             kind: Arc::clone(&self.kind.name),
             scope: scope_of(selection),
-            limit,
+            limit: limit.clamp(1, MAX_PAGE_STATES),
             max_bytes,
         };
         let is_declared = || self.runtime.factory.indexes.iter().any(|index| *index.name == *name);
         match self.store.state_page(query).await? {
-            Ok(page) => Ok(self.convert_page(page, accepted, max_bytes).await),
+            Ok(page) => {
+                Ok(self.convert_page(page, accepted, max_bytes).await.emptied_if_zero(limit))
+            }
             Err(IndexGap::Unregistered) if !is_declared() => Err(Refusal::UnknownIndex(name)),
             Err(_) => {
                 self.kind.index_wanted.notify_one();
@@ -112,12 +114,14 @@ impl States {
     ) -> Result<Rows, Refusal> {
         let collection = self.collection(&selection.collection)?;
         let query = collection.query(&self.kind.name, key, selection.range.bounded());
+        let limit = query.limit;
         let stored = self.store.rows(query).await?;
         let row = |(id, value)| Row { value: id, key: String::new(), state: Payload::from(value) };
         let mut rows = Vec::from_iter(stored.rows.into_iter().map(row));
         let values = rows.iter_mut().map(|row| &mut row.state).collect();
         self.runtime.transcode_rows(&self.core, collection, values, accepted).await;
-        Ok(fit(Rows { rows, has_more: stored.has_more }, selection.max_bytes))
+        Ok(fit(Rows { rows, has_more: stored.has_more }, selection.max_bytes)
+            .emptied_if_zero(limit))
     }
 }
 

@@ -121,10 +121,10 @@ impl Query {
         self
     }
 
-    /// Sets the maximum number of states, which is limited to the range from 1 to 1,000. The
-    /// default is 100. A page also ends at 4 MiB, but always has room for one state.
+    /// Sets the maximum number of states, up to 1,000. The default is 100. A page also ends at
+    /// 4 MiB, but its first state may be larger. A limit of 0 gives an empty page without `next`.
     pub fn limit(mut self, states: usize) -> Self {
-        self.selection.limit = states.clamp(1, MAX_PAGE_STATES);
+        self.selection.limit = states.min(MAX_PAGE_STATES);
         self
     }
 

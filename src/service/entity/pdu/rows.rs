@@ -158,8 +158,8 @@ impl<I: RowId> Span<I> {
         self
     }
 
-    /// Sets the maximum number of rows, which is limited to the range from 1 to 1,000. The default
-    /// is 100. A page also ends at 4 MiB, but always has room for one row.
+    /// Sets the maximum number of rows, up to 1,000. The default is 100. A page also ends at
+    /// 4 MiB, but its first row may be larger. A limit of 0 gives an empty page without `next`.
     pub fn limit(mut self, rows: usize) -> Self {
         self.range.limit = rows;
         self
@@ -226,7 +226,7 @@ impl RowRange {
         // No ID is long enough for the rest of a bound to affect a comparison.
         self.start.truncate(MAX_ID_BYTES + 2);
         self.end.truncate(MAX_ID_BYTES + 2);
-        Self { limit: self.limit.clamp(1, MAX_PAGE_ROWS), ..self }
+        Self { limit: self.limit.min(MAX_PAGE_ROWS), ..self }
     }
 }
 

@@ -154,6 +154,14 @@ impl Rows {
         let last = self.rows.last().filter(|_| self.has_more)?;
         Some(Cursor { value: last.value.clone(), key: last.key.clone(), origin: Some(query) })
     }
+
+    /// Returns an empty last page if `limit` is 0.
+    ///
+    /// Such a read still takes place, so that it fails like any other. Callers apply this too,
+    /// because a host of an earlier release answers with one entry.
+    pub(crate) fn emptied_if_zero(self, limit: usize) -> Self {
+        if limit == 0 { Self { rows: Vec::new(), has_more: false } } else { self }
+    }
 }
 
 impl RemoteMessage for Read {

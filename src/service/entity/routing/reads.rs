@@ -40,9 +40,10 @@ impl EntityRef {
             return Err(ReadError::Route(AskError::Tell(error).into()));
         }
         let selection = query.into_selection(self.kind()).ok_or(ReadError::CursorMismatch)?;
+        let limit = selection.limit;
         let subject = Subject::Page { selection, max_bytes };
         match self.read_anywhere(&Read { accepted, subject }, wait).await? {
-            ReadAnswer::Page(rows) => Ok(rows),
+            ReadAnswer::Page(rows) => Ok(rows.emptied_if_zero(limit)),
             _ => Err(malformed()),
         }
     }
@@ -55,9 +56,10 @@ impl EntityRef {
         wait: Duration,
     ) -> Result<Rows, ReadError> {
         let max_bytes = self.core().settings.inbound.max_message;
+        let limit = range.limit;
         let selection = RowSelection { collection: collection.to_owned(), range, max_bytes };
         match self.read_anywhere(&ReadRows { accepted, selection }, wait).await? {
-            ReadAnswer::Page(rows) => Ok(rows),
+            ReadAnswer::Page(rows) => Ok(rows.emptied_if_zero(limit)),
             _ => Err(malformed()),
         }
     }

@@ -189,7 +189,9 @@ impl RowView {
         let (mut overlay, revisions) =
             self.capture(collection, own, |changes| Overlay::new(changes, &range));
         async move {
-            if range.is_single() && !overlay.is_empty() {
+            if range.limit == 0 {
+                return Ok(EncodedPage::default());
+            } else if range.is_single() && !overlay.is_empty() {
                 return Ok(overlay.apply(StoredRows::default(), &range));
             }
             loop {
