@@ -24,6 +24,7 @@ mod delta;
 pub(crate) mod directory;
 mod entities;
 mod health;
+pub(crate) mod id_types;
 mod identity;
 pub(crate) mod indexes;
 mod journals;

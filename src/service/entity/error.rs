@@ -82,7 +82,8 @@ pub enum EntitiesError {
         /// The name of the kind.
         kind: String,
     },
-    /// A collection that was passed to `collection` is invalid.
+    /// A collection that was passed to `collection` is invalid, or its stored rows have another
+    /// type of ID.
     #[error("invalid collection `{}` of entity kind `{kind}`: {reason}", OneLine(.name))]
     Collection {
         /// The name of the kind.

@@ -6,7 +6,7 @@ use crate::store::Store;
 impl Store {
     /// Runs `read` on a blocking thread, once one of this store's threads is free. Returns `None`
     /// if `read` panics or the runtime shuts down.
-    pub(super) async fn run_blocking<T: Send + 'static>(
+    pub(crate) async fn run_blocking<T: Send + 'static>(
         &self,
         core: &Core,
         read: impl FnOnce() -> T + Send + 'static,

@@ -26,6 +26,7 @@ pub(crate) use self::journals::{
 use super::blocking::Readers;
 use super::directory::Directory;
 use super::health::Health;
+use super::id_types::{IdPage, IdQuery};
 use super::layouts::Layouts;
 use super::transfer::Transfer;
 use super::{Outcome, StoreError, WriteError, WriteOp};
@@ -58,6 +59,8 @@ pub(crate) trait Backend:
     fn layouts(&self) -> &Layouts;
     /// Reads a text from the table `about`.
     fn about(&self, name: &str) -> Result<Option<String>, StoreError>;
+    /// Finds the types of the IDs in a collection. Waits at most a few seconds for a server.
+    fn id_types(&self, query: &IdQuery) -> Result<IdPage, StoreError>;
     /// Creates an error that names this store.
     fn store_error(&self, reason: &str) -> StoreError;
     /// Copies the store into a new file. Aborts as soon as `is_wanted` returns `false`.

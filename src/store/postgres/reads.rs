@@ -11,6 +11,7 @@ use super::connection::settings::QUERY_TIMEOUT;
 use super::{OUTAGE_TIMEOUT, PostgresBackend};
 use crate::store::backend::{Backend, Capabilities, LogStorage};
 use crate::store::health::Health;
+use crate::store::id_types::{IdPage, IdQuery};
 use crate::store::layouts::Layouts;
 use crate::store::{StoreError, blocking};
 
@@ -88,6 +89,10 @@ impl Backend for Arc<PostgresBackend> {
     fn about(&self, name: &str) -> Result<Option<String>, StoreError> {
         let rows = self.query(ABOUT, vec![Arg::text(name)])?;
         Ok(rows.first().map(|row| unescape(row.get(0))))
+    }
+
+    fn id_types(&self, query: &IdQuery) -> Result<IdPage, StoreError> {
+        self.read_id_types(query)
     }
 
     fn store_error(&self, reason: &str) -> StoreError {

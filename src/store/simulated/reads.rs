@@ -12,6 +12,7 @@ use crate::store::backend::{
     Backend, Capabilities, JournalCache, JournalInfo, LogStorage, OffsetStorage, SyncStorage,
 };
 use crate::store::health::Health;
+use crate::store::id_types::{IdPage, IdQuery};
 use crate::store::identity::Identity;
 use crate::store::layouts::Layouts;
 use crate::store::transfer::{CopyError, Engine, Exporter, Importer, Scope, Transfer};
@@ -49,6 +50,7 @@ impl Backend for Connection {
 
     forward! {
         fn about(name: &str) -> Option<String>;
+        fn id_types(query: &IdQuery) -> IdPage;
         fn back_up(to: &Path, is_wanted: &dyn Fn() -> bool) -> ();
     }
 }

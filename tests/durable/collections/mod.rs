@@ -1,6 +1,7 @@
 //! Collections: the rows that belong to an entity.
 
 mod faults;
+mod id_types;
 mod limits;
 mod model;
 mod stored;

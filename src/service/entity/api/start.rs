@@ -26,7 +26,7 @@ use crate::service::entity::host::reader::Reader;
 use crate::service::entity::host::service::KindRegistry;
 #[cfg(feature = "testkit")]
 use crate::service::entity::host::timetable;
-use crate::service::entity::host::{delivery, standby};
+use crate::service::entity::host::{delivery, id_types, standby};
 use crate::service::entity::ids::MAX_SHARDS;
 use crate::service::entity::pdu::rows::ReadRows;
 use crate::service::entity::pdu::states::Read;
@@ -125,6 +125,10 @@ impl KindOptions {
         })?;
         let core = Arc::clone(self.node.core());
         let kinds: Arc<KindRegistry> = core.slots.get().ok_or(EntitiesError::Stopped)?;
+        let is_host = self.selector.includes(kinds.cluster.profile());
+        if let Some(store) = self.store.as_ref().filter(|_| is_host) {
+            id_types::check(store, &self.kind, &self.durable.collections)?;
+        }
         let kind = kinds.kind(&core, &self.kind).ok_or(EntitiesError::Stopped)?;
         let node = self.node.clone();
         let selector = self.selector.clone();
@@ -132,11 +136,7 @@ impl KindOptions {
         *kind.takeover.lock() = self.takeover;
         let takes_over_after = self.takes_over_after;
         let store = self.store.clone();
-        let runtime = if selector.includes(kinds.cluster.profile()) {
-            Some(self.host(&kind, &kinds, path)?)
-        } else {
-            None
-        };
+        let runtime = if is_host { Some(self.host(&kind, &kinds, path)?) } else { None };
         let coordinator =
             coordinator::register_singleton(&node, &kinds, &kind, selector, takes_over_after);
         let coordinator = coordinator.map_err(|error| match error {

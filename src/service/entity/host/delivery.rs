@@ -6,7 +6,7 @@ use super::kind::Kind;
 use super::service::KindRegistry;
 use super::states::States;
 use super::stored::PendingMessages;
-use super::{clock_correction, hints, indexer, schedules};
+use super::{clock_correction, hints, id_types, indexer, schedules};
 use crate::address::UniqueAddress;
 use crate::node::core::Core;
 use crate::service::entity::runtime::EntityRuntime;
@@ -53,6 +53,7 @@ pub(crate) async fn run(core: Arc<Core>, kind: Arc<Kind>, runtime: Arc<EntityRun
         () = clock_correction::run(&messages, clock, backoff) => {}
         () = receipts::expire(&messages.core, &messages.store, clock, *keep_replies) => {}
         () = collections::sweep(&messages.core, &messages.store, clock, store.collections()) => {}
+        () = id_types::audit(&states, store.collections(), clock) => {}
         () = indexer::run(&states, clock) => {}
     }
 }

@@ -10,6 +10,7 @@ pub(super) mod edit_inbox;
 pub(super) mod edits;
 pub(super) mod handoff;
 pub(super) mod hints;
+pub(super) mod id_types;
 pub(super) mod idempotent_inbox;
 pub(super) mod inbox;
 mod index_audit;

@@ -113,7 +113,8 @@ impl States {
         accepted: &[String],
     ) -> Result<Rows, Refusal> {
         let collection = self.collection(&selection.collection)?;
-        let query = collection.query(&self.kind.name, key, selection.range.bounded());
+        let range = selection.range.bounded().of_type(collection.id_type);
+        let query = collection.query(&self.kind.name, key, range);
         let limit = query.limit;
         let stored = self.store.rows(query).await?;
         let row = |(id, value)| Row { value: id, key: String::new(), state: Payload::from(value) };

@@ -221,6 +221,16 @@ impl RowRange {
         }
     }
 
+    /// Excludes the IDs of the other type. A bound of the other type comes from a reader that has
+    /// another declaration, and whose range therefore stays as it is.
+    pub(crate) fn of_type(mut self, id_type: IdType) -> Self {
+        if ![&self.start, &self.end].iter().any(|bound| id_type.other().is_type_of(bound)) {
+            self.start = self.start.max(vec![id_type as u8]);
+            self.end = self.end.min(vec![id_type as u8 + 1]);
+        }
+        self
+    }
+
     /// Applies the limits of a page.
     pub(crate) fn bounded(mut self) -> Self {
         // No ID is long enough for the rest of a bound to affect a comparison.
@@ -231,11 +241,19 @@ impl RowRange {
 }
 
 impl IdType {
+    pub(crate) fn other(self) -> Self {
+        match self {
+            Self::Number => Self::Text,
+            Self::Text => Self::Number,
+        }
+    }
+
     pub(crate) fn is_type_of(self, id: &[u8]) -> bool {
         id.first() == Some(&(self as u8))
     }
 }
 
+/// The names are part of the stored [records](crate::store::id_types::IdRecord).
 impl fmt::Display for IdType {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

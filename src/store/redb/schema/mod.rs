@@ -49,6 +49,7 @@ use super::file::recovery::State;
 use crate::store::StoreError;
 use crate::store::backend::{Backend, Capabilities, DELETED_FORMAT};
 use crate::store::health::Health;
+use crate::store::id_types::{IdPage, IdQuery};
 use crate::store::identity::Identity;
 use crate::store::layouts::Layouts;
 
@@ -159,6 +160,10 @@ impl Backend for RedbBackend {
             let text = database.begin_read()?.open_table(ABOUT)?.get(name)?;
             Ok(text.map(|text| String::from_utf8_lossy(text.value()).into_owned()))
         })
+    }
+
+    fn id_types(&self, query: &IdQuery) -> Result<IdPage, StoreError> {
+        self.read_id_types(query)
     }
 
     fn store_error(&self, reason: &str) -> StoreError {

@@ -133,6 +133,9 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
     ///
     /// A kind has up to 16 collections, and needs a state in a [store](Self::persist_in). Removing
     /// the declaration keeps the rows, until their entity is forgotten.
+    ///
+    /// The type of the IDs can change only while the collection has no rows. [`start`](Self::start)
+    /// checks the stored rows, and blocks meanwhile, usually for one read per collection.
     pub fn collection<I: RowId, V: RemoteMessage>(mut self, collection: Collection<I, V>) -> Self {
         check_stored_format::<V>(self.options.node.core());
         self.options.add_collection(DeclaredCollection {

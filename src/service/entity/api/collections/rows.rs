@@ -122,7 +122,7 @@ impl<I: RowId, V: RemoteMessage> Rows<'_, I, V> {
     ///
     /// Returns [`EffectError::RowRead`] if the store fails, which [ends the
     /// turn](Self#failure-behavior). Returns another `EffectError` if the kind has not declared the
-    /// collection, or if the stored IDs are of another type.
+    /// collection.
     pub async fn list(&mut self, span: Span<I>) -> Result<RowPage<I, V>, EffectError> {
         self.read(span.into_range()).await
     }

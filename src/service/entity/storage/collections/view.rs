@@ -183,9 +183,10 @@ impl RowView {
         &'a self,
         turn: u64,
         collection: &'a DeclaredCollection,
-        mut range: RowRange,
+        range: RowRange,
         own: &[WriteOp],
     ) -> impl Future<Output = Result<EncodedPage, EffectError>> + Send + use<'a> {
+        let mut range = range.of_type(collection.id_type);
         let (mut overlay, revisions) =
             self.capture(collection, own, |changes| Overlay::new(changes, &range));
         async move {

@@ -1,0 +1,63 @@
+//! The types of the IDs in [collections](super::collections).
+//!
+//! The first byte of an ID is its type, so a scan of the rows finds the types in use. The store also
+//! records each type that a complete scan has accepted. A record has the form of a
+//! [layout](super::layouts) that no value refers to, so earlier releases ignore the record, and
+//! keep it in their backups and copies.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::sync::Arc;
+
+use super::layouts::StoredLayout;
+use super::{Store, StoreError, WriteOp};
+use crate::codec::format::layout_hash;
+
+/// One step of a scan, which visits up to [`MAX_SCANNED`] entities of a kind.
+#[derive(Debug, Clone)]
+pub(crate) struct IdQuery {
+    pub(crate) kind: Arc<str>,
+    pub(crate) collection: Arc<str>,
+    pub(crate) after: IdCursor,
+}
+
+/// The last entity that a scan has visited. The default precedes all entities.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct IdCursor {
+    /// The slot of the key, in a store that sorts entities by slot.
+    pub(crate) slot: u64,
+    pub(crate) key: String,
+}
+
+/// The answer to an [`IdQuery`]. The rows of forgotten entities do not count.
+#[derive(Debug, Default)]
+pub(crate) struct IdPage {
+    /// The first bytes of the lowest and the highest ID of each entity.
+    pub(crate) types: BTreeSet<u8>,
+    /// The position of the next step, or `None` after the last entity.
+    pub(crate) next: Option<IdCursor>,
+}
+
+/// The record that a collection has, or has had, IDs of a type.
+pub(crate) struct IdRecord(StoredLayout);
+
+impl IdRecord {
+    /// The text determines the name of the record, so it must be the same in every release.
+    pub(crate) fn new(kind: &str, collection: &str, id_type: impl Display) -> Self {
+        let text = format!("row IDs {id_type} {kind}/{collection}");
+        Self(StoredLayout { hash: layout_hash(&text), text: text.into() })
+    }
+
+    /// Returns whether the store has this record. May block.
+    pub(crate) fn exists(&self, store: &Store) -> Result<bool, StoreError> {
+        Ok(store.backend().about(&StoredLayout::name(self.0.hash))?.is_some())
+    }
+
+    /// Stores this record. A database receives it before the next write of this process.
+    pub(crate) async fn save(self, store: &Store) -> Result<(), StoreError> {
+        store.write(vec![WriteOp::AddLayout(self.0)]).await.map(drop)
+    }
+}
+
+/// The number of entities that one [`IdQuery`] visits, which takes some milliseconds.
+pub(crate) const MAX_SCANNED: usize = 1_000;

@@ -1,0 +1,136 @@
+//! Builds that declare another type of IDs for a collection.
+
+use futures_util::future::join_all;
+use tellwire::diagnostic::Code;
+use tellwire::entity::{Collection, EntitiesError, Span, TypedEntityRef};
+use tellwire::prelude::*;
+
+use super::{ALL, Host, KEY, Notebook, Step, Steps, notebooks, put, rows};
+use crate::fixtures::{Backend, WAIT, eventually, problem, single_node};
+use crate::formats::{path, unpack};
+use crate::store_copy::copy;
+
+const BY_TEXT: Collection<String, String> = Collection::new("lines");
+
+#[tokio::test]
+async fn other_type_is_refused_only_while_the_collection_has_rows() {
+    for backend in Backend::all() {
+        let store = backend.open().await;
+        let host = Host::on(single_node().await, &store);
+        host.run(&[put(7, "paid")]).await;
+        host.stop().await;
+        assert_refused(&store).await;
+
+        let host = Host::on(single_node().await, &store);
+        assert_eq!(host.run(&[ALL]).await, rows::<1, Vec<_>>([(7, "paid")]));
+        // Neither forgotten rows nor the rows of another collection count.
+        host.run(&[Step::Forget]).await;
+        host.run(&[Step::Name("other".to_owned())]).await;
+        host.stop().await;
+        let node = start_by_text(&store).await.unwrap();
+        assert_eq!(put_text(&node, "7").await, "7");
+        node.shutdown(WAIT).await;
+        let former = notebooks(&single_node().await, &store).start();
+        assert!(matches!(former, Err(EntitiesError::Collection { .. })));
+    }
+}
+
+#[tokio::test]
+async fn store_of_an_earlier_release_has_the_type_of_its_rows() {
+    let file = unpack("tests/golden/store-6.lz4");
+    assert_refused(&file.open().await).await;
+    let Some(database) = Backend::database() else { return };
+    database.sql(&std::fs::read_to_string("tests/golden/postgres-2-collections.sql").unwrap());
+    assert_refused(&database.open().await).await;
+
+    let host = Host::start(&database).await;
+    let records = "SELECT value FROM tellwire.about WHERE value LIKE 'row IDs %lines'";
+    let record = eventually(async || {
+        host.run(&[Step::Count]).await;
+        database.sql(records).filter(|records| !records.is_empty())
+    });
+    let record = record.await;
+    assert_eq!(record, "row IDs numbers notebook/lines");
+    host.stop().await;
+
+    let (copied, backup, last) = (Backend::file(), Backend::file(), Backend::database().unwrap());
+    copy(&database, &copied).await;
+    copied.open().await.back_up(path(&backup)).await.unwrap();
+    copy(&backup, &last).await;
+    assert_eq!(last.sql(records), Some(record));
+}
+
+#[tokio::test]
+async fn rows_are_found_behind_many_entities_without_any() {
+    for backend in Backend::all() {
+        let store = backend.open().await;
+        let host = Host::on(single_node().await, &store);
+        let name = Steps(vec![Step::Name("other".to_owned())]);
+        let others = Vec::from_iter((0..1_100).map(|key| host.node.entity_of(&key.to_string())));
+        let ask = async |other: &TypedEntityRef<Notebook>| {
+            other.ask(&name, WAIT).await.unwrap().unwrap();
+        };
+        join_all(others.iter().map(ask)).await;
+        host.run(&[put(7, "paid")]).await;
+        host.stop().await;
+        // A file lists the entities by key, and a database by slot.
+        backend.sql("UPDATE tellwire.entities SET slot = 0 WHERE key <> 'ada'");
+        assert_refused(&store).await;
+    }
+}
+
+#[tokio::test]
+async fn rows_of_both_types_are_reported_and_pages_have_the_declared_type() {
+    for backend in Backend::all() {
+        let store = backend.open().await;
+        // Both builds start while the collection is empty.
+        let host = Host::on(single_node().await, &store);
+        host.run(&[]).await;
+        let node = start_by_text(&store).await.unwrap();
+        host.run(&[put(7, "paid")]).await;
+        host.stop().await;
+        assert_eq!(put_text(&node, "7").await, "7");
+        node.shutdown(WAIT).await;
+        backend.sql("DELETE FROM tellwire.about WHERE value LIKE 'row IDs %'");
+
+        let node = start_by_text(&store).await.unwrap();
+        eventually(async || problem(&node, Code::EntityRowIdsMixed).await).await;
+        assert_eq!(put_text(&node, "8").await, "7,8");
+        node.shutdown(WAIT).await;
+
+        let host = Host::on(single_node().await, &store);
+        eventually(async || problem(&host.node, Code::EntityRowIdsMixed).await).await;
+        assert_eq!(host.lines().await, rows([(7, "paid")]));
+        host.run(&[Step::Clear, put(1, "new")]).await;
+        host.stop().await;
+        assert_refused(&store).await;
+    }
+}
+
+/// Starts the notebooks with texts as IDs. Each message puts a row, and returns all IDs.
+async fn start_by_text(store: &Store) -> Result<Node, EntitiesError> {
+    let handle = async |_: &mut u64, id: String, cx: &mut Context| {
+        cx.rows(BY_TEXT).put(&id, &id)?;
+        let page = cx.rows(BY_TEXT).list(Span::all()).await?;
+        let ids = Vec::from_iter(page.entries.into_iter().map(|row| row.id));
+        Ok::<_, BoxError>(cx.reply(&ids.join(","))?)
+    };
+    let node = single_node().await;
+    let builder = node.entities_with("notebook", 0_u64, handle).shards(16).persist_in(store);
+    builder.collection(BY_TEXT).start()?;
+    Ok(node)
+}
+
+async fn put_text(node: &Node, id: &str) -> String {
+    node.entity("notebook", KEY).ask(&id.to_owned(), WAIT).await.unwrap()
+}
+
+/// Asserts that texts are refused as IDs, with and without a Rust type for the values.
+async fn assert_refused(store: &Store) {
+    let node = single_node().await;
+    let encoded = node.entities_of(|_| Notebook).persist_in(store);
+    let encoded = encoded.collection_encoded::<String>("lines").start().map(drop);
+    for result in [start_by_text(store).await.map(drop), encoded] {
+        assert!(matches!(result, Err(EntitiesError::Collection { name, .. }) if name == "lines"));
+    }
+}
