@@ -35,6 +35,22 @@ pub(crate) struct SpanOptions {
     limit: usize,
 }
 
+impl Declaration {
+    /// Stages the removal of all rows.
+    pub(crate) async fn clear(self, rows: Arc<EncodedRows>) -> Outcome {
+        let Self(name, has_text_ids) = self;
+        let result = if has_text_ids {
+            rows.clear::<String>(&name).await
+        } else {
+            rows.clear::<u64>(&name).await
+        };
+        result.map(|()| Success::Nothing).map_err(|error| match error {
+            EffectError::RowRead(_) => Failure::new("ReadError", error).with_reason("store"),
+            _ => Failure::new("Error", error),
+        })
+    }
+}
+
 impl Id {
     pub(crate) fn set(
         &self,

@@ -18,7 +18,7 @@ use crate::effect::{Effect, Message};
 use crate::failure::Failure;
 use crate::letter::{Letter, WeakLetter};
 use crate::port::{Port, Success, run};
-use crate::rows::{Id, SpanOptions};
+use crate::rows::{Declaration, Id, SpanOptions};
 use crate::runtime::ProcessLocal;
 use crate::trace::{CallerTrace, Headers, headers_of};
 
@@ -189,6 +189,15 @@ impl Turn {
     /// Adds or replaces a row, or removes it without a value.
     fn set_row(&self, collection: &str, id: Id, value: Option<Message>) -> PyResult<()> {
         Ok(id.set(&*self.rows()?, collection, value.map(Encoded::from))?)
+    }
+
+    fn clear_rows(
+        &self,
+        py: Python<'_>,
+        port: Option<&Port>,
+        collection: Declaration,
+    ) -> PyResult<Py<PyAny>> {
+        run(py, port, collection.clear(self.rows()?))
     }
 
     fn list_rows(

@@ -16,6 +16,7 @@ from tellwire._collections import (
     V,
     WatchedPage,
     check_id,
+    declaration_of,
     decode_page,
     span_options,
 )
@@ -102,6 +103,20 @@ class Rows(Generic[Id, V]):
         self._open_turn().set_row(self._collection.name, id, None)
         self._reads.pop(id, None)
         self._objects.empty_row(self._collection.name, id)
+
+    async def clear(self) -> None:
+        """Remove all rows of this collection, and keep the state and the other collections.
+
+        The call reads the rows, and counts as one effect. Rows that are put afterwards are kept.
+
+        Raises:
+            ReadError: The store has failed.
+            Error: The collection has more than 10,000 rows, the turn exceeds a limit, or the turn
+                has ended. No row is removed.
+        """
+        await wait(self._open_turn().clear_rows, declaration_of(self._collection))
+        self._reads.clear()
+        self._objects.empty_collection(self._collection.name)
 
     async def get(self, id: Id) -> V | None:
         """Return the value of a row, or `None` if there is no such row.

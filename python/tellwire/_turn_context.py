@@ -290,7 +290,8 @@ class EntityContext(TurnContext):
     def forget(self) -> None:
         """Stop the entity after the current message, and delete its state, rows and reminders.
 
-        This includes the changes and the reminders of the current turn.
+        This includes the changes and the reminders of the current turn. To start over with new
+        rows, use `Rows.clear` instead.
         """
         self._open_effects().append(Effect.forget())
 

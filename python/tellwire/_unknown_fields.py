@@ -201,6 +201,11 @@ class TurnObjects:
         if held := self._written.get(collection, {}).pop(row, None):
             self._row_counts.subtract(held)
 
+    def empty_collection(self, collection: str) -> None:
+        """Note that all rows of a collection are removed."""
+        for held in self._written.pop(collection, {}).values():
+            self._row_counts.subtract(held)
+
 
 def _add(fields: list[_Field]) -> None:
     for field in fields:

@@ -128,6 +128,47 @@ async def test_exception_and_refusal_discard_rows() -> None:
         ]
 
 
+async def test_clear_removes_the_earlier_rows_of_one_collection() -> None:
+    async def fill(state, cx) -> None:
+        await append(state, cx, "stored")
+        cx.rows(NAMES).put("a", Line("a"))
+
+    async def start_over(state, cx) -> list[str]:
+        await append(state, cx, "staged")
+        await cx.rows(LINES).clear()
+        return await append(state, cx, "new")
+
+    async def clear_names(_, cx) -> None:
+        await cx.rows(NAMES).clear()
+
+    async def refuse(state, cx) -> None:
+        await clear_names(state, cx)
+        raise tellwire.Refuse
+
+    host = Host()
+    async with host.node:
+        chat = host.node.entity("chat", "ada")
+        await host.run(fill)
+        assert await host.run(start_over) == ["new"]
+        await host.run(refuse)
+        assert (await chat.read_rows(NAMES)).entries == [("a", Line("a"))]
+        await host.run(clear_names)
+        assert (await chat.read_rows(NAMES)).entries == []
+        assert (await chat.read_rows(LINES)).entries == [(2, Line("new"))]
+        assert await chat.read(Count) == Count(3)
+
+
+async def test_put_that_forget_discards_is_reported(caplog) -> None:
+    async def start_over(state, cx) -> None:
+        cx.forget()
+        await append(state, cx)
+
+    host = Host()
+    async with host.node:
+        await host.run(start_over)
+    assert "entity.rows_discarded" in caplog.text
+
+
 async def test_invalid_calls_raise_and_stage_nothing() -> None:
     async def misuse(_, cx) -> tellwire.Rows:
         lines, names = cx.rows(LINES), cx.rows(NAMES)
@@ -327,6 +368,18 @@ async def test_unknown_fields_follow_an_object_between_state_and_rows(lines_in_s
     state, lines, names = await after_moves(move, lines_in_state)
     assert (state, lines) == ([signed("c")], {7: signed("a")})
     assert names == {text: signed(text) for text in "b" + lines_in_state}
+
+
+async def test_clear_ends_inheritance_by_id_but_not_by_identity() -> None:
+    async def move(_, lines, names) -> None:
+        a, _, c = [line for _, line in (await lines.list()).entries]
+        await lines.clear()
+        lines.put(0, a)
+        lines.put(1, Line("b"))
+        names.put("c", c)
+
+    _, lines, names = await after_moves(move, "")
+    assert (lines, names) == ({0: signed("a"), 1: {"text": "b"}}, {"c": signed("c")})
 
 
 async def test_new_object_inherits_only_from_an_object_that_no_other_row_holds() -> None:
