@@ -127,7 +127,7 @@ def span_options(collection: Collection[Any, Any], span: Span) -> dict[str, Any]
             check_id(collection, options[name])
     if options["prefix"] is not None and (options["start"], options["before"]) != (None, None):
         raise ValueError("pass either `prefix`, or `start` and `before`")
-    limit = min(max(options["limit"], 1), _MAX_PAGE_ROWS)
+    limit = min(max(options["limit"], 0), _MAX_PAGE_ROWS)
     return {**options, "collection": declaration_of(collection), "limit": limit}
 
 

@@ -104,9 +104,10 @@ class QueryMethods(ABC):
         after: str | None = None,
         **query: Unpack[Query],
     ) -> Page[S]:
-        """Return one page of what `find` yields, with at most `limit` (1 to 1,000) states or 4 MiB.
+        """Return one page of what `find` yields, with at most `limit` (0 to 1,000) states or 4 MiB.
 
-        `after` is the `next` of the previous page. An invalid cursor raises `ValueError`.
+        `after` is the `next` of the previous page. An invalid cursor raises `ValueError`. A limit
+        of 0 or less gives an empty page without `next`.
         """
         arguments = _arguments(state, limit, after, query)
         return _page(state, *await wait(self._running.find, entity_types(kind).kind, *arguments))
@@ -130,7 +131,7 @@ def _arguments(state: type, limit: int, after: str | None, query: Query) -> tupl
     defaults = {**dict.fromkeys(Query.__annotations__), "reverse": False}
     for name in query.keys() - defaults.keys():
         raise TypeError(f"unexpected argument `{name}`; expected one of {', '.join(defaults)}")
-    options = {**defaults, **query, "limit": max(limit, 1), "after": after or None}
+    options = {**defaults, **query, "limit": max(limit, 0), "after": after or None}
     return options, accepted_names(state), time_limit(query.get("timeout", 5.0))
 
 

@@ -133,8 +133,8 @@ class Rows(Generic[Id, V]):
         """Return a page of rows, sorted by ID.
 
         Select the rows by `prefix`, or by the range from `start` to `before`; `reverse=True` sorts
-        downwards. A page has at most `limit` rows (1 to 1,000, by default 100) or 4 MiB. `after` is
-        the `next` of the previous page.
+        downwards. A page has at most `limit` rows (up to 1,000, by default 100) or 4 MiB. `after` is
+        the `next` of the previous page. A limit of 0 or less gives an empty page without `next`.
 
         A row that cannot be decoded is in `undecodable` instead of `entries`, and the node warns
         if the turn ends without reading `undecodable`. Pass `strict=True` if the turn needs every

@@ -109,6 +109,21 @@ async def test_turn_and_client_page_through_rows() -> None:
         assert (await chat.read_rows(NAMES)).entries == []
 
 
+@pytest.mark.parametrize("limit", [0, -1])
+async def test_limit_of_zero_gives_an_empty_last_page(limit) -> None:
+    async def read(_, cx) -> tellwire.RowPage:
+        return await cx.rows(LINES).list(limit=limit)
+
+    host, empty = Host(), tellwire.RowPage([], {}, None)
+    async with host.node:
+        for _ in range(2):
+            await host.run(append)
+        assert await host.run(read) == empty
+        assert await host.node.entity("chat", "ada").read_rows(LINES, limit=limit) == empty
+        states = await host.node.find_page("chat", Count, limit=limit)
+        assert (states.entries, states.next) == ([], None)
+
+
 async def test_exception_and_refusal_discard_rows() -> None:
     def ending_with(error: Exception):
         async def function(state, cx) -> None:
