@@ -211,6 +211,7 @@ impl Node {
     /// Starts an entity kind, whose turns arrive in the returned mailbox as for `register`.
     fn host(
         &self,
+        py: Python<'_>,
         kind: KindOptions,
         names: Vec<(String, String)>,
         port: Option<&Port>,
@@ -220,7 +221,8 @@ impl Node {
         let _guard = runtime()?.enter();
         let wire_names = wire_names(&names);
         let (inbox, mailbox) = Inbox::new(names, port, limits);
-        let (hosting, conversions) = start_kind(node, kind, wire_names, mailbox)?;
+        // A kind with collections waits for its store, to check the type of their IDs.
+        let (hosting, conversions) = py.detach(|| start_kind(node, kind, wire_names, mailbox))?;
         Ok((inbox, hosting, conversions))
     }
 

@@ -32,7 +32,10 @@ class Collection(Generic[Id, V]):
     name: str
     """The name, which has 1 to 128 bytes and identifies the rows in the store."""
     id_type: type[Id]
-    """`int` for numbers from 0 to 2**64 - 1, or `str` for texts of up to 512 bytes."""
+    """`int` for numbers from 0 to 2**64 - 1, or `str` for texts of up to 512 bytes.
+
+    A kind does not start if the stored rows of the collection have the other type.
+    """
     value_type: type[V]
 
     def __post_init__(self) -> None:

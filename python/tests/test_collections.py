@@ -278,6 +278,18 @@ async def test_put_keeps_the_fields_of_a_newer_program() -> None:
         assert await host.run(edit) == {"text": "ab", "author": "bob"}
 
 
+async def test_kind_with_another_type_of_id_does_not_start(tmp_path) -> None:
+    host = Host(store=tmp_path / "store")
+    async with host.node:
+        await host.run(append)
+    changed = Host(store=tmp_path / "store", collections=[tellwire.Collection("lines", str, Line)])
+    with pytest.raises(tellwire.Error, match="collection `lines`"):
+        async with changed.node:
+            pass
+    async with host.node:
+        assert await host.run(append) == ["python", "python"]
+
+
 async def add_undecodable_row(_, cx) -> None:
     cx.rows(LINES).put(0, Line("a"))
     cx._turn.set_row("lines", 1, ("messagepack:rows.v1.Line", msgpack.encode({"text": 7})))
