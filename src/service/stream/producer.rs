@@ -66,7 +66,7 @@ impl Producer {
     pub(super) fn new(asker: &ReplyTo) -> Self {
         let caller = asker.caller().clone();
         let buffer = Buffer {
-            max_batch: caller.peer.max_message().saturating_sub(BATCH_OVERHEAD),
+            max_batch: caller.max_reply().saturating_sub(BATCH_OVERHEAD),
             caller: Some(caller),
             accepted: String::new(),
             unannounced: None,
@@ -242,7 +242,7 @@ impl Buffer {
     /// Answers the waiting pull, if any, with as many items as fit into a message.
     fn flush(&mut self) {
         let Some(asker) = self.waiting.take() else { return };
-        let limit = self.max_batch.min(asker.peer().max_message().saturating_sub(BATCH_OVERHEAD));
+        let limit = self.max_batch.min(asker.caller().max_reply().saturating_sub(BATCH_OVERHEAD));
         let mut runs = Vec::new();
         let mut usage = Usage::default();
         let mut size = 0;

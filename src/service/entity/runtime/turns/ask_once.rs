@@ -247,7 +247,7 @@ fn fingerprint_of(asker: &ReplyTo) -> Option<Fingerprint> {
 }
 
 fn answer(asker: ReplyTo, answer: &Answer) {
-    let limit = asker.peer().max_message();
+    let limit = asker.caller().max_reply();
     // The caller repeats the ask if the answer is lost, so the loss is not a dead letter.
     match answer {
         Answer::Reply(reply) if reply.format.len() + reply.bytes.0.len() > limit / 2 => {
