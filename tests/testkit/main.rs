@@ -32,6 +32,8 @@ mod probes;
 mod proxy;
 #[cfg(all(feature = "admin", feature = "entities"))]
 mod random_scenarios;
+#[cfg(feature = "entities")]
+mod rebalancing;
 mod replies;
 mod round_trips;
 mod routing;

@@ -17,7 +17,9 @@
 //!            or 1 s has passed since a rebalancing round
 //! ```
 
+mod delay;
 mod plan;
+mod quiet;
 mod takeover;
 mod vacancies;
 
@@ -25,6 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use self::delay::Delay;
 use self::takeover::TakeoverTracker;
 use self::vacancies::Vacancies;
 use super::host::Offer;
@@ -63,6 +66,7 @@ pub struct Coordinator {
     last_handoff_at: Option<Instant>,
     /// The time at which a host last joined, began to leave, or was removed.
     hosts_changed_at: Instant,
+    delay: Delay,
     /// The time since which shards have had no owner without a known reason.
     unowned_since: Option<Instant>,
     members: BTreeMap<UniqueAddress, MemberState>,
@@ -135,6 +139,7 @@ impl Coordinator {
             last_query_at: now,
             last_handoff_at: None,
             hosts_changed_at: now,
+            delay: Delay::default(),
             unowned_since: None,
             members: BTreeMap::new(),
             pending_commands: Vec::new(),
@@ -191,6 +196,7 @@ impl Coordinator {
         if !previous_view.hosts().eq(self.view.hosts()) {
             self.hosts_changed_at = now;
         }
+        self.delay.record_changes(now, &previous_view, &self.view);
         let given_up = self.absent.update(now, &self.view);
         let lowest = self.view.former_highest.max(self.allowed_numbers.start);
         self.highest_epoch = self.highest_epoch.max(lowest);

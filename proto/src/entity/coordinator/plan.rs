@@ -10,7 +10,7 @@ use crate::entity::pdu::{Holdings, Order, Shards};
 use crate::entity::view::Duty;
 
 /// The shard count of each host that is eligible for more shards.
-type Loads = BTreeMap<UniqueAddress, usize>;
+pub(super) type Loads = BTreeMap<UniqueAddress, usize>;
 /// Shards of a single host, each with its next owner.
 type Moves = Vec<(u16, UniqueAddress)>;
 
@@ -18,12 +18,16 @@ impl Coordinator {
     pub(super) fn plan(&mut self, now: Instant) {
         self.drain_leaving_hosts(now);
         let has_all_answers = self.waits_for().next().is_none();
-        let Some(offer) = self.offer().filter(|_| has_all_answers) else { return };
+        let Some(offer) = self.offer() else { return };
+        if !has_all_answers {
+            // This wait ends only when a silent member is removed, because it may own any shard.
+            return self.prolong_delay(now, &self.known_loads(offer));
+        }
         if self.placed != Some(offer) && !self.view.is_within_removal_margin(now, self.margin) {
             self.place(now, offer);
         }
-        if !self.is_held(now) {
-            self.rebalance(now, offer);
+        if let Some(loads) = self.hosts_to_balance(now, self.known_loads(offer)) {
+            self.rebalance(now, loads, offer);
         }
     }
 
@@ -130,49 +134,45 @@ impl Coordinator {
         }
     }
 
-    /// Rebalances shards in rounds, provided that all members are reachable, no host is draining
-    /// and no command is pending.
-    fn rebalance(&mut self, now: Instant, offer: Offer) {
-        let is_leaving = |answer: &Answer| answer.is_leaving && !answer.shards.is_empty();
-        let is_quiet = self.view.members.values().all(|info| info.is_reachable)
-            && !self.answers().any(|(_, answer)| is_leaving(answer));
-        if !is_quiet || !self.pending_commands.is_empty() {
-            return;
-        }
+    /// Rebalances the shards of these hosts in rounds.
+    fn rebalance(&mut self, now: Instant, loads: Loads, offer: Offer) {
         if let Some(moved_at) = self.last_handoff_at {
             // Query the members again before the next round, because other entities may be active
             // by now.
             self.schedule_query(moved_at + RETRY_INTERVAL);
             return;
         }
-        let loads = self.known_loads(offer);
-        // Each further host would cancel the handoffs, and add a source for the next round.
-        if loads.len() > FEW_HOSTS && now < self.hosts_changed_at + MANY_HOSTS_DELAY {
-            return;
-        }
-        if self.raise_low_epochs(now, &loads, offer) {
-            return;
-        }
-        let groups = self.by_version(loads);
-        // During a rolling update the hosts keep changing, and balancing would move shards twice.
-        if groups.len() > 1 && now < self.hosts_changed_at + MIXED_VERSIONS_DELAY {
+        self.pin_commanded_shards();
+        let pending = self.pending_commands.len();
+        if self.raise_low_epochs(now, &loads, offer) || self.awaits_rolling_update(now, &loads) {
             return;
         }
         let mut is_imbalanced = false;
-        for mut loads in groups {
+        for mut loads in self.by_version(loads) {
             for (from, moves) in self.plan_round(&mut loads, offer) {
                 self.order_handoff(now, &from, moves);
             }
             is_imbalanced |= find_imbalance(&loads, &BTreeSet::new()).is_some();
         }
-        if self.pending_commands.is_empty() && is_imbalanced {
+        if self.pending_commands.len() == pending && is_imbalanced {
             self.schedule_query(now + MOVE_RETRY_DELAY);
+        }
+    }
+
+    /// Excludes the shards of pending commands from rebalancing. The plan already counts such a
+    /// shard for its next owner.
+    fn pin_commanded_shards(&mut self) {
+        for pending in &self.pending_commands {
+            let Order::Give { shards, to } = &pending.command else { continue };
+            if let Some(answer) = self.members.get_mut(to).and_then(|state| state.answer.as_mut()) {
+                answer.pinned.extend(shards.iter().map(|(shard, _)| *shard));
+            }
         }
     }
 
     /// Groups the hosts by the version of their program. Rebalancing stays within a group, because
     /// one version may be unable to read the states of another.
-    fn by_version(&self, loads: Loads) -> Vec<Loads> {
+    pub(super) fn by_version(&self, loads: Loads) -> Vec<Loads> {
         let mut groups = BTreeMap::<_, Loads>::new();
         for (host, load) in loads {
             groups.entry(self.version(&host)).or_default().insert(host, load);
@@ -187,6 +187,7 @@ impl Coordinator {
     /// Returns whether any move was ordered.
     fn raise_low_epochs(&mut self, now: Instant, loads: &Loads, offer: Offer) -> bool {
         let merged_epoch = self.view.former_highest;
+        let pending = self.pending_commands.len();
         for from in loads.keys().filter(|_| merged_epoch > 0) {
             let Some(answer) = self.answer_of(from) else { continue };
             let low = answer.shards.iter().filter(|(_, epoch)| **epoch < merged_epoch);
@@ -206,7 +207,7 @@ impl Coordinator {
             let moves = low.into_iter().take(MAX_BATCH_SHARDS).filter_map(assign).collect();
             self.order_handoff(now, from, moves);
         }
-        !self.pending_commands.is_empty()
+        self.pending_commands.len() > pending
     }
 
     /// Returns the shards that each host hands off in one rebalancing round.
@@ -317,7 +318,7 @@ impl Coordinator {
         self.view.members.get(member).map(|info| &*info.version)
     }
 
-    fn answers(&self) -> impl Iterator<Item = (&UniqueAddress, &Answer)> {
+    pub(super) fn answers(&self) -> impl Iterator<Item = (&UniqueAddress, &Answer)> {
         self.members.iter().filter_map(|(member, state)| Some((member, state.answer.as_ref()?)))
     }
 
@@ -328,7 +329,7 @@ impl Coordinator {
 
 /// Returns the hosts with the most and the fewest shards, if their counts differ by at least two.
 /// The hosts in `exhausted` have no movable shards left, and are skipped as sources.
-fn find_imbalance(
+pub(super) fn find_imbalance(
     loads: &Loads,
     exhausted: &BTreeSet<UniqueAddress>,
 ) -> Option<(UniqueAddress, UniqueAddress)> {
@@ -344,9 +345,3 @@ const MAX_BATCH_SHARDS: usize = 64;
 const ACTIVE_MOVES_DIVISOR: u16 = 10;
 /// The delay before retrying shards that could not move.
 const MOVE_RETRY_DELAY: Duration = Duration::from_secs(10);
-/// How long hosts with different versions must be unchanged before they are rebalanced.
-const MIXED_VERSIONS_DELAY: Duration = Duration::from_secs(20);
-/// The number of hosts up to which a rebalance begins immediately.
-const FEW_HOSTS: usize = 10;
-/// How long more hosts must be unchanged before they are rebalanced.
-const MANY_HOSTS_DELAY: Duration = Duration::from_secs(1);

@@ -523,6 +523,58 @@ fn entity_wire_format_is_stable() {
     assert_eq!(pdu(Body::Cargo(cargo)), b"\x01k\x01\x01\x03\x07\x00\x01\x01\x01a\x01b\x01\x04");
 }
 
+/// Asserts that four hosts share the shards after three minutes, although `disturb` runs every
+/// 4 s. The fourth host joins after the first disturbance.
+fn assert_balanced_despite(mut disturb: impl FnMut(&mut Cluster, u32)) {
+    let mut cluster = Cluster::new(3);
+    cluster.run_for(2_000);
+    for round in 0..45 {
+        disturb(&mut cluster, round);
+        if round == 0 {
+            cluster.join(3, "1", Some(64));
+        }
+        cluster.run_for(4_000);
+    }
+    let counts = &cluster.counts()[..4];
+    assert!(counts.iter().all(|count| *count > 0 && count.abs_diff(counts[3]) <= 1), "{counts:?}");
+}
+
+#[test]
+fn restless_host_of_another_version_does_not_prevent_rebalancing() {
+    assert_balanced_despite(|cluster, round| {
+        cluster.join(4, "2", (round % 2 == 0).then_some(64));
+        cluster.join(5, "2", Some(64));
+    });
+}
+
+#[test]
+fn crash_loop_does_not_prevent_rebalancing() {
+    assert_balanced_despite(|cluster, round| {
+        cluster.remove(10 + round);
+        cluster.join(11 + round, "1", Some(64));
+    });
+}
+
+#[test]
+fn unreachable_member_that_answers_does_not_prevent_rebalancing() {
+    assert_balanced_despite(|cluster, _| {
+        cluster.join(4, "1", None);
+        cluster.view.members.get_mut(&name(4)).unwrap().is_reachable = false;
+    });
+}
+
+#[test]
+fn host_that_cannot_drain_does_not_prevent_rebalancing() {
+    let mut cluster = Cluster::new(2);
+    cluster.run_for(2_000);
+    cluster.stuck.extend(cluster.hosts[&name(1)].stays().keys().take(1));
+    cluster.leave(1);
+    cluster.run_for(2_000);
+    cluster.join(2, "1", Some(64));
+    cluster.run_for(90_000);
+    assert!(cluster.counts()[2] >= 31, "{:?}", cluster.counts());
+}
+
 fn name(member: u32) -> UniqueAddress {
     format!("mem://Test@n:{}#{:016x}", member + 1, member + 1).parse().unwrap()
 }

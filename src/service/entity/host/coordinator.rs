@@ -1,6 +1,7 @@
 //! Shard coordinator task: drives the `Coordinator` state machine and sends its queries and
 //! commands to the members. The task runs while the kind's coordinator singleton is on this node.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,8 +10,10 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::kind::{Kind, OrphanEntries};
 use super::service::KindRegistry;
-use crate::address::UniqueAddress;
+use crate::address::{Address, UniqueAddress};
+use crate::diagnostic::{Code, Diagnostic, Subject};
 use crate::event::Reason;
+use crate::membership::explain::list;
 use crate::membership::state::ClusterState;
 use crate::node::clock::{now, sleep_until};
 use crate::node::core::Core;
@@ -58,10 +61,17 @@ pub(crate) fn register_singleton(
                 Some(time) => coordinator.taking_over_after(time),
                 None => coordinator,
             };
-            let coordinating =
-                coordinate(core, kinds, Arc::clone(&kind), run.number, centre, coordinator);
+            let coordinating = coordinate(
+                Arc::clone(&core),
+                kinds,
+                Arc::clone(&kind),
+                run.number,
+                centre,
+                coordinator,
+            );
             stopped.run_until_cancelled(coordinating).await;
             kind.missing.lock().clear();
+            report_delay(&core, &kind.name, &BTreeSet::new());
         });
         Ok(actor)
     };
@@ -80,6 +90,7 @@ async fn coordinate(
     let mut changes = kind.router.changes.subscribe();
     let mut tick = core.tasks.ticks(TICK_INTERVAL);
     let mut orphans = OrphanEntries::default();
+    let mut delayed_by = BTreeSet::new();
     let mut snapshots = kinds.members.subscribe();
     loop {
         let mut asks = Vec::new();
@@ -100,6 +111,10 @@ async fn coordinate(
             core.tasks.spawn_in(&mut answers, request);
         }
         *kind.missing.lock() = coordinator.waits_for().cloned().collect();
+        let previous = std::mem::replace(&mut delayed_by, coordinator.delayed_by(now()));
+        if previous != delayed_by {
+            report_delay(&core, &kind.name, &delayed_by);
+        }
         tokio::select! { biased;
             _ = tick.tick() => kind.remove_orphans(&core, &members.view, &mut orphans),
             Some(Ok((to, order, answer))) = answers.join_next() => {
@@ -113,6 +128,17 @@ async fn coordinate(
             () = sleep_until(coordinator.next_release(now())) => {}
         }
     }
+}
+
+/// Reports the members that delay rebalancing, or resolves the problem if there are none.
+fn report_delay(core: &Core, kind: &str, members: &BTreeSet<Address>) {
+    let subject = Subject::entities(kind);
+    if members.is_empty() {
+        return core.diagnostics().clear(Code::EntityRebalanceDelayed, subject);
+    }
+    let message = "rebalancing is delayed by members that keep changing, drain or do not answer";
+    let problem = Diagnostic::new(Code::EntityRebalanceDelayed, subject, message);
+    core.diagnostics().raise(problem.with_detail(list(&Vec::from_iter(members))));
 }
 
 /// Removes the unreachable members of other data centres from the view, unless they are hosts. Such
