@@ -23,6 +23,7 @@ pub mod group;
 #[cfg(any(feature = "entities", feature = "store"))]
 #[cfg_attr(not(feature = "store"), allow(dead_code, unused_imports, reason = "no store exists"))]
 pub mod journal;
+mod oversized;
 mod pause;
 #[cfg(any(feature = "entities", feature = "store"))]
 mod redelivery;
@@ -49,6 +50,8 @@ const SERVICES: &[ServicePlan] = &[
     entity::SERVICE,
     #[cfg(feature = "entities")]
     entity::STORE_CHECKS,
+    #[cfg(feature = "entities")]
+    entity::REPORT_PAGES,
     #[cfg(feature = "entities")]
     entity::DUE_HINTS,
     #[cfg(feature = "entities")]

@@ -25,6 +25,7 @@ mod leases;
 mod leaving;
 mod members;
 mod merges;
+mod message_limits;
 mod network;
 #[cfg(all(feature = "store", feature = "admin"))]
 mod parked_records;

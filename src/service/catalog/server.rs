@@ -10,15 +10,17 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::log::{ChangeLog, EntryId};
-use super::pdu::{CatalogPdu, CatalogReply, Cursor, NODE_ENTRY, NodeEntry};
+use super::pdu::{CatalogPdu, CatalogReply, Cursor, NODE_ENTRY, NodeEntry, Page};
 use super::{NODES, SERVICE_PATH};
 use crate::address::Address;
+use crate::codec::encode;
 use crate::deterministic::HashSet;
 use crate::membership::{MemberStatus, Phase};
 use crate::node::cluster::Cluster;
 use crate::node::core::Core;
 use crate::node::peer::Peer;
 use crate::node::{RemoteRef, ReplyTo};
+use crate::service::oversized;
 use crate::service::state::pdu::{Content, Entry};
 use crate::service::state::service::StateService;
 
@@ -199,7 +201,7 @@ impl Served {
         {
             self.waiting.retain(|client| is_linked(core, client));
         }
-        CatalogReply::Page(page)
+        omit_oversized(core, page, client)
     }
 
     fn set_nodes(&mut self, nodes: Vec<(String, NodeEntry)>) {
@@ -211,6 +213,21 @@ impl Served {
             self.log.record((NODES.to_owned(), address), Some(Content::encode(NODE_ENTRY, &node)));
         }
     }
+}
+
+/// Returns the reply for a page. An entry that is too large for the client is alone in its page,
+/// and is reported and omitted, so that the client reaches the later entries.
+fn omit_oversized(core: &Core, page: Page, client: &Peer) -> CatalogReply {
+    let [entry] = &page.entries[..] else { return CatalogReply::Page(page) };
+    let (state, key) = (entry.state.clone(), entry.key.clone());
+    let empty = Page { entries: Vec::new(), next: page.next, is_last: page.is_last };
+    let reply = CatalogReply::Page(page);
+    let mut bytes = Vec::new();
+    if encode(&reply, &mut bytes).is_ok() && bytes.len() <= client.max_message() {
+        return reply;
+    }
+    oversized::report_entry(core, &client.address, &state, &key);
+    CatalogReply::Page(empty)
 }
 
 fn is_linked(core: &Core, client: &Address) -> bool {

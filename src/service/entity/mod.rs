@@ -49,7 +49,7 @@ use self::host::schedules;
 use self::host::service::StoreCheck;
 #[cfg(feature = "admin")]
 pub(crate) use self::host::stored::PendingMessages;
-use self::host::{hints, service};
+use self::host::{hints, paging, service};
 #[cfg(feature = "admin")]
 pub(crate) use self::inspect::metrics;
 pub use self::inspect::pending::{MessageOrigin, PendingError, PendingMessage};
@@ -93,6 +93,14 @@ pub(super) const STORE_CHECKS: ServicePlan = ServicePlan {
     codecs: codecs![StoreCheck, QueuedTell],
     allowed_senders: Peers::Members,
     start: service::start_store_checks,
+};
+
+/// The service through which a coordinator fetches reports that exceed a message.
+pub(super) const REPORT_PAGES: ServicePlan = ServicePlan {
+    path: Some(paging::PATH),
+    codecs: codecs![paging::ReportQuery, paging::ReportPage],
+    allowed_senders: Peers::Members,
+    start: paging::start,
 };
 
 /// The service that receives hints about stored messages. It also lists the manifest that tells

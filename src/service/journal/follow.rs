@@ -21,6 +21,7 @@ use crate::node::builder::database_plan::ChosenAddress;
 use crate::node::core::Core;
 use crate::node::{AskError, RemoteRef, TellError};
 use crate::service::group::Group;
+use crate::service::oversized::is_too_large;
 use crate::service::redelivery::BACKOFF;
 use crate::store::{OpenJournal, Store, StoreError};
 
@@ -303,10 +304,6 @@ pub(super) fn next_batch_size(size: usize, elapsed_ms: u32) -> usize {
         50..200 => size,
         200.. => (size / 2).max(1),
     }
-}
-
-pub(super) fn is_too_large(error: &AskError) -> bool {
-    matches!(error, AskError::Tell(TellError::TooLarge { .. }) | AskError::Failed(Reason::TooLarge))
 }
 
 impl fmt::Debug for Follower {

@@ -513,9 +513,11 @@ async fn stored_format(
 
 /// Returns the size of the largest record that fits into a message, together with its format.
 fn max_record_bytes<M: RemoteMessage>(core: &Core) -> usize {
+    let limit = core.settings.inbound.max_message;
+    let framing = FRAMING_BYTES.min(limit / 2);
     // Half of the room for the framing is free for the format.
-    let long_format = format::of::<M>().len().saturating_sub(FRAMING_BYTES / 2);
-    core.settings.inbound.max_message.saturating_sub(FRAMING_BYTES + long_format)
+    let long_format = format::of::<M>().len().saturating_sub(framing / 2);
+    limit.saturating_sub(framing + long_format)
 }
 
 /// Fails if the first record of a journal has a format that does not decode into `M`.

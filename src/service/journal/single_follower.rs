@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::follow::{
-    BATCH_TIMEOUT, LINK_LOST, STALL_THRESHOLD, batch_result, is_too_large, missing_service_reason,
+    BATCH_TIMEOUT, LINK_LOST, STALL_THRESHOLD, batch_result, missing_service_reason,
     next_batch_size,
 };
 use super::link::{is_up, unreached_error, wait_for_link};
@@ -33,6 +33,7 @@ use crate::address::UniqueAddress;
 use crate::backoff::Backoff;
 use crate::node::clock::{now, sleep_until};
 use crate::node::{AskError, RemoteRef};
+use crate::service::oversized::is_too_large;
 use crate::store::Record;
 
 /// Delivers every record to a single actor.

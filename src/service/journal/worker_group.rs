@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use super::follow::{BATCH_TIMEOUT, SERVICE_PATH, STALL_THRESHOLD, batch_result, next_batch_size};
 use super::link::wait_for_link;
-use super::pdu::{BatchResult, Failure};
+use super::pdu::{Batch, BatchResult, Failure};
 use super::queue::{Assignee, Attempts, MAX_QUEUED_RECORDS, Queue};
 use super::retry::Verdict;
 use super::source::{Scheduler, Source};
@@ -28,6 +28,7 @@ use crate::node::clock::sleep_until;
 use crate::node::{AskError, RemoteRef};
 use crate::path::ActorPath;
 use crate::service::group::Group;
+use crate::service::oversized::is_too_large;
 use crate::service::redelivery::{BACKOFF, MIN_BACKOFF};
 use crate::store::{Progress, Record};
 
@@ -356,7 +357,7 @@ impl GroupScheduler {
         let answer = async move {
             let answer = match (service, batch) {
                 (Some(service), Ok(batch)) => match wait_for_link(&service).await {
-                    Ok(()) => service.ask_if_up(&batch, BATCH_TIMEOUT).await,
+                    Ok(()) => ask_within_limit(&service, batch).await,
                     Err(error) => Err(error),
                 },
                 (_, Err(error)) => Ok(Failure::undelivered(error.to_string()).into()),
@@ -596,6 +597,18 @@ impl Member {
         self.backoff.reset();
         let should_pause = self.always_fails() || failure.may_have_stopped_actor();
         if should_pause { MIN_BACKOFF } else { Duration::ZERO }
+    }
+}
+
+/// Sends as many of a batch's records as fit into a message. The result does not cover the other
+/// records, so they return to the queue.
+async fn ask_within_limit(service: &RemoteRef, mut batch: Batch) -> Result<BatchResult, AskError> {
+    loop {
+        let answer = service.ask_if_up(&batch, BATCH_TIMEOUT).await;
+        if batch.records.len() <= 1 || !answer.as_ref().is_err_and(is_too_large) {
+            return answer;
+        }
+        batch.records.truncate(batch.records.len() / 2);
     }
 }
 

@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 use super::StateError;
 use super::pdu::{Entry, NewValue, SharedEntry, StatePdu, SyncStatus};
 use super::table::{BUCKETS, Difference, Merged, Table};
+use super::transmit::is_sure_to_fit;
 use crate::address::Address;
 use crate::deterministic::HashMap;
 use crate::node::clock::Moment;
@@ -114,12 +115,14 @@ impl Replicator {
             .then(|| StatePdu::Checksum { checksum: self.table.checksum(), forgotten: 0 })
     }
 
-    /// Handles a message from a member, and appends the outcomes to `steps`.
+    /// Handles a message from a member, and appends the outcomes to `steps`. `limit` is the size of
+    /// the largest message that the member accepts.
     pub(super) fn handle(
         &mut self,
         now: Moment,
         from: &Address,
         pdu: StatePdu,
+        limit: usize,
         steps: &mut Vec<Step>,
     ) {
         match pdu {
@@ -131,7 +134,7 @@ impl Replicator {
                 self.send_differing_hashes(now, &checksums, steps)
             }
             StatePdu::BucketChecksums(_) => {}
-            StatePdu::Hashes(buckets) => self.compare_hashes(from, buckets, steps),
+            StatePdu::Hashes(buckets) => self.compare_hashes(from, buckets, limit, steps),
             StatePdu::Want(hashes) => self.queue_entries(from, hashes, steps),
             StatePdu::Missing { entries, is_last } => {
                 self.merge_missing(now, entries, is_last, steps)
@@ -192,6 +195,7 @@ impl Replicator {
         &mut self,
         from: &Address,
         buckets: Vec<(u8, Vec<u64>)>,
+        limit: usize,
         steps: &mut Vec<Step>,
     ) {
         let mut difference = Difference::default();
@@ -199,9 +203,13 @@ impl Replicator {
             self.table.compare(bucket, &hashes, &mut difference);
         }
         let Difference { missing_locally, missing_remotely } = difference;
+        // The member's first sync must not wait for an entry that may never reach it.
+        let is_owed = |hash: &u64| {
+            self.table.by_hash(*hash).is_some_and(|entry| is_sure_to_fit(entry, limit))
+        };
         steps.push(Step::Reply(SyncStatus {
             remote_has_all: missing_locally.is_empty(),
-            local_has_all: missing_remotely.is_empty(),
+            local_has_all: !missing_remotely.iter().any(is_owed),
         }));
         if !missing_locally.is_empty() {
             steps.push(Step::Tell(StatePdu::Want(missing_locally)));
@@ -334,7 +342,13 @@ mod tests {
         let now = Moment { instant: Instant::now(), since_1970: Duration::ZERO };
         let member = "mem://Test@a:1".parse().unwrap();
         for _ in 0..2 {
-            replicator.handle(now, &member, StatePdu::Want((0..10).collect()), &mut steps);
+            replicator.handle(
+                now,
+                &member,
+                StatePdu::Want((0..10).collect()),
+                usize::MAX,
+                &mut steps,
+            );
             assert_eq!(replicator.pending[&member].len(), 3);
         }
         assert_eq!(steps, [Step::SendPending]);
@@ -352,7 +366,7 @@ mod tests {
         // A member that runs an early release sends such a value if its clock is ahead.
         let checksum =
             StatePdu::Checksum { checksum: replicator.table().checksum(), forgotten: u64::MAX };
-        replicator.handle(now, &member, checksum, &mut steps);
+        replicator.handle(now, &member, checksum, usize::MAX, &mut steps);
         assert_eq!(steps, [Step::Reply(SyncStatus { remote_has_all: true, local_has_all: true })]);
         assert_eq!(replicator.table().get("s", "k"), Some(&tombstone));
         let pdu = replicator.start_comparison(now);

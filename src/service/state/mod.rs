@@ -22,6 +22,7 @@ pub(super) mod service;
 #[cfg(feature = "testkit")]
 pub(crate) mod simulation;
 mod table;
+mod transmit;
 
 use std::fmt;
 use std::future::poll_fn;

@@ -13,6 +13,7 @@ use super::anti_entropy::{Replicator, Step, sample};
 use super::described::DescribedPdu;
 use super::pdu::{Entry, NewValue, SharedEntry, StatePdu, SyncStatus};
 use super::recent::RecentWrites;
+use super::transmit::{self, tell};
 use super::{Members, NotReached, Reached, StateError};
 use crate::address::{Address, UniqueAddress};
 use crate::backoff::Backoff;
@@ -28,6 +29,7 @@ use crate::node::observers::Publisher;
 use crate::node::peer::Peer;
 use crate::node::{Peers, RemoteRef, ReplyTo};
 use crate::service::first_contact::FirstContact;
+use crate::service::oversized;
 use crate::settings::{PushTo, StateSettings};
 
 /// The shared state service of a node.
@@ -300,7 +302,7 @@ impl StateService {
             let mut all_done = true;
             let inventory = self.replicator.lock().inventory();
             for hashes in inventory {
-                match service.ask::<_, SyncStatus>(&hashes, ASK_TIMEOUT.max(first_timeout)).await {
+                match transmit::compare(&service, hashes, ASK_TIMEOUT.max(first_timeout)).await {
                     Ok(status) => all_done &= is_done(&status),
                     Err(_) => return false,
                 }
@@ -316,10 +318,11 @@ impl StateService {
     fn handle(self: &Arc<Self>, pdu: StatePdu, from: &Address, mut reply_to: Option<ReplyTo>) {
         let Some(core) = self.core.upgrade() else { return };
         self.ensure_started(&core);
+        let limit = oversized::limit_for(&core, from);
         let mut steps = Vec::new();
         {
             let mut replicator = self.replicator.lock();
-            replicator.handle(self.clock.moment(), from, pdu, &mut steps);
+            replicator.handle(self.clock.moment(), from, pdu, limit, &mut steps);
             for step in &steps {
                 if let Step::New(entry) = step {
                     self.notify_local(entry);
@@ -361,10 +364,7 @@ impl StateService {
                 // The member may have left the cluster meanwhile.
                 let to = to.as_ref().filter(|to| to.core().is_among(&Peers::Members, &node));
                 let sent = match to {
-                    Some(to) if missing.has_formats() => {
-                        to.send(&DescribedPdu(missing)).await.is_ok()
-                    }
-                    Some(to) => to.send(&missing).await.is_ok(),
+                    Some(to) => transmit::send(to, missing).await.is_ok(),
                     None => false,
                 };
                 if !sent {
@@ -551,16 +551,6 @@ async fn store_on(
         acknowledged.extend(result.ok().flatten());
     }
     acknowledged
-}
-
-/// Sends a message to a member. The message is dropped if the outbox is full, and the next
-/// comparison repairs the loss.
-fn tell(core: &Arc<Core>, node: &Address, pdu: &StatePdu) {
-    let Some(to) = RemoteRef::to_service(core, SERVICE_PATH, node) else { return };
-    let sent = if pdu.has_formats() { to.tell(&DescribedPdu(pdu.clone())) } else { to.tell(pdu) };
-    if let Err(error) = sent {
-        tracing::debug!(%node, %error, "failed to send a shared state message to a member");
-    }
 }
 
 impl Drop for GossipTaskGuard {

@@ -155,7 +155,7 @@ impl Spread {
             let now = self.moment(*other);
             let mut steps = Vec::new();
             let pdu = StatePdu::Store(pdu::SharedEntry(entry.clone()));
-            self.members[*other].replicator.handle(now, &from, pdu, &mut steps);
+            self.members[*other].replicator.handle(now, &from, pdu, usize::MAX, &mut steps);
             let is_stored =
                 |step: &Step| matches!(step, Step::Reply(SyncStatus { remote_has_all: true, .. }));
             count += usize::from(steps.iter().any(is_stored));
@@ -255,7 +255,7 @@ impl Spread {
         let now = self.moment(to);
         let mut steps = Vec::new();
         let sender = self.members[from].address.clone();
-        self.members[to].replicator.handle(now, &sender, pdu, &mut steps);
+        self.members[to].replicator.handle(now, &sender, pdu, usize::MAX, &mut steps);
         for step in steps {
             match step {
                 Step::Tell(pdu) => self.send(to, from, pdu),

@@ -75,6 +75,10 @@ impl Table {
         self.states.get(state)?.get(key)
     }
 
+    pub(super) fn by_hash(&self, hash: u64) -> Option<&Arc<Entry>> {
+        self.by_hash.get(&hash)
+    }
+
     /// Returns the entries of a state in key order, including tombstones.
     pub(super) fn entries(&self, state: &str) -> impl Iterator<Item = &Arc<Entry>> {
         self.states.get(state).into_iter().flat_map(BTreeMap::values)

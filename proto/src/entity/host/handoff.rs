@@ -156,7 +156,9 @@ impl Host {
     ) {
         for handoff in &mut self.handoffs {
             if let Phase::Holding { missing } = &mut handoff.phase {
-                if shards.iter().any(|(shard, epoch)| handoff.shards.get(shard) == Some(epoch)) {
+                // A request that was divided is confirmed in order, so its last shard stands for all.
+                let last = handoff.shards.last_key_value();
+                if last.is_some_and(|(shard, epoch)| shards.contains(&(*shard, *epoch))) {
                     missing.remove(from);
                 }
             }

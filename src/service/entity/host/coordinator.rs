@@ -9,6 +9,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::kind::{Kind, OrphanEntries};
+use super::paging::{QueryId, fetch_report, shards_per_message};
 use super::service::KindRegistry;
 use crate::address::{Address, UniqueAddress};
 use crate::diagnostic::{Code, Diagnostic, Subject};
@@ -22,6 +23,7 @@ use crate::service::entity::ids::SERVICE_PATH;
 use crate::service::entity::routing::members::{UID_BITS, allowed_queries, token_for_query};
 use crate::service::group::service::INTERNAL_SINGLETON_PREFIX;
 use crate::service::group::topic::Selector;
+use crate::service::oversized;
 use crate::service::singleton::{Run, Singleton, SingletonError};
 use crate::sharding::pdu::{Body, EntityAnswer, EntityPdu, Holdings, Order};
 use crate::sharding::{Ask, Coordinator, Duty, View};
@@ -163,26 +165,96 @@ fn initial_epoch(core: &Core) -> u64 {
     core.clock.ms() << UID_BITS | core.local().uid().get() & ((1 << UID_BITS) - 1)
 }
 
+/// Sends a command, in several parts if its shards do not fit into a message.
 async fn send(
     core: Arc<Core>,
     kind: String,
     run: u64,
     Ask { to, order }: Ask,
 ) -> (UniqueAddress, Order, Option<EntityAnswer>) {
-    let Some(service) = RemoteRef::to_service(&core, SERVICE_PATH, to.address()) else {
-        return (to, order, None);
+    let parts = divide(&order, shards_per_message(&core, &kind, to.address()));
+    let ask = |part| ask_member(Arc::clone(&core), kind.clone(), run, to.address().clone(), part);
+    if parts.is_empty() {
+        let answer = ask(order.clone()).await;
+        return (to, order, answer);
+    }
+    // The parts run concurrently, so that a slow handoff does not delay the others.
+    let mut asks = JoinSet::new();
+    for part in parts {
+        core.tasks.spawn_in(&mut asks, ask(part));
+    }
+    let mut total = Some(EntityAnswer::Done);
+    while let Some(answer) = asks.join_next().await {
+        total = total.zip(answer.ok().flatten()).map(|(total, answer)| combine(total, answer));
+    }
+    (to, order, total)
+}
+
+/// Returns the parts of a command with more than `max_shards` shards, and otherwise no parts.
+fn divide(order: &Order, max_shards: usize) -> Vec<Order> {
+    match order {
+        Order::Take { shards } if shards.len() > max_shards => {
+            shards.chunks(max_shards).map(|part| Order::Take { shards: part.to_vec() }).collect()
+        }
+        Order::Give { shards, to } if shards.len() > max_shards => {
+            let give = |part: &[(u16, u64)]| Order::Give { shards: part.to_vec(), to: to.clone() };
+            shards.chunks(max_shards).map(give).collect()
+        }
+        Order::Report { .. } | Order::Take { .. } | Order::Give { .. } => Vec::new(),
+    }
+}
+
+/// Combines the answers to two parts. As for a whole command, a refusal is passed on only once no
+/// handoff is in progress.
+fn combine(one: EntityAnswer, other: EntityAnswer) -> EntityAnswer {
+    match (one, other) {
+        (EntityAnswer::Done, answer)
+        | (answer, EntityAnswer::Done)
+        | (answer @ EntityAnswer::Has(_), _)
+        | (_, answer @ EntityAnswer::Has(_)) => answer,
+        (
+            EntityAnswer::Refused { highest, mut shards },
+            EntityAnswer::Refused { highest: other, shards: more },
+        ) => {
+            shards.extend(more);
+            EntityAnswer::Refused { highest: highest.max(other), shards }
+        }
+    }
+}
+
+async fn ask_member(
+    core: Arc<Core>,
+    kind: String,
+    run: u64,
+    member: Address,
+    order: Order,
+) -> Option<EntityAnswer> {
+    let service = RemoteRef::to_service(&core, SERVICE_PATH, &member)?;
+    let query = match order {
+        Order::Report { number } => Some(QueryId { run, number }),
+        Order::Take { .. } | Order::Give { .. } => None,
     };
-    let pdu = EntityPdu { kind, body: Body::Order { run, order: order.clone() } };
-    let answer = match service.ask(&pdu, COMMAND_TIMEOUT).await {
+    let pdu = EntityPdu { kind, body: Body::Order { run, order } };
+    match service.ask(&pdu, COMMAND_TIMEOUT).await {
         Ok(answer) => Some(answer),
         // A node of an earlier release does not support entities, and therefore has no shards.
         Err(
             AskError::Tell(TellError::UnknownToPeer { .. })
             | AskError::Failed(Reason::UnknownManifest | Reason::UnknownPath),
         ) => Some(EntityAnswer::Has(Holdings::default())),
-        Err(_) => None,
-    };
-    (to, order, answer)
+        Err(AskError::Failed(Reason::NoReply)) => {
+            fetch_report(&core, &pdu.kind, &member, query?).await
+        }
+        Err(error) => {
+            // A command that was queued before the limit was known is divided when it is repeated.
+            let is_early = query.is_none() && matches!(error, AskError::Failed(_));
+            if oversized::is_too_large(&error) && !is_early {
+                let what = format!("the list of shards of the entities `{}`", pdu.kind);
+                oversized::report(&core, &member, what);
+            }
+            None
+        }
+    }
 }
 
 /// The period of the tick that drives the timeouts of the coordinator and removes stale entries.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
 use super::kind::{Hosting, Kind};
+use super::paging::{SHARD_BYTES, shards_per_message, shards_per_transfer};
 use super::watches;
 use crate::address::UniqueAddress;
 use crate::codec::Bytes;
@@ -18,6 +19,7 @@ use crate::node::{AskError, RemoteRef, TellError};
 use crate::service::entity::error::report;
 use crate::service::entity::ids::SERVICE_PATH;
 use crate::service::entity::runtime::{EntityRuntime, Queues, Stage};
+use crate::service::oversized;
 use crate::service::watch::FlushBarrier;
 use crate::sharding::HostStep;
 use crate::sharding::pdu::{Body, Cargo, EntityAnswer, EntityPdu, Shards};
@@ -126,9 +128,11 @@ impl Kind {
                 // A large transfer may outlast the state machine's retry interval, so skip the
                 // shards that are already being sent.
                 shards.retain(|shard| hosting.outgoing.insert(*shard));
-                if !shards.is_empty() {
-                    let transfer = Arc::clone(self).transfer(Arc::clone(core), runtime, to, shards);
-                    core.tasks.spawn(transfer);
+                for part in shards.chunks(shards_per_transfer(core, to.address())) {
+                    let kind = Arc::clone(self);
+                    let runtime = Arc::clone(&runtime);
+                    let part = part.to_vec();
+                    core.tasks.spawn(kind.transfer(Arc::clone(core), runtime, to.clone(), part));
                 }
             }
         }
@@ -162,7 +166,10 @@ impl Kind {
 
     fn hold(self: &Arc<Self>, core: &Arc<Core>, HoldRequest { to, shards }: HoldRequest) {
         let tell = |member: &UniqueAddress| {
-            self.tell(core, SERVICE_PATH, member, Body::Hold(shards.clone()))
+            // No part may follow a dropped part, because the last confirmation stands for all.
+            let mut parts = shards.chunks(shards_per_message(core, &self.name, member.address()));
+            parts
+                .try_for_each(|part| self.tell(core, SERVICE_PATH, member, Body::Hold(part.into())))
         };
         // A member whose release does not support entities cannot have sent messages to
         // these shards.
@@ -276,8 +283,20 @@ impl Kind {
         let all_shards = shards.clone();
         if let Some(service) = RemoteRef::to_service(&core, SERVICE_PATH, to.address()) {
             let mut states = Vec::new();
+            let room = service.peer().max_message().saturating_sub(self.framing_bytes(&shards));
             shards.retain(|(shard, epoch)| match runtime.pack(*shard, *epoch, &service) {
                 None => false,
+                Some(Ok(packed))
+                    if packed.iter().any(|(key, state)| {
+                        entry_bytes(key, &state.wire_name, &state.payload) > room
+                    }) =>
+                {
+                    let what = format!("the state of an entity of `{}`", self.name);
+                    oversized::report(&core, to.address(), what);
+                    runtime.transfer_failed(*shard, *epoch);
+                    self.act(&core, |host, now, steps| host.cannot_go(now, &[*shard], steps));
+                    false
+                }
                 Some(Ok(packed)) => {
                     let state = |(key, encoded): (_, crate::node::Encoded)| {
                         (key, encoded.wire_name, Bytes(encoded.payload))
@@ -314,6 +333,11 @@ impl Kind {
         self.transfer_ended(&all_shards);
     }
 
+    /// Returns the most bytes that a part of a transfer needs besides its states.
+    fn framing_bytes(&self, shards: &Shards) -> usize {
+        self.name.len() + shards.len() * SHARD_BYTES + PART_FRAMING_BYTES
+    }
+
     /// Sends the states in parts. Returns the answer to the last part if all parts have arrived.
     async fn send(
         &self,
@@ -348,7 +372,7 @@ fn split_into_parts(states: Vec<StateEntry>, max_message: usize) -> Vec<Vec<Stat
     let mut bytes = 0;
     for state in states {
         let (key, wire_name, Bytes(payload)) = &state;
-        let size = key.len() + wire_name.len() + payload.len();
+        let size = entry_bytes(key, wire_name, payload);
         if bytes > 0 && bytes + size > PART_BYTES.min(max_message / 2) {
             parts.push(Vec::new());
             bytes = 0;
@@ -361,11 +385,18 @@ fn split_into_parts(states: Vec<StateEntry>, max_message: usize) -> Vec<Vec<Stat
     parts
 }
 
+/// Returns the most bytes that a state takes in a part, including the three lengths.
+fn entry_bytes(key: &str, wire_name: &str, payload: &[u8]) -> usize {
+    key.len() + wire_name.len() + payload.len() + 11
+}
+
+/// The room for the tag, the lengths and the numbers of a part.
+const PART_FRAMING_BYTES: usize = 24;
 /// The maximum size in bytes of a part with several states.
 const PART_BYTES: usize = 1024 * 1024;
 /// How long requests to hold shards are collected.
 const HOLD_DELAY: Duration = Duration::from_millis(5);
-/// The most shards in a combined request, which then fits into a message of 4 KiB.
+/// The most shards in a combined request.
 const MAX_COMBINED_SHARDS: usize = 256;
 /// The final portion of a leaving host's time limit, during which running turns are cancelled.
 const URGENT_PERIOD: Duration = Duration::from_secs(2);

@@ -16,6 +16,7 @@ pub(super) mod inbox;
 mod index_audit;
 pub(super) mod indexer;
 pub(super) mod kind;
+pub(super) mod paging;
 pub(super) mod read_inbox;
 pub(super) mod reader;
 pub(super) mod schedules;

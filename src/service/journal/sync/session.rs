@@ -23,6 +23,7 @@ use crate::node::core::Core;
 use crate::node::{AskError, RemoteRef};
 use crate::service::journal::follow::{SERVICE_PATH, missing_service_reason};
 use crate::service::journal::status::DeliveryRegistry;
+use crate::service::oversized;
 use crate::store::{Outcome, Store, StoreError, VersionEntry, WriteOp, fork_part_id};
 
 /// The caller's state of a sync.
@@ -243,7 +244,7 @@ impl Session {
         loop {
             let missing = incoming.missing_ranges();
             let (overhead, remaining) = self.remaining_budget(missing.len());
-            let packed = self.pack(&outgoing, remaining, !missing.is_empty()).await?;
+            let packed = self.pack(&outgoing, overhead, remaining, !missing.is_empty()).await?;
             let budget = remaining - packed.encoded.size().min(remaining);
             if packed.records == 0
                 && (missing.is_empty() || incoming.next_size > budget || budget == 0)
@@ -267,7 +268,7 @@ impl Session {
                 return Ok(result);
             }
             // A record that exceeds the current exchange size is transferred alone.
-            let budget = budget.min(self.exchange_bytes.max(incoming.next_size));
+            let budget = budget.min(self.exchange_limit(overhead).max(incoming.next_size));
             let encoded = packed.encoded;
             let accepts_compression = cfg!(feature = "lz4");
             let request = Request::Exchange {
@@ -325,6 +326,12 @@ impl Session {
         (overhead, max.saturating_sub(self.stats.bytes() + overhead))
     }
 
+    /// Returns the bytes of records per direction that fit into an exchange with this overhead.
+    fn exchange_limit(&self, overhead: u64) -> u64 {
+        let limit = oversized::limit_for(&self.core, &self.peer) as u64;
+        self.exchange_bytes.min(limit.saturating_sub(overhead).max(limit / 4))
+    }
+
     /// Sends a request while storing the previously received records. Returns the answer, and
     /// whether any of those records do not continue the local records of their part.
     async fn ask_and_store(
@@ -361,6 +368,7 @@ impl Session {
     async fn pack(
         &self,
         outgoing: &Direction,
+        overhead: u64,
         remaining: u64,
         peer_has_records: bool,
     ) -> Result<PackedDelta, SyncError> {
@@ -372,7 +380,7 @@ impl Session {
         let limit = if self.stats.sent + self.stats.received > 0 { share } else { remaining };
         let current = outgoing.current.clone();
         let target = outgoing.target.clone();
-        let exchange_bytes = self.exchange_bytes;
+        let exchange_bytes = self.exchange_limit(overhead);
         let packing = Packing::for_peer(&self.core, &self.peer, self.use_compression);
         let pack = move |store: &Store, journal: &Arc<str>| {
             let pack = |budget| pack(store, journal, &current, &target, budget, packing);

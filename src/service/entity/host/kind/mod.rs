@@ -18,6 +18,7 @@ use self::incoming::{IncomingTransfer, TransferId};
 pub(crate) use self::readiness::LeaseStatus;
 use self::readiness::Readiness;
 use super::handoff::HoldRequest;
+use super::paging::{LargeReport, QueryId};
 use crate::address::UniqueAddress;
 use crate::deterministic::{HashMap, HashSet};
 use crate::node::ReplyTo;
@@ -65,6 +66,7 @@ pub(crate) struct Hosting {
     pub(crate) hosted: Option<Hosted>,
     /// The coordinator commands that will be answered when their shards have moved.
     commands: Vec<PendingCommand>,
+    pub(super) large_report: LargeReport,
     /// The partially received transfers.
     incoming: HashMap<TransferId, IncomingTransfer>,
     /// The shards that are being transferred, with their next epochs. A shard that was taken back
@@ -123,6 +125,7 @@ impl Kind {
             local,
             hosted: None,
             commands: Vec::new(),
+            large_report: LargeReport::default(),
             incoming: HashMap::default(),
             outgoing: HashSet::default(),
             published: None,
@@ -312,6 +315,7 @@ impl Hosting {
     fn reset(&mut self, local: UniqueAddress) {
         self.end(self.machine.stays().keys().copied());
         self.machine = Host::new(local).pausing_first();
+        self.large_report = LargeReport::default();
         self.is_closed = false;
         self.has_published_shards = false;
     }
@@ -337,11 +341,15 @@ impl Hosting {
         for PendingCommand { from, run, command, asker } in std::mem::take(&mut self.commands) {
             match self.machine.ordered(now(), (&from, run), &command, steps) {
                 Some(mut answer) => {
+                    let Order::Report { number } = command else {
+                        asker.reply_from_service(&answer);
+                        continue;
+                    };
                     if let (EntityAnswer::Has(holdings), Some(hosted)) = (&mut answer, &self.hosted)
                     {
                         holdings.active = hosted.runtime.entities_per_shard();
                     }
-                    asker.reply_from_service(&answer);
+                    self.large_report.reply(QueryId { run, number }, &answer, asker);
                 }
                 None => self.commands.push(PendingCommand { from, run, command, asker }),
             }
