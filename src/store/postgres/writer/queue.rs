@@ -153,15 +153,21 @@ impl WriteQueue {
         if self.blocked.is_empty() {
             return;
         }
+        // Setting a write aside would let it overtake an earlier write of its lane that still waits.
+        let mut waiting_lanes = BTreeSet::new();
         for write in mem::take(&mut self.waiting) {
             let lane = lane_of(&write.0);
-            let obstacle = self.obstacle_of(&write.0, &lane);
+            let obstacle =
+                self.obstacle_of(&write.0, &lane).filter(|_| !waiting_lanes.contains(&lane));
             match obstacle.and_then(|obstacle| self.blocked.get_mut(&obstacle)) {
                 Some(blocked) => {
                     blocked.lanes.insert(lane);
                     blocked.writes.push_back(write);
                 }
-                None => self.waiting.push_back(write),
+                None => {
+                    waiting_lanes.insert(lane);
+                    self.waiting.push_back(write);
+                }
             }
         }
     }
@@ -244,3 +250,34 @@ const SEARCH_LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 const MAX_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay between the attempts of a blocked write.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::FormatName;
+
+    #[test]
+    fn write_that_needs_a_locked_row_does_not_overtake_its_lane() {
+        let now = Instant::now();
+        let queued = |op| (Write { ops: vec![op], done: None }, now);
+        let format = FormatName { codec: "bincode", manifest: "number" };
+        let append = || WriteOp::Append { journal: "sales".into(), format, message: vec![] };
+        let check = WriteOp::CheckEntity {
+            kind: "carts".into(),
+            shard: 0,
+            epoch: 1,
+            key: "".into(),
+            base: None,
+        };
+        let mut queue = WriteQueue::new();
+        let locked = Batch::take(&mut VecDeque::from([queued(check)]), 1);
+        queue.block(locked, Some(&SharedRow::Journal("sales".into())), now);
+
+        queue.waiting.extend([WriteOp::Delete { journal: "sales".into() }, append()].map(queued));
+        queue.hold_back();
+        queue.hold_back();
+        let blocked = queue.blocked.values().flat_map(|blocked| &blocked.writes);
+        let last = blocked.chain(&queue.waiting).last().unwrap();
+        assert!(matches!(last.0.ops[..], [WriteOp::Append { .. }]));
+    }
+}
