@@ -80,6 +80,31 @@ async fn rows_are_found_behind_many_entities_without_any() {
 }
 
 #[tokio::test]
+async fn kind_starts_if_an_earlier_release_has_added_rows_of_its_type() {
+    let Some(backend) = Backend::database() else { return };
+    let store = backend.open().await;
+    let host = Host::on(single_node().await, &store);
+    let records = "SELECT value FROM tellwire.about WHERE value LIKE 'row IDs %lines'";
+    eventually(async || {
+        host.run(&[put(7, "paid"), Step::Count]).await;
+        backend.sql(records).filter(|records| !records.is_empty())
+    })
+    .await;
+    host.stop().await;
+    // The only text follows 1,100 entities with numbers, and the record does not mention texts.
+    backend.sql(
+        "INSERT INTO tellwire.entities (kind, slot, key, format, state, generation) \
+            SELECT kind, 0, n::text, format, state, generation \
+            FROM tellwire.entities, generate_series(1, 1100) n; \
+         INSERT INTO tellwire.rows SELECT kind, n::text, generation, name, id, format, value \
+            FROM tellwire.rows, generate_series(1, 1100) n; \
+         UPDATE tellwire.rows SET id = decode('0137', 'hex') WHERE key = 'ada'",
+    );
+    let node = start_by_text(&store).await.unwrap();
+    eventually(async || problem(&node, Code::EntityRowIdsMixed).await).await;
+}
+
+#[tokio::test]
 async fn rows_of_both_types_are_reported_and_pages_have_the_declared_type() {
     for backend in Backend::all() {
         let store = backend.open().await;

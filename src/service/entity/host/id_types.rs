@@ -11,11 +11,12 @@
 
 use std::future::pending;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::states::States;
 use crate::diagnostic::{Code, Diagnostic, Subject};
 use crate::event::OneLine;
+use crate::node::clock::now;
 use crate::service::entity::error::EntitiesError;
 use crate::service::entity::pdu::rows::IdType;
 use crate::service::entity::storage::collections::DeclaredCollection;
@@ -53,8 +54,9 @@ pub(crate) fn check(
     kind: &str,
     collections: &[DeclaredCollection],
 ) -> Result<(), EntitiesError> {
+    let deadline = now() + CHECK_TIMEOUT;
     for collection in collections {
-        match Scan::new(store, kind.into(), collection).finds_only_other_type() {
+        match Scan::new(store, kind.into(), collection).finds_only_other_type(deadline) {
             Ok(false) => {}
             Ok(true) => {
                 let reason = format!(
@@ -136,24 +138,23 @@ impl Scan {
         }
     }
 
-    /// Scans until the answer is known. Only a changed type can need all entities.
-    fn finds_only_other_type(mut self) -> Result<bool, StoreError> {
+    /// Scans until the answer is known, or until the deadline. Only a changed type can need all
+    /// entities, because an earlier release adds rows without recording their type.
+    fn finds_only_other_type(mut self, deadline: Instant) -> Result<bool, StoreError> {
         self.advance()?;
         let recorded = if self.is_undecided() { self.recorded()? } else { Types::default() };
         let mut steps = 1;
-        while self.is_undecided() {
-            let continues = if self.found.has_other {
-                !recorded.has_only_other()
-            } else {
-                recorded.has_only_other() || !recorded.has_only_declared() && steps < MAX_STEPS
-            };
-            if !continues {
+        while self.is_undecided() && now() < deadline {
+            let has_changed = self.found.has_other || recorded.has_only_other();
+            if !has_changed && (recorded.has_only_declared() || steps >= MAX_STEPS) {
                 break;
             }
             self.advance()?;
             steps += 1;
         }
-        Ok(self.found.has_only_other())
+        // The entities that the scan has not reached may have rows of the declared type.
+        let may_be_mixed = self.next.is_some() && recorded.has_declared;
+        Ok(self.found.has_only_other() && !may_be_mixed)
     }
 
     fn is_undecided(&self) -> bool {
@@ -238,6 +239,9 @@ impl Drop for Findings<'_> {
 /// The steps after which a kind starts without having found a row, unless the records show that
 /// the type has changed. A new collection of a large kind must not delay the start.
 const MAX_STEPS: usize = 20;
+
+/// The time after which the start of a kind takes only the first step for each collection.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// The interval at which a host checks whether the rows of another type still exist.
