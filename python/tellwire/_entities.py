@@ -8,11 +8,12 @@ import inspect
 import logging
 import os
 import threading
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
-from functools import lru_cache, partial
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from tellwire import _native
@@ -406,12 +407,15 @@ def store_arguments(store: str | os.PathLike[str] | NodeDatabase) -> tuple[str |
     return None, os.path.abspath(store)  # noqa: PTH100
 
 
-@lru_cache(maxsize=64)
 def _warn_of_other_file(opened: str, ignored: str) -> None:
     """Warn once, although a store is located for each of its kinds."""
-    _logger.warning("`store` means the file %r, but also matches the file %r", opened, ignored)
+    if (opened, ignored) not in _ambiguous_stores:
+        _ambiguous_stores.append((opened, ignored))
+        _logger.warning("`store` means the file %r, but also matches the file %r", opened, ignored)
 
 
+_ambiguous_stores: deque[tuple[str, str]] = deque(maxlen=64)
+"""The latest pairs of files that a warning has named."""
 _NEW_ENTITY = ("", b"")
 """The state of an entity that has none yet. Python creates the defaults, which may be random."""
 _GENERATOR_TASK = "a task cannot be a generator; return a list instead of using `yield`"
