@@ -90,11 +90,9 @@ class Rows(Generic[Id, V]):
             raise Error("the turn has read too many rows with fields of another version to write")
         name, restored = self._collection.name, encoded
         if self._objects.has_unknown_fields:
-            self._objects.empty_row(name, id)
             unknown = read.unknown if read else None
             restored = self._values.restore(unknown, value, encoded, self._objects)
         self._open_turn().set_row(name, id, restored)
-        self._objects.fill_row(name, id, value, encoded)
         self._has_put = True
 
     def remove(self, id: Id) -> None:
@@ -102,7 +100,6 @@ class Rows(Generic[Id, V]):
         check_id(self._collection, id)
         self._open_turn().set_row(self._collection.name, id, None)
         self._reads.pop(id, None)
-        self._objects.empty_row(self._collection.name, id)
 
     async def clear(self) -> None:
         """Remove all rows of this collection, and keep the state and the other collections.
@@ -116,7 +113,6 @@ class Rows(Generic[Id, V]):
         """
         await wait(self._open_turn().clear_rows, declaration_of(self._collection))
         self._reads.clear()
-        self._objects.empty_collection(self._collection.name)
 
     async def get(self, id: Id) -> V | None:
         """Return the value of a row, or `None` if there is no such row.

@@ -1,9 +1,9 @@
 """Preserves the fields of states and rows that a newer version of the program has added.
 
 Such a field belongs to the object that was decoded without it, and follows that object wherever a
-turn moves it, also between the state and rows. A new object inherits only from an object that is
-gone, and of which it appears to be a copy: it is equal, or it takes the same place and has the same
-required fields.
+turn moves it, also between the state and rows. A new object inherits only from an object that has
+left the same state or row, and of which it appears to be a copy: it is equal, or it takes the same
+place and has the same required fields.
 
 The keys of a `dict` are never fields. A decoder may also read a key that it does not write, through
 an alias or a validator. Such a key would override the handler's changes, and is then dropped.
@@ -11,7 +11,6 @@ an alias or a validator. Such a key would override the handler's changes, and is
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import Any, NamedTuple
@@ -71,7 +70,7 @@ class UnknownFields:
         """Add the fields to an encoding of the state. An unchanged state keeps its bytes.
 
         `is_faithful` returns whether an encoding decodes to the state. `turn` has the objects that
-        may have come from other stored values, or have gone to them.
+        may have come from other stored values.
         """
         tree = decode_tree(encoded)
         kept = self._kept_fields(state, tree, turn or TurnObjects())
@@ -149,7 +148,7 @@ class UnknownFields:
         present = {id(record.value) for record in records}
         gone: dict[bytes, list[_Owner]] = {}
         for identity, owner in reversed(self._owners.items()):
-            if identity not in present and not turn.is_in_a_row(identity):
+            if identity not in present:
                 gone.setdefault(msgpack.encode(owner.known), []).append(owner)
         pairs, unmatched = [], {}
         for record in records:
@@ -170,9 +169,6 @@ class TurnObjects:
 
     def __init__(self) -> None:
         self.owners: dict[int, _Owner] = {}
-        self._written: dict[str, dict[object, list[int]]] = {}
-        """The objects in each row that the turn has written, by collection and ID."""
-        self._row_counts: Counter[int] = Counter()
 
     @property
     def has_unknown_fields(self) -> bool:
@@ -183,28 +179,6 @@ class TurnObjects:
         """Follow the objects of a decoded value."""
         if unknown.names():
             self.owners.update(unknown._owners)
-
-    def is_in_a_row(self, identity: int) -> bool:
-        """Return whether the turn has put an object into a row, so that it is not gone."""
-        return self._row_counts[identity] > 0
-
-    def fill_row(self, collection: str, row: object, value: object, encoded: Encoded) -> None:
-        """Note the objects that an empty row has received."""
-        if self.owners:
-            found = [id(record.value) for record in _records(value, decode_tree(encoded))]
-            held = [identity for identity in found if identity in self.owners]
-            self._written.setdefault(collection, {})[row] = held
-            self._row_counts.update(held)
-
-    def empty_row(self, collection: str, row: object) -> None:
-        """Note that a row is removed or replaced."""
-        if held := self._written.get(collection, {}).pop(row, None):
-            self._row_counts.subtract(held)
-
-    def empty_collection(self, collection: str) -> None:
-        """Note that all rows of a collection are removed."""
-        for held in self._written.pop(collection, {}).values():
-            self._row_counts.subtract(held)
 
 
 def _add(fields: list[_Field]) -> None:

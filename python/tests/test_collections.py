@@ -409,7 +409,7 @@ async def test_clear_ends_inheritance_by_id_but_not_by_identity() -> None:
     assert (lines, names) == ({0: signed("a"), 1: {"text": "b"}}, {"c": signed("c")})
 
 
-async def test_new_object_inherits_only_from_an_object_that_no_other_row_holds() -> None:
+async def test_copy_inherits_unknown_fields_although_its_original_has_moved_to_a_row() -> None:
     async def move(state, lines, names) -> None:
         a, b, c = [line for _, line in (await lines.list()).entries]
         names.put("s", state.lines[0])
@@ -423,8 +423,8 @@ async def test_new_object_inherits_only_from_an_object_that_no_other_row_holds()
         lines.put(2, replace(c))
 
     state, lines, names = await after_moves(move, "s")
-    assert state == [{"text": "s"}]
-    assert lines == {0: {"text": "a"}, 1: signed("b"), 2: signed("c")}
+    assert state == [signed("s")]
+    assert lines == {0: signed("a"), 1: signed("b"), 2: signed("c")}
     assert names == {"a": signed("a"), "s": signed("s")}
 
 
