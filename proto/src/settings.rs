@@ -153,7 +153,9 @@ pub struct OutboxSettings {
 #[non_exhaustive]
 pub struct InboundSettings {
     /// Maximum size of an encoded message, sent or received. While a message arrives in chunks,
-    /// each peer can occupy this much memory in addition to `max_held_bytes`.
+    /// each peer can occupy this much memory in addition to `max_held_bytes`. The built-in services
+    /// divide their messages to fit, and report what cannot be divided as
+    /// `message.internal_too_large`. A kind with the default 1,024 shards needs at least 4 KiB.
     ///
     /// Default: 16 MiB. Range: 1 KiB to 1 GiB.
     pub max_message: usize,

@@ -1,7 +1,7 @@
 //! The types of the IDs in [collections](super::collections).
 //!
-//! The first byte of an ID is its type, so a scan of the rows finds the types in use. The store also
-//! records each type that a complete scan has accepted. A record has the form of a
+//! The first byte of an ID is its type, so a scan of the rows finds the types in use. The store
+//! also records each type that a complete scan has accepted. A record has the form of a
 //! [layout](super::layouts) that no value refers to, so earlier releases ignore the record, and
 //! keep it in their backups and copies.
 

@@ -103,6 +103,7 @@ const NODE_LAYERS: &[(&str, u8)] = &[
 /// The layer of each module within `service/`. A module imports only from lower layers.
 const SERVICE_LAYERS: &[(&str, u8)] = &[
     ("first_contact", 0),
+    ("oversized", 0),
     ("pause", 0),
     ("redelivery", 0),
     ("routing", 0),

@@ -156,7 +156,7 @@ impl Host {
     ) {
         for handoff in &mut self.handoffs {
             if let Phase::Holding { missing } = &mut handoff.phase {
-                // A request that was divided is confirmed in order, so its last shard stands for all.
+                // A divided request is confirmed in order, so its last shard stands for all.
                 let last = handoff.shards.last_key_value();
                 if last.is_some_and(|(shard, epoch)| shards.contains(&(*shard, *epoch))) {
                     missing.remove(from);

@@ -278,7 +278,7 @@ pub(crate) fn cancel_vacuums(tables: &[&str]) -> String {
 }
 
 /// A statement that keeps a change of the schema from calling another role's functions with the
-/// owner's privileges. An overload on the search path is preferred if its argument types fit better.
+/// owner's privileges. An overload on the search path wins if its argument types fit better.
 pub(super) const PIN_SEARCH_PATH: &str = "SET LOCAL search_path = pg_catalog, pg_temp";
 /// A query that returns a row unless the current role may migrate: the role, the owner, whether the
 /// role may act as the owner, and whether the server has the option `SET` for memberships.

@@ -98,8 +98,8 @@ impl PostgresBackend {
 }
 
 impl Transaction<'_> {
-    /// Runs a query of `table`. No index finds the state of a row without the slot, so a nested loop
-    /// would read all states of the kind for each row.
+    /// Runs a query of `table`. No index finds the state of a row without the slot, so a nested
+    /// loop would read all states of the kind for each row.
     fn planned_for<T>(
         &self,
         table: Table,

@@ -153,7 +153,7 @@ impl WriteQueue {
         if self.blocked.is_empty() {
             return;
         }
-        // Setting a write aside would let it overtake an earlier write of its lane that still waits.
+        // Setting a write aside would let it overtake a waiting write of its lane.
         let mut waiting_lanes = BTreeSet::new();
         for write in mem::take(&mut self.waiting) {
             let lane = lane_of(&write.0);
