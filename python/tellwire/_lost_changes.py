@@ -4,7 +4,8 @@ The encoded forms are compared, so a tuple in a `list` field is no difference. A
 reorder a list, and derive a field that the handler has not changed.
 
 A hook that trims a list or lowers a text only normalizes a change. The change is lost if each load
-alters the value again, or if the hook overwrites an `init=False` field regardless of its value.
+alters the value again. An `init=False` field is usually derived from other fields, so its change
+counts as lost only if the turn has changed nothing else, and the hook overwrites the field.
 """
 
 from __future__ import annotations
@@ -48,26 +49,27 @@ def find_alterations(
 
 def find_lost_change(
     alterations: list[Alteration],
+    before: Encoded | None,
     after: Encoded,
     loaded: Encoded,
     load: Callable[[Encoded], Encoded],
 ) -> Alteration | None:
     """Return an alteration that is more than a normalization. `load` decodes and encodes."""
-    first, second = decode_tree(loaded), decode_tree(load(loaded))
-    for alteration in alterations:
-        if not _agree(first, second, alteration.path):
-            return alteration
-    if not (candidates := [each for each in alterations if not each.is_init]):
+    first = decode_tree(loaded)
+    if of_init_fields := [each for each in alterations if each.is_init]:
+        second = decode_tree(load(loaded))
+        return next((each for each in of_init_fields if not _agree(first, second, each.path)), None)
+    if before is None or first != decode_tree(before):
         return None
-    # The hook ignores a field if the result is the same without that field.
+    # The hook ignores the fields if the result is the same without them.
     tree = decode_tree(after)
-    for candidate in candidates:
-        del _part_at(tree, candidate.path[:-1])[candidate.path[-1]]
+    for alteration in alterations:
+        del _part_at(tree, alteration.path[:-1])[alteration.path[-1]]
     try:
         without = decode_tree(load(encode_tree(after[0], tree)))
     except Exception:
-        return candidates[0]
-    return next((each for each in candidates if _agree(first, without, each.path)), None)
+        return alterations[0]
+    return alterations[0] if first == without else None
 
 
 class _Comparison:

@@ -116,9 +116,11 @@ class StoredClass:
         """Raise if a load hook loses a change, and warn once per field that it normalizes."""
         if not (alterations := find_alterations(state, before, after, loaded)):
             return
-        if lost := find_lost_change(
-            alterations, after, loaded, lambda encoded: encode(self._decode_again(state, encoded))
-        ):
+
+        def load(encoded: Encoded) -> Encoded:
+            return encode(self._decode_again(state, encoded))
+
+        if lost := find_lost_change(alterations, before, after, loaded, load):
             text = "would not load as the handler has left it, because a `__post_init__` "
             raise MessageError(f"{lost.location} {text}changes it at each load")
         for alteration in alterations:

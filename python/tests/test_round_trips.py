@@ -264,6 +264,38 @@ async def test_each_normalized_field_causes_one_warning(kind, caplog):
     assert sorted(warned) == [("State.email",), ("State.lines",)]
 
 
+@pytest.mark.parametrize("counts_first", [True, False])
+@pytest.mark.parametrize("is_init", [True, False])
+async def test_field_that_is_derived_from_a_trimmed_list_is_accepted(
+    kind, caplog, is_init, counts_first
+):
+    @dataclasses.dataclass
+    class Recent:
+        items: list[int] = dataclasses.field(init=is_init, default_factory=list)
+        count: int = dataclasses.field(init=False, default=0)
+
+        def __post_init__(self) -> None:
+            items, self.items = self.items, self.items[-2:]
+            self.count = len(items if counts_first else self.items)
+
+    def add(state):
+        state.items.append(1)
+        state.count += 1
+
+    assert (await kind.run(Recent, add, turns=5)).items == [1, 1]
+    assert ("State.items",) in [record.args for record in caplog.records]
+
+
+async def test_reset_field_beside_a_lasting_change_causes_a_warning(kind, caplog):
+    @dataclasses.dataclass
+    class Cached(Resetting):
+        note: str = ""
+
+    state = await kind.run(Cached, assign(note="kept", cents=7))
+    assert (state.note, state.cents) == ("kept", 0)
+    assert ("State.cents",) in [record.args for record in caplog.records]
+
+
 async def test_normalized_field_does_not_hide_a_lost_change(kind):
     fields = [("first", Capping | None, None), ("second", Scaling | None, None)]
     outer = msgspec.defstruct("State", fields)
