@@ -4,8 +4,10 @@ import asyncio
 import os
 import signal
 import socket
+import stat
 import sys
 import threading
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -143,22 +145,39 @@ def test_refused_replacement_keeps_the_running_actor(caplog: pytest.LogCaptureFi
     run(test)
 
 
+def tcp_sockets() -> dict[int, tuple[int, int | None]]:
+    """Return the local and the remote port of this process's IP sockets, by descriptor."""
+    ports: dict[int, tuple[int, int | None]] = {}
+    for descriptor in map(int, os.listdir("/dev/fd")):  # noqa: PTH208
+        with suppress(OSError):
+            if not stat.S_ISSOCK(os.fstat(descriptor).st_mode):
+                continue
+            with socket.fromfd(descriptor, socket.AF_INET, socket.SOCK_STREAM) as copy:
+                if isinstance(local := copy.getsockname(), tuple):
+                    # `getpeername` raises for a listener.
+                    ports[descriptor] = local[1], None
+                    ports[descriptor] = local[1], copy.getpeername()[1]
+    return ports
+
+
 def test_forked_child_releases_only_the_sockets_of_the_node(rust: str) -> None:
-    def open_sockets() -> int:
-        return sum(path_of(name).startswith("socket:") for name in os.listdir("/proc/self/fd"))  # noqa: PTH208
-
-    def path_of(name: str) -> str:
-        return os.path.realpath(f"/proc/self/fd/{name}").rpartition("/")[2]
-
-    if not os.path.isdir("/proc/self/fd"):  # noqa: PTH112
-        pytest.skip("the test counts sockets in /proc")
-    with socket.create_server(("127.0.0.1", 0)), tellwire.Node("Search") as node:
+    # The process may also have sockets of earlier tests, which can close at any time.
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        socket.create_connection(server.getsockname()) as client,
+        tellwire.Node("Search") as node,
+    ):
         node.resolve(f"{rust}/user/echo").ask_blocking(Text("x"), timeout=20)
-        before = open_sockets()
+        port, peer_port = (int(address.rpartition(":")[2]) for address in (node.address, rust))
+        sockets = tcp_sockets().items()
+        listeners = {descriptor for descriptor, ports in sockets if ports == (port, None)}
+        links = {descriptor for descriptor, (_, remote) in sockets if remote == peer_port}
+        assert listeners
+        assert links
+        kept = {server.fileno(), client.fileno()}
         if (child := os.fork()) == 0:
-            os._exit(before - open_sockets())
-        # The node has a listener and a link.
-        assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 2
+            os._exit(tcp_sockets().keys() & (listeners | links | kept) != kept)
+        assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
         node.resolve(f"{rust}/user/echo").ask_blocking(Text("x"), timeout=20)
 
 
