@@ -56,12 +56,16 @@ async def test_store_and_database_name_the_same_file(
 
 
 async def test_store_keeps_a_file_that_is_named_like_a_url(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.chdir(tmp_path)
+    async with shop(None, "shop.db"):
+        pass
     for runs, store in enumerate(["./file:shop.db", "file:shop.db"], start=1):
         async with shop(None, store) as node:
             assert await add(node, "stored") == runs
+    warned = [record.args for record in caplog.records if record.name == "tellwire"]
+    assert warned == [("file:shop.db", "shop.db")]
 
 
 async def test_client_reaches_a_host_with_only_the_url(postgres: Postgres) -> None:
