@@ -1,8 +1,9 @@
-//! The size limit of a caller whose ask reaches its actor through another node.
+//! The size limit of a caller whose ask is forwarded, or whose reply is stored.
 
 use std::time::Duration;
 
 use tellwire::codec::RemoteMessage;
+use tellwire::entity::AskOnceError;
 use tellwire::event::Reason;
 use tellwire::node::{AskError, Context, ReplyTo, TellError};
 use tellwire::transport::InProcessNetwork;
@@ -36,19 +37,20 @@ fn reply_above_limit(asker: ReplyTo, method: &str) -> Result<(), TellError> {
     asker.reply_encoded(&format!("bincode:{}", String::MANIFEST), &payload)
 }
 
+async fn take(taken: &mut u64, method: String, cx: &mut Context) -> Result<(), TellError> {
+    let asker = cx.take_reply().unwrap();
+    if method == "count" {
+        return asker.reply(taken);
+    }
+    *taken += 1;
+    reply_above_limit(asker, &method)
+}
+
 #[tokio::test(start_paused = true)]
 async fn turn_rolls_back_if_the_ask_arrived_before_the_shard_had_an_owner() {
     for method in METHODS {
         let network = InProcessNetwork::new();
         let host = start_node(&network, "host").await;
-        let take = async |taken: &mut u64, method: String, cx: &mut Context| {
-            let asker = cx.take_reply().unwrap();
-            if method == "count" {
-                return asker.reply(taken);
-            }
-            *taken += 1;
-            reply_above_limit(asker, &method)
-        };
         let inboxes = host.entities_with("inbox", 0_u64, take).shards(16);
         inboxes.persist_in(&Store::in_memory()).rollback_on_error().start().unwrap();
         let client = start_client(&network).await;
@@ -91,4 +93,67 @@ async fn handler_learns_the_limit_of_the_caller_through_two_forwarders() {
         let result = received.recv().await.unwrap();
         assert!(matches!(result, Err(TellError::TooLarge { limit: LIMIT, .. })), "{result:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn forwarded_ask_once_rolls_back_and_runs_again_for_a_caller_with_a_higher_limit() {
+    for method in METHODS {
+        let network = InProcessNetwork::new();
+        let host = start_node(&network, "host").await;
+        let inboxes = host.entities_with("inbox", 0_u64, take).shards(16);
+        inboxes.persist_in(&Store::in_memory()).start().unwrap();
+        let client = start_client(&network).await;
+        let inbox = client.entity("inbox", "a").via(&host.address());
+        let count = async || inbox.ask::<_, u64>(&"count".to_owned(), WAIT).await;
+
+        let method = method.to_owned();
+        let (reply, ()) = tokio::join!(inbox.ask_once::<_, String>("id", &method, WAIT), async {
+            sleep(Duration::from_secs(1)).await;
+            host.cluster().join([host.address()]).await.unwrap();
+        });
+        assert_eq!(count().await, Ok(0), "{method}");
+        assert!(matches!(reply, Err(AskOnceError::Failed(_))), "{reply:?}");
+        let local = host.entity("inbox", "a");
+        assert_eq!(
+            local.ask_once::<_, String>("id", &method, WAIT).await.unwrap().len(),
+            2 * LIMIT
+        );
+
+        // The receipt outlasts a repeat that it cannot reach.
+        let repeat = inbox.ask_once::<_, String>("id", &method, WAIT).await;
+        assert!(matches!(repeat, Err(AskOnceError::Unknown(_))), "{repeat:?}");
+        assert_eq!(
+            local.ask_once::<_, String>("id", &method, WAIT).await.unwrap().len(),
+            2 * LIMIT
+        );
+        assert_eq!(count().await, Ok(1), "{method}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn ask_once_reports_exactly_the_undeliverable_replies_and_stores_them_if_ignored() {
+    let network = InProcessNetwork::new();
+    let host = start_node(&network, "host").await;
+    host.cluster().join([host.address()]).await.unwrap();
+    let fill = async |_: &mut u64, size: u64, cx: &mut Context| {
+        let replied = cx.reply(&String::from_iter((0..size).map(|_| 'x')));
+        if &*cx.entity().unwrap().key == "ignores" { Ok(()) } else { replied }
+    };
+    let texts = host.entities_with("text", 0_u64, fill).shards(16);
+    texts.persist_in(&Store::in_memory()).start().unwrap();
+    let client = start_client(&network).await;
+    let ask = async |node: &Node, key: &str, id: &str, size: usize| {
+        let text = node.entity("text", key).via(&host.address());
+        text.ask_once::<_, String>(id, &(size as u64), WAIT).await.map(|text| text.len())
+    };
+
+    let mut size = LIMIT;
+    while let Err(error) = ask(&client, "fails", "id", size).await {
+        assert!(matches!(error, AskOnceError::Failed(_)), "{size}: {error}");
+        size -= 1;
+        assert!(size > LIMIT - 256);
+    }
+    let ignored = ask(&client, "ignores", "id", size + 1).await;
+    assert!(matches!(ignored, Err(AskOnceError::Unknown(_))), "{ignored:?}");
+    assert_eq!(ask(&host, "ignores", "id", 0).await, Ok(size + 1));
 }

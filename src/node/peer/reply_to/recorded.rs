@@ -10,6 +10,7 @@ use crate::format;
 use crate::node::error::TellError;
 use crate::node::observers::Observers;
 use crate::node::peer::Peer;
+use crate::node::peer::caller::Caller;
 
 /// The [format](crate::format) and the bytes of a reply.
 type Recorded = (String, Vec<u8>);
@@ -58,6 +59,24 @@ impl Recorder {
         // No caller needs to be notified if the handle is dropped.
         handle.0.is_answered = true;
         handle
+    }
+
+    /// Like [`reply_to`](Self::reply_to), for a reply that is also sent to `asker`.
+    pub(crate) fn reply_for(self: &Arc<Self>, local: &Arc<Peer>, asker: &ReplyTo) -> ReplyTo {
+        let mut handle = self.reply_to(local);
+        handle.set_reply_limit(u32::try_from(asker.caller().max_reply()).ok());
+        handle
+    }
+
+    /// Fails if the recorded reply cannot reach a caller that waits for it.
+    ///
+    /// The reply stays recorded. As with a plain ask, the handler decides whether the error fails
+    /// the turn, and a committed reply can still reach a caller with a higher limit.
+    pub(super) fn check_deliverable(&self, caller: &Caller) -> Result<(), TellError> {
+        let (Some(_), Ok((format, payload))) = (caller.limit, self.reply()) else { return Ok(()) };
+        let format = format::fit(format, caller.max_reply());
+        // The answer to an `ask_once` consists of a tag, the format and the payload.
+        caller.check_size(1 + with_length(format.len()) + with_length(payload.len()))
     }
 
     /// Returns the reply, or the reason why the turn has no reply.
@@ -147,6 +166,15 @@ impl ReplyTo {
 
     pub(crate) fn set_idempotency(&mut self, idempotency: Idempotency) {
         self.0.idempotency = Some(Box::new(idempotency));
+    }
+}
+
+/// Returns the size of a string of bytes in bincode, which includes its length.
+fn with_length(bytes: usize) -> usize {
+    match bytes {
+        0..=250 => bytes + 1,
+        251..=65_535 => bytes + 3,
+        _ => bytes + 5,
     }
 }
 

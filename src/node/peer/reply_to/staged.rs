@@ -40,7 +40,8 @@ impl ReplyTo {
     #[cold]
     pub(super) fn stage_reply<R: RemoteMessage>(mut self, reply: &R) -> Result<(), TellError> {
         if let Some(recorder) = &self.0.recorder {
-            return recorder.record(reply);
+            recorder.record(reply)?;
+            return recorder.check_deliverable(&self.0.caller);
         }
 
         if self.is_journal_delivery() {
@@ -68,7 +69,8 @@ impl ReplyTo {
         payload: &[u8],
     ) -> Result<(), TellError> {
         if let Some(recorder) = &self.0.recorder {
-            return recorder.record_encoded(Ok((wire_name.to_owned(), payload.to_vec())));
+            recorder.record_encoded(Ok((wire_name.to_owned(), payload.to_vec())))?;
+            return recorder.check_deliverable(&self.0.caller);
         }
         if self.is_journal_delivery() {
             self.confirm();

@@ -133,7 +133,7 @@ impl Task {
         let accepted = asker.idempotency().map(|ask| ask.accepted.clone());
         let core = &self.access.core;
         let recorder = self.access.recorder(accepted.unwrap_or_default());
-        envelope.reply = Some(recorder.reply_to(core.peers.local()));
+        envelope.reply = Some(recorder.reply_for(core.peers.local(), &asker));
         let mut writes = Writes::default();
         writes
             .expect_reply(Arc::clone(&recorder), self.access.add_receipt(dispatcher, &id, &asker));
