@@ -1,4 +1,4 @@
-//! The size limit of a caller whose ask is forwarded, or whose reply is stored.
+//! The size limit of a caller whose ask is forwarded, or whose reply is stored or streamed.
 
 use std::time::Duration;
 
@@ -6,6 +6,7 @@ use tellwire::codec::RemoteMessage;
 use tellwire::entity::AskOnceError;
 use tellwire::event::Reason;
 use tellwire::node::{AskError, Context, ReplyTo, TellError};
+use tellwire::stream::StreamSendError;
 use tellwire::transport::InProcessNetwork;
 use tellwire::{Node, RemoteRef, Store};
 use tokio::sync::mpsc;
@@ -156,4 +157,37 @@ async fn ask_once_reports_exactly_the_undeliverable_replies_and_stores_them_if_i
     let ignored = ask(&client, "ignores", "id", size + 1).await;
     assert!(matches!(ignored, Err(AskOnceError::Unknown(_))), "{ignored:?}");
     assert_eq!(ask(&host, "ignores", "id", 0).await, Ok(size + 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn forwarded_stream_refuses_an_item_above_the_limit_of_the_caller_and_continues() {
+    let network = InProcessNetwork::new();
+    let (results, mut received) = mpsc::channel(1);
+    let last = start_node(&network, "last").await;
+    let produce = async |results: &mut mpsc::Sender<Result<(), StreamSendError>>,
+                         (): (),
+                         cx: &mut Context| {
+        let mut items = cx.reply_stream::<String>().unwrap();
+        results.try_send(items.send(&"x".repeat(2 * LIMIT)).await).unwrap();
+        for _ in 0..8 {
+            items.send(&"x".repeat(LIMIT / 2)).await.unwrap();
+        }
+        items.finish();
+    };
+    last.spawn_with("/user/hop", results, produce).unwrap();
+    let first = start_node(&network, "first").await;
+    let forward = async |next: &mut RemoteRef, (): (), cx: &mut Context| {
+        cx.forward(next, &()).unwrap();
+    };
+    first.spawn_with("/user/hop", first.resolve(last.path("/user/hop")).unwrap(), forward).unwrap();
+    let client = start_client(&network).await;
+    let hop = client.resolve(first.path("/user/hop")).unwrap();
+
+    let mut items = hop.ask_stream::<_, String>(&(), WAIT).await.unwrap();
+    let sent = received.recv().await.unwrap();
+    assert!(matches!(sent, Err(StreamSendError::Item(TellError::TooLarge { .. }))), "{sent:?}");
+    for _ in 0..8 {
+        assert_eq!(items.next().await.unwrap().unwrap().len(), LIMIT / 2);
+    }
+    assert!(items.next().await.is_none());
 }
