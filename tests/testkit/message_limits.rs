@@ -8,6 +8,7 @@ use tellwire::diagnostic::Code;
 use tellwire::node::Context;
 use tellwire::testkit::{Members, Network};
 use tellwire::transport::InProcessNetwork;
+use tellwire::watch::Cause;
 use tokio::time::{sleep, timeout};
 
 use crate::diagnostics::{expect_one, explained, has};
@@ -99,16 +100,51 @@ async fn client_learns_groups_despite_oversized_entry() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn singleton_and_watch_work_at_smallest_limit() {
+async fn restarted_member_finds_and_takes_over_singleton_at_smallest_limit() {
     let network = start(SMALLEST).await;
     let name = "s".repeat(128);
-    let small = network.node(2).unwrap();
-    let singleton = small.singleton_with(&name, |node, run| node.spawn_with(run.path, 0_u64, add));
-    let singleton = singleton.start().unwrap();
+    let stand_by = |node: &Node| {
+        let builder = node.singleton_with(&name, |node, run| node.spawn_with(run.path, 0_u64, add));
+        builder.start().unwrap()
+    };
+    let oldest = network.node(0).unwrap();
+    let first = stand_by(&oldest);
+    // The singleton's entry shares its messages with the other entries.
+    for number in 0..200 {
+        join_group(&oldest, "sessions", &format!("session-{number}"));
+    }
     sleep(WAIT).await;
-    assert!(singleton.local_run().is_some());
-    let path = format!("{}/user/{}", network.address(0).unwrap(), long_name());
-    timeout(WAIT, small.resolve(path).unwrap().watch()).await.unwrap().unwrap();
+    network.crash(2).await.unwrap();
+    let small = network.restart(2).await.unwrap();
+    sleep(WAIT).await;
+    assert_eq!(small.group(&name).ask_any::<u64, u64>(&1, WAIT).await.unwrap(), 1);
+    let second = stand_by(&small);
+    first.stop();
+    sleep(WAIT).await;
+    assert!(second.local_run().is_some());
+    assert_eq!(oldest.group(&name).ask_any::<u64, u64>(&2, WAIT).await.unwrap(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn watches_of_long_paths_report_the_stop_at_smallest_limit() {
+    let network = start(SMALLEST).await;
+    let host = network.node(0).unwrap();
+    let small = network.node(2).unwrap();
+    let mut actors = Vec::new();
+    let mut watches = Vec::new();
+    for number in 0..50 {
+        let path = format!("/user/{}{number}", long_name());
+        actors.push(host.spawn(&*path, async |(): (), _: &mut Context| {}).unwrap());
+        let watch = small.resolve(format!("{}{path}", host.address())).unwrap().watch();
+        watches.push(tokio::spawn(async move { watch.await.unwrap().cause }));
+    }
+    sleep(WAIT).await;
+    for actor in actors {
+        actor.stop();
+    }
+    for watch in watches {
+        assert_eq!(timeout(WAIT, watch).await.unwrap().unwrap(), Cause::Stopped);
+    }
 }
 
 #[cfg(feature = "entities")]
