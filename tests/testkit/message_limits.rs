@@ -175,6 +175,73 @@ async fn shards_are_assigned_and_handed_off_with_their_states() {
     }
 }
 
+#[cfg(feature = "entities")]
+mod oversized_states {
+    use tellwire::codec::RemoteMessage;
+    use tellwire::entity::{EncodedEntity, Entities};
+    use tellwire::node::{Encoded, Received};
+
+    use super::*;
+
+    /// Appends each message to its state, and replies with the state's size.
+    struct Log;
+
+    impl EncodedEntity for Log {
+        async fn handle(
+            &self,
+            state: &mut Encoded,
+            message: Received,
+            cx: &mut Context,
+        ) -> Result<(), String> {
+            state.payload.extend(message.payload);
+            cx.reply(&(state.payload.len() as u64)).map_err(|error| error.to_string())
+        }
+    }
+
+    async fn assert_stay_and_are_reported(host: impl Fn(&Node) -> Entities) {
+        const SIZE: usize = 128 << 10;
+        let network = start("64KiB").await;
+        let old = network.node(0).unwrap();
+        let _old_host = host(&old);
+        // With this many entities, the rebalance picks at least one of their shards.
+        let logs = Vec::from_iter((0..12).map(|key| old.entity("log", &key.to_string())));
+        for log in &logs {
+            log.ask::<_, u64>(&"x".repeat(SIZE), WAIT).await.unwrap();
+        }
+        let small = network.node(2).unwrap();
+        let new_host = host(&small);
+        sleep(WAIT).await;
+        expect_one(&explained(&old).await, Code::MessageInternalTooLarge, small.address().as_str());
+        for log in &logs {
+            assert!(log.ask::<_, u64>(&String::new(), WAIT).await.unwrap() >= SIZE as u64);
+            assert_eq!(log.location(), Some(old.address()));
+        }
+        assert!(!new_host.shards().is_empty(), "the other shards move");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn typed_state_keeps_its_shard_on_the_old_host_and_is_reported() {
+        let append = async |log: &mut String, text: String, cx: &mut Context| {
+            log.push_str(&text);
+            cx.reply(&(log.len() as u64)).unwrap();
+        };
+        assert_stay_and_are_reported(|node| {
+            node.entities_with("log", String::new(), append).shards(16).start().unwrap()
+        })
+        .await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn encoded_state_keeps_its_shard_on_the_old_host_and_is_reported() {
+        assert_stay_and_are_reported(|node| {
+            let wire_name = format!("bincode:{}", String::MANIFEST);
+            let initial = Encoded { wire_name: wire_name.clone(), payload: Vec::new() };
+            node.entities_encoded("log", initial, vec![wire_name], Log).shards(16).start().unwrap()
+        })
+        .await;
+    }
+}
+
 #[cfg(feature = "store")]
 #[tokio::test(start_paused = true)]
 async fn journal_is_appended_followed_shared_and_synced_at_smallest_limit() {

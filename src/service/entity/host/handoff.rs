@@ -305,6 +305,13 @@ impl Kind {
                     true
                 }
                 Some(Err(error)) => {
+                    if matches!(error, TellError::TooLarge { .. }) {
+                        let what = format!(
+                            "the state of an entity of `{}`, which may take half of the limit",
+                            self.name
+                        );
+                        oversized::report(&core, to.address(), what);
+                    }
                     let detail = format!("cannot transfer a state to {to}: {error}");
                     report(
                         &core,
