@@ -4,11 +4,15 @@
 //! also records each type that a complete scan has accepted. A record has the form of a
 //! [layout](super::layouts) that no value refers to, so earlier releases ignore the record, and
 //! keep it in their backups and copies.
+//!
+//! A host may write rows before its scan has ended. Such a row is no evidence that the store had
+//! rows of that type, so its entity gets an [unverified](Revision::is_unverified) revision.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::Arc;
 
+use super::collections::Revision;
 use super::layouts::StoredLayout;
 use super::{Store, StoreError, WriteOp};
 use crate::codec::format::layout_hash;
@@ -34,12 +38,24 @@ pub(crate) struct IdCursor {
 pub(crate) struct IdPage {
     /// The first bytes of the lowest and the highest ID of each entity.
     pub(crate) types: BTreeSet<u8>,
+    /// Like `types`, without the entities that have an unverified revision.
+    pub(crate) established: BTreeSet<u8>,
     /// The position of the next step, or `None` after the last entity.
     pub(crate) next: Option<IdCursor>,
 }
 
 /// The record that a collection has, or has had, IDs of a type.
 pub(crate) struct IdRecord(StoredLayout);
+
+impl IdPage {
+    /// Adds an ID of an entity with this revision.
+    pub(crate) fn add(&mut self, id: &[u8], revision: Revision) {
+        self.types.extend(id.first());
+        if !revision.is_unverified() {
+            self.established.extend(id.first());
+        }
+    }
+}
 
 impl IdRecord {
     /// The text determines the name of the record, so it must be the same in every release.

@@ -102,7 +102,7 @@ pub enum EffectError {
         /// The length of the ID in bytes.
         length: usize,
     },
-    /// A page has reached rows that were stored with another type of ID.
+    /// The entity has rows that were stored with another type of ID, which a read would miss.
     #[error("the collection `{}` has stored rows with another type of ID", OneLine(.name))]
     RowIdType {
         /// The name of the collection.

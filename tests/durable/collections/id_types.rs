@@ -1,9 +1,14 @@
 //! Builds that declare another type of IDs for a collection.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
 use tellwire::diagnostic::Code;
 use tellwire::entity::{Collection, EntitiesError, Span, TypedEntityRef};
+use tellwire::node::EffectError;
 use tellwire::prelude::*;
+use tellwire::testkit::SimulatedDatabase;
+use tokio::time::sleep;
 
 use super::{ALL, Host, KEY, Notebook, Step, Steps, notebooks, put, rows};
 use crate::fixtures::{Backend, WAIT, eventually, problem, single_node};
@@ -11,6 +16,10 @@ use crate::formats::{path, unpack};
 use crate::store_copy::copy;
 
 const BY_TEXT: Collection<String, String> = Collection::new("lines");
+/// The reply for [`EffectError::RowIdType`].
+const OTHER_TYPE: &str = "other type";
+/// The virtual time within which an audit ends.
+const AUDIT: Duration = Duration::from_secs(120);
 
 #[tokio::test]
 async fn other_type_is_refused_only_while_the_collection_has_rows() {
@@ -132,13 +141,117 @@ async fn rows_of_both_types_are_reported_and_pages_have_the_declared_type() {
     }
 }
 
-/// Starts the notebooks with texts as IDs. Each message puts a row, and returns all IDs.
+#[tokio::test(start_paused = true)]
+async fn rows_of_another_type_never_look_missing_after_a_start_during_an_outage() {
+    let database = SimulatedDatabase::new();
+    let host = Host::on(single_node().await, &database.connect().store());
+    host.run(&[put(7, "paid")]).await;
+    host.stop().await;
+
+    let node = start_during_outage(&database).await;
+    assert_eq!(ask(&node, "new", "7").await, "7");
+    for command in ["get", "7", "put", "get"] {
+        assert_eq!(ask(&node, KEY, command).await, if command == "put" { "" } else { OTHER_TYPE });
+    }
+    // The new rows convince neither the audit nor the next start that the store was mixed.
+    sleep(AUDIT).await;
+    assert!(problem(&node, Code::EntityRowIdsMixed).await.is_some());
+    assert_eq!(ask(&node, KEY, "get").await, OTHER_TYPE);
+    node.shutdown(WAIT).await;
+    let node = start_by_text(&database.connect().store()).await.unwrap();
+    sleep(AUDIT).await;
+    assert_eq!(ask(&node, KEY, "get").await, OTHER_TYPE);
+    assert_eq!(ask(&node, "new", "8").await, "7,8");
+    node.shutdown(WAIT).await;
+
+    let host = Host::on(single_node().await, &database.connect().store());
+    assert_eq!(host.run(&[ALL]).await, rows::<1, Vec<_>>([(7, "paid")]));
+    host.stop().await;
+    let node = start_by_text(&database.connect().store()).await.unwrap();
+    assert_eq!(ask(&node, KEY, "get").await, OTHER_TYPE);
+    assert_eq!(ask(&node, KEY, "clear").await, "");
+    assert_eq!(put_text(&node, "9").await, "9");
+}
+
+#[tokio::test(start_paused = true)]
+async fn mixed_store_works_after_a_start_during_an_outage() {
+    let database = SimulatedDatabase::new();
+    // Both builds start while the collection is empty.
+    let host = Host::on(single_node().await, &database.connect().store());
+    let node = start_by_text(&database.connect().store()).await.unwrap();
+    host.run(&[put(7, "paid")]).await;
+    host.stop().await;
+    assert_eq!(ask(&node, "old", "7").await, "7");
+    node.shutdown(WAIT).await;
+
+    let node = start_during_outage(&database).await;
+    assert_eq!(ask(&node, "new", "7").await, "7");
+    sleep(AUDIT).await;
+    assert_eq!(put_text(&node, "8").await, "8");
+}
+
+#[tokio::test]
+async fn rows_beyond_the_reach_of_the_start_never_look_missing() {
+    let Some(backend) = Backend::database() else { return };
+    let store = store_behind(&backend, 20_000).await;
+    let node = start_by_text(&store).await.unwrap();
+    assert_eq!(ask(&node, KEY, "get").await, OTHER_TYPE);
+}
+
+#[tokio::test]
+async fn mixed_store_starts_although_its_scan_is_slow() {
+    let Some(backend) = Backend::database() else { return };
+    let store = store_behind(&backend, 6_000).await;
+    // Only the last entity has a text, and each step of the scan takes two seconds.
+    backend.sql(
+        "INSERT INTO tellwire.rows SELECT kind, n::text, generation, name, id, format, value \
+            FROM tellwire.rows, generate_series(1, 6000) n; \
+         UPDATE tellwire.rows SET id = decode('0137', 'hex') WHERE key = 'ada'; \
+         ALTER TABLE tellwire.rows RENAME TO hidden; \
+         CREATE VIEW tellwire.rows AS SELECT * FROM tellwire.hidden \
+            WHERE (SELECT true FROM pg_sleep(1))",
+    );
+    let node = start_by_text(&store).await.unwrap();
+    backend.sql("DROP VIEW tellwire.rows; ALTER TABLE tellwire.hidden RENAME TO rows");
+    assert_eq!(ask(&node, "new", "7").await, "7");
+    let records = "SELECT value FROM tellwire.about WHERE value LIKE 'row IDs strings %lines'";
+    eventually(async || {
+        ask(&node, "new", "put").await;
+        backend.sql(records).filter(|records| !records.is_empty())
+    })
+    .await;
+}
+
+/// Returns a store without records, whose only row has a number and follows `count` entities.
+async fn store_behind(backend: &Backend, count: usize) -> Store {
+    let host = Host::start(backend).await;
+    host.run(&[put(7, "paid")]).await;
+    host.stop().await;
+    backend.sql(&format!(
+        "DELETE FROM tellwire.about WHERE value LIKE 'row IDs %'; \
+         INSERT INTO tellwire.entities (kind, slot, key, format, state, generation, revision) \
+            SELECT kind, 0, n::text, format, state, generation, revision \
+            FROM tellwire.entities, generate_series(1, {count}) n"
+    ));
+    backend.open().await
+}
+
+async fn start_during_outage(database: &SimulatedDatabase) -> Node {
+    let connection = database.connect();
+    connection.cut();
+    let node = start_by_text(&connection.store()).await.unwrap();
+    connection.restore();
+    node
+}
+
+/// Starts the notebooks with texts as IDs.
 async fn start_by_text(store: &Store) -> Result<Node, EntitiesError> {
-    let handle = async |_: &mut u64, id: String, cx: &mut Context| {
-        cx.rows(BY_TEXT).put(&id, &id)?;
-        let page = cx.rows(BY_TEXT).list(Span::all()).await?;
-        let ids = Vec::from_iter(page.entries.into_iter().map(|row| row.id));
-        Ok::<_, BoxError>(cx.reply(&ids.join(","))?)
+    let handle = async |_: &mut u64, command: String, cx: &mut Context| {
+        let reply = match run_by_text(&command, cx).await {
+            Err(EffectError::RowIdType { .. }) => OTHER_TYPE.to_owned(),
+            result => result?,
+        };
+        Ok::<_, BoxError>(cx.reply(&reply)?)
     };
     let node = single_node().await;
     let builder = node.entities_with("notebook", 0_u64, handle).shards(16).persist_in(store);
@@ -146,8 +259,25 @@ async fn start_by_text(store: &Store) -> Result<Node, EntitiesError> {
     Ok(node)
 }
 
+/// Runs a command. Any other text is the ID of a row to put, and the reply has all IDs.
+async fn run_by_text(command: &str, cx: &mut Context) -> Result<String, EffectError> {
+    let mut lines = cx.rows(BY_TEXT);
+    match command {
+        "get" => return Ok(lines.get("missing").await?.unwrap_or_default()),
+        "put" => return lines.put("unread", &String::new()).map(|()| String::new()),
+        "clear" => lines.clear().await?,
+        id => lines.put(id, &id.to_owned())?,
+    }
+    let page = lines.list(Span::all()).await?;
+    Ok(Vec::from_iter(page.entries.into_iter().map(|row| row.id)).join(","))
+}
+
+async fn ask(node: &Node, key: &str, command: &str) -> String {
+    node.entity("notebook", key).ask(&command.to_owned(), WAIT).await.unwrap()
+}
+
 async fn put_text(node: &Node, id: &str) -> String {
-    node.entity("notebook", KEY).ask(&id.to_owned(), WAIT).await.unwrap()
+    ask(node, KEY, id).await
 }
 
 /// Asserts that texts are refused as IDs, with and without a Rust type for the values.

@@ -8,7 +8,12 @@
 //!
 //! Only rows cause a refusal, so the type of an empty collection can change. The records decide how
 //! many entities a host has to visit.
+//!
+//! A refusal needs a complete scan. If the start cannot decide in time, the collection is
+//! *unverified*: the kind starts, and a turn cannot read it in an entity that has rows of the other
+//! type. The [`audit`] ends this state, unless the store had only such rows.
 
+use std::collections::BTreeSet;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -34,6 +39,9 @@ struct Scan {
     /// `None` once the scan is complete.
     next: Option<IdCursor>,
     found: Types,
+    /// The types in the entities that no host has changed with an unverified collection.
+    established: Types,
+    recorded: Types,
 }
 
 /// A set of the two types of IDs.
@@ -48,7 +56,7 @@ struct Findings<'a>(&'a States);
 
 /// Fails if all rows of a collection have another type of ID. Blocks while it reads the store.
 ///
-/// A kind also starts while its store is unavailable. The [`audit`] then reports such rows.
+/// A kind also starts while its store is slow or unavailable, with unverified collections.
 pub(crate) fn check(
     store: &Store,
     kind: &str,
@@ -56,9 +64,9 @@ pub(crate) fn check(
 ) -> Result<(), EntitiesError> {
     let deadline = now() + CHECK_TIMEOUT;
     for collection in collections {
-        match Scan::new(store, kind.into(), collection).finds_only_other_type(deadline) {
-            Ok(false) => {}
-            Ok(true) => {
+        let mut scan = Scan::new(store, kind.into(), collection);
+        match scan.run_until(deadline) {
+            Ok(()) if scan.next.is_none() && scan.found.has_only_other() => {
                 let reason = format!(
                     "its stored rows have {} as IDs, not {}; declare the stored type, or use a \
                      collection with a new name",
@@ -68,6 +76,8 @@ pub(crate) fn check(
                 let name = collection.name.to_string();
                 return Err(EntitiesError::Collection { kind: kind.to_owned(), name, reason });
             }
+            Ok(()) if scan.permits_declared() => collection.verification.pass(),
+            Ok(()) => {}
             Err(error) => {
                 tracing::warn!(kind, %error, "failed to check the ID types of collections");
                 break;
@@ -77,7 +87,8 @@ pub(crate) fn check(
     Ok(())
 }
 
-/// Records the types of the collections, and reports the rows of another type. Never returns.
+/// Verifies and records the types of the collections, and reports the rows of another type. Never
+/// returns.
 pub(crate) async fn audit(states: &States, collections: &[DeclaredCollection], clock: &StoreClock) {
     let findings = Findings(states);
     loop {
@@ -107,19 +118,25 @@ async fn find_mixed<'a>(
     let mut mixed = Vec::new();
     for collection in collections {
         let mut scan = Scan::new(&states.store, Arc::clone(&states.kind.name), collection);
-        let recorded = scan.in_background(states, |scan| scan.recorded()).await?;
-        scan.in_background(states, Scan::advance).await?;
-        // With one recorded type, an earlier scan has covered the remaining entities.
-        while scan.next.is_some() && !scan.found.has_other && !recorded.has_only_declared() {
+        scan.in_background(states, Scan::read_records).await?;
+        loop {
             scan.in_background(states, Scan::advance).await?;
+            if scan.permits_declared() {
+                collection.verification.pass();
+            }
+            // With one recorded type, an earlier scan has covered the remaining entities.
+            let is_known = scan.found.has_other || scan.recorded.has_only_declared();
+            if scan.next.is_none() || is_known && collection.verification.has_passed() {
+                break;
+            }
         }
         if scan.found.has_other {
             mixed.push(collection);
-            if !recorded.has_other {
-                scan.record(scan.declared.other()).save(&states.store).await?;
-            }
         }
-        if !recorded.has_declared {
+        if scan.established.has_other && !scan.recorded.has_other {
+            scan.record(scan.declared.other()).save(&states.store).await?;
+        }
+        if collection.verification.has_passed() && !scan.recorded.has_declared {
             scan.record(scan.declared).save(&states.store).await?;
         }
     }
@@ -135,30 +152,35 @@ impl Scan {
             declared: collection.id_type,
             next: Some(IdCursor::default()),
             found: Types::default(),
+            established: Types::default(),
+            recorded: Types::default(),
         }
     }
 
-    /// Scans until the answer is known, or until the deadline. Only a changed type can need all
-    /// entities, because an earlier release adds rows without recording their type.
-    fn finds_only_other_type(mut self, deadline: Instant) -> Result<bool, StoreError> {
+    /// Scans until the answer is known, or until the deadline. Blocks.
+    fn run_until(&mut self, deadline: Instant) -> Result<(), StoreError> {
         self.advance()?;
-        let recorded = if self.is_undecided() { self.recorded()? } else { Types::default() };
+        if !self.permits_declared() {
+            self.read_records()?;
+        }
         let mut steps = 1;
-        while self.is_undecided() && now() < deadline {
-            let has_changed = self.found.has_other || recorded.has_only_other();
-            if !has_changed && (recorded.has_only_declared() || steps >= MAX_STEPS) {
+        while self.next.is_some() && !self.permits_declared() && now() < deadline {
+            let has_changed = self.found.has_other || self.recorded.has_only_other();
+            if !has_changed && steps >= MAX_STEPS {
                 break;
             }
             self.advance()?;
             steps += 1;
         }
-        // The entities that the scan has not reached may have rows of the declared type.
-        let may_be_mixed = self.next.is_some() && recorded.has_declared;
-        Ok(self.found.has_only_other() && !may_be_mixed)
+        Ok(())
     }
 
-    fn is_undecided(&self) -> bool {
-        self.next.is_some() && !self.found.has_declared
+    /// Returns whether the collection is known to have had the declared type, or to have no other.
+    /// Rows count for more than records, because an earlier release records nothing.
+    fn permits_declared(&self) -> bool {
+        self.established.has_declared
+            || self.recorded.has_only_declared() && !self.established.has_other
+            || self.next.is_none() && !self.found.has_other
     }
 
     /// Visits the next entities. Blocks.
@@ -167,18 +189,19 @@ impl Scan {
         let kind = Arc::clone(&self.kind);
         let query = IdQuery { kind, collection: Arc::clone(&self.collection), after };
         let page = self.store.backend().id_types(&query)?;
-        self.found.has_declared |= page.types.contains(&(self.declared as u8));
-        self.found.has_other |= page.types.contains(&(self.declared.other() as u8));
+        self.found.add(&page.types, self.declared);
+        self.established.add(&page.established, self.declared);
         self.next = page.next;
         Ok(())
     }
 
     /// Reads the recorded types. Blocks.
-    fn recorded(&self) -> Result<Types, StoreError> {
-        Ok(Types {
+    fn read_records(&mut self) -> Result<(), StoreError> {
+        self.recorded = Types {
             has_declared: self.record(self.declared).exists(&self.store)?,
             has_other: self.record(self.declared.other()).exists(&self.store)?,
-        })
+        };
+        Ok(())
     }
 
     fn record(&self, id_type: IdType) -> IdRecord {
@@ -186,22 +209,26 @@ impl Scan {
     }
 
     /// Runs a blocking step on one of the store's threads.
-    async fn in_background<T: Send + 'static>(
+    async fn in_background(
         &mut self,
         states: &States,
-        step: fn(&mut Self) -> Result<T, StoreError>,
-    ) -> Result<T, StoreError> {
+        step: fn(&mut Self) -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
         let mut scan = self.clone();
-        let read = move || step(&mut scan).map(|output| (scan, output));
+        let read = move || step(&mut scan).map(|()| scan);
         let result = states.store.run_blocking(&states.core, read).await;
         let interrupted = || states.store.backend().store_error("the read was interrupted");
-        let (scan, output) = result.ok_or_else(interrupted)??;
-        *self = scan;
-        Ok(output)
+        *self = result.ok_or_else(interrupted)??;
+        Ok(())
     }
 }
 
 impl Types {
+    fn add(&mut self, first_bytes: &BTreeSet<u8>, declared: IdType) {
+        self.has_declared |= first_bytes.contains(&(declared as u8));
+        self.has_other |= first_bytes.contains(&(declared.other() as u8));
+    }
+
     fn has_only_declared(self) -> bool {
         self.has_declared && !self.has_other
     }
@@ -216,9 +243,14 @@ impl Findings<'_> {
         let States { core, kind, .. } = self.0;
         let subject = Subject::entities(&kind.name);
         let problems = mixed.iter().map(|collection| {
+            let consequence = if collection.verification.has_passed() {
+                ""
+            } else {
+                "; the entities that have such rows cannot read the collection"
+            };
             let message = format!(
                 "the collection `{}` has rows with {} as IDs, which this build does not see \
-                 because it declares {}",
+                 because it declares {}{consequence}",
                 OneLine(&collection.name),
                 collection.id_type.other(),
                 collection.id_type
@@ -236,13 +268,13 @@ impl Drop for Findings<'_> {
     }
 }
 
-/// The steps after which a kind starts without having found a row, unless the records show that
+/// The steps after which a kind starts unverified, unless the rows or the records show that
 /// the type has changed. A new collection of a large kind must not delay the start.
 const MAX_STEPS: usize = 20;
 
 /// The time after which the start of a kind takes only the first step for each collection.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
-const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval at which a host checks whether the rows of another type still exist.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(3_600);

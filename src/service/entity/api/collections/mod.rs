@@ -16,7 +16,9 @@ use crate::codec::{DecodeError, RemoteMessage};
 use crate::node::{Actor, Encoded};
 use crate::service::entity::pdu::rows::RowId;
 use crate::service::entity::runtime::factory::transcode;
-use crate::service::entity::storage::collections::{DeclaredCollection, MAX_NAME_BYTES};
+use crate::service::entity::storage::collections::{
+    DeclaredCollection, MAX_NAME_BYTES, Verification,
+};
 use crate::service::journal::check_stored_format;
 
 /// A sorted map from IDs `I` to values `V`, of which each entity of a kind has its own.
@@ -141,6 +143,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         self.options.add_collection(DeclaredCollection {
             name: collection.name.into(),
             id_type: I::TYPE,
+            verification: Verification::default(),
             value_type: TypeId::of::<V>(),
             transcode: transcode::<V>,
             #[cfg(feature = "admin")]
@@ -155,6 +158,7 @@ impl<T: Send + 'static, A: Actor<T>> EntitiesBuilder<T, A> {
         self.options.add_collection(DeclaredCollection {
             name: name.into(),
             id_type: I::TYPE,
+            verification: Verification::default(),
             value_type: TypeId::of::<Encoded>(),
             transcode: |_, _, _| None,
             #[cfg(feature = "admin")]

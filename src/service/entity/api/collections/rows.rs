@@ -121,8 +121,9 @@ impl<I: RowId, V: RemoteMessage> Rows<'_, I, V> {
     /// # Errors
     ///
     /// Returns [`EffectError::RowRead`] if the store fails, which [ends the
-    /// turn](Self#failure-behavior). Returns another `EffectError` if the kind has not declared the
-    /// collection.
+    /// turn](Self#failure-behavior). Returns [`EffectError::RowIdType`] if a deploy has changed the
+    /// type of the IDs, and the entity has rows of the former type. Returns another `EffectError`
+    /// if the kind has not declared the collection.
     pub async fn list(&mut self, span: Span<I>) -> Result<RowPage<I, V>, EffectError> {
         self.read(span.into_range()).await
     }

@@ -5,6 +5,7 @@ mod view;
 
 use std::any::TypeId;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 pub(crate) use self::view::{RowView, UnknownFields};
@@ -20,6 +21,7 @@ use crate::store::{EncodedState, Store};
 pub(crate) struct DeclaredCollection {
     pub(crate) name: Arc<str>,
     pub(crate) id_type: IdType,
+    pub(crate) verification: Verification,
     /// The type of the values, which is `Encoded` for a kind without Rust types.
     pub(crate) value_type: TypeId,
     /// Converts a stored value into the first version and encoding that a reader accepts.
@@ -29,11 +31,26 @@ pub(crate) struct DeclaredCollection {
     pub(crate) json_name: String,
 }
 
+/// Whether the stored rows are known to permit the declared type of IDs. Until then, each read of a
+/// turn also looks for rows of the other type.
+#[derive(Default)]
+pub(crate) struct Verification(AtomicBool);
+
 /// Rows with their encoded IDs, in the order of their range.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct EncodedPage {
     pub(crate) rows: Vec<(Vec<u8>, EncodedState)>,
     pub(crate) has_more: bool,
+}
+
+impl Verification {
+    pub(crate) fn has_passed(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn pass(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
 }
 
 impl DeclaredCollection {

@@ -134,6 +134,7 @@ impl RowView {
     pub(crate) fn stage(&self, ops: &[WriteOp], stores_state: bool, random: impl Fn() -> u64) {
         let mut layers = self.layers.lock();
         layers.has_state |= stores_state;
+        let latest = layers.in_flight.as_ref().map_or(layers.committed, |layer| layer.revision);
         for (collection, id, value) in changes_in(ops) {
             let has_rows = layers.committed != Revision::NONE
                 || layers.in_flight.is_some()
@@ -142,8 +143,10 @@ impl RowView {
             if value.is_none() && !has_rows {
                 continue;
             }
-            let new =
-                || Layer { revision: Revision::from_random(random()), changes: BTreeMap::new() };
+            let new = || Layer {
+                revision: self.next_revision(latest, random()),
+                changes: BTreeMap::new(),
+            };
             let changes = layers.open.get_or_insert_with(new).changes.entry(Arc::clone(collection));
             changes.or_default().insert(id.to_vec(), value.cloned());
         }
@@ -189,11 +192,22 @@ impl RowView {
         let mut range = range.of_type(collection.id_type);
         let (mut overlay, revisions) =
             self.capture(collection, own, |changes| Overlay::new(changes, &range));
+        // Only `clear` changes a row of the other type, and it removes all of them.
+        let other = collection.id_type.other();
+        let is_cleared = || {
+            let (is_cleared, _) = self.capture(collection, own, |mut changes| {
+                Iterator::any(&mut changes, |(id, _)| other.is_type_of(id))
+            });
+            is_cleared
+        };
+        let may_miss_rows = !collection.verification.has_passed() && !is_cleared();
         async move {
             if range.limit == 0 {
                 return Ok(EncodedPage::default());
             } else if range.is_single() && !overlay.is_empty() {
                 return Ok(overlay.apply(StoredRows::default(), &range));
+            } else if may_miss_rows {
+                Box::pin(self.check_id_type(turn, collection, &revisions)).await?;
             }
             loop {
                 let mut query = collection.query(&self.kind, &self.key, range.clone());
@@ -283,6 +297,38 @@ impl RowView {
     /// Forgets the unknown fields of all rows of a collection that the current turn has cleared.
     pub(crate) fn forget_all_fields(&self, collection: &Arc<str>) {
         self.turn.lock().unknown.retain(|(name, _), _| name != collection);
+    }
+
+    /// An entity stays marked as unverified, because a later commit keeps its earlier rows.
+    fn next_revision(&self, latest: Revision, random: u64) -> Revision {
+        let is_verified = |collection: &DeclaredCollection| collection.verification.has_passed();
+        if !latest.is_unverified() && self.collections.iter().all(is_verified) {
+            Revision::from_random(random)
+        } else {
+            Revision::unverified_from_random(random)
+        }
+    }
+
+    /// Fails if the entity has stored rows of the other type, unless it already had both types.
+    async fn check_id_type(
+        &self,
+        turn: u64,
+        collection: &DeclaredCollection,
+        revisions: &[Revision],
+    ) -> Result<(), EffectError> {
+        let first_of = |id_type| {
+            let range = RowRange { limit: 1, ..RowRange::all() }.of_type(id_type);
+            self.read_stored(turn, collection.query(&self.kind, &self.key, range), revisions)
+        };
+        if first_of(collection.id_type.other()).await?.rows.is_empty() {
+            return Ok(());
+        }
+        let declared = first_of(collection.id_type).await?;
+        if declared.rows.is_empty() || declared.revision.is_unverified() {
+            return Err(EffectError::RowIdType { name: collection.name.to_string() });
+        }
+        collection.verification.pass();
+        Ok(())
     }
 
     /// Passes the uncommitted changes of a collection to `copy`, from the oldest to the newest.
