@@ -222,6 +222,24 @@ async fn mixed_store_starts_although_its_scan_is_slow() {
     .await;
 }
 
+#[tokio::test]
+async fn failing_scans_are_reported() {
+    for (table, work) in [("rows", "types of IDs"), ("pending", "due messages")] {
+        let Some(backend) = Backend::database() else { return };
+        let store = backend.open().await;
+        backend.sql(&format!("ALTER TABLE tellwire.{table} RENAME TO hidden"));
+        let host = Host::on(single_node().await, &store);
+        // Other background work fails with the same code.
+        eventually(async || {
+            let problems = host.node.cluster().explain().await.unwrap().diagnostics();
+            problems.into_iter().find(|problem| {
+                problem.code == Code::StoreUpkeepFailed && problem.message.contains(work)
+            })
+        })
+        .await;
+    }
+}
+
 /// Returns a store without records, whose only row has a number and follows `count` entities.
 async fn store_behind(backend: &Backend, count: usize) -> Store {
     let host = Host::start(backend).await;

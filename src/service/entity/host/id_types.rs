@@ -26,6 +26,7 @@ use crate::service::entity::error::EntitiesError;
 use crate::service::entity::pdu::rows::IdType;
 use crate::service::entity::storage::collections::DeclaredCollection;
 use crate::service::entity::storage::store_clock::StoreClock;
+use crate::service::entity::storage::upkeep;
 use crate::store::id_types::{IdCursor, IdQuery, IdRecord};
 use crate::store::{Store, StoreError};
 
@@ -101,8 +102,8 @@ pub(crate) async fn audit(states: &States, collections: &[DeclaredCollection], c
                 RESCAN_INTERVAL
             }
             Err(error) => {
-                // The store reports its own problems.
-                tracing::debug!(%error, "failed to scan the ID types of collections");
+                let message = "the types of IDs in collections cannot be checked";
+                upkeep::report_failure(&states.core, &states.store, message, &error);
                 RETRY_INTERVAL
             }
         };

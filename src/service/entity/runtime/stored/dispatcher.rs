@@ -32,6 +32,7 @@ use crate::service::entity::storage::declared::Declared;
 use crate::service::entity::storage::marks::Marks;
 use crate::service::entity::storage::persistence::{Commit, EntityStore, PersistError};
 use crate::service::entity::storage::store_clock::StoreClock;
+use crate::service::entity::storage::upkeep;
 use crate::service::journal::Store;
 use crate::service::redelivery::{BACKOFF, DEFAULT_MAX_ATTEMPTS};
 use crate::store::pending::{IMMEDIATE, PendingChange, SCHEDULE_NAME};
@@ -234,9 +235,9 @@ impl Dispatcher {
                         timeout_at(deadline.min(refresh_at).into(), self.changed.notified()).await,
                     );
                 }
-                // Store failures are reported through the store's health status.
                 Err(error) => {
-                    tracing::debug!(kind = %self.kind, ?error, "failed to look for due messages");
+                    let message = "the due messages cannot be looked up";
+                    upkeep::report_failure(core, store.store(), message, &error);
                     self.agenda.lock().reset();
                     sleep(RETRY_INTERVAL).await;
                 }
