@@ -8,13 +8,14 @@
 //! - only a few designated files read the system's wall clock;
 //! - user-facing messages contain no protocol-internal terms.
 //!
-//! The submodules check the manual, because those checks also need only the files of the
-//! repository.
+//! The submodules check the manual and the workflows, because those checks also need only the
+//! files of the repository.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod manual;
 mod settings_reference;
+mod workflows;
 
 use std::collections::BTreeMap;
 use std::fs;
