@@ -343,6 +343,7 @@ UNIQUE INDEX terms_pkey ON tellwire.terms USING btree (journal, first);
 
 TRIGGER drop_all_rows BEFORE TRUNCATE ON tellwire.entities FOR EACH STATEMENT EXECUTE FUNCTION tellwire.drop_rows_7();
 TRIGGER drop_rows AFTER DELETE ON tellwire.entities FOR EACH ROW WHEN ((old.generation IS NOT NULL)) EXECUTE FUNCTION tellwire.drop_rows_7();
+TRIGGER guard_triggers AFTER INSERT OR UPDATE ON tellwire.about FOR EACH ROW WHEN ((new.name = ANY (ARRAY['indexes'::text, 'collections'::text]))) EXECUTE FUNCTION tellwire.guard_triggers_8();
 TRIGGER refuse_deleted BEFORE INSERT ON tellwire.records FOR EACH ROW WHEN ((new.number = 1)) EXECUTE FUNCTION tellwire.refuse_deleted_3();
 TRIGGER unindex AFTER INSERT OR DELETE OR UPDATE ON tellwire.entities FOR EACH ROW WHEN ((current_setting('tellwire.writes_entries'::text, true) IS DISTINCT FROM 'on'::text)) EXECUTE FUNCTION tellwire.unindex_6();
 TRIGGER unindex_all AFTER TRUNCATE ON tellwire.entities FOR EACH STATEMENT EXECUTE FUNCTION tellwire.unindex_6();
@@ -658,6 +659,49 @@ BEGIN
     RETURN of_journal;
 END $$;
 
+FUNCTION tellwire.define_triggers_8()
+RETURNS void
+SET search_path=pg_catalog, pg_temp AS $$ BEGIN
+
+-- Covers the writers other than `write_7`: older releases, and SQL statements of operators.
+CREATE OR REPLACE FUNCTION tellwire.unindex_6() RETURNS trigger LANGUAGE plpgsql
+SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
+BEGIN
+    IF coalesce(pg_partition_root(TG_RELID), TG_RELID) <> 'tellwire.entities'::regclass THEN
+        RETURN NULL;
+    END IF;
+    PERFORM pg_advisory_xact_lock_shared(hashtextextended('tellwire indexes', 0));
+    IF TG_OP = 'TRUNCATE' THEN
+        DELETE FROM tellwire.index_entries;
+        RETURN NULL;
+    END IF;
+    DELETE FROM tellwire.index_entries it WHERE it.kind = OLD.kind AND it.key = OLD.key;
+    INSERT INTO tellwire.index_entries (kind, slot, key, name, value)
+        SELECT NEW.kind, NEW.slot, NEW.key, it.name, E'\\x00' FROM tellwire.indexes it
+        WHERE it.kind = NEW.kind ON CONFLICT DO NOTHING;
+    RETURN NULL;
+END $$;
+
+-- Covers every writer, including older releases and the SQL statements of operators.
+CREATE OR REPLACE FUNCTION tellwire.drop_rows_7() RETURNS trigger LANGUAGE plpgsql
+SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+BEGIN
+    IF coalesce(pg_partition_root(TG_RELID), TG_RELID) <> 'tellwire.entities'::regclass THEN
+        RETURN NULL;
+    END IF;
+    IF TG_OP = 'TRUNCATE' THEN
+        INSERT INTO tellwire.dropped (kind, key, generation, slot)
+            SELECT it.kind, it.key, it.generation, it.slot FROM tellwire.entities it
+            WHERE it.generation IS NOT NULL ON CONFLICT DO NOTHING;
+    ELSE
+        INSERT INTO tellwire.dropped (kind, key, generation, slot)
+            VALUES (OLD.kind, OLD.key, OLD.generation, OLD.slot) ON CONFLICT DO NOTHING;
+    END IF;
+    RETURN NULL;
+END $$;
+
+END $$;
+
 FUNCTION tellwire.delete_3(of_name text)
 RETURNS bigint AS $$
 DECLARE
@@ -958,6 +1002,18 @@ BEGIN
         WHERE it.journal = of_journal AND it.follower = new_follower
         RETURNING it.number INTO last_confirmed;
     RETURN last_confirmed;
+END $$;
+
+FUNCTION tellwire.guard_triggers_8()
+RETURNS trigger
+SET search_path=pg_catalog, pg_temp AS $$
+BEGIN
+    IF EXISTS (SELECT FROM pg_proc WHERE strpos(prosrc, 'pg_partition_root') = 0
+        AND oid IN (to_regproc('tellwire.unindex_6'), to_regproc('tellwire.drop_rows_7')))
+    THEN
+        PERFORM tellwire.define_triggers_8();
+    END IF;
+    RETURN NULL;
 END $$;
 
 FUNCTION tellwire.has_placeholder_6(of_kind text, of_name text)

@@ -4,6 +4,9 @@
 -- therefore ignore every table other than `tellwire.entities` and its partitions. An error instead
 -- would prevent an operator from emptying the renamed table after a partitioning.
 
+CREATE OR REPLACE FUNCTION tellwire.define_triggers_8() RETURNS void LANGUAGE plpgsql
+SET search_path = pg_catalog, pg_temp AS $define$ BEGIN
+
 -- Covers the writers other than `write_7`: older releases, and SQL statements of operators.
 CREATE OR REPLACE FUNCTION tellwire.unindex_6() RETURNS trigger LANGUAGE plpgsql
 SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET jit = off AS $$
@@ -40,3 +43,27 @@ BEGIN
     END IF;
     RETURN NULL;
 END $$;
+
+END $define$;
+
+PERFORM tellwire.define_triggers_8();
+
+-- An older release that repeats `indexes` or `collections` replaces a function with a version that
+-- lacks the check. It then writes the migration's marker, as the owner and in the same transaction,
+-- so this trigger restores the check before another session can call that version.
+CREATE OR REPLACE FUNCTION tellwire.guard_triggers_8() RETURNS trigger LANGUAGE plpgsql
+SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF EXISTS (SELECT FROM pg_proc WHERE strpos(prosrc, 'pg_partition_root') = 0
+        AND oid IN (to_regproc('tellwire.unindex_6'), to_regproc('tellwire.drop_rows_7')))
+    THEN
+        PERFORM tellwire.define_triggers_8();
+    END IF;
+    RETURN NULL;
+END $$;
+
+IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgfoid = 'tellwire.guard_triggers_8'::regproc
+        AND tgrelid = 'tellwire.about'::regclass) THEN
+    CREATE TRIGGER guard_triggers AFTER INSERT OR UPDATE ON tellwire.about FOR EACH ROW
+        WHEN (NEW.name IN ('indexes', 'collections')) EXECUTE FUNCTION tellwire.guard_triggers_8();
+END IF;

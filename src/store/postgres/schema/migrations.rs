@@ -75,11 +75,14 @@ const MIGRATIONS: &[Migration] = &[
     Migration {
         marker: "triggers",
         revision: 1,
-        tables: &[],
+        tables: &["about"],
         sql: include_str!("../entities/triggers.sql"),
-        // An older release that repeats its migrations restores the functions without their check.
+        // Restoring an older dump replaces the functions with versions that lack the check.
         is_present: "(SELECT count(*) FROM pg_proc WHERE strpos(prosrc, 'pg_partition_root') > 0 \
-            AND oid IN (to_regproc('tellwire.unindex_6'), to_regproc('tellwire.drop_rows_7'))) = 2",
+            AND oid IN (to_regproc('tellwire.unindex_6'), to_regproc('tellwire.drop_rows_7'))) = 2 \
+            AND to_regproc('tellwire.define_triggers_8') IS NOT NULL \
+            AND EXISTS (SELECT FROM pg_trigger WHERE tgrelid = to_regclass('tellwire.about') \
+                AND tgfoid = to_regproc('tellwire.guard_triggers_8'))",
     },
     Migration {
         marker: "indexes",

@@ -13,12 +13,27 @@ async fn database_with_reader(server: &Postgres) -> String {
     let dump = fs::read_to_string("tests/golden/postgres-2-collections.sql").unwrap();
     server.run(&url, &dump).unwrap();
     Store::connect(&url).await.unwrap();
-    let prepare = "INSERT INTO tellwire.index_entries \
-            SELECT kind, key, 'colour', 'red', slot FROM tellwire.entities; \
-        CREATE ROLE reader LOGIN; GRANT USAGE ON SCHEMA tellwire TO reader; \
+    server.run(&url, ADD_ENTRIES).unwrap();
+    let prepare = "CREATE ROLE reader LOGIN; GRANT USAGE ON SCHEMA tellwire TO reader; \
         GRANT SELECT ON ALL TABLES IN SCHEMA tellwire TO reader";
     server.run(&url, prepare).unwrap();
     url
+}
+
+/// Attaches each trigger function to a table of the reader, and deletes that table's rows.
+fn fire_triggers_as_reader(server: &Postgres) {
+    let as_reader = |sql: &str| server.run(&server.url("reader", "postgres"), sql).unwrap();
+    for function in TRIGGERS {
+        as_reader(&format!(
+            "CREATE TEMP TABLE entities AS \
+                SELECT kind, key, generation, slot + 1 AS slot FROM tellwire.entities; \
+            CREATE TRIGGER each AFTER DELETE ON pg_temp.entities FOR EACH ROW \
+                EXECUTE FUNCTION tellwire.{function}(); \
+            CREATE TRIGGER whole BEFORE TRUNCATE ON pg_temp.entities \
+                EXECUTE FUNCTION tellwire.{function}(); \
+            DELETE FROM pg_temp.entities; TRUNCATE pg_temp.entities"
+        ));
+    }
 }
 
 #[tokio::test]
@@ -41,22 +56,38 @@ async fn reader_changes_nothing_through_privileged_functions() {
     for function in FUNCTIONS {
         as_reader(&format!("SELECT tellwire.{function}()"));
     }
-    for function in TRIGGERS {
-        as_reader(&format!(
-            "CREATE TEMP TABLE entities AS \
-                SELECT kind, key, generation, slot + 1 AS slot FROM tellwire.entities; \
-            CREATE TRIGGER each AFTER DELETE ON pg_temp.entities FOR EACH ROW \
-                EXECUTE FUNCTION tellwire.{function}(); \
-            CREATE TRIGGER whole BEFORE TRUNCATE ON pg_temp.entities \
-                EXECUTE FUNCTION tellwire.{function}(); \
-            DELETE FROM pg_temp.entities; TRUNCATE pg_temp.entities"
-        ));
-    }
+    fire_triggers_as_reader(&server);
     assert_eq!(run(CONTENTS), before);
 }
 
 #[tokio::test]
-async fn triggers_are_guarded_again_after_an_earlier_release_replaces_them() {
+async fn reader_changes_nothing_after_an_earlier_release_repeats_a_migration() {
+    let Some(server) = Postgres::start().unwrap() else { return };
+    let url = database_with_reader(&server).await;
+    let run = |sql: &str| server.run(&url, sql).unwrap();
+    let migrations = fs::read_to_string("tests/golden/migrations-e091f3e.sql").unwrap();
+    let triggers = "SELECT count(*) FROM pg_trigger WHERE tgrelid = 'tellwire.entities'::regclass";
+    let complete = run(triggers);
+    // A partitioning of `entities` loses its triggers, and a logical replica may lack a table.
+    for cause in [
+        "DROP TRIGGER unindex ON tellwire.entities; DROP TRIGGER unindex_all ON tellwire.entities",
+        "DROP TRIGGER drop_rows ON tellwire.entities; \
+         DROP TRIGGER drop_all_rows ON tellwire.entities",
+        "DROP TABLE tellwire.index_entries, tellwire.dropped",
+        "DELETE FROM tellwire.about WHERE name IN ('indexes', 'collections')",
+    ] {
+        run(cause);
+        run(&migrations);
+        assert_eq!(run(triggers), complete, "{cause}");
+        run(ADD_ENTRIES);
+        let before = run(CONTENTS);
+        fire_triggers_as_reader(&server);
+        assert_eq!(run(CONTENTS), before, "{cause}");
+    }
+}
+
+#[tokio::test]
+async fn connection_restores_replaced_trigger_functions() {
     let Some(server) = Postgres::start().unwrap() else { return };
     let url = server.database().unwrap();
     Store::connect(&url).await.unwrap();
@@ -118,6 +149,8 @@ async fn connection_warns_if_everyone_may_create_on_the_search_path() {
 /// The `SECURITY DEFINER` functions that a role can call, and those that it can use in a trigger.
 const FUNCTIONS: [&str; 4] = ["advance_ids_2", "advance_ids_3", "check_ids_4", "last_id_4"];
 const TRIGGERS: [&str; 2] = ["drop_rows_7", "unindex_6"];
+const ADD_ENTRIES: &str = "INSERT INTO tellwire.index_entries \
+    SELECT kind, key, 'colour', 'red', slot FROM tellwire.entities ON CONFLICT DO NOTHING";
 const CONTENTS: &str = "SELECT ARRAY(SELECT it::text FROM tellwire.dropped it ORDER BY 1), \
     ARRAY(SELECT it::text FROM tellwire.index_entries it ORDER BY 1), \
     ARRAY(SELECT last_value FROM pg_sequences WHERE schemaname = 'tellwire' ORDER BY sequencename)";
