@@ -4,11 +4,13 @@
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
+use std::time::{Duration, Instant};
 use std::{env, fs};
 
-use tellwire::Store;
 use tellwire::diagnostic::Code;
 use tellwire::entity::{Collection, StoredRole};
+use tellwire::{Node, Store};
+use tokio::time;
 
 use super::{ALL, Host, KEY, LINES, NAMES, Notebook, Span, Step, put, rows};
 use crate::fixtures::{Backend, WAIT, eventually, problem, single_node};
@@ -193,11 +195,57 @@ async fn orphaned_rows_are_skipped_by_a_copy_and_deleted_by_a_purge() {
 }
 
 #[tokio::test]
-async fn failing_background_work_is_reported() {
+async fn failing_sweep_is_reported() {
+    check_report("DROP FUNCTION tellwire.sweep_rows_7", "forgotten entities").await;
+}
+
+#[tokio::test]
+async fn failing_expiry_of_receipts_is_reported() {
+    check_report("DROP TABLE tellwire.receipts CASCADE", "receipts").await;
+}
+
+#[tokio::test]
+async fn failing_deletion_of_indexes_is_reported() {
+    check_report("ALTER TABLE tellwire.indexes RENAME TO former", "unused indexes").await;
+}
+
+#[tokio::test]
+async fn failing_inspection_of_stored_messages_is_reported() {
+    let Some(backend) = Backend::database() else { return };
+    let store = backend.open().await;
+    let node = single_node().await;
+    // A persistent kind would read the table in other jobs too.
+    let _host = node.entities_of(|_| Notebook).start().unwrap();
+    let _journal = node.journal::<u64>("orders", &store).unwrap();
+    backend.sql("ALTER TABLE tellwire.pending RENAME TO former");
+    wait_for_report(&node, "be inspected").await;
+}
+
+/// Damages the database of a host, and waits for the report of a background job.
+async fn check_report(damage: &str, subject: &str) {
     let Some(backend) = Backend::database() else { return };
     let host = Host::start(&backend).await;
-    backend.sql("DROP FUNCTION tellwire.sweep_rows_7");
-    eventually(async || problem(&host.node, Code::StoreUpkeepFailed).await).await;
+    host.run(&[put(0, "a")]).await;
+    backend.sql(damage);
+    wait_for_report(&host.node, subject).await;
+}
+
+/// The jobs share a code, so only the subject of the message distinguishes them.
+async fn wait_for_report(node: &Node, subject: &str) {
+    let deadline = Instant::now() + WAIT;
+    loop {
+        let problems = node.cluster().explain().await.unwrap().diagnostics();
+        let mut failures = problems.iter().filter(|found| found.code == Code::StoreUpkeepFailed);
+        if failures.any(|failure| failure.message.contains(subject)) {
+            return;
+        }
+        assert!(Instant::now() < deadline, "{problems:#?}");
+        // The rarest job runs every five minutes. The database needs real time to answer.
+        time::pause();
+        time::advance(Duration::from_secs(1)).await;
+        time::resume();
+        time::sleep(Duration::from_millis(2)).await;
+    }
 }
 
 /// Stores rows in two collections, and a dropped generation.
