@@ -13,6 +13,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec::parse_ignored;
+
 /// The settings of a node.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
@@ -384,11 +386,18 @@ pub struct EntitySettings {
     ///
     /// Default: 256 MiB. Range: at least 1 KiB.
     pub max_waiting: usize,
+    /// Fields that entities delete from their stored states and rows, as if the type listed them in
+    /// `ignore`. Each entry is a manifest and a path, such as `shop.v1.Cart:lines.discount`, and
+    /// entries are separated by commas. After a rollback, the error of a refused state names the
+    /// entry. Remove the entry before you deploy a build that has the field again.
+    ///
+    /// Default: none.
+    pub ignore: String,
 }
 
 impl Default for EntitySettings {
     fn default() -> Self {
-        Self { max_waiting: 256 * MIB }
+        Self { max_waiting: 256 * MIB, ignore: String::new() }
     }
 }
 
@@ -526,6 +535,11 @@ impl Settings {
         ensure("observe.stream_capacity", self.observe.stream_capacity, 1..=MAX_STREAM_CAPACITY)?;
         self.state.check()?;
         ensure("entity.max_waiting", self.entity.max_waiting, KIB..)?;
+        if let Some(entry) = parse_ignored(&self.entity.ignore).find_map(Result::err) {
+            let reason =
+                format_args!("not a manifest and a path, such as `shop.v1.Cart:lines.note`");
+            return out_of_range("entity.ignore", entry, reason);
+        }
         self.cluster.check()
     }
 }
@@ -633,7 +647,7 @@ settings_serde! {
         max_entries: Plain, max_bytes: Size, max_value: Size, gossip_interval: Time, push_to: Plain,
         remember_removals: Time,
     }
-    EntitySettings { max_waiting: Size }
+    EntitySettings { max_waiting: Size, ignore: Plain }
 }
 
 /// A setting is outside its documented range. The message names the value and the allowed range.

@@ -17,7 +17,8 @@ pub(crate) fn decode_watching<M: RemoteMessage>(
     let (decoded, mut dropped) = watch_ignored(|| decode_for::<M>(usage, registry, format, bytes));
     let decoded = decoded?;
     if !dropped.is_empty() {
-        remove_ignored(LocalTypes { registry, own: &[descriptor::<M>()] }, format, &mut dropped);
+        let local = LocalTypes { registry, own: &[descriptor::<M>()] };
+        remove_ignored(local, usage, format, &mut dropped);
     }
     if !dropped.is_empty() {
         dropped = &dropped - &written_but_not_read(&decoded.value);
@@ -25,9 +26,18 @@ pub(crate) fn decode_watching<M: RemoteMessage>(
     Ok((decoded, dropped))
 }
 
-fn remove_ignored(local: LocalTypes<'_>, format: &str, dropped: &mut BTreeSet<String>) {
-    for path in local.types_of(format).iter().flat_map(|local| local.evolution.ignored) {
-        dropped.remove(path.trim());
+fn remove_ignored(
+    local: LocalTypes<'_>,
+    usage: Usage,
+    format: &str,
+    dropped: &mut BTreeSet<String>,
+) {
+    for descriptor in local.types_of(format) {
+        let configured = local.registry.ignored_fields(descriptor.manifest);
+        let configured = configured.filter(|_| usage == Usage::State);
+        for path in descriptor.evolution.ignored.iter().copied().chain(configured) {
+            dropped.remove(path.trim());
+        }
     }
 }
 

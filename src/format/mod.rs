@@ -37,14 +37,19 @@ pub(crate) struct Decoded<M> {
 
 /// Returns the format of an `M` that is encoded with the type's own codec.
 pub(crate) fn of<M: RemoteMessage>() -> &'static str {
+    spellings::<M>()[0]
+}
+
+/// Returns this build's format of an `M`, and the same format as earlier releases write it.
+fn spellings<M: RemoteMessage>() -> [&'static str; 2] {
     // The leak is bounded: there is a single entry for each type that the program stores.
-    static CACHE: RwLock<BTreeMap<TypeId, &'static str>> = RwLock::new(BTreeMap::new());
+    static CACHE: RwLock<BTreeMap<TypeId, [&'static str; 2]>> = RwLock::new(BTreeMap::new());
     if let Some(cached) = CACHE.read().get(&TypeId::of::<M>()) {
-        return cached;
+        return *cached;
     }
     // Tracing runs the type's code, so it must not hold the lock.
-    let format = stored_format::<M>();
-    CACHE.write().entry(TypeId::of::<M>()).or_insert_with(|| format.leak())
+    let formats = [const { Descriptor::of::<M>() }.format(), stored_format::<M>()];
+    *CACHE.write().entry(TypeId::of::<M>()).or_insert_with(|| formats.map(|it| &*it.leak()))
 }
 
 /// Returns the format of an `M` that is encoded with `codec`.
@@ -57,9 +62,16 @@ pub(crate) fn without_codec<M: RemoteMessage>() -> &'static str {
     of::<M>().split_once(':').unwrap_or_default().1
 }
 
-/// Returns whether `format` is what this build writes for an `M`.
+/// Returns whether `format` is what this build, or an earlier release, writes for an `M`.
 pub(crate) fn is_own<M: RemoteMessage>(format: &str) -> bool {
-    format.split_once(':').is_some_and(|(_, rest)| rest == without_codec::<M>())
+    let Some((_, rest)) = format.split_once(':') else { return false };
+    spellings::<M>().iter().any(|own| own.split_once(':').is_some_and(|(_, own)| own == rest))
+}
+
+/// Returns whether the writer of a value has declared `evolve` for any of its types.
+#[cfg(feature = "store")]
+pub(crate) fn is_marked(format: &str) -> bool {
+    format.contains(" !evolve")
 }
 
 /// Returns a format that leaves room for its value in a message of at most `max_message` bytes.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{KeptFields, LocalTypes, Usage, decode_watching, descriptor, with_codec};
-use crate::codec::{CodecFault, CodecRegistry, DecodeError, RemoteMessage};
+use crate::codec::{CodecError, CodecFault, CodecRegistry, DecodeError, RemoteMessage};
 use crate::event::brief;
 
 /// A decoded state.
@@ -31,12 +31,12 @@ pub(crate) fn decode_state<S: RemoteMessage>(
 
 /// Returns the format and the bytes of a state that is encoded with `codec`, with its kept fields.
 pub(crate) fn encode_state<S: RemoteMessage>(
-    (codec, mut bytes): (&str, Vec<u8>),
+    (codec, bytes): (&str, Vec<u8>),
     kept: Option<&KeptFields>,
-) -> (String, Vec<u8>) {
-    let Some(kept) = kept else { return (with_codec::<S>(codec), bytes) };
-    bytes.extend_from_slice(&kept.bytes);
-    (kept.format.clone(), bytes)
+) -> Result<(String, Vec<u8>), CodecError> {
+    let Some(kept) = kept else { return Ok((with_codec::<S>(codec), bytes)) };
+    let bytes = kept.add_to(bytes).map_err(|fault| descriptor::<S>().error(fault))?;
+    Ok((kept.format.clone(), bytes))
 }
 
 fn refuse_if_evolving(local: LocalTypes<'_>, format: &str, path: &str) -> Result<(), DecodeError> {
@@ -46,7 +46,9 @@ fn refuse_if_evolving(local: LocalTypes<'_>, format: &str, path: &str) -> Result
     let path = brief(path, MAX_PATH_BYTES);
     let reason = format!(
         "`{path}` is present but unknown to this build; restore the field, or add \
-         `ignore(\"{path}\")`"
+         `ignore(\"{path}\")`; to delete the field without a new build, set `entity.ignore` to \
+         `{}:{path}`",
+        state.manifest
     );
     Err(state.error(CodecFault::Decode(reason)).into())
 }

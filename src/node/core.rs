@@ -1,6 +1,7 @@
 //! Shared node state: `Core` holds the state that all tasks of a node share.
 
 use std::hash::{BuildHasher, RandomState};
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -9,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::address::{Address, Endpoint, Uid, UniqueAddress};
 use crate::association::control::Identity;
-use crate::codec::{self, CodecEntry, CodecError, CodecRegistry, RemoteMessage};
+use crate::codec::{self, CodecEntry, CodecError, CodecRegistry, ReadOptions, RemoteMessage};
 use crate::deterministic::HashMap;
 use crate::diagnostic::{Code, Diagnostic, deduplicate};
 use crate::event::{NodeEvent, OneLine, RegistryDifference, SchemaMismatch};
@@ -113,6 +114,7 @@ impl Core {
         loopback.outbox.set_registry(&parts.registry);
         let observers = Arc::new(Observers::new(address, &parts.settings.observe));
         let directory = Directory::default();
+        let registry = parts.registry.with_options(read_options(&parts.settings, &observers));
         Arc::new(Self {
             losses: Losses::new(&observers, directory.services()),
             observers,
@@ -127,7 +129,7 @@ impl Core {
             secret: parts.secret,
             #[cfg(feature = "lz4")]
             compression: parts.compression,
-            registry: parts.registry,
+            registry,
             transports: parts.transports,
             plaintext: parts.plaintext,
             directory,
@@ -411,3 +413,14 @@ impl std::fmt::Debug for Core {
 /// The node-wide limit on waiting messages, as a multiple of the per-peer limit
 /// `inbound.max_held_bytes`. Above the limit, only members may add messages.
 const NODE_BACKLOG_FACTOR: u64 = 8;
+
+/// Returns the options of a node's codec registry, which may outlive the node.
+fn read_options(settings: &Settings, observers: &Arc<Observers>) -> ReadOptions {
+    let observers = AssertUnwindSafe(Arc::downgrade(observers));
+    let on_guess = move |manifest: &str, guess: &str| {
+        if let Some(observers) = observers.upgrade() {
+            observers.diagnostics.report_guess(manifest, guess);
+        }
+    };
+    ReadOptions { ignore: settings.entity.ignore.clone(), on_guess: Box::new(on_guess) }
+}

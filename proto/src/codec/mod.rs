@@ -41,6 +41,9 @@ use self::format::{Descriptor, Evolution};
 pub use self::framed::FRAMED;
 use self::layout::{Traceable, Traced};
 pub use self::part::Part;
+#[doc(hidden)]
+pub use self::reading::ReadOptions;
+pub(crate) use self::reading::parse_ignored;
 pub use self::registry::{CodecRegistry, DecodeError, RegistryError};
 #[doc(hidden)]
 pub use self::registry::{Mismatch, decode_reply, may_support_layouts};
@@ -73,6 +76,7 @@ mod grammar;
 mod json;
 mod layout;
 mod part;
+mod reading;
 mod registry;
 #[cfg(feature = "kameo")]
 mod reply;

@@ -13,6 +13,7 @@ use thiserror::Error;
 
 use super::accepted::{Accepted, EVOLVE, MAX_LIST_BYTES, MAX_NAMES};
 use super::macros::Linked;
+use super::reading::{ReadOptions, parse_ignored};
 use super::{
     Codec, CodecEntry, CodecError, LAYOUTS, MADE, RemoteMessage, catch_panic, composite, shorten,
     untyped,
@@ -60,6 +61,7 @@ pub struct CodecRegistry {
     /// The same entries, ordered by the hashes of their wire names.
     by_hash: Arc<[(u64, &'static CodecEntry)]>,
     fingerprint: u64,
+    options: Option<Arc<ReadOptions>>,
 }
 
 impl CodecRegistry {
@@ -229,6 +231,26 @@ impl CodecRegistry {
         })
     }
 
+    /// Sets the options of the node that reads with this registry.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_options(self, options: ReadOptions) -> Self {
+        Self { options: Some(Arc::new(options)), ..self }
+    }
+
+    /// Returns the paths that the setting `entity.ignore` lists for a manifest.
+    #[doc(hidden)]
+    pub fn ignored_fields<'a>(&'a self, manifest: &'a str) -> impl Iterator<Item = &'a str> {
+        let entries = self.options.iter().flat_map(|options| parse_ignored(&options.ignore));
+        entries.flatten().filter(move |(listed, _)| *listed == manifest).map(|(_, path)| path)
+    }
+
+    pub(super) fn report_guess(&self, manifest: &str, guess: &str) {
+        if let Some(options) = &self.options {
+            (options.on_guess)(manifest, guess);
+        }
+    }
+
     fn collect(
         source: impl IntoIterator<Item = &'static CodecEntry>,
     ) -> Result<Self, RegistryError> {
@@ -252,7 +274,7 @@ impl CodecRegistry {
         };
         let mut by_hash: Vec<_> = entries.iter().map(with_hash).collect();
         by_hash.sort_unstable_by_key(|(hash, _)| *hash);
-        Ok(Self { entries: entries.into(), by_hash: by_hash.into(), fingerprint })
+        Ok(Self { entries: entries.into(), by_hash: by_hash.into(), fingerprint, options: None })
     }
 }
 

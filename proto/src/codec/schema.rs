@@ -25,10 +25,13 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
+//! To also learn which fields and variants of a bincode type the two builds would refuse, commit
+//! the text of [`SchemaTable::with_layouts`].
+//!
 //! This module depends only on the registry and reads no files, so the caller decides where to
 //! store the table.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
@@ -36,6 +39,7 @@ use litemap::LiteMap;
 use thiserror::Error;
 
 use super::accepted::parse_schema;
+use super::format::{Refusal, TypeOutline};
 use super::grammar::{is_codec_name, is_manifest};
 use super::{CodecRegistry, shorten};
 
@@ -45,6 +49,8 @@ pub struct SchemaTable {
     rows: LiteMap<String, ManifestRow>,
     /// The manifests that may change in place. The text form lacks them, so they are not compared.
     evolving: BTreeSet<String>,
+    /// The bincode types by manifest. Only `with_layouts` prints them, so they are not compared.
+    outlines: BTreeMap<String, TypeOutline>,
 }
 
 impl PartialEq for SchemaTable {
@@ -117,11 +123,51 @@ pub enum Change {
         codec: String,
     },
     /// The schema hash of a type that declares `evolve` has changed. This change counts as
-    /// compatible, because builds match the type's fields by name.
+    /// compatible, because builds match the type's fields by name. If both tables have the type's
+    /// layout, [`Refused`](Self::Refused) reports the differences that cannot be converted.
     Evolved {
         /// The manifest.
         manifest: String,
     },
+    /// One of the builds refuses values that the other build writes. This change is incompatible
+    /// if `scope` is [`Scope::Always`].
+    #[non_exhaustive]
+    Refused {
+        /// The manifest.
+        manifest: String,
+        /// The build that refuses the values.
+        reader: Build,
+        /// The fields and variants that lead to the difference, separated by dots. The path is
+        /// empty if the value differs as a whole.
+        path: String,
+        /// The values that are refused.
+        scope: Scope,
+        /// A description of the difference, for people.
+        reason: String,
+    },
+}
+
+/// One of the two builds that [`SchemaTable::changes_to`] compares.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Build {
+    /// The build of the committed table, which runs during a rollout and after a rollback.
+    Earlier,
+    /// The build of the table that it is compared with.
+    Later,
+}
+
+/// The values that a build [refuses](Change::Refused).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Scope {
+    /// Every value that contains the path.
+    Always,
+    /// Only the values that the reader cannot represent: a variant that it lacks, a `None`, or a
+    /// number that does not fit.
+    SomeValues,
+    /// Only the states and rows of entities, whose next commit would lose or misread the path.
+    States,
 }
 
 /// An error parsing a line of a schema table.
@@ -135,23 +181,41 @@ pub struct TableError {
 }
 
 impl SchemaTable {
-    /// Creates the table of a registry's entries.
+    /// Creates the table of a registry's entries, and traces the layouts of its bincode types.
     #[must_use]
     pub fn of(registry: &CodecRegistry) -> Self {
         let mut entries: Vec<_> = registry.iter().collect();
         entries.sort_by_key(|entry| (entry.manifest(), entry.rank(), entry.codec()));
         let mut rows = LiteMap::<String, ManifestRow>::new();
         let mut evolving = BTreeSet::new();
+        let mut outlines = BTreeMap::new();
         for entry in entries {
             let descriptor = entry.descriptor();
             if entry.rank() == 0 && descriptor.evolution.is_marked && descriptor.can_evolve() {
                 evolving.insert(entry.manifest().to_owned());
             }
+            if let Some(outline) =
+                (entry.rank() == 0).then(|| TypeOutline::of(descriptor)).flatten()
+            {
+                outlines.insert(entry.manifest().to_owned(), outline);
+            }
             let new = || ManifestRow { codecs: Vec::new(), schema: entry.schema() };
             let row = rows.entry(entry.manifest().to_owned()).or_insert_with(new);
             row.codecs.push(entry.codec().to_owned());
         }
-        Self { rows, evolving }
+        Self { rows, evolving, outlines }
+    }
+
+    /// Returns the text of the table, followed by a comment line with the layout of each bincode
+    /// type.
+    ///
+    /// A table that is parsed from this text lets [`changes_to`](Self::changes_to) report the
+    /// fields and variants that either build would refuse.
+    #[must_use]
+    pub fn with_layouts(&self) -> String {
+        let lines = self.outlines.iter();
+        let lines = lines.map(|(manifest, outline)| format!("{LAYOUT_LINE}{manifest} {outline}\n"));
+        [self.to_string()].into_iter().chain(lines).collect()
     }
 
     /// Returns the changes from this table to `later`, ordered by manifest.
@@ -171,10 +235,44 @@ impl SchemaTable {
                 *change = Change::Evolved { manifest: change.manifest().to_owned() };
             }
         }
+        for manifest in self.outlines.keys() {
+            // The builds do not compare the layouts if they refuse each other's schema hashes.
+            let is_refused =
+                |change: &Change| change.manifest() == manifest && change.is_incompatible();
+            if !changes.iter().any(is_refused) {
+                changes.extend(later.refusals(Build::Later, self, manifest).unwrap_or_default());
+                changes.extend(self.refusals(Build::Earlier, later, manifest).unwrap_or_default());
+            }
+        }
         let added = later.rows.keys().filter(|manifest| !self.rows.contains_key(*manifest));
         changes.extend(added.map(|manifest| Change::Added { manifest: manifest.clone() }));
         changes.sort_by(|a, b| a.manifest().cmp(b.manifest()));
         changes
+    }
+
+    /// Returns what this build refuses in the values of `writer`, or `None` without both layouts.
+    fn refusals(&self, reader: Build, writer: &Self, manifest: &str) -> Option<Vec<Change>> {
+        let schemas = writer.rows.get(manifest)?.schema.zip(self.rows.get(manifest)?.schema);
+        let refusals =
+            self.outlines.get(manifest)?.refusals(writer.outlines.get(manifest)?, schemas);
+        let change = |Refusal { obstacle, is_for_states }| {
+            let scope = if is_for_states {
+                Scope::States
+            } else if obstacle.is_total {
+                Scope::Always
+            } else {
+                Scope::SomeValues
+            };
+            let manifest = manifest.to_owned();
+            Change::Refused {
+                manifest,
+                reader,
+                path: obstacle.path,
+                scope,
+                reason: obstacle.reason,
+            }
+        };
+        Some(refusals.into_iter().map(change).collect())
     }
 }
 
@@ -234,6 +332,7 @@ impl Change {
             | Self::SchemaAdded { .. }
             | Self::CodecAdded { .. }
             | Self::Evolved { .. } => false,
+            Self::Refused { scope, .. } => *scope == Scope::Always,
         }
     }
 
@@ -244,6 +343,7 @@ impl Change {
             Self::Added { manifest }
             | Self::Gone { manifest }
             | Self::Evolved { manifest }
+            | Self::Refused { manifest, .. }
             | Self::Schema { manifest, .. }
             | Self::SchemaAdded { manifest }
             | Self::FirstCodec { manifest, .. }
@@ -266,6 +366,13 @@ impl fmt::Display for Change {
                 write!(f, "has lost its schema {before:016x}")
             }
             Self::Evolved { .. } => f.write_str("has evolved"),
+            Self::Refused { reader, path, scope, reason, .. } => {
+                let build = if *reader == Build::Earlier { "earlier" } else { "later" };
+                let place = if *scope == Scope::States { " in states and rows" } else { "" };
+                let subject =
+                    if path.is_empty() { "the value".into() } else { format!("`{path}`") };
+                write!(f, "is refused by the {build} build{place} if {subject} {reason}")
+            }
             Self::SchemaAdded { .. } => f.write_str("has gained a schema"),
             Self::FirstCodec { before, after, .. } => {
                 write!(f, "is sent as {after}, no longer as {before}")
@@ -294,7 +401,9 @@ impl FromStr for SchemaTable {
 
     fn from_str(text: &str) -> Result<Self, TableError> {
         let mut rows = LiteMap::new_vec();
+        let mut outlines = BTreeMap::new();
         for (number, line) in (1..).zip(text.lines()) {
+            outlines.extend(parse_layout_line(line));
             if line.trim().is_empty() || line.starts_with('#') {
                 continue;
             }
@@ -303,9 +412,17 @@ impl FromStr for SchemaTable {
             let (manifest, row) = row.ok_or_else(error)?;
             rows.insert(manifest, row);
         }
-        Ok(Self { rows, evolving: BTreeSet::new() })
+        Ok(Self { rows, evolving: BTreeSet::new(), outlines })
     }
 }
+
+/// Returns `None` for any other line, including a comment that only resembles a layout.
+fn parse_layout_line(line: &str) -> Option<(String, TypeOutline)> {
+    let (manifest, outline) = line.strip_prefix(LAYOUT_LINE)?.split_once(' ')?;
+    Some((manifest.to_owned(), TypeOutline::parse(outline)?))
+}
+
+const LAYOUT_LINE: &str = "# layout ";
 
 #[cfg(test)]
 mod tests {

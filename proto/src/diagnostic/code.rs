@@ -146,6 +146,7 @@ codes! {
     NodeUnauthenticated "node.unauthenticated" "node accepts connections without authentication",
     MessageInternalTooLarge "message.internal_too_large" "internal message exceeds the limit of a peer",
     StoreUpkeepFailed "store.upkeep_failed" "background maintenance of the store failed",
+    MessageGuessed "message.guessed" "value of another build is read by a guess",
 }
 
 impl Code {

@@ -3,6 +3,7 @@
 //! Problems that follow from current state, such as an unreachable member, are not stored here.
 //! They are computed on request, and have the same type.
 
+mod guesses;
 mod handshake;
 mod registry;
 mod unreadable;

@@ -122,7 +122,7 @@ impl<M: RemoteMessage> Records<M> {
     fn decode(&mut self, format: &str, bytes: &[u8]) -> Result<M, DecodeError> {
         let registry = &self.journal.core.registry;
         // Two builds of a type with names can have the same format.
-        if format::is_own::<M>(format) && !format.contains('!') {
+        if format::is_own::<M>(format) && !format::is_marked(format) {
             return format::decode(registry, format, bytes);
         }
         let decoded = format::decode_watching::<M>(Usage::Stored, registry, format, bytes);

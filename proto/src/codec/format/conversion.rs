@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::words::Written;
 use super::{Descriptor, layout_hash};
 use crate::codec::bincode::{append, take_number};
-use crate::codec::layout::{Layout, Mapping, Rewritten, UnknownFields};
+use crate::codec::layout::{Found, Insertions, Layout, Mapping, Policy, Rewritten};
 use crate::codec::shape::Shape;
 use crate::codec::{CodecFault, DecodeError, catch_panic, framed};
 
@@ -25,7 +25,7 @@ pub struct Conversion {
 pub struct Converted {
     /// The bytes, which the plain decoder reads.
     pub bytes: Vec<u8>,
-    /// The unknown top-level fields of a state.
+    /// The unknown fields of a state.
     pub kept: Option<KeptFields>,
     /// Whether a field or variant has been dropped that this program neither has nor ignores.
     pub has_dropped: bool,
@@ -34,10 +34,11 @@ pub struct Converted {
 /// The fields of a state that this program does not know, and stores again with each commit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeptFields {
-    /// The format of this program's encoding of the state, followed by `bytes`.
+    /// The format of the result of [`add_to`](Self::add_to).
     pub format: String,
-    /// The encoded fields.
+    /// The encoded top-level fields.
     pub bytes: Vec<u8>,
+    nested: Insertions,
 }
 
 #[derive(Debug)]
@@ -46,12 +47,14 @@ pub(super) struct Part {
     pub(super) treatment: Treatment,
     /// The writer's layout hash and this program's, if failures count as schema mismatches.
     pub(super) mismatch: Option<(u64, u64)>,
+    /// What the reader assumes without knowing it.
+    pub(super) guess: Option<Arc<str>>,
 }
 
 #[derive(Debug)]
 pub(super) enum Treatment {
     Unchanged,
-    Converted { mapping: Arc<Mapping>, unknown: UnknownFields },
+    Converted { mapping: Arc<Mapping>, policy: Policy },
     Refused(&'static str),
 }
 
@@ -87,8 +90,8 @@ impl Conversion {
                 run.whole(shape, bytes, out)
             })
         });
-        let Rewritten { kept_fields, kept_bytes, has_dropped, .. } = run.shared;
-        match result.and_then(|()| self.kept(&kept_fields, kept_bytes)) {
+        let Rewritten { kept, has_dropped, .. } = run.shared;
+        match result.and_then(|()| self.kept(kept)) {
             Ok(kept) => Ok(Converted { bytes: out, kept, has_dropped }),
             Err(fault) => Err(match run.part {
                 Some(part) => part.error(fault),
@@ -97,21 +100,46 @@ impl Conversion {
         }
     }
 
-    fn kept(&self, fields: &[usize], bytes: Vec<u8>) -> Result<Option<KeptFields>, CodecFault> {
-        let (Some(Treatment::Converted { mapping, .. }), [_, ..]) =
-            (self.parts.first().map(|part| &part.treatment), fields)
+    fn kept(&self, found: Found) -> Result<Option<KeptFields>, CodecFault> {
+        let treatment = self.parts.first().map(|part| &part.treatment);
+        let Some(Treatment::Converted { mapping, .. }) = treatment.filter(|_| !found.is_empty())
         else {
             return Ok(None);
         };
         let too_large = || CodecFault::Decode("the unknown fields are too many to keep".to_owned());
-        let text = mapping.extended_layout(fields).ok_or_else(too_large)?;
+        let text = found.extended_layout(mapping).ok_or_else(too_large)?;
         let written = Written {
             layout_hash: Some(layout_hash(&text)),
             layout_text: Some(&text),
             is_marked: true,
+            is_exact: true,
             ..self.subject.written()
         };
-        Ok(Some(KeptFields { format: written.to_string(), bytes }))
+        let (bytes, nested) = found.into_bytes(mapping);
+        Ok(Some(KeptFields { format: written.to_string(), bytes, nested }))
+    }
+}
+
+impl KeptFields {
+    /// Adds the fields to this program's encoding of the state.
+    ///
+    /// # Errors
+    /// Returns `CodecFault` if a nested field cannot be placed, because the state has an opaque part.
+    pub fn add_to(&self, state: Vec<u8>) -> Result<Vec<u8>, CodecFault> {
+        let mut state = self.nested.insert_into(state).map_err(|fault| match fault {
+            CodecFault::Decode(reason) => {
+                CodecFault::Encode(format!("the fields of another build cannot be kept: {reason}"))
+            }
+            fault => fault,
+        })?;
+        state.extend_from_slice(&self.bytes);
+        Ok(state)
+    }
+
+    /// Returns the memory of the fields in bytes.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        self.format.len() + self.bytes.len() + self.nested.size()
     }
 }
 
@@ -187,8 +215,8 @@ impl Run<'_> {
         self.part = self.conversion.parts.iter().find(|part| part.local.manifest == manifest);
         match self.part.map(|part| &part.treatment) {
             Some(Treatment::Refused(reason)) => Err(CodecFault::Decode((*reason).to_owned())),
-            Some(Treatment::Converted { mapping, unknown }) => {
-                self.shared.convert(mapping, *unknown, input, out)
+            Some(Treatment::Converted { mapping, policy }) => {
+                self.shared.convert(mapping, *policy, input, out)
             }
             Some(Treatment::Unchanged) | None if is_last => {
                 out.extend_from_slice(std::mem::take(input));

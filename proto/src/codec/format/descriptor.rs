@@ -1,6 +1,6 @@
 //! Descriptors: what this program knows about one version and codec of a type, without the type.
 
-use super::words::Written;
+use super::words::{Written, without_exact};
 use crate::codec::framed::LINKED;
 use crate::codec::layout::{Traceable, Traced};
 use crate::codec::{AreTaken, Codec, CodecError, CodecFault, Encoding, RemoteMessage};
@@ -64,7 +64,7 @@ pub struct Evolution {
 /// ```
 #[must_use]
 pub fn stored_format<M: RemoteMessage>() -> String {
-    const { Descriptor::of::<M>() }.format()
+    without_exact(&const { Descriptor::of::<M>() }.format()).into_owned()
 }
 
 impl Descriptor {
@@ -200,6 +200,7 @@ impl Descriptor {
             layout_text: traced.map(Traced::text),
             is_marked: self.evolution.is_marked
                 && (has_names(self.codec) || self.traceable.is_some()),
+            is_exact: traced.is_some(),
         }
     }
 }

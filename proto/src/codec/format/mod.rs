@@ -6,11 +6,12 @@
 //! |---|---|
 //! | 16 hexadecimal digits, directly after the wire name | The schema hash |
 //! | `~<hash>=<text>` | The layout. A store keeps the text separately. An empty text was too long for its message. |
+//! | `!exact` | The writer asks readers to refuse what they could only guess. |
 //! | `!evolve` | The writer has declared `evolve`. |
 //! | Another wire name | A part of a composite, to which the following words belong |
 //!
 //! ```text
-//! bincode:bank.v1.Account 0000000000001111 ~5d0c6e0f3b7a9c21=struct(cents:u64)
+//! bincode:bank.v1.Account 0000000000001111 ~5d0c6e0f3b7a9c21=struct(cents:u64) !exact
 //! bincode:<name of a Vec> bincode:bank.v1.Account 0000000000001111 ~5d0c6e0f3b7a9c21=…
 //! ```
 //!
@@ -20,6 +21,7 @@
 mod cache;
 mod conversion;
 mod descriptor;
+mod forecast;
 mod plan;
 #[cfg(test)]
 mod tests;
@@ -28,9 +30,11 @@ mod words;
 pub use self::conversion::{Conversion, Converted, KeptFields};
 pub(super) use self::descriptor::Parts;
 pub use self::descriptor::{Descriptor, Evolution, stored_format};
+pub(super) use self::forecast::{Refusal, TypeOutline};
 pub(super) use self::plan::UNTRACEABLE;
 pub use self::plan::{LocalTypes, Usage};
 pub use self::words::{
-    Written, add_layout_texts, fit_format, parse, remove_layout_texts, without_layouts,
+    Written, add_layout_texts, fit_format, parse, remove_layout_texts, with_exact, without_exact,
+    without_layouts,
 };
 pub use super::layout::{MAX_LAYOUT_BYTES, Traceable, Traced, layout_hash};

@@ -1,10 +1,12 @@
 //! Decides how a value of a given format is read: unchanged, after a conversion, or not at all.
 
-use super::cache::{self, InvalidLayout};
+use std::sync::Arc;
+
+use super::cache::{self, Ignored, InvalidLayout};
 use super::conversion::{Conversion, Part, Treatment};
 use super::descriptor::{Descriptor, has_names};
 use super::words::{Written, parse};
-use crate::codec::layout::{Matching, Traced, UnknownFields};
+use crate::codec::layout::{Compared, Matching, OpaqueParts, Policy, Rules, Traced, UnknownFields};
 use crate::codec::shape::Shape;
 use crate::codec::{CodecRegistry, DecodeError, FRAMED, MADE};
 
@@ -31,6 +33,19 @@ pub enum Usage {
     State,
     /// The snapshot of a fold, in which a default is as wrong as a lost field.
     Snapshot,
+}
+
+/// What a reader knows about its own build and the writer's.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Builds {
+    /// Whether either build has declared `evolve`.
+    pub(super) is_marked: bool,
+    /// Whether the writer has asked readers not to guess.
+    pub(super) is_exact: bool,
+    /// `None` unless both builds have a schema hash.
+    pub(super) has_same_schema: Option<bool>,
+    /// Whether the reader writes the value back as the same type.
+    pub(super) may_keep: bool,
 }
 
 /// The source of a writer's layout.
@@ -67,18 +82,21 @@ impl<'a> LocalTypes<'a> {
                 self.check_schema(written, usage, has_names && !is_snapshot)?;
             }
         }
-        if ![BINCODE, FRAMED].contains(&value.codec) {
-            return Ok(None);
+        let parts = self.parts(format, &manifests, usage);
+        for part in &parts {
+            if let Some(guess) = &part.guess {
+                self.registry.report_guess(part.local.manifest, guess);
+            }
         }
-        let is_current = self.own.first().is_some_and(|own| own.manifest == value.manifest);
-        let may_keep = is_current && shape.is_none();
-        let part = |manifest: &&str| {
-            let local = self.find(BINCODE, manifest)?;
-            let written = parse(format).find(|it| (it.codec, it.manifest) == (BINCODE, manifest));
-            Some(plan_part(written.unwrap_or_default(), local, usage, may_keep))
-        };
-        let parts = manifests.iter().filter_map(part).collect();
         Conversion::new(parts, shape, value.codec == FRAMED)
+    }
+
+    /// Describes what a reader of a format assumes without knowing it.
+    #[must_use]
+    pub fn guesses(&self, format: &str, usage: Usage) -> Vec<String> {
+        let manifests: Vec<_> = self.types_of(format).iter().map(|it| it.manifest).collect();
+        let parts = self.parts(format, &manifests, usage);
+        parts.iter().filter_map(|part| part.guess.as_deref().map(str::to_owned)).collect()
     }
 
     /// Returns whether the writer or this program has declared `evolve` for a type of the format.
@@ -117,6 +135,22 @@ impl<'a> LocalTypes<'a> {
         types
     }
 
+    /// Decides how each of the bincode types of a value is read.
+    fn parts(&self, format: &str, manifests: &[&str], usage: Usage) -> Vec<Part> {
+        let is_positional = |value: &Written<'_>| [BINCODE, FRAMED].contains(&value.codec);
+        let Some(value) = parse(format).next().filter(is_positional) else { return Vec::new() };
+        let is_current = self.own.first().is_some_and(|own| own.manifest == value.manifest);
+        let part = |manifest: &&str| {
+            let local = self.find(BINCODE, manifest)?;
+            let written = parse(format).find(|it| (it.codec, it.manifest) == (BINCODE, manifest));
+            let mut planner =
+                PartPlanner::new(self.registry, written.unwrap_or_default(), local, usage);
+            planner.builds.may_keep = is_current && *manifest == value.manifest;
+            Some(planner.plan())
+        };
+        manifests.iter().filter_map(part).collect()
+    }
+
     /// Fails if the two builds have different schema hashes, and cannot match fields by name.
     fn check_schema(
         &self,
@@ -151,45 +185,128 @@ impl<'a> LocalTypes<'a> {
     }
 }
 
-fn plan_part(written: Written<'_>, local: Descriptor, usage: Usage, may_keep: bool) -> Part {
-    let local = local.marked_if(written.is_marked);
-    let is_marked = local.evolution.is_marked;
-    let Some(traced) = local.traced() else {
-        let is_refused = local.is_marked_in_vain();
-        let treatment =
-            if is_refused { Treatment::Refused(UNTRACEABLE) } else { Treatment::Unchanged };
-        return Part { local, treatment, mismatch: None };
-    };
-    let treatment = match writer_layout(written, &local, traced, usage) {
-        WriterLayout::Unknown if written.is_marked && written.layout_hash.is_none() => {
-            Treatment::Refused(UNTRACEABLE)
-        }
-        WriterLayout::Text("") if written.layout_text.is_some() => Treatment::Refused(TOO_LONG),
-        WriterLayout::Unknown if is_marked && usage != Usage::Message => {
-            Treatment::Refused(NO_LAYOUT)
-        }
-        WriterLayout::Same | WriterLayout::Unknown => Treatment::Unchanged,
-        WriterLayout::Text(text) => {
-            let matching = if is_marked { Matching::ByName } else { Matching::Lenient };
-            let unknown = match usage {
-                Usage::Snapshot => UnknownFields::RefuseAnyDifference,
-                Usage::State if is_marked && may_keep => UnknownFields::KeepTopLevel,
-                Usage::Message | Usage::Stored | Usage::Shared if is_marked => UnknownFields::Skip,
-                Usage::State if is_marked => UnknownFields::Refuse,
-                _ => UnknownFields::RefuseContent,
-            };
-            match cache::mapping(text, traced, matching, local.evolution.ignored) {
-                Ok(Some(mapping)) => Treatment::Converted { mapping, unknown },
-                Ok(None) => Treatment::Unchanged,
-                Err(InvalidLayout) if written.layout_text.is_none() => {
-                    Treatment::Refused(INVALID_EARLIER)
-                }
-                Err(InvalidLayout) => Treatment::Refused("the writer's layout is not valid"),
+impl Usage {
+    /// Returns how two layouts are compared, and what happens to unknown fields.
+    pub(super) fn rules(self, builds: Builds) -> (Rules, UnknownFields) {
+        // The next write would make a wrong guess permanent.
+        let is_written_back = matches!(self, Self::State | Self::Snapshot);
+        let matching = if builds.is_marked {
+            Matching::ByName
+        } else if builds.is_exact && is_written_back {
+            Matching::Regrouping
+        } else {
+            Matching::Guessing
+        };
+        let opaque = match builds.has_same_schema {
+            Some(true) => OpaqueParts::Unchanged,
+            Some(false) if builds.is_exact => OpaqueParts::MayDiffer,
+            Some(false) | None => OpaqueParts::Unknown,
+        };
+        let unknown = match self {
+            Self::Snapshot => UnknownFields::RefuseAnyDifference,
+            _ if !builds.is_marked => UnknownFields::RefuseContent,
+            Self::Message | Self::Stored | Self::Shared => UnknownFields::Skip,
+            Self::State if builds.may_keep => UnknownFields::Keep,
+            Self::State => UnknownFields::Refuse,
+        };
+        (Rules { matching, opaque }, unknown)
+    }
+}
+
+/// The decision for one type of a format.
+struct PartPlanner<'a> {
+    registry: &'a CodecRegistry,
+    written: Written<'a>,
+    local: Descriptor,
+    usage: Usage,
+    builds: Builds,
+    guess: Option<Arc<str>>,
+}
+
+impl<'a> PartPlanner<'a> {
+    fn new(
+        registry: &'a CodecRegistry,
+        written: Written<'a>,
+        local: Descriptor,
+        usage: Usage,
+    ) -> Self {
+        let local = local.marked_if(written.is_marked);
+        let is_vouched_for = local.evolution.earlier.is_some_and(|it| written.is_listed_in(it));
+        let schemas = written.schema.zip(local.schema);
+        let builds = Builds {
+            is_marked: local.evolution.is_marked,
+            is_exact: written.is_exact,
+            has_same_schema: schemas.map(|(stored, here)| stored == here || is_vouched_for),
+            may_keep: false,
+        };
+        Self { registry, written, local, usage, builds, guess: None }
+    }
+
+    fn plan(mut self) -> Part {
+        let local = self.local;
+        let Some(traced) = local.traced() else {
+            let is_refused = local.is_marked_in_vain();
+            let treatment =
+                if is_refused { Treatment::Refused(UNTRACEABLE) } else { Treatment::Unchanged };
+            return Part { local, treatment, mismatch: None, guess: None };
+        };
+        let treatment = self.treatment(traced);
+        let hashes = (self.written.layout_hash.unwrap_or_default(), traced.hash());
+        let mismatch = (self.usage == Usage::Snapshot).then_some(hashes);
+        Part { local, treatment, mismatch, guess: self.guess }
+    }
+
+    fn treatment(&mut self, traced: &'static Traced) -> Treatment {
+        let Self { written, usage, builds, .. } = *self;
+        match writer_layout(written, &self.local, traced, usage) {
+            WriterLayout::Unknown if written.is_marked && written.layout_hash.is_none() => {
+                Treatment::Refused(UNTRACEABLE)
             }
+            WriterLayout::Text("") if written.layout_text.is_some() => Treatment::Refused(TOO_LONG),
+            WriterLayout::Unknown if builds.is_marked && usage != Usage::Message => {
+                Treatment::Refused(NO_LAYOUT)
+            }
+            WriterLayout::Unknown if written.layout_hash.is_none() => Treatment::Unchanged,
+            WriterLayout::Unknown if builds.is_exact => Treatment::Refused(NO_TEXT),
+            WriterLayout::Unknown => {
+                self.guess = Some(GUESSED_LAYOUT.into());
+                Treatment::Unchanged
+            }
+            // An opaque part can change without changing the layout.
+            WriterLayout::Same
+                if builds.has_same_schema == Some(false) && traced.opaque_part().is_some() =>
+            {
+                self.compare(traced.text(), traced)
+            }
+            WriterLayout::Same => Treatment::Unchanged,
+            WriterLayout::Text(text) => self.compare(text, traced),
         }
-    };
-    let hashes = (written.layout_hash.unwrap_or_default(), traced.hash());
-    Part { local, treatment, mismatch: (usage == Usage::Snapshot).then_some(hashes) }
+    }
+
+    fn compare(&mut self, writer: &str, traced: &'static Traced) -> Treatment {
+        let (rules, unknown) = self.usage.rules(self.builds);
+        let setting = (self.usage == Usage::State).then_some(self.local.manifest);
+        let configured = setting.into_iter().flat_map(|it| self.registry.ignored_fields(it));
+        let configured = configured.map(str::to_owned).collect();
+        let ignored = Ignored { declared: self.local.evolution.ignored, configured };
+        match cache::compare(writer, traced, rules, ignored) {
+            Ok(Compared { mapping, guess, has_opaque_part }) => {
+                let trusts_opaque_part = has_opaque_part
+                    && self.builds.has_same_schema == Some(false)
+                    && rules.opaque != OpaqueParts::MayDiffer;
+                self.guess = guess.or_else(|| trusts_opaque_part.then(|| GUESSED_OPAQUE.into()));
+                let policy = Policy { unknown, setting };
+                mapping.map_or(Treatment::Unchanged, |mapping| Treatment::Converted {
+                    mapping,
+                    policy,
+                })
+            }
+            Err(InvalidLayout) if self.written.layout_text.is_none() => {
+                Treatment::Refused(INVALID_EARLIER)
+            }
+            Err(InvalidLayout) => Treatment::Refused("the writer's layout is not valid"),
+        }
+    }
 }
 
 fn writer_layout<'a>(
@@ -215,6 +332,11 @@ fn writer_layout<'a>(
 const BINCODE: &str = "bincode";
 const NO_LAYOUT: &str = "the value was stored without a layout, which `evolve` needs; add `earlier \
     = \"…\"` with the format that `verify` or `codec::stored_format` gives for the unchanged type";
+const NO_TEXT: &str = "the writer has another layout, whose text is missing; add `earlier = \"…\"` \
+    with the format that `codec::stored_format` gives in the writer's build";
+const GUESSED_LAYOUT: &str =
+    "the writer has another layout, whose text is missing, so fields are read by position";
+const GUESSED_OPAQUE: &str = "the schema hash has changed, and a part that could not be traced is read as if it were unchanged";
 const INVALID_EARLIER: &str = "`earlier` contains no valid layout; paste the whole format that \
     `verify` or `codec::stored_format` gives for the unchanged type";
 const TOO_LONG: &str = "the writer has another layout, which did not fit into the message; raise \

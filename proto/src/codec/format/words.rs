@@ -20,6 +20,8 @@ pub struct Written<'a> {
     pub layout_text: Option<&'a str>,
     /// Whether the writer has declared `evolve`.
     pub is_marked: bool,
+    /// Whether a reader must refuse what it could only guess.
+    pub is_exact: bool,
 }
 
 /// Returns the types that a format names: first the value's own, then those of its parts.
@@ -32,6 +34,7 @@ pub fn parse(format: &str) -> impl Iterator<Item = Written<'_>> {
         let mut written = Written { codec, manifest, schema, ..Written::default() };
         while let Some(word) = words.next_if(|word| !is_wire_name(word)) {
             written.is_marked |= word == EVOLVE;
+            written.is_exact |= word == EXACT;
             if let Some((hash, text)) = parse_layout(word) {
                 (written.layout_hash, written.layout_text) = (Some(hash), text);
             }
@@ -72,6 +75,26 @@ pub fn add_layout_texts<T: fmt::Display>(
     })
 }
 
+/// Returns the format that a release without the word `!exact` writes for the same value.
+#[must_use]
+pub fn without_exact(format: &str) -> Cow<'_, str> {
+    if !format.contains(EXACT) {
+        return format.into();
+    }
+    Vec::from_iter(format.split(' ').filter(|word| *word != EXACT)).join(" ").into()
+}
+
+/// Reverses [`without_exact`], by adding the word to each layout.
+#[must_use]
+pub fn with_exact(format: &str) -> String {
+    let mut exact = Vec::new();
+    for word in format.split(' ').filter(|word| *word != EXACT) {
+        exact.push(word);
+        exact.extend(parse_layout(word).map(|_| EXACT));
+    }
+    exact.join(" ")
+}
+
 /// Returns the format that a release without layouts writes for the same value.
 #[must_use]
 pub fn without_layouts(format: &str) -> Cow<'_, str> {
@@ -100,6 +123,11 @@ impl<'a> Written<'a> {
         written
     }
 
+    /// Returns whether the `earlier` option lists a schema hash.
+    pub(super) fn is_listed_in(&self, earlier: &str) -> bool {
+        earlier.split_whitespace().filter_map(parse_schema).any(|hash| Some(hash) == self.schema)
+    }
+
     pub(super) fn has_words(&self) -> bool {
         self.schema.is_some() || self.layout_hash.is_some() || self.is_marked
     }
@@ -113,6 +141,9 @@ impl fmt::Display for Written<'_> {
         }
         if let Some((hash, text)) = self.layout_hash.zip(self.layout_text) {
             write!(f, " ~{hash:016x}={text}")?;
+            if self.is_exact {
+                write!(f, " {EXACT}")?;
+            }
         }
         if self.is_marked {
             write!(f, " {EVOLVE}")?;
@@ -151,3 +182,4 @@ fn is_wire_name(word: &str) -> bool {
 }
 
 const EVOLVE: &str = "!evolve";
+const EXACT: &str = "!exact";

@@ -5,14 +5,41 @@ use std::ops::Range;
 
 use super::{Layout, MAX_DEPTH, Member, Node, NodeId, Scalar};
 
+/// What a comparison may assume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::codec) struct Rules {
+    pub(in crate::codec) matching: Matching,
+    pub(in crate::codec) opaque: OpaqueParts,
+}
+
 /// The rule by which fields and variants correspond.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::codec) enum Matching {
-    /// By a shared name or alias. Two unmatched names at the same position count as a rename, and
-    /// fields may be regrouped, because plain bincode reads such changes correctly.
-    Lenient,
+    /// Like `Regrouping`, but two unmatched names at the same position count as a rename, as in
+    /// plain bincode. This is a guess, because one member may have replaced the other.
+    Guessing,
+    /// By a shared name or alias. Fields may be regrouped, because plain bincode reads such a
+    /// change correctly.
+    Regrouping,
     /// Only by a shared name or alias, for types that evolve.
     ByName,
+}
+
+/// What the schema hashes say about the parts that a tracer has not reached.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::codec) enum OpaqueParts {
+    /// Such a part matches anything, because the other build may have a better tracer.
+    Unchanged,
+    Unknown,
+    /// Such a part matches nothing.
+    MayDiffer,
+}
+
+/// A writer's member that is read as a member with another name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rename<'a> {
+    pub(super) from: &'a str,
+    pub(super) to: &'a str,
 }
 
 /// The counterpart of a writer's field or variant.
@@ -20,6 +47,8 @@ pub(in crate::codec) enum Matching {
 pub(super) enum Match {
     /// The reader's member with this index.
     One(usize),
+    /// The reader's member with this index, which only its position has selected.
+    Guessed(usize),
     None,
     /// The aliases name several of the reader's members.
     Ambiguous,
@@ -32,7 +61,9 @@ pub(super) struct TooComplex;
 pub(super) struct Comparison<'a> {
     pub(super) writer: &'a Layout,
     pub(super) reader: &'a Layout,
-    pub(super) matching: Matching,
+    rules: Rules,
+    /// The guesses so far.
+    pub(super) renames: BTreeSet<Rename<'a>>,
     /// The pairs of the writer's and the reader's nodes that are known to have the same encoding.
     alike: BTreeSet<(NodeId, NodeId)>,
     work_left: usize,
@@ -44,12 +75,14 @@ struct Flattened<'a> {
     leaves: Vec<NodeId>,
     /// For each name, the leaves of the fields with that name.
     fields: BTreeMap<&'a str, Vec<Range<usize>>>,
+    /// For each leaf, the innermost field around the leaf.
+    owners: Vec<Option<&'a Member>>,
 }
 
 impl<'a> Comparison<'a> {
-    pub(super) fn new(writer: &'a Layout, reader: &'a Layout, matching: Matching) -> Self {
+    pub(super) fn new(writer: &'a Layout, reader: &'a Layout, rules: Rules) -> Self {
         let work_left = WORK_PER_ITEM * (writer.size() + reader.size());
-        Self { writer, reader, matching, alike: BTreeSet::new(), work_left }
+        Self { writer, reader, rules, renames: BTreeSet::new(), alike: BTreeSet::new(), work_left }
     }
 
     fn charge(&mut self, work: usize) -> Result<(), TooComplex> {
@@ -77,8 +110,8 @@ impl<'a> Comparison<'a> {
     /// have a meaning.
     pub(super) fn match_members(
         &mut self,
-        writer: &[Member],
-        reader: &[Member],
+        writer: &'a [Member],
+        reader: &'a [Member],
         may_rename: bool,
     ) -> Result<Vec<Match>, TooComplex> {
         self.charge(writer.iter().chain(reader).map(|member| member.names.len()).sum())?;
@@ -86,7 +119,7 @@ impl<'a> Comparison<'a> {
         for (index, member) in reader.iter().enumerate() {
             indexes.extend(member.names.iter().map(|name| (name, index)));
         }
-        let uses_positions = may_rename && self.matching == Matching::Lenient;
+        let uses_positions = may_rename && self.rules.matching == Matching::Guessing;
         let mut named = BTreeSet::<usize>::new();
         let mut matches = Vec::new();
         for (index, member) in writer.iter().enumerate() {
@@ -96,7 +129,7 @@ impl<'a> Comparison<'a> {
             matches.push(match found.first() {
                 None => Match::None,
                 Some(only) if found.len() == 1 => Match::One(*only),
-                Some(_) if uses_positions && found.contains(&index) => Match::One(index),
+                Some(_) if uses_positions && found.contains(&index) => Match::Guessed(index),
                 Some(_) => Match::Ambiguous,
             });
         }
@@ -104,9 +137,14 @@ impl<'a> Comparison<'a> {
             |(index, found): (usize, &Match)| matches!(found, Match::One(to) if *to != index);
         // Positions say nothing once a member has moved.
         let uses_positions = uses_positions && !matches.iter().enumerate().any(has_moved);
-        for (index, found) in matches.iter_mut().enumerate().take(reader.len()) {
+        for (index, (found, (from, to))) in
+            matches.iter_mut().zip(writer.iter().zip(reader)).enumerate()
+        {
             if uses_positions && *found == Match::None && !named.contains(&index) {
-                *found = Match::One(index);
+                *found = Match::Guessed(index);
+            }
+            if *found == Match::Guessed(index) {
+                self.renames.insert(Rename::new(from, to));
             }
         }
         Ok(matches)
@@ -120,12 +158,17 @@ impl<'a> Comparison<'a> {
         reader: NodeId,
     ) -> Result<Option<Vec<(NodeId, NodeId)>>, TooComplex> {
         let (from, to) = (self.writer.node(writer), self.reader.node(reader));
-        let is_lenient = self.matching == Matching::Lenient;
+        let is_lenient = self.rules.matching != Matching::ByName;
         let by_position = || from.children().into_iter().zip(to.children()).collect();
         let is_byte = |layout: &Layout, id| *layout.node(id) == Node::Scalar(Scalar::U8);
         Ok(match (from, to) {
-            (Node::Scalar(Scalar::Opaque), _) | (_, Node::Scalar(Scalar::Opaque)) if is_lenient => {
-                Some(Vec::new())
+            (Node::Scalar(Scalar::Opaque), _) | (_, Node::Scalar(Scalar::Opaque)) => {
+                let is_alike = match self.rules.opaque {
+                    OpaqueParts::Unchanged => true,
+                    OpaqueParts::Unknown => is_lenient || from == to,
+                    OpaqueParts::MayDiffer => false,
+                };
+                is_alike.then(Vec::new)
             }
             (Node::Scalar(from), Node::Scalar(to)) => {
                 let is_alike = from.is_encoded_like(*to) && (is_lenient || from.converts_to(*to));
@@ -156,13 +199,17 @@ impl<'a> Comparison<'a> {
         })
     }
 
-    fn have_stayed(&mut self, writer: &[Member], reader: &[Member]) -> Result<bool, TooComplex> {
+    fn have_stayed(
+        &mut self,
+        writer: &'a [Member],
+        reader: &'a [Member],
+    ) -> Result<bool, TooComplex> {
         let matches = self.match_members(writer, reader, true)?;
-        Ok(matches.into_iter().enumerate().all(|(index, found)| found == Match::One(index)))
+        Ok(matches.into_iter().enumerate().all(|(index, found)| found.index() == Some(index)))
     }
 
     /// Pairs the leaves of two sequences of values that are grouped differently. Returns `None` if
-    /// their numbers differ, or if a field has moved.
+    /// their numbers differ, if a field has moved, or if a rename may not be guessed.
     fn leaf_pairs(
         &mut self,
         writer: &[NodeId],
@@ -170,23 +217,36 @@ impl<'a> Comparison<'a> {
     ) -> Result<Option<Vec<(NodeId, NodeId)>>, TooComplex> {
         let (mut from, mut to) = (Flattened::default(), Flattened::default());
         for id in writer {
-            self.flatten(self.writer, *id, 0, &mut from)?;
+            self.flatten(self.writer, *id, None, 0, &mut from)?;
         }
         for id in reader {
-            self.flatten(self.reader, *id, 0, &mut to)?;
+            self.flatten(self.reader, *id, None, 0, &mut to)?;
         }
         let has_moved = from
             .fields
             .iter()
             .any(|(name, leaves)| to.fields.get(name).is_some_and(|other| other != leaves));
-        let is_aligned = !has_moved && from.leaves.len() == to.leaves.len();
-        Ok(is_aligned.then(|| from.leaves.into_iter().zip(to.leaves).collect()))
+        if has_moved || from.leaves.len() != to.leaves.len() {
+            return Ok(None);
+        }
+        for owners in from.owners.iter().zip(&to.owners) {
+            let (Some(written), Some(read)) = owners else { continue };
+            self.charge(written.names.len() + read.names.len())?;
+            if to.has_field(written) || from.has_field(read) {
+                continue;
+            } else if self.rules.matching != Matching::Guessing {
+                return Ok(None);
+            }
+            self.renames.insert(Rename::new(written, read));
+        }
+        Ok(Some(from.leaves.into_iter().zip(to.leaves).collect()))
     }
 
     fn flatten(
         &mut self,
         layout: &'a Layout,
         id: NodeId,
+        owner: Option<&'a Member>,
         depth: usize,
         out: &mut Flattened<'a>,
     ) -> Result<(), TooComplex> {
@@ -196,22 +256,48 @@ impl<'a> Comparison<'a> {
             Node::Scalar(Scalar::Unit) => {}
             Node::Tuple(elements) => {
                 for element in elements {
-                    self.flatten(layout, *element, depth + 1, out)?;
+                    self.flatten(layout, *element, owner, depth + 1, out)?;
                 }
             }
             Node::Struct(fields) => {
                 for field in fields {
                     let start = out.leaves.len();
-                    self.flatten(layout, field.node, depth + 1, out)?;
+                    self.flatten(layout, field.node, Some(field), depth + 1, out)?;
                     self.charge(field.names.len())?;
                     for name in &field.names {
                         out.fields.entry(name).or_default().push(start..out.leaves.len());
                     }
                 }
             }
-            _ => out.leaves.push(id),
+            _ => {
+                out.leaves.push(id);
+                out.owners.push(owner);
+            }
         }
         Ok(())
+    }
+}
+
+impl Match {
+    pub(super) fn index(self) -> Option<usize> {
+        match self {
+            Self::One(index) | Self::Guessed(index) => Some(index),
+            Self::None | Self::Ambiguous => None,
+        }
+    }
+}
+
+impl<'a> Rename<'a> {
+    /// Prefers a name that the reader's member lacks, which is the cause of an ambiguous alias.
+    fn new(from: &'a Member, to: &'a Member) -> Self {
+        let other = from.names.iter().find(|name| *name != to.name());
+        Self { from: other.map_or(from.name(), String::as_str), to: to.name() }
+    }
+}
+
+impl Flattened<'_> {
+    fn has_field(&self, field: &Member) -> bool {
+        field.names.iter().any(|name| self.fields.contains_key(name.as_str()))
     }
 }
 

@@ -6,16 +6,37 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::compare::{Comparison, Match, Matching, TooComplex};
-use super::{Layout, MAX_LAYOUT_BYTES, Member, Node, NodeId, ROOT, Scalar, Traced};
+use super::compare::{Comparison, Match, OpaqueParts, Rename, Rules, TooComplex};
+use super::{Layout, MAX_LAYOUT_BYTES, Member, Node, NodeId, ROOT, Scalar, Traced, UNIT};
+use crate::codec::shorten;
 
 /// The conversion from a writer's layout into a type of this program.
 #[derive(Debug)]
 pub(in crate::codec) struct Mapping {
-    pub(super) writer: Arc<Layout>,
+    pub(super) writer: Layout,
     pub(super) reader: &'static Traced,
     /// The steps, starting with that of the whole value.
     pub(super) steps: Vec<Step>,
+}
+
+/// The result of comparing a writer's layout with a type of this program.
+#[derive(Debug, Clone)]
+pub(in crate::codec) struct Compared {
+    /// `None` if the plain decoder reads the writer's values.
+    pub(in crate::codec) mapping: Option<Arc<Mapping>>,
+    /// A description of the first members that only their positions have matched.
+    pub(in crate::codec) guess: Option<Arc<str>>,
+    pub(in crate::codec) has_opaque_part: bool,
+}
+
+/// A reader's side of a comparison.
+#[derive(Clone, Copy)]
+pub(super) struct Target<'a> {
+    pub(super) layout: &'a Layout,
+    /// The index of the variant with `#[serde(other)]`, for each enum that has one.
+    pub(super) catch_alls: &'a BTreeMap<NodeId, usize>,
+    /// The paths of the fields that the reader discards.
+    pub(super) ignored: &'a [&'a str],
 }
 
 pub(super) type StepId = usize;
@@ -27,6 +48,10 @@ pub(super) enum Step {
         to: Scalar,
     },
     Option(StepId),
+    /// Reads a `T` as an `Option<T>`.
+    Wrap(StepId),
+    /// Reads an `Option<T>` as a `T`, and refuses `None`.
+    Unwrap(StepId),
     Seq(StepId),
     Map([StepId; 2]),
     Tuple(Vec<StepId>),
@@ -38,6 +63,7 @@ pub(super) enum Step {
 
 #[derive(Debug)]
 pub(super) struct StructStep {
+    pub(super) nodes: Pair,
     /// The writer's fields.
     pub(super) fields: Vec<MemberStep>,
     /// The reader's fields that the writer lacks.
@@ -74,39 +100,28 @@ pub(super) enum Action {
 }
 
 impl Mapping {
-    /// Compares two layouts. Returns `None` if the plain decoder reads the writer's values.
-    ///
-    /// `ignored` lists the paths of the fields that the reader discards.
-    pub(in crate::codec) fn new(
-        writer: Arc<Layout>,
+    /// Compares two layouts. `ignored` lists the paths of the fields that the reader discards.
+    pub(in crate::codec) fn compare(
+        writer: Layout,
         reader: &'static Traced,
-        matching: Matching,
+        rules: Rules,
         ignored: &[&str],
-    ) -> Option<Self> {
-        let mut builder = Builder {
-            comparison: Comparison::new(&writer, &reader.layout, matching),
-            reader,
-            ignored: ignored.iter().flat_map(|path| resolve(&reader.layout, path)).collect(),
-            pairs: Vec::new(),
-            ids: BTreeMap::new(),
-            items_left: 2 * writer.size()
-                + 16 * reader.layout.size()
-                + MAX_LAYOUT_BYTES / ITEM_BYTES,
-        };
-        let too_complex = || Step::Refuse("has a layout that is too complex to convert".to_owned());
-        let steps = builder.build().unwrap_or_else(|TooComplex| Some(vec![too_complex()]))?;
-        Some(Self { writer, reader, steps })
-    }
-
-    /// Returns the text of the reader's layout, followed by some of the writer's top-level fields.
-    pub(in crate::codec) fn extended_layout(&self, fields: &[usize]) -> Option<String> {
-        self.reader.layout.with_fields_of(&self.writer, fields)?.to_text()
+    ) -> Compared {
+        let target = Target { layout: &reader.layout, catch_alls: &reader.catch_alls, ignored };
+        let mut builder = Builder::new(&writer, target, rules);
+        let steps = builder.steps();
+        let guess = builder.guess().map(Arc::from);
+        let has_opaque_part = writer.has_opaque_part(ROOT) || reader.opaque_part().is_some();
+        let mapping = steps.map(|steps| Arc::new(Self { writer, reader, steps }));
+        Compared { mapping, guess, has_opaque_part }
     }
 }
 
-struct Builder<'a> {
+pub(super) struct Builder<'a> {
     comparison: Comparison<'a>,
-    reader: &'a Traced,
+    catch_alls: &'a BTreeMap<NodeId, usize>,
+    /// The reason for which an opaque part is refused.
+    opaque: &'static str,
     /// The reader's structs, with the names of the fields that they discard.
     ignored: BTreeSet<(NodeId, &'a str)>,
     /// The subject of each step, including the steps that are yet to be built.
@@ -117,14 +132,45 @@ struct Builder<'a> {
 }
 
 /// The subject of a step.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Pair {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Pair {
     /// The writer's node, or `None` if the bytes already have the reader's layout.
-    from: Option<NodeId>,
-    to: NodeId,
+    pub(super) from: Option<NodeId>,
+    pub(super) to: NodeId,
 }
 
-impl Builder<'_> {
+impl<'a> Builder<'a> {
+    pub(super) fn new(writer: &'a Layout, reader: Target<'a>, rules: Rules) -> Self {
+        let Target { layout, catch_alls, ignored } = reader;
+        Self {
+            comparison: Comparison::new(writer, layout, rules),
+            catch_alls,
+            opaque: if rules.opaque == OpaqueParts::MayDiffer { OPAQUE_MAY_DIFFER } else { OPAQUE },
+            ignored: ignored.iter().flat_map(|path| resolve(layout, path)).collect(),
+            pairs: Vec::new(),
+            ids: BTreeMap::new(),
+            items_left: 2 * writer.size() + 16 * layout.size() + MAX_LAYOUT_BYTES / ITEM_BYTES,
+        }
+    }
+
+    /// Returns the steps, or `None` if the plain decoder reads the writer's values.
+    pub(super) fn steps(&mut self) -> Option<Vec<Step>> {
+        let too_complex = || Step::Refuse("has a layout that is too complex to convert".to_owned());
+        self.build().unwrap_or_else(|TooComplex| Some(vec![too_complex()]))
+    }
+
+    /// Describes a guess of the comparison. A `#[serde(other)]` variant stands for any name.
+    fn guess(&self) -> Option<String> {
+        let name = |(id, index): (&NodeId, &usize)| match self.comparison.reader.node(*id) {
+            Node::Enum(variants) => variants.get(*index).map(Member::name),
+            _ => None,
+        };
+        let catch_alls: BTreeSet<&str> = self.catch_alls.iter().filter_map(name).collect();
+        let mut renames = self.comparison.renames.iter();
+        let Rename { from, to } = renames.find(|rename| !catch_alls.contains(rename.to))?;
+        Some(shorten(format_args!("`{from}` is read as `{to}`, which has the same position")))
+    }
+
     fn build(&mut self) -> Result<Option<Vec<Step>>, TooComplex> {
         if self.comparison.is_alike(ROOT, ROOT)? {
             return Ok(None);
@@ -163,12 +209,14 @@ impl Builder<'_> {
         let mut child = |from: &NodeId, to: &NodeId| self.step_id(differing.and(Some(*from)), *to);
         Ok(match (from, to) {
             (Node::Scalar(Scalar::Opaque), _) | (_, Node::Scalar(Scalar::Opaque)) => {
-                Step::Refuse(OPAQUE.to_owned())
+                Step::Refuse(self.opaque.to_owned())
             }
             (Node::Scalar(from), Node::Scalar(to)) if from.converts_to(*to) => {
                 Step::Scalar { from: *from, to: *to }
             }
             (Node::Option(from), Node::Option(to)) => Step::Option(child(from, to)),
+            (_, Node::Option(to)) if *from != UNIT => Step::Wrap(self.step_id(pair.from, *to)),
+            (Node::Option(from), _) if *to != UNIT => Step::Unwrap(child(from, &pair.to)),
             (Node::Seq(from), Node::Seq(to)) => Step::Seq(child(from, to)),
             (Node::Map([from_key, from_value]), Node::Map([to_key, to_value])) => {
                 Step::Map([child(from_key, to_key), child(from_value, to_value)])
@@ -180,8 +228,8 @@ impl Builder<'_> {
             }
             (Node::Enum(from), Node::Enum(to)) => {
                 let mut variants = self.members(differing.and(Some(from)), to, true)?;
-                if let Some(index) = self.reader.catch_all(pair.to) {
-                    let position = position(to, index);
+                if let Some(index) = self.catch_alls.get(&pair.to) {
+                    let position = position(to, *index);
                     for variant in variants.iter_mut().filter(|it| it.action == Action::Unknown) {
                         variant.action = Action::CatchAll { position };
                     }
@@ -189,7 +237,7 @@ impl Builder<'_> {
                 Step::Enum(variants)
             }
             _ => match from.fields().zip(to.fields()) {
-                Some((fields, _)) => self.struct_step(differing.and(Some(fields)), pair.to)?,
+                Some(_) => self.struct_step(Pair { from: differing.and(pair.from), ..pair })?,
                 None => Step::Refuse(format!(
                     "was written as {}, and is {} in this build; give the changed type a new version",
                     describe(from),
@@ -199,12 +247,14 @@ impl Builder<'_> {
         })
     }
 
-    fn struct_step(&mut self, from: Option<&[Member]>, id: NodeId) -> Result<Step, TooComplex> {
-        let node = self.comparison.reader.node(id);
+    fn struct_step(&mut self, nodes: Pair) -> Result<Step, TooComplex> {
+        let Comparison { writer, reader, .. } = self.comparison;
+        let from = nodes.from.and_then(|id| writer.node(id).fields());
+        let node = reader.node(nodes.to);
         let to = node.fields().unwrap_or_default();
         let mut fields = self.members(from, to, from.is_some_and(|from| from.len() == to.len()))?;
         for (step, field) in fields.iter_mut().zip(from.unwrap_or_default()) {
-            let is_ignored = |name: &String| self.ignored.contains(&(id, name));
+            let is_ignored = |name: &String| self.ignored.contains(&(nodes.to, name));
             if step.action == Action::Unknown && field.names.iter().any(is_ignored) {
                 step.action = Action::Ignore;
             }
@@ -218,30 +268,39 @@ impl Builder<'_> {
             to.iter().zip(positions(to)).filter(|(_, position)| !present.contains(position));
         let missing = missing.map(|(field, _)| field.name().to_owned()).collect();
         self.charge(to.len())?;
-        Ok(Step::Struct(StructStep { fields, missing, is_unit: matches!(node, Node::Scalar(_)) }))
+        let is_unit = matches!(node, Node::Scalar(_));
+        Ok(Step::Struct(StructStep { nodes, fields, missing, is_unit }))
     }
 
     /// Returns a step for each of the writer's members, which are the reader's if `from` is `None`.
     fn members(
         &mut self,
-        from: Option<&[Member]>,
-        to: &[Member],
+        from: Option<&'a [Member]>,
+        to: &'a [Member],
         may_rename: bool,
     ) -> Result<Vec<MemberStep>, TooComplex> {
         let matches = self.comparison.match_members(from.unwrap_or(to), to, may_rename)?;
         self.charge(from.unwrap_or(to).iter().map(|it| 1 + it.name().len() / ITEM_BYTES).sum())?;
         let positions: Vec<usize> = positions(to).collect();
+        let Comparison { writer, reader, .. } = self.comparison;
+        let is_option = |layout: &Layout, id| matches!(layout.node(id), Node::Option(_));
         let step = |(member, found): (&Member, Match)| {
-            let action = match found {
-                Match::One(index) => to.get(index).zip(positions.get(index)).map_or(
-                    Action::Unknown,
-                    |(counterpart, position)| Action::Read {
-                        position: *position,
-                        step: self.step_id(from.and(Some(member.node)), counterpart.node),
-                    },
-                ),
-                Match::None => Action::Unknown,
-                Match::Ambiguous => Action::Ambiguous,
+            let counterpart = found.index().and_then(|it| to.get(it).zip(positions.get(it)));
+            let action = match (found, counterpart) {
+                (Match::Ambiguous, _) => Action::Ambiguous,
+                // Another name and another type are more likely a replacement than a rename.
+                (Match::Guessed(_), Some((counterpart, _)))
+                    if from.is_some()
+                        && is_option(writer, member.node)
+                            != is_option(reader, counterpart.node) =>
+                {
+                    Action::Unknown
+                }
+                (_, Some((counterpart, position))) => Action::Read {
+                    position: *position,
+                    step: self.step_id(from.and(Some(member.node)), counterpart.node),
+                },
+                (_, None) => Action::Unknown,
             };
             MemberStep { name: member.name().to_owned(), node: member.node, action }
         };
@@ -268,7 +327,7 @@ fn mark_moved_fields(steps: &mut [Step]) {
 }
 
 /// Returns the position of each member's first name in the list of names that serde passes.
-fn positions(members: &[Member]) -> impl Iterator<Item = usize> {
+pub(super) fn positions(members: &[Member]) -> impl Iterator<Item = usize> {
     members.iter().scan(0, |next, member| Some(std::mem::replace(next, *next + member.names.len())))
 }
 
@@ -316,3 +375,5 @@ fn resolve<'a>(layout: &Layout, path: &'a str) -> Vec<(NodeId, &'a str)> {
 const ITEM_BYTES: usize = 64;
 pub(super) const OPAQUE: &str = "cannot be converted, because its layout could not be traced; give \
     the changed type a new version";
+const OPAQUE_MAY_DIFFER: &str = "could not be traced, and the schema hash has changed; give the \
+    changed type a new version, or, if this part is unchanged, put the writer's hash into `earlier`";

@@ -14,14 +14,21 @@
 //! | `compare` | Matches the fields and variants of two layouts |
 //! | `mapping` | Turns the comparison into the steps of a conversion |
 //! | `rewrite` | Runs these steps on the writer's bytes, without a Rust type |
+//! | `unknown` | Decides what happens to the members that the reader does not know |
 //! | `replay` | Presents the result to the type, which supplies the defaults of missing fields |
+//! | `kept` | Puts the fields that a state does not know back into its encoding |
+//! | `outline` | Describes a reader whose Rust type is not available |
+//! | `predict` | Lists what the steps of a conversion would refuse, without a value |
 //!
 //! A writer's layout is untrusted input. Its size and depth are limited, and the work of every step
 //! is proportional to the size of its input.
 
 mod compare;
 mod deserializer;
+mod kept;
 mod mapping;
+mod outline;
+mod predict;
 mod replay;
 mod rewrite;
 mod scalar;
@@ -29,14 +36,21 @@ mod scalar;
 mod tests;
 mod text;
 mod trace;
+mod unknown;
 
-pub(super) use self::compare::Matching;
+use std::collections::BTreeSet;
+
+pub(super) use self::compare::{Matching, OpaqueParts, Rules};
 pub use self::deserializer::Traceable;
-pub(super) use self::mapping::Mapping;
-pub(super) use self::rewrite::{Rewritten, UnknownFields};
+pub(super) use self::kept::{Found, Insertions};
+pub(super) use self::mapping::{Compared, Mapping};
+pub(super) use self::outline::Outline;
+pub(super) use self::predict::{Obstacle, predict};
+pub(super) use self::rewrite::{Policy, Rewritten};
 use self::scalar::Scalar;
 pub use self::text::{MAX_LAYOUT_BYTES, layout_hash};
 pub use self::trace::Traced;
+pub(super) use self::unknown::UnknownFields;
 
 /// The layout of a type, as a graph whose root is the first node. A recursive type has a cycle.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,19 +89,18 @@ impl Layout {
         Some(Self { nodes: vec![Node::Scalar(scalar)] })
     }
 
-    /// Returns this layout, followed by the top-level fields of `other` with the given indexes.
-    fn with_fields_of(&self, other: &Self, indexes: &[usize]) -> Option<Self> {
-        let own_offset = 1;
-        let other_offset = own_offset + self.nodes.len();
-        let other_fields = other.node(ROOT).fields()?;
-        let own = self.node(ROOT).fields()?.iter().map(|field| field.shifted(own_offset));
-        let added = indexes.iter().filter_map(|index| other_fields.get(*index));
-        let fields = own.chain(added.map(|field| field.shifted(other_offset)));
-        // The root is a new node, because nested values of a recursive type lack the added fields.
-        let mut nodes = vec![Node::Struct(fields.collect())];
-        nodes.extend(self.nodes.iter().map(|node| node.shifted(own_offset)));
-        nodes.extend(other.nodes.iter().map(|node| node.shifted(other_offset)));
-        Some(Self { nodes })
+    /// Returns whether a value of a node can contain a part that the tracer has not reached.
+    fn has_opaque_part(&self, id: NodeId) -> bool {
+        let mut seen = BTreeSet::new();
+        let mut open = vec![id];
+        while let Some(id) = open.pop() {
+            if *self.node(id) == Node::Scalar(Scalar::Opaque) {
+                return true;
+            } else if seen.insert(id) {
+                open.extend(self.node(id).children());
+            }
+        }
+        false
     }
 
     /// The parser and the tracer create only valid IDs.

@@ -10,33 +10,29 @@
 use serde::Deserialize;
 
 use super::deserializer::Container;
+use super::kept::{Found, Path};
 use super::mapping::{Action, Mapping, MemberStep, OPAQUE, Step, StepId, StructStep};
 use super::replay::{describe_path, replay};
 use super::scalar::{Scalar, write};
+use super::unknown::{
+    AMBIGUOUS, MOVED, NONE, Place, Problem, UNKNOWN_VARIANT, Unknown, UnknownFields,
+};
 use super::{Layout, MAX_DEPTH, Node, NodeId, ROOT};
 use crate::codec::bincode::{ReadError, Reader};
 use crate::codec::guard::Budget;
 use crate::codec::{CodecFault, shorten};
 
-/// What happens to a field that the reader neither has nor ignores.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::codec) enum UnknownFields {
-    Skip,
-    Refuse,
-    /// Like `Refuse`, but lets `#[serde(other)]` take a variant without content, as plain bincode
-    /// does. The others refuse an unknown variant unless they skip fields.
-    RefuseContent,
-    /// Keeps the bytes of top-level fields, and refuses nested fields.
-    KeepTopLevel,
-    /// Also refuses missing fields.
-    RefuseAnyDifference,
+/// How a conversion treats what the reader does not know.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::codec) struct Policy {
+    pub(in crate::codec) unknown: UnknownFields,
+    /// The manifest, if the setting `entity.ignore` applies to the value.
+    pub(in crate::codec) setting: Option<&'static str>,
 }
 
 /// The conversion of the values in one message, which share its limits.
 pub(in crate::codec) struct Rewritten {
-    /// The indexes of the writer's top-level fields that are kept.
-    pub(in crate::codec) kept_fields: Vec<usize>,
-    pub(in crate::codec) kept_bytes: Vec<u8>,
+    pub(in crate::codec) kept: Found,
     /// Whether an unknown field or variant has been dropped.
     pub(in crate::codec) has_dropped: bool,
     budget: Budget,
@@ -47,8 +43,7 @@ pub(in crate::codec) struct Rewritten {
 impl Rewritten {
     pub(in crate::codec) fn new(input_len: usize) -> Self {
         Self {
-            kept_fields: Vec::new(),
-            kept_bytes: Vec::new(),
+            kept: Found::default(),
             has_dropped: false,
             budget: Budget::for_input(input_len.saturating_mul(GROWTH)),
             values_left: input_len.saturating_mul(VALUES_PER_BYTE).saturating_add(MIN_VALUES),
@@ -60,11 +55,11 @@ impl Rewritten {
     pub(in crate::codec) fn convert(
         &mut self,
         mapping: &Mapping,
-        unknown: UnknownFields,
+        policy: Policy,
         input: &mut &[u8],
         out: &mut Vec<u8>,
     ) -> Result<(), CodecFault> {
-        let mut rewriter = self.rewriter(&mapping.writer, &mapping.steps, unknown, input);
+        let mut rewriter = self.rewriter(&mapping.writer, &mapping.steps, policy, input);
         rewriter.value(0, 0)?;
         *input = rewriter.input.remaining;
         let tagged = rewriter.out;
@@ -78,8 +73,19 @@ impl Rewritten {
         input: &mut &[u8],
         out: &mut Vec<u8>,
     ) -> Result<(), CodecFault> {
-        let mut rewriter = self.rewriter(layout, &[], UnknownFields::Skip, input);
-        out.extend_from_slice(rewriter.skip_bytes(ROOT, 0)?);
+        self.copy_node(layout, ROOT, input, out)
+    }
+
+    pub(super) fn copy_node(
+        &mut self,
+        layout: &Layout,
+        id: NodeId,
+        input: &mut &[u8],
+        out: &mut Vec<u8>,
+    ) -> Result<(), CodecFault> {
+        let policy = Policy { unknown: UnknownFields::Skip, setting: None };
+        let mut rewriter = self.rewriter(layout, &[], policy, input);
+        out.extend_from_slice(rewriter.skip_bytes(id, 0)?);
         *input = rewriter.input.remaining;
         Ok(())
     }
@@ -88,7 +94,7 @@ impl Rewritten {
         &'a mut self,
         writer: &'a Layout,
         steps: &'a [Step],
-        unknown: UnknownFields,
+        policy: Policy,
         input: &'de [u8],
     ) -> Rewriter<'a, 'de> {
         let input = Reader::new(input);
@@ -96,10 +102,11 @@ impl Rewritten {
             shared: self,
             writer,
             steps,
-            unknown,
+            policy,
             input,
             out: Vec::new(),
             path: Vec::new(),
+            structs: Path::new(),
             is_in_key: false,
         }
     }
@@ -109,11 +116,14 @@ struct Rewriter<'a, 'de> {
     shared: &'a mut Rewritten,
     writer: &'a Layout,
     steps: &'a [Step],
-    unknown: UnknownFields,
+    policy: Policy,
     input: Reader<'de>,
     out: Vec<u8>,
     /// The fields and variants around the current value.
     path: Vec<&'a str>,
+    /// The fields around the current value. There is one for each level of depth, unless the value
+    /// is inside another kind of container.
+    structs: Path,
     /// Whether the current value is part of a map's key.
     is_in_key: bool,
 }
@@ -131,6 +141,13 @@ impl<'a, 'de> Rewriter<'a, 'de> {
             Step::Option(child) => {
                 let is_some: bool = self.read()?;
                 self.repeat(Container::Option, is_some.into(), &[*child], depth)?;
+            }
+            Step::Wrap(child) => self.repeat(Container::Option, 1, &[*child], depth)?,
+            Step::Unwrap(child) => {
+                if !self.read::<bool>()? {
+                    return Err(self.refuse(NONE));
+                }
+                self.value(*child, depth + 1)?;
             }
             Step::Seq(child) => {
                 let length = self.read()?;
@@ -180,20 +197,19 @@ impl<'a, 'de> Rewriter<'a, 'de> {
             match field.action {
                 Action::Read { position, step } => {
                     write(position + 1, &mut self.out);
+                    self.structs.push(position);
                     self.value(step, depth + 1)?;
+                    self.structs.pop();
                 }
                 Action::Ignore => self.skip(field.node, depth + 1)?,
                 Action::Unknown => self.unknown_field(step, index, field.node, depth)?,
-                Action::Moved => {
-                    let problem = "is present but unknown, and is missing in another struct";
-                    return Err(self.refuse_field(problem, "give the changed type a new version"));
-                }
+                Action::Moved => return Err(self.refuse_field(&MOVED)),
                 Action::Ambiguous | Action::CatchAll { .. } => return Err(self.refuse(AMBIGUOUS)),
             }
             self.path.pop();
         }
         if let (Some(missing), UnknownFields::RefuseAnyDifference) =
-            (step.missing.first(), self.unknown)
+            (step.missing.first(), self.policy.unknown)
         {
             self.path.push(missing);
             return Err(self.refuse("is missing"));
@@ -209,25 +225,25 @@ impl<'a, 'de> Rewriter<'a, 'de> {
         node: NodeId,
         depth: usize,
     ) -> Result<(), CodecFault> {
-        match (self.unknown, step.missing.first()) {
-            // Without the field, different keys could become equal.
-            (UnknownFields::Skip, None) if !self.is_in_key => {
+        let place = if self.is_in_key {
+            Place::Key
+        } else if self.structs.len() == depth {
+            Place::Fixed
+        } else {
+            Place::Variable
+        };
+        match self.policy.unknown.treat_field(step, place) {
+            Ok(Unknown::Skip) => {
                 self.shared.has_dropped = true;
                 self.skip(node, depth + 1)
             }
-            (UnknownFields::KeepTopLevel, None) if depth == 0 => {
+            Ok(Unknown::Keep) => {
                 let bytes = self.skip_bytes(node, depth + 1)?;
-                self.shared.kept_bytes.extend_from_slice(bytes);
-                self.shared.kept_fields.push(index);
+                let owner = step.nodes.from.ok_or_else(|| self.malformed())?;
+                self.shared.kept.add(&self.structs, (owner, index), bytes);
                 Ok(())
             }
-            (_, Some(missing)) => {
-                let problem = format!("is present but unknown, and `{missing}` is missing");
-                Err(self.refuse_field(&problem, "add an alias"))
-            }
-            (_, None) => {
-                Err(self.refuse_field("is present but unknown to this build", "restore the field"))
-            }
+            Err(problem) => Err(self.refuse_field(&problem)),
         }
     }
 
@@ -241,25 +257,21 @@ impl<'a, 'de> Rewriter<'a, 'de> {
                 write(position, &mut self.out);
                 self.value(step, depth + 1)?;
             }
-            Action::CatchAll { position } if self.may_drop_variant(variant.node) => {
+            Action::CatchAll { position }
+                if self.policy.unknown.may_drop_variant(self.writer.node(variant.node)) =>
+            {
                 write(position, &mut self.out);
                 self.out.push(Scalar::Unit as u8);
                 self.shared.has_dropped = true;
                 self.skip(variant.node, depth + 1)?;
             }
             Action::CatchAll { .. } | Action::Unknown | Action::Ignore | Action::Moved => {
-                return Err(self.refuse("is a variant that this build does not have"));
+                return Err(self.refuse(UNKNOWN_VARIANT));
             }
             Action::Ambiguous => return Err(self.refuse(AMBIGUOUS)),
         }
         self.path.pop();
         Ok(())
-    }
-
-    fn may_drop_variant(&self, content: NodeId) -> bool {
-        let is_unit = *self.writer.node(content) == Node::Scalar(Scalar::Unit);
-        self.unknown == UnknownFields::Skip
-            || self.unknown == UnknownFields::RefuseContent && is_unit
     }
 
     /// Skips a value, and returns its bytes.
@@ -313,10 +325,17 @@ impl<'a, 'de> Rewriter<'a, 'de> {
     }
 
     /// Refuses the current field. The path is repeated in full, so that it can be pasted.
-    fn refuse_field(&self, problem: &str, remedy: &str) -> CodecFault {
+    fn refuse_field(&self, Problem { reason, remedy }: &Problem) -> CodecFault {
         let path = shorten(self.path.join("."));
-        let problem = shorten(problem);
-        CodecFault::Decode(format!("`{path}` {problem}; {remedy}, or add `ignore(\"{path}\")`"))
+        let mut text =
+            format!("`{path}` {}; {remedy}, or add `ignore(\"{path}\")`", shorten(reason));
+        if let Some(manifest) = self.policy.setting {
+            text += &format!(
+                "; to delete the field without a new build, set `entity.ignore` to \
+                 `{manifest}:{path}`"
+            );
+        }
+        CodecFault::Decode(text)
     }
 
     fn refuse(&self, reason: &str) -> CodecFault {
@@ -324,7 +343,6 @@ impl<'a, 'de> Rewriter<'a, 'de> {
     }
 }
 
-const AMBIGUOUS: &str = "has aliases that name several fields or variants of this build";
 /// The limit on values is `MIN_VALUES`, plus `VALUES_PER_BYTE` for each byte of input. Only a byte
 /// inside many structs, or a long list of units, comes near the limit.
 const VALUES_PER_BYTE: usize = 16;

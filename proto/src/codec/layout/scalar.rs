@@ -68,6 +68,25 @@ impl Scalar {
         self == reader || is_number(self) && is_number(reader) || self.is_blob() && reader.is_blob()
     }
 
+    /// Returns whether every value of this type converts exactly to `reader`.
+    pub(super) fn always_fits(self, reader: Self) -> bool {
+        let extremes = match self {
+            _ if self == reader => return true,
+            Self::U8 | Self::U16 | Self::U32 | Self::U64 | Self::U128 => {
+                let bits = 8 << (self as u32 - Self::U8 as u32);
+                [Value::Unsigned(u128::MAX >> (128 - bits)); 2]
+            }
+            Self::I8 | Self::I16 | Self::I32 | Self::I64 | Self::I128 => {
+                let bits = 8 << (self as u32 - Self::I8 as u32);
+                [i128::MIN, i128::MAX].map(|extreme| Value::Signed(extreme >> (128 - bits)))
+            }
+            _ => {
+                return matches!((self, reader), (Self::F32, Self::F64) | (Self::Str, Self::Bytes));
+            }
+        };
+        extremes.into_iter().all(|value| reader.write(value, &mut Vec::new()).is_some())
+    }
+
     /// Returns whether the encoding is that of a list of bytes.
     pub(super) fn is_blob(self) -> bool {
         matches!(self, Self::Str | Self::Bytes)

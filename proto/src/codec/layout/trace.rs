@@ -6,7 +6,7 @@
 //! later elements are opaque.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -24,6 +24,8 @@ pub struct Traced {
     text: String,
     hash: u64,
     enums: Vec<TracedEnum>,
+    /// The index of the variant with `#[serde(other)]`, for each enum that has one.
+    pub(super) catch_alls: BTreeMap<NodeId, usize>,
     opaque: Option<String>,
 }
 
@@ -31,8 +33,6 @@ pub struct Traced {
 struct TracedEnum {
     name: &'static str,
     node: NodeId,
-    /// The index of the variant with `#[serde(other)]`.
-    catch_all: Option<usize>,
 }
 
 impl Traceable {
@@ -85,9 +85,12 @@ impl Traced {
             && candidates.any(|variants| variants.iter().any(is_variant))
     }
 
-    /// Returns the index of the variant that stands for all unknown variants of an enum.
-    pub(super) fn catch_all(&self, node: NodeId) -> Option<usize> {
-        self.enums.iter().find(|traced| traced.node == node)?.catch_all
+    /// Traces the type again, and returns the struct and the index of each field that may be
+    /// missing. A field that no probe reaches counts as having a default.
+    pub(super) fn find_defaults(&self) -> Option<BTreeSet<(NodeId, usize)>> {
+        let mut tracer = Tracer { defaults: Some(BTreeSet::new()), ..Tracer::new(self.traceable) };
+        catch_unwind(AssertUnwindSafe(|| tracer.node())).ok()??;
+        tracer.defaults.filter(|_| tracer.nodes == self.layout.nodes)
     }
 }
 
@@ -95,6 +98,9 @@ struct Tracer {
     traceable: Traceable,
     nodes: Vec<Node>,
     enums: Vec<TracedEnum>,
+    catch_alls: BTreeMap<NodeId, usize>,
+    /// The fields that may be missing, if they are wanted.
+    defaults: Option<BTreeSet<(NodeId, usize)>>,
     /// The path to the current node. A step is a position in a tuple, in a map's entry, or in the
     /// names of a struct or an enum.
     path: Vec<usize>,
@@ -121,24 +127,38 @@ struct Untraced {
 }
 
 impl Tracer {
-    fn trace(traceable: Traceable) -> Option<Traced> {
-        let mut tracer = Self {
+    fn new(traceable: Traceable) -> Self {
+        Self {
             traceable,
             nodes: Vec::new(),
             enums: Vec::new(),
+            catch_alls: BTreeMap::new(),
+            defaults: None,
             path: Vec::new(),
             known: BTreeMap::new(),
             field_names: FieldNames::new(),
             names: Vec::new(),
             opaque: None,
             requests_left: Cell::new(MAX_REQUESTS),
-        };
+        }
+    }
+
+    fn trace(traceable: Traceable) -> Option<Traced> {
+        let mut tracer = Self::new(traceable);
         tracer.node()?;
         tracer.nodes.first().filter(|root| **root != Node::Scalar(Scalar::Opaque))?;
-        let Self { enums, opaque, .. } = tracer;
+        let Self { enums, catch_alls, opaque, .. } = tracer;
         let layout = Arc::new(Layout { nodes: tracer.nodes });
         let text = layout.to_text()?;
-        Some(Traced { traceable, layout, hash: layout_hash(&text), text, enums, opaque })
+        Some(Traced {
+            traceable,
+            layout,
+            hash: layout_hash(&text),
+            text,
+            enums,
+            catch_alls,
+            opaque,
+        })
     }
 
     fn node(&mut self) -> Option<NodeId> {
@@ -154,7 +174,7 @@ impl Tracer {
                 self.nodes.push(Node::Scalar(scalar));
                 return Some(id);
             }
-            Some(Finding::Identifier(_)) | None => {
+            Some(Finding::Identifier(_) | Finding::Missing(_)) | None => {
                 let node = self.opaque();
                 self.nodes.push(node);
                 return Some(id);
@@ -196,7 +216,9 @@ impl Tracer {
                 };
                 let names = fields.iter().filter_map(|field| field.names.first().copied());
                 self.field_names.insert(request.names, names.collect());
-                Node::Struct(self.members(fields)?)
+                let fields = self.members(fields)?;
+                self.note_defaults(id, &fields);
+                Node::Struct(fields)
             }
             Container::Enum => {
                 let Some(variants) = self.group_aliases(request.names) else {
@@ -205,10 +227,26 @@ impl Tracer {
                 let catch_all = self.identify(UNKNOWN_NAME).flatten().and_then(|identifier| {
                     variants.iter().position(|variant| variant.identifier == Some(identifier))
                 });
-                self.enums.push(TracedEnum { name: request.name, node: id, catch_all });
+                self.catch_alls.extend(catch_all.map(|index| (id, index)));
+                self.enums.push(TracedEnum { name: request.name, node: id });
                 Node::Enum(self.members(variants)?)
             }
         })
+    }
+
+    /// serde reports the first missing field that has no default, so each probe presents only the
+    /// fields before the field in question.
+    fn note_defaults(&mut self, id: NodeId, fields: &[Member]) {
+        let Some(mut defaults) = self.defaults.take() else { return };
+        for (index, field) in fields.iter().enumerate() {
+            self.path.push(index);
+            let finding = self.probe(Goal::Missing);
+            self.path.pop();
+            if !matches!(finding, Some(Finding::Missing(Some(name))) if field.is_named(name)) {
+                defaults.insert((id, index));
+            }
+        }
+        self.defaults = Some(defaults);
     }
 
     fn group_aliases(&mut self, names: &[&'static str]) -> Option<Vec<Untraced>> {
@@ -249,7 +287,7 @@ impl Tracer {
         self.path.pop();
         match finding? {
             Finding::Identifier(identifier) => Some(identifier),
-            Finding::Scalar(_) | Finding::Container(_) => None,
+            Finding::Scalar(_) | Finding::Container(_) | Finding::Missing(_) => None,
         }
     }
 
@@ -267,7 +305,10 @@ impl Tracer {
                 requests_left: &self.requests_left,
                 finding: None,
             };
-            drop(self.traceable.run(&mut probe, None));
+            let stop = self.traceable.run(&mut probe, None).err();
+            if let Some(Finding::Missing(field)) = &mut probe.finding {
+                *field = stop.and_then(|stop| stop.missing_field);
+            }
             // A probe that has used up its path has not failed because of a sample.
             if probe.finding.is_some() || probe.has_arrived() {
                 return probe.finding;
@@ -287,6 +328,8 @@ enum Goal {
     Request,
     /// The identifier of the last name on the path.
     Identifier,
+    /// The field that a struct misses if it gets as many fields as the last step of the path says.
+    Missing,
 }
 
 #[derive(Clone, Copy)]
@@ -294,6 +337,7 @@ enum Finding {
     Scalar(Scalar),
     Container(Request),
     Identifier(Option<u64>),
+    Missing(Option<&'static str>),
 }
 
 struct Probe<'a> {
@@ -414,20 +458,28 @@ impl Source<'static> for Probe<'_> {
     }
 
     fn next_name(&mut self) -> Result<Option<&'static str>, Stop> {
+        let seeks_missing = self.goal == Goal::Missing && self.path.is_empty();
+        let field_names = self.field_names;
         let frame = self.frame()?;
         let Frame { request: Request { container, names, .. }, target, presented, .. } = *frame;
         frame.presented += 1;
+        let field = || field_names.get(names).map_or(names, Vec::as_slice).get(presented).copied();
         match (target, container) {
+            (Some(count), _) if seeks_missing => {
+                frame.is_sampling = presented < count;
+                if frame.is_sampling {
+                    return Ok(field());
+                }
+                self.finish(Finding::Missing(None));
+                Ok(None)
+            }
             (Some(_), _) if presented > 0 => Ok(None),
             (Some(position), _) => Ok(Some(names.get(position).unwrap_or(&"\0"))),
             // The variant changes with the depth, so that a sample of a recursive enum ends.
             (None, Container::Enum) => {
                 pick(names, self.next_choice() + self.frames.len()).map(Some)
             }
-            (None, _) => {
-                let names = self.field_names.get(names).map_or(names, Vec::as_slice);
-                Ok(names.get(presented).copied())
-            }
+            (None, _) => Ok(field()),
         }
     }
 

@@ -337,7 +337,6 @@ fn encode<S: RemoteMessage>(
     state: &S,
     kept: Option<&KeptFields>,
 ) -> Result<Payload, EditError> {
-    let encoded =
-        core.encode_stored(state).map_err(|error| EditError::Failed(error.to_string()))?;
-    Ok(format::encode_state::<S>(encoded, kept).into())
+    let encoded = core.encode_stored(state).and_then(|it| format::encode_state::<S>(it, kept));
+    encoded.map(Payload::from).map_err(|error| EditError::Failed(error.to_string()))
 }

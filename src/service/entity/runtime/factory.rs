@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use super::turns::indexes::Index;
 use super::{ActorVtable, AnyActor, BoxFuture};
 use crate::codec::Encoding;
-use crate::codec::{CodecError, DecodeError, RemoteMessage};
+use crate::codec::{CodecError, CodecFault, DecodeError, RemoteMessage};
 use crate::diagnostic::{Code, Diagnostic, Subject, SubjectKind};
 use crate::event::brief;
 use crate::format::{self, KeptFields, State, Usage};
@@ -166,7 +166,8 @@ impl StateCodec {
         };
         Self {
             pack: Box::new(move |actor, to| {
-                Ok(with_kept(to.encode_value(state(actor.get()))?, actor))
+                with_kept(to.encode_value(state(actor.get()))?, actor)
+                    .map_err(|fault| format::descriptor::<S>().error(fault).into())
             }),
             unpack: Box::new(move |core, stored| {
                 let State { value, kept, .. } =
@@ -175,7 +176,7 @@ impl StateCodec {
             }),
             encode_stored: Box::new(move |actor, core| {
                 let encoded = core.encode_stored(state(actor.get()))?;
-                let (wire_name, payload) = format::encode_state::<S>(encoded, actor.kept());
+                let (wire_name, payload) = format::encode_state::<S>(encoded, actor.kept())?;
                 Ok(Encoded { wire_name, payload })
             }),
             check_stored: |core, state| {
@@ -229,17 +230,17 @@ pub(crate) fn report_dropped(core: &Core, format: &str, paths: &BTreeSet<String>
     core.diagnostics().report(diagnostic.with_detail(detail));
 }
 
-/// Appends an actor's kept fields to its state in a handoff. An older version or another codec has
+/// Adds an actor's kept fields to its state in a handoff. An older version or another codec has
 /// no place for them.
-fn with_kept(mut state: Encoded, actor: &AnyActor) -> Encoded {
+fn with_kept(mut state: Encoded, actor: &AnyActor) -> Result<Encoded, CodecFault> {
     let has_layout = state.wire_name.contains('~');
     let is_same_type =
         |kept: &&KeptFields| format::wire_name(&kept.format) == format::wire_name(&state.wire_name);
     if let Some(kept) = actor.kept().filter(is_same_type).filter(|_| has_layout) {
         state.wire_name.clone_from(&kept.format);
-        state.payload.extend_from_slice(&kept.bytes);
+        state.payload = kept.add_to(state.payload)?;
     }
-    state
+    Ok(state)
 }
 
 /// Returns the encodings of a state, which include JSON for a composite whose parts all have JSON.

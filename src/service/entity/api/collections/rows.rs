@@ -192,7 +192,7 @@ fn encode<V: RemoteMessage>(
     let (codec, bytes) = encode_payload(core, value)?;
     check_round_trip::<V>(codec, V::MANIFEST, &bytes).map_err(EffectError::Undecodable)?;
     let kept = unknown.as_ref().and_then(|unknown| unknown.kept.as_ref());
-    let (format, bytes) = format::encode_state::<V>((codec, bytes), kept);
+    let (format, bytes) = format::encode_state::<V>((codec, bytes), kept)?;
     if let Some(unknown) = unknown.filter(|unknown| !unknown.dropped.is_empty()) {
         let message = "a row had fields that this build does not know, and `put` deletes them; \
             declare `evolve` to refuse such rows, and `ignore` for the fields that were removed";

@@ -263,7 +263,7 @@ impl RowView {
 
     /// Remembers the unknown fields of a row that the current turn has read.
     pub(crate) fn remember(&self, collection: &Arc<str>, id: &[u8], fields: UnknownFields) {
-        let kept = fields.kept.as_ref().map_or(0, |kept| kept.format.len() + kept.bytes.len());
+        let kept = fields.kept.as_ref().map_or(0, KeptFields::size);
         let size = id.len() + kept + fields.dropped.iter().map(String::len).sum::<usize>();
         let mut turn = self.turn.lock();
         if turn.unknown_bytes <= MAX_UNKNOWN_BYTES

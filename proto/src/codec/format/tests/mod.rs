@@ -75,6 +75,19 @@ enum New {
     Paid(u32),
 }
 
+/// A type that accepts no sample, so the later elements of its tuple are opaque.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[serde(try_from = "String")]
+struct Sku(String);
+
+impl TryFrom<String> for Sku {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, &'static str> {
+        text.starts_with("SKU").then_some(Self(text)).ok_or("invalid")
+    }
+}
+
 fn convert<R: RemoteMessage>(
     usage: Usage,
     format: &str,
@@ -95,7 +108,7 @@ fn decode<R: RemoteMessage>(usage: Usage, format: &str, bytes: &[u8]) -> Result<
 fn write<W: RemoteMessage>(value: &W) -> (String, Vec<u8>) {
     let mut bytes = Vec::new();
     encode(value, &mut bytes).unwrap();
-    (stored_format::<W>(), bytes)
+    (const { Descriptor::of::<W>() }.format(), bytes)
 }
 
 fn read_for<R: RemoteMessage>(usage: Usage, value: impl RemoteMessage) -> Result<R, DecodeError> {
@@ -123,6 +136,12 @@ fn assert_refused(result: Result<impl Debug, DecodeError>, expected: &str) {
 
 const AB: Ab = Ab { a: 1, b: 500 };
 
+// These modules use the macro above.
+mod forecasts;
+mod guesses;
+mod kept;
+mod options;
+
 #[test]
 fn moved_fields_and_variants_are_read_by_name() {
     assert_eq!(read(plain(vec![Some(AB)])), Ok(plain(vec![Some(Ba { a: 1, b: 500 })])));
@@ -143,7 +162,7 @@ fn moved_fields_and_variants_are_read_by_name() {
 fn changes_that_plain_bincode_reads_need_no_conversion() {
     fn is_unchanged<R: RemoteMessage>(value: impl RemoteMessage) -> bool {
         let (format, bytes) = write(&value);
-        convert::<R>(Usage::State, &format, &bytes).unwrap().is_none()
+        convert::<R>(Usage::Stored, &format, &bytes).unwrap().is_none()
     }
     structs! { Grouped { group: Ab } Flipped { group: Ba } }
     assert!(is_unchanged::<Plain<Ac>>(plain(AB)), "a rename");
@@ -240,17 +259,6 @@ fn unknown_field_of_a_key_is_refused() {
 #[test]
 fn opaque_part_refuses_only_the_values_that_contain_it() {
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    #[serde(try_from = "String")]
-    struct Sku(String);
-
-    impl TryFrom<String> for Sku {
-        type Error = &'static str;
-
-        fn try_from(text: String) -> Result<Self, &'static str> {
-            text.starts_with("SKU").then_some(Self(text)).ok_or("invalid")
-        }
-    }
-    #[derive(Debug, PartialEq, Serialize, Deserialize)]
     enum Newer {
         Moved(Sku, u32),
         Open,
@@ -286,45 +294,6 @@ fn layout_that_does_not_fit_is_compared_by_its_hash() {
     let format = fit_format(&format, 0);
     assert_eq!(decode(Usage::Message, &format, &bytes), Ok(plain(AB)));
     assert_refused(decode::<Plain<Ba>>(Usage::Message, &format, &bytes), "did not fit");
-}
-
-#[test]
-fn state_keeps_top_level_fields_through_repeated_commits() {
-    let (mut format, mut bytes) = write(&evolving(Ba { a: 1, b: 500 }));
-    let mut formats = Vec::new();
-    for a in 2..4 {
-        let kept =
-            convert::<Plain<A>>(Usage::State, &format, &bytes).unwrap().unwrap().kept.unwrap();
-        (format, bytes) = (kept.format, [write(&plain(A { a })).1, kept.bytes].concat());
-        assert_eq!(decode(Usage::State, &format, &bytes), Ok(evolving(Ba { a, b: 500 })));
-        formats.push(format.clone());
-    }
-    assert_eq!(formats[0], formats[1]);
-}
-
-#[test]
-fn kept_field_of_recursive_state_is_not_expected_in_nested_values() {
-    structs! {
-        Folder { children: Vec<Folder> }
-        Sized { #[serde(default)] size: u32, children: Vec<Sized> }
-    }
-    let (format, bytes) = write(&evolving(Sized { size: 9, children: Vec::new() }));
-    let kept =
-        convert::<Plain<Folder>>(Usage::State, &format, &bytes).unwrap().unwrap().kept.unwrap();
-    let changed = plain(Folder { children: vec![Folder { children: Vec::new() }] });
-    let expected = Sized { size: 9, children: vec![Sized { size: 0, children: Vec::new() }] };
-    let bytes = [write(&changed).1, kept.bytes].concat();
-    assert_eq!(decode(Usage::State, &kept.format, &bytes), Ok(evolving(expected)));
-}
-
-#[test]
-fn state_refuses_nested_field_unless_ignored() {
-    let cart =
-        || evolving(Cart { lines: vec![NotedLine { note: "secret".into(), sku: "a".into() }] });
-    let error = read_for::<Plain<Cart<Line>>>(Usage::State, cart()).unwrap_err().to_string();
-    assert!(error.contains("ignore(\"lines.note\")") && !error.contains("secret"), "{error}");
-    let expected = Message::<_, 2>(Cart { lines: vec![Line { sku: "a".into() }] });
-    assert_eq!(read_for(Usage::State, cart()), Ok(expected));
 }
 
 #[test]

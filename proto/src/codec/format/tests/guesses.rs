@@ -1,0 +1,115 @@
+//! What a reader guesses, and what it refuses to guess.
+
+use super::*;
+use crate::codec::format::{with_exact, without_exact};
+
+/// A payment whose amount is opaque, with a schema hash and a value for `earlier`.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Payment<T, const SCHEMA: u64, const VOUCHES: bool = false>(Option<(Sku, T)>);
+
+impl<T, const SCHEMA: u64, const VOUCHES: bool> RemoteMessage for Payment<T, SCHEMA, VOUCHES>
+where
+    T: Serialize + DeserializeOwned + Send + 'static,
+{
+    const MANIFEST: &'static str = "x.v1.M";
+    type Codec = Bincode;
+    const SCHEMA: Option<u64> = Some(SCHEMA);
+    const EVOLUTION: Evolution = if VOUCHES {
+        Evolution::NONE.evolve().earlier("0000000000000001")
+    } else {
+        Evolution::NONE.evolve()
+    };
+}
+
+fn guesses<R: RemoteMessage>(usage: Usage, format: &str) -> Vec<String> {
+    let registry = &CodecRegistry::from_tables(&[]).unwrap();
+    LocalTypes { registry, own: &[Descriptor::of::<R>()] }.guesses(format, usage)
+}
+
+fn hundred() -> Option<(Sku, u64)> {
+    Some((Sku("SKU1".into()), 100))
+}
+
+#[test]
+fn new_state_refuses_a_rename_that_other_values_guess() {
+    let (format, bytes) = write(&plain(AB));
+    let renamed = Ok(plain(Ac { a: 1, c: 500 }));
+    assert_refused(
+        decode::<Plain<Ac>>(Usage::State, &format, &bytes),
+        "`b` is present but unknown",
+    );
+    assert!(decode::<Plain<Ac>>(Usage::Snapshot, &format, &bytes).is_err());
+    let released = without_exact(&format);
+    for (usage, format) in [(Usage::Message, &*format), (Usage::State, &*released)] {
+        assert_eq!(decode(usage, format, &bytes), renamed);
+        assert!(guesses::<Plain<Ac>>(usage, format)[0].contains("`b` is read as `c`"));
+    }
+    assert!(guesses::<Plain<Ba>>(Usage::Message, &format).is_empty());
+}
+
+#[test]
+fn new_state_refuses_an_ambiguous_alias() {
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    enum Merged {
+        #[serde(alias = "Open")]
+        Paid,
+    }
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    enum Separate {
+        Open,
+        Paid,
+    }
+    assert_refused(read_for::<Plain<Separate>>(Usage::State, plain(Merged::Paid)), "has aliases");
+    let (format, _) = write(&plain(Merged::Paid));
+    assert!(guesses::<Plain<Separate>>(Usage::Stored, &format)[0].contains("`Paid` is read as"));
+}
+
+#[test]
+fn new_state_may_be_regrouped_but_not_renamed_in_the_same_change() {
+    structs! { Grouped { group: Ab } Replaced { group: Ac } }
+    assert_eq!(read_for(Usage::State, plain(AB)), Ok(plain(Grouped { group: AB })));
+    assert_eq!(read_for(Usage::State, plain(AB)), Ok(plain((1_u32, 500_u32))));
+    assert!(read_for::<Plain<Replaced>>(Usage::State, plain(AB)).is_err());
+    assert_eq!(guesses::<Plain<Replaced>>(Usage::Stored, &write(&plain(AB)).0).len(), 1);
+}
+
+#[test]
+fn other_layout_without_its_text_is_refused_unless_a_release_has_written_it() {
+    let (format, bytes) = write(&plain(AB));
+    let format = remove_layout_texts(&format, |_, _| true);
+    assert_eq!(decode(Usage::State, &format, &bytes), Ok(plain(AB)));
+    assert_refused(decode::<Plain<Ba>>(Usage::Message, &format, &bytes), "text is missing");
+    let released = without_exact(&format);
+    assert!(decode::<Plain<Ba>>(Usage::State, &released, &bytes).is_ok());
+    assert_eq!(guesses::<Plain<Ba>>(Usage::State, &released).len(), 1);
+}
+
+#[test]
+fn opaque_part_is_refused_after_a_change_of_the_schema_hash() {
+    let (format, bytes) = write(&Payment::<u64, 1>(hundred()));
+    assert_refused(
+        decode::<Payment<i64, 2>>(Usage::Message, &format, &bytes),
+        "could not be traced",
+    );
+    assert_eq!(read(Payment::<u64, 1>(None)), Ok(Payment::<i64, 2>(None)));
+    assert_eq!(decode(Usage::State, &format, &bytes), Ok(Payment::<u64, 2, true>(hundred())));
+    let released = without_exact(&format);
+    assert_eq!(decode(Usage::State, &released, &bytes), Ok(Payment::<u64, 2>(hundred())));
+    assert_eq!(guesses::<Payment<u64, 2>>(Usage::State, &released).len(), 1);
+}
+
+#[test]
+fn opaque_part_matches_a_traced_part_if_the_schema_hashes_are_equal() {
+    let (format, bytes) = write(&Payment::<u64, 1>(hundred()));
+    let traced = "bincode:x.v1.M 0000000000000001 ~0000000000000000=option(tuple(str,u64)) !exact";
+    assert!(format.contains("opaque"));
+    assert_eq!(decode(Usage::State, traced, &bytes), Ok(Payment::<u64, 1>(hundred())));
+}
+
+#[test]
+fn word_is_removed_and_restored() {
+    let (format, _) = write(&vec![Ok::<_, String>(evolving(AB))]);
+    assert_eq!(without_exact(&format), stored_format::<Vec<Result<Evolving<Ab>, String>>>());
+    assert_ne!(without_exact(&format), format);
+    assert_eq!(with_exact(&without_exact(&format)), format);
+}
