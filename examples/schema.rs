@@ -1,13 +1,14 @@
 //! Detects incompatible changes to message types before deployment, for use in CI.
 //!
 //! ```text
-//! cargo run --example schema -- print
+//! cargo run --example schema -- print --layouts
 //! cargo run --example schema -- check examples/schema.txt
 //! ```
 //!
-//! `print` lists the message types that the program accepts; commit the output. `check` compares
-//! the current build with the committed list and prints each change. The exit code is 1 if the two
-//! builds would refuse each other's messages, and 2 if the comparison fails.
+//! `print` lists the message types that the program accepts, and `--layouts` adds their fields;
+//! commit the output. `check` compares the current build with the committed list and prints each
+//! change. The exit code is 1 if the two builds would refuse each other's messages, and 2 if the
+//! comparison fails.
 //!
 //! For your own messages, copy this program and add `use your_messages as _;`, or write a test with
 //! `SchemaTable`.
@@ -54,7 +55,8 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let outcome = match words[..] {
-        ["print"] => print(),
+        ["print"] => linked().map(|table| print(&table.to_string())),
+        ["print", "--layouts"] => linked().map(|table| print(&table.with_layouts())),
         ["check", file] => check(file),
         _ => Err("expected the command `print` or `check FILE`".into()),
     };
@@ -70,9 +72,9 @@ fn linked() -> Result<SchemaTable, Box<dyn Error>> {
     Ok(SchemaTable::of(&registry))
 }
 
-fn print() -> Result<ExitCode, Box<dyn Error>> {
-    print!("{}", linked()?);
-    Ok(ExitCode::SUCCESS)
+fn print(table: &str) -> ExitCode {
+    print!("{table}");
+    ExitCode::SUCCESS
 }
 
 fn check(file: &str) -> Result<ExitCode, Box<dyn Error>> {

@@ -153,6 +153,8 @@ fn schema_prints_committed_table() {
     let committed = std::fs::read_to_string("schema.txt").unwrap();
     let lines: Vec<_> = committed.lines().filter(|line| !line.starts_with('#')).collect();
     assert_eq!(output.stdout, lines);
+    let output = Example::start("schema", &["print", "--layouts"]).finish();
+    assert_eq!(output.stdout, Vec::from_iter(committed.lines().skip(1)));
     let output = Example::start("schema", &["check", "schema.txt"]).finish();
     assert_eq!((output.code, output.stdout.len()), (Some(0), 0), "{output:?}");
 }

@@ -70,7 +70,7 @@ use super::CodecEntry;
 /// | `schema = 0x1f3a` | Sets the schema hash. Without `evolve`, two nodes with different hashes reject each other's messages of this type. |
 /// | `evolve` | Lets the type change in place: builds match fields and variants by name, and do not compare schema hashes. |
 /// | `ignore("coupon", "lines.discount")` | Discards these fields, which the type no longer has. Implies `evolve`. |
-/// | `earlier = "…"` | Gives the [format](crate::codec::stored_format) of values that were stored without a layout. |
+/// | `earlier = "…"` | Gives the [format](crate::codec::stored_format) of values that were stored without a layout. A schema hash in it also declares that the parts which cannot be traced are unchanged since that hash. |
 /// | `until understood "shop.v1.AddItem" => AddItemV1` | Sends the given older version to each peer that is not known to accept this version. |
 ///
 /// # Versions

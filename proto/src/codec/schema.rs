@@ -164,7 +164,7 @@ pub enum Scope {
     /// Every value that contains the path.
     Always,
     /// Only the values that the reader cannot represent: a variant that it lacks, a `None`, or a
-    /// number that does not fit.
+    /// number that does not fit. Only [`SchemaTable::refusals_between`] reports these.
     SomeValues,
     /// Only the states and rows of entities, whose next commit would lose or misread the path.
     States,
@@ -235,19 +235,34 @@ impl SchemaTable {
                 *change = Change::Evolved { manifest: change.manifest().to_owned() };
             }
         }
-        for manifest in self.outlines.keys() {
-            // The builds do not compare the layouts if they refuse each other's schema hashes.
-            let is_refused =
-                |change: &Change| change.manifest() == manifest && change.is_incompatible();
-            if !changes.iter().any(is_refused) {
-                changes.extend(later.refusals(Build::Later, self, manifest).unwrap_or_default());
-                changes.extend(self.refusals(Build::Earlier, later, manifest).unwrap_or_default());
-            }
-        }
+        // Two builds do not compare layouts if they refuse each other's codecs or schema hashes.
+        let mut refusals = self.refusals_between(later);
+        refusals.retain(|refusal| {
+            let is_cause =
+                |it: &Change| it.manifest() == refusal.manifest() && it.is_incompatible();
+            !matches!(refusal, Change::Refused { scope: Scope::SomeValues, .. })
+                && !changes.iter().any(is_cause)
+        });
+        changes.extend(refusals);
         let added = later.rows.keys().filter(|manifest| !self.rows.contains_key(*manifest));
         changes.extend(added.map(|manifest| Change::Added { manifest: manifest.clone() }));
         changes.sort_by(|a, b| a.manifest().cmp(b.manifest()));
         changes
+    }
+
+    /// Returns a [`Change::Refused`] for each field or variant that this build or `later` refuses,
+    /// for the types whose layouts both tables have.
+    ///
+    /// Unlike [`changes_to`](Self::changes_to), the result includes [`Scope::SomeValues`], which is
+    /// the usual consequence of a new variant or a wider number.
+    #[must_use]
+    pub fn refusals_between(&self, later: &Self) -> Vec<Change> {
+        let mut refusals = Vec::new();
+        for manifest in self.outlines.keys() {
+            refusals.extend(later.refusals(Build::Later, self, manifest).unwrap_or_default());
+            refusals.extend(self.refusals(Build::Earlier, later, manifest).unwrap_or_default());
+        }
+        refusals
     }
 
     /// Returns what this build refuses in the values of `writer`, or `None` without both layouts.

@@ -119,6 +119,16 @@ build!(Renamed, renamed, Bincode, { schema = 6, evolve },
     { count: u32, discount: u32, status: Status },
     { Open, Paid, Refunded });
 
+build!(ReplacedDiscount, replaced_discount, Bincode, { schema = 1 },
+    { id: u32, note: String, line: Line },
+    { count: u32, #[serde(default)] tax: u32, status: Status },
+    { Open, Paid, Refunded });
+
+build!(OptionalNote, optional_note, Bincode, { schema = 7, evolve },
+    { id: u32, note: Option<String>, line: Line },
+    { count: u32, discount: u32, status: Status },
+    { Open, Paid, Refunded });
+
 build!(Signed, signed, Bincode, { schema = 1, evolve },
     { id: u32, note: String, line: Line },
     { count: i16, discount: u32, status: Status },

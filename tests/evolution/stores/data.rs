@@ -1,15 +1,16 @@
 //! Representative changes, for each kind of stored data that is not written back.
 
 use serde_json::Value;
+use tellwire::diagnostic::Code;
 use tellwire::entity::Query;
 use tellwire::node::{Context, Peers};
 use tellwire::{Node, Store};
 use tokio::sync::mpsc;
 
 use super::builds::{
-    AddedField, AddedNestedField, Base, Build, InsertedVariant, order, order_with,
+    AddedField, AddedNestedField, Base, Build, InsertedVariant, ReplacedDiscount, order, order_with,
 };
-use super::fixtures::{WAIT, eventually};
+use super::fixtures::{WAIT, eventually, problem};
 use super::host::{Command, Host, KEY, KIND, Read, assert_refused, cluster, node, run, stored};
 
 /// Defines a test for each function that writes an order with `W`, and reads it with `R`.
@@ -27,6 +28,25 @@ macro_rules! tests {
             assert_refused($read::<InsertedVariant, Base>(held).await, "line.status");
         }
     )*};
+}
+
+#[tokio::test(start_paused = true)]
+async fn replaced_field_of_a_record_is_guessed_and_reported() {
+    let store = Store::in_memory();
+    let old = node::<Base>().await;
+    old.journal::<Base>("orders", &store)
+        .unwrap()
+        .append(&Base::from_json(&order()))
+        .await
+        .unwrap();
+    old.shutdown(WAIT).await;
+    drop(old);
+    let new = node::<ReplacedDiscount>().await;
+    assert!(problem(&new, Code::MessageGuessed).await.is_none());
+    let record = first_record::<ReplacedDiscount>(&new, &store).await.unwrap();
+    assert_eq!(record["line"]["tax"], 3);
+    let detail = problem(&new, Code::MessageGuessed).await.unwrap().detail.unwrap();
+    assert!(detail.contains("`discount`") && detail.contains("`tax`"), "{detail}");
 }
 
 tests! {

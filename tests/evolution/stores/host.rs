@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tellwire::codec::{Bincode, CodecEntry, CodecRegistry};
 use tellwire::entity::{Entities, VerifyReport};
-use tellwire::node::{Context, Peers};
+use tellwire::node::{Context, NodeBuilder, Peers};
 use tellwire::settings::Preset;
 use tellwire::testkit::{Network, TestClock};
 use tellwire::time::Schedule;
@@ -154,6 +154,11 @@ pub(super) async fn node<S: Build>() -> Node {
     node_at(S::table(), SystemTime::now()).await
 }
 
+/// Like [`node`], with changed settings.
+pub(super) async fn node_with<S: Build>(change: impl FnOnce(NodeBuilder) -> NodeBuilder) -> Node {
+    start(change(builder(S::table(), SystemTime::now()))).await
+}
+
 /// Starts a cluster with a node for each table.
 pub(super) async fn cluster<const N: usize>(tables: [&'static [CodecEntry]; N]) -> Network {
     let network = Network::builder(N).seeds([0]);
@@ -172,8 +177,15 @@ pub(super) fn assert_refused(read: Read, name: &str) {
 }
 
 async fn node_at(table: &'static [CodecEntry], time: SystemTime) -> Node {
+    start(builder(table, time)).await
+}
+
+fn builder(table: &'static [CodecEntry], time: SystemTime) -> NodeBuilder {
     let builder = Node::builder("Test").preset(Preset::Local).wall_clock(&TestClock::new(time));
-    let builder = builder.codecs(COMMANDS).codecs(table).transport(InProcessNetwork::new());
+    builder.codecs(COMMANDS).codecs(table).transport(InProcessNetwork::new())
+}
+
+async fn start(builder: NodeBuilder) -> Node {
     let node = builder.admin(Peers::Any).listen("mem://node:1").start().await.unwrap();
     node.cluster().join([node.address()]).await.unwrap();
     node.cluster().when_up().await.unwrap();

@@ -1,11 +1,12 @@
-//! The top-level fields that an old build keeps for a new build.
+//! The fields that an old build keeps for a new build.
 
 use serde_json::Value;
 use tellwire::Store;
 use tellwire::admin::{Admin, AdminError};
 
 use super::builds::{
-    AddedField, Base, Build, InsertedVariant, RemovedDiscount, Reordered, order, order_with, with,
+    AddedField, AddedNestedField, Base, Build, InsertedVariant, RemovedDiscount, Reordered, order,
+    order_with, with,
 };
 use super::fixtures::{Backend, WAIT};
 use super::host::{Command, Host, KEY, KIND, cluster, run, stored};
@@ -33,6 +34,32 @@ async fn kept_field_survives_a_build_with_other_changes() {
     run::<Reordered>(&store, Command::Increment).await.unwrap();
     run::<InsertedVariant>(&store, Command::Increment).await.unwrap();
     assert_eq!(new_state(&store).await, with_points(4, 70));
+}
+
+#[tokio::test(start_paused = true)]
+async fn nested_field_survives_turns_an_update_and_a_handoff() {
+    let taxed = |id| with(order_with("id", id), "line.tax", 9);
+    let store = stored::<AddedNestedField>(&taxed(1)).await;
+    let old = Host::start::<Base>(&store).await;
+    old.ask(Command::Fail).await.unwrap_err();
+    let change = |state: &mut Base| *state = Base::from_json(&order_with("id", 300));
+    old.entities.update(KEY, WAIT, change).await.unwrap();
+    old.ask(Command::Increment).await.unwrap();
+    old.stop().await;
+    assert_eq!(run::<AddedNestedField>(&store, Command::Get).await, Ok(taxed(301)));
+
+    let tables = [AddedNestedField::table(), Base::table(), AddedNestedField::table()];
+    let network = cluster(tables).await;
+    let first = Host::on::<AddedNestedField>(network.node(0).unwrap(), KIND, None);
+    first.ask(Command::Set(taxed(1).to_string())).await.unwrap();
+    let old = Host::on::<Base>(network.node(1).unwrap(), KIND, None);
+    old.ask(Command::Get).await.unwrap();
+    first.entities.stop(WAIT).await;
+    old.ask(Command::Increment).await.unwrap();
+    let new = Host::on::<AddedNestedField>(network.node(2).unwrap(), KIND, None);
+    new.ask(Command::Get).await.unwrap();
+    old.entities.stop(WAIT).await;
+    assert_eq!(new.ask(Command::Get).await, Ok(taxed(2)));
 }
 
 #[tokio::test(start_paused = true)]

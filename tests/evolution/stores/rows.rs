@@ -1,6 +1,6 @@
 //! Rows of collections that one build writes and another build reads.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use tellwire::Store;
 use tellwire::entity::Collection;
 use tellwire::prelude::{BoxError, Context};
@@ -26,11 +26,20 @@ async fn row_is_read_through_its_layout_and_keeps_unknown_fields() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn row_with_a_field_that_cannot_be_kept_is_refused() {
+async fn row_keeps_a_nested_field() {
     let store = Store::in_memory();
     edit::<AddedNestedField>(&store, &order_with("line.tax", 7)).await.unwrap();
-    let error = edit::<Base>(&store, &order()).await.unwrap_err();
-    assert!(error.to_string().contains("line.tax"), "{error}");
+    assert_eq!(edit::<Base>(&store, &order_with("line.count", 900)).await.unwrap(), order());
+    let seen = edit::<AddedNestedField>(&store, &order_with("line.tax", 7)).await;
+    assert_eq!(seen.unwrap(), with(order_with("line.count", 900), "line.tax", 7));
+}
+
+#[tokio::test(start_paused = true)]
+async fn row_with_a_field_that_cannot_be_kept_is_refused() {
+    let store = Store::in_memory();
+    edit::<Vec<AddedField>>(&store, &json!([order_with("points", 7)])).await.unwrap();
+    let error = edit::<Vec<Base>>(&store, &json!([])).await.unwrap_err();
+    assert!(error.to_string().contains("points"), "{error}");
 }
 
 /// Starts a build, which reads and replaces a row. Returns the old value.

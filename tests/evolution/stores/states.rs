@@ -5,10 +5,10 @@ use tellwire::entity::VerifyFault;
 
 use super::builds::{
     AddedField, AddedNestedField, Aliased, Base, Build, EvolvingVariant, InsertedVariant,
-    RemovedDiscount, RemovedNote, Renamed, Reordered, ReorderedWithoutEvolve, Signed, order,
-    order_with, with,
+    OptionalNote, RemovedDiscount, RemovedNote, Renamed, Reordered, ReorderedWithoutEvolve,
+    ReplacedDiscount, Signed, order, order_with, with,
 };
-use super::host::{Command, Read, assert_refused, run, stored, verify};
+use super::host::{Command, Host, KIND, Read, assert_refused, node_with, run, stored, verify};
 
 #[tokio::test(start_paused = true)]
 async fn reordered_fields_and_variants_are_read_by_name() {
@@ -42,9 +42,37 @@ async fn added_field_takes_its_default_and_is_hidden_from_the_old_build() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn added_nested_field_takes_its_default_and_is_refused_by_the_old_build() {
+async fn added_nested_field_takes_its_default_and_is_hidden_from_the_old_build() {
     assert_eq!(read::<Base, AddedNestedField>(order()).await, Ok(order_with("line.tax", 0)));
-    assert_refused(read::<AddedNestedField, Base>(order_with("line.tax", 9)).await, "line.tax");
+    assert_eq!(read::<AddedNestedField, Base>(order_with("line.tax", 9)).await, Ok(order()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn optional_field_is_refused_by_the_old_build_only_if_it_is_none() {
+    assert_eq!(read::<Base, OptionalNote>(order()).await, Ok(order()));
+    assert_eq!(read::<OptionalNote, Base>(order()).await, Ok(order()));
+    let mut without_note = order();
+    without_note["note"] = Value::Null;
+    assert_refused(read::<OptionalNote, Base>(without_note).await, "note");
+}
+
+#[tokio::test(start_paused = true)]
+async fn replaced_field_is_refused_without_evolve() {
+    assert_refused(read::<Base, ReplacedDiscount>(order()).await, "line.discount");
+}
+
+#[tokio::test(start_paused = true)]
+async fn setting_that_the_error_names_deletes_a_field_that_cannot_be_kept() {
+    let store = stored::<Vec<AddedField>>(&json!([order_with("points", 70)])).await;
+    let error = run::<Vec<Base>>(&store, Command::Get).await.unwrap_err();
+    let (_, entry) = error.split_once("set `entity.ignore` to ").unwrap();
+    let node = node_with::<Base>(|builder| builder.setting("entity.ignore", entry).unwrap()).await;
+    let old = Host::on::<Vec<Base>>(node, KIND, Some(&store));
+    let changed = json!([order(), order()]);
+    assert_eq!(old.ask(Command::Get).await, Ok(json!([order()])));
+    old.ask(Command::Set(changed.to_string())).await.unwrap();
+    old.stop().await;
+    assert_eq!(run::<Vec<Base>>(&store, Command::Get).await, Ok(changed));
 }
 
 #[tokio::test(start_paused = true)]
@@ -97,7 +125,7 @@ async fn elements_of_a_composite_state_are_read_by_name_or_refused() {
 
     let added = read::<Vec<Base>, Vec<AddedField>>(json!([order()])).await;
     assert_eq!(added, Ok(json!([order_with("points", 0)])));
-    // The fields of an element are not top-level fields, so they cannot be kept.
+    // The fields of an element have no fixed place, so they cannot be kept.
     let unknown = read::<Vec<AddedField>, Vec<Base>>(json!([order_with("points", 70)])).await;
     assert_refused(unknown, "points");
 }

@@ -16,7 +16,10 @@ fn table<M: RemoteMessage>() -> SchemaTable {
 #[track_caller]
 fn assert_forecast<E: RemoteMessage, L: RemoteMessage>(expected: &[(Build, &str, Scope)]) {
     let changes = table::<E>().changes_to(&table::<L>());
-    let found = changes.iter().map(|change| match change {
+    let refusals = table::<E>().refusals_between(&table::<L>());
+    let is_listed = |(.., scope): &&(Build, &str, Scope)| *scope != Scope::SomeValues;
+    assert_eq!(changes.len(), expected.iter().filter(is_listed).count());
+    let found = refusals.iter().map(|change| match change {
         Change::Refused { reader, path, scope, .. } => (*reader, &**path, *scope),
         other => panic!("{other:?}"),
     });
