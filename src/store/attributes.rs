@@ -10,11 +10,15 @@
 //! therefore need no new table or format version, which would prevent a rollback.
 //!
 //! A format with a layout is written without it, and again in full as `@format=…`. A reminder that
-//! is set again after an upgrade or a rollback thus still counts as the same message.
+//! is set again after an upgrade or a rollback thus still counts as the same message. For the same
+//! reason, `@format=…` has neither the word `!exact` nor the texts of layouts, which follow as
+//! `@exact` and `@layout=<hash>=<text>`.
 
 use std::fmt::Write;
 
-use crate::codec::format::without_layouts;
+use crate::codec::format::{
+    add_layout_texts, parse, remove_layout_texts, with_exact, without_exact, without_layouts,
+};
 
 /// What a store knows about the origin of a message.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -32,7 +36,12 @@ impl Attributes {
     pub(super) fn append_to(&self, format: &str) -> String {
         let mut text = without_layouts(format).into_owned();
         if text != format {
-            _ = write!(text, " @format={}", format.replace(' ', SPACE));
+            _ = write!(text, " @format={}", compared_format(format).replace(' ', SPACE));
+            text.extend(parse(format).any(|written| written.is_exact).then_some(" @exact"));
+            for (hash, layout) in parse(format).filter_map(|it| it.layout_hash.zip(it.layout_text))
+            {
+                _ = write!(text, " @layout={hash:016x}={layout}");
+            }
         }
         // `writes.sql` looks for this word.
         text.extend(self.is_own.then_some(" @own"));
@@ -52,6 +61,8 @@ impl Attributes {
         for word in words {
             match word.split_once('=').unwrap_or((word, "")) {
                 ("format", whole) => format = whole.replace(SPACE, " "),
+                ("exact", _) => format = with_exact(&format),
+                ("layout", layout) => format = with_layout(&format, layout),
                 ("own", _) => attributes.is_own = true,
                 ("token", digits) => attributes.token = u128::from_str_radix(digits, 16).ok(),
                 ("trace", digits) => attributes.trace = parse_bytes(digits).unwrap_or_default(),
@@ -60,6 +71,18 @@ impl Attributes {
         }
         (format, attributes)
     }
+}
+
+/// Returns the part of a message's format that all releases with layouts write alike.
+pub(super) fn compared_format(format: &str) -> String {
+    without_exact(&remove_layout_texts(format, |_, _| true)).into_owned()
+}
+
+/// Adds the value of a `layout` attribute to a format.
+fn with_layout(format: &str, layout: &str) -> String {
+    let (digits, text) = layout.split_once('=').unwrap_or_default();
+    let hash = u64::from_str_radix(digits, 16).ok();
+    add_layout_texts(format, |wanted| (Some(wanted) == hash).then_some(text)).into_owned()
 }
 
 fn parse_bytes(digits: &str) -> Option<Vec<u8>> {
@@ -88,5 +111,22 @@ mod tests {
         // Earlier releases pass the whole text to the decoder.
         let registry = CodecRegistry::from_tables(&[]).unwrap();
         assert_eq!(format::decode::<u8>(&registry, &text, &[5]), Ok(5));
+    }
+
+    #[test]
+    fn exact_and_layout_texts_stay_outside_the_compared_format() {
+        let released = "bincode:a.v1.A @format=bincode:a.v1.A;~0000000000000002;!evolve";
+        for (format, rest) in [
+            ("bincode:a.v1.A ~0000000000000002 !evolve", ""),
+            ("bincode:a.v1.A ~0000000000000002 !exact !evolve", " @exact"),
+            (
+                "bincode:a.v1.A ~0000000000000002=struct(a:u8) !exact !evolve",
+                " @exact @layout=0000000000000002=struct(a:u8)",
+            ),
+        ] {
+            let text = Attributes::default().append_to(format);
+            assert_eq!(text, format!("{released}{rest}"));
+            assert_eq!(Attributes::split(&text).0, format);
+        }
     }
 }

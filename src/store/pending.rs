@@ -16,6 +16,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 pub(crate) use super::attributes::Attributes;
+use super::attributes::compared_format;
 use super::slot_of;
 use crate::codec::format::without_layouts;
 
@@ -163,7 +164,7 @@ impl PendingRow {
     /// changed.
     pub(super) fn set_again(self, new: &Self) -> Option<Self> {
         // Layouts are compared only if both rows have them, because earlier releases write none.
-        let is_same_format = self.format == new.format
+        let is_same_format = compared_format(&self.format) == compared_format(&new.format)
             || self.format == without_layouts(&new.format)
             || new.format == without_layouts(&self.format);
         let is_same_message = is_same_format && self.message == new.message;

@@ -13,6 +13,7 @@ mod entities;
 mod indexes;
 mod journals;
 mod leases;
+mod reminders;
 mod sync;
 
 use std::collections::BTreeSet;

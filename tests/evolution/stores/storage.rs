@@ -90,7 +90,7 @@ async fn database_row_holds_only_the_hash_of_its_layout() {
     let format = stored_format::<Base>();
     let (with_hash, layout) = format.split_once('=').unwrap();
     let row = database.sql("SELECT concat_ws(' ', format, hashes) FROM tellwire.entities");
-    assert_eq!(row.unwrap(), with_hash);
+    assert_eq!(row.unwrap(), format!("{with_hash} !exact"));
     assert_eq!(layouts(&database).await, [layout]);
 }
 
@@ -110,6 +110,19 @@ async fn database_user_without_insert_on_about_commits() {
     fill::<Base>(&database.open().await).await;
     assert_eq!(layouts(&database).await, [""; 0]);
     check::<Base>(&database).await;
+}
+
+#[tokio::test]
+async fn update_without_a_change_leaves_the_state_of_an_earlier_release_alone() {
+    let Some(database) = Backend::database() else { return };
+    fill::<Base>(&database.open().await).await;
+    database.sql("UPDATE tellwire.entities SET hashes = replace(hashes, ' !exact', '')");
+    let hashes = || database.sql("SELECT hashes FROM tellwire.entities");
+    let before = hashes();
+    let host = Host::start::<Base>(&database.open().await).await;
+    host.entities.update(KEY, WAIT, |_: &mut Base| {}).await.unwrap();
+    host.stop().await;
+    assert_eq!(hashes(), before);
 }
 
 /// The file has an event and a reminder of [`InsertedVariant`], and a state in which [`Base`] has

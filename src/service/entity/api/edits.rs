@@ -8,6 +8,7 @@ use tokio::time::timeout_at;
 use super::entities::Entities;
 use super::typed::{PersistentEntity, TypedEntityRef};
 use crate::codec::RemoteMessage;
+use crate::codec::format::without_exact;
 use crate::format::{self, KeptFields, Usage};
 use crate::node::clock::{deadline_after, now};
 use crate::node::core::Core;
@@ -270,8 +271,10 @@ impl Editor {
         loop {
             let Versioned { version, state: stored } = self.read(remaining).await?;
             let state = rewrite(self.entity.core(), stored.as_ref())?;
-            let is_unchanged =
-                |stored: Payload| stored.format == state.format && stored.bytes.0 == state.bytes.0;
+            let is_unchanged = |stored: Payload| {
+                without_exact(&stored.format) == without_exact(&state.format)
+                    && stored.bytes.0 == state.bytes.0
+            };
             if stored.is_some_and(is_unchanged) || self.replace(version, state, deadline).await? {
                 return Ok(());
             }
